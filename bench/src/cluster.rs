@@ -103,8 +103,12 @@ impl Cluster {
         let svid =
             agent.svids().issue_x509(IssueX509SvidRequest { entry: entry.clone(), csr, ..Default::default() }).await?;
         self.client.entries().delete(DeleteEntryRequest { name: entry, ..Default::default() }).await?;
-        let binding =
-            Some(wire::Binding { principal: svid.spiffe_id, role: "key-user".into(), scope: NAMESPACE.into(), expire_time: None });
+        let binding = Some(wire::Binding {
+            principal: svid.spiffe_id,
+            role: "key-user".into(),
+            scope: NAMESPACE.into(),
+            expire_time: None,
+        });
         self.client.operators().grant_role(wire::GrantRoleRequest { binding, ..Default::default() }).await?;
         let identity = Identity::from_chain(key.to_pkcs8().expose(), svid.chain)?;
         pinned_channel(&identity, self.address.clone(), self.client.trust_document().pins())

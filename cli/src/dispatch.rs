@@ -4,7 +4,11 @@ use clap::CommandFactory as _;
 use types::Reason;
 
 use crate::args::{Cli, Command};
-use crate::commands::{agent, alias, approval, attestor, audit, backup, ca, cluster, completions, crypto, entry, federation, group, identity, init, issuer, journal, key, login, man, namespace, operator, role, seal, server, svid, token, version, whoami};
+use crate::commands::{
+    agent, alias, approval, attestor, audit, backup, ca, cluster, completions, crypto, entry, federation, group,
+    identity, init, issuer, journal, key, login, man, namespace, operator, role, seal, server, svid, token, version,
+    whoami,
+};
 use crate::context::Context;
 use crate::dev;
 use crate::failure::Failure;

@@ -89,6 +89,8 @@ pub fn request(which: u8, bytes: &[u8]) -> Option<bool> {
                 resource_name::key(text).is_ok(),
                 resource_name::alias(text).is_ok(),
                 resource_name::entry(text).is_ok(),
+                resource_name::group(text).is_ok(),
+                types::Member::parse(text).is_some(),
                 resource_name::agent(text).is_ok(),
                 resource_name::operator(text).is_ok(),
                 wire::audit::parse_log_name(text).is_ok(),

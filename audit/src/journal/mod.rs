@@ -9,8 +9,8 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde::{Deserialize, Serialize};
 use types::{
-    AgentName, Binding, ClusterId, EntryName, Generation, KeyId, KeyName, Labels, NamespaceName, OperatorName, Principal,
-    Profile, Role, Scope, SpkiHash, Time,
+    AgentName, Binding, ClusterId, EntryName, Generation, KeyId, KeyName, Labels, NamespaceName, OperatorName,
+    Principal, Profile, Role, Scope, SpkiHash, Time,
 };
 
 /// Domain separator prepended to the body before signing, so that the signature is not valid for any other use of the
@@ -256,18 +256,54 @@ struct WireBody {
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 enum WireEvent {
-    Begun { spki: String },
-    Generation { opened: Generation },
+    Begun {
+        spki: String,
+    },
+    Generation {
+        opened: Generation,
+    },
     Since {},
-    Destroyed { namespace: NamespaceName, key: KeyName, key_id: String, versions: Vec<u32>, whole: bool },
-    Disabled { namespace: NamespaceName, key: KeyName, key_id: String, version: Option<u32> },
-    Version { key_id: String, last: u32 },
-    OperatorRevoked { name: OperatorName, spki: String },
-    OperatorLimited { name: OperatorName, spki: String, expires_ms: u64 },
-    AgentRevoked { name: AgentName, spki: String },
-    AgentReplaced { name: AgentName, spki: String },
-    AgentEvicted { name: AgentName, spki: String },
-    AuthorityTainted { spki: String },
+    Destroyed {
+        namespace: NamespaceName,
+        key: KeyName,
+        key_id: String,
+        versions: Vec<u32>,
+        whole: bool,
+    },
+    Disabled {
+        namespace: NamespaceName,
+        key: KeyName,
+        key_id: String,
+        version: Option<u32>,
+    },
+    Version {
+        key_id: String,
+        last: u32,
+    },
+    OperatorRevoked {
+        name: OperatorName,
+        spki: String,
+    },
+    OperatorLimited {
+        name: OperatorName,
+        spki: String,
+        expires_ms: u64,
+    },
+    AgentRevoked {
+        name: AgentName,
+        spki: String,
+    },
+    AgentReplaced {
+        name: AgentName,
+        spki: String,
+    },
+    AgentEvicted {
+        name: AgentName,
+        spki: String,
+    },
+    AuthorityTainted {
+        spki: String,
+    },
     RoleRevoked {
         principal: String,
         role: String,
@@ -277,13 +313,38 @@ enum WireEvent {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         labels: Option<Labels>,
     },
-    EntryWithdrawn { namespace: NamespaceName, entry: EntryName },
-    SuffixWithdrawn { namespace: NamespaceName, suffix: String },
-    BelowMinimum { namespace: NamespaceName, key: KeyName, key_id: String, version: u32 },
-    NamespaceClosed { namespace: NamespaceName, namespace_id: String, destroyed: bool },
-    SelectorRequired { namespace: NamespaceName, selector: String },
-    ProfileDenied { namespace: NamespaceName, profile: String },
-    Distrusted { namespace: NamespaceName, svids: String, upto: Option<u64> },
+    EntryWithdrawn {
+        namespace: NamespaceName,
+        entry: EntryName,
+    },
+    SuffixWithdrawn {
+        namespace: NamespaceName,
+        suffix: String,
+    },
+    BelowMinimum {
+        namespace: NamespaceName,
+        key: KeyName,
+        key_id: String,
+        version: u32,
+    },
+    NamespaceClosed {
+        namespace: NamespaceName,
+        namespace_id: String,
+        destroyed: bool,
+    },
+    SelectorRequired {
+        namespace: NamespaceName,
+        selector: String,
+    },
+    ProfileDenied {
+        namespace: NamespaceName,
+        profile: String,
+    },
+    Distrusted {
+        namespace: NamespaceName,
+        svids: String,
+        upto: Option<u64>,
+    },
     Mark {},
 }
 

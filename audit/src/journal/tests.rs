@@ -53,6 +53,8 @@ fn sample_events(signer: &P256Signer) -> Vec<JournalEvent> {
         JournalEvent::AuthorityTainted { spki },
         role_revoked("operators/alice", Role::Admin, Scope::Cluster),
         role_revoked("spiffe://td/ns/pay/a", Role::KeyUser, Scope::Namespace(namespace.clone())),
+        role_revoked("groups/sre", Role::KeyUser, Scope::parse("namespaces/pay/keys/cards").expect("valid scope")),
+        role_revoked("users/corp/a b", Role::KeyUser, Scope::parse("namespaces/pay/labels/a=b").expect("valid scope")),
         JournalEvent::EntryWithdrawn {
             namespace: namespace.clone(),
             entry: EntryName::parse("web").expect("valid name"),

@@ -5,8 +5,11 @@ pub(crate) mod global_flags;
 
 use clap::{Parser, Subcommand};
 
-use crate::commands::{agent, alias, approval, attestor, audit, backup, ca, cluster, completions, entry, federation, group, identity, init, issuer, journal, key, login, man, namespace, operator, role, seal, server, svid, token};
 use crate::commands::crypto::{data_key, decrypt, encrypt, mac, random, rewrap, sign};
+use crate::commands::{
+    agent, alias, approval, attestor, audit, backup, ca, cluster, completions, entry, federation, group, identity,
+    init, issuer, journal, key, login, man, namespace, operator, role, seal, server, svid, token,
+};
 use crate::context::GlobalArgs;
 use crate::dev;
 

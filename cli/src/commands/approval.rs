@@ -73,7 +73,8 @@ pub(crate) struct SetRulesArgs {
     /// Number of approvals for every kind of operation not listed with --require
     #[arg(long, value_name = "N")]
     all: Option<u32>,
-    /// Number of approvals for one kind: destroy, export, loosen, release, reset-time, rekey, govern, import, seal, remove-node or policy; may be repeated
+    /// Number of approvals for one kind: destroy, export, loosen, release, reset-time, rekey, govern, import, seal,
+    /// remove-node or policy; may be repeated
     #[arg(long, value_name = "KIND=N", value_parser = parse_requirement)]
     require: Vec<(ApprovalKind, u32)>,
     /// Remove all rules, so that no operation needs approval
@@ -117,7 +118,10 @@ impl ApprovalView {
     /// Returns the name of the request's target resource, or a dash if there is none.
     fn target(&self) -> String {
         let inner = self.request.get("namespace").and_then(|namespace| namespace.get("name"));
-        let target = ["name", "binding", "operatorId", "groupId", "parent"].into_iter().find_map(|field| self.request.get(field)).or(inner);
+        let target = ["name", "binding", "operatorId", "groupId", "parent"]
+            .into_iter()
+            .find_map(|field| self.request.get(field))
+            .or(inner);
         or_dash(
             &target.map(|value| value.as_str().map_or_else(|| value.to_string(), str::to_owned)).unwrap_or_default(),
         )
@@ -406,7 +410,8 @@ mod tests {
         let request = ApplyPoliciesRequest { parent: "cluster".to_owned(), changes, ..Default::default() };
         let (action, request) = ("PolicyService.ApplyPolicies".to_owned(), request.encode_to_vec());
         let shown = to_view(Approval { action, request, ..Approval::default() }).expect("request decodes").text();
-        let lines = ["set policy base:", "// harmless", "permit (principal, action, resource);", r#"\u{1b}[1A\u{202e}"a""#];
+        let lines =
+            ["set policy base:", "// harmless", "permit (principal, action, resource);", r#"\u{1b}[1A\u{202e}"a""#];
         assert!(shown.ends_with(&lines.join("\n  | ")), "{shown}");
         assert!(shown.contains(r#""delete":["old"]"#), "{shown}");
     }

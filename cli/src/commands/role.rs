@@ -170,7 +170,8 @@ async fn revoke(args: RoleArgs, context: &Context) -> Result<(), Failure> {
     };
     let result = context.client().await?.operators().revoke_role(request).await;
     let hint = format!(
-        "chancery role list; no role was revoked in {}; for another scope, pass --namespace, --key, --selector or --cluster-wide",
+        "chancery role list; no role was revoked in {}; for another scope, pass --namespace, --key, --selector or \
+         --cluster-wide",
         binding.scope
     );
     result.map_err(|error| Failure::from(error).hint_for(Reason::NotFound, hint))?;
@@ -204,8 +205,16 @@ pub(super) fn binding(principal: String, role: Role, scope: Option<NamespaceName
 }
 
 fn parse_principal(text: &str) -> Result<Principal, String> {
-    let can_hold_role =
-        |parsed: &Principal| matches!(parsed, Principal::Operator(_) | Principal::User(_) | Principal::Group(_) | Principal::Workload(_) | Principal::Agent(_));
+    let can_hold_role = |parsed: &Principal| {
+        matches!(
+            parsed,
+            Principal::Operator(_)
+                | Principal::User(_)
+                | Principal::Group(_)
+                | Principal::Workload(_)
+                | Principal::Agent(_)
+        )
+    };
     Principal::parse(text).filter(can_hold_role).ok_or_else(|| {
         format!(
             "`{text}` cannot hold a role: use operators/NAME, users/ISSUER/NAME, groups/NAME, agents/NAME or a SPIFFE \

@@ -35,7 +35,13 @@ impl Show for WhoAmIView {
             lines.push(format!("groups {}", groups.join(", ")));
         }
         let token = if self.is_token { " (access token)" } else { "" };
-        let mfa = if self.mfa { "   mfa yes" } else if self.principal.starts_with("users/") { "   mfa no" } else { "" };
+        let mfa = if self.mfa {
+            "   mfa yes"
+        } else if self.principal.starts_with("users/") {
+            "   mfa no"
+        } else {
+            ""
+        };
         lines.push(format!("credential {}{token}{mfa}", self.credential));
         lines.iter().map(|line| printable(line)).collect::<Vec<_>>().join("\n")
     }

@@ -1,16 +1,44 @@
 //! Clients for the services that control access: `chancery.access.v1`.
 
+use proto::access::v1::group_service_client::GroupServiceClient;
 use proto::access::v1::issuer_service_client::IssuerServiceClient;
+use proto::access::v1::policy_service_client::PolicyServiceClient;
 use proto::access::v1::token_service_client::TokenServiceClient;
 use proto::access::v1::{
-    CreateAccessTokenRequest, CreateAccessTokenResponse, CreateScimTokenRequest, CreateScimTokenResponse,
-    DeleteIssuerRequest, DeleteIssuerResponse, GetLoginOptionsRequest, GetLoginOptionsResponse, Issuer,
-    ListAccessTokensRequest, ListAccessTokensResponse, ListIssuersRequest, ListIssuersResponse, LoginRequest,
-    LoginResponse, LogoutRequest, LogoutResponse, RevokeAccessTokensRequest, RevokeAccessTokensResponse,
-    SetIssuerRequest,
+    ApplyPoliciesRequest, ApplyPoliciesResponse, CreateAccessTokenRequest, CreateAccessTokenResponse,
+    CreateGroupRequest, CreateScimTokenRequest, CreateScimTokenResponse, DeleteGroupRequest, DeleteGroupResponse,
+    DeleteIssuerRequest, DeleteIssuerResponse, GetGroupRequest, GetLoginOptionsRequest, GetLoginOptionsResponse, Group,
+    Issuer, ListAccessTokensRequest, ListAccessTokensResponse, ListGroupsRequest, ListGroupsResponse,
+    ListIssuersRequest, ListIssuersResponse, ListPoliciesRequest, ListPoliciesResponse, LoginRequest, LoginResponse,
+    LogoutRequest, LogoutResponse, RevokeAccessTokensRequest, RevokeAccessTokensResponse, SetIssuerRequest,
+    UpdateGroupRequest,
 };
 
 use super::service;
+
+service! {
+    /// Manages the Cedar policies of the cluster and of each namespace.
+    Policies over PolicyServiceClient, from policies;
+    /// Creates, replaces and deletes policies of one parent in a single change.
+    mutate apply(ApplyPoliciesRequest) -> ApplyPoliciesResponse = apply_policies;
+    /// Lists all policies of one parent, with their text.
+    read list(ListPoliciesRequest) -> ListPoliciesResponse = list_policies;
+}
+
+service! {
+    /// Manages groups and their members.
+    Groups over GroupServiceClient, from groups;
+    /// Creates a group.
+    mutate create(CreateGroupRequest) -> Group = create_group;
+    /// Adds and removes members, or changes the description.
+    mutate update(UpdateGroupRequest) -> Group = update_group;
+    /// Deletes a group and its role bindings.
+    mutate delete(DeleteGroupRequest) -> DeleteGroupResponse = delete_group;
+    /// Returns one group.
+    read get(GetGroupRequest) -> Group = get_group;
+    /// Lists one page of groups, ordered by name.
+    read list(ListGroupsRequest) -> ListGroupsResponse = list_groups;
+}
 
 service! {
     /// Manages the issuers whose JWTs the cluster trusts.

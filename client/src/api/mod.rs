@@ -18,7 +18,7 @@ mod kms;
 mod scim;
 mod streams;
 
-pub use access::{Issuers, Tokens};
+pub use access::{Groups, Issuers, Policies, Tokens};
 pub use ca::{Agents, Authorities, Bundles, Entries, Federations, Identities, Svids};
 pub use cluster::{Approvals, Audit, Backups, Cluster, Namespaces, Operators, Seal};
 pub use kms::{Crypto, Keys};

@@ -1,7 +1,8 @@
 //! Fuzz target for the protobuf messages of all services. Any message that decodes must round-trip.
 
 use ::proto::{
-    audit::v1 as audit, ca::v1 as ca, cluster::v1 as cluster, envoy, kms::v1 as kms, member::v1 as member, workload,
+    access::v1 as access, audit::v1 as audit, ca::v1 as ca, cluster::v1 as cluster, envoy, kms::v1 as kms,
+    member::v1 as member, workload,
 };
 use prost::Message;
 
@@ -64,6 +65,8 @@ messages! {
     member: ListMembersRequest FindAgentRequest FlushActivityRequest CommitAuditHeadRequest;
     ca: GetApiTlsRequest PrepareApiRootRequest ActivateApiRootRequest SetApiNamesRequest;
     member: SignNodeSvidRequest;
+    access: ApplyPoliciesRequest ListPoliciesRequest CreateGroupRequest UpdateGroupRequest DeleteGroupRequest GetGroupRequest
+        ListGroupsRequest;
 }
 
 fn again<M: Message + Default + PartialEq + std::fmt::Debug>(bytes: &[u8]) {

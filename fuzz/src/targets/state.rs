@@ -198,6 +198,17 @@ fn commands() -> Vec<Command> {
         Command::Operator(OperatorCommand::Enroll { name: OperatorName::parse("bob").unwrap(), spki, expires }),
         Command::Role(RoleCommand::Grant(binding())),
         Command::Role(RoleCommand::Revoke(binding())),
+        Command::Role(RoleCommand::GrantUntil(binding(), expires)),
+        Command::Group(::state::GroupCommand::Create {
+            name: ::types::GroupName::parse("sre").unwrap(),
+            members: [::types::Member::Principal(Principal::Operator(root()))].into(),
+            description: "on call".to_owned(),
+        }),
+        Command::Policy(::state::PolicyCommand::Apply {
+            namespace: Some(namespace()),
+            set: [(::types::PolicyName::parse("base").unwrap(), "// text".to_owned())].into(),
+            delete: std::collections::BTreeSet::new(),
+        }),
         Command::Node(NodeCommand::Report(report)),
         Command::Agent(AgentCommand::RedeemToken { token, secret_hash, spki, expires }),
     ]);

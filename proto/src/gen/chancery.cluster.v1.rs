@@ -137,8 +137,8 @@ pub struct ApprovalRules {
     #[prost(bool, tag = "1")]
     pub enabled: bool,
     /// Number of other admins who must approve, by kind of operation: `destroy`, `export`, `import`, `loosen`, `release`,
-    /// `reset-time`, `rekey`, `seal`, `remove-node` and `govern`. Operations whose threshold is missing or zero are
-    /// denied. `govern` covers changes to the rules and must be at least 1.
+    /// `reset-time`, `rekey`, `seal`, `remove-node`, `policy` and `govern`. Operations whose threshold is missing or zero
+    /// are denied. `govern` covers changes to the rules and must be at least 1.
     #[prost(btree_map = "string, uint32", tag = "2")]
     pub thresholds: ::prost::alloc::collections::BTreeMap<
         ::prost::alloc::string::String,
@@ -1589,16 +1589,19 @@ pub struct ListOperatorsResponse {
 /// A role binding, which grants a role to a principal within a scope.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Binding {
-    /// `operators/{name}`, `agents/{id}` or the SPIFFE ID of a workload.
+    /// `operators/{name}`, `users/{issuer}/{name}`, `groups/{name}`, `agents/{id}` or the SPIFFE ID of a workload.
     #[prost(string, tag = "1")]
     pub principal: ::prost::alloc::string::String,
-    /// One of `admin`, `key-admin`, `key-user`, `key-encrypter`, `key-signer`, `key-verifier`, `entry-admin`, `auditor`
-    /// and `deliverer`.
+    /// One of `admin`, `key-admin`, `key-user`, `key-encrypter`, `key-decrypter`, `key-signer`, `key-verifier`,
+    /// `entry-admin`, `policy-admin`, `auditor` and `deliverer`.
     #[prost(string, tag = "2")]
     pub role: ::prost::alloc::string::String,
-    /// `cluster` or `namespaces/{ns}`.
+    /// `cluster`, `namespaces/{ns}`, `namespaces/{ns}/keys/{key}` or `namespaces/{ns}/labels/{key}={value},…`.
     #[prost(string, tag = "3")]
     pub scope: ::prost::alloc::string::String,
+    /// Output only. When the binding expires. Not set if it is permanent.
+    #[prost(message, optional, tag = "4")]
+    pub expire_time: ::core::option::Option<::prost_types::Timestamp>,
 }
 /// Request for `OperatorService.GrantRole`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1612,6 +1615,10 @@ pub struct GrantRoleRequest {
     /// If true, validates the request but changes nothing (AIP-163).
     #[prost(bool, tag = "3")]
     pub validate_only: bool,
+    /// How long the binding lasts, from 1 second to 365 days. If not set, it is permanent. Not allowed for `deliverer`, or
+    /// for an operator's `admin`.
+    #[prost(message, optional, tag = "4")]
+    pub ttl: ::core::option::Option<::prost_types::Duration>,
 }
 /// Request for `OperatorService.RevokeRole`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1641,6 +1648,9 @@ pub struct ListBindingsRequest {
     /// Optional filter on the fields of the results, in a subset of AIP-160 syntax (docs/spec/filter.md).
     #[prost(string, tag = "3")]
     pub filter: ::prost::alloc::string::String,
+    /// `namespaces/{ns}` for the bindings in that namespace. Empty or `cluster` for all bindings.
+    #[prost(string, tag = "4")]
+    pub parent: ::prost::alloc::string::String,
 }
 /// Response for `OperatorService.ListBindings`.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1912,7 +1922,8 @@ pub mod operator_service_client {
                 );
             self.inner.unary(req, path, codec).await
         }
-        /// Grants a role to a principal in a namespace or in the whole cluster.
+        /// Grants a role to a principal. Granting it again replaces its expiry. The call is authorized on the namespace of the
+        /// binding's scope, or on the cluster for the scope `cluster` and for the role `deliverer`.
         pub async fn grant_role(
             &mut self,
             request: impl tonic::IntoRequest<super::GrantRoleRequest>,
@@ -1963,7 +1974,7 @@ pub mod operator_service_client {
                 );
             self.inner.unary(req, path, codec).await
         }
-        /// Lists all role bindings.
+        /// Lists the unexpired role bindings of one namespace, or all of them.
         pub async fn list_bindings(
             &mut self,
             request: impl tonic::IntoRequest<super::ListBindingsRequest>,
@@ -2043,7 +2054,8 @@ pub mod operator_service_server {
             tonic::Response<super::ListOperatorsResponse>,
             tonic::Status,
         >;
-        /// Grants a role to a principal in a namespace or in the whole cluster.
+        /// Grants a role to a principal. Granting it again replaces its expiry. The call is authorized on the namespace of the
+        /// binding's scope, or on the cluster for the scope `cluster` and for the role `deliverer`.
         async fn grant_role(
             &self,
             request: tonic::Request<super::GrantRoleRequest>,
@@ -2056,7 +2068,7 @@ pub mod operator_service_server {
             tonic::Response<super::RevokeRoleResponse>,
             tonic::Status,
         >;
-        /// Lists all role bindings.
+        /// Lists the unexpired role bindings of one namespace, or all of them.
         async fn list_bindings(
             &self,
             request: tonic::Request<super::ListBindingsRequest>,
@@ -3112,12 +3124,24 @@ pub struct WhoAmIResponse {
     /// The caller, such as `operators/{name}`, `agents/{id}` or a SPIFFE ID.
     #[prost(string, tag = "1")]
     pub principal: ::prost::alloc::string::String,
-    /// The caller's role bindings.
+    /// The unexpired role bindings of the caller and of its groups.
     #[prost(message, repeated, tag = "2")]
     pub bindings: ::prost::alloc::vec::Vec<Binding>,
     /// Time when the caller's credential expires. Set only for operators and agents.
     #[prost(message, optional, tag = "3")]
     pub expire_time: ::core::option::Option<::prost_types::Timestamp>,
+    /// The groups that the caller is a member of, as `groups/{name}`.
+    #[prost(string, repeated, tag = "4")]
+    pub groups: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The kind of credential, as policies see it: `key`, `x509-svid`, `jwt-svid`, `jwt` or `login`.
+    #[prost(string, tag = "5")]
+    pub credential: ::prost::alloc::string::String,
+    /// Whether the caller presented an access token that was created from that credential.
+    #[prost(bool, tag = "6")]
+    pub is_token: bool,
+    /// Whether the user's issuer reported multi-factor authentication.
+    #[prost(bool, tag = "7")]
+    pub mfa: bool,
 }
 /// Request for `ClusterService.GetTrustDocument`.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

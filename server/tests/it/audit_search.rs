@@ -175,8 +175,12 @@ async fn get_key(client: &Client) {
 }
 
 async fn grant_encrypter(admin: &Client, scope: &str) {
-    let binding =
-        Some(wire::Binding { principal: "operators/eve".into(), role: "key-encrypter".into(), scope: scope.into(), expire_time: None });
+    let binding = Some(wire::Binding {
+        principal: "operators/eve".into(),
+        role: "key-encrypter".into(),
+        scope: scope.into(),
+        expire_time: None,
+    });
     admin.operators().grant_role(wire::GrantRoleRequest { binding, ..Default::default() }).await.expect("grants");
 }
 

@@ -25,8 +25,12 @@ async fn dry_run_validates_without_side_effects() {
     let response = tokens.create_join_token(request).await.expect("dry run of token creation");
     assert!(response.token.is_empty() && response.expire_time.is_some(), "a dry run should not return a token");
 
-    let binding =
-        Some(cluster::Binding { principal: "operators/root".into(), role: "key-user".into(), scope: PARENT.into(), expire_time: None });
+    let binding = Some(cluster::Binding {
+        principal: "operators/root".into(),
+        role: "key-user".into(),
+        scope: PARENT.into(),
+        expire_time: None,
+    });
     let grant = cluster::GrantRoleRequest { binding, validate_only: true, ..Default::default() };
     roles.grant_role(grant).await.expect("dry run of role grant");
     let bindings = roles.list_bindings(cluster::ListBindingsRequest::default()).await.expect("lists").bindings;

@@ -30,6 +30,7 @@ mod registration_entries;
 mod regressions;
 mod revocation_fence;
 mod revocation_journal;
+mod roles;
 mod root_key_rotation;
 mod seal_unseal;
 mod streaming_encryption;

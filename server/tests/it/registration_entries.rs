@@ -132,7 +132,9 @@ async fn agent_receives_only_entries_of_allowed_namespaces() {
     let binding = cluster::Binding {
         principal: "agents/edge".to_owned(),
         role: "deliverer".to_owned(),
-        scope: "namespaces/pay".to_owned(), expire_time: None };
+        scope: "namespaces/pay".to_owned(),
+        expire_time: None,
+    };
     let revoke = cluster::RevokeRoleRequest { binding: Some(binding), ..Default::default() };
     client.operators().revoke_role(revoke).await.expect("revoke_role should succeed");
     watch.next().await;

@@ -66,8 +66,12 @@ async fn audit_tail_ends_when_reader_is_revoked() {
     let enroll =
         wire::EnrollOperatorRequest { operator_id: "reader".into(), spki: signer.spki_der(), ..Default::default() };
     client.operators().enroll(enroll).await.expect("enrolls");
-    let binding =
-        wire::Binding { principal: "operators/reader".into(), role: "auditor".into(), scope: "cluster".into(), expire_time: None };
+    let binding = wire::Binding {
+        principal: "operators/reader".into(),
+        role: "auditor".into(),
+        scope: "cluster".into(),
+        expire_time: None,
+    };
     let grant = wire::GrantRoleRequest { binding: Some(binding), ..Default::default() };
     client.operators().grant_role(grant).await.expect("grants");
     let reader =
@@ -170,7 +174,9 @@ async fn repeated_conflicts_abort_with_retry_delay() {
         let binding = wire::Binding {
             principal: format!("spiffe://test.chancery/ns/default/w{n}"),
             role: "key-user".into(),
-            scope: "cluster".into(), expire_time: None };
+            scope: "cluster".into(),
+            expire_time: None,
+        };
         tokio::spawn(async move {
             while tokio::time::Instant::now() < deadline {
                 let request_id = chancery_client::api::request_id();

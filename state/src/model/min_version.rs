@@ -13,7 +13,12 @@ impl Command {
         match self {
             Self::Key(KeyCommand::Create { algorithm, .. }) => algorithm_version(*algorithm),
             Self::Revocation(command) => revocation_action_version(command.action),
-            Self::Role(RoleCommand::Grant(binding) | RoleCommand::GrantUntil(binding, _) | RoleCommand::Revoke(binding) | RoleCommand::Prune(binding)) => role_version(binding.role),
+            Self::Role(
+                RoleCommand::Grant(binding)
+                | RoleCommand::GrantUntil(binding, _)
+                | RoleCommand::Revoke(binding)
+                | RoleCommand::Prune(binding),
+            ) => role_version(binding.role),
             Self::Approval(ApprovalCommand::Request { action, .. } | ApprovalCommand::Delete { action, .. }) => {
                 action.since_version().unwrap_or(1)
             }

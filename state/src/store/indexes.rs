@@ -5,9 +5,8 @@ use ca::Parent;
 use imbl::{OrdMap, OrdSet};
 use kms::{ScheduledDestruction, UsageLevel, VersionUsage};
 use types::{
-    AttestorName, GroupName, Member,
-    AgentName, Binding, EntryName, KeyId, KeyName, Millis, NamespaceName, Principal, RequestId, Revision, Role, Scope,
-    SpkiHash, Time, TokenId,
+    AgentName, AttestorName, Binding, EntryName, GroupName, KeyId, KeyName, Member, Millis, NamespaceName, Principal,
+    RequestId, Revision, Role, Scope, SpkiHash, Time, TokenId,
 };
 
 use super::request_shares::RequestShares;
@@ -282,7 +281,11 @@ impl Indexes {
 
 /// Edits one key's set in place, and removes the set if it ends up empty. Editing a clone would share tree nodes
 /// with the original, and copy them on every change.
-fn edit_set<K: Ord + Clone, T: Ord + Clone>(sets: &mut OrdMap<K, OrdSet<T>>, key: &K, change: impl FnOnce(&mut OrdSet<T>)) {
+fn edit_set<K: Ord + Clone, T: Ord + Clone>(
+    sets: &mut OrdMap<K, OrdSet<T>>,
+    key: &K,
+    change: impl FnOnce(&mut OrdSet<T>),
+) {
     let set = sets.entry(key.clone()).or_default();
     change(set);
     if set.is_empty() {

@@ -12,8 +12,8 @@ use state::{
 };
 use types::approvals::{ApprovalKind, change_bytes, signed_bytes};
 use types::limits::{
-    APPROVAL_REQUEST_BYTES_MAX, APPROVAL_TTL, APPROVALS_PER_OPERATOR_MAX, OPERATOR_SUSPENSION,
-    OPERATOR_SUSPENSION_COOLDOWN, ROTATION_PERIOD_MIN,
+    APPROVAL_BYTES_PER_OPERATOR_MAX, APPROVAL_REQUEST_BYTES_MAX, APPROVAL_TTL, APPROVALS_PER_OPERATOR_MAX,
+    OPERATOR_SUSPENSION, OPERATOR_SUSPENSION_COOLDOWN, ROTATION_PERIOD_MIN,
 };
 use types::{
     Action, Binding, Millis, NamespaceName, OperatorName, Principal, Reason, Refusal, Revision, Role, Scope, SpkiHash,
@@ -21,6 +21,8 @@ use types::{
 };
 
 use crate::common::{Cluster, proposal, request_id, root};
+use crate::policies::apply_policies;
+use crate::roles::{binding, create_group, update_group};
 
 fn operator_name(name: &str) -> OperatorName {
     OperatorName::parse(name).expect("valid name")
@@ -388,6 +390,74 @@ fn single_admin_cannot_create_another_admin() {
     let approval_id = fixture.request_approval(Action::GrantRole, b"carol");
     fixture.approve("bob", approval_id).expect("approve the current enrollment");
     fixture.send(Action::GrantRole, b"carol", Command::Role(RoleCommand::Grant(binding))).expect("granted");
+}
+
+#[test]
+fn cluster_policies_and_groups_need_approval() {
+    let mut fixture = ApprovalFixture::with_threshold(1);
+    fixture.cluster.execute(apply_policies(Some("default"), &[("a", "text")], &[])).expect("a namespace's need none");
+    let (grant, expires) = (binding("groups/sre admin cluster"), fixture.cluster.state.time().after(Millis(60_000)));
+    let changes: [(Action, Command); 4] = [
+        (Action::ApplyPolicies, apply_policies(None, &[("a", "text")], &[])),
+        (Action::CreateGroup, create_group("sre", &[]).into()),
+        (Action::GrantRole, RoleCommand::GrantUntil(grant, expires).into()),
+        (Action::UpdateGroup, update_group("sre", &["operators/bob"], &[]).into()),
+    ];
+    for (action, command) in changes {
+        assert_eq!(refusal_reason(fixture.send(action, b"x", command.clone())), Some(Reason::ApprovalRequired));
+        let approval_id = fixture.request_approval(action, b"x");
+        fixture.approve("alice", approval_id).expect("approves");
+        fixture.send(action, b"x", command).expect("approved");
+    }
+}
+
+#[test]
+fn admin_through_a_group_is_no_way_around_approvals() {
+    let mut fixture = ApprovalFixture::with_threshold(1);
+    let signer = P256Signer::generate();
+    fixture.enroll("carol", &signer).expect("enrolled");
+    let approved = |fixture: &mut ApprovalFixture, action: Action, command: Command| {
+        let approval_id = fixture.request_approval(action, b"x");
+        fixture.approve("alice", approval_id).expect("approves");
+        fixture.send(action, b"x", command).expect("approved");
+    };
+    approved(&mut fixture, Action::CreateGroup, create_group("sre", &["operators/carol"]).into());
+    approved(&mut fixture, Action::GrantRole, RoleCommand::Grant(binding("groups/sre admin cluster")).into());
+    fixture.signers.insert("carol", signer);
+
+    // She can neither request, approve nor delete, and extending her credential needs approval.
+    let approval_id = fixture.request_approval(DESTROY, b"default");
+    let request = Command::Approval(ApprovalCommand::Request { action: DESTROY, request: Vec::new() });
+    assert_eq!(refusal_reason(fixture.approve_as("carol", request)), Some(Reason::PermissionDenied));
+    assert_eq!(refusal_reason(fixture.approve("carol", approval_id)), Some(Reason::PermissionDenied));
+    assert_eq!(
+        refusal_reason(fixture.approve_as("carol", delete_approval(approval_id))),
+        Some(Reason::PermissionDenied)
+    );
+    let expires = fixture.cluster.state.time().after(Millis::from_days(60));
+    let renew = OperatorCommand::Renew { name: operator_name("carol"), expires };
+    assert_eq!(refusal_reason(fixture.cluster.execute(renew)), Some(Reason::ApprovalRequired));
+
+    // An approved member's name is enrolled with another key before it is added.
+    fixture.enroll("dave", &P256Signer::generate()).expect("enrolled");
+    let approval_id = fixture.request_approval(Action::UpdateGroup, b"dave");
+    fixture.approve("alice", approval_id).expect("approves");
+    fixture.cluster.execute(OperatorCommand::Revoke { name: operator_name("dave") }).expect("revoked");
+    fixture.enroll("dave", &P256Signer::generate()).expect("enrolled again");
+    let add = update_group("sre", &["operators/dave"], &[]).into();
+    let refused = fixture.send(Action::UpdateGroup, b"dave", add).expect_err("approval was for the previous key");
+    assert!(refused.message.contains("was enrolled or re-enrolled after"), "{refused}");
+}
+
+#[test]
+fn size_of_pending_approvals_is_limited() {
+    let mut fixture = ApprovalFixture::with_threshold(1);
+    for (byte, _) in (0_u8..).zip(0..APPROVAL_BYTES_PER_OPERATOR_MAX / APPROVAL_REQUEST_BYTES_MAX) {
+        fixture.request_approval(Action::ApplyPolicies, &vec![byte; APPROVAL_REQUEST_BYTES_MAX]);
+    }
+    let extra = Command::Approval(ApprovalCommand::Request { action: DESTROY, request: b"more".to_vec() });
+    assert_eq!(refusal_reason(fixture.cluster.execute(extra.clone())), Some(Reason::LimitExceeded));
+    fixture.approve_as("alice", extra).expect("each admin has its own limit");
 }
 
 #[test]

@@ -229,6 +229,8 @@ fn tombstone_is_removed_after_erasure_and_retention() {
     cluster
         .execute(AliasCommand::Create { namespace: ns(), name: current.clone(), key: orders() })
         .expect("create alias");
+    let on_key = crate::roles::binding("operators/root key-user namespaces/default/keys/orders");
+    cluster.execute(state::RoleCommand::Grant(on_key.clone())).expect("granted");
     cluster.execute(disable(None)).expect("disabled");
     cluster.execute(destroy(None, false)).expect("destroyed");
     let (destroy_index, retention_end) = (cluster.index, INIT_TIME.after(DESTROYED_KEY_RETENTION));
@@ -249,6 +251,7 @@ fn tombstone_is_removed_after_erasure_and_retention() {
     assert!(state.key(&ns(), &orders()).is_none() && state.key_by_id(&id()).is_none());
     assert!(state.all_versions(&id()).next().is_none() && state.destructions().next().is_none());
     assert!(state.alias(&ns(), &current).is_none(), "alias would point to the next key with this name");
+    assert!(state.role_grant(&on_key).is_none(), "binding would apply to the next key with this name");
     state.check().expect("consistent");
     assert_eq!(cluster.execute(create(KeyId([9; 16]))), Ok(Reply::Version(1)), "name should be free");
     execute_destruction(&mut cluster).reply.expect_err("repeated removal must not affect the new key");

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use crate::common::{Cluster, INIT_TIME, proposal, root};
+use crate::roles::{binding, create_group, update_group};
 use ca::Parent;
 use proptest::prelude::*;
 use state::{
@@ -463,6 +464,48 @@ fn reattestation_does_not_restore_revoked_roles() {
     assert!(cluster.state.principal_by_spki(&SpkiHash([1; 32]), now).is_err());
     cluster.advance_to(now.after(limits::REATTESTATION_INTERVAL_MIN));
     assert_eq!(refusal_reason(admit_agent(&mut cluster, 1)), Some(Reason::PreconditionFailed), "old key is revoked");
+}
+
+#[test]
+fn group_of_agents_delivers_like_its_members() {
+    for member in ["agents/host-a", "attestors/fleet"] {
+        let mut cluster = cluster_with_two_namespaces();
+        create_fleet_attestor(&mut cluster);
+        admit_agent(&mut cluster, 1).expect("admit agent");
+        cluster.execute(create_group("fleet", &[])).expect("created");
+        cluster.execute(RoleCommand::Grant(binding("groups/fleet deliverer namespaces/default"))).expect("granted");
+        let (name, body) = (EntryName::parse("api").expect("valid name"), body("/ns/default/api", &[]));
+        let body = EntryBody { parent: Parent::AnyAgent, ..body };
+        cluster.execute(EntryCommand::Create { namespace: ns("default"), name: name.clone(), body }).expect("created");
+        let mut check = |command: Command, is_member: bool| {
+            let snapshot = cluster.state.delivery_snapshot(&agent("host-a"));
+            cluster.execute(command).expect("changed");
+            let state = &cluster.state;
+            assert!(matches!(state.delivery_diff(&snapshot), DeliveryDiff::Full), "{member}");
+            let entry = state.entry(&ns("default"), &name).expect("exists");
+            assert_eq!(state.is_delivered(&ns("default"), entry), is_member, "{member}");
+            assert_eq!(state.is_parent(&agent("host-a"), &ns("default"), entry), is_member, "{member}");
+            assert_eq!(state.entries_delivered_by(&agent("host-a")).count(), usize::from(is_member), "{member}");
+            assert_eq!(state.check(), Ok(()));
+        };
+        check(update_group("fleet", &[member], &[]).into(), true);
+        check(update_group("fleet", &[], &[member]).into(), false);
+        check(update_group("fleet", &[member], &[]).into(), true);
+        let removal: Command = match member {
+            "agents/host-a" => AgentCommand::Revoke { name: agent("host-a"), ban: false }.into(),
+            _ => AttestorCommand::Delete { name: AttestorName::parse("fleet").expect("valid name") }.into(),
+        };
+        check(removal, false);
+        assert!(cluster.state.groups().all(|(_, row)| row.members.is_empty()), "{member}");
+    }
+}
+
+#[test]
+fn group_membership_reserves_agent_name_against_attestors() {
+    let mut cluster = cluster_with_two_namespaces();
+    create_fleet_attestor(&mut cluster);
+    cluster.execute(create_group("trusted", &["agents/host-a"])).expect("created");
+    assert_eq!(refusal_reason(admit_agent(&mut cluster, 1)), Some(Reason::AlreadyExists));
 }
 
 #[test]

@@ -1,10 +1,10 @@
 //! Handlers for access control: namespaces, operators, roles and approvals.
 
 pub(crate) mod approvals;
+pub(crate) mod groups;
 pub(crate) mod issuers;
 pub(crate) mod namespaces;
 pub(crate) mod operators;
-pub(crate) mod groups;
 pub(crate) mod policies;
 pub(crate) mod roles;
 pub(crate) mod scim;

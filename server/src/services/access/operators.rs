@@ -65,7 +65,9 @@ impl Mutation for wire::RevokeOperatorRequest {
     fn command(&self, context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
         context.require_etag(
             &self.etag,
-            Command::Operator(OperatorCommand::Revoke { name: check_may_change(context, resource_name::operator(&self.name)?)? }),
+            Command::Operator(OperatorCommand::Revoke {
+                name: check_may_change(context, resource_name::operator(&self.name)?)?,
+            }),
         )
     }
 
@@ -86,7 +88,9 @@ impl Mutation for wire::SuspendOperatorRequest {
     fn command(&self, context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
         context.require_etag(
             &self.etag,
-            Command::Operator(OperatorCommand::Suspend { name: check_may_change(context, resource_name::operator(&self.name)?)? }),
+            Command::Operator(OperatorCommand::Suspend {
+                name: check_may_change(context, resource_name::operator(&self.name)?)?,
+            }),
         )
     }
 
@@ -107,7 +111,9 @@ impl Mutation for wire::ResumeOperatorRequest {
     fn command(&self, context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
         context.require_etag(
             &self.etag,
-            Command::Operator(OperatorCommand::Resume { name: check_may_change(context, resource_name::operator(&self.name)?)? }),
+            Command::Operator(OperatorCommand::Resume {
+                name: check_may_change(context, resource_name::operator(&self.name)?)?,
+            }),
         )
     }
 
@@ -129,7 +135,10 @@ impl Mutation for wire::RenewOperatorRequest {
         let expires = context.state.time().max(clock::now()).after(cluster::parse_enrollment_ttl(self.ttl.as_ref())?);
         context.require_etag(
             &self.etag,
-            Command::Operator(OperatorCommand::Renew { name: check_may_change(context, resource_name::operator(&self.name)?)?, expires }),
+            Command::Operator(OperatorCommand::Renew {
+                name: check_may_change(context, resource_name::operator(&self.name)?)?,
+                expires,
+            }),
         )
     }
 

@@ -74,7 +74,8 @@ impl Query for wire::ListPoliciesRequest {
     }
 
     async fn execute(self, context: &QueryContext<'_>) -> Result<(wire::ListPoliciesResponse, Detail), Refusal> {
-        let (state, namespace): (&State, _) = (&context.state, context.target.containing_namespace());
+        let state: &State = &context.state;
+        let namespace = context.target.containing_namespace();
         if let Some(name) = namespace {
             state.namespace(name).ok_or_else(|| Refusal::not_found("namespace", name))?;
         }
@@ -106,13 +107,17 @@ impl Change {
         let missing = || Refusal::new(Reason::InvalidArgument, "`changes` is missing: list policies to set or delete");
         let wire::PolicyChanges { set, delete } = request.changes.as_ref().ok_or_else(missing)?;
         if set.len().max(delete.len()) > POLICY_SET_FILES_MAX {
-            let text = format!("the cluster and each namespace can have at most {POLICY_SET_FILES_MAX} policies: merge some");
+            let text =
+                format!("the cluster and each namespace can have at most {POLICY_SET_FILES_MAX} policies: merge some");
             return Err(Refusal::new(Reason::LimitExceeded, text));
         }
         let parse = |name: &String| PolicyName::parse(name).map_err(resource_name::invalid_name);
         Ok(Self {
             namespace: parse_parent(&request.parent)?,
-            set: set.iter().map(|(name, text)| parse(name).map(|name| (name, text.clone()))).collect::<Result<_, _>>()?,
+            set: set
+                .iter()
+                .map(|(name, text)| parse(name).map(|name| (name, text.clone())))
+                .collect::<Result<_, _>>()?,
             delete: delete.iter().map(parse).collect::<Result<_, _>>()?,
         })
     }

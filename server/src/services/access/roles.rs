@@ -120,7 +120,9 @@ pub(super) fn check_may_manage_admin(
     is_break_glass: bool,
 ) -> Result<(), Refusal> {
     if is_break_glass {
-        return context.state.check_break_glass_admin(&context.caller.principal, "create or change a break-glass admin");
+        return context
+            .state
+            .check_break_glass_admin(&context.caller.principal, "create or change a break-glass admin");
     }
     if is_admin(context) {
         return Ok(());

@@ -207,7 +207,8 @@ impl Query for wire::WhoAmIRequest {
             Principal::Agent(name) => context.state.agent(name).map(|row| row.expires),
             _ => None,
         };
-        let (state, authentication): (&State, _) = (&context.state, &context.caller.authentication);
+        let state: &State = &context.state;
+        let authentication = &context.caller.authentication;
         let groups = state.groups_of(principal, &authentication.external_groups);
         let bindings = state.active_bindings(principal, &groups, effective_time(state));
         let response = wire::WhoAmIResponse {

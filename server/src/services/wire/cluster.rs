@@ -242,8 +242,18 @@ mod tests {
 
     #[test]
     fn bindings_round_trip() {
-        for (principal, scope) in [("operators/alice", "cluster"), ("spiffe://td/ns/a/b", "namespaces/pay"), ("users/ci/repo:a/b", "namespaces/pay/keys/cards"), ("groups/sre", "namespaces/pay/labels/env=prod,team=a")] {
-            let given = wire::Binding { principal: principal.into(), role: "key-user".into(), scope: scope.into(), expire_time: None };
+        for (principal, scope) in [
+            ("operators/alice", "cluster"),
+            ("spiffe://td/ns/a/b", "namespaces/pay"),
+            ("users/ci/repo:a/b", "namespaces/pay/keys/cards"),
+            ("groups/sre", "namespaces/pay/labels/env=prod,team=a"),
+        ] {
+            let given = wire::Binding {
+                principal: principal.into(),
+                role: "key-user".into(),
+                scope: scope.into(),
+                expire_time: None,
+            };
             assert_eq!(binding(&State::new(), &parse_binding(Some(&given)).expect("parses")), given);
         }
     }
@@ -257,7 +267,12 @@ mod tests {
             ("users/alice", "auditor", "cluster"),
             ("operators/alice", "key-user", "namespaces/pay/labels/"),
         ] {
-            let given = wire::Binding { principal: principal.into(), role: role.into(), scope: scope.into(), expire_time: None };
+            let given = wire::Binding {
+                principal: principal.into(),
+                role: role.into(),
+                scope: scope.into(),
+                expire_time: None,
+            };
             assert_eq!(parse_binding(Some(&given)).map_err(|r| r.reason), Err(Reason::InvalidArgument));
         }
         assert!(parse_binding(None).is_err());

@@ -4,7 +4,10 @@
 use std::collections::BTreeMap;
 
 use types::approvals::{ApprovalKind, change_bytes, signed_bytes};
-use types::limits::{APPROVAL_BYTES_MAX, APPROVAL_BYTES_PER_OPERATOR_MAX, APPROVAL_REQUEST_BYTES_MAX, APPROVAL_TTL, APPROVALS_MAX, APPROVALS_PER_OPERATOR_MAX};
+use types::limits::{
+    APPROVAL_BYTES_MAX, APPROVAL_BYTES_PER_OPERATOR_MAX, APPROVAL_REQUEST_BYTES_MAX, APPROVAL_TTL, APPROVALS_MAX,
+    APPROVALS_PER_OPERATOR_MAX,
+};
 use types::{Action, OperatorName, Principal, Reason, Refusal, Revision, Time};
 
 use crate::model::{ApprovalCommand, ApprovalRules, JoinKind, PendingChange, Reply, Signature};
@@ -172,7 +175,8 @@ fn create_request(ctx: &mut ApplyContext<'_>, action: Action, request: &[u8]) ->
         );
     }
     if request.len() > APPROVAL_REQUEST_BYTES_MAX {
-        let message = format!("a request for approval can be at most {APPROVAL_REQUEST_BYTES_MAX} bytes: split the change");
+        let message =
+            format!("a request for approval can be at most {APPROVAL_REQUEST_BYTES_MAX} bytes: split the change");
         return refuse(Reason::LimitExceeded, message);
     }
     let change_hash = crypto::hash::sha256(&change_bytes(action, request));

@@ -103,7 +103,8 @@ impl State {
 
 /// Removes a member that no longer exists from all groups, so that a later holder of its name inherits nothing.
 pub(crate) fn remove_member(ctx: &mut ApplyContext<'_>, member: &Member) {
-    let groups: BTreeSet<GroupName> = ctx.state.indexes().memberships.get(member).into_iter().flatten().cloned().collect();
+    let groups: BTreeSet<GroupName> =
+        ctx.state.indexes().memberships.get(member).into_iter().flatten().cloned().collect();
     remove_from(ctx, &groups, |other| other == member);
 }
 
@@ -176,7 +177,8 @@ fn write(
     }
     let others = ctx.state.groups().filter(|(other, _)| *other != name).map(|(_, row)| row.members.len());
     if others.sum::<usize>().saturating_add(members.len()) > GROUP_MEMBERSHIPS_MAX {
-        let message = format!("all groups together can list at most {GROUP_MEMBERSHIPS_MAX} members: remove some first");
+        let message =
+            format!("all groups together can list at most {GROUP_MEMBERSHIPS_MAX} members: remove some first");
         return refuse(Reason::LimitExceeded, message);
     }
     let old = ctx.state.group(name).map(|old| (old.members.clone(), old.description.clone()));

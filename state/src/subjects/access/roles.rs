@@ -92,7 +92,8 @@ impl State {
             return Ok(());
         }
         let message = format!(
-            "only a break-glass admin can {operation}: use an operator that has the role `admin` itself, not through a group"
+            "only a break-glass admin can {operation}: use an operator that has the role `admin` itself, not \
+             through a group"
         );
         refuse(Reason::PermissionDenied, message)
     }
@@ -392,7 +393,9 @@ fn check_scope(state: &State, Binding { role, scope, .. }: &Binding) -> Result<(
 
 fn check_expiry(binding: &Binding, expires: Time, now: Time) -> Result<(), Refusal> {
     let message = match (&binding.principal, binding.role) {
-        (_, Role::Deliverer) => "the role `deliverer` cannot expire, because workloads would lose their SVIDs: omit the TTL",
+        (_, Role::Deliverer) => {
+            "the role `deliverer` cannot expire, because workloads would lose their SVIDs: omit the TTL"
+        }
         (Principal::Operator(_), Role::Admin) => {
             "an operator's role `admin` cannot expire: omit the TTL, and limit the operator's enrollment instead"
         }
@@ -408,7 +411,8 @@ fn check_capacity(state: &State, binding: &Binding) -> Result<(), Refusal> {
         && state.indexes().binding_counts.get(namespace).is_some_and(|count| *count >= BINDINGS_PER_NAMESPACE_MAX)
     {
         let message = format!(
-            "namespace `{namespace}` has reached its limit of {BINDINGS_PER_NAMESPACE_MAX} role bindings: revoke some, or              grant roles to groups or by label"
+            "namespace `{namespace}` has reached its limit of {BINDINGS_PER_NAMESPACE_MAX} role bindings: revoke some, \
+             or grant roles to groups or by label"
         );
         return refuse(Reason::LimitExceeded, message);
     }

@@ -65,8 +65,10 @@ pub(crate) fn init(ctx: &mut ApplyContext<'_>, new: &NewCluster) -> HandlerResul
             revision,
         },
     );
-    ctx.state
-        .put_binding(Binding { principal, role: Role::Admin, scope: Scope::Cluster }, RoleGrant { at: now, expires: None, revision });
+    ctx.state.put_binding(
+        Binding { principal, role: Role::Admin, scope: Scope::Cluster },
+        RoleGrant { at: now, expires: None, revision },
+    );
     ctx.state.put_namespace(
         NamespaceName::default_namespace(),
         Namespace::new(*namespace_id, settings, namespace_kek_wrapped.clone(), now, revision),

@@ -2,8 +2,8 @@
 //! is evicted or banned.
 
 use ca::Authority;
+use types::limits::{AGENT_ACK_TIMEOUT, AGENT_INACTIVITY_TIMEOUT, AGENTS_MAX, ENROLLMENT_TTL_MAX, SVID_TTL_MAX};
 use types::{Action, AgentName, Principal, Reason, Refusal, SpkiHash, Time, TokenId};
-use types::limits::{AGENTS_MAX, AGENT_ACK_TIMEOUT, AGENT_INACTIVITY_TIMEOUT, ENROLLMENT_TTL_MAX, SVID_TTL_MAX};
 
 use crate::model::{Admission, Agent, AgentCommand, JoinKind, Reply, RevokedItem};
 use crate::store::State;

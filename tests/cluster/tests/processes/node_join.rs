@@ -102,7 +102,12 @@ async fn tokens_are_invalidated_when_creator_loses_role() {
 
     cluster.grant(&eve, "admin", "cluster").await;
     let token = node_token(&cluster, &eve);
-    let binding = wire::Binding { principal: eve.name().into(), role: "admin".into(), scope: "cluster".into(), expire_time: None };
+    let binding = wire::Binding {
+        principal: eve.name().into(),
+        role: "admin".into(),
+        scope: "cluster".into(),
+        expire_time: None,
+    };
     let request = wire::RevokeRoleRequest { binding: Some(binding), ..Default::default() };
     client.operators().revoke_role(request).await.expect("should revoke the role");
     cluster.grant(&eve, "admin", "cluster").await;

@@ -100,8 +100,12 @@ async fn invalid_entries_and_spiffe_ids_are_rejected() {
     errors.add("malformed selector", client.entries().create(entry("/ns/default/web", &["unix:uid:root"])).await);
     client.entries().create(entry("/ns/default/web", &["unix:uid:0"])).await.expect("registers");
     for principal in ["spiffe://UPPER/ns/default/web", "spiffe://test.chancery", "spiffe://test.chancery/a//b", "web"] {
-        let binding =
-            cluster::Binding { principal: principal.into(), role: "key-user".into(), scope: "cluster".into(), expire_time: None };
+        let binding = cluster::Binding {
+            principal: principal.into(),
+            role: "key-user".into(),
+            scope: "cluster".into(),
+            expire_time: None,
+        };
         let grant = cluster::GrantRoleRequest { binding: Some(binding), ..Default::default() };
         errors.add(&format!("`{principal}`"), client.operators().grant_role(grant).await);
     }

@@ -151,7 +151,12 @@ impl Cluster {
 
     /// Grants a role to an operator. `scope` is `cluster` or `namespaces/{ns}`.
     pub(crate) async fn grant(&self, operator: &Operator, role: &str, scope: &str) {
-        let binding = wire::Binding { principal: operator.name().into(), role: role.into(), scope: scope.into(), expire_time: None };
+        let binding = wire::Binding {
+            principal: operator.name().into(),
+            role: role.into(),
+            scope: scope.into(),
+            expire_time: None,
+        };
         let request = wire::GrantRoleRequest { binding: Some(binding), ..Default::default() };
         self.client().await.operators().grant_role(request).await.expect("grants");
     }

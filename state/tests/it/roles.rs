@@ -1,0 +1,179 @@
+//! Tests of groups, and of the scopes and expiry of role bindings.
+#![expect(clippy::expect_used, reason = "tests should panic if setup fails")]
+
+use std::collections::BTreeSet;
+
+use state::{Command, GroupCommand, OperatorCommand, Reply, RoleCommand};
+use types::limits::{BINDING_TTL_MAX, GROUP_MEMBERS_MAX};
+use types::{
+    Binding, GroupName, Member, Millis, NamespaceName, NodeId, OperatorName, Principal, Reason, Refusal, Role, Scope,
+    SpkiHash, Time,
+};
+
+use crate::common::{Cluster, INIT_TIME, proposal};
+
+const WORKLOAD: &str = "spiffe://example.org/ns/default/api";
+
+/// Parses `PRINCIPAL ROLE SCOPE`.
+pub(crate) fn binding(text: &str) -> Binding {
+    let mut words = text.split(' ');
+    Binding {
+        principal: words.next().and_then(Principal::parse).expect("valid principal"),
+        role: words.next().and_then(Role::parse).expect("valid role"),
+        scope: words.next().and_then(Scope::parse).expect("valid scope"),
+    }
+}
+
+pub(crate) fn create_group(name: &str, members: &[&str]) -> GroupCommand {
+    GroupCommand::Create { name: group(name), members: parse_members(members), description: String::new() }
+}
+
+pub(crate) fn update_group(name: &str, add: &[&str], remove: &[&str]) -> GroupCommand {
+    let (add, remove) = (parse_members(add), parse_members(remove));
+    GroupCommand::Update { name: group(name), add, remove, description: None }
+}
+
+fn group(name: &str) -> GroupName {
+    GroupName::parse(name).expect("valid name")
+}
+
+fn parse_members(members: &[&str]) -> BTreeSet<Member> {
+    members.iter().map(|member| Member::parse(member).expect("valid member")).collect()
+}
+
+fn enroll(cluster: &mut Cluster, name: &str, key: u8) {
+    let (name, expires) = (OperatorName::parse(name).expect("valid name"), INIT_TIME.after(Millis::from_days(1)));
+    cluster.execute(OperatorCommand::Enroll { name, spki: SpkiHash([key; 32]), expires }).expect("enrolled");
+}
+
+fn roles_at(cluster: &Cluster, principal: &str, now: Time) -> Vec<Role> {
+    let principal = Principal::parse(principal).expect("valid principal");
+    let groups = cluster.state.groups_of(&principal, &BTreeSet::new());
+    cluster.state.active_bindings(&principal, &groups, now).into_iter().map(|binding| binding.role).collect()
+}
+
+fn reason(result: Result<Reply, Refusal>) -> Option<Reason> {
+    result.err().map(|refusal| refusal.reason)
+}
+
+#[test]
+fn invalid_grants_are_refused() {
+    let mut cluster = Cluster::initialized();
+    let (invalid, missing, hour) = (Some(Reason::InvalidArgument), Some(Reason::NotFound), Some(Millis::from_hours(1)));
+    let too_long = Some(Millis(2 * BINDING_TTL_MAX.0));
+    for (text, ttl, expected) in [
+        ("operators/root key-decrypter namespaces/default/labels/env=prod", hour, None),
+        ("operators/root entry-admin namespaces/default/labels/env=prod", None, None),
+        ("operators/root auditor namespaces/default/labels/env=prod", None, invalid),
+        ("operators/root policy-admin namespaces/default/keys/cards", None, invalid),
+        ("operators/root entry-admin namespaces/default/keys/cards", None, invalid),
+        ("operators/root key-user namespaces/default/keys/cards", None, missing),
+        ("operators/root admin namespaces/default", None, invalid),
+        ("operators/root admin cluster", hour, invalid),
+        ("operators/root auditor cluster", too_long, Some(Reason::LimitExceeded)),
+        ("agents/edge deliverer namespaces/default", hour, invalid),
+        ("agents/edge deliverer namespaces/default/labels/env=prod", None, invalid),
+        ("spiffe://example.org/ns/default/api admin cluster", None, invalid),
+        ("groups/sre auditor cluster", None, missing),
+        ("users/corp/alice auditor cluster", None, missing),
+        ("issuers/corp auditor cluster", None, invalid),
+    ] {
+        let command = match ttl {
+            None => RoleCommand::Grant(binding(text)),
+            Some(ttl) => RoleCommand::GrantUntil(binding(text), INIT_TIME.after(ttl)),
+        };
+        assert_eq!(reason(cluster.execute(command)), expected, "{text}");
+    }
+    assert_eq!(cluster.state.check(), Ok(()));
+}
+
+#[test]
+fn expired_binding_is_ignored_and_then_pruned() {
+    let mut cluster = Cluster::initialized();
+    let grant = binding(&format!("{WORKLOAD} key-user namespaces/default"));
+    let (early, late) = (INIT_TIME.after(Millis::from_secs(60)), INIT_TIME.after(Millis::from_secs(120)));
+    let prune = |cluster: &mut Cluster| {
+        let command = Command::Role(RoleCommand::Prune(grant.clone()));
+        reason(cluster.propose(proposal(Principal::Node(NodeId(1)), command)).reply)
+    };
+    cluster.execute(RoleCommand::GrantUntil(grant.clone(), early)).expect("granted");
+    cluster.execute(RoleCommand::Grant(grant.clone())).expect("made permanent");
+    assert_eq!(roles_at(&cluster, WORKLOAD, late), [Role::KeyUser]);
+    let limit = Command::Role(RoleCommand::GrantUntil(grant.clone(), late));
+    assert!(limit.requires_fence(), "an earlier expiry takes access away");
+    cluster.execute(limit).expect("limited again");
+
+    cluster.advance_to(early);
+    assert_eq!((roles_at(&cluster, WORKLOAD, early), prune(&mut cluster)), (vec![Role::KeyUser], Some(Reason::NotDue)));
+    assert!(roles_at(&cluster, WORKLOAD, late).is_empty());
+    let namespace = NamespaceName::default_namespace();
+    let listed = |now| cluster.state.unexpired_bindings(Some(&namespace), None, 10, now).items;
+    assert_eq!((listed(early), listed(late)), (vec![&grant], vec![]));
+
+    cluster.advance_to(late);
+    assert_eq!(cluster.state.bindings_due(late).collect::<Vec<_>>(), [&grant]);
+    assert_eq!((prune(&mut cluster), cluster.state.role_grant(&grant)), (None, None));
+    assert_eq!(cluster.state.check(), Ok(()));
+}
+
+#[test]
+fn members_get_only_the_roles_that_they_can_hold() {
+    let mut cluster = Cluster::initialized();
+    enroll(&mut cluster, "alice", 20);
+    cluster.execute(create_group("all", &["operators/alice", "agents/edge", WORKLOAD])).expect("created");
+    for role in ["admin", "auditor", "deliverer"] {
+        cluster.execute(RoleCommand::Grant(binding(&format!("groups/all {role} cluster")))).expect("granted");
+    }
+    assert_eq!(roles_at(&cluster, "operators/alice", INIT_TIME), [Role::Admin, Role::Auditor]);
+    assert_eq!(roles_at(&cluster, WORKLOAD, INIT_TIME), [Role::Auditor]);
+    assert_eq!(roles_at(&cluster, "agents/edge", INIT_TIME), [Role::Deliverer]);
+    let last_admin = cluster.execute(RoleCommand::Revoke(binding("operators/root admin cluster")));
+    assert_eq!(reason(last_admin), Some(Reason::PreconditionFailed), "a group's admin is not a break-glass admin");
+
+    let before = cluster.state.global_revision();
+    cluster.execute(update_group("all", &[], &[WORKLOAD])).expect("removed");
+    assert!(roles_at(&cluster, WORKLOAD, INIT_TIME).is_empty() && cluster.state.global_revision() > before);
+    assert_eq!(cluster.state.check(), Ok(()));
+}
+
+#[test]
+fn reused_names_inherit_nothing() {
+    let mut cluster = Cluster::initialized();
+    enroll(&mut cluster, "alice", 20);
+    cluster.execute(create_group("sre", &["operators/alice", WORKLOAD])).expect("created");
+    cluster.execute(RoleCommand::Grant(binding("groups/sre auditor namespaces/default"))).expect("granted");
+    let name = OperatorName::parse("alice").expect("valid name");
+    cluster.execute(OperatorCommand::Revoke { name }).expect("revoked");
+    enroll(&mut cluster, "alice", 21);
+    assert!(roles_at(&cluster, "operators/alice", INIT_TIME).is_empty());
+
+    assert_eq!(roles_at(&cluster, WORKLOAD, INIT_TIME), [Role::Auditor]);
+    cluster.execute(GroupCommand::Delete { name: group("sre") }).expect("deleted");
+    cluster.execute(create_group("sre", &[WORKLOAD])).expect("created again");
+    assert!(roles_at(&cluster, WORKLOAD, INIT_TIME).is_empty());
+    assert_eq!(cluster.state.check(), Ok(()));
+}
+
+#[test]
+fn invalid_group_changes_are_refused() {
+    let mut cluster = Cluster::initialized();
+    cluster.execute(create_group("sre", &[WORKLOAD])).expect("created");
+    let many: Vec<String> = (0..GROUP_MEMBERS_MAX).map(|number| format!("agents/a{number}")).collect();
+    let many: Vec<&str> = many.iter().map(String::as_str).collect();
+    let members = [Member::Principal(Principal::Group(group("sre")))].into();
+    for (command, expected) in [
+        (create_group("sre", &[]), Reason::AlreadyExists),
+        (GroupCommand::Create { name: group("nested"), members, description: String::new() }, Reason::InvalidArgument),
+        (update_group("other", &[WORKLOAD], &[]), Reason::NotFound),
+        (update_group("sre", &["operators/nobody"], &[]), Reason::NotFound),
+        (update_group("sre", &["issuers/corp/groups/SRE"], &[]), Reason::NotFound),
+        (update_group("sre", &["attestors/fleet"], &[]), Reason::NotFound),
+        (update_group("sre", &["spiffe://other.org/ns/default/api"], &[]), Reason::InvalidArgument),
+        (update_group("sre", &[], &["operators/root"]), Reason::NotFound),
+        (update_group("sre", &[WORKLOAD], &[WORKLOAD]), Reason::InvalidArgument),
+        (update_group("sre", &many, &[]), Reason::LimitExceeded),
+    ] {
+        assert_eq!(reason(cluster.execute(command.clone())), Some(expected), "{command:?}");
+    }
+    assert_eq!(cluster.state.group(&group("sre")).map(|row| row.members.len()), Some(1));
+}

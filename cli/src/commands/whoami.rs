@@ -2,11 +2,12 @@
 
 use chancery_client::proto::cluster::v1::WhoAmIRequest;
 use serde::Serialize;
+use types::Time;
 
 use crate::commands::role::BindingView;
 use crate::context::Context;
 use crate::failure::Failure;
-use crate::input::values::{format_date, from_wire_time, short_name};
+use crate::input::values::{format_date, format_minute, from_wire_time, short_name};
 use crate::output::fields::rfc3339;
 use crate::output::{Show, printable};
 
@@ -20,15 +21,20 @@ struct WhoAmIView {
     mfa: bool,
     expire_time: Option<String>,
     #[serde(skip)]
-    expires: String,
+    expires: Option<Time>,
 }
 
 impl Show for WhoAmIView {
     fn text(&self) -> String {
         let roles: Vec<String> = self.bindings.iter().map(|binding| format_role(binding, &self.principal)).collect();
         let roles = if roles.is_empty() { "none".to_owned() } else { roles.join(", ") };
-        let expires =
-            if self.expires.is_empty() { String::new() } else { format!("   enrolled until {}", self.expires) };
+        let expires = match self.expires {
+            None => String::new(),
+            Some(time) if self.credential == "key" && !self.is_token => {
+                format!("   enrolled until {}", format_date(time))
+            }
+            Some(time) => format!("   valid until {}", format_minute(time)),
+        };
         let mut lines = vec![format!("{}   role {roles}{expires}", self.principal)];
         if !self.groups.is_empty() {
             let groups: Vec<&str> = self.groups.iter().map(|name| short_name(name)).collect();
@@ -58,7 +64,7 @@ pub(crate) async fn run(context: &Context) -> Result<(), Failure> {
         is_token: response.is_token,
         mfa: response.mfa,
         expire_time: rfc3339(response.expire_time.as_ref()),
-        expires: response.expire_time.as_ref().map(|time| format_date(from_wire_time(time))).unwrap_or_default(),
+        expires: response.expire_time.as_ref().map(from_wire_time),
     })
 }
 

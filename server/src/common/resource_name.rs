@@ -1,8 +1,11 @@
 //! Parses resource names (AIP-122) into validated parts.
 
 use ca::Parent;
-use types::{AgentName, AliasName, AttestorName, EntryName, GroupName, IssuerName, KeyName, NamespaceName, OperatorName, Reason, Refusal, SpkiHash};
 use types::name::NameError;
+use types::{
+    AgentName, AliasName, AttestorName, EntryName, GroupName, IssuerName, KeyName, NamespaceName, OperatorName, Reason,
+    Refusal, SpkiHash,
+};
 
 fn malformed(given: &str, shape: &str) -> Refusal {
     let given: String = given.chars().take(200).collect();

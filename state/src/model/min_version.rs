@@ -4,7 +4,12 @@ use kms::Algorithm;
 use types::Role;
 use types::approvals::ApprovalKind;
 
-use super::{AccessTokenCommand, AgentCommand, AliasCommand, ApiTlsCommand, ApprovalCommand, AttestorCommand, AuditCommand, AuthorityCommand, ClusterCommand, Command, EntryCommand, FederationCommand, GroupCommand, IssuerCommand, JoinTokenCommand, KeyCommand, NamespaceCommand, NodeCommand, OperatorCommand, PeerUnsealCommand, PolicyCommand, PostureCommand, RevocationAction, RoleCommand, RootKeyCommand, ScimCommand, SignalCommand, UsageCommand};
+use super::{
+    AccessTokenCommand, AgentCommand, AliasCommand, ApiTlsCommand, ApprovalCommand, AttestorCommand, AuditCommand,
+    AuthorityCommand, ClusterCommand, Command, EntryCommand, FederationCommand, GroupCommand, IssuerCommand,
+    JoinTokenCommand, KeyCommand, NamespaceCommand, NodeCommand, OperatorCommand, PeerUnsealCommand, PolicyCommand,
+    PostureCommand, RevocationAction, RoleCommand, RootKeyCommand, ScimCommand, SignalCommand, UsageCommand,
+};
 
 impl Command {
     /// Returns the lowest cluster version at which every node understands this command.

@@ -4,19 +4,19 @@ use std::collections::BTreeMap;
 
 use audit::Detail;
 use proto::cluster::v1 as wire;
-use state::{ApprovalCommand, Command, Reply, State};
 use state::rows::PendingChange;
-use types::{Action, Reason, Refusal, Revision};
+use state::{ApprovalCommand, Command, Reply, State};
 use types::approvals::ApprovalKind;
+use types::{Action, Reason, Refusal, Revision};
 
 use crate::common::clock;
 use crate::common::etag::etag;
 use crate::node::unsealed::{StateView, effective_time};
 use crate::pipeline::authn::Caller;
-use crate::pipeline::{mutation, query};
 use crate::pipeline::mutation::Mutation;
 use crate::pipeline::query::Query;
 use crate::pipeline::target::Target;
+use crate::pipeline::{mutation, query};
 use crate::services::filter::list_page;
 use crate::services::macros::request_fields;
 use crate::services::wire::page;

@@ -13,8 +13,8 @@ use chancery_client::join_token::{JoinToken, TokenKind};
 use futures::future::join_all;
 use proto::cluster::v1 as wire;
 use proto::member::v1 as member;
-use state::{Command, JoinKind, JoinTokenCommand, NodeCommand, NodeInfo, Reply, State};
 use state::rows::Node as Row;
+use state::{Command, JoinKind, JoinTokenCommand, NodeCommand, NodeInfo, Reply, State};
 use types::{Action, AgentName, NodeId, Principal, Reason, Refusal, TokenId, limits};
 
 use super::cluster::join_tokens::choose_seal;
@@ -25,10 +25,10 @@ use crate::common::resource_name;
 use crate::node::peers::hello;
 use crate::node::unsealed::{StateView, effective_time};
 use crate::pipeline::authn::{Caller, Credentials};
-use crate::pipeline::{mutation, query};
 use crate::pipeline::mutation::Mutation;
 use crate::pipeline::query::{Consistency, Query};
 use crate::pipeline::target::Target;
+use crate::pipeline::{mutation, query};
 use crate::services::wire::{cluster, time};
 
 impl Mutation for wire::CreateJoinTokenRequest {

@@ -24,7 +24,13 @@ pub(crate) struct Http<'a> {
 }
 
 impl Http<'_> {
-    async fn send(self, method: &str, path: &str, headers: &[(&str, &str)], body: Vec<u8>) -> Response<Value> {
+    pub(crate) async fn send(
+        self,
+        method: &str,
+        path: &str,
+        headers: &[(&str, &str)],
+        body: Vec<u8>,
+    ) -> Response<Value> {
         let io = TokioIo::new(self.cluster.connect_tls(self.node, self.protocol, self.has_certificate).await);
         let request = Request::builder().method(method).uri(format!("https://node{path}"));
         let request = headers.iter().fold(request, |request, (name, value)| request.header(*name, *value));
@@ -40,7 +46,8 @@ impl Http<'_> {
         };
         let (head, body) = response.expect("responds").into_parts();
         let body = body.collect().await.expect("complete body").to_bytes();
-        Response::from_parts(head, serde_json::from_slice(&body).expect("the body is JSON"))
+        let body = if body.is_empty() { Value::Null } else { serde_json::from_slice(&body).expect("the body is JSON") };
+        Response::from_parts(head, body)
     }
 
     pub(crate) async fn post(self, path: &str, body: Value) -> Response<Value> {

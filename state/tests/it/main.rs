@@ -20,6 +20,8 @@ mod restore;
 mod roles;
 mod root_keys;
 mod scheduled_destruction;
+mod scim;
+mod signals;
 mod snapshot;
 mod stored_types;
 mod tenants;

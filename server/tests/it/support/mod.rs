@@ -40,6 +40,7 @@ pub(crate) struct ClusterOptions {
     pub(crate) web: Option<WebSettings>,
     pub(crate) archive: Option<ArchiveSettings>,
     pub(crate) sinks: Vec<SinkSettings>,
+    pub(crate) signals: server::config::SignalSettings,
     /// Changes the resolved audit settings, which allows values below the limits of the configuration file.
     pub(crate) configure_audit: fn(&mut AuditConfig),
 }
@@ -55,6 +56,7 @@ impl Default for ClusterOptions {
             web: None,
             archive: None,
             sinks: Vec::new(),
+            signals: Default::default(),
             configure_audit: |_| {},
         }
     }
@@ -108,7 +110,8 @@ impl Cluster {
     }
 
     async fn bootstrap(dir: tempfile::TempDir, options: ClusterOptions, journal_dir: Option<&Path>) -> Self {
-        let ClusterOptions { size, seal, backup, trust_domain, web, archive, sinks, configure_audit } = options;
+        let ClusterOptions { size, seal, backup, trust_domain, web, archive, sinks, signals, configure_audit } =
+            options;
         let signer = P256Signer::generate();
         let operator = Identity::self_signed(&signer, "operators/root", now()).expect("build client identity");
         let node = |n: usize| {
@@ -119,6 +122,7 @@ impl Cluster {
             node.web = web.clone();
             node.archive = archive.clone();
             node.sinks = sinks.clone();
+            node.signals = signals.clone();
             node.configure_audit = configure_audit;
             node.journal = journal_dir.map(|dir| dir.join(format!("{n}.journal")));
             node

@@ -20,6 +20,7 @@ pub(super) struct Node {
     pub(super) web: Option<WebSettings>,
     pub(super) archive: Option<ArchiveSettings>,
     pub(super) sinks: Vec<SinkSettings>,
+    pub(super) signals: server::config::SignalSettings,
     pub(super) configure_audit: fn(&mut AuditConfig),
     /// Whether the node joins as a learner.
     pub(super) learner: bool,
@@ -52,6 +53,7 @@ impl Node {
             web: None,
             archive: None,
             sinks: Vec::new(),
+            signals: Default::default(),
             configure_audit: |_| {},
             learner: false,
             peer_ip,
@@ -83,6 +85,7 @@ impl Node {
         settings.audit.reserve_bytes = Some(1024 * 1024);
         settings.audit.archive = self.archive.clone();
         settings.audit.sinks = self.sinks.clone();
+        settings.signals = self.signals.clone();
         settings.backup = self.backup.clone();
         settings.journal.file = self.journal.clone();
         if let Some(web) = &self.web {

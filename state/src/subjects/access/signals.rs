@@ -21,6 +21,8 @@ use crate::subjects::values::Values;
 
 /// Maximum number of rows that one entry removes.
 const REMOVED_PER_ENTRY: usize = 1_000;
+/// Unit tests fill the table, which must not take long.
+const ROWS_MAX: u64 = if cfg!(test) { 3 } else { SIGNAL_ROWS_MAX };
 /// Number of event IDs that a row remembers.
 const RECENT_EVENTS_MAX: usize = 8;
 
@@ -103,13 +105,13 @@ pub(super) fn reactivate(ctx: &mut ApplyContext<'_>, issuer: &IssuerName, identi
 /// needed. Changes nothing if it fails, so call it as a handler's last check.
 pub(super) fn require_room(ctx: &mut ApplyContext<'_>, issuer: Option<&IssuerName>) -> Result<(), Refusal> {
     let count = ctx.state.indexes().scim.signal_counts.get(&issuer.cloned()).copied().unwrap_or_default();
-    if count < SIGNAL_ROWS_MAX {
+    if count < ROWS_MAX {
         return Ok(());
     }
     let oldest = ctx.state.removable_signals(|key, _| issuer_of(key) == issuer);
     if oldest.is_empty() {
         let message = format!(
-            "{SIGNAL_ROWS_MAX} identifiers already have a risk level, a device status or a deactivation: lower the \
+            "{ROWS_MAX} identifiers already have a risk level, a device status or a deactivation: lower the \
              levels that `chancery risk list` shows, or delete deactivated users"
         );
         return refuse(Reason::LimitExceeded, message);
@@ -362,4 +364,40 @@ fn values(row: &Signals) -> Values {
         .text("risk", row.risk.as_str())
         .list("device_compliant", row.device_compliant)
         .list("sessions_revoked_at", row.sessions_revoked_at)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_full_table_never_loses_a_revocation() {
+        let (mut state, issuer) = (State::new(), IssuerName::parse("corp").expect("valid name"));
+        let key = |name: &str| Signals::key(&issuer, name).expect("valid name");
+        let mut ctx = ApplyContext {
+            state: &mut state,
+            actor: &Principal::Issuer(issuer.clone()),
+            now: Time(9_000),
+            leader_time: Time(9_000),
+            revision: Revision(1),
+            effects: Vec::new(),
+            detail: audit::Detail::new(),
+        };
+        let (revoke, raise) = (SignalChange::RevokeSessions, SignalChange::Risk(RiskLevel::High));
+        for (name, time, change, expected, revoked_at) in [
+            ("a", 1_000, revoke, Ok("applied"), Some(1_000)),
+            ("b", 2_000, raise, Ok("applied"), None),
+            ("c", 3_000, raise, Ok("applied"), None),
+            // Takes the place of `a`, whose revocation then applies to everyone.
+            ("d", 4_000, raise, Ok("applied"), Some(1_000)),
+            ("e", 5_000, raise, Err(Reason::LimitExceeded), Some(1_000)),
+            ("f", 6_000, revoke, Ok("applied_to_all_users"), Some(6_000)),
+        ] {
+            let (id, kind, subjects) = (name.to_owned(), String::new(), [key(name)].into());
+            let event = SecurityEvent { id, kind, time: Time(time), subjects, change: Some(change) };
+            let result = apply_event(&mut ctx, &issuer, &event, change).map_err(|refusal| refusal.reason);
+            let signals = ctx.state.signals_of(&key(name), &Authentication::default());
+            assert_eq!((result, signals.sessions_revoked_at), (expected, revoked_at.map(Time)), "{name}");
+        }
+    }
 }

@@ -30,6 +30,10 @@ impl Mutation for wire::ReceiveSecurityEventRequest {
         Ok(Caller::for_issuer(issuer, credentials))
     }
 
+    fn jwt(&self) -> Option<&str> {
+        Some(&self.token)
+    }
+
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
         parse_issuer(&self.issuer).map(Target::Issuer)
     }

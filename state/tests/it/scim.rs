@@ -1,0 +1,138 @@
+//! Tests of provisioned users and groups: which credentials a change ends, and which groups a user has.
+#![expect(clippy::expect_used, reason = "tests should panic if setup fails")]
+
+use std::collections::BTreeSet;
+
+use state::{Command, ScimAttribute, ScimCommand, ScimGroupChange, ScimUserChange, SignalCommand};
+use types::limits::SIGNAL_RETENTION;
+use types::{Millis, NodeId, Principal, Reason, Refusal, UserId};
+
+use crate::common::{Cluster, INIT_TIME, proposal};
+use crate::signals::{at, cluster_with_issuer, corp, jump_to, rejection, send};
+
+fn create(cluster: &mut Cluster, id: &str, name: &str, external_id: &str) -> Result<(), Refusal> {
+    let (user_name, external_id) = (Some(name.to_owned()), Some(external_id.to_owned()));
+    let change = ScimUserChange { user_name, external_id, ..ScimUserChange::default() };
+    send(cluster, 0, ScimCommand::CreateUser { issuer: corp(), id: id.to_owned(), change })
+}
+
+fn update(id: &str, name: Option<&str>, active: Option<bool>) -> ScimCommand {
+    let change = ScimUserChange { user_name: name.map(str::to_owned), active, ..ScimUserChange::default() };
+    ScimCommand::UpdateUser { issuer: corp(), id: id.to_owned(), change }
+}
+
+fn delete(id: &str) -> ScimCommand {
+    ScimCommand::DeleteUser { issuer: corp(), id: id.to_owned() }
+}
+
+fn create_group(add: BTreeSet<String>) -> ScimCommand {
+    let change = ScimGroupChange { display_name: Some("Engineering".into()), add, ..ScimGroupChange::default() };
+    ScimCommand::CreateGroup { issuer: corp(), id: "g".into(), change }
+}
+
+fn remove_member(id: &str) -> ScimCommand {
+    let change = ScimGroupChange { remove: [id.to_owned()].into(), ..ScimGroupChange::default() };
+    ScimCommand::UpdateGroup { issuer: corp(), id: "g".into(), change }
+}
+
+fn is_engineer(cluster: &Cluster, name: &str) -> bool {
+    cluster.state.scim_groups_of(&UserId::new(corp(), name).expect("valid name")).contains("Engineering")
+}
+
+#[test]
+fn reactivation_revives_no_earlier_credential() {
+    let mut cluster = cluster_with_issuer();
+    create(&mut cluster, "1", "Alice", "sub-1").expect("created");
+    assert_eq!(rejection(&cluster, "alice", "x", 0), None);
+    let revision = cluster.state.global_revision();
+
+    send(&mut cluster, 10, update("1", None, Some(false))).expect("deactivated");
+    assert!(cluster.state.global_revision() > revision);
+    assert_eq!(rejection(&cluster, "ALICE", "x", 99), Some("deactivated"));
+    assert_eq!(rejection(&cluster, "another-name", "sub-1", 99), Some("deactivated"));
+    assert_eq!(rejection(&cluster, "bob", "sub-2", 0), None);
+
+    send(&mut cluster, 20, update("1", None, Some(true))).expect("reactivated");
+    for (authenticated, expected) in [(5, Some("session_revoked")), (15, Some("session_revoked")), (20, None)] {
+        assert_eq!(rejection(&cluster, "alice", "sub-1", authenticated), expected, "{authenticated}");
+    }
+    cluster.state.check().expect("consistent");
+}
+
+#[test]
+fn rename_blocks_the_old_name_and_its_sessions() {
+    let mut cluster = cluster_with_issuer();
+    create(&mut cluster, "1", "alice", "").expect("created");
+    assert_eq!(create(&mut cluster, "2", "ALICE", "").map_err(|refusal| refusal.reason), Err(Reason::AlreadyExists));
+    send(&mut cluster, 10, update("1", Some("alicia"), None)).expect("renamed");
+    assert_eq!(rejection(&cluster, "alice", "x", 99), Some("deactivated"));
+    assert_eq!(rejection(&cluster, "alicia", "x", 11), None);
+
+    create(&mut cluster, "2", "alice", "").expect("the name is free");
+    assert_eq!(rejection(&cluster, "alice", "x", 5), Some("session_revoked"));
+    assert_eq!(rejection(&cluster, "alice", "x", 11), None);
+}
+
+#[test]
+fn an_external_id_neither_blocks_nor_unblocks_another_user() {
+    let mut cluster = cluster_with_issuer();
+    create(&mut cluster, "1", "alice", "").expect("created");
+    create(&mut cluster, "2", "bob", "alice").expect("created");
+    send(&mut cluster, 10, update("2", None, Some(false))).expect("deactivated");
+    assert_eq!(rejection(&cluster, "alice", "x", 0), None);
+    send(&mut cluster, 10, update("1", None, Some(false))).expect("deactivated");
+    send(&mut cluster, 20, update("2", None, Some(true))).expect("reactivated");
+    assert_eq!(rejection(&cluster, "alice", "x", 99), Some("deactivated"));
+}
+
+#[test]
+fn only_a_deleted_name_expires() {
+    let mut cluster = cluster_with_issuer();
+    create(&mut cluster, "1", "alice", "").expect("created");
+    create(&mut cluster, "2", "bob", "").expect("created");
+    send(&mut cluster, 10, delete("1")).expect("deleted");
+    send(&mut cluster, 10, update("2", None, Some(false))).expect("deactivated");
+    assert!(!cluster.state.signals_due());
+
+    jump_to(&mut cluster, at(0).after(SIGNAL_RETENTION).after(Millis::from_days(1)));
+    cluster.propose(proposal(Principal::Node(NodeId(1)), SignalCommand::Prune.into())).reply.expect("pruned");
+    assert_eq!(rejection(&cluster, "alice", "x", 11), None);
+    assert_eq!(rejection(&cluster, "alice", "x", 5), Some("session_revoked"));
+    assert_eq!(rejection(&cluster, "bob", "x", 11), Some("deactivated"));
+    cluster.state.check().expect("consistent");
+}
+
+#[test]
+fn a_group_of_ten_thousand_loses_removed_and_deleted_members() {
+    let mut cluster = cluster_with_issuer();
+    let ids: BTreeSet<String> = (0..10_000).map(|number| number.to_string()).collect();
+    for id in &ids {
+        create(&mut cluster, id, &format!("u{id}"), "").expect("created");
+    }
+    send(&mut cluster, 0, create_group(ids)).expect("created");
+    send(&mut cluster, 0, remove_member("1")).expect("removed");
+    send(&mut cluster, 0, delete("2")).expect("deleted");
+    assert_eq!(["U0", "u1", "u2"].map(|name| is_engineer(&cluster, name)), [true, false, false]);
+    assert_eq!(cluster.state.scim_ids(&corp(), ScimAttribute::UserGroup, "g").count(), 9_998);
+}
+
+#[test]
+fn only_the_issuer_changes_its_users() {
+    let mut cluster = cluster_with_issuer();
+    create(&mut cluster, "1", "alice", "").expect("created");
+    let other = Principal::parse("issuers/other").expect("valid principal");
+    for reply in [cluster.execute(delete("1")), cluster.propose(proposal(other, delete("1").into())).reply] {
+        assert_eq!(reply.map_err(|refusal| refusal.reason), Err(Reason::PermissionDenied));
+    }
+    assert_eq!(cluster.state.scim_user(&corp(), "1").map(|user| user.created), Some(INIT_TIME));
+}
+
+#[test]
+fn changes_that_end_access_are_fenced_and_work_on_a_full_disk() {
+    let delete_group = ScimCommand::DeleteGroup { issuer: corp(), id: "g".into() };
+    for command in [update("1", None, Some(false)), delete("1"), remove_member("1"), delete_group] {
+        let command = Command::Scim(command);
+        assert!(command.requires_fence() && !command.grows_state(), "{command:?}");
+    }
+    assert!(Command::Scim(create_group(BTreeSet::new())).grows_state());
+}

@@ -36,8 +36,8 @@ use crate::pipeline::security_event::verify_event;
 const EVENTS_MAX: usize = 100;
 const RESPONSE_BYTES_MAX: usize = (EVENTS_MAX + 1) * SECURITY_EVENT_BYTES_MAX;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long to leave a refused event unacknowledged, in case the issuer's keys or settings are updated. After that it is
-/// reported as an error, so that it does not hold up the stream.
+/// How long to leave a refused event unacknowledged, in case the issuer's keys or settings are updated. After that
+/// it is reported as an error, so that it does not hold up the stream.
 const RETRY_PERIOD: Duration = Duration::from_secs(3_600);
 /// The lifetime of an access token whose response states none, and the longest that is used.
 const TOKEN_SECONDS_MAX: u64 = 600;

@@ -1,5 +1,5 @@
-//! The documents that describe the endpoint (RFC 7644 §4). They are the same for every issuer, whether or not it exists,
-//! so they need no authentication.
+//! The documents that describe the endpoint (RFC 7644 §4). They are the same for every issuer, whether or not it
+//! exists, so they need no authentication.
 
 use serde_json::{Value, json};
 use types::limits::PAGE_SIZE_MAX;

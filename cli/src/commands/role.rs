@@ -170,8 +170,8 @@ async fn revoke(args: RoleArgs, context: &Context) -> Result<(), Failure> {
     };
     let result = context.client().await?.operators().revoke_role(request).await;
     let hint = format!(
-        "chancery role list; no role was revoked in {}; for another scope, pass --namespace, --key, --selector or \
-         --cluster-wide",
+        "chancery role list; no role was revoked in {}; for another scope, pass --namespace NAME, --key, --selector \
+         or --cluster-wide",
         binding.scope
     );
     result.map_err(|error| Failure::from(error).hint_for(Reason::NotFound, hint))?;

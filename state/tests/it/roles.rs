@@ -3,11 +3,12 @@
 
 use std::collections::BTreeSet;
 
-use state::{Command, GroupCommand, OperatorCommand, Reply, RoleCommand};
+use ca::issuer::TrustedIssuer;
+use state::{Command, GroupCommand, IssuerCommand, OperatorCommand, Reply, RoleCommand};
 use types::limits::{BINDING_TTL_MAX, GROUP_MEMBERS_MAX};
 use types::{
-    Binding, GroupName, Member, Millis, NamespaceName, NodeId, OperatorName, Principal, Reason, Refusal, Role, Scope,
-    SpkiHash, Time,
+    Binding, GroupName, IssuerName, Member, Millis, NamespaceName, NodeId, OperatorName, Principal, Reason, Refusal,
+    Role, Scope, SpkiHash, Time,
 };
 
 use crate::common::{Cluster, INIT_TIME, proposal};
@@ -151,6 +152,36 @@ fn reused_names_inherit_nothing() {
     cluster.execute(GroupCommand::Delete { name: group("sre") }).expect("deleted");
     cluster.execute(create_group("sre", &[WORKLOAD])).expect("created again");
     assert!(roles_at(&cluster, WORKLOAD, INIT_TIME).is_empty());
+    assert_eq!(cluster.state.check(), Ok(()));
+}
+
+#[test]
+fn mapped_groups_belong_to_one_issuer_and_end_with_it() {
+    let mut cluster = Cluster::initialized();
+    let set_issuer = |name: &str| {
+        let issuer =
+            TrustedIssuer { uses_discovery: true, ..TrustedIssuer::new(&format!("https://{name}.example"), "") };
+        IssuerCommand::Set { name: IssuerName::parse(name).expect("valid name"), issuer: Box::new(issuer) }
+    };
+    let is_admin = |cluster: &Cluster, user: &str, claim: &str| {
+        let user = Principal::parse(user).expect("valid principal");
+        cluster.state.holds_admin(&user, &BTreeSet::from([claim.to_owned()]), INIT_TIME)
+    };
+    cluster.execute(set_issuer("corp")).expect("set");
+    cluster.execute(set_issuer("ci")).expect("set");
+    let members = ["issuers/corp/groups/SRE", "users/corp/bob", "users/ci/deploy"];
+    cluster.execute(create_group("sre", &members)).expect("created");
+    for text in ["groups/sre admin cluster", "users/corp/carol admin cluster"] {
+        cluster.execute(RoleCommand::Grant(binding(text))).expect("granted");
+    }
+    let admins = [("users/corp/alice", "SRE"), ("users/corp/bob", "Sales"), ("users/corp/carol", "Sales")];
+    assert_eq!(admins.map(|(user, claim)| is_admin(&cluster, user, claim)), [true; 3]);
+    assert!(!is_admin(&cluster, "users/corp/alice", "Sales") && !is_admin(&cluster, "users/ci/alice", "SRE"));
+
+    cluster.execute(IssuerCommand::Delete { name: IssuerName::parse("corp").expect("valid name") }).expect("deleted");
+    cluster.execute(set_issuer("corp")).expect("set again");
+    assert_eq!(admins.map(|(user, claim)| is_admin(&cluster, user, claim)), [false; 3]);
+    assert!(is_admin(&cluster, "users/ci/deploy", "Sales"), "another issuer's users are not affected");
     assert_eq!(cluster.state.check(), Ok(()));
 }
 

@@ -1,7 +1,9 @@
 //! Entry points for `fuzz/`, covering input from unprivileged processes, the kubelet and the cluster.
 
+use proto::access::v1::WatchMeshResponse;
 use proto::ca::v1::{IssueX509SvidResponse, WatchResponse};
 
+use crate::upstream::mesh::MeshUpdateBuilder;
 use crate::upstream::wire;
 
 pub use crate::attest::kubelet::parse_pods;
@@ -12,6 +14,12 @@ pub use crate::endpoints::socket::h2_authority_fix::rewrite_connection;
 #[must_use]
 pub fn decode_snapshot(state: WatchResponse) -> Option<usize> {
     wire::SnapshotBuilder::default().apply(state).ok().flatten().map(|decoded| decoded.registrations().len())
+}
+
+/// Decodes a mesh update and returns its changes.
+#[must_use]
+pub fn decode_mesh_update(message: WatchMeshResponse) -> Option<Vec<ca::mesh::MeshChange>> {
+    MeshUpdateBuilder::default().apply(message).ok().flatten().map(|update| update.changes)
 }
 
 /// Decodes an X.509-SVID response and returns its expiry time.

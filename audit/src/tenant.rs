@@ -21,7 +21,8 @@ impl Tenant {
         let is_authorized = match event.outcome {
             Outcome::Allow => true,
             Outcome::Fail(_) => Self::is_delegated(&event.principal, event.action),
-            Outcome::Deny(_) => false,
+            // An agent reports traffic only to the services that it delivers.
+            Outcome::Deny(_) => matches!(event.action, Action::TcpConnect | Action::HttpRequest),
         };
         let name = event.resource.as_str().strip_prefix("namespaces/").filter(|_| is_authorized);
         let namespace = name.and_then(|name| NamespaceName::parse(name.split('/').next()?).ok());
@@ -82,6 +83,7 @@ mod tests {
             ("users/corp/ann", Action::Encrypt, denied, Some("users/corp/ann")),
             ("agents/host", Action::IssueJwtSvid, failed, Some("namespaces/pay")),
             ("agents/host", Action::IssueJwtSvid, denied, Some("agents/host")),
+            ("agents/host", Action::HttpRequest, denied, Some("namespaces/pay")),
             ("nodes/1", Action::RotateKey, Outcome::Allow, None),
         ] {
             let mut event = Event::allowed(Time(1), Principal::parse(principal).expect("valid principal"), action);

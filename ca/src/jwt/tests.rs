@@ -23,6 +23,20 @@ fn sign_token(signer: &P256Signer, header: &Value, claims: &Value) -> String {
     format!("{signed}.{}", URL_SAFE_NO_PAD.encode(jws::sign_es256(signer, signed.as_bytes())))
 }
 
+#[test]
+fn token_names_its_agent() {
+    let (test_ca, host) = (TestCa::new("example.org"), AgentName::parse("host-1").expect("valid name"));
+    let identity = &sole_identity(&test_ca.entry(&[], types::limits::SVID_TTL_DEFAULT));
+    let bundle = Bundle::from_authorities(test_ca.grant().trust_domain.clone(), 0, [&test_ca.authority]);
+    let (audience, serial) = ([DB.to_owned()], Serial::from_random([1; 32]));
+    for agent in [Some(&host), None] {
+        let grant = test_ca.grant();
+        let request = JwtSigningRequest { identity, agent, grant, audience: &audience, issuer: None, serial, now: NOW };
+        let token = issue(&test_ca.authority, &test_ca.jwt_signer, &request).expect("issues").token;
+        assert_eq!(verify(&token, DB, &[&bundle], NOW).expect("verifies").agent().as_ref(), agent);
+    }
+}
+
 struct TokenForger {
     test_ca: TestCa,
     header: Value,

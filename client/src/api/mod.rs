@@ -15,6 +15,7 @@ mod access;
 mod ca;
 mod cluster;
 mod kms;
+mod mesh;
 mod scim;
 mod streams;
 
@@ -22,6 +23,7 @@ pub use access::{Groups, Issuers, Policies, Tokens};
 pub use ca::{Agents, Authorities, Bundles, Entries, Federations, Identities, Svids};
 pub use cluster::{Approvals, Audit, Backups, Cluster, Namespaces, Operators, Seal};
 pub use kms::{Crypto, Keys};
+pub use mesh::Mesh;
 pub use scim::{Scim, Signals};
 
 /// Generates a request ID (UUIDv7). Every mutation needs one for idempotency (AIP-155).

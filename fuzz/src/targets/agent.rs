@@ -37,6 +37,17 @@ pub(super) const CLUSTER: Target = Target::new("agent-cluster", cluster, || {
     ]
 });
 
+/// The changes in a `WatchMesh` update. Whatever decodes must survive another encoding.
+pub(super) const MESH: Target = Target::new("agent-mesh", mesh, || {
+    text_seeds(&[
+        r#"[{"policies":["pay",{"revision":7,"documents":{"a":{"text":"","forbid_only":false}}}]}]"#,
+        r#"[{"revocations":["pay",[["spiffe://td/ns/pay/{a}",null]]]},{"banned_agents":[[[1,2,3,4],9]]}]"#,
+        r#"[{"group":["sre",{"members":[{"External":{"issuer":"a","group":"b"}}],"provisioned":["a/c"]}]}]"#,
+        r#"[{"posture":["edge",{"posture":{"os":"debian"},"reported_at":1}]},{"issuer":["corp",null]}]"#,
+    ])
+})
+.tokens(&[b"null", b"{\"signals\":[", b"serial:", b"\\u0000"]);
+
 /// The kubelet's pod list. Anyone who can create a pod controls its names and labels. Each container stores its own
 /// copy of the labels, which needs extra memory.
 pub(super) const PODS: Target = Target::new("agent-pods", pods, || text_seeds(&[POD_LIST, r#"{"items":[]}"#]))
@@ -104,6 +115,17 @@ fn cluster(input: &[u8]) {
         ),
         _ => drop(super::text(bytes).map(::agent::fuzzing::parse_credentials)),
     }
+}
+
+fn mesh(input: &[u8]) {
+    let decode = |changes: Vec<u8>| {
+        let (stream_age, trust_domain) = (Some(Default::default()), "td".to_owned());
+        let message =
+            ::proto::access::v1::WatchMeshResponse { stream_age, trust_domain, changes, ..Default::default() };
+        ::agent::fuzzing::decode_mesh_update(message)
+    };
+    let Some(changes) = decode(input.to_vec()) else { return };
+    assert_eq!(serde_json::to_vec(&changes).ok().and_then(decode), Some(changes));
 }
 
 fn pods(input: &[u8]) {

@@ -73,6 +73,7 @@ pub const ALL: &[Target] = &[
     proto::MESSAGE,
     agent::AUTHORITY,
     agent::CLUSTER,
+    agent::MESH,
     agent::PODS,
     agent::CGROUP,
     agent::PATH,

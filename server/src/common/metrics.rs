@@ -21,6 +21,9 @@ pub(crate) struct Metrics {
     requests: Family<RequestLabels, Counter<u64, AtomicU64>>,
     request_seconds: Family<ActionLabels, Histogram>,
     rate_limited: Family<LimitLabels, Counter<u64, AtomicU64>>,
+    mesh_decisions: Family<OutcomeLabels, Counter<u64, AtomicU64>>,
+    /// Number of open `WatchMesh` streams.
+    pub mesh_streams: Gauge<i64, AtomicI64>,
     /// 1 while sealed.
     pub sealed: Gauge<i64, AtomicI64>,
     /// 1 while this node is the leader.
@@ -143,6 +146,11 @@ struct LimitLabels {
 }
 
 #[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
+struct OutcomeLabels {
+    outcome: &'static str,
+}
+
+#[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
 struct CauseLabels {
     cause: &'static str,
 }
@@ -190,6 +198,9 @@ impl Default for Metrics {
         };
         let rate_limited = Family::default();
         registry.register("rate_limited", "Calls rejected by a rate limit, by limit", rate_limited.clone());
+        let mesh_decisions = Family::default();
+        let help = "Decisions about traffic between services that agents reported to this node, by outcome";
+        registry.register("mesh_decisions", help, mesh_decisions.clone());
         let rotations = Family::default();
         registry.register("rotations", "Automatic key rotations performed by this node, by cause", rotations.clone());
         let near_usage_limit = Family::default();
@@ -219,6 +230,8 @@ impl Default for Metrics {
             gauge
         };
         Self {
+            mesh_decisions,
+            mesh_streams: gauge("mesh_streams", "Agents' open streams of policy updates"),
             sealed: gauge("sealed", "1 while the node is sealed"),
             leader: gauge("raft_leader", "1 while this node is the leader"),
             applied: gauge("raft_applied_index", "Last applied log index"),
@@ -277,6 +290,11 @@ impl Metrics {
     /// Counts one call that a rate limit rejected.
     pub(crate) fn record_rate_limited(&self, limit: &'static str) {
         self.rate_limited.get_or_create(&LimitLabels { limit }).inc();
+    }
+
+    /// Counts decisions that an agent reported.
+    pub(crate) fn record_mesh_decisions(&self, outcome: &'static str, count: u64) {
+        self.mesh_decisions.get_or_create(&OutcomeLabels { outcome }).inc_by(count);
     }
 
     /// Returns the metrics of an audit sink, and starts exporting them.

@@ -29,6 +29,7 @@ use crate::node::issuer_keys::KeyRefreshRequests;
 use crate::node::journal::RevocationJournal;
 use crate::node::key_activity::ActivityTracker;
 use crate::node::lease::Lease;
+use crate::node::mesh_agents::MeshAgents;
 use crate::node::peer_auth::RootKeyAuthenticator;
 use crate::node::peer_discovery::DiscoveredPeers;
 use crate::node::policies::PolicyCache;
@@ -151,6 +152,7 @@ impl StartedRaft {
             activity,
             connected_agents: Arc::default(),
             key_refreshes: KeyRefreshRequests::default(),
+            mesh_agents: MeshAgents::default(),
             audit,
             audit_logs: AuditLogs::default(),
             supervisor: node.supervisor.scoped(stop.clone()),

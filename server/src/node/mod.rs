@@ -9,7 +9,7 @@
 //! - Other nodes: `peers`, `peer_auth`, `peer_discovery`, `status`, `key_transfers` and `manual_seal`.
 //! - Keys: `key_generation`, `key_activity`, `quota` and `backup`.
 //! - Certificates: `authority`, `issuing`, `serving` and `trust_document`.
-//! - Clients: `policies`, `connection_limits`, `rate_limits`, `connected_agents` and `authn_failures`.
+//! - Clients: `policies`, `connection_limits`, `rate_limits`, `connected_agents`, `mesh_agents` and `authn_failures`.
 
 pub(crate) mod audit_handover;
 pub(crate) mod audit_logs;
@@ -30,6 +30,7 @@ pub(crate) mod key_transfers;
 pub(crate) mod leadership;
 pub(crate) mod lease;
 pub(crate) mod manual_seal;
+pub(crate) mod mesh_agents;
 pub(crate) mod peer_auth;
 pub(crate) mod peer_discovery;
 pub(crate) mod peers;

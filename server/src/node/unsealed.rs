@@ -33,6 +33,7 @@ use crate::node::issuer_keys::KeyRefreshRequests;
 use crate::node::journal::RevocationJournal;
 use crate::node::key_activity::ActivityTracker;
 use crate::node::lease::{ClockReading, Lease};
+use crate::node::mesh_agents::MeshAgents;
 use crate::node::peer_auth::PeerAuthInterceptor;
 use crate::node::peer_discovery::DiscoveredPeers;
 use crate::node::policies::PolicyCache;
@@ -90,6 +91,7 @@ pub(crate) struct UnsealedNode {
     pub(crate) connected_agents: Arc<ConnectedAgents>,
     /// The issuers whose keys this node has been asked to fetch as the leader.
     pub(crate) key_refreshes: KeyRefreshRequests,
+    pub(crate) mesh_agents: MeshAgents,
     pub(crate) audit: AuditStore,
     pub(crate) audit_logs: AuditLogs,
     pub(crate) stop: CancellationToken,

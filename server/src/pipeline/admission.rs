@@ -3,7 +3,7 @@
 use audit::{DetailValue, Event, Tenant};
 use policy::roles::ANY_AUTHENTICATED;
 use types::action::ActionKind;
-use types::{Action, LimitValues, Principal, Refusal, Role};
+use types::{Action, LimitValues, NamespaceName, Principal, Refusal, Role};
 
 use super::authn::Caller;
 use super::target::Target;
@@ -68,6 +68,23 @@ pub(super) fn admit(
         node.metrics.record_rate_limited(rejection.limit);
         rejection.refusal
     })?;
+    Ok(())
+}
+
+/// Charges a namespace for the records of traffic to its services, which the agent `caller` has reported.
+///
+/// # Errors
+/// Fails if the namespace, or the agent's share of it, is over a limit. The records must then not be written.
+pub(crate) fn admit_traffic<'a>(
+    node: &Node,
+    state: &StateView,
+    caller: &Caller,
+    namespace: &NamespaceName,
+    events: impl Iterator<Item = &'a Event>,
+) -> Result<(), Refusal> {
+    let (mut caller, target) = (caller.clone(), Target::Namespace(namespace.clone()));
+    admit(node, state, &mut caller, (Action::HttpRequest, Some(&target)), Cost::default())?;
+    caller.admission.charge_audit_bytes(events.map(record_bytes).sum());
     Ok(())
 }
 

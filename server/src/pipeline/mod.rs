@@ -9,7 +9,7 @@
 //! an [`Operation`](operation::Operation).
 
 pub(crate) mod access;
-mod admission;
+pub(crate) mod admission;
 pub(crate) mod approval;
 pub(crate) mod audit_scope;
 pub(crate) mod authn;

@@ -9,6 +9,7 @@ pub(crate) mod filter;
 pub(crate) mod identity;
 mod keys;
 mod macros;
+mod mesh;
 pub(crate) mod registry;
 mod seal;
 pub(crate) mod wire;

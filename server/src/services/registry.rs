@@ -151,6 +151,10 @@ pub(crate) static OPERATIONS: &[Operation] = &[
     query::<access::ListSignalsRequest>().http("GET /v1/signals"),
 
     // Traffic between services
+    mutation::<access::ReportPostureRequest>().http("POST /v1/mesh:reportPosture"),
+    server_streaming::<access::WatchMeshRequest, _>(),
+    query::<access::ReportTrafficRequest>().http("POST /v1/mesh:reportTraffic"),
+    query::<access::GetPolicyStatusRequest>().http("GET /v1/policyStatus"),
 
     // The cluster and its nodes
     custom::<cluster::InitRequest>(),

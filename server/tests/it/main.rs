@@ -23,6 +23,7 @@ mod key_lifecycle;
 mod key_settings;
 mod key_version_activity;
 mod mass_key_rotation;
+mod mesh;
 mod peer_unseal;
 mod rate_limits;
 mod read_consistency;

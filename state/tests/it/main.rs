@@ -13,6 +13,7 @@ mod joining;
 mod journal;
 mod machine;
 mod membership;
+mod mesh;
 mod peer_unseal;
 mod policies;
 mod recovery;

@@ -1,1 +1,208 @@
 //! Tests of the mesh policy, its watch and the traffic reports.
+
+use std::collections::{BTreeSet, VecDeque};
+
+use ca::mesh::{MeshChange, MeshGroup};
+use ca::{RevocationTarget, Serial};
+use futures::StreamExt as _;
+use policy::{Context, HttpRequest, Request, Resource};
+use types::{Action, GroupName, Member, NamespaceName, Posture, Principal, SpiffeId, SpkiHash, TrustDomain, UserId};
+
+use super::report::send_records;
+use super::watch::watch_once;
+use super::*;
+use crate::common::backoff::Backoff;
+use crate::upstream::{
+    BundleProgress, IssuedCertificate, IssuedJwt, MeshStream, MeshUpdate, SnapshotStream, TrafficReport, Upstream,
+    UpstreamError, Workload,
+};
+
+const PERMIT: &str = r#"permit (principal, action == Action::"TcpConnect", resource);"#;
+
+/// Serves the updates as one stream, and answers traffic reports in turn.
+#[derive(Default)]
+struct ScriptedUpstream {
+    updates: Vec<MeshUpdate>,
+    answers: Mutex<VecDeque<Result<Vec<usize>, UpstreamError>>>,
+}
+
+impl Upstream for ScriptedUpstream {
+    async fn watch(&self) -> Result<SnapshotStream, UpstreamError> {
+        std::future::pending().await
+    }
+    async fn issue_x509(&self, _: &Workload, _: Vec<u8>) -> Result<IssuedCertificate, UpstreamError> {
+        std::future::pending().await
+    }
+    async fn issue_jwt(&self, _: &Workload, _: &[String]) -> Result<IssuedJwt, UpstreamError> {
+        std::future::pending().await
+    }
+    async fn acknowledge(&self, _: BundleProgress) -> Result<(), UpstreamError> {
+        std::future::pending().await
+    }
+    async fn report_posture(&self, _: &Posture) -> Result<(), UpstreamError> {
+        std::future::pending().await
+    }
+    async fn watch_mesh(&self) -> Result<MeshStream, UpstreamError> {
+        if self.updates.is_empty() {
+            return Err(UpstreamError::Refused("evicted".to_owned()));
+        }
+        Ok(futures::stream::iter(self.updates.clone()).map(Ok).boxed())
+    }
+    async fn report_traffic(&self, _: &TrafficReport) -> Result<Vec<usize>, UpstreamError> {
+        self.answers.lock().pop_front().expect("no more reports are expected")
+    }
+}
+
+fn id(path: &str) -> SpiffeId {
+    SpiffeId::parse(&format!("spiffe://td/ns/{path}")).expect("valid SPIFFE ID")
+}
+
+fn ns(name: &str) -> NamespaceName {
+    NamespaceName::parse(name).expect("valid name")
+}
+
+fn policy_with(changes: Vec<MeshChange>) -> MeshPolicy {
+    MeshPolicy::for_test("td", PERMIT, ("pay", ""), changes)
+}
+
+fn denial(destination: &str, number: u32) -> TrafficRecord {
+    TrafficRecord {
+        destination: id(destination),
+        peer: Some(id(&format!("web/{number}"))),
+        peer_address: Some(std::net::Ipv4Addr::from(number).into()),
+        certificate_sha256: None,
+        user: None,
+        http: Some(HttpRequest { method: "GET".to_owned(), path: format!("/{number}{}", "é".repeat(500)) }),
+        port: None,
+        outcome: TrafficOutcome::Deny,
+        reason: "no_permit".to_owned(),
+    }
+}
+
+fn total(records: &[(TrafficRecord, u64)]) -> u64 {
+    records.iter().map(|(_, count)| count).sum()
+}
+
+#[test]
+fn namespace_whose_policies_have_not_arrived_is_denied() {
+    let is_allowed = |mesh: &MeshPolicy, namespace: &str| {
+        let request = Request {
+            principal: Principal::Workload(id("web/front")),
+            groups: BTreeSet::new(),
+            roles: BTreeSet::new(),
+            action: Action::TcpConnect,
+            resource: Resource::Service(id(&format!("{namespace}/api"))),
+            context: Context::default(),
+        };
+        mesh.authorizer(&ns(namespace)).decide(&request).is_allowed()
+    };
+    let mesh = policy_with(Vec::new());
+    assert!(is_allowed(&mesh, "pay") && !is_allowed(&mesh, "other"));
+    let without_permit = MeshChange::Policies(None, Some(ca::mesh::MeshPolicies::default()));
+    for change in [without_permit, MeshChange::Policies(None, None), MeshChange::Policies(Some(ns("pay")), None)] {
+        assert!(!is_allowed(&mesh.clone().updated(vec![change], Some(&mesh)), "pay"));
+    }
+}
+
+#[test]
+fn peers_of_any_namespace_are_rejected() {
+    let target = |path: &str| RevocationTarget::parse(&id(path).to_string()).expect("valid target");
+    let mesh = policy_with(vec![
+        MeshChange::Revocations(ns("web"), vec![(target("web/bad"), None), (target("web/old"), Some(10))]),
+        MeshChange::Closed(ns("gone"), true),
+        MeshChange::BannedAgents(vec![([9; 4], 10)]),
+    ]);
+    for (path, sequence, agent, expected) in [
+        ("web/bad", 11, 1, Some("quarantined")),
+        ("web/old", 10, 1, Some("revoked")),
+        ("web/old", 11, 1, None),
+        ("gone/api", 11, 1, Some("namespace_closed")),
+        ("web/good", 10, 9, Some("revoked")),
+        ("web/good", 11, 9, None),
+    ] {
+        let serial = Serial::for_svid([7; 32], sequence, &SpkiHash([agent; 32]));
+        assert_eq!(mesh.peer_rejection(&id(path), Some(&serial)), expected, "{path} at {sequence}");
+    }
+    let released = mesh.updated(vec![MeshChange::Revocations(ns("web"), Vec::new())], None);
+    assert_eq!(released.peer_rejection(&id("web/bad"), None), None);
+}
+
+#[test]
+fn group_update_replaces_listed_and_provisioned_members() {
+    let name = GroupName::parse("sre").expect("valid name");
+    let members: BTreeSet<Member> = Member::parse("issuers/corp/groups/SRE").into_iter().collect();
+    let group = MeshGroup { members: members.clone(), provisioned: UserId::parse("corp/alice").into_iter().collect() };
+    let is_member = |mesh: &MeshPolicy, user: &str, claimed: &str| {
+        let principal = Principal::parse(user).expect("valid principal");
+        mesh.groups_of(&principal, &BTreeSet::from([claimed.to_owned()])).contains(&name)
+    };
+    let mesh = policy_with(vec![MeshChange::Group(name.clone(), group)]);
+    assert!(is_member(&mesh, "users/corp/Alice", "") && is_member(&mesh, "users/corp/bob", "SRE"));
+    assert!(!is_member(&mesh, "users/other/alice", "SRE"));
+    let mesh = mesh.updated(vec![MeshChange::Group(name.clone(), MeshGroup { members, ..MeshGroup::default() })], None);
+    assert!(!is_member(&mesh, "users/corp/Alice", "") && is_member(&mesh, "users/corp/bob", "SRE"));
+}
+
+#[test]
+fn policy_expires_without_heartbeats() {
+    let (mesh, policy) = (MeshHandle::new(Millis::from_secs(3)), Arc::new(policy_with(Vec::new())));
+    assert_eq!(mesh.current().err(), Some("no_policy"));
+    mesh.publish(Ok((policy, clock::uptime().saturating_sub(Duration::from_secs(3)))));
+    assert_eq!(mesh.current().err(), Some("policy_expired"));
+}
+
+#[tokio::test]
+async fn new_stream_replaces_the_data_unless_it_is_older() {
+    let (mesh, mut newest) = (MeshHandle::new(Millis::from_hours(1)), 0);
+    let closed = || vec![MeshChange::Closed(ns("web"), true)];
+    for (sequence, changes, is_accepted, is_closed) in
+        [(5, closed(), true, true), (4, Vec::new(), false, true), (6, Vec::new(), true, false)]
+    {
+        let trust_domain = TrustDomain::parse("td").expect("valid name");
+        let first = MeshUpdate { sequence, stream_age: Millis::ZERO, trust_domain, changes };
+        let heartbeat = MeshUpdate { changes: Vec::new(), ..first.clone() };
+        let upstream = ScriptedUpstream { updates: vec![first, heartbeat], ..ScriptedUpstream::default() };
+        let result = watch_once(&upstream, &mesh, &mut newest, &mut Backoff::new()).await;
+        let rejection = mesh.current().expect("has a policy").peer_rejection(&id("web/a"), None);
+        assert_eq!((result.is_ok(), rejection.is_some()), (is_accepted, is_closed), "sequence {sequence}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn rejected_agent_stops_deciding() {
+    let mesh = MeshHandle::with_policy(policy_with(Vec::new()));
+    assert!(mesh.current().is_ok());
+    let watch = watch_mesh(Arc::new(ScriptedUpstream::default()), mesh.clone());
+    assert!(tokio::time::timeout(Duration::from_millis(1), watch).await.is_err(), "the task keeps retrying");
+    assert_eq!(mesh.current().err(), Some("agent_rejected"));
+}
+
+#[test]
+fn flood_loses_detail_but_no_counts_and_hides_no_other_service() {
+    let mesh = MeshHandle::new(Millis::from_hours(1));
+    (0..1_000).for_each(|number| mesh.record(denial("pay/flooded", number)));
+    mesh.record(denial("pay/quiet", 7));
+    let records = mesh.take_records();
+    assert_eq!((records.len(), total(&records)), (114, 1_001));
+    let is_quiet = |record: &TrafficRecord| record.destination == id("pay/quiet");
+    let (quiet, _) = records.iter().take(2).find(|(record, _)| is_quiet(record)).expect("services take turns");
+    assert!(quiet.http.as_ref().is_some_and(|http| http.path.starts_with("/7") && http.path.len() <= 256));
+    let count = |test: fn(&TrafficRecord) -> bool| records.iter().filter(|(record, _)| test(record)).count();
+    assert_eq!(count(|record| record.http.as_ref().is_some_and(|http| !http.path.is_empty())), 17);
+    assert_eq!(count(|record| record.peer_address.is_some()), 49);
+    assert_eq!(count(|record| record.reason == "overflow" && record.peer.is_none()), 1);
+}
+
+#[tokio::test]
+async fn records_are_kept_until_the_cluster_takes_them() {
+    let mesh = MeshHandle::new(Millis::from_hours(1));
+    (0..200).for_each(|number| mesh.record(denial(&format!("pay/{number}"), 1)));
+    mesh.record(TrafficRecord { outcome: TrafficOutcome::Allow, ..denial("pay/api", 1) });
+    let outage = Err(UpstreamError::Unavailable("away".to_owned()));
+    let answers = Mutex::new(VecDeque::from([outage, Ok(vec![0, 5]), Ok(Vec::new())]));
+    let upstream = ScriptedUpstream { answers, ..ScriptedUpstream::default() };
+    assert!(send_records(&upstream, &mesh, true).await.is_err());
+    assert_eq!(send_records(&upstream, &mesh, false).await, Ok(()));
+    assert!(upstream.answers.lock().is_empty(), "200 records need two reports");
+    assert_eq!(total(&mesh.take_records()), 3, "two deferred denials, and the allowed traffic that was not due");
+}

@@ -1,7 +1,7 @@
 //! Counts equal decisions in bounded memory.
 //!
-//! Each service has one table for its denials and one for its allowed traffic, so a flood fills only its own table. As a
-//! table fills, new edges are stored with less detail. Their counts stay exact.
+//! Each service has one table for its denials and one for its allowed traffic, so a flood fills only its own table. As
+//! a table fills, new edges are stored with less detail. Their counts stay exact.
 
 use std::collections::{BTreeMap, HashMap};
 

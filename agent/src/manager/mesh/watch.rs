@@ -11,8 +11,8 @@ use crate::common::backoff::Backoff;
 use crate::common::clock;
 use crate::upstream::{MeshUpdate, Upstream, UpstreamError};
 
-/// A stream is opened again if its updates arrive later than this, or than half of `mesh.max_outage`. That also corrects
-/// the drift between the clocks of the node and the agent.
+/// A stream is opened again if its updates arrive later than this, or than half of `mesh.max_outage`. That also
+/// corrects the drift between the clocks of the node and the agent.
 const DELAY_MAX: Duration = Duration::from_secs(30);
 
 /// Applies the cluster's updates to `mesh`, and reconnects after every failure. Never returns.

@@ -14,7 +14,7 @@ use crate::output::List;
 /// Subcommands of `agent` that manage the enrolled agents through the API.
 #[derive(Subcommand, Debug)]
 pub(crate) enum ManageCommand {
-    /// List the agents
+    /// List the agents, with the posture that each reports about its own host
     List(FilterArgs),
     /// Ban an agent permanently; it receives no more SVIDs, and neither its key nor its name can enroll again
     Ban {

@@ -1,10 +1,12 @@
 //! Output view of an enrolled agent.
 
-use chancery_client::proto::ca::v1::Agent;
+use chancery_client::proto::ca::v1::{Agent, Posture};
 use serde::Serialize;
+use types::Millis;
+use types::limits::POSTURE_AGE_MAX;
 
-use crate::input::values::short_name;
-use crate::output::fields::{rfc3339, table_date};
+use crate::input::values::{from_wire_time, now, short_name};
+use crate::output::fields::{or_dash, rfc3339, table_date};
 use crate::output::{Row, Table};
 
 /// Output view of an enrolled agent.
@@ -25,8 +27,40 @@ pub(crate) struct AgentView {
     /// The attestor that admitted the agent, if it enrolled without a join token.
     #[serde(skip_serializing_if = "String::is_empty")]
     attestor: String,
+    /// The state of the host, as the agent reported it.
+    posture: Option<PostureView>,
+    posture_time: Option<String>,
+    #[serde(skip)]
+    posture_age: Option<Millis>,
     #[serde(skip)]
     expiry_date: String,
+}
+
+#[derive(Serialize, Debug)]
+struct PostureView {
+    os: String,
+    os_version: String,
+    kernel_version: String,
+    disk_encrypted: bool,
+    secure_boot: bool,
+    /// Always true: nothing verifies the report.
+    self_reported: bool,
+}
+
+impl From<Posture> for PostureView {
+    fn from(Posture { os, os_version, kernel_version, disk_encrypted, secure_boot }: Posture) -> Self {
+        Self { os, os_version, kernel_version, disk_encrypted, secure_boot, self_reported: true }
+    }
+}
+
+impl PostureView {
+    fn summary(&self, age: Millis) -> String {
+        let (os, kernel) = (or_dash(format!("{} {}", self.os, self.os_version).trim()), or_dash(&self.kernel_version));
+        let disk = if self.disk_encrypted { "disk encrypted" } else { "disk not encrypted" };
+        let boot = if self.secure_boot { "secure boot" } else { "no secure boot" };
+        let stale = if age > POSTURE_AGE_MAX { ", stale" } else { "" };
+        format!("{os}, kernel {kernel}, {disk}, {boot} ({} ago{stale})", Millis::from_secs((age.0 / 1_000).max(1)))
+    }
 }
 
 impl From<Agent> for AgentView {
@@ -42,6 +76,9 @@ impl From<Agent> for AgentView {
             acknowledged_sequence: wire.acknowledged_sequence,
             acknowledge_time: rfc3339(wire.acknowledge_time.as_ref()),
             attestor: wire.attestor,
+            posture: wire.posture.map(PostureView::from),
+            posture_time: rfc3339(wire.posture_time.as_ref()),
+            posture_age: wire.posture_time.as_ref().map(|time| now().since(from_wire_time(time))),
             expiry_date: table_date(wire.expire_time.as_ref()),
         }
     }
@@ -49,7 +86,7 @@ impl From<Agent> for AgentView {
 
 impl Row for AgentView {
     fn table() -> Table {
-        Table::new(["NAME", "STATE", "EXPIRES", "KEY SHA-256"])
+        Table::new(["NAME", "STATE", "EXPIRES", "KEY SHA-256", "POSTURE (SELF-REPORTED)"])
     }
 
     fn add_to(&self, table: &mut Table) {
@@ -59,6 +96,8 @@ impl Row for AgentView {
             (false, false) => "enrolled",
         };
         let name = short_name(&self.name).to_owned();
-        table.row([name, state.to_owned(), self.expiry_date.clone(), self.spki_sha256.clone()]);
+        let posture = self.posture.as_ref().zip(self.posture_age).map(|(posture, age)| posture.summary(age));
+        let posture = or_dash(&posture.unwrap_or_default());
+        table.row([name, state.to_owned(), self.expiry_date.clone(), self.spki_sha256.clone(), posture]);
     }
 }

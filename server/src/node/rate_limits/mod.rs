@@ -227,10 +227,14 @@ impl Restrictions {
             return Ok(false);
         }
         let kind = call.action.kind();
-        // Revocations reach workloads through these calls.
-        let is_agent_sync = !call.is_denied && matches!(call.action, Action::WatchAgent | Action::AckBundle);
         // An issuer's calls deactivate users and revoke sessions. The leader still refuses those that grow the state.
         let is_issuer = !call.is_denied && matches!(call.principal, Principal::Issuer(_));
+        // Revocations reach workloads through these calls.
+        let is_agent_sync = !call.is_denied
+            && matches!(
+                call.action,
+                Action::WatchAgent | Action::AckBundle | Action::WatchMesh | Action::ReportPosture
+            );
         let disk_reason = match self.disk {
             DiskPressure::RefuseCalls => Some(Reason::AuditUnavailable),
             DiskPressure::RefuseChanges if kind == ActionKind::Mutate => Some(Reason::DiskFull),
@@ -305,7 +309,12 @@ fn charge(account: &Account, call: &Call<'_>, counts_as_denied: bool) -> Result<
     }
     let is_stream = matches!(
         call.action,
-        Action::EncryptStream | Action::DecryptStream | Action::WatchAgent | Action::WatchEntries | Action::TailRecords
+        Action::EncryptStream
+            | Action::DecryptStream
+            | Action::WatchAgent
+            | Action::WatchMesh
+            | Action::WatchEntries
+            | Action::TailRecords
     );
     is_stream.then(|| account.open_stream()).transpose()
 }

@@ -6,6 +6,7 @@ pub(crate) mod break_glass;
 pub(crate) mod credentials;
 pub(crate) mod groups;
 pub(crate) mod issuers;
+pub(crate) mod mesh;
 pub(crate) mod operators;
 pub(crate) mod policies;
 pub(crate) mod postures;

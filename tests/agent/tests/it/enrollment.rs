@@ -31,7 +31,8 @@ fn config(dir: &Path) -> Config {
         deliveries: Vec::new(),
         kubelet: None,
         limits: agent::Limits::default(),
-        mesh: agent::MeshConfig::default(),
+        // The fake node has no `MeshService`. The agent must serve SVIDs although those calls fail.
+        mesh: agent::MeshConfig { enabled: true, ..agent::MeshConfig::default() },
         posture: agent::PostureConfig::default(),
         endpoints: Vec::new(),
         join_token: None,

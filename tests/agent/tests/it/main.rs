@@ -11,6 +11,7 @@ mod enrollment;
 mod ext_authz;
 mod fake_node;
 mod host;
+mod posture;
 mod workload_api;
 
 use std::path::Path;

@@ -1,0 +1,55 @@
+//! `GetPolicyStatus`: the policy revision that this node enforces, and those that agents have reported to it.
+
+use std::collections::BTreeSet;
+
+use audit::Detail;
+use proto::access::v1 as wire;
+use types::{Action, AgentName, NamespaceName, Refusal, Scope};
+
+use crate::node::unsealed::StateView;
+use crate::pipeline::authn::Caller;
+use crate::pipeline::query::{Consistency, Query, QueryContext};
+use crate::pipeline::target::Target;
+use crate::services::wire::page;
+
+impl Query for wire::GetPolicyStatusRequest {
+    const ACTION: Action = Action::GetPolicyStatus;
+    /// Local, because the point is to see which nodes are behind.
+    const CONSISTENCY: Consistency = Consistency::Local;
+    type Output = wire::GetPolicyStatusResponse;
+
+    fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
+        Ok(Target::Cluster)
+    }
+
+    async fn execute(self, context: &QueryContext<'_>) -> Result<(wire::GetPolicyStatusResponse, Detail), Refusal> {
+        let state = &context.state;
+        let after = page::parse_token(&self.page_token, |text| AgentName::parse(text).ok())?;
+        let agents = state.mesh_agents(after.as_ref(), page::size(self.page_size)?);
+        let agents = agents.map(|(agent, namespaces)| agent_status(context, &agent, namespaces));
+        let revision = state.policy_sets().map(|(scope, _)| state.policy_revision(scope.namespace())).max();
+        let response = wire::GetPolicyStatusResponse {
+            revision: revision.unwrap_or_default(),
+            agents: agents.items,
+            next_page_token: page::token(agents.next),
+        };
+        Ok((response, Detail::new()))
+    }
+}
+
+fn agent_status(
+    context: &QueryContext<'_>,
+    agent: &AgentName,
+    namespaces: BTreeSet<NamespaceName>,
+) -> wire::AgentPolicyStatus {
+    let scopes = namespaces.into_iter().map(Scope::Namespace).chain([Scope::Cluster]);
+    let expected: Vec<(u64, Scope)> =
+        scopes.map(|scope| (context.state.policy_revision(scope.namespace()), scope)).collect();
+    context.unsealed.mesh_agents.with(&context.state, agent, |row| wire::AgentPolicyStatus {
+        name: format!("agents/{agent}"),
+        connected: row.streams > 0,
+        revision: row.revisions.values().copied().max(),
+        expected_revision: expected.iter().map(|(revision, _)| *revision).max().unwrap_or_default(),
+        up_to_date: expected.iter().all(|(revision, scope)| row.revisions.get(scope) == Some(revision)),
+    })
+}

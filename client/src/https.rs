@@ -128,7 +128,7 @@ pub async fn get_at(
     host: &str,
     addresses: &[std::net::SocketAddr],
 ) -> Result<HttpResponse, HttpsError> {
-    send(ClientBuilder::new().resolve_to_addrs(host, addresses), request).await
+    send(ClientBuilder::new().resolve_to_addrs(host, addresses), request, None).await
 }
 
 /// Like [`get`], but never uses a proxy. Use it for services on the same host, such as the kubelet.

@@ -6,8 +6,8 @@ use types::Reason;
 use crate::args::{Cli, Command};
 use crate::commands::{
     agent, alias, approval, attestor, audit, backup, ca, cluster, completions, crypto, entry, federation, group,
-    identity, init, issuer, journal, key, login, man, namespace, operator, role, seal, server, svid, token, version,
-    whoami,
+    identity, init, issuer, journal, key, login, man, namespace, operator, policy, role, seal, server, svid, token,
+    version, whoami,
 };
 use crate::context::Context;
 use crate::dev;
@@ -46,6 +46,7 @@ pub(crate) async fn dispatch(cli: Cli) -> Result<(), Failure> {
         Command::Group(command) => group::run(command, &context).await,
         Command::User(command) => crate::commands::user::run(command, &context).await,
         Command::Risk(command) => crate::commands::risk::run(command, &context).await,
+        Command::Policy(command) => policy::run(command, &context).await,
         Command::Seal(command) => seal::run(command, &context).await,
         Command::Audit(command) => audit::run(command, &context).await,
         Command::Journal(command) => journal::run(command, &context),

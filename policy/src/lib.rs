@@ -13,6 +13,7 @@ mod cache;
 mod decision;
 mod document;
 mod entities;
+pub mod hypothetical;
 mod policy_set;
 mod recorded;
 mod request;

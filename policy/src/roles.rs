@@ -93,7 +93,7 @@ pub const BREAK_GLASS: &[Action] = &[
 ];
 
 /// The shipped policy that applies without a role.
-const AUTHENTICATED_POLICY: &str = include_str!("../cedar/roles/authenticated.cedar");
+pub const AUTHENTICATED_POLICY: &str = include_str!("../cedar/roles/authenticated.cedar");
 
 /// The shipped policies, which every authorizer shares.
 pub(crate) static POLICIES: LazyLock<PolicySet> =

@@ -564,6 +564,13 @@ pub const NAMESPACE_POLICIES_MAX: usize = 20_000;
 /// Maximum total size of the policy files of all namespaces together.
 pub const NAMESPACE_POLICIES_BYTES_MAX: usize = 16 * 1_024 * 1_024;
 
+/// Maximum number of context attributes, and of groups, that a hypothetical request assumes.
+pub const ASSUMED_ATTRIBUTES_MAX: usize = 256;
+/// Maximum size of the name and value of an assumed context attribute.
+pub const ASSUMED_ATTRIBUTE_BYTES_MAX: usize = 4_096;
+/// Maximum number of `EvaluatePolicies` calls that a node works on concurrently. Further calls wait.
+pub const CONCURRENT_EVALUATIONS_MAX: usize = 2;
+
 // Policy statements.
 
 /// Maximum number of statements in the policies of the cluster, and in those of each namespace.

@@ -70,6 +70,21 @@ const RULES: &[(&[&str], &[Flags])] = &[
     ),
     (&["entry watch", "ca issue", "audit tail"], &[CONNECT, OUTPUT, NAMESPACE]),
     (&["role", "operator enroll --role", "attestor set"], &[CONNECT, OUTPUT, NAMESPACE, CHANGE]),
+    (&["policy schema", "policy validate --cluster-wide"], &[OUTPUT]),
+    (&["policy validate", "policy test"], &[OUTPUT, NAMESPACE]),
+    (&["policy apply", "policy delete"], &[CONNECT, OUTPUT, NAMESPACE, CHANGE]),
+    (&["policy apply --cluster-wide", "policy delete --cluster-wide"], &[CONNECT, OUTPUT, CHANGE]),
+    (&["policy"], &[CONNECT, OUTPUT, NAMESPACE, READ]),
+    (
+        &[
+            "policy list --cluster-wide",
+            "policy describe --cluster-wide",
+            "policy diff --cluster-wide",
+            "policy advise --cluster-wide",
+        ],
+        &[CONNECT, OUTPUT, READ],
+    ),
+    (&["policy status"], &[CONNECT, OUTPUT]),
     // These take no `--namespace`: they apply to the whole cluster, or another argument sets their scope.
     (
         &["namespace", "federation", "approval", "ca", "ca root prepare", "ca root activate", "ca root set-names"],

@@ -8,7 +8,7 @@ use clap::{Parser, Subcommand};
 use crate::commands::crypto::{data_key, decrypt, encrypt, mac, random, rewrap, sign};
 use crate::commands::{
     agent, alias, approval, attestor, audit, backup, ca, cluster, completions, entry, federation, group, identity,
-    init, issuer, journal, key, login, man, namespace, operator, role, seal, server, svid, token,
+    init, issuer, journal, key, login, man, namespace, operator, policy, role, seal, server, svid, token,
 };
 use crate::context::GlobalArgs;
 use crate::dev;
@@ -106,6 +106,9 @@ pub(crate) enum Command {
     /// Set risk levels, and show what identity providers have reported about their users
     #[command(subcommand)]
     Risk(crate::commands::risk::RiskCommand),
+    /// Test, apply and explain Cedar policies
+    #[command(subcommand)]
+    Policy(policy::PolicyCommand),
     /// Manage changes that need approval from several admins
     #[command(subcommand)]
     Approval(approval::ApprovalCommand),

@@ -25,6 +25,7 @@ pub(crate) mod man;
 pub(crate) mod namespace;
 pub(crate) mod operator;
 mod pending_approval;
+pub(crate) mod policy;
 pub(crate) mod risk;
 pub(crate) mod role;
 pub(crate) mod seal;

@@ -1,5 +1,6 @@
 //! Clients for the services that control access: `chancery.access.v1`.
 
+use proto::access::v1::evaluation_service_client::EvaluationServiceClient;
 use proto::access::v1::group_service_client::GroupServiceClient;
 use proto::access::v1::issuer_service_client::IssuerServiceClient;
 use proto::access::v1::policy_service_client::PolicyServiceClient;
@@ -7,11 +8,11 @@ use proto::access::v1::token_service_client::TokenServiceClient;
 use proto::access::v1::{
     ApplyPoliciesRequest, ApplyPoliciesResponse, CreateAccessTokenRequest, CreateAccessTokenResponse,
     CreateGroupRequest, CreateScimTokenRequest, CreateScimTokenResponse, DeleteGroupRequest, DeleteGroupResponse,
-    DeleteIssuerRequest, DeleteIssuerResponse, GetGroupRequest, GetLoginOptionsRequest, GetLoginOptionsResponse, Group,
-    Issuer, ListAccessTokensRequest, ListAccessTokensResponse, ListGroupsRequest, ListGroupsResponse,
-    ListIssuersRequest, ListIssuersResponse, ListPoliciesRequest, ListPoliciesResponse, LoginRequest, LoginResponse,
-    LogoutRequest, LogoutResponse, RevokeAccessTokensRequest, RevokeAccessTokensResponse, SetIssuerRequest,
-    UpdateGroupRequest,
+    DeleteIssuerRequest, DeleteIssuerResponse, EvaluatePoliciesRequest, EvaluatePoliciesResponse, GetGroupRequest,
+    GetLoginOptionsRequest, GetLoginOptionsResponse, Group, Issuer, ListAccessTokensRequest, ListAccessTokensResponse,
+    ListGroupsRequest, ListGroupsResponse, ListIssuersRequest, ListIssuersResponse, ListPoliciesRequest,
+    ListPoliciesResponse, LoginRequest, LoginResponse, LogoutRequest, LogoutResponse, RevokeAccessTokensRequest,
+    RevokeAccessTokensResponse, SetIssuerRequest, UpdateGroupRequest,
 };
 
 use super::service;
@@ -51,6 +52,13 @@ service! {
     read list(ListIssuersRequest) -> ListIssuersResponse = list_issuers;
     /// Creates a bearer token with which an issuer sends SCIM requests.
     mutate create_scim_token(CreateScimTokenRequest) -> CreateScimTokenResponse = create_scim_token;
+}
+
+service! {
+    /// Shows what the policies would decide.
+    Evaluations over EvaluationServiceClient, from evaluations;
+    /// Decides hypothetical requests under the current policies, and under proposed ones.
+    local evaluate(EvaluatePoliciesRequest) -> EvaluatePoliciesResponse = evaluate_policies;
 }
 
 service! {

@@ -19,7 +19,7 @@ mod mesh;
 mod scim;
 mod streams;
 
-pub use access::{Groups, Issuers, Policies, Tokens};
+pub use access::{Evaluations, Groups, Issuers, Policies, Tokens};
 pub use ca::{Agents, Authorities, Bundles, Entries, Federations, Identities, Svids};
 pub use cluster::{Approvals, Audit, Backups, Cluster, Namespaces, Operators, Seal};
 pub use kms::{Crypto, Keys};

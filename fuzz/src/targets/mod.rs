@@ -13,6 +13,7 @@ mod client;
 mod crypto;
 mod kms;
 mod policy;
+mod policy_context;
 mod proto;
 mod raft;
 mod server;
@@ -70,6 +71,7 @@ pub const ALL: &[Target] = &[
     client::TRUST,
     client::KEY_FILE,
     client::TEXT,
+    policy_context::HYPOTHETICAL,
     proto::MESSAGE,
     agent::AUTHORITY,
     agent::CLUSTER,

@@ -66,7 +66,7 @@ messages! {
     ca: GetApiTlsRequest PrepareApiRootRequest ActivateApiRootRequest SetApiNamesRequest;
     member: SignNodeSvidRequest;
     access: ApplyPoliciesRequest ListPoliciesRequest CreateGroupRequest UpdateGroupRequest DeleteGroupRequest GetGroupRequest
-        ListGroupsRequest;
+        ListGroupsRequest EvaluatePoliciesRequest;
 }
 
 fn again<M: Message + Default + PartialEq + std::fmt::Debug>(bytes: &[u8]) {

@@ -199,7 +199,7 @@ fn build_request(
 }
 
 /// Confines an agent to itself and the entries that it delivers (invariant 13), and an issuer to itself.
-fn is_within_reach(state: &State, principal: &Principal, access: &Access) -> bool {
+pub(crate) fn is_within_reach(state: &State, principal: &Principal, access: &Access) -> bool {
     match (principal, &access.target) {
         (Principal::Agent(agent), Target::Agent(name)) => agent == name,
         (Principal::Agent(agent), Target::Entry(ns, name)) => {

@@ -120,6 +120,7 @@ pub(crate) static OPERATIONS: &[Operation] = &[
     mutation::<access::ApplyPoliciesRequest>().http("POST /v1/policies:apply"),
     query::<access::ListPoliciesRequest>().http("GET /v1/policies"),
     // Policy evaluation
+    query::<access::EvaluatePoliciesRequest>().http("POST /v1/policies:evaluate"),
 
     // Groups
     mutation::<access::CreateGroupRequest>().http("POST /v1/groups"),

@@ -32,7 +32,7 @@ fn sha256(text: &str) -> String {
 fn change_is_audited_with_hashes_and_text() {
     let mut cluster = Cluster::initialized();
     cluster.execute(apply_policies(None, &[("a", "old"), ("b", "same"), ("c", "gone")], &[])).expect("applied");
-    let change = apply_policies(None, &[("a", "\"x\" || y\n"), ("b", "same"), ("d", "new")], &["c"]);
+    let change = apply_policies(None, &[("a", "\"x\" || y\n"), ("d", "new")], &["c"]);
     assert!(change.requires_fence() && !change.grows_state(), "a policy change must work on a nearly full disk");
     let expected = audit::Detail::new()
         .text("old_policies", &format!("a={} c={}", sha256("old"), sha256("gone")))
@@ -42,8 +42,10 @@ fn change_is_audited_with_hashes_and_text() {
 
     let revision = cluster.state.policy_set(None).expect("exists").revision;
     assert_eq!(cluster.state.global_revision(), revision);
-    cluster.execute(apply_policies(None, &[("b", "same")], &[])).expect("unchanged");
-    assert_eq!(cluster.state.policy_set(None).expect("exists").revision, revision);
+    cluster.execute(apply_policies(None, &[("b", "same")], &[])).expect("applied again");
+    let documents = &cluster.state.policy_set(None).expect("exists").documents;
+    let newer = documents.iter().filter(|(_, row)| row.revision > revision).map(|(name, _)| name.as_str());
+    assert_eq!(newer.collect::<Vec<_>>(), ["b"], "applying the same text should record a review");
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! Handlers for access control: namespaces, operators, roles and approvals.
 
 pub(crate) mod approvals;
+mod evaluation;
 pub(crate) mod groups;
 pub(crate) mod issuers;
 pub(crate) mod namespaces;

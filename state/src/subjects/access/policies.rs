@@ -58,9 +58,6 @@ pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &PolicyCommand) -> Hand
         delete.iter().filter_map(|name| Some((name, documents.remove(name)?))).collect();
     let mut written = Vec::new();
     for (name, text) in set {
-        if documents.get(name).is_some_and(|old| old.text == *text && !old.is_outdated) {
-            continue;
-        }
         let row = PolicyDocument {
             text: text.clone(),
             is_outdated: false,

@@ -28,6 +28,7 @@ mod membership;
 mod memory_protection;
 mod node_join;
 mod pkcs11_seal;
+mod policy_commands;
 mod random_operations;
 mod restart_and_unseal;
 mod revocation_journal;

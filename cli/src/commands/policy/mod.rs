@@ -1,0 +1,63 @@
+//! `chancery policy`: checks, applies and inspects Cedar policies.
+
+mod advise;
+mod apply;
+mod diff;
+mod explain;
+mod files;
+mod history;
+mod replay;
+mod report;
+mod status;
+mod stored;
+mod test_files;
+
+use clap::Subcommand;
+
+use self::stored::ParentArgs;
+use crate::context::Context;
+use crate::failure::Failure;
+
+/// Subcommands of `policy`.
+#[derive(Subcommand, Debug)]
+pub(crate) enum PolicyCommand {
+    /// Check policy files against the schema, without a cluster
+    Validate(files::ValidateArgs),
+    /// Run the tests in *.test.yaml files, without a cluster
+    Test(test_files::TestArgs),
+    /// Replay audited requests against policy files, and show which decisions would change
+    Diff(diff::DiffArgs),
+    /// Create and update policies from files
+    Apply(apply::ApplyArgs),
+    /// List the policies
+    List(ParentArgs),
+    /// Print a policy, or the built-in policy of a role
+    Describe(stored::DescribeArgs),
+    /// Delete policies
+    Delete(apply::DeleteArgs),
+    /// Show whether a request would be allowed, and why
+    Explain(explain::ExplainArgs),
+    /// List unused role bindings and statements and overdue reviews, and propose tighter bindings
+    Advise(advise::AdviseArgs),
+    /// Show the policy revision that each node and agent enforces
+    Status(status::StatusArgs),
+    /// Print the Cedar schema
+    Schema,
+}
+
+/// Runs a `policy` subcommand.
+pub(crate) async fn run(command: PolicyCommand, context: &Context) -> Result<(), Failure> {
+    match command {
+        PolicyCommand::Validate(args) => files::validate(&args, context),
+        PolicyCommand::Test(args) => test_files::run(&args, context),
+        PolicyCommand::Diff(args) => diff::run(args, context).await,
+        PolicyCommand::Apply(args) => apply::run(args, context).await,
+        PolicyCommand::List(args) => stored::list(args, context).await,
+        PolicyCommand::Describe(args) => stored::describe(args, context).await,
+        PolicyCommand::Delete(args) => apply::delete(args, context).await,
+        PolicyCommand::Explain(args) => explain::run(args, context).await,
+        PolicyCommand::Advise(args) => advise::run(args, context).await,
+        PolicyCommand::Status(args) => status::run(context, args).await,
+        PolicyCommand::Schema => context.print_as(&serde_json::json!({ "schema": policy::schema() }), policy::schema()),
+    }
+}

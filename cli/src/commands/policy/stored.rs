@@ -1,0 +1,170 @@
+//! `chancery policy list` and `describe`, and access to the policies that the cluster stores.
+
+use chancery_client::Client;
+use chancery_client::proto::access::v1::{ListPoliciesRequest, ListPoliciesResponse, Policy};
+use clap::Args;
+use policy::{Document, Statement};
+use serde::Serialize;
+use types::{PolicyName, Reason, Role, Scope};
+
+use crate::context::Context;
+use crate::exit::Exit;
+use crate::failure::Failure;
+use crate::input::values::{namespace_of, short_name};
+use crate::output::fields::{rfc3339, table_time};
+use crate::output::{Format, List, Row, Table, note, printable};
+
+/// Selects whose policies a command works on.
+#[derive(Args, Debug)]
+pub(crate) struct ParentArgs {
+    /// Use the policies of the cluster instead of those of --namespace
+    #[arg(long)]
+    cluster_wide: bool,
+}
+
+/// Arguments of `policy describe`.
+#[derive(Args, Debug)]
+pub(crate) struct DescribeArgs {
+    /// The name of a policy, the ID of one of its statements, or roles/ROLE
+    name: String,
+    #[command(flatten)]
+    parent: ParentArgs,
+}
+
+/// Output view of a policy.
+#[derive(Serialize, Debug)]
+struct PolicyView {
+    name: String,
+    statements: usize,
+    update_time: Option<String>,
+    updated_by: String,
+    outdated: bool,
+    text: String,
+    #[serde(skip)]
+    updated: String,
+}
+
+impl ParentArgs {
+    /// Returns the cluster or the current namespace.
+    pub(super) fn scope(&self, context: &Context) -> Scope {
+        if self.cluster_wide { Scope::Cluster } else { Scope::Namespace(context.namespace().clone()) }
+    }
+}
+
+impl From<Policy> for PolicyView {
+    fn from(wire: Policy) -> Self {
+        Self {
+            statements: statements(&wire).len(),
+            update_time: rfc3339(wire.update_time.as_ref()),
+            updated: table_time(wire.update_time.as_ref()),
+            name: wire.name,
+            updated_by: wire.updated_by,
+            outdated: wire.outdated,
+            text: wire.text,
+        }
+    }
+}
+
+impl Row for PolicyView {
+    fn table() -> Table {
+        Table::new(["NAME", "STATEMENTS", "APPLIED", "BY", "STATE"])
+    }
+
+    fn add_to(&self, table: &mut Table) {
+        let state = if self.outdated { "outdated: only forbids" } else { "active" };
+        let name = short_name(&self.name).to_owned();
+        table.row([name, self.statements.to_string(), self.updated.clone(), self.updated_by.clone(), state.to_owned()]);
+    }
+}
+
+pub(super) async fn list(args: ParentArgs, context: &Context) -> Result<(), Failure> {
+    let stored = fetch(&context.client().await?, &args.scope(context)).await?;
+    context.print(&List(stored.policies.into_iter().map(PolicyView::from).collect()))
+}
+
+pub(super) async fn describe(args: DescribeArgs, context: &Context) -> Result<(), Failure> {
+    let name = args.name.split('#').next().unwrap_or_default();
+    if let Some(role) = name.strip_prefix("roles/") {
+        let text = built_in_policy(role).ok_or_else(|| {
+            let roles: Vec<&str> = Role::ALL.into_iter().map(Role::as_str).collect();
+            Failure::new(
+                Exit::NotFound,
+                format!("unknown role `{role}`: use one of {}, authenticated", roles.join(", ")),
+            )
+        })?;
+        return context.print_as(&serde_json::json!({ "name": name, "text": text }), text);
+    }
+    let selected = args.parent.scope(context);
+    let (parent, full_name) = match parent_of(name) {
+        Some(parent) if parent != selected && (args.parent.cluster_wide || context.explicit_namespace().is_some()) => {
+            return Err(Failure::new(Exit::Usage, format!("`{name}` is not a policy of {selected}"))
+                .hint("remove `--namespace` or `--cluster-wide`, or use a short name"));
+        }
+        Some(parent) => (parent, name.to_owned()),
+        None => (selected.clone(), format!("{}{name}", name_prefix(&selected))),
+    };
+    let stored = fetch(&context.client().await?, &parent).await?;
+    let found = stored.policies.into_iter().find(|stored| stored.name == full_name);
+    let view = PolicyView::from(found.ok_or_else(|| not_found(name, &parent))?);
+    if context.format() == Format::Table {
+        let command = format!("chancery policy apply {}.cedar {}", short_name(&view.name), parent_flag(&parent));
+        note(&printable(&format!("{}, applied at {} by {}", view.name, view.updated, view.updated_by)));
+        if view.outdated {
+            note(&format!(
+                "warning: after a restore, only its `forbid` statements are in effect until you run: {command}"
+            ));
+        } else {
+            note(&format!("to mark it as reviewed, run: {command} --mark-reviewed"));
+        }
+    }
+    let printable_line = |line: &str| line.split('\t').map(printable).collect::<Vec<_>>().join("\t");
+    context.print_as(&view, &view.text.lines().map(printable_line).collect::<Vec<_>>().join("\n"))
+}
+
+/// Fetches the policies of `parent`.
+pub(super) async fn fetch(client: &Client, parent: &Scope) -> Result<ListPoliciesResponse, chancery_client::Error> {
+    client.policies().list(ListPoliciesRequest { parent: parent.to_string() }).await
+}
+
+/// Like [`fetch`], but returns `None` if the caller may not read the policies or the namespace does not exist.
+pub(super) async fn fetch_if_visible(client: &Client, parent: &Scope) -> Result<Option<Vec<Policy>>, Failure> {
+    match fetch(client, parent).await {
+        Err(error) if matches!(error.reason(), Some(Reason::PermissionDenied | Reason::NotFound)) => Ok(None),
+        result => Ok(Some(result?.policies)),
+    }
+}
+
+/// Returns the statements of a stored policy.
+pub(super) fn statements(stored: &Policy) -> Vec<Statement> {
+    let Ok(name) = PolicyName::parse(short_name(&stored.name)) else { return Vec::new() };
+    let document = Document { name, text: stored.text.clone(), forbid_only: false };
+    policy::statements(namespace_of(&stored.name).as_ref(), &document)
+}
+
+/// Returns the parent in the full name of a policy or in a statement's ID. A short name or a role has none.
+pub(super) fn parent_of(name: &str) -> Option<Scope> {
+    if name.starts_with("policies/") { Some(Scope::Cluster) } else { namespace_of(name).map(Scope::Namespace) }
+}
+
+/// Returns what precedes the short name in the full name of a policy of `parent`.
+pub(super) fn name_prefix(parent: &Scope) -> String {
+    parent.namespace().map_or_else(|| "policies/".to_owned(), |namespace| format!("namespaces/{namespace}/policies/"))
+}
+
+/// Returns the flag that selects the cluster, or the namespace that contains `scope`.
+pub(super) fn parent_flag(scope: &Scope) -> String {
+    scope.namespace().map_or_else(|| "--cluster-wide".to_owned(), |namespace| format!("--namespace {namespace}"))
+}
+
+pub(super) fn not_found(name: &str, parent: &Scope) -> Failure {
+    Failure::new(Exit::NotFound, format!("policy `{name}` not found in {parent}"))
+        .hint(format!("chancery policy list {}", parent_flag(parent)))
+}
+
+fn built_in_policy(name: &str) -> Option<&'static str> {
+    if name == "authenticated" {
+        Some(policy::roles::AUTHENTICATED_POLICY)
+    } else {
+        Role::parse(name).map(policy::role_policy)
+    }
+}

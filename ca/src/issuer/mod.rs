@@ -416,3 +416,6 @@ fn check_list(field: &str, values: &[String]) -> Result<(), Refusal> {
 fn invalid(message: impl Into<String>) -> Result<(), Refusal> {
     Err(Refusal::new(Reason::InvalidArgument, message))
 }
+
+#[cfg(test)]
+mod tests;

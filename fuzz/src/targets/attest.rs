@@ -34,6 +34,13 @@ pub(super) const CLAIMS: Target = Target::new("ca-attest-claims", claims, || {
 })
 .tokens(&[b"\"nbf\":", b"\"node/uid\":", b"~1", b"1e308", b"null", b"[[[[", b"{\"a\":"]);
 
+/// The claims of a trusted issuer's JWT, signed by the target like [`CLAIMS`].
+pub(super) const USER_CLAIMS: Target = Target::new("ca-issuer-claims", user_claims, || {
+    let with_groups = VALID_CLAIMS.replace(r#""sub""#, r#""groups":["a"],"amr":["pwd","otp"],"scope":"a b","sub""#);
+    text_seeds(&[VALID_CLAIMS, with_groups.as_str()])
+})
+.tokens(&[b"\"nbf\":", b"\"iat\":", b"\"events\":", b"\"email\":", b"1e308", b"null", b"[[[[", b"{\"a\":"]);
+
 /// A proof-of-possession signature followed by the machine's certificate chain.
 pub(super) const MACHINE: Target = Target::new("ca-attest-machine", machine, || {
     let signature = test_signer().sign(&proof_bytes(APPLICANT.cluster, APPLICANT.spki));
@@ -146,6 +153,19 @@ fn claims(input: &[u8]) {
     let node = attested.values.as_map()["node"].as_str();
     assert!(claim_contains(&json["kubernetes.io"]["node"]["uid"], node), "node value came from the wrong claim");
     assert_eq!(attested.agent.as_str().strip_prefix("host-"), Some(node));
+}
+
+fn user_claims(input: &[u8]) {
+    let (token, name) = (sign(input), ::types::IssuerName::parse("k8s").unwrap());
+    let mut issuer = ::ca::issuer::TrustedIssuer::new(ISSUER, &issuer_fixture().keys);
+    issuer.required_claims = vec!["sub=agent".to_owned()];
+    assert!(issuer.verify_event(&token, AUDIENCE).is_err(), "accepted a user's JWT as a security event");
+    let Ok(verified) = issuer.verify_user(&name, &token, &[AUDIENCE], NOW) else { return };
+    let json: Value = serde_json::from_slice(input).unwrap();
+    assert!(json["iss"] == ISSUER && claim_contains(&json["aud"], AUDIENCE), "accepted another party's JWT");
+    assert_eq!(::ca::issuer::unverified_issuer(&token).as_deref(), Some(ISSUER));
+    assert_eq!(verified.user.name(), "agent");
+    assert!(verified.expires.after(JWT_LEEWAY) > NOW, "accepted an expired JWT");
 }
 
 /// Returns whether the claim equals `expected` or is an array that contains it.

@@ -53,6 +53,7 @@ pub const ALL: &[Target] = &[
     ca::TEXT,
     attest::TOKEN,
     attest::CLAIMS,
+    attest::USER_CLAIMS,
     attest::MACHINE,
     attest::DISCOVERY,
     attest::KEYS,

@@ -64,7 +64,7 @@ messages! {
         GetRootKeyRequest DestroyNamespaceRequest RestoreNamespaceRequest GetNamespaceRequest ListNamespacesRequest;
     member: ListMembersRequest FindAgentRequest FlushActivityRequest CommitAuditHeadRequest;
     ca: GetApiTlsRequest PrepareApiRootRequest ActivateApiRootRequest SetApiNamesRequest;
-    member: SignNodeSvidRequest;
+    member: SignNodeSvidRequest RefreshIssuerKeysRequest;
     access: ApplyPoliciesRequest ListPoliciesRequest CreateGroupRequest UpdateGroupRequest DeleteGroupRequest GetGroupRequest
         ListGroupsRequest EvaluatePoliciesRequest;
 }

@@ -199,9 +199,10 @@ async fn issuer_keys_are_fetched_by_oidc_discovery() {
     std::fs::write(&authorities, roots.iter().map(|root| ::ca::certificate_pem(root)).collect::<String>())
         .expect("writes");
     let mut platform = FakeIssuer::new();
+    let jwks = platform.jwks();
     platform.issuer = format!(
         "https://127.0.0.2:{}",
-        start_web_server_at("127.0.0.2", website, platform.jwks(), String::new()).await
+        start_web_server_at("127.0.0.2", website, move || jwks.clone(), String::new()).await
     );
 
     let mut attestor = kubernetes_attestor(&platform);

@@ -122,11 +122,16 @@ async fn p48_p51_p52_p53_p54_p60_clusters_federate_with_both_profiles() {
 /// The server returns `document` at `/real`, redirects `/go` to `/real` and `/away` to `redirect_url`, and echoes the
 /// `Authorization` header at `/shown`. It also serves OIDC discovery, so that it can act as a JWT issuer.
 pub(crate) async fn start_web_server(svid: Workload, document: String, redirect_url: String) -> u16 {
-    start_web_server_at("127.0.0.1", svid, document, redirect_url).await
+    start_web_server_at("127.0.0.1", svid, move || document.clone(), redirect_url).await
 }
 
-/// Like [`start_web_server`], but listens on the given loopback address.
-pub(crate) async fn start_web_server_at(address: &str, svid: Workload, document: String, redirect_url: String) -> u16 {
+/// Like [`start_web_server`], but listens on the given loopback address, and its document can change.
+pub(crate) async fn start_web_server_at(
+    address: &str,
+    svid: Workload,
+    document: impl Fn() -> String + Send + 'static,
+    redirect_url: String,
+) -> u16 {
     let chain = svid.chain.iter().map(|der| CertificateDer::from(der.clone())).collect();
     let key = PrivateKeyDer::from(PrivatePkcs8KeyDer::from(svid.key.to_pkcs8().expose().to_vec()));
     let tls = rustls::ServerConfig::builder_with_provider(crypto::tls::provider())
@@ -153,7 +158,7 @@ pub(crate) async fn start_web_server_at(address: &str, svid: Workload, document:
             let authorization =
                 request.lines().find_map(|line| line.strip_prefix("authorization: ")).unwrap_or_default();
             let (status, location, body) = match request.split(' ').nth(1) {
-                Some("/real") => ("200 OK", String::new(), document.clone()),
+                Some("/real") => ("200 OK", String::new(), document()),
                 Some("/.well-known/openid-configuration") => {
                     let base_url = format!("https://{local_addr}");
                     let discovery = serde_json::json!({ "issuer": base_url, "jwks_uri": format!("{base_url}/real") });

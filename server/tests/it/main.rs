@@ -10,6 +10,7 @@ mod audit_search;
 mod audit_sinks;
 mod backup_restore;
 mod batch_crypto;
+mod bearer_authentication;
 mod cluster_membership;
 mod disk_full;
 mod dry_run_paging_etags;

@@ -1,5 +1,6 @@
 //! Integration tests of the state machine's public API, built as one binary.
 
+mod access_tokens;
 mod activity;
 mod aliases;
 mod approvals;

@@ -2,6 +2,7 @@
 //! formed through the public API.
 #![expect(clippy::expect_used, clippy::indexing_slicing, reason = "a test should panic if its setup fails")]
 
+pub(crate) mod issuer;
 mod node;
 
 use std::path::{Path, PathBuf};

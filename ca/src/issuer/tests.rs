@@ -1,0 +1,143 @@
+//! Tests of the verification of trusted issuers' tokens.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use crypto::sign::P256Signer;
+use serde_json::json;
+
+use super::*;
+use crate::jwt::coordinates;
+
+const SECONDS: u64 = 1_800_000_000;
+const NOW: Time = Time(SECONDS * 1_000);
+const URL: &str = "https://corp.example";
+
+struct Fixture {
+    signer: P256Signer,
+    issuer: TrustedIssuer,
+}
+
+impl Fixture {
+    /// The JWK set has an encryption key and an `x5c` member, like that of Keycloak.
+    fn new() -> Self {
+        let signer = P256Signer::generate();
+        let (x, y) = coordinates(&signer.public_point());
+        let key =
+            |id, usage| json!({"kty": "EC", "crv": "P-256", "kid": id, "use": usage, "x": x, "y": y, "x5c": ["AA"]});
+        let keys = json!({"keys": [key("enc", "enc"), key("k1", "sig")]}).to_string();
+        Self {
+            signer,
+            issuer: TrustedIssuer { login: Some(LoginSettings::new("cli")), ..TrustedIssuer::new(URL, &keys) },
+        }
+    }
+
+    /// Signs a valid token whose header and claims have the given changes.
+    fn sign(&self, header: &Value, claims: &Value) -> String {
+        let encode = |mut part: Value, changes: &Value| {
+            part.as_object_mut().expect("an object").extend(changes.as_object().expect("an object").clone());
+            URL_SAFE_NO_PAD.encode(part.to_string())
+        };
+        let valid = json!({"iss": URL, "sub": "alice", "aud": ["other", "cli"], "iat": SECONDS, "exp": SECONDS + 60});
+        let signed = format!("{}.{}", encode(json!({"alg": "ES256", "kid": "k1"}), header), encode(valid, claims));
+        format!("{signed}.{}", URL_SAFE_NO_PAD.encode(crypto::jws::sign_es256(&self.signer, signed.as_bytes())))
+    }
+
+    fn user(&self, claims: &Value) -> Result<VerifiedUser, String> {
+        self.issuer.verify_user(&name(), &self.sign(&json!({}), claims), &["cli"], NOW)
+    }
+}
+
+fn name() -> IssuerName {
+    IssuerName::parse("corp").expect("valid name")
+}
+
+#[test]
+fn each_kind_of_token_is_accepted_only_for_its_purpose() {
+    let fixture = Fixture::new();
+    // As a user's token, as an ID token, and as a security event.
+    for (header, claims, expected) in [
+        (json!({}), json!({"azp": "cli"}), [true, true, false]),
+        (json!({"typ": "at+jwt"}), json!({}), [true, false, false]),
+        (json!({"typ": "JWT"}), json!({"typ": "Bearer"}), [true, false, false]),
+        (json!({}), json!({"azp": "other"}), [true, false, false]),
+        (json!({}), json!({"iat": SECONDS - 600}), [true, false, false]),
+        (json!({}), json!({"iat": SECONDS + 30}), [true, false, false]),
+        (json!({"typ": "secevent+jwt"}), json!({"exp": null}), [false, false, true]),
+        (json!({"typ": "secevent+jwt"}), json!({"aud": "other"}), [false; 3]),
+        (json!({}), json!({"events": {}}), [false; 3]),
+        (json!({"alg": "none"}), json!({}), [false; 3]),
+        (json!({"alg": "HS256"}), json!({}), [false; 3]),
+        (json!({"kid": "enc"}), json!({}), [false; 3]),
+        (json!({}), json!({"iss": "https://corp.example/"}), [false; 3]),
+        (json!({}), json!({"aud": "other"}), [false; 3]),
+        (json!({}), json!({"exp": SECONDS - 10}), [false; 3]),
+        (json!({}), json!({"exp": null}), [false; 3]),
+        (json!({}), json!({"sub": ["a", "b"]}), [false; 3]),
+        (json!({}), json!({"_claim_names": {"groups": "src1"}}), [false; 3]),
+        (json!({}), json!({"groups": "g".repeat(USER_GROUPS_BYTES_MAX + 1)}), [false; 3]),
+    ] {
+        let (issuer, token) = (&fixture.issuer, fixture.sign(&header, &claims));
+        let accepted = [
+            issuer.verify_user(&name(), &token, &["cli"], NOW).is_ok(),
+            issuer.verify_id_token(&name(), &token, NOW).is_ok(),
+            issuer.verify_event(&token, "cli").is_ok(),
+        ];
+        assert_eq!(accepted, expected, "{header} {claims}");
+    }
+    let forged = Fixture::new().sign(&json!({}), &json!({}));
+    assert!(fixture.issuer.verify_user(&name(), &forged, &["cli"], NOW).is_err());
+}
+
+#[test]
+fn claims_map_to_a_user() {
+    let mut fixture = Fixture::new();
+    (fixture.issuer.username_claim, fixture.issuer.groups_claim) = ("email".to_owned(), "realm/roles".to_owned());
+    fixture.issuer.required_claims = vec!["scope=read".to_owned(), "ref=refs/tags/*".to_owned()];
+    let claims = |git_ref: &str, verified: Value| {
+        json!({
+            "email": "a@corp", "email_verified": verified, "realm": {"roles": "sre"}, "scope": "openid read",
+            "ref": git_ref, "auth_time": SECONDS - 5, "sid": "s1",
+        })
+    };
+    let verified = fixture.user(&claims("refs/tags/v1", json!(true))).expect("verifies");
+    assert_eq!(verified.user.to_string(), "corp/a@corp");
+    let expected = Authentication {
+        kind: CredentialKind::Jwt,
+        authenticated_at: Some(NOW.before(Millis::from_secs(5))),
+        external_groups: ["sre".to_owned()].into(),
+        subject_ids: vec!["alice".to_owned(), "a@corp".to_owned()],
+        session_id: Some("s1".to_owned()),
+        ..Authentication::default()
+    };
+    assert_eq!(verified.authentication, expected);
+    assert!(fixture.user(&claims("refs/heads/main", json!(true))).is_err());
+    assert!(fixture.user(&claims("refs/tags/v1", json!(false))).is_err());
+    assert!(fixture.user(&claims("refs/tags/v1", json!("false"))).is_err());
+}
+
+#[test]
+fn mfa_needs_two_factors_or_a_configured_acr() {
+    let mut fixture = Fixture::new();
+    fixture.issuer.mfa_acr_values = vec!["gold".to_owned()];
+    for (claims, expected) in [
+        (json!({"amr": ["mfa"]}), true),
+        (json!({"amr": ["pwd", "otp"]}), true),
+        (json!({"acr": "gold"}), true),
+        (json!({"amr": ["pwd", "pin"], "acr": "1"}), false),
+        (json!({}), false),
+    ] {
+        assert_eq!(fixture.user(&claims).expect("verifies").authentication.mfa, expected, "{claims}");
+    }
+}
+
+#[test]
+fn bearer_jwts_need_a_claim_that_restricts_users() {
+    let issuer = TrustedIssuer { accepts_bearer_jwts: true, ..Fixture::new().issuer };
+    let check = |claim: Option<&str>| {
+        TrustedIssuer { required_claims: claim.map(str::to_owned).into_iter().collect(), ..issuer.clone() }.check()
+    };
+    assert_eq!(check(Some("sub=repo:acme/*")), Ok(()));
+    for claim in [None, Some("sub=*"), Some("sub=a*b"), Some("sub"), Some("iss=https://corp.example")] {
+        assert!(check(claim).is_err(), "{claim:?}");
+    }
+}

@@ -1,0 +1,263 @@
+//! Tests for logins, access tokens, bearer JWTs and the keys of trusted issuers.
+#![expect(clippy::expect_used, clippy::indexing_slicing, reason = "a test should panic if its setup fails")]
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use chancery_client::Error;
+use parking_lot::Mutex;
+use proto::access::v1 as access;
+use proto::access::v1::issuer_service_client::IssuerServiceClient;
+use proto::access::v1::token_service_client::TokenServiceClient;
+use proto::audit::v1::audit_service_client::AuditServiceClient;
+use proto::audit::v1::{SearchRequest, TailRequest};
+use proto::ca::v1 as ca;
+use proto::cluster::v1 as cluster;
+use proto::cluster::v1::cluster_service_client::ClusterServiceClient;
+use serde_json::json;
+use tonic::transport::Channel;
+use tonic::{Request, Response, Status};
+use types::Reason;
+
+use crate::federation::{own_bundle, start_web_server_at};
+use crate::http_api::Http;
+use crate::registration_entries::{enroll_agent, entry};
+use crate::support::issuer::{CLIENT_ID, TestIssuer};
+use crate::support::{Cluster, now, wait_until};
+use crate::svid_revocation::issue_certificate;
+
+const ALICE: &str = "users/corp/alice";
+
+/// A connection to one node with the certificate of the first admin, which a bearer credential must override.
+#[derive(Clone)]
+struct Api(Channel);
+
+impl Api {
+    async fn set_issuer(&self, issuer: access::Issuer) {
+        let request = access::SetIssuerRequest { issuer: Some(issuer), ..Default::default() };
+        IssuerServiceClient::new(self.0.clone()).set_issuer(request).await.expect("sets the issuer");
+    }
+
+    async fn issuers(&self) -> access::ListIssuersResponse {
+        let request = access::ListIssuersRequest::default();
+        reply(IssuerServiceClient::new(self.0.clone()).list_issuers(request).await).expect("lists")
+    }
+
+    async fn login(&self, id_token: &str) -> Result<String, Reason> {
+        let request = access::LoginRequest { id_token: id_token.to_owned(), ..Default::default() };
+        reply(TokenServiceClient::new(self.0.clone()).login(request).await).map(|login| login.token)
+    }
+
+    async fn create_token(&self, bearer: &str) -> Result<access::CreateAccessTokenResponse, Reason> {
+        let ttl = Some(prost_types::Duration { seconds: 12 * 3_600, nanos: 0 });
+        let request = with_bearer(bearer, access::CreateAccessTokenRequest { ttl, ..Default::default() });
+        reply(TokenServiceClient::new(self.0.clone()).create_access_token(request).await)
+    }
+
+    /// Returns the principal that `bearer` authenticates, or `None` if it is rejected.
+    async fn principal(&self, bearer: &str) -> Option<String> {
+        let request = with_bearer(bearer, cluster::WhoAmIRequest {});
+        let response = reply(ClusterServiceClient::new(self.0.clone()).who_am_i(request).await);
+        let response = response.inspect_err(|reason| assert_eq!(*reason, Reason::CredentialRejected));
+        response.ok().map(|response| response.principal)
+    }
+}
+
+fn with_bearer<M>(token: &str, message: M) -> Request<M> {
+    let mut request = Request::new(message);
+    request.metadata_mut().insert("authorization", format!("Bearer {token}").parse().expect("valid header"));
+    request
+}
+
+fn reply<T>(result: Result<Response<T>, Status>) -> Result<T, Reason> {
+    result.map(Response::into_inner).map_err(|status| Error::from_status(&status).reason().expect("has a reason"))
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn login_works_on_every_node_until_logout() {
+    let nodes = Cluster::form(3).await;
+    let (client, leader) = (nodes.client().await, nodes.leader().await);
+    let [follower, other] = [1, 2].map(|offset| Api(nodes.channel((leader + offset) % 3)));
+    let corp = TestIssuer::new("https://corp.example", "k1");
+    follower.set_issuer(corp.config("corp")).await;
+    let (principal, role, scope) = (ALICE.to_owned(), "admin".to_owned(), "cluster".to_owned());
+    let mut grant = cluster::GrantRoleRequest::default();
+    let binding = grant.binding.insert(cluster::Binding::default());
+    (binding.principal, binding.role, binding.scope) = (principal, role, scope);
+    client.operators().grant_role(grant).await.expect("grants");
+
+    // ECDSA signatures are randomized, so these differ only in their signatures.
+    let claims = corp.claims("alice", CLIENT_ID);
+    let [id_token, signed_again] = [(); 2].map(|()| corp.sign("JWT", &claims));
+    let login = follower.login(&id_token).await.expect("logs in");
+    assert_eq!(other.principal(&login).await.as_deref(), Some(ALICE));
+    assert_eq!(other.login(&signed_again).await, Err(Reason::TokenRejected));
+    let wrong_secret = format!("{}{}", &login[..login.len() - 64], "0".repeat(64));
+    assert_eq!(other.principal(&wrong_secret).await, None);
+
+    let created = follower.create_token(&login).await.expect("creates a token");
+    assert_eq!(created.principal, ALICE, "the follower should forward the bearer credential");
+    let expires = created.expire_time.expect("expires").seconds.unsigned_abs();
+    assert!(expires <= now().as_unix_seconds() + 3_660, "the token should not outlive the login");
+    let token = created.token;
+    assert_eq!(other.create_token(&token).await.map(drop), Err(Reason::PermissionDenied));
+    let scim = access::CreateScimTokenRequest { issuer: "issuers/corp".to_owned(), ..Default::default() };
+    let mut issuers = IssuerServiceClient::new(other.0.clone());
+    let from_token = reply(issuers.create_scim_token(with_bearer(&token, scim.clone())).await);
+    assert_eq!(from_token.map(drop), Err(Reason::PermissionDenied));
+    let scim_token = reply(issuers.create_scim_token(with_bearer(&login, scim)).await).expect("creates").token;
+    assert_eq!(follower.principal(&scim_token).await.as_deref(), Some("issuers/corp"));
+
+    let http = Http { cluster: &nodes, node: leader, protocol: "http/1.1", has_certificate: false };
+    let header = format!("Bearer {token}");
+    let response = http.send("GET", "/v1/whoami", &[("authorization", &header)], Vec::new()).await;
+    assert_eq!(response.body()["principal"], ALICE);
+
+    let tail = with_bearer(&token, TailRequest { follow: true, ..Default::default() });
+    let mut stream = reply(AuditServiceClient::new(other.0.clone()).tail(tail).await).expect("opens a stream");
+    let logout = with_bearer(&login, access::LogoutRequest::default());
+    TokenServiceClient::new(follower.0.clone()).logout(logout).await.expect("logs out");
+    assert_eq!((other.principal(&login).await, other.principal(&token).await), (None, None));
+    let end = async {
+        loop {
+            match stream.message().await {
+                Ok(message) => assert!(message.is_some(), "the stream should end with an error"),
+                Err(status) => break Error::from_status(&status).reason(),
+            }
+        }
+    };
+    let end = tokio::time::timeout(Duration::from_secs(20), end).await;
+    assert_eq!(end.expect("the stream should end"), Some(Reason::CredentialRejected));
+    assert_eq!(follower.login(&id_token).await, Err(Reason::TokenRejected));
+    let response = http.send("GET", "/v1/whoami", &[("authorization", &header)], Vec::new()).await;
+    assert_eq!(response.status(), 401);
+    assert!(response.headers().contains_key("www-authenticate"));
+
+    let leaves = async || {
+        let search = SearchRequest { principal: ALICE.to_owned(), ..Default::default() };
+        let records = client.audit().search(search).await.expect("searches").records;
+        records.iter().map(|record| String::from_utf8_lossy(&record.leaf).into_owned()).collect::<String>()
+    };
+    wait_until("the cause to be audited", Duration::from_secs(20), || async {
+        leaves().await.contains(r#""cause":{"text":"revoked"}"#)
+    })
+    .await;
+    let leaves = leaves().await;
+    assert!(leaves.contains(r#""credential":"login:"#) && leaves.contains(r#""credential":"token:"#), "{leaves}");
+    assert!(!leaves.contains(&login[login.len() - 64..]), "the secret should not be audited");
+    nodes.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn only_valid_jwts_for_this_cluster_are_accepted() {
+    let nodes = Cluster::form(1).await;
+    let api = Api(nodes.channel(0));
+    let [corp, partner, forger] = ["https://corp.example", "https://partner.example", "https://corp.example"]
+        .map(|url| TestIssuer::new(url, "k1"));
+    api.set_issuer(corp.config("corp")).await;
+    api.set_issuer(access::Issuer { accept_bearer_jwts: false, ..partner.config("partner") }).await;
+    let audience = api.issuers().await.audience;
+
+    for audience in [audience.as_str(), CLIENT_ID] {
+        let changed = |name: &str, value| {
+            let mut claims = corp.claims("alice", audience);
+            claims[name] = value;
+            corp.sign("JWT", &claims)
+        };
+        let unsigned = [json!({"alg": "none"}), corp.claims("alice", audience)];
+        let [header, claims] = unsigned.map(|part| URL_SAFE_NO_PAD.encode(part.to_string()));
+        for (case, token) in [
+            ("forged", forger.token("alice", audience)),
+            ("signed by another issuer", partner.sign("JWT", &corp.claims("alice", audience))),
+            ("expired", changed("exp", json!(now().as_unix_seconds() - 60))),
+            ("wrong audience", changed("aud", json!("urn:chancery:other"))),
+            ("required claim", changed("org", json!("other"))),
+            ("unsigned", format!("{header}.{claims}.")),
+            ("security event", corp.sign("secevent+jwt", &corp.claims("alice", audience))),
+        ] {
+            assert_eq!(api.principal(&token).await, None, "{case}");
+            assert_eq!(api.login(&token).await, Err(Reason::TokenRejected), "{case}");
+        }
+    }
+    assert_eq!(api.principal(&corp.token("alice", CLIENT_ID)).await, None, "an ID token is not a bearer credential");
+    assert_eq!(api.principal(&partner.token("alice", &audience)).await, None, "the issuer has not opted in");
+    assert_eq!(api.login(&corp.token("alice", &audience)).await, Err(Reason::TokenRejected));
+
+    // This token is larger than the default header limit of the HTTP/2 server.
+    let mut claims = corp.claims("alice", &audience);
+    claims["groups"] = (0..360).map(|number| format!("{number:036}")).collect();
+    let jwt = corp.sign("at+jwt", &claims);
+    let token = api.create_token(&jwt).await.expect("creates a token").token;
+    let list = with_bearer(&jwt, access::ListIssuersRequest::default());
+    let list = reply(IssuerServiceClient::new(api.0.clone()).list_issuers(list).await);
+    assert_eq!(list.map(drop), Err(Reason::PermissionDenied), "a user has no role by default");
+    assert_eq!(api.principal(&token).await.as_deref(), Some(ALICE));
+    assert_eq!(api.principal(&jwt).await.as_deref(), Some(ALICE));
+
+    // The connection has cached the JWT's verification.
+    api.set_issuer(access::Issuer { required_claims: vec!["org=other".to_owned()], ..corp.config("corp") }).await;
+    assert_eq!((api.principal(&jwt).await, api.principal(&token).await), (None, None));
+    nodes.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn jwt_svid_and_its_token_end_with_revocation() {
+    const API: &str = "spiffe://test.chancery/ns/default/api";
+    let nodes = Cluster::form(1).await;
+    let (client, api) = (nodes.client().await, Api(nodes.channel(0)));
+    let agent = enroll_agent(&nodes, &client, "edge", &["default"]).await;
+    client.entries().create(entry("default", "api", vec!["unix:uid:1".to_owned()])).await.expect("registers");
+    let issue = async |audience: String| {
+        let entry = "namespaces/default/entries/api".to_owned();
+        let request = ca::IssueJwtSvidRequest { entry, audience: vec![audience], ..Default::default() };
+        agent.svids().issue_jwt(request).await.expect("signs").token
+    };
+    assert_eq!(api.principal(&issue("billing".to_owned()).await).await, None);
+    let svid = issue(api.issuers().await.audience).await;
+    let token = api.create_token(&svid).await.expect("creates a token").token;
+    assert_eq!(api.principal(&token).await.as_deref(), Some(API));
+    assert_eq!(api.principal(&svid).await.as_deref(), Some(API));
+
+    let (parent, spiffe_id) = ("namespaces/default".to_owned(), API.to_owned());
+    client
+        .identities()
+        .revoke(ca::RevokeSvidsRequest { parent, spiffe_id, ..Default::default() })
+        .await
+        .expect("revokes");
+    assert_eq!((api.principal(&svid).await, api.principal(&token).await), (None, None));
+    nodes.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn unknown_key_is_fetched_at_once() {
+    let nodes = Cluster::form(3).await;
+    let client = nodes.client().await;
+    let follower = Api(nodes.channel((nodes.leader().await + 1) % 3));
+    // `localhost` and 127.0.0.1 are reserved for the nodes.
+    let website = issue_certificate(&client, ca::CertificateProfile::Server, "127.0.0.2").await;
+    let published = Arc::new(Mutex::new(String::new()));
+    let document = Arc::clone(&published);
+    let port = start_web_server_at("127.0.0.2", website, move || document.lock().clone(), String::new()).await;
+    let [old, new] = ["old", "new"].map(|key_id| TestIssuer::new(&format!("https://127.0.0.2:{port}"), key_id));
+    *published.lock() = old.jwks();
+    let ca_certificates = own_bundle(&client).await.x509_authorities;
+    follower.set_issuer(access::Issuer { use_discovery: true, ca_certificates, ..old.config("corp") }).await;
+    let login = follower.login(&old.token("alice", CLIENT_ID)).await.expect("waits for the first fetch");
+    let jwt = old.token("alice", &follower.issuers().await.audience);
+    let token = follower.create_token(&jwt).await.expect("creates a token").token;
+
+    *published.lock() = new.jwks();
+    follower.login(&new.token("bob", CLIENT_ID)).await.expect("waits for the new key");
+    assert_eq!(follower.principal(&login).await.as_deref(), Some(ALICE), "a rollover should not end logins");
+    assert_eq!((follower.principal(&token).await, follower.principal(&jwt).await), (None, None));
+
+    let url = "https://169.254.169.254".to_owned();
+    follower.set_issuer(access::Issuer { url, use_discovery: true, ..old.config("metadata") }).await;
+    wait_until("the fetch to be refused", Duration::from_secs(20), || async {
+        follower.issuers().await.issuers.iter().any(|issuer| issuer.fetch_error.contains("link-local"))
+    })
+    .await;
+    nodes.stop_all().await;
+}

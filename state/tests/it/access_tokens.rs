@@ -1,0 +1,125 @@
+//! Tests of the lifetime, limits and revocation of logins and access tokens.
+#![expect(clippy::expect_used, reason = "tests should panic if setup fails")]
+
+use ca::issuer::{LoginSettings, TrustedIssuer};
+use state::{AccessTokenCommand, Command, IssuerCommand, OperatorCommand, Proposal, Reply, TokenGrant, TokenOrigin};
+use types::limits::{ACCESS_TOKEN_RETENTION, LOGINS_PER_USER_MAX};
+use types::{
+    Authentication, CredentialKind, IssuerName, Millis, OperatorName, Principal, Reason, SpkiHash, Time, TokenId,
+};
+
+use crate::common::{Cluster, INIT_TIME, proposal};
+
+const KEYS: &str = r#"{"keys":[{"kty":"OKP","crv":"Ed25519","x":"11qYAYKxCrfVS_7TyWQHOg7hcvPapiMlrwIaaPcHURo"}]}"#;
+const ALICE: &str = "users/corp/alice";
+
+fn corp() -> IssuerName {
+    IssuerName::parse("corp").expect("valid name")
+}
+
+fn issuer() -> TrustedIssuer {
+    TrustedIssuer { login: Some(LoginSettings::new("cli")), ..TrustedIssuer::new("https://corp.example", KEYS) }
+}
+
+fn set_issuer(cluster: &mut Cluster, issuer: TrustedIssuer) {
+    cluster.execute(IssuerCommand::Set { name: corp(), issuer: Box::new(issuer) }).expect("sets the issuer");
+}
+
+fn cluster_with_issuer() -> Cluster {
+    let mut cluster = Cluster::initialized();
+    set_issuer(&mut cluster, issuer());
+    cluster
+}
+
+fn execute_as(cluster: &mut Cluster, actor: &str, command: AccessTokenCommand) -> Result<Reply, Reason> {
+    let (actor, command) = (Principal::parse(actor).expect("valid principal"), Command::AccessToken(command));
+    let preconditions = Some(cluster.state.preconditions(&command, Time::NEVER));
+    cluster.propose(Proposal { preconditions, ..proposal(actor, command) }).reply.map_err(|refusal| refusal.reason)
+}
+
+fn create(cluster: &mut Cluster, holder: &str, id: u8, origin: TokenOrigin) -> Result<(), Reason> {
+    let token = Box::new(TokenGrant {
+        secret_hash: [id; 32],
+        principal: Principal::parse(holder).expect("valid principal"),
+        authentication: Authentication { kind: CredentialKind::Login, ..Authentication::default() },
+        origin,
+        expires: cluster.state.time().after(Millis::from_hours(1)),
+    });
+    execute_as(cluster, holder, AccessTokenCommand::Create { id: TokenId([id; 16]), token }).map(drop)
+}
+
+fn rejection(cluster: &Cluster, id: u8, now: Time) -> Option<&'static str> {
+    cluster.state.access_token_rejection(cluster.state.access_token(&TokenId([id; 16])).expect("row exists"), now)
+}
+
+#[test]
+fn logout_ends_created_tokens_and_keeps_the_id_token_used() {
+    let mut cluster = cluster_with_issuer();
+    let (id, revision) = (TokenId([1; 16]), cluster.state.global_revision());
+    assert_eq!(create(&mut cluster, ALICE, 1, TokenOrigin::IdToken), Ok(()));
+    assert_eq!(create(&mut cluster, ALICE, 2, TokenOrigin::Login(id)), Ok(()));
+    assert_eq!(create(&mut cluster, ALICE, 3, TokenOrigin::Login(TokenId([2; 16]))), Err(Reason::TokenRejected));
+    assert_eq!(cluster.state.global_revision(), revision, "logging in should not invalidate decisions");
+    assert_eq!(rejection(&cluster, 2, INIT_TIME), None);
+    assert_eq!(rejection(&cluster, 2, INIT_TIME.after(Millis::from_hours(1))), Some("expired"));
+
+    assert_eq!(execute_as(&mut cluster, "users/corp/bob", AccessTokenCommand::Logout { id }), Err(Reason::NotFound));
+    assert_eq!(execute_as(&mut cluster, ALICE, AccessTokenCommand::Logout { id }), Ok(Reply::Count(2)));
+    assert!(cluster.state.global_revision() > revision);
+    assert_eq!(rejection(&cluster, 2, INIT_TIME), Some("revoked"));
+    assert_eq!(create(&mut cluster, ALICE, 1, TokenOrigin::IdToken), Err(Reason::TokenRejected));
+    assert_eq!(create(&mut cluster, ALICE, 3, TokenOrigin::Login(id)), Err(Reason::TokenRejected));
+
+    cluster.advance_to(INIT_TIME.after(ACCESS_TOKEN_RETENTION));
+    assert_eq!(create(&mut cluster, ALICE, 4, TokenOrigin::IdToken), Ok(()));
+    assert_eq!(cluster.state.access_token(&id), None, "the old row should be pruned");
+}
+
+#[test]
+fn one_user_cannot_use_up_the_logins() {
+    let mut cluster = cluster_with_issuer();
+    for id in (0..=u8::MAX).take(LOGINS_PER_USER_MAX) {
+        assert_eq!(create(&mut cluster, ALICE, id, TokenOrigin::IdToken), Ok(()));
+    }
+    assert_eq!(create(&mut cluster, ALICE, 255, TokenOrigin::IdToken), Err(Reason::LimitExceeded));
+    assert_eq!(create(&mut cluster, "users/corp/bob", 255, TokenOrigin::IdToken), Ok(()));
+}
+
+#[test]
+fn issuer_changes_end_the_logins_that_they_affect() {
+    let login = |client_id, ttl| Some(LoginSettings { ttl, ..LoginSettings::new(client_id) });
+    for (changed, expected) in [
+        (TrustedIssuer { mesh_audiences: vec!["shop".to_owned()], ..issuer() }, None),
+        (TrustedIssuer { login: login("cli", Millis::from_hours(2)), ..issuer() }, None),
+        (TrustedIssuer { login: login("cli", Millis::from_secs(60)), ..issuer() }, Some("revoked")),
+        (TrustedIssuer { login: None, ..issuer() }, Some("revoked")),
+        (TrustedIssuer { username_claim: "email".to_owned(), ..issuer() }, Some("revoked")),
+        (TrustedIssuer { keys: KEYS.replace("11qY", "22qY"), ..issuer() }, Some("revoked")),
+    ] {
+        let mut cluster = cluster_with_issuer();
+        assert_eq!(create(&mut cluster, ALICE, 1, TokenOrigin::IdToken), Ok(()));
+        set_issuer(&mut cluster, changed.clone());
+        assert_eq!(rejection(&cluster, 1, INIT_TIME), expected, "{changed:?}");
+    }
+    let mut cluster = cluster_with_issuer();
+    assert_eq!(create(&mut cluster, ALICE, 1, TokenOrigin::IdToken), Ok(()));
+    cluster.execute(IssuerCommand::Delete { name: corp() }).expect("deletes");
+    set_issuer(&mut cluster, issuer());
+    assert_eq!(rejection(&cluster, 1, INIT_TIME), Some("revoked"), "a new issuer should not inherit logins");
+}
+
+#[test]
+fn operator_token_depends_on_its_key() {
+    let mut cluster = Cluster::initialized();
+    let name = || OperatorName::parse("ann").expect("valid name");
+    let (spki, expires) = (SpkiHash([8; 32]), INIT_TIME.after(Millis::from_days(1)));
+    cluster.execute(OperatorCommand::Enroll { name: name(), spki, expires }).expect("enrolls");
+    assert_eq!(create(&mut cluster, "operators/root", 1, TokenOrigin::Key(spki)), Err(Reason::TokenRejected));
+    assert_eq!(create(&mut cluster, "operators/ann", 1, TokenOrigin::Key(spki)), Ok(()));
+    assert_eq!(rejection(&cluster, 1, INIT_TIME), None);
+    cluster.execute(OperatorCommand::Suspend { name: name() }).expect("suspends");
+    assert_eq!(rejection(&cluster, 1, INIT_TIME), Some("suspended"));
+    cluster.execute(OperatorCommand::Revoke { name: name() }).expect("revokes");
+    cluster.execute(OperatorCommand::Enroll { name: name(), spki: SpkiHash([9; 32]), expires }).expect("enrolls");
+    assert_eq!(rejection(&cluster, 1, INIT_TIME), Some("revoked"));
+}

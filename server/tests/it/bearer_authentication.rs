@@ -1,5 +1,5 @@
 //! Tests for logins, access tokens, bearer JWTs and the keys of trusted issuers.
-#![expect(clippy::expect_used, clippy::indexing_slicing, reason = "a test should panic if its setup fails")]
+#![expect(clippy::expect_used, reason = "a test should panic if its setup fails")]
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -163,7 +163,6 @@ impl Builder {
             ("rotation_period", settings.rotation_period.map(duration)),
             ("exportable", Some(Value::new_bool(settings.exportable))),
             ("ttl", settings.ttl.map(duration)),
-            ("jwt_ttl", settings.jwt_ttl.map(duration)),
             ("role", settings.role.map(|role| string(role.as_str()))),
         ]);
         Value::new_record(fields).ok()

@@ -20,7 +20,7 @@ pub type Attribute = (String, String);
 
 const NAMES: &str = "source_ip, credential, is_token, mfa, login_age, risk, device_compliant, encryption_context.KEY, \
     posture.{os,os_version,kernel_version,disk_encrypted,secure_boot,age}, \
-    settings.{labels.KEY,rotation_period,exportable,ttl,jwt_ttl,role}, method, path, port, \
+    settings.{labels.KEY,rotation_period,exportable,ttl,role}, method, path, port, \
     user.{id,groups,claims.NAME,mfa,risk,device_compliant}";
 
 /// Parses a principal, action and resource, and checks that they can occur together. A key or entry has no labels.
@@ -192,7 +192,6 @@ pub fn attributes(context: &Context) -> Vec<Attribute> {
     add("settings.rotation_period", settings.rotation_period.map(|period| period.to_string()));
     add("settings.exportable", settings.exportable.then(|| "true".to_owned()));
     add("settings.ttl", settings.ttl.map(|ttl| ttl.to_string()));
-    add("settings.jwt_ttl", settings.jwt_ttl.map(|ttl| ttl.to_string()));
     add("settings.role", settings.role.map(|role| role.to_string()));
     add("method", context.http.as_ref().map(|http| http.method.clone()));
     add("path", context.http.as_ref().map(|http| http.path.clone()));
@@ -246,7 +245,6 @@ fn set(context: &mut Context, action: Action, name: &str, value: &str) -> Result
         ("settings", Some("rotation_period")) => context.settings.rotation_period = Some(duration(value)?),
         ("settings", Some("exportable")) => context.settings.exportable = boolean(value)?,
         ("settings", Some("ttl")) => context.settings.ttl = Some(duration(value)?),
-        ("settings", Some("jwt_ttl")) => context.settings.jwt_ttl = Some(duration(value)?),
         ("settings", Some("role")) => context.settings.role = Some(Role::parse(value).ok_or("expected a role")?),
         ("settings", Some(field)) => {
             let key = field.strip_prefix("labels.").ok_or_else(unknown)?;
@@ -329,7 +327,7 @@ mod tests {
             device_compliant=false posture.os=debian posture.os_version=12 posture.kernel_version=6.1.0 \
             posture.disk_encrypted=true posture.secure_boot=true posture.age=10m encryption_context.a.b=c \
             settings.labels.env=prod settings.labels.team=pay settings.rotation_period=90d settings.exportable=true \
-            settings.ttl=1h settings.jwt_ttl=2m settings.role=auditor method=POST path=/pay port=8443 \
+            settings.ttl=1h settings.role=auditor method=POST path=/pay port=8443 \
             user.id=corp/alice user.groups=dev user.groups=sre user.claims.scope=read user.claims.scope=write \
             user.mfa=true user.risk=medium user.device_compliant=true";
         let listed = attributes(&context(Action::HttpRequest, text).expect("valid"));

@@ -105,8 +105,6 @@ pub struct Settings {
     /// The lifetime of an entry's X.509-SVIDs, or of a certificate, access token or role binding. `None` for a role
     /// binding that does not expire.
     pub ttl: Option<Millis>,
-    /// The lifetime of an entry's JWT-SVIDs.
-    pub jwt_ttl: Option<Millis>,
     /// The role that is granted or revoked.
     pub role: Option<Role>,
 }

@@ -203,7 +203,7 @@ impl Generator {
                 let settings = &mut context.settings;
                 settings.labels = self.flip().then(|| self.labels());
                 settings.ttl = self.pick(&[None, Some(Millis(1)), Some(Millis(u64::MAX))]);
-                (settings.rotation_period, settings.jwt_ttl) = (settings.ttl, settings.ttl);
+                settings.rotation_period = settings.ttl;
                 settings.role = self.pick(&[None, Some(Role::Auditor)]);
             }
             16 => {

@@ -130,7 +130,8 @@ fn check_all(
     let Some(first) = accesses.first() else {
         return (Err(Refusal::new(Reason::Internal, "the request was not authorized")), Detail::new());
     };
-    if let Err(refusal) = check_not_suspended(state, &caller.principal, first.action) {
+    let usable = check_not_suspended(state, &caller.principal, first.action);
+    if let Err(refusal) = usable.and_then(|()| check_not_outliving_token(caller, first.action)) {
         return (Err(refusal), Detail::new());
     }
     let (now, source_ip) = (effective_time(state), caller.source.map(|source| source.ip().to_canonical()));
@@ -224,6 +225,17 @@ fn audit_detail(request: &Request, decision: &Decision) -> Detail {
         Some(context) => detail.text("policy_context", &context),
         None => detail,
     }
+}
+
+/// Keeps a created access token from obtaining a credential that would outlive it.
+fn check_not_outliving_token(caller: &Caller, action: Action) -> Result<(), Refusal> {
+    if caller.authentication.is_token
+        && matches!(action, Action::EnrollOperator | Action::RenewOperator | Action::CreateJoinToken)
+    {
+        let text = "an access token cannot create or extend other credentials: use the credential that created it";
+        return Err(Refusal::new(Reason::PermissionDenied, text));
+    }
+    Ok(())
 }
 
 fn check_not_suspended(state: &StateView, principal: &Principal, action: Action) -> Result<(), Refusal> {

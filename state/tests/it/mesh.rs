@@ -113,8 +113,13 @@ fn feed_has_only_what_an_agent_needs_and_what_changed() {
     assert_eq!(next(&cluster), [MeshChange::Group(name, group)]);
 
     let (target, action) = (RevocationTarget::parse(workload).expect("valid target"), RevocationAction::Quarantine);
-    let command =
-        RevocationCommand { namespace: default.clone(), target: target.clone(), action, reason: String::new() };
+    let command = RevocationCommand {
+        namespace: default.clone(),
+        target: target.clone(),
+        action,
+        reason: String::new(),
+        by_admin: true,
+    };
     cluster.execute(Command::Revocation(command)).expect("quarantined");
     assert_eq!(next(&cluster), [MeshChange::Revocations(default, vec![(target, None)])]);
 

@@ -10,8 +10,10 @@ use types::limits::{TRAFFIC_METHOD_BYTES_MAX, TRAFFIC_TEXT_BYTES_MAX};
 
 use super::{TrafficOutcome, TrafficRecord};
 
-/// Each level of detail: the size that a table may reach at this level, and the step down to the next one.
-const LEVELS: [(usize, fn(&mut TrafficRecord)); 3] = [(16, drop_path), (48, drop_address), (112, drop_peer)];
+/// A level of detail: the size that a table may reach at this level, and the step down to the next one.
+type Level = (usize, fn(&mut TrafficRecord));
+
+const LEVELS: [Level; 3] = [(16, drop_path), (48, drop_address), (112, drop_peer)];
 /// The number of edges in all tables beyond which each table gets only one edge per level.
 const EDGES_MAX: usize = 8_192;
 /// Maximum number of tables. Only attested proxies choose the destinations.

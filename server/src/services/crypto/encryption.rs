@@ -22,6 +22,9 @@ use crate::pipeline::query::{Query, QueryContext};
 use crate::pipeline::target::Target;
 use crate::services::wire::kms;
 
+/// An encryption context before validation.
+type ContextPairs = BTreeMap<String, String>;
+
 /// The data that a ciphertext is bound to in addition to its key: namespace, encryption context and AAD.
 pub(crate) struct AssociatedData {
     namespace: NamespaceName,
@@ -497,7 +500,7 @@ fn re_encrypt_accesses(
     state: &StateView,
     source: &Target,
     destination: &str,
-    contexts: &[(&BTreeMap<String, String>, &BTreeMap<String, String>)],
+    contexts: &[(&ContextPairs, &ContextPairs)],
 ) -> Vec<Access> {
     // The handler rejects a malformed destination.
     let destination = Target::resolve_key(state, destination).unwrap_or_else(|_| source.clone());

@@ -33,6 +33,9 @@ pub(crate) struct LoginArgs {
     /// Print the URL without opening a browser
     #[arg(long)]
     no_browser: bool,
+    /// Authenticate again even if the browser has a session at the issuer, for policies that need a recent login
+    #[arg(long, conflicts_with = "device")]
+    reauthenticate: bool,
     /// Port on 127.0.0.1 that receives the browser's redirect [default: any free port]
     #[arg(long, value_name = "PORT", conflicts_with = "device")]
     port: Option<u16>,
@@ -55,7 +58,7 @@ pub(crate) async fn run(args: LoginArgs, context: &Context) -> Result<(), Failur
     let id_token = if args.device {
         provider.device_flow(!args.no_browser).await?
     } else {
-        provider.code_flow(args.port.unwrap_or(0), !args.no_browser).await?
+        provider.code_flow(args.port.unwrap_or(0), !args.no_browser, args.reauthenticate).await?
     };
     let login = anonymous.tokens().login(LoginRequest { id_token, ..LoginRequest::default() }).await?;
     let token = Zeroizing::new(login.token);

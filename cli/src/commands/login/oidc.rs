@@ -89,7 +89,12 @@ impl Provider {
     }
 
     /// Runs the authorization code flow with a listener on `port`, and returns the ID token.
-    pub(super) async fn code_flow(&self, port: u16, use_browser: bool) -> Result<String, Failure> {
+    pub(super) async fn code_flow(
+        &self,
+        port: u16,
+        use_browser: bool,
+        reauthenticate: bool,
+    ) -> Result<String, Failure> {
         let (state, nonce, (challenge, verifier)) = (random_text(), random_text(), generate_pkce());
         let callback = Callback::listen(port, state.clone(), self.metadata.issuer.clone()).await?;
         let redirect_url = RedirectUrl::new(callback.redirect_url());
@@ -97,12 +102,16 @@ impl Provider {
             .set_auth_uri(self.metadata.authorization_endpoint.clone())
             .set_token_uri(self.metadata.token_endpoint.clone())
             .set_redirect_uri(redirect_url.map_err(|error| Failure::new(Exit::Failed, error.to_string()))?);
-        let (url, _) = client
+        let mut authorization = client
             .authorize_url(|| CsrfToken::new(state))
             .add_scopes(self.scopes.clone())
             .set_pkce_challenge(challenge)
-            .add_extra_param("nonce", nonce.clone())
-            .url();
+            .add_extra_param("nonce", nonce.clone());
+        if reauthenticate {
+            // `max_age` also makes the issuer include `auth_time` (OpenID Connect Core §3.1.2.1).
+            authorization = authorization.add_extra_param("prompt", "login").add_extra_param("max_age", "0");
+        }
+        let (url, _) = authorization.url();
         show_page(&url, use_browser);
         let code = tokio::time::timeout(BROWSER_TIMEOUT, callback.code()).await.map_err(|_| {
             Failure::new(Exit::Failed, "the browser did not complete the login in time")

@@ -22,6 +22,10 @@ SEAWEEDFS_VERSION = "4.18"
 OCSF_JSON_SCHEMA_VERSION = "1.2.0"
 JSONSCHEMA_VERSION = "4.25.1"
 ENVOY_VERSION = "1.40.0"
+KEYCLOAK_VERSION = "26.7.3"
+KEYCLOAK_JDK_VERSION = "25"
+SCIM2_CLI_VERSION = "0.6.0"
+SCIM2_TESTER_VERSION = "0.6.5"
 INSTALL_TIMEOUT = 1800
 
 
@@ -157,6 +161,39 @@ def envoy():
 @functools.cache
 def nginx():
     return _installed("usr/sbin/nginx") or _unpack_debian("nginx", ["nginx"]) / "usr/sbin/nginx"
+
+
+@functools.cache
+def keycloak():
+    """Keycloak's start script, and the environment that it needs."""
+    jdk, directory = TARGET / f"openjdk-{KEYCLOAK_JDK_VERSION}", TARGET / f"keycloak-{KEYCLOAK_VERSION}"
+    if not (jdk / "bin/java").exists():
+        package = ["-c", "conda-forge", f"openjdk={KEYCLOAK_JDK_VERSION}"]
+        run(require("micromamba"), "create", "--yes", "--prefix", jdk, *package, timeout=INSTALL_TIMEOUT)
+    # The optimizing compiler costs more time than it saves in a short run.
+    env = {"JAVA_HOME": jdk / "lib/jvm", "JAVA_OPTS_APPEND": "-XX:TieredStopAtLevel=1 -Xmx1g"}
+    if not (directory / "installed").exists():
+        with tempfile.TemporaryDirectory(dir=TARGET) as staging:
+            options = [f"-Dmaven.repo.local={TARGET / 'maven'}", f"-DoutputDirectory={staging}"]
+            options += [f"-Dartifact=org.keycloak:keycloak-quarkus-dist:{KEYCLOAK_VERSION}:tar.gz"]
+            goal = "org.apache.maven.plugins:maven-dependency-plugin:3.6.1:copy"
+            run(require("mvn"), "--batch-mode", "--quiet", *options, goal, cwd=staging, timeout=INSTALL_TIMEOUT)
+            run("tar", "-xzf", next(Path(staging).glob("*.tar.gz")), "-C", TARGET)
+        # The database is in memory, so every run starts empty.
+        run(directory / "bin/kc.sh", "build", "--features=ssf", "--db=dev-mem", env=env, timeout=INSTALL_TIMEOUT)
+        (directory / "installed").touch()
+    return directory / "bin/kc.sh", env
+
+
+@functools.cache
+def scim2():
+    """The SCIM client whose `test` command runs scim2-tester."""
+    directory = TARGET / f"scim2-cli-{SCIM2_CLI_VERSION}-tester-{SCIM2_TESTER_VERSION}"
+    if not (directory / "bin/scim2").exists():
+        packages = [f"scim2-cli=={SCIM2_CLI_VERSION}", f"scim2-tester=={SCIM2_TESTER_VERSION}"]
+        run(sys.executable, "-m", "venv", directory)
+        run(directory / "bin/pip", "install", *packages, timeout=INSTALL_TIMEOUT)
+    return directory / "bin/scim2"
 
 
 @functools.cache

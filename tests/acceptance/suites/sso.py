@@ -1,0 +1,583 @@
+"""Logins, bearer tokens, SCIM and security events against Keycloak, on a cluster with a history.
+
+docs/operate/sso.md and docs/operate/security-events.md describe the same setup for users.
+"""
+
+import hmac
+import json
+import os
+import re
+import time
+import unittest
+from base64 import urlsafe_b64decode
+
+from harness import tools
+from harness.cluster import Cluster, spiffe_id
+from harness.keycloak import (
+    CLIENT_SECRET,
+    LOGIN_CLIENT,
+    ORGANIZATION,
+    RECEIVER_CLIENT,
+    SESSION_REVOKED,
+    Browser,
+    Keycloak,
+    base64url,
+)
+from harness.process import TIMEOUT, CommandFailed, run, step, wait_for
+
+ISSUER_KEYS_REFRESH_SECONDS = 300
+# The CLI's exit code if the caller is not authenticated or not authorized.
+DENIED = 4
+SCIM = "urn:ietf:params:scim"
+
+# Set by `setUpModule`. Each realm is a trusted issuer of the same name. `corp` is polled, and `partner` pushes.
+cluster = keycloak = corp = partner = None
+# The cluster's audience, the hash of its key, and its CA file.
+audience = cluster_key = ca_file = None
+
+
+def setUpModule():
+    global cluster, keycloak, corp, partner, audience, cluster_key, ca_file
+    step("install the tools")
+    tools.require("curl")
+    tools.keycloak()
+    tools.scim2()
+
+    step("start Keycloak")
+    cluster = Cluster().__enter__()
+    unittest.addModuleCleanup(lambda: cluster.__exit__(None, SsoTest.failure, None))
+    SsoTest.failure = "the setup failed"
+    cluster_key = cluster.init()["cluster_key_hash"]
+    ca_file = cluster.write("ca.pem", cluster.cli("ca", "root"))
+    keycloak = Keycloak(cluster)
+    keycloak.wait_until_ready()
+    corp, partner = keycloak.add_realm("corp"), keycloak.add_realm("partner")
+
+    step("form the cluster")
+    secret_file = cluster.write("client-secret", CLIENT_SECRET)
+    secret_file.chmod(0o600)
+    # The first node reads this when `add_history` restarts it.
+    cluster.config = f"""
+        [[signals.poll]]
+        issuer = "corp"
+        url = "{corp.add_event_stream()}"
+        token_url = "{corp.token_url}"
+        client_id = "{RECEIVER_CLIENT}"
+        client_secret_file = "{secret_file}"
+        scope = "ssf.read"
+        ca_file = "{keycloak.ca_file}"
+        interval = "1s"
+    """
+    cluster.add_node()
+    cluster.add_node()
+    cluster.add_history()
+    cluster.cli("key", "create", "cards")
+
+    step("trust the realms")
+    for realm in (corp, partner):
+        settings = ["--client-id", LOGIN_CLIENT, "--username-claim", "preferred_username"]
+        settings += ["--accept-bearer-jwts", "--require-claim", f"org={ORGANIZATION}"]
+        settings += ["--signals-audience", RECEIVER_CLIENT, "--ca-file", keycloak.ca_file]
+        cluster.cli("issuer", "create", realm.name, "--url", realm.url, *settings)
+        wait_for(f"the keys of {realm.name}", lambda: describe(realm)["status"] == "ready")
+    audience = describe(corp)["audience"]
+    SsoTest.failure = None
+
+
+def describe(realm):
+    return cluster.json("issuer", "describe", realm.name)
+
+
+def follower():
+    leader = cluster.leader()
+    return next(node for node in cluster.nodes if node is not leader)
+
+
+def curl(path, token=None, body=None, method=None, media_type="application/json", node=None):
+    """Calls `node` or a follower. Returns the HTTP status and the parsed body. A string `body` is sent unchanged."""
+    command = ["curl", "--silent", "--show-error", "--noproxy", "*", "--cacert", ca_file]
+    command += ["-H", f"Authorization: Bearer {token}"] if token else []
+    command += ["-X", method] if method else []
+    if body is not None:
+        command += ["-H", f"Content-Type: {media_type}", "-d", body if isinstance(body, str) else json.dumps(body)]
+    output = run(*command, "--write-out", "%{http_code}", f"https://{(node or follower()).address}{path}")
+    return int(output[-3:]), json.loads(output[:-3] or "null")
+
+
+def encrypt(token, key="cards"):
+    """The HTTP status of an Encrypt call."""
+    return curl(f"/v1/namespaces/default/keys/{key}:encrypt", token, {"plaintext": "aGk="})[0]
+
+
+def grant(principal, role="key-user", *scope):
+    cluster.cli("role", "grant", principal, role, *(scope or ("--namespace", "default")))
+
+
+def service_token(realm, name, **options):
+    """Creates a client in Keycloak and returns its JWT, which is valid for the cluster unless `options` differ."""
+    realm.add_service(name, **{"audience": audience} | options)
+    return realm.client_token(name)
+
+
+def decode(token):
+    """The header and the claims of a JWT."""
+    return [json.loads(urlsafe_b64decode(f"{part}==")) for part in token.split(".")[:2]]
+
+
+def encode(header, claims):
+    """The part of a JWT that is signed."""
+    return ".".join(base64url(json.dumps(part).encode()) for part in (header, claims))
+
+
+def with_claims(token, **changes):
+    """A JWT with changed claims, and its original header and signature."""
+    header, _, signature = token.split(".")
+    return f"{header}.{base64url(json.dumps(decode(token)[1] | changes).encode())}.{signature}"
+
+
+def sign_with_own_key(header, claims):
+    """A JWT that is signed by a key that no issuer has. If the header has the field `jwk`, it gets that key."""
+    key, signature = cluster.directory / "attacker.key", cluster.directory / "attacker.sig"
+    if not key.exists():
+        run("openssl", "genrsa", "-out", key, "2048")
+    if "jwk" in header:
+        modulus = bytes.fromhex(run("openssl", "rsa", "-in", key, "-noout", "-modulus").partition("=")[2])
+        header = header | {"jwk": {"kty": "RSA", "e": "AQAB", "n": base64url(modulus)}}
+    run("openssl", "dgst", "-sha256", "-sign", key, "-out", signature, input=encode(header, claims))
+    return f"{encode(header, claims)}.{base64url(signature.read_bytes())}"
+
+
+def forgeries(realm, token):
+    """Variants of a valid JWT that an attacker can make without the realm's private key, by description."""
+    header, claims = decode(token)
+    signed = token.rpartition(".")[0]
+    # A verifier that lets the token choose the algorithm uses the public key as an HMAC key.
+    public_key = realm.signing_keys()[header["kid"]]["publicKey"]
+    pem = "\n".join(["-----BEGIN PUBLIC KEY-----", *re.findall(".{1,64}", public_key), "-----END PUBLIC KEY-----\n"])
+    symmetric = encode(header | {"alg": "HS256"}, claims)
+    return {
+        "changed claims": with_claims(token, preferred_username="alice"),
+        "no signature": f"{signed}.",
+        "algorithm none": f"{encode(header | {'alg': 'none'}, claims)}.",
+        "HMAC with the public key": f"{symmetric}.{base64url(hmac.digest(pem.encode(), symmetric.encode(), 'sha256'))}",
+        "another key with the same ID": sign_with_own_key(header, claims),
+        "a key in the header": sign_with_own_key(header | {"kid": "attacker", "jwk": None}, claims),
+    }
+
+
+class User:
+    """A person with an account in Keycloak, a browser and a credentials directory."""
+
+    def __init__(self, name, realm=None, **account):
+        self.realm = realm or corp
+        self.id = self.realm.add_user(name, **account)
+        self.name, self.principal = name, f"users/{self.realm.name}/{name}"
+        self.browser = Browser(keycloak, name)
+        self._commands = 0
+
+    def login(self, *flags):
+        """Runs `chancery login` against a follower. Returns the fields that the user filled in at Keycloak."""
+        login = self.start("login", "--issuer", self.realm.name, "--cluster-key", cluster_key, "--no-browser", *flags)
+        url = re.compile("(https://.*)\n")
+        self.login_url = wait_for("the URL", lambda: login.assert_running() or url.search(login.log.read_text()))[1]
+        filled = self.browser.visit(self.login_url)
+        if login.child.wait(TIMEOUT) != 0:
+            raise CommandFailed(f"the login exited with {login.child.returncode}:\n{login.log.read_text()}")
+        return filled
+
+    def start(self, *arguments):
+        """Starts a command against a follower."""
+        self._commands += 1
+        env = cluster.cli_environment(self.name, follower())
+        return cluster.spawn(f"{self.name}-{self._commands}", [tools.chancery(), *arguments], env=env)
+
+    def cli(self, *arguments, **options):
+        return cluster.cli(*arguments, identity=self.name, **options)
+
+    def whoami(self, **options):
+        return cluster.json("whoami", identity=self.name, **options)
+
+    def encrypt(self, key="cards"):
+        return self.cli("encrypt", key, "--out", cluster.directory / f"{self.name}.enc", input="order 42")
+
+    def create_token(self, *flags):
+        return self.cli("token", "create", *flags).strip()
+
+    def follow_audit_log(self):
+        """Starts `audit tail --follow`, and returns once it has printed a record that was written after it started."""
+        grant(self.principal, "auditor", "--cluster-wide")
+        tail = self.start("audit", "tail", "--follow", "--action", "CreateKey")
+        for key in (f"{self.name}-first", f"{self.name}-second"):
+            cluster.cli("key", "create", key)
+            wait_for(f"the record of {key}", lambda: tail.assert_running() or key in tail.log.read_text())
+        return tail
+
+
+class SsoTest(unittest.TestCase):
+    # Makes the cluster keep its logs.
+    failure = None
+
+    def run(self, result):
+        super().run(result)
+        if not result.wasSuccessful():
+            SsoTest.failure = "a test failed"
+
+    def assert_accepted(self, token, principal):
+        for node in cluster.nodes:
+            status, body = curl("/v1/whoami", token, node=node)
+            self.assertEqual((status, body.get("principal")), (200, principal), f"{node}: {body}")
+
+    def assert_rejected(self, token):
+        """Every node rejects the token now."""
+        for node in cluster.nodes:
+            status, body = curl("/v1/whoami", token, node=node)
+            self.assertEqual(status, 401, f"{node}: {body}")
+            self.assertEqual(body["error"]["details"][0]["reason"], "CREDENTIAL_REJECTED")
+
+    def assert_denied(self, reason, call, *arguments, **options):
+        with self.assertRaisesRegex(CommandFailed, f"(?s)exited with {DENIED}:.*{reason}"):
+            call(*arguments, **options)
+
+    def assert_login_ended(self, user):
+        for node in cluster.nodes:
+            self.assert_denied("CREDENTIAL_REJECTED", user.whoami, node=node)
+
+    def assert_stream_ends(self, tail):
+        self.assertEqual(tail.child.wait(TIMEOUT), DENIED, tail.log.read_text())
+
+    def assert_audited(self, principal, action, outcome, **detail):
+        def is_recorded():
+            records = cluster.json("audit", "search", "--principal", principal, "--action", action)["records"]
+            return any(each["outcome"] == outcome and detail.items() <= each["detail"].items() for each in records)
+
+        wait_for(f"a record of {action} by {principal} with {outcome} and {detail}", is_recorded)
+
+
+class BearerTokens(SsoTest):
+    def test_client_credentials_jwt_has_only_the_granted_role(self):
+        token, principal = service_token(corp, "deploy"), "users/corp/service-account-deploy"
+        self.assert_accepted(token, principal)
+        self.assertEqual(encrypt(token), 403)
+        grant(principal, "key-user", "--namespace", "default", "--key", "cards")
+        self.assertEqual((encrypt(token), encrypt(token, "retired")), (200, 403))
+        env = {"CHANCERY_TOKEN": token, "CHANCERY_ADDR": follower().address, "CHANCERY_CLUSTER_KEY": cluster_key}
+        caller = json.loads(run(tools.chancery(), "whoami", "-o", "json", env=env))
+        self.assertEqual((caller["principal"], caller["credential"]), (principal, "jwt"))
+
+    def test_expired_tokens_are_rejected(self):
+        jwt = service_token(corp, "brief", lifetime=15)
+        self.assert_accepted(jwt, "users/corp/service-account-brief")
+        # An access token must not outlive the credential that created it.
+        status, created = curl("/v1/accessTokens", jwt, {"ttl": "3600s"})
+        self.assertEqual(status, 200, created)
+        self.assert_accepted(created["token"], "users/corp/service-account-brief")
+        wait_for("the expiry time", lambda: time.time() > decode(jwt)[1]["exp"])
+        self.assert_rejected(jwt)
+        self.assert_rejected(created["token"])
+
+    def test_forged_tokens_are_rejected(self):
+        jwt = service_token(corp, "victim")
+        created = cluster.cli("token", "create").strip()
+        wrong_secret = {"an access token with another secret": created[:-1] + ("1" if created[-1] == "0" else "0")}
+        for description, forged in (forgeries(corp, jwt) | wrong_secret).items():
+            with self.subTest(description):
+                self.assert_rejected(forged)
+        self.assert_accepted(jwt, "users/corp/service-account-victim")
+        self.assert_accepted(created, "operators/root")
+
+    def test_jwts_for_another_audience_or_without_trust_are_rejected(self):
+        for description, token in {
+            "another cluster": service_token(corp, "other-cluster", audience=f"urn:chancery:{'0' * 32}"),
+            "the login client": service_token(corp, "other-client", audience=LOGIN_CLIENT),
+            "an ID token": corp.id_token(User("ivan").browser),
+            "another organization": service_token(corp, "outsider", organization="other"),
+            "an untrusted realm": service_token(keycloak.master, "stranger"),
+        }.items():
+            with self.subTest(description):
+                self.assert_rejected(token)
+
+    def test_workload_uses_its_svids(self):
+        socket, workload = cluster.add_agent("edge"), spiffe_id("billing")
+        cluster.cli("entry", "create", "billing", "--parent", "agents/edge", "--selector", f"unix:uid:{os.getuid()}")
+        grant(workload)
+
+        def jwt_svid(audience):
+            return cluster.cli("svid", "token", "--socket", socket, "--audience", audience).strip()
+
+        def as_workload(*arguments):
+            flags = ["--svid", "--addr", follower().address, "--cluster-key", cluster_key]
+            return run(tools.chancery(), *flags, *arguments, env={"SPIFFE_ENDPOINT_SOCKET": f"unix://{socket}"})
+
+        token = wait_for("a JWT-SVID", lambda: jwt_svid(audience))
+        self.assert_accepted(token, workload)
+        self.assertEqual(encrypt(token), 200)
+        self.assert_rejected(jwt_svid("another-service"))
+        self.assert_rejected(with_claims(token, sub=spiffe_id("other")))
+
+        caller = json.loads(as_workload("whoami", "-o", "json"))
+        self.assertEqual((caller["principal"], caller["credential"]), (workload, "x509-svid"))
+        as_workload("encrypt", "cards", "--out", cluster.directory / "billing.enc")
+        self.assert_denied("PERMISSION_DENIED", as_workload, "key", "create", "by-billing")
+
+        cluster.cli("identity", "quarantine", "billing")
+        self.assert_rejected(token)
+
+
+class Login(SsoTest):
+    def test_code_flow_with_pkce(self):
+        alice = User("alice")
+        self.assertEqual(alice.login(), ["username", "password"])
+        self.assertRegex(alice.login_url, "response_type=code.*code_challenge_method=S256")
+        for node in cluster.nodes:
+            caller = alice.whoami(node=node)
+            self.assertEqual((caller["principal"], caller["credential"]), (alice.principal, "login"))
+        self.assert_audited(alice.principal, "Login", "allow")
+
+    def test_device_flow(self):
+        bob = User("bob")
+        self.assertEqual(bob.login("--device"), ["username", "password", "accept"])
+        self.assertIn("/device?user_code=", bob.login_url)
+        self.assertEqual(bob.whoami()["principal"], bob.principal)
+
+    def test_group_mapping_gives_and_withholds_access(self):
+        payments = corp.add_group("Payments")
+        corp.add_group("Sales")
+        partner.add_group("Payments")
+        cluster.cli("group", "create", "payments", "--member", "issuers/corp/groups/Payments")
+        grant("groups/payments")
+        carol, dave = User("carol", groups=["Payments"]), User("dave", groups=["Payments"])
+        for member in (carol, dave):
+            member.login()
+            self.assertEqual(member.whoami()["groups"], ["groups/payments"])
+            member.encrypt()
+        for outsider in (User("erin", groups=["Sales"]), User("frank", partner, groups=["Payments"])):
+            outsider.login()
+            self.assert_denied("PERMISSION_DENIED", outsider.encrypt)
+
+        step("leaving the group in Keycloak applies to the next login, and removing the mapping applies at once")
+        corp.admin("DELETE", f"/users/{carol.id}/groups/{payments}")
+        carol.login()
+        self.assert_denied("PERMISSION_DENIED", carol.encrypt)
+        dave.encrypt()
+        cluster.cli("group", "update", "payments", "--remove", "issuers/corp/groups/Payments")
+        self.assert_denied("PERMISSION_DENIED", dave.encrypt)
+
+    def test_id_token_must_be_authentic_unused_and_for_the_login_client(self):
+        heidi = User("heidi")
+        token = corp.id_token(heidi.browser)
+        access_token = {"an access token": service_token(corp, "no-person", audience=LOGIN_CLIENT)}
+        for description, forged in (forgeries(corp, token) | access_token).items():
+            with self.subTest(description):
+                self.assertEqual(curl("/v1/login", body={"idToken": forged})[0], 401)
+        status, login = curl("/v1/login", body={"idToken": token})
+        self.assertEqual(status, 200, login)
+        self.assert_accepted(login["token"], heidi.principal)
+        self.assertEqual(curl("/v1/login", body={"idToken": token})[0], 401)
+
+    def test_logout_ends_the_login_and_its_tokens(self):
+        grace = User("grace")
+        grant(grace.principal)
+        grace.login()
+        token = grace.create_token()
+        self.assert_accepted(token, grace.principal)
+        self.assertEqual(encrypt(token), 200)
+        self.assertEqual(curl("/v1/accessTokens", token, {})[0], 403, "a token cannot create tokens")
+        # A stolen copy shows that the cluster ends the login, and not only the CLI.
+        run("cp", "-a", cluster.directory / "grace", cluster.directory / "grace-copy")
+        self.assertEqual(cluster.json("whoami", identity="grace-copy")["principal"], grace.principal)
+
+        grace.cli("logout")
+        self.assert_rejected(token)
+        self.assert_denied("not logged in", grace.whoami)
+        self.assert_denied("CREDENTIAL_REJECTED", cluster.cli, "whoami", identity="grace-copy")
+
+    def test_policy_requires_a_recent_login(self):
+        self.protect("recent", 'context has login_age && context.login_age < duration("20s")')
+        judy = User("judy")
+        grant(judy.principal)
+        judy.login()
+        judy.encrypt("recent")
+        token = judy.create_token()
+        wait_for("the login to be too old", lambda: encrypt(token, "recent") == 403)
+        self.assert_audited(judy.principal, "Encrypt", "deny", policy="policies/recent#required")
+        judy.encrypt("cards")
+
+        step("the session at Keycloak gives a new login, but not a new authentication")
+        self.assertEqual(judy.login(), [])
+        self.assert_denied("PERMISSION_DENIED", judy.encrypt, "recent")
+        self.assertEqual(judy.login("--reauthenticate"), ["password"])
+        judy.encrypt("recent")
+
+    def test_policy_requires_mfa(self):
+        self.protect("mfa", "context.mfa")
+        ken, lena = User("ken"), User("lena", otp=True)
+        for user, fields in ((ken, ["username", "password"]), (lena, ["username", "password", "otp"])):
+            grant(user.principal)
+            self.assertEqual(user.login(), fields)
+            user.encrypt("cards")
+        self.assert_denied("PERMISSION_DENIED", ken.encrypt, "mfa")
+        self.assert_audited(ken.principal, "Encrypt", "deny", policy="policies/mfa#required")
+        lena.encrypt("mfa")
+        self.assertEqual((encrypt(ken.create_token(), "mfa"), encrypt(lena.create_token(), "mfa")), (403, 200))
+        # The second factor still counts in a later login from the same session at Keycloak.
+        self.assertEqual(lena.login(), [])
+        lena.encrypt("mfa")
+
+    def protect(self, name, condition):
+        """Creates a key, and a cluster policy of the same name that denies it to users unless `condition` holds."""
+        cluster.cli("key", "create", name)
+        scope = f'principal is User, action, resource == Key::"default/{name}"'
+        policy = cluster.write(f"{name}.cedar", f'@id("required")\nforbid ({scope})\nunless {{ {condition} }};\n')
+        cluster.cli("policy", "apply", policy, "--cluster-wide")
+
+
+class Scim(SsoTest):
+    @classmethod
+    def setUpClass(cls):
+        cls.token = cluster.cli("issuer", "create-scim-token", "corp").strip()
+
+    def test_deactivation_ends_the_login_its_token_and_an_open_stream(self):
+        mia, colleague = User("mia"), User("nick")
+        resource = self.scim("/Users", {"schemas": [f"{SCIM}:schemas:core:2.0:User"], "userName": mia.name})
+        mia.login()
+        colleague.login()
+        token, tail, other_tail = mia.create_token(), mia.follow_audit_log(), colleague.follow_audit_log()
+        self.assert_accepted(token, mia.principal)
+
+        self.set_active(resource, False)
+        self.assert_rejected(token)
+        self.assert_login_ended(mia)
+        cluster.cli("key", "create", "after-deactivation")
+        self.assert_stream_ends(tail)
+        self.assertNotIn("after-deactivation", tail.log.read_text())
+        wait_for("the other stream", lambda: "after-deactivation" in other_tail.log.read_text())
+        other_tail.stop()
+        self.assert_denied("", mia.login, "--reauthenticate")
+
+        step("reactivation allows a new login, and revives nothing")
+        self.set_active(resource, True)
+        self.assert_rejected(token)
+        self.assert_login_ended(mia)
+        mia.login("--reauthenticate")
+        self.assertEqual(mia.whoami()["principal"], mia.principal)
+
+    def test_only_the_issuers_own_token_is_accepted(self):
+        self.assertEqual(curl("/scim/v2/corp/Users", self.token)[0], 200)
+        self.assertEqual(curl("/scim/v2/corp/Users")[0], 401)
+        self.assertEqual(curl("/scim/v2/partner/Users", self.token)[0], 403)
+        self.assertEqual(encrypt(self.token), 403)
+
+    def test_provisioned_group_gives_and_withholds_access(self):
+        olga = User("olga")
+        olga.login()
+        cluster.cli("group", "create", "support", "--member", "issuers/corp/groups/Support")
+        grant("groups/support")
+        self.assert_denied("PERMISSION_DENIED", olga.encrypt)
+        user = self.scim("/Users", {"schemas": [f"{SCIM}:schemas:core:2.0:User"], "userName": olga.name})
+        group = {"schemas": [f"{SCIM}:schemas:core:2.0:Group"], "displayName": "Support"}
+        group = self.scim("/Groups", group | {"members": [{"value": user["id"]}]})
+        olga.encrypt()
+        self.patch(f"/Groups/{group['id']}", {"op": "remove", "path": f'members[value eq "{user["id"]}"]'})
+        self.assert_denied("PERMISSION_DENIED", olga.encrypt)
+
+    def test_scim2_tester_passes(self):
+        env = {"SCIM_CLI_HEADERS": f"Authorization: Bearer {self.token}", "SSL_CERT_FILE": ca_file, "NO_PROXY": "*"}
+        url = f"https://{follower().address}/scim/v2/corp"
+        # It fails unless every check succeeds.
+        output = run(tools.scim2(), "--url", url, "test", "--verbose", env=env, timeout=5 * TIMEOUT)
+        checks = re.findall(r"^SUCCESS (\w+)", output, re.MULTILINE)
+        self.assertLessEqual({"object_creation", "object_deletion", "check_replace_attribute"}, set(checks))
+        step(f"{len(checks)} checks passed")
+
+    def scim(self, path, body, method=None):
+        status, response = curl(f"/scim/v2/corp{path}", self.token, body, method, "application/scim+json")
+        self.assertIn(status, (200, 201, 204), response)
+        return response
+
+    def patch(self, path, operation):
+        self.scim(path, {"schemas": [f"{SCIM}:api:messages:2.0:PatchOp"], "Operations": [operation]}, "PATCH")
+
+    def set_active(self, user, active):
+        self.patch(f"/Users/{user['id']}", {"op": "replace", "path": "active", "value": active})
+
+
+class SecurityEvents(SsoTest):
+    def test_forged_event_is_refused(self):
+        pat = User("pat", partner)
+        pat.login()
+        header = {"alg": "RS256", "typ": "secevent+jwt", "kid": next(iter(partner.signing_keys()))}
+        claims = {"iss": partner.url, "aud": RECEIVER_CLIENT, "jti": "forged", "iat": int(time.time()) + 1}
+        claims |= {"sub_id": {"format": "iss_sub", "iss": partner.url, "sub": pat.id}, "events": {SESSION_REVOKED: {}}}
+        event = sign_with_own_key(header, claims)
+        status, body = curl("/ssf/partner/events", body=event, media_type="application/secevent+jwt")
+        self.assertEqual((status, body["err"]), (400, "authentication_failed"))
+        self.assertEqual(pat.whoami()["principal"], pat.principal)
+
+    def test_polled_revocation_ends_the_login_its_token_and_an_open_stream(self):
+        self.check_revocation(User("quinn"), User("rita"))
+
+    def test_pushed_revocation_ends_the_login_its_token_and_an_open_stream(self):
+        partner.add_event_stream(push_url=f"https://{follower().address}/ssf/partner/events")
+        self.check_revocation(User("sam", partner), User("tina", partner))
+
+    def check_revocation(self, user, colleague):
+        user.login()
+        colleague.login()
+        token, tail = user.create_token(), user.follow_audit_log()
+        self.assert_accepted(token, user.principal)
+
+        user.realm.admin("POST", f"/users/{user.id}/logout")
+        self.assert_stream_ends(tail)
+        # The record is written before every node enforces the event.
+        self.assert_audited(f"issuers/{user.realm.name}", "ReceiveSecurityEvent", "allow")
+        for node in cluster.nodes:
+            wait_for(f"{node} to reject the token", lambda: curl("/v1/whoami", token, node=node)[0] == 401)
+        self.assert_login_ended(user)
+        self.assertEqual(colleague.whoami()["principal"], colleague.principal)
+
+        self.assertEqual(user.login(), ["username", "password"])
+        self.assertEqual(user.whoami()["principal"], user.principal)
+        self.assert_rejected(token)
+
+
+class SigningKeys(SsoTest):
+    def test_rollover(self):
+        uma, principal = User("uma"), "users/corp/service-account-rollover"
+        uma.login()
+        old = service_token(corp, "rollover")
+        created = curl("/v1/accessTokens", old, {})[1]["token"]
+
+        step("a new key works from its first use, beside the old one")
+        corp.add_signing_key()
+        new = corp.client_token("rollover")
+        self.assertNotEqual(decode(new)[0]["kid"], decode(old)[0]["kid"])
+        for token in (new, old, created):
+            self.assert_accepted(token, principal)
+
+        step("a login is also the first use of a key")
+        corp.add_signing_key()
+        victor = User("victor")
+        victor.login()
+        self.assertEqual(victor.whoami()["principal"], victor.principal)
+
+        step("withdraw the old key, and make the cluster fetch the keys")
+        corp.withdraw_signing_key(decode(old)[0]["kid"])
+        cluster.cli("issuer", "update", "corp", "--url", corp.url)
+        self.wait_until_rejected(old, TIMEOUT)
+        self.assert_rejected(created)
+        self.assert_accepted(new, principal)
+        self.assertEqual(uma.whoami()["principal"], uma.principal)
+
+    def test_withdrawn_key_stops_working_unattended(self):
+        old = service_token(partner, "unattended")
+        self.assert_accepted(old, "users/partner/service-account-unattended")
+        partner.add_signing_key()
+        partner.withdraw_signing_key(decode(old)[0]["kid"])
+        step("wait for the periodic refresh")
+        self.wait_until_rejected(old, ISSUER_KEYS_REFRESH_SECONDS + 30)
+        self.assert_accepted(partner.client_token("unattended"), "users/partner/service-account-unattended")
+
+    def wait_until_rejected(self, token, timeout):
+        for node in cluster.nodes:
+            wait_for(f"{node} to reject the key", lambda: curl("/v1/whoami", token, node=node)[0] == 401, timeout)
+        self.assert_rejected(token)

@@ -33,8 +33,8 @@ pub use gap::{Gap, GapCause};
 pub use hash::{Hash, leaf_hash};
 pub use head::{Checkpoint, Head};
 pub use journal::{
-    JournalError, JournalEvent, JournalLine, JournalPosition, JournalReader, VerifiedJournal, salvage_journal,
-    verify_journal,
+    AccessEvent, JournalError, JournalEvent, JournalLine, JournalPosition, JournalReader, VerifiedJournal,
+    salvage_journal, verify_journal,
 };
 pub use leaf::LeafError;
 pub use record::{Event, LogName, Outcome, Record};

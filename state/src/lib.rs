@@ -34,6 +34,7 @@ pub use store::snapshot::{SnapshotError, read_snapshot, write_snapshot};
 pub use store::{State, codec};
 pub use subjects::access::credentials::CredentialError;
 pub use subjects::access::mesh::MeshFeed;
+pub use subjects::backup::access::PendingReview;
 pub use subjects::backup::journal::PendingJournalRecord;
 pub use subjects::backup::reconcile::ReconciledBackup;
 pub use subjects::identity::deliveries::{DeliveryDiff, DeliverySnapshot};

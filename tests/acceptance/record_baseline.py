@@ -4,12 +4,17 @@ The node runs with its clock set back, so every credential and authority in the 
 test that opens the baseline therefore behaves the same today as it will in ten years.
 """
 
+import contextlib
+import http.client
+import json
 import re
 import shutil
+import ssl
 from pathlib import Path
 
 from harness import audit, tools
 from harness.cluster import DAY, Cluster
+from harness.mesh import Issuer
 from harness.process import run, step, wait_for
 
 BASELINE = tools.REPOSITORY / "tests/baseline"
@@ -54,6 +59,46 @@ def add_rows(cluster, suffix):
     cluster.cli("operator", "revoke", f"operators/{name}")
 
 
+def scim(node, token, method, path, body):
+    """Sends a SCIM request and returns the resource's ID. The node's certificate has expired, so it is not verified."""
+    context = ssl.create_default_context()
+    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    headers = {"Authorization": f"Bearer {token}", "Content-Type": "application/scim+json"}
+    with contextlib.closing(http.client.HTTPSConnection(node.address, context=context, timeout=60)) as connection:
+        connection.request(method, f"/scim/v2/{path}", json.dumps(body), headers)
+        response = connection.getresponse()
+        text = response.read().decode()
+    assert response.status in (200, 201), text
+    return json.loads(text)["id"]
+
+
+def add_access_rows(cluster, node, suffix):
+    """Adds an issuer, tokens, provisioned users and groups, signals, a group, policies and a posture report."""
+    issuer, group = f"corp-{suffix}", f"team-{suffix}"
+    trust = ["--url", f"https://{issuer}.example.org", "--jwks", Issuer(cluster, issuer).jwks]
+    cluster.cli("issuer", "create", issuer, *trust, "--client-id", "chancery", "--mesh-audience", "shop")
+    cluster.cli("token", "create")
+    token = cluster.json("issuer", "create-scim-token", issuer)["token"]
+    alice = scim(node, token, "POST", f"{issuer}/Users", {"userName": "alice", "externalId": "1"})
+    scim(node, token, "POST", f"{issuer}/Users", {"userName": "bob", "active": False})
+    scim(node, token, "POST", f"{issuer}/Groups", {"displayName": "Engineering", "members": [{"value": alice}]})
+    cluster.cli("risk", "set", f"users/{issuer}/alice", "high")
+    members = ["--member", f"issuers/{issuer}/groups/Engineering", "--member", f"users/{issuer}/carol"]
+    cluster.cli("group", "create", group, *members)
+    cluster.cli("group", "update", group, "--remove", f"users/{issuer}/carol")
+    cluster.cli("role", "grant", f"groups/{group}", "key-user", "--selector", "state=disabled")
+    cluster.cli("role", "grant", f"users/{issuer}/alice", "key-decrypter", "--key", "aes-256-gcm", "--ttl", "8h")
+    cedar = f'forbid (principal in Group::"{group}", action == Action::"Decrypt", resource);\n'
+    for scope in (["--cluster-wide"], ["--namespace", "default"]):
+        cluster.cli("policy", "apply", cluster.write(f"rules-{suffix}.cedar", cedar), *scope)
+    proxy = ["--parent", "agents/-", "--selector", "unix:uid:1001", "--mesh", "enforce"]
+    cluster.cli("entry", "create", f"proxy-{suffix}", *proxy)
+    agent = f"host-{suffix}"
+    cluster.add_agent(agent)
+    wait_for("a posture report", lambda: cluster.json("agent", "describe", agent)["posture"])
+    cluster.agents[agent].stop()
+
+
 def force_snapshot(cluster, node):
     """Destroys a key urgently, which makes the node replace its log with a snapshot."""
     cluster.cli("namespace", "update", "default", "--min-waiting-period", "0s")
@@ -92,6 +137,7 @@ def record(cluster, out):
         cluster.cli("key", "create", key, "--algorithm", key)
     use_keys(cluster, out, 1)
     add_rows(cluster, "a")
+    add_access_rows(cluster, node, "a")
     force_snapshot(cluster, node)
 
     step("the part that is in the log")
@@ -99,6 +145,7 @@ def record(cluster, out):
         cluster.cli("key", "rotate", key)
     use_keys(cluster, out, 2)
     add_rows(cluster, "b")
+    add_access_rows(cluster, node, "b")
     record_audit_files(cluster, node, out)
     cluster.cli("backup", "create", "--out", out / "backup.chybackup")
     # Killed, as in a crash, so that it cannot compact its log on the way out.

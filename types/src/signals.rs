@@ -10,7 +10,8 @@ use crate::{Authentication, CredentialKind, IssuerName, Principal, Revision, Ris
 
 /// The signals stored under one identifier, or the combined signals of a credential.
 ///
-/// The row of a [`Principal::Issuer`] holds only `sessions_revoked_at`, which applies to all of the issuer's users.
+/// The row of a [`Principal::Issuer`] holds only `sessions_revoked_at` and, while a restore has quarantined the issuer,
+/// `is_deactivated`. Both apply to all of the issuer's users.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Signals {
     /// The risk level.
@@ -49,9 +50,12 @@ impl Signals {
         };
         let own = Self::key(user.issuer(), user.name()).and_then(|key| get(&key));
         let risk_override = own.map_or(Revision::NONE, |row| row.risk_override);
-        let sessions_revoked_at =
-            get(&Principal::Issuer(user.issuer().clone())).and_then(|row| row.sessions_revoked_at);
-        let mut worst = Self { sessions_revoked_at, ..Self::default() };
+        let issuer = get(&Principal::Issuer(user.issuer().clone()));
+        let mut worst = Self {
+            sessions_revoked_at: issuer.and_then(|row| row.sessions_revoked_at),
+            is_deactivated: issuer.is_some_and(|row| row.is_deactivated),
+            ..Self::default()
+        };
         for row in Self::keys(user, authentication).iter().chain([principal]).filter_map(&get) {
             if row.risk_revision >= risk_override {
                 worst.risk = worst.risk.max(row.risk);

@@ -13,6 +13,10 @@ use types::{
     Principal, Profile, Role, Scope, SpkiHash, Time,
 };
 
+mod access;
+
+pub use access::AccessEvent;
+
 /// Domain separator prepended to the body before signing, so that the signature is not valid for any other use of the
 /// cluster key.
 const DOMAIN_SEPARATOR: &[u8] = b"chancery ledger v1\n";
@@ -160,6 +164,8 @@ pub enum JournalEvent {
         /// them.
         upto: Option<u64>,
     },
+    /// A change to users, groups, issuers or policies.
+    Access(AccessEvent),
     /// Marks the journal as complete up to this line's Raft log index.
     Mark,
 }
@@ -345,6 +351,7 @@ enum WireEvent {
         svids: String,
         upto: Option<u64>,
     },
+    Access(AccessEvent),
     Mark {},
 }
 
@@ -561,6 +568,7 @@ fn parse_body(text: &str) -> Option<JournalLine> {
             JournalEvent::ProfileDenied { namespace, profile: Profile::parse(&profile)? }
         }
         WireEvent::Distrusted { namespace, svids, upto } => JournalEvent::SvidsRevoked { namespace, svids, upto },
+        WireEvent::Access(event) => JournalEvent::Access(event),
         WireEvent::Mark {} => JournalEvent::Mark,
     };
     let line = JournalLine {
@@ -614,6 +622,7 @@ fn to_wire_event(event: &JournalEvent) -> WireEvent {
         F::SelectorRequired { namespace, selector } => WireEvent::SelectorRequired { namespace, selector },
         F::ProfileDenied { namespace, profile } => WireEvent::ProfileDenied { namespace, profile: profile.to_string() },
         F::SvidsRevoked { namespace, svids, upto } => WireEvent::Distrusted { namespace, svids, upto },
+        F::Access(event) => WireEvent::Access(event),
         F::Mark => WireEvent::Mark {},
     }
 }

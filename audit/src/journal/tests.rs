@@ -198,3 +198,17 @@ fn verify_rest(file: &str, from: usize) -> VerifiedJournal {
     journal.lines.drain(..from);
     journal
 }
+
+#[test]
+fn access_events_match_the_vectors_in_the_spec() {
+    let spec = include_str!("../../../docs/spec/revocation-journal.md");
+    let vectors: Vec<&str> = spec.lines().filter(|text| text.starts_with(r#"{"access":"#)).collect();
+    assert_eq!(vectors.len(), 16, "one for each event");
+    let (mark, _) = line(JournalPosition::START, 1, JournalEvent::Mark).to_body();
+    for vector in vectors {
+        let parsed = parse_body(&mark.replace(r#"{"mark":{}}"#, vector)).expect(vector);
+        assert!(matches!(parsed.event, JournalEvent::Access(_)), "{vector}");
+    }
+    let member = types::Member::parse("users/corp/alice").expect("valid member");
+    assert!(spec.contains(&AccessEvent::member_hash(&member)));
+}

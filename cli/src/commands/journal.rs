@@ -3,7 +3,7 @@
 
 use std::path::{Path, PathBuf};
 
-use ::audit::{JournalError, JournalEvent, VerifiedJournal, verify_journal};
+use ::audit::{AccessEvent, JournalError, JournalEvent, VerifiedJournal, verify_journal};
 use clap::Subcommand;
 use serde::Serialize;
 use types::SpkiHash;
@@ -53,6 +53,12 @@ struct JournalView {
     denied_profiles: usize,
     raised_min_versions: usize,
     closed_namespaces: usize,
+    deactivated_users: usize,
+    revoked_sessions: usize,
+    changed_policies: usize,
+    changed_issuers: usize,
+    /// All changes to users, groups, issuers and policies, including the four counts above.
+    access_changes: usize,
 }
 
 impl Show for JournalView {
@@ -62,6 +68,8 @@ impl Show for JournalView {
              destroyed: {}, {}; disabled: {}; revoked: {}, {}, {}; \
              entries removed: {}; DNS suffixes removed: {}; minimum versions raised: {}; \
              namespaces restricted: {}, closed or destroyed: {}\n\
+             access changes: {}, including user names deactivated: {}, sessions revoked: {}, policies changed: {}, \
+             issuers changed: {}\n\
              last line: sha256 {}",
             self.cluster_id,
             counted(self.lines as u64, "line"),
@@ -78,6 +86,11 @@ impl Show for JournalView {
             self.raised_min_versions,
             self.required_selectors.saturating_add(self.denied_profiles),
             self.closed_namespaces,
+            self.access_changes,
+            self.deactivated_users,
+            self.revoked_sessions,
+            self.changed_policies,
+            self.changed_issuers,
             self.last_line_sha256,
         );
         if self.gaps > 0 {
@@ -143,5 +156,12 @@ fn summarize(journal: &VerifiedJournal) -> JournalView {
         removed_dns_suffixes: count(|fact| matches!(fact, JournalEvent::SuffixWithdrawn { .. })),
         required_selectors: count(|fact| matches!(fact, JournalEvent::SelectorRequired { .. })),
         denied_profiles: count(|fact| matches!(fact, JournalEvent::ProfileDenied { .. })),
+        deactivated_users: count(|fact| matches!(fact, JournalEvent::Access(AccessEvent::UserDeactivated { .. }))),
+        revoked_sessions: count(|fact| matches!(fact, JournalEvent::Access(AccessEvent::SessionsRevoked { .. }))),
+        changed_policies: count(|fact| matches!(fact, JournalEvent::Access(AccessEvent::PolicyChanged { .. }))),
+        changed_issuers: count(|fact| {
+            matches!(fact, JournalEvent::Access(AccessEvent::IssuerChanged { .. } | AccessEvent::IssuerDeleted { .. }))
+        }),
+        access_changes: count(|fact| matches!(fact, JournalEvent::Access(_))),
     }
 }

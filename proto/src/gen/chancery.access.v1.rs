@@ -1781,6 +1781,9 @@ pub enum IssuerStatus {
     NoUsableKey = 4,
     /// The last fetch failed. Keys from an earlier fetch are in use, so tokens signed with newer keys are rejected.
     Stale = 5,
+    /// Not ready: a restore may have undone changes to the issuer or its users, so they are rejected until the issuer
+    /// is set again.
+    Quarantined = 6,
 }
 impl IssuerStatus {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -1795,6 +1798,7 @@ impl IssuerStatus {
             Self::FetchFailed => "ISSUER_STATUS_FETCH_FAILED",
             Self::NoUsableKey => "ISSUER_STATUS_NO_USABLE_KEY",
             Self::Stale => "ISSUER_STATUS_STALE",
+            Self::Quarantined => "ISSUER_STATUS_QUARANTINED",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -1806,6 +1810,7 @@ impl IssuerStatus {
             "ISSUER_STATUS_FETCH_FAILED" => Some(Self::FetchFailed),
             "ISSUER_STATUS_NO_USABLE_KEY" => Some(Self::NoUsableKey),
             "ISSUER_STATUS_STALE" => Some(Self::Stale),
+            "ISSUER_STATUS_QUARANTINED" => Some(Self::Quarantined),
             _ => None,
         }
     }

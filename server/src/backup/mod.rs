@@ -29,6 +29,8 @@ pub use journals::{JournalReport, Reconciliation};
 pub use manifest::Manifest;
 pub(crate) use manifest::hex;
 pub use read::{InspectedBackup, inspect};
+pub use state::PendingReview;
+pub use state::rows::QuarantineReason;
 pub use store::{StoredBackup, list};
 pub use verify::{VerifiedBackup, verify};
 

@@ -76,6 +76,8 @@ pub struct RecoverOutcome {
     pub as_of: Time,
     /// The number of quarantined namespaces.
     pub quarantined: u64,
+    /// What an admin has to review.
+    pub review: state::PendingReview,
     /// The result of replaying the revocation journals.
     pub reconciliation: Reconciliation,
 }
@@ -161,6 +163,7 @@ fn recover_in(data_dir: &DataDir, mut options: RecoverOptions) -> Result<Recover
         generation: generation.state.generation(),
         as_of: state.time(),
         quarantined,
+        review: generation.state.pending_review(),
         reconciliation,
     })
 }

@@ -72,6 +72,8 @@ pub struct RestoreOutcome {
     pub generation: Generation,
     /// Number of namespaces in restore quarantine.
     pub quarantined: u64,
+    /// What an admin has to review.
+    pub review: state::PendingReview,
     /// The result of replaying the revocation journals.
     pub reconciliation: Reconciliation,
     /// Whether the restored cluster has an admin. If not, one must be recovered with a seal.
@@ -195,6 +197,7 @@ pub(crate) fn restore_into(
         node: new_generation.node,
         generation,
         quarantined,
+        review: new_generation.state.pending_review(),
         reconciliation,
         has_admin,
         shares,

@@ -1,5 +1,6 @@
 //! Rows from which the revocation journal is derived.
 
+use audit::AccessEvent;
 use serde::{Deserialize, Serialize};
 use types::{
     AgentName, Binding, EntryName, Generation, KeyId, KeyName, NamespaceName, OperatorName, Profile, Revision,
@@ -82,6 +83,14 @@ pub enum RevokedItem {
     SvidsRevoked(NamespaceName, ca::RevocationTarget, Option<u64>),
     /// A profile was denied in a namespace.
     ProfileDenied(NamespaceName, Profile),
+    /// A change to users, groups, issuers or policies.
+    Access(AccessEvent),
+}
+
+impl From<AccessEvent> for RevokedItem {
+    fn from(event: AccessEvent) -> Self {
+        Self::Access(event)
+    }
 }
 
 /// The earlier generations that this state descends from (each restore starts a new one), and the log index up to which

@@ -77,6 +77,8 @@ pub enum QuarantineReason {
     JournalCorrupt,
     /// The journal has a gap marker after the end of the backup.
     JournalGap,
+    /// The journal shows a change to a policy, or to a group or label that decides access, which cannot be replayed.
+    PolicyChanged,
 }
 
 impl QuarantineReason {
@@ -90,6 +92,7 @@ impl QuarantineReason {
             Self::JournalBehind => "it was restored with a revocation journal that is older than the backup",
             Self::JournalCorrupt => "it was restored with a corrupt revocation journal",
             Self::JournalGap => "it was restored with a revocation journal that has a gap after the backup",
+            Self::PolicyChanged => "a policy, or a group or key label that decides access, changed after the backup",
         }
     }
 }

@@ -67,8 +67,8 @@ impl ApplyContext<'_> {
     }
 
     /// Records a change for the revocation journal, so that a restore does not undo it.
-    pub(crate) fn add_to_journal(&mut self, event: RevokedItem) {
-        self.state.add_journal_row(self.revision, self.now, event);
+    pub(crate) fn add_to_journal(&mut self, event: impl Into<RevokedItem>) {
+        self.state.add_journal_row(self.revision, self.now, event.into());
     }
 
     /// Invalidates all pending authorization decisions, after a change to a principal, a cluster-wide role or a node.

@@ -25,7 +25,7 @@ fn key(name: &str) -> KeyName {
     KeyName::parse(name).expect("valid name")
 }
 
-fn create(cluster: &mut Cluster, name: &str, id: u8) {
+pub(crate) fn create(cluster: &mut Cluster, name: &str, id: u8) {
     if cluster.state.namespace(&ns()).expect("row exists").settings.min_waiting_period > Millis::ZERO {
         cluster.allow_immediate_destruction();
     }
@@ -145,7 +145,7 @@ fn apply_later_revocations(cluster: &mut Cluster) {
 }
 
 /// Builds the revocation journal that a node would write from `state`, ending with a `Mark` record at log index `upto`.
-fn build_journal(state: &State, upto: u64) -> VerifiedJournal {
+pub(crate) fn build_journal(state: &State, upto: u64) -> VerifiedJournal {
     let mut records: Vec<_> = state.pending_journal_records((Generation::NONE, 0)).into_iter().collect();
     let marker =
         |index, fact| state::PendingJournalRecord { generation: state.generation(), index, at: INIT_TIME, fact };
@@ -169,12 +169,12 @@ fn build_journal(state: &State, upto: u64) -> VerifiedJournal {
     VerifiedJournal { lines, end, torn_bytes: 0 }
 }
 
-fn reconcile(backup: &State, journal: VerifiedJournal) -> state::ReconciledBackup {
+pub(crate) fn reconcile(backup: &State, journal: VerifiedJournal) -> state::ReconciledBackup {
     backup.reconcile_with_journals(&[(journal, None)]).expect("journal belongs to this cluster")
 }
 
 /// Completes the restore by starting the next cluster generation from the backup with its journal applied.
-fn open_next_generation(reconciled: state::ReconciledBackup, spki: u8) -> Cluster {
+pub(crate) fn open_next_generation(reconciled: state::ReconciledBackup, spki: u8) -> Cluster {
     let generation = reconciled.state.next_generation(reconciled.latest_generation).expect("generation is in range");
     let info = NodeInfo {
         spki: SpkiHash([spki; 32]),

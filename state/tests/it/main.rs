@@ -19,6 +19,7 @@ mod peer_unseal;
 mod policies;
 mod recovery;
 mod restore;
+mod restore_access;
 mod roles;
 mod root_keys;
 mod scheduled_destruction;

@@ -16,6 +16,7 @@ macro_rules! ensure {
     };
 }
 
+mod access;
 mod activity;
 mod aliases;
 mod audit_logs;

@@ -8,7 +8,7 @@ use kms::RotationCause;
 use state::{
     AgentCommand, AliasCommand, AttestorCommand, AuthorityCommand, ClusterCommand, Command, Entry, EntryCommand,
     JoinKind, JoinTokenCommand, KeyCommand, NamespaceCommand, NewCluster, NodeCommand, NodeInfo, OperatorCommand,
-    Outcome, Reply, RoleCommand, RootKeyCommand, State, UsageCommand,
+    Outcome, PolicyCommand, PostureCommand, Reply, RoleCommand, RootKeyCommand, State, UsageCommand,
 };
 use types::limits::{EXPIRED_ENTRY_RETENTION, REQUEST_ID_PAST_MAX};
 use types::{
@@ -16,6 +16,7 @@ use types::{
     Scope, SpkiHash, Time, TokenId,
 };
 
+use crate::access;
 use crate::activity::ActivityModel;
 use crate::aliases::AliasModel;
 use crate::keys::{CheckContext, KeysModel};
@@ -84,7 +85,14 @@ impl Model {
         self.check_audit_record(before, entry, outcome, after)?;
         if outcome.reply.is_ok() && !is_repeat {
             self.check_preconditions(before, entry)?;
-            self.apply(before, entry, outcome, after)?;
+            if access::is_access_command(&entry.proposal.command) {
+                access::check(&entry.proposal.command, before, after)?;
+                // Whether these commands change a revision depends on rows that the model does not track.
+                self.global_revision = after.global_revision().0;
+                self.namespace_revisions.extend(after.namespaces().map(|(name, row)| (name.clone(), row.revision.0)));
+            } else {
+                self.apply(before, entry, outcome, after)?;
+            }
             self.activity.apply(&entry.proposal.command, before, after)?;
         }
         if outcome.reply.is_ok() && !entry.proposal.command.requires_fence() {
@@ -210,7 +218,9 @@ impl Model {
                 Ok(_) => {
                     matches!(
                         entry.proposal.command,
-                        Command::Node(NodeCommand::Report(_)) | Command::Usage(UsageCommand::Count { .. })
+                        Command::Node(NodeCommand::Report(_))
+                            | Command::Usage(UsageCommand::Count { .. })
+                            | Command::Posture(PostureCommand::Refresh { .. })
                     ) || (matches!(entry.proposal.command, Command::Audit(_))
                         && before
                             .audit_heads()
@@ -231,8 +241,14 @@ impl Model {
     /// Checks that the preconditions of an accepted command still held (invariant 5).
     fn check_preconditions(&self, before: &State, entry: &Entry) -> CheckResult {
         let Some(preconditions) = entry.proposal.preconditions else {
-            let is_exempt =
-                matches!(entry.proposal.actor, Principal::Node(_) | Principal::JoinToken | Principal::LocalAdmin);
+            let is_exempt = matches!(
+                entry.proposal.actor,
+                Principal::Node(_)
+                    | Principal::Agent(_)
+                    | Principal::Issuer(_)
+                    | Principal::JoinToken
+                    | Principal::LocalAdmin
+            );
             // A seal may only recover an operator.
             let by_seal = entry.proposal.actor == Principal::Seal
                 && matches!(entry.proposal.command, Command::Operator(OperatorCommand::Recover { .. }));
@@ -615,9 +631,9 @@ fn check_no_access_removed(before: &State, after: &State, command: &Command) -> 
         let still_active = after.agent(name).is_some_and(|row| row.revoked.is_none());
         ensure!(agent.revoked.is_some() || still_active, "agent {name} was banned without a fence");
     }
-    for (binding, _) in before.bindings(None, usize::MAX).items {
+    for (binding, row) in before.bindings(None, usize::MAX).items {
         let still_bound = after.bindings_of(&binding.principal).any(|other| other == binding);
-        ensure!(still_bound, "{binding:?} was revoked without a fence");
+        ensure!(still_bound || row.has_expired(now), "{binding:?} was revoked without a fence");
     }
     for (namespace, row) in before.namespaces() {
         let unchanged = after.namespace(namespace).is_some_and(|other| other.settings == row.settings);
@@ -706,7 +722,10 @@ fn command_namespace(command: &Command) -> Option<&NamespaceName> {
         | Command::Alias(AliasCommand::Update { namespace, .. })
         | Command::Alias(AliasCommand::Delete { namespace, .. }) => Some(namespace),
         Command::Entry(EntryCommand::WriteBatch(batch)) => Some(&batch.namespace),
-        Command::Role(RoleCommand::Grant(binding) | RoleCommand::Revoke(binding)) => binding.scope.namespace(),
+        Command::Role(
+            RoleCommand::Grant(binding) | RoleCommand::GrantUntil(binding, _) | RoleCommand::Revoke(binding),
+        ) => binding.scope.namespace(),
+        Command::Policy(PolicyCommand::Apply { namespace, .. }) => namespace.as_ref(),
         _ => None,
     }
 }

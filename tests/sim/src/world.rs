@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use state::{Entry, Outcome, Proposal, State, codec, read_snapshot, write_snapshot};
+use state::{Command, Entry, Outcome, Proposal, State, codec, read_snapshot, write_snapshot};
 use types::{Millis, Time};
 
 use crate::certificates::START_TIME;
@@ -124,7 +124,7 @@ impl World {
     }
 
     /// Generates `steps` proposals and returns a short log of some of them. It keeps a few entries for each combination
-    /// of action, outcome and detail fields in the audit record.
+    /// of command, action, outcome and detail fields in the audit record.
     #[must_use]
     pub fn varied_log(mut self, steps: usize) -> Vec<Entry> {
         let (mut state, mut log, mut counts) = (State::new(), Vec::new(), BTreeMap::new());
@@ -146,7 +146,7 @@ impl World {
                 (Some(_), Ok(_)) => 3,
                 (None, Ok(_)) => 40,
             };
-            let count = counts.entry(shape).or_insert(0);
+            let count = counts.entry((command_name(&entry.proposal.command), shape)).or_insert(0);
             if *count < limit {
                 *count += 1;
                 state = next;
@@ -271,6 +271,12 @@ impl World {
         }
         Ok(())
     }
+}
+
+/// Returns the names of a command's subject and variant, such as `Role.Prune`.
+#[must_use]
+pub fn command_name(command: &Command) -> String {
+    format!("{command:?}").split(|c: char| !c.is_ascii_alphanumeric()).take(2).collect::<Vec<_>>().join(".")
 }
 
 /// Returns the state and applied entry count of a replica that starts from `snapshot`.

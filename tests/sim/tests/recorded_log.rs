@@ -5,6 +5,12 @@ use state::{Entry, State, codec};
 
 const PATH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../baseline/entries.msgpack");
 
+/// Commands that are rare in the simulation. The recording must not miss them.
+const RARE_COMMANDS: &str = "Policy.Apply Group.Create Group.Update Group.Delete Role.GrantUntil Role.Prune Issuer.Set \
+    Issuer.Delete Issuer.UpdateKeys Issuer.SetFetchError AccessToken.Create AccessToken.Logout AccessToken.Revoke \
+    AccessToken.RevokeAll Scim.CreateUser Scim.UpdateUser Scim.DeleteUser Scim.CreateGroup Scim.UpdateGroup \
+    Scim.DeleteGroup Signal.Receive Signal.SetRisk Signal.Prune Posture.Change Posture.Refresh";
+
 /// An entry, the fingerprint of its audit record, and the fingerprint of the state after it.
 type Step = (Entry, u32, u32);
 
@@ -44,6 +50,10 @@ fn record() {
         (entry, record, fingerprint(&state.replica_hash().hash))
     };
     let steps: Vec<Step> = sim::world::World::new(1).varied_log(20_000).into_iter().map(step).collect();
+    let names: Vec<String> = steps.iter().map(|step| sim::world::command_name(&step.0.proposal.command)).collect();
+    for name in RARE_COMMANDS.split_whitespace() {
+        assert!(names.iter().any(|other| other == name), "no `{name}` was generated: use another seed or more steps");
+    }
     std::fs::write(PATH, codec::encode(&steps)).expect("writes");
 }
 

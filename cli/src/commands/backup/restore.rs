@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use chancery_client::credentials::CredentialsDir;
 use clap::Args;
 use serde::Serialize;
-use server::backup::Reconciliation;
+use server::backup::{PendingReview, Reconciliation};
 use server::config::{Config, Settings};
 use server::restore::{RestoreOptions, RestoreOutcome, Step, restore};
 use types::Generation;
@@ -27,7 +27,7 @@ pub(crate) struct RestoreArgs {
     #[arg(long, value_name = "FILE")]
     backup: PathBuf,
     /// Revocation journal to replay, so that anything destroyed or revoked after the backup stays that way; repeat for
-    /// every surviving journal. No namespace is quarantined if the journals are complete
+    /// every surviving journal. Without a complete one, all namespaces and issuers are quarantined
     #[arg(long, value_name = "FILE")]
     journal: Vec<PathBuf>,
     /// Accept this machine's clock even if it is behind the backup or far ahead of it
@@ -60,9 +60,8 @@ struct RestoredView {
     key_count: u64,
     versions_unwrapped: u64,
     probes_decrypted: u64,
-    namespaces_quarantined: u64,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    quarantine_reason: Option<&'static str>,
+    #[serde(flatten)]
+    review: ReviewView,
     /// Number of revocations replayed from the journals. Restoring the backup alone would have undone them.
     revocations_replayed: u64,
     #[serde(skip)]
@@ -76,9 +75,66 @@ struct RestoredView {
     shares_dir: Option<PathBuf>,
 }
 
+/// What an admin has to do after a restore or a quorum recovery.
+#[derive(Serialize)]
+pub(crate) struct ReviewView {
+    namespaces_quarantined: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    quarantine_reason: Option<&'static str>,
+    outdated_policies: Vec<String>,
+    quarantined_issuers: Vec<String>,
+    scim_tokens_revoked: bool,
+}
+
+impl ReviewView {
+    /// `is_covered` says that no revocation is missing from the restored state.
+    pub(crate) fn new(namespaces_quarantined: u64, review: &PendingReview, is_covered: bool) -> Self {
+        let policies = review.outdated_policies.iter().map(|(scope, name)| match scope.namespace() {
+            None => format!("policies/{name}"),
+            Some(namespace) => format!("namespaces/{namespace}/policies/{name}"),
+        });
+        Self {
+            namespaces_quarantined,
+            quarantine_reason: review.quarantine_reason.map(|reason| reason.as_str()),
+            outdated_policies: policies.collect(),
+            quarantined_issuers: review.quarantined_issuers.iter().map(|name| format!("issuers/{name}")).collect(),
+            scim_tokens_revoked: !is_covered && !review.quarantined_issuers.is_empty(),
+        }
+    }
+
+    /// Returns the steps in the order in which to take them.
+    pub(crate) fn lines(&self) -> Vec<String> {
+        let mut lines = vec!["all logins and access tokens have ended".to_owned()];
+        if self.scim_tokens_revoked {
+            lines.push("all SCIM tokens have ended: run `chancery issuer create-scim-token NAME`".to_owned());
+        }
+        if !self.outdated_policies.is_empty() {
+            lines.push(format!(
+                "outdated policies, of which only the forbid statements apply: {}; run `chancery policy apply` with \
+                 the current files",
+                self.outdated_policies.join(", ")
+            ));
+        }
+        if !self.quarantined_issuers.is_empty() {
+            lines.push(format!(
+                "quarantined issuers, whose users are rejected: {}; review each, then run `chancery issuer update NAME \
+                 --url URL`",
+                self.quarantined_issuers.join(", ")
+            ));
+        }
+        if let Some(reason) = self.quarantine_reason {
+            lines.push(format!(
+                "{} in restore quarantine: {reason}; review each, then run `chancery namespace release NAME`",
+                counted(self.namespaces_quarantined, "namespace")
+            ));
+        }
+        lines
+    }
+}
+
 impl Show for RestoredView {
     fn text(&self) -> String {
-        let Self { cluster_id, generation, node, data_dir, key_count, namespaces_quarantined, backup_time, .. } = self;
+        let Self { cluster_id, generation, node, data_dir, key_count, backup_time, .. } = self;
         let mut lines = vec![format!(
             "restored cluster {cluster_id} from the backup of {backup_time} as generation {generation}: \
              {}, {node} → {}",
@@ -112,12 +168,7 @@ impl Show for RestoredView {
                  them must be repeated"
             ));
         }
-        if let Some(reason) = self.quarantine_reason.filter(|_| *namespaces_quarantined > 0) {
-            lines.push(format!(
-                "{} in restore quarantine: {reason}; review each, then run `chancery namespace release NAME`",
-                counted(*namespaces_quarantined, "namespace")
-            ));
-        }
+        lines.extend(self.review.lines());
         lines.join("\n")
     }
 }
@@ -175,8 +226,16 @@ pub(crate) async fn run(args: RestoreArgs, context: &Context) -> Result<(), Fail
         restored.map(|restored| (options, restored)).map_err(Failure::from)
     })
     .await?;
-    let RestoreOutcome { verified, node, generation, quarantined, reconciliation, has_admin, shares: new_shares } =
-        restored;
+    let RestoreOutcome {
+        verified,
+        node,
+        generation,
+        quarantined,
+        review,
+        reconciliation,
+        has_admin,
+        shares: new_shares,
+    } = restored;
     warn_about_journals(&reconciliation);
     save_shares(shares.seal_shares_dir.as_deref(), new_shares);
     if pinned.is_none() {
@@ -193,8 +252,7 @@ pub(crate) async fn run(args: RestoreArgs, context: &Context) -> Result<(), Fail
         key_count: verified.keys,
         versions_unwrapped: verified.versions,
         probes_decrypted: verified.probes,
-        namespaces_quarantined: quarantined,
-        quarantine_reason: reconciliation.quarantine.map(|reason| reason.as_str()),
+        review: ReviewView::new(quarantined, &review, reconciliation.quarantine.is_none()),
         revocations_replayed: reconciliation.applied,
         journal_count: reconciliation.journals.len(),
         backup_create_time: created.to_rfc3339(),
@@ -218,5 +276,24 @@ pub(crate) fn warn_about_journals(reconciliation: &Reconciliation) {
                 journal.torn_bytes
             ));
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use types::{IssuerName, PolicyName, Scope};
+
+    use super::*;
+
+    #[test]
+    fn review_names_outdated_policies_and_quarantined_issuers() {
+        let review = PendingReview {
+            quarantine_reason: None,
+            outdated_policies: vec![(Scope::Cluster, PolicyName::parse("baseline").expect("valid name"))],
+            quarantined_issuers: vec![IssuerName::parse("corp").expect("valid name")],
+        };
+        let text = |is_covered| ReviewView::new(0, &review, is_covered).lines().join("\n");
+        assert!(text(true).contains("policies/baseline;") && text(true).contains("issuers/corp;"), "{}", text(true));
+        assert!(text(false).contains("SCIM tokens") && !text(true).contains("SCIM tokens"));
     }
 }

@@ -8,14 +8,14 @@ use server::config::{Config, SealKind, SealSettings, Settings};
 use server::quorum_recovery::{RecoverOptions, RecoverOutcome};
 use types::{Generation, NodeId};
 
-use crate::commands::backup::restore::warn_about_journals;
+use crate::commands::backup::restore::{ReviewView, warn_about_journals};
 use crate::commands::backup::run_blocking;
 use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::input::{passphrase, values};
 use crate::output::fields::NodeName;
-use crate::output::{List, Row, Show, Table, counted};
+use crate::output::{List, Row, Show, Table};
 use crate::process::private_memory;
 
 /// Arguments of `cluster set-addresses`.
@@ -80,9 +80,8 @@ struct RecoveredView {
     generation: u64,
     node: NodeName,
     cluster_time: String,
-    namespaces_quarantined: u64,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    quarantine_reason: Option<&'static str>,
+    #[serde(flatten)]
+    review: ReviewView,
     revocations_replayed: u64,
 }
 
@@ -109,15 +108,14 @@ pub(crate) async fn recover(args: RecoverArgs, context: &Context) -> Result<(), 
         latest_generation: Generation::try_from(args.latest_generation)
             .map_err(|error| Failure::new(Exit::Invalid, error.to_string()))?,
     };
-    let RecoverOutcome { node, generation, as_of, quarantined, reconciliation } =
+    let RecoverOutcome { node, generation, as_of, quarantined, review, reconciliation } =
         run_blocking(move || server::quorum_recovery::recover(options).map_err(Failure::from)).await?;
     warn_about_journals(&reconciliation);
     context.print(&RecoveredView {
         generation: generation.get(),
         node: NodeName(node.0),
         cluster_time: as_of.to_rfc3339(),
-        namespaces_quarantined: quarantined,
-        quarantine_reason: reconciliation.quarantine.map(|reason| reason.as_str()),
+        review: ReviewView::new(quarantined, &review, reconciliation.quarantine.is_none()),
         revocations_replayed: reconciliation.applied,
     })
 }
@@ -143,19 +141,13 @@ impl Row for AddressView {
 
 impl Show for RecoveredView {
     fn text(&self) -> String {
-        let Self { generation, node, cluster_time, namespaces_quarantined, .. } = self;
-        let mut text = format!(
+        let Self { generation, node, cluster_time, review, .. } = self;
+        let text = format!(
             "recovered the cluster as of {cluster_time}: generation {generation}, with {node} as its only node\n\
              next: start and unseal this node as usual, then join new nodes with `chancery cluster token create --for node`\n\
              never start the other old nodes again"
         );
-        if let Some(reason) = self.quarantine_reason.filter(|_| *namespaces_quarantined > 0) {
-            text.push_str(&format!(
-                "\n{} in restore quarantine: {reason}; review each, then run `chancery namespace release NAME`",
-                counted(*namespaces_quarantined, "namespace")
-            ));
-        }
-        text
+        format!("{text}\n{}", review.lines().join("\n"))
     }
 }
 
@@ -166,19 +158,22 @@ fn parse_node_address(text: &str) -> Result<(NodeId, String), String> {
 
 #[cfg(test)]
 mod tests {
+    use server::backup::{PendingReview, QuarantineReason};
+
     use super::*;
 
     #[test]
     fn recovery_reports_quarantine_reason() {
+        let reason = QuarantineReason::JournalCorrupt;
+        let review = PendingReview { quarantine_reason: Some(reason), ..PendingReview::default() };
         let view = RecoveredView {
             generation: 2,
             node: NodeName(1_000),
             cluster_time: String::new(),
-            namespaces_quarantined: 1,
-            quarantine_reason: Some("the journal is corrupt"),
+            review: ReviewView::new(1, &review, false),
             revocations_replayed: 0,
         };
-        assert!(view.text().contains("the journal is corrupt"), "{}", view.text());
-        assert_eq!(serde_json::json!(view)["quarantine_reason"], "the journal is corrupt");
+        assert!(view.text().contains(reason.as_str()), "{}", view.text());
+        assert_eq!(serde_json::json!(view)["quarantine_reason"], reason.as_str());
     }
 }

@@ -135,7 +135,7 @@ fn to_wire(state: &State, name: &IssuerName, row: &rows::Issuer) -> wire::Issuer
         accept_bearer_jwts: issuer.accepts_bearer_jwts,
         mesh_audiences: issuer.mesh_audiences,
         signals_audience: issuer.signals_audience.unwrap_or_default(),
-        status: status(row).into(),
+        status: if state.is_issuer_quarantined(name) { wire::IssuerStatus::Quarantined } else { status(row) }.into(),
         fetch_error: row.fetch_error.clone().unwrap_or_default(),
         update_time: time::timestamp(row.updated),
         etag: etag(state, row.set_revision),

@@ -2,6 +2,7 @@
 //!
 //! A created token is checked against its origin on every use, so revoking a key or an SVID needs no change here.
 
+use audit::AccessEvent;
 use ca::{AuthorityState, Serial};
 use types::approvals::ApprovalKind;
 use types::limits::{
@@ -75,6 +76,10 @@ pub(super) fn revoke_where(ctx: &mut ApplyContext<'_>, matches: impl Fn(&TokenId
     let rows: Vec<(TokenId, AccessToken)> = rows.map(|(id, row)| (*id, row.clone())).collect();
     let count = rows.len() as u64;
     for (id, row) in rows {
+        // A restore ends all tokens of the other kinds.
+        if row.grant.kind() == AccessTokenKind::Scim {
+            ctx.add_to_journal(AccessEvent::ScimTokenRevoked { id: id.to_hex() });
+        }
         ctx.state.put_access_token(id, AccessToken { revoked: Some(ctx.leader_time), ..row });
         ctx.bump_global_revision();
     }

@@ -1,5 +1,6 @@
 //! Handles trusted issuers and their keys (`docs/spec/authentication.md`).
 
+use audit::AccessEvent;
 use ca::attest::TokenIssuer;
 use ca::issuer::{TrustedIssuer, keys_missing_from};
 use types::approvals::ApprovalKind;
@@ -91,6 +92,10 @@ fn set(ctx: &mut ApplyContext<'_>, name: &IssuerName, issuer: &TrustedIssuer) ->
     ctx.audit_changes(&old.as_ref().map(settings).unwrap_or_default(), &settings(&issuer));
     if let Some(old) = &old {
         revoke_disallowed(ctx, name, old, &issuer);
+        if *old != issuer {
+            ctx.add_to_journal(AccessEvent::IssuerChanged { issuer: name.clone() });
+        }
+        signals::release_issuer(ctx, name);
     }
     let (revision, updated) = (ctx.revision, ctx.now);
     ctx.state.put_issuer(name.clone(), Issuer { issuer, revision, set_revision: revision, updated, fetch_error: None });
@@ -120,6 +125,7 @@ fn delete(ctx: &mut ApplyContext<'_>, name: &IssuerName) -> HandlerResult {
     scim::remove_issuer(ctx, name);
     signals::remove_issuer(ctx, name);
     ctx.state.remove_issuer(name);
+    ctx.add_to_journal(AccessEvent::IssuerDeleted { issuer: name.clone() });
     ctx.bump_global_revision();
     Ok(Reply::Done)
 }

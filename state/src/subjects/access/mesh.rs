@@ -31,7 +31,9 @@ impl MeshFeed {
         let mut next = Self::default();
         if !namespaces.is_empty() {
             next.state = state.clone();
-            next.parents = namespaces.iter().cloned().map(Some).chain([None]).collect();
+            // An agent denies the traffic of a namespace whose policies it lacks.
+            let released = namespaces.iter().filter(|name| state.quarantine(name).is_none());
+            next.parents = released.cloned().map(Some).chain([None]).collect();
         }
         let mut changes = next.policy_changes(self);
         next.has_postures = if changes.is_empty() { self.has_postures } else { next.may_read_posture() };

@@ -1,6 +1,7 @@
 //! Enrolls, renews, suspends and revokes operators. An operator is a person or automation, identified by the hash of
 //! its public key and enrolled for at most a year.
 
+use audit::AccessEvent;
 use types::approvals::ApprovalKind;
 use types::limits::{OPERATOR_SUSPENSION, OPERATOR_SUSPENSION_COOLDOWN, OPERATORS_MAX};
 use types::{Action, OperatorName, Principal, Reason, Refusal, SpkiHash, Time};
@@ -173,6 +174,7 @@ pub(crate) fn suspend(ctx: &mut ApplyContext<'_>, name: &OperatorName) -> Handle
     join_tokens::revoke_created_by(ctx, &principal);
     peer_unseal::cancel_grants_by(ctx, &principal);
     let until = ctx.leader_time.after(OPERATOR_SUSPENSION);
+    ctx.add_to_journal(AccessEvent::OperatorSuspended { name: name.clone(), until_ms: until.0 });
     write(ctx, name, Operator { suspended_until: Some(until), ..row });
     Ok(Reply::Done)
 }

@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use audit::AccessEvent;
 use types::approvals::ApprovalKind;
 use types::limits::{
     AUDIT_TEXT_BYTES_MAX, NAMESPACE_POLICIES_BYTES_MAX, NAMESPACE_POLICIES_MAX, POLICY_BYTES_MAX, POLICY_SET_BYTES_MAX,
@@ -74,6 +75,9 @@ pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &PolicyCommand) -> Hand
     ctx.audit_long_text(&OLD_FIELDS, &hashes(replaced.iter().map(|(name, old)| (*name, &old.text))));
     ctx.audit_long_text(&NEW_FIELDS, &hashes(written.iter().copied()));
     ctx.audit_long_text(&TEXT_FIELDS, &audit_text(&written));
+    for policy in written.iter().map(|(name, _)| *name).chain(delete) {
+        ctx.add_to_journal(AccessEvent::PolicyChanged { namespace: namespace.cloned(), policy: policy.clone() });
+    }
     ctx.state.put_policy_set(scope(namespace), PolicySet { documents, revision: ctx.revision });
     match namespace {
         None => ctx.bump_global_revision(),

@@ -4,15 +4,19 @@
 
 use std::collections::BTreeSet;
 
+use audit::AccessEvent;
 use types::limits::{SCIM_GROUPS_MAX, SCIM_GROUPS_PER_USER_MAX, SCIM_USERS_MAX, USER_NAME_BYTES_MAX};
 use types::{Action, IssuerName, Reason, Refusal, UserId};
 
-use super::signals;
+use super::{groups, signals};
 use crate::model::{Reply, ScimAttribute, ScimCommand, ScimGroup, ScimGroupChange, ScimUser, ScimUserChange};
 use crate::store::State;
 use crate::subjects::context::{ApplyContext, HandlerResult, refuse};
 use crate::subjects::description::{Actor, Approval, Description, Impact, Target};
 use crate::subjects::values::Values;
+
+/// Maximum number of users in one line of the revocation journal.
+const USERS_PER_JOURNAL_LINE: usize = 100;
 
 pub(crate) fn describe(command: &ScimCommand) -> Description<'_> {
     let (action, collection, issuer, id, impact) = match command {
@@ -52,6 +56,7 @@ pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &ScimCommand) -> Handle
             let old = find_user(ctx.state, issuer, id)?;
             ctx.state.remove_scim_user(&(issuer.clone(), id.clone()));
             ctx.audit_changes(&user_values(&old), &Values::new());
+            ctx.add_to_journal(AccessEvent::ScimUserWithdrawn { issuer: issuer.clone(), id: id.clone() });
             deactivate(ctx, issuer, &old);
             Ok(Reply::Done)
         }
@@ -71,6 +76,7 @@ pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &ScimCommand) -> Handle
             set_membership(ctx, issuer, id, &members, false);
             ctx.state.remove_scim_group(&(issuer.clone(), id.clone()));
             ctx.audit_changes(&group_values(&old), &Values::new());
+            ctx.add_to_journal(AccessEvent::ScimGroupWithdrawn { issuer: issuer.clone(), id: id.clone() });
             Ok(Reply::Done)
         }
     }
@@ -186,6 +192,14 @@ fn put_user(
     ctx.state.put_scim_user((issuer.clone(), id.to_owned()), new.clone());
     ctx.audit_changes(&old.map(user_values).unwrap_or_default(), &user_values(&new));
     ctx.audit_text("user", &new.user_name);
+    if is_renamed {
+        ctx.add_to_journal(AccessEvent::ScimUserWithdrawn { issuer: issuer.clone(), id: id.to_owned() });
+        // The new name joins the user's groups.
+        for group in &new.groups {
+            let Some(name) = ctx.state.scim_group(issuer, group).map(|row| row.display_name.clone()) else { continue };
+            groups::journal_provisioned_additions(ctx, issuer, &name);
+        }
+    }
     if let Some(old) = old.filter(|_| is_renamed || (is_deactivation && has_new_identifier)) {
         deactivate(ctx, issuer, old);
     }
@@ -248,8 +262,17 @@ fn put_group(
     if unknown > 0 {
         ctx.audit_count("unknown_members", unknown);
     }
-    if new.display_name != old.display_name && !old.display_name.is_empty() {
+    for users in removed.chunks(USERS_PER_JOURNAL_LINE) {
+        let (issuer, id, users) = (issuer.clone(), id.to_owned(), users.to_vec());
+        ctx.add_to_journal(AccessEvent::ScimMembersRemoved { issuer, id, users });
+    }
+    let is_renamed = new.display_name != old.display_name && !old.display_name.is_empty();
+    if is_renamed {
+        ctx.add_to_journal(AccessEvent::ScimGroupWithdrawn { issuer: issuer.clone(), id: id.to_owned() });
         ctx.bump_global_revision();
+    }
+    if is_renamed || !added.is_empty() {
+        groups::journal_provisioned_additions(ctx, issuer, &new.display_name);
     }
     ctx.audit_changes(&group_values(old), &group_values(&new));
     ctx.audit_text("group", &new.display_name);

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 
+use audit::AccessEvent;
 use types::limits::{SECURITY_EVENT_SKEW_MAX, SIGNAL_RETENTION, SIGNAL_ROWS_MAX};
 use types::{
     Action, Authentication, IssuerName, Member, Millis, Principal, Reason, Refusal, Revision, RiskLevel, Time,
@@ -68,6 +69,16 @@ pub(crate) fn remove_issuer(ctx: &mut ApplyContext<'_>, issuer: &IssuerName) {
     }
 }
 
+/// Accepts the users of an issuer again if a restore quarantined it.
+pub(super) fn release_issuer(ctx: &mut ApplyContext<'_>, issuer: &IssuerName) {
+    if ctx.state.is_issuer_quarantined(issuer) {
+        let key = Principal::Issuer(issuer.clone());
+        let row = row_of(ctx.state, &key);
+        put_row(ctx, key, Signals { is_deactivated: false, ..row });
+        ctx.audit_flag_change("quarantined", true, false);
+    }
+}
+
 /// Rejects all credentials with one of the identifiers until [`reactivate`] is called, and revokes their logins.
 pub(super) fn deactivate<'a>(
     ctx: &mut ApplyContext<'_>,
@@ -82,6 +93,8 @@ pub(super) fn deactivate<'a>(
         row.device_compliant = row.device_compliant.filter(|is_compliant| !is_compliant);
         if !std::mem::replace(&mut row.is_deactivated, true) {
             keys.insert(key.clone());
+            let time_ms = ctx.leader_time.0;
+            ctx.add_to_journal(AccessEvent::UserDeactivated { principal: key.to_string(), time_ms });
         }
         put_row(ctx, key, row);
     }
@@ -237,15 +250,20 @@ fn apply_event(
         }
         revoke_all_sessions(ctx, issuer, time);
         revoke_logins(ctx, &event.subjects, time);
+        event.subjects.iter().for_each(|key| journal(ctx, key, change, time));
         return Ok("applied_to_all_users");
     }
     let id = crypto::hash::sha256(event.id.as_bytes()).first_chunk().copied().map_or(0, u64::from_be_bytes);
     let mut changed = BTreeSet::new();
+    // A restore may have brought back a key that the issuer had withdrawn, so its events can only restrict access.
+    let is_quarantined = ctx.state.is_issuer_quarantined(issuer);
     for key in &event.subjects {
         let old = row_of(ctx.state, key);
         let mut row = old.clone();
         match change {
             _ if old.recent_events.contains(&id) => continue,
+            SignalChange::DeviceCompliant(true) if is_quarantined => continue,
+            SignalChange::Risk(risk) if is_quarantined && risk < old.risk => continue,
             SignalChange::RevokeSessions if old.sessions_revoked_at.map(whole_seconds) <= Some(time) => {
                 row.sessions_revoked_at = old.sessions_revoked_at.max(Some(time));
             }
@@ -263,6 +281,7 @@ fn apply_event(
             ctx.audit_changes(&values(&old), &values(&row));
         }
         put_row(ctx, key.clone(), row);
+        journal(ctx, key, change, time);
         changed.insert(key.clone());
     }
     if changed.is_empty() {
@@ -305,9 +324,22 @@ fn set_risk(ctx: &mut ApplyContext<'_>, principal: &Principal, risk: RiskLevel) 
         ..old.clone()
     };
     ctx.audit_changes(&values(&old), &values(&row));
+    journal(ctx, &key, SignalChange::Risk(risk), row.risk_changed_at);
     put_row(ctx, key, row);
     ctx.bump_global_revision();
     Ok(Reply::Done)
+}
+
+/// Journals a change if it restricts access.
+fn journal(ctx: &mut ApplyContext<'_>, key: &Principal, change: SignalChange, time: Time) {
+    let (principal, time_ms) = (key.to_string(), time.0);
+    let event = match change {
+        SignalChange::DeviceCompliant(true) | SignalChange::Risk(RiskLevel::Low) => return,
+        SignalChange::DeviceCompliant(false) => AccessEvent::DeviceNoncompliant { principal, time_ms },
+        SignalChange::Risk(risk) => AccessEvent::RiskRaised { principal, risk, time_ms },
+        SignalChange::RevokeSessions => AccessEvent::SessionsRevoked { principal, time_ms },
+    };
+    ctx.add_to_journal(event);
 }
 
 /// Revokes the logins and tokens that match one of `keys` and come from an authentication at or before `time`.

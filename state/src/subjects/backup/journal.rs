@@ -127,6 +127,7 @@ impl State {
                 JournalEvent::SelectorRequired { namespace, selector }
             }
             RevokedItem::ProfileDenied(namespace, profile) => JournalEvent::ProfileDenied { namespace, profile },
+            RevokedItem::Access(event) => JournalEvent::Access(event),
         };
         Some(fact)
     }

@@ -8,7 +8,7 @@ use kms::{ScheduledDestruction, VersionState};
 use types::limits::SVID_TTL_MAX;
 use types::{
     AgentName, Binding, EntryName, Generation, KeyId, KeyName, NamespaceName, OperatorName, Principal, Profile, Reason,
-    Refusal, Revision, SpkiHash, Time,
+    Refusal, Revision, Scope, SpkiHash, Time,
 };
 
 use super::journal::VERSION_JOURNAL_INTERVAL;
@@ -22,7 +22,8 @@ use crate::store::State;
 pub struct ReconciledBackup {
     /// The backup's state, with later destructions and revocations applied.
     pub state: State,
-    /// Reason to quarantine the namespaces, or `None` if a journal covers everything after the backup.
+    /// Reason to quarantine all namespaces and issuers, or `None` if a journal covers everything after the backup.
+    /// Replay may still have quarantined some.
     pub quarantine: Option<QuarantineReason>,
     /// Latest generation that appears in the backup or in any journal.
     pub latest_generation: Generation,
@@ -119,6 +120,7 @@ impl Reconciler {
             | JournalEvent::SelectorRequired { .. }
             | JournalEvent::ProfileDenied { .. }
             | JournalEvent::SvidsRevoked { .. }
+            | JournalEvent::Access(_)
                 if !is_after_backup =>
             {
                 None
@@ -148,6 +150,7 @@ impl Reconciler {
             JournalEvent::SvidsRevoked { namespace, svids, upto: max_sequence } => {
                 state.replay_svid_revocation(namespace, svids, *max_sequence, at)
             }
+            JournalEvent::Access(event) => state.replay_access_event(event, at),
         };
         if let Some(event) = change {
             self.state.add_journal_row(at.revision, at.now, event);
@@ -246,6 +249,7 @@ impl State {
         let row = self.undestroyed_namespaces().find(|(other, row)| *other == name && row.id == *id)?.1.clone();
         let lifecycle = NamespaceLifecycle::Destroyed { at: at.now, revision: at.revision };
         self.cancel_scheduled_destructions(name, at);
+        self.remove_policy_set(&Scope::Namespace(name.clone()));
         self.put_namespace(
             name.clone(),
             Namespace { lifecycle, kek_wrapped: Vec::new(), revision: at.revision, ..row },

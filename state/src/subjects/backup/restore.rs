@@ -5,6 +5,7 @@
 use types::limits::{NODE_ID_STEP, WAITING_PERIOD_DEFAULT};
 use types::{Millis, NamespaceName, NodeId, Principal, Reason, Refusal, RequestId, Revision, Time};
 
+use super::access;
 use crate::model::{
     ActivityCoverage, CloseCause, Cluster, NamespaceLifecycle, NewGeneration, Node, Quarantine, QuarantineReason, Reply,
 };
@@ -50,6 +51,7 @@ pub(crate) fn open_generation(ctx: &mut ApplyContext<'_>, new: &NewGeneration) -
     root_keys::abandon_staged(ctx);
     peer_unseal::reset(ctx);
     approvals::delete_all(ctx);
+    access::reset(ctx, quarantine.is_none());
     // No effect if reconciliation with a journal already recorded the end of the generation, at an earlier index.
     ctx.state.record_generation_end(cluster.generation, Revision(ctx.revision.0.saturating_sub(1)));
     if quarantine.is_some() {
@@ -61,7 +63,7 @@ pub(crate) fn open_generation(ctx: &mut ApplyContext<'_>, new: &NewGeneration) -
     ctx.state.put_node(node, row);
     let keys = skip_versions(ctx, generations);
     let postponed = restart_waiting_periods(ctx);
-    let namespaces = quarantine.map_or(0, |reason| quarantine_all(ctx, reason));
+    let namespaces = quarantine_namespaces(ctx, *quarantine);
     ctx.bump_global_revision();
     ctx.bump_bundle_revision();
     ctx.audit_count("generation", generation.get());
@@ -79,7 +81,8 @@ pub(crate) fn open_generation(ctx: &mut ApplyContext<'_>, new: &NewGeneration) -
         Some(_) => "none: a revocation journal covers everything after the backup",
         None => "none: a revocation journal or the operator confirmed that the node was up to date",
     };
-    ctx.audit_text("quarantine", quarantine.map_or(unquarantined, |reason| reason.as_str()));
+    let reason = ctx.state.pending_review().quarantine_reason;
+    ctx.audit_text("quarantine", reason.map_or(unquarantined, |reason| reason.as_str()));
     Ok(Reply::Node(node))
 }
 
@@ -174,12 +177,16 @@ fn restart_waiting_periods(ctx: &mut ApplyContext<'_>) -> u64 {
     (keys.len() as u64).saturating_add(versions.len() as u64).saturating_add(namespaces.len() as u64)
 }
 
-fn quarantine_all(ctx: &mut ApplyContext<'_>, reason: QuarantineReason) -> u64 {
-    let names: Vec<NamespaceName> = ctx.state.namespaces().map(|(name, _)| name.clone()).collect();
-    for name in &names {
-        let row = Quarantine { reason, since: ctx.now, revision: ctx.revision };
+/// Quarantines all namespaces if there is a `reason`. Otherwise dates the existing quarantines from now, which include
+/// those that replaying a journal caused. Returns their number.
+fn quarantine_namespaces(ctx: &mut ApplyContext<'_>, reason: Option<QuarantineReason>) -> u64 {
+    let reason_for = |name: &NamespaceName| reason.or_else(|| ctx.state.quarantine(name).map(|row| row.reason));
+    let reasons: Vec<(NamespaceName, QuarantineReason)> =
+        ctx.state.namespaces().filter_map(|(name, _)| Some((name.clone(), reason_for(name)?))).collect();
+    for (name, reason) in &reasons {
+        let row = Quarantine { reason: *reason, since: ctx.now, revision: ctx.revision };
         ctx.state.put_quarantine(name.clone(), row);
         ctx.bump_namespace_revision(name);
     }
-    names.len() as u64
+    reasons.len() as u64
 }

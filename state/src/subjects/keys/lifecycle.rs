@@ -76,7 +76,7 @@ pub(crate) fn update(
     let (primary, old_min_version) = (find_version(ctx, &key, key.primary)?, key.min_version);
     let usage = ctx.state.usage(&key.id, key.primary).copied();
     let level = key.usage_level(usage.as_ref());
-    let old_values = values(&key);
+    let (old_values, old_labels) = (values(&key), key.labels.clone());
     key.update(change.clone(), min_periods, &primary, ctx.revision)?;
     if key.min_version > old_min_version {
         check_not_in_use(ctx, (name, &key), old_min_version..=key.min_version.saturating_sub(1), change.force)?;
@@ -86,6 +86,9 @@ pub(crate) fn update(
     }
     if key.min_version > old_min_version {
         ctx.add_to_journal(RevokedItem::MinVersionRaised { key: key.id, version: key.min_version });
+    }
+    if key.labels != old_labels {
+        ctx.add_to_journal(audit::AccessEvent::KeyRelabeled { namespace: namespace.clone(), key: name.clone() });
     }
     ctx.audit_changes(&old_values, &values(&key));
     write(ctx, namespace, name, key, None);

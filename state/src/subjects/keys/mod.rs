@@ -31,7 +31,8 @@ pub(crate) fn describe(command: &KeyCommand) -> Description<'_> {
             let revokes_access = change.may_restrict_use();
             // Changing deletion protection does not count as growing the state, so that it works on a full disk.
             let grows_state = !revokes_access && change.deletion_protection.is_none();
-            let impact = Impact { revokes_access, grows_state };
+            // Role bindings and policies can select keys by label.
+            let impact = Impact { revokes_access: revokes_access || change.labels.is_some(), grows_state };
             Description::new(Action::UpdateKey, target(namespace, name, None), Actor::Caller, Approval::Never, impact)
         }
         // Earlier versions stay usable, so adding or activating a version revokes nothing.

@@ -89,6 +89,11 @@ impl Baseline {
             ("namespace", "tenant"),
             ("entry", "web"),
             ("operator", "former"),
+            ("issuer", "corp"),
+            ("user", "corp"),
+            ("risk", "corp"),
+            ("group", "team"),
+            ("policy", "rules"),
         ];
         for (kind, name) in resources {
             let list = self.run(&format!("{kind} list -o json"));

@@ -2,14 +2,23 @@
 //! and all namespaces are usable immediately. Without it, all namespaces are quarantined.
 
 use std::path::{Path, PathBuf};
+use std::time::{SystemTime, UNIX_EPOCH};
 
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use chancery_client::tls::Identity;
+use chancery_client::{BearerToken, Client, Config};
+use crypto::sign::P256Signer;
+use proto::access::v1 as access;
 use proto::cluster::v1 as wire;
 use proto::kms::v1 as kms;
+use serde_json::{Value, json};
 
 use crate::backup_restore::{BackupFixture, parse_json, path_str};
-use crate::support::{ClusterSpec, Node, create_key, wait_until};
+use crate::support::{ClusterSpec, Node, WAIT_TIMEOUT, create_key, wait_until, write_private_file};
 
 const PLAINTEXT: &[u8] = b"attack at dawn";
+const ISSUER_URL: &str = "https://login.example.org";
 
 async fn encrypt(fixture: &BackupFixture, name: &str) -> Vec<u8> {
     let client = fixture.cluster.client().await;
@@ -126,5 +135,70 @@ async fn restore_with_journal_replays_revocations_without_quarantine() {
     let carol =
         operators.iter().find(|operator| operator.name == "operators/carol").expect("operator should be listed");
     assert!(carol.revoked, "{carol:?}");
+    fixture.cluster.nodes[0].stop();
+}
+
+/// Trusts the issuer `corp`, and returns files with bearer JWTs for `alice` and `bob`.
+fn trust_issuer(fixture: &BackupFixture) -> [PathBuf; 2] {
+    let (key, dir) = (P256Signer::generate(), fixture.cluster.scratch_dir());
+    let point = key.public_point();
+    let [x, y] = [&point[1..33], &point[33..]].map(|half| URL_SAFE_NO_PAD.encode(half));
+    let jwks = json!({"keys": [{"kty": "EC", "use": "sig", "crv": "P-256", "kid": "k1", "x": x, "y": y}]});
+    let jwks = write_private_file(dir.join("jwks.json"), &jwks.to_string());
+    let create = ["issuer", "create", "corp", "--url", ISSUER_URL, "--jwks", path_str(&jwks), "-o", "json"];
+    parse_json(&fixture.cli(&[&create[..], &["--accept-bearer-jwts", "--require-claim", "org=acme"]].concat()));
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).expect("after 1970").as_secs();
+    let (audience, expires) = (fixture.cluster.id.audience(), now + 600);
+    ["alice", "bob"].map(|name| {
+        let claims =
+            json!({"iss": ISSUER_URL, "aud": audience, "iat": now, "exp": expires, "sub": name, "org": "acme"});
+        let encode = |part: &Value| URL_SAFE_NO_PAD.encode(part.to_string());
+        let message = format!("{}.{}", encode(&json!({"alg": "ES256", "kid": "k1"})), encode(&claims));
+        let signature = URL_SAFE_NO_PAD.encode(crypto::jws::sign_es256(&key, message.as_bytes()));
+        write_private_file(dir.join(format!("{name}.jwt")), &format!("{message}.{signature}"))
+    })
+}
+
+/// Creates a SCIM token for the issuer `corp`, and connects with it.
+async fn scim_client(fixture: &BackupFixture) -> Client {
+    let created = parse_json(&fixture.cli(&["issuer", "create-scim-token", "corp", "-o", "json"]));
+    let token = BearerToken::new(created["token"].as_str().expect("a token").as_bytes()).expect("valid token");
+    let config = Config {
+        endpoints: vec![fixture.cluster.nodes[0].api_address()],
+        identity: Identity::bearer(token),
+        cluster_key_hash: fixture.cluster.key_hash,
+        trust_cache: None,
+        timeout: WAIT_TIMEOUT,
+    };
+    Client::connect(config).await.expect("connects")
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn deactivated_user_stays_deactivated_after_restore() {
+    let dir = tempfile::tempdir().expect("should create a temporary directory");
+    let journal = dir.path().join("chancery.journal");
+    let mut fixture = BackupFixture::with_settings(&format!("journal.file = \"{}\"\n", path_str(&journal))).await;
+    let [alice, bob] = trust_issuer(&fixture);
+    let is_accepted =
+        |fixture: &BackupFixture, jwt: &Path| fixture.cli(&["whoami", "--token-file", path_str(jwt)]).status.success();
+    let scim = scim_client(&fixture).await;
+    let put = access::PutUserRequest { parent: "issuers/corp".into(), ..Default::default() };
+    let create = access::PutUserRequest { user_name: Some("alice".into()), ..put.clone() };
+    let name = scim.scim().put_user(create).await.expect("creates").name;
+    assert!(is_accepted(&fixture, &alice));
+    parse_json(&fixture.cli(&["backup", "create", "--out", path_str(&fixture.backup), "-o", "json"]));
+
+    let id = name.rsplit('/').next().expect("has an ID").to_owned();
+    scim.scim().put_user(access::PutUserRequest { id, active: Some(false), ..put }).await.expect("deactivates");
+    fixture.cluster.nodes[0].kill();
+
+    let without_journal = parse_json(&restore(&fixture, 5, None).1);
+    assert_eq!(without_journal["quarantined_issuers"], json!(["issuers/corp"]), "{without_journal}");
+    let (mut restored_node, restored) = restore(&fixture, 6, Some(&journal));
+    assert_eq!(parse_json(&restored)["quarantined_issuers"], json!([]));
+    restored_node.start(&[]);
+    fixture.cluster.nodes = vec![restored_node];
+    wait_until("the other user to be accepted", async || is_accepted(&fixture, &bob)).await;
+    assert!(!is_accepted(&fixture, &alice), "the restore reactivated the user");
     fixture.cluster.nodes[0].stop();
 }

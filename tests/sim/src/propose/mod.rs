@@ -9,10 +9,12 @@ use state::{
     PeerUnsealCommand, Proposal, RoleCommand, RootKeyCommand, SealProof, State, UsageCommand,
 };
 use types::{
-    AgentName, AliasName, AttestorName, Binding, ClusterId, EntryName, KeyId, KeyName, Millis, NamespaceName, NodeId,
-    OperatorName, Principal, Profile, RequestId, Revision, Role, RootId, Scope, SpiffeId, SpkiHash, Time, TrustDomain,
+    AgentName, AliasName, AttestorName, Binding, ClusterId, EntryName, GroupName, IssuerName, KeyId, KeyName, Millis,
+    NamespaceName, NodeId, OperatorName, PolicyName, Principal, Profile, RequestId, Revision, Role, RootId, Scope,
+    SpiffeId, SpkiHash, Time, TrustDomain,
 };
 
+mod access;
 mod registrations;
 
 use crate::activity;
@@ -43,6 +45,9 @@ named! {
     attestor: AttestorName = ["fleet", "cloud"];
     operator: OperatorName = ["root", "bob", "eve"];
     trust_domain: TrustDomain = [TRUST_DOMAIN];
+    group: GroupName = ["sre", "dev"];
+    issuer: IssuerName = [crate::access::ISSUER];
+    policy: PolicyName = ["base", "extra"];
 }
 
 /// Generates the proposal that initializes the cluster.
@@ -152,6 +157,9 @@ fn actor(rng: &mut Rng, view: &State, command: &Command) -> Principal {
     if rng.chance(2) {
         return rng.pick(&[Principal::LocalAdmin, Principal::JoinToken, Principal::Node(NodeId(2))]).clone();
     }
+    if let Some(actor) = access::actor(view, command) {
+        return actor;
+    }
     match command {
         Command::Cluster(ClusterCommand::Init(_)) => Principal::LocalAdmin,
         Command::Node(NodeCommand::RedeemToken { .. })
@@ -199,6 +207,10 @@ fn command(world: &mut World, view: &State) -> Command {
     }
     if view.staged_root().is_some() && world.rng.chance(40) {
         return root_key_command(world, view);
+    }
+    if world.rng.chance(12) {
+        let clock = world.clock(1);
+        return access::command(&mut world.rng, view, clock);
     }
     match world.rng.below(100) {
         0..=8 => report(world, view),

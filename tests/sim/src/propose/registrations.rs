@@ -68,7 +68,7 @@ pub(super) fn entry_command(rng: &mut Rng, view: &State) -> Command {
         expires: rng.chance(20).then(|| view.time().after(Millis(rng.below(3_600_000)))),
         labels: Labels::default(),
         federates_with: std::collections::BTreeSet::new(),
-        mesh: None,
+        mesh: rng.chance(20).then_some(types::MeshMode::Enforce),
     };
     let is_new = rng.chance(60);
     // Send some writes in a batch with a delete, which must be rolled back if the write is refused. The choice reuses

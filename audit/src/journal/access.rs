@@ -1,0 +1,127 @@
+//! Journal events about users, groups, issuers and policies.
+
+use serde::{Deserialize, Serialize};
+use types::{GroupName, IssuerName, KeyName, Member, NamespaceName, OperatorName, PolicyName, RiskLevel};
+
+/// A reversible change that took access away, or may have. The replicated state stores it in the same form.
+///
+/// Each `principal` is the text of the key under which signals are stored. It is not hashed, because a restore must
+/// also create the signals of users that the backup does not know.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case", deny_unknown_fields)]
+pub enum AccessEvent {
+    /// An operator was suspended.
+    OperatorSuspended {
+        /// The operator.
+        name: OperatorName,
+        /// When the suspension ends, in Unix milliseconds.
+        until_ms: u64,
+    },
+    /// A member was removed from a group.
+    MemberRemoved {
+        /// The group.
+        group: GroupName,
+        /// The result of [`AccessEvent::member_hash`].
+        member_sha256: String,
+    },
+    /// A group gained members, directly or through SCIM. A policy may forbid them something.
+    GroupExtended {
+        /// The group.
+        group: GroupName,
+    },
+    /// A group was deleted.
+    GroupDeleted {
+        /// The group.
+        group: GroupName,
+    },
+    /// A policy was created, replaced or deleted.
+    PolicyChanged {
+        /// The policy's namespace, or `None` for a cluster policy.
+        namespace: Option<NamespaceName>,
+        /// The policy.
+        policy: PolicyName,
+    },
+    /// A key's labels changed. Role bindings and policies may depend on them.
+    KeyRelabeled {
+        /// The key's namespace.
+        namespace: NamespaceName,
+        /// The key.
+        key: KeyName,
+    },
+    /// An issuer's settings changed.
+    IssuerChanged {
+        /// The issuer.
+        issuer: IssuerName,
+    },
+    /// An issuer was deleted.
+    IssuerDeleted {
+        /// The issuer.
+        issuer: IssuerName,
+    },
+    /// A SCIM token was revoked.
+    ScimTokenRevoked {
+        /// The token's public ID.
+        id: String,
+    },
+    /// A provisioned user was deleted or renamed.
+    ScimUserWithdrawn {
+        /// The issuer.
+        issuer: IssuerName,
+        /// The user's SCIM ID.
+        id: String,
+    },
+    /// A provisioned group was deleted or renamed.
+    ScimGroupWithdrawn {
+        /// The issuer.
+        issuer: IssuerName,
+        /// The group's SCIM ID.
+        id: String,
+    },
+    /// Users were removed from a provisioned group.
+    ScimMembersRemoved {
+        /// The issuer.
+        issuer: IssuerName,
+        /// The group's SCIM ID.
+        id: String,
+        /// The users' SCIM IDs.
+        users: Vec<String>,
+    },
+    /// A user's name or external ID was deactivated.
+    UserDeactivated {
+        /// The identifier.
+        principal: String,
+        /// When it was deactivated, in Unix milliseconds.
+        time_ms: u64,
+    },
+    /// One or all of a user's sessions were revoked.
+    SessionsRevoked {
+        /// The user or session.
+        principal: String,
+        /// Authentications up to this time are rejected, in Unix milliseconds.
+        time_ms: u64,
+    },
+    /// A risk level other than `low` was set.
+    RiskRaised {
+        /// The principal.
+        principal: String,
+        /// The level.
+        risk: RiskLevel,
+        /// When the level changed, in Unix milliseconds.
+        time_ms: u64,
+    },
+    /// A user's device was reported as not compliant.
+    DeviceNoncompliant {
+        /// The user.
+        principal: String,
+        /// When the status changed, in Unix milliseconds.
+        time_ms: u64,
+    },
+}
+
+impl AccessEvent {
+    /// Returns the SHA-256 of a member's text in hex, which keeps its name out of the journal.
+    #[must_use]
+    pub fn member_hash(member: &Member) -> String {
+        hex::encode(crypto::hash::sha256(member.to_string().as_bytes()))
+    }
+}

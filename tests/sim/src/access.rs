@@ -1,0 +1,98 @@
+//! Checks of the commands for users, groups, issuers and policies. Taking access away must invalidate the decisions in
+//! flight (invariant 5), and must survive a restore of the previous state with the journal (invariant 9).
+
+use std::collections::BTreeSet;
+
+use audit::{JournalLine, JournalPosition, VerifiedJournal};
+use state::{AccessTokenCommand, Command, PendingJournalRecord, RoleCommand, State};
+use types::{Authentication, Principal};
+
+type CheckResult = Result<(), String>;
+
+/// The name of the only issuer.
+pub(crate) const ISSUER: &str = "corp";
+/// The names of its users.
+pub(crate) const USER_NAMES: [&str; 3] = ["alice", "bob", "carol"];
+
+pub(crate) fn user(name: &str) -> Principal {
+    Principal::parse(&format!("users/{ISSUER}/{name}")).unwrap_or_else(|| unreachable!("valid user name"))
+}
+
+/// Whether [`check`] is responsible for the command.
+pub(crate) const fn is_access_command(command: &Command) -> bool {
+    match command {
+        Command::Role(
+            RoleCommand::Grant(binding)
+            | RoleCommand::GrantUntil(binding, _)
+            | RoleCommand::Revoke(binding)
+            | RoleCommand::Prune(binding),
+        ) => matches!(binding.principal, Principal::User(_) | Principal::Group(_)),
+        Command::Policy(_)
+        | Command::Group(_)
+        | Command::Issuer(_)
+        | Command::AccessToken(_)
+        | Command::Scim(_)
+        | Command::Signal(_)
+        | Command::Posture(_) => true,
+        _ => false,
+    }
+}
+
+/// Checks an accepted command.
+pub(crate) fn check(command: &Command, before: &State, after: &State) -> CheckResult {
+    let is_invalidated = after.global_revision() > before.global_revision();
+    if matches!(command, Command::AccessToken(AccessTokenCommand::Create { .. })) {
+        ensure!(!is_invalidated, "creating a token invalidated the decisions in flight");
+    }
+    if let Some(loss) = lost_access(before, after) {
+        ensure!(command.requires_fence(), "{loss} without a fence");
+        ensure!(is_invalidated, "{loss} without a new global revision");
+    }
+    let restored = replay(before, after)?;
+    if let Some(loss) = lost_access(&restored, after) {
+        return Err(format!("a restore would undo that {loss}"));
+    }
+    for (binding, row) in restored.bindings(None, usize::MAX).items {
+        let is_kept = after.role_grant(binding).is_some() || row.has_expired(before.time());
+        ensure!(is_kept, "a restore would revive {binding:?}");
+    }
+    Ok(())
+}
+
+/// Describes something that a user has in `old` but not in `new`.
+fn lost_access(old: &State, new: &State) -> Option<String> {
+    let (authentication, claims) = (Authentication::default(), BTreeSet::new());
+    USER_NAMES.into_iter().map(user).find_map(|user| {
+        let [was, is] = [old, new].map(|state| state.signals_of(&user, &authentication));
+        let loss = if was.rejects(&authentication).is_none() && is.rejects(&authentication).is_some() {
+            "is rejected"
+        } else if was.risk < is.risk {
+            "has a higher risk"
+        } else if was.device_compliant != Some(false) && is.device_compliant == Some(false) {
+            "has a noncompliant device"
+        } else if !old.groups_of(&user, &claims).is_subset(&new.groups_of(&user, &claims)) {
+            "left a group"
+        } else {
+            return None;
+        };
+        Some(format!("{user} {loss}"))
+    })
+}
+
+/// Returns `backup` after replaying the journal lines that `after` has added.
+fn replay(backup: &State, after: &State) -> Result<State, String> {
+    let cluster = after.cluster().ok_or("the cluster is not initialized")?.id;
+    let line = |PendingJournalRecord { generation, index, at, fact }| JournalLine {
+        number: 0,
+        previous: [0; 32],
+        cluster,
+        generation,
+        index,
+        at,
+        event: fact,
+    };
+    let lines = after.pending_journal_records((backup.generation(), backup.index())).into_iter().map(line).collect();
+    let journal = VerifiedJournal { lines, end: JournalPosition::START, torn_bytes: 0 };
+    let reconciled = backup.reconcile_with_journals(&[(journal, None)]).map_err(|refusal| refusal.message)?;
+    Ok(reconciled.state)
+}

@@ -1,0 +1,226 @@
+//! Generates commands for policies, groups, issuers, tokens, provisioned users, signals and posture.
+
+use std::collections::BTreeSet;
+
+use ca::issuer::TrustedIssuer;
+use state::{
+    AccessTokenCommand, Command, GroupCommand, IssuerCommand, PolicyCommand, PostureCommand, RoleCommand, ScimCommand,
+    ScimGroupChange, ScimUserChange, SecurityEvent, SignalChange, SignalCommand, State, TokenGrant, TokenOrigin,
+};
+use types::{
+    Authentication, Binding, CredentialKind, Labels, Member, Millis, NodeId, Posture, Principal, Revision, RiskLevel,
+    Role, Scope, Time, TokenId,
+};
+
+use super::{agent, group, issuer, key, namespace, operator, policy};
+use crate::access::{USER_NAMES, user};
+use crate::rng::Rng;
+
+const EXTERNAL_GROUPS: [&str; 2] = ["Engineering", "Sales"];
+
+/// Generates a command. `clock` is the leader's clock.
+pub(super) fn command(rng: &mut Rng, view: &State, clock: Time) -> Command {
+    if view.issuers().next().is_none() && rng.chance(70) {
+        return set_issuer(rng).into();
+    }
+    match rng.below(30) {
+        0..=1 => policy_command(rng, view).into(),
+        2..=5 => group_command(rng, view).into(),
+        6..=8 => role_command(rng, view).into(),
+        9..=11 => issuer_command(rng, view).into(),
+        12..=15 => token_command(rng, view, clock).into(),
+        16..=19 => scim_user_command(rng).into(),
+        20..=23 => scim_group_command(rng).into(),
+        24..=27 => signal_command(rng, clock).into(),
+        _ => posture_command(rng, view).into(),
+    }
+}
+
+/// Returns the principal that proposes `command`, unless that is an operator.
+pub(super) fn actor(view: &State, command: &Command) -> Option<Principal> {
+    match command {
+        Command::Role(RoleCommand::Prune(_))
+        | Command::Signal(SignalCommand::Prune)
+        | Command::Issuer(IssuerCommand::UpdateKeys { .. } | IssuerCommand::SetFetchError { .. }) => {
+            Some(Principal::Node(NodeId(1)))
+        }
+        Command::Scim(_) | Command::Signal(SignalCommand::Receive { .. }) => {
+            Principal::parse(&format!("issuers/{}", crate::access::ISSUER))
+        }
+        Command::AccessToken(AccessTokenCommand::Create { token, .. }) if token.origin != TokenOrigin::Scim => {
+            Some(token.principal.clone())
+        }
+        Command::AccessToken(AccessTokenCommand::Logout { id }) => {
+            view.access_token(id).map(|row| row.grant.principal.clone())
+        }
+        Command::Posture(PostureCommand::Change { agent, .. } | PostureCommand::Refresh { agent }) => {
+            Some(Principal::Agent(agent.clone()))
+        }
+        _ => None,
+    }
+}
+
+fn any_user(rng: &mut Rng) -> Principal {
+    user(rng.pick::<&str>(&USER_NAMES))
+}
+
+fn text(rng: &mut Rng, choices: &[&str]) -> String {
+    (*rng.pick(choices)).to_owned()
+}
+
+fn policy_command(rng: &mut Rng, view: &State) -> PolicyCommand {
+    let (namespace, name) = (rng.chance(60).then(|| namespace(rng)), policy(rng));
+    let exists = view.policy_set(namespace.as_ref()).is_some_and(|set| set.documents.contains_key(&name));
+    if exists && rng.chance(40) {
+        return PolicyCommand::Apply { namespace, set: [].into(), delete: [name].into() };
+    }
+    let effect = text(rng, &["permit", "forbid"]);
+    let cedar = format!("{effect} (principal in Group::\"{}\", action, resource);", group(rng));
+    PolicyCommand::Apply { namespace, set: [(name, cedar)].into(), delete: BTreeSet::new() }
+}
+
+fn member(rng: &mut Rng) -> Member {
+    match rng.below(5) {
+        0 => Member::Principal(Principal::Operator(operator(rng))),
+        1..=2 => Member::Principal(any_user(rng)),
+        _ => Member::External { issuer: issuer(rng), group: text(rng, &EXTERNAL_GROUPS) },
+    }
+}
+
+fn group_command(rng: &mut Rng, view: &State) -> GroupCommand {
+    let (name, members) = (group(rng), BTreeSet::from([member(rng), member(rng)]));
+    let Some(row) = view.group(&name) else {
+        return GroupCommand::Create { name, members, description: text(rng, &["", "on call"]) };
+    };
+    if rng.chance(20) {
+        return GroupCommand::Delete { name };
+    }
+    let (remove, add) = members.into_iter().partition(|member| row.members.contains(member));
+    GroupCommand::Update { name, add, remove, description: rng.chance(20).then(|| "changed".to_owned()) }
+}
+
+/// Only users and groups get these bindings, so they are independent of those that the model tracks.
+fn role_command(rng: &mut Rng, view: &State) -> RoleCommand {
+    if let Some(due) = view.bindings_due(view.time()).next() {
+        return RoleCommand::Prune(due.clone());
+    }
+    let principal = if rng.chance(50) { any_user(rng) } else { Principal::Group(group(rng)) };
+    let scope = match rng.below(3) {
+        0 => Scope::Namespace(namespace(rng)),
+        1 => Scope::Key(namespace(rng), key(rng)),
+        _ => Scope::Labels(namespace(rng), Labels::new([("team", "pay")]).unwrap_or_default()),
+    };
+    let binding = Binding { principal, role: Role::KeyDecrypter, scope };
+    match rng.below(8) {
+        0..=1 => RoleCommand::Prune(binding),
+        2 => RoleCommand::Grant(binding),
+        3 => RoleCommand::Revoke(binding),
+        _ => RoleCommand::GrantUntil(binding, view.time().after(Millis::from_secs(60 + rng.below(3_600)))),
+    }
+}
+
+fn set_issuer(rng: &mut Rng) -> IssuerCommand {
+    let trusted = TrustedIssuer {
+        uses_discovery: true,
+        username_claim: text(rng, &["sub", "sub", "email"]),
+        ..TrustedIssuer::new("https://idp.example", "")
+    };
+    IssuerCommand::Set { name: issuer(rng), issuer: Box::new(trusted) }
+}
+
+fn issuer_command(rng: &mut Rng, view: &State) -> IssuerCommand {
+    let name = issuer(rng);
+    let revision = view.issuer(&name).map_or(Revision::NONE, |row| row.set_revision);
+    match rng.below(7) {
+        0 => IssuerCommand::Delete { name },
+        1..=2 => set_issuer(rng),
+        3..=4 => IssuerCommand::SetFetchError { name, revision, error: rng.chance(70).then(|| "timeout".to_owned()) },
+        _ => {
+            let keys = format!(r#"{{"keys":[{{"kty":"RSA","kid":"{}","n":"AQAB","e":"AQAB"}}]}}"#, rng.below(3));
+            IssuerCommand::UpdateKeys { name, revision, keys }
+        }
+    }
+}
+
+fn token_command(rng: &mut Rng, view: &State, clock: Time) -> AccessTokenCommand {
+    let active = view.active_access_tokens(view.time(), None, usize::MAX).items;
+    let existing = active.get(rng.index(active.len())).map_or(TokenId([0; 16]), |(id, _)| **id);
+    let (principal, origin) = match rng.below(8) {
+        0 => return AccessTokenCommand::Logout { id: existing },
+        1 => return AccessTokenCommand::Revoke { id: existing },
+        2 => return AccessTokenCommand::RevokeAll { principal: any_user(rng) },
+        3 => (Principal::Issuer(issuer(rng)), TokenOrigin::Scim),
+        4 => (any_user(rng), TokenOrigin::Jwt { key_id: "1".to_owned() }),
+        _ => (any_user(rng), TokenOrigin::IdToken),
+    };
+    let kind = if origin == TokenOrigin::IdToken { CredentialKind::Login } else { CredentialKind::Jwt };
+    let authentication = Authentication { kind, authenticated_at: Some(clock), ..Authentication::default() };
+    let expires = clock.max(view.time()).after(Millis::from_hours(1));
+    let token = TokenGrant { secret_hash: rng.bytes(), principal, authentication, origin, expires };
+    AccessTokenCommand::Create { id: TokenId(rng.bytes()), token: Box::new(token) }
+}
+
+fn scim_id(rng: &mut Rng) -> String {
+    text(rng, &["1", "2"])
+}
+
+fn scim_user_command(rng: &mut Rng) -> ScimCommand {
+    let (issuer, id, user_name) = (issuer(rng), scim_id(rng), Some(text(rng, &USER_NAMES)));
+    let change = ScimUserChange { user_name, ..ScimUserChange::default() };
+    match rng.below(8) {
+        0..=2 => ScimCommand::CreateUser { issuer, id, change },
+        3 => ScimCommand::DeleteUser { issuer, id },
+        4 => ScimCommand::UpdateUser { issuer, id, change },
+        _ => {
+            let change = ScimUserChange { active: Some(rng.chance(50)), ..ScimUserChange::default() };
+            ScimCommand::UpdateUser { issuer, id, change }
+        }
+    }
+}
+
+fn scim_group_command(rng: &mut Rng) -> ScimCommand {
+    let (issuer, id, display_name) = (issuer(rng), scim_id(rng), Some(text(rng, &EXTERNAL_GROUPS)));
+    let change = ScimGroupChange { display_name, add: [scim_id(rng)].into(), ..ScimGroupChange::default() };
+    match rng.below(8) {
+        0..=2 => ScimCommand::CreateGroup { issuer, id, change },
+        3 => ScimCommand::DeleteGroup { issuer, id },
+        4..=5 => ScimCommand::UpdateGroup { issuer, id, change },
+        _ => {
+            let change = ScimGroupChange { remove: [scim_id(rng)].into(), ..ScimGroupChange::default() };
+            ScimCommand::UpdateGroup { issuer, id, change }
+        }
+    }
+}
+
+fn signal_command(rng: &mut Rng, clock: Time) -> SignalCommand {
+    let risk = *rng.pick(&[RiskLevel::Low, RiskLevel::Medium, RiskLevel::High]);
+    let change = match rng.below(6) {
+        0 => return SignalCommand::Prune,
+        1 => return SignalCommand::SetRisk { principal: any_user(rng), risk },
+        2 => SignalChange::Risk(risk),
+        3 => SignalChange::DeviceCompliant(rng.chance(50)),
+        _ => SignalChange::RevokeSessions,
+    };
+    let (id, kind, subjects) = (rng.below(20).to_string(), "test".to_owned(), [any_user(rng)].into());
+    let time = clock.before(Millis::from_secs(rng.below(600)));
+    SignalCommand::Receive {
+        issuer: issuer(rng),
+        event: SecurityEvent { id, kind, time, subjects, change: Some(change) },
+    }
+}
+
+fn posture_command(rng: &mut Rng, view: &State) -> PostureCommand {
+    let enrolled = view.agents(None, usize::MAX).items.into_iter().find(|(_, row)| row.revoked.is_none());
+    let agent = enrolled.map_or_else(|| agent(rng), |(name, _)| name.clone());
+    if rng.chance(40) {
+        return PostureCommand::Refresh { agent };
+    }
+    let posture = Posture {
+        os: "debian".to_owned(),
+        os_version: "13".to_owned(),
+        kernel_version: "6.12.0".to_owned(),
+        disk_encrypted: rng.chance(50),
+        secure_boot: rng.chance(50),
+    };
+    PostureCommand::Change { agent, posture }
+}

@@ -67,7 +67,11 @@ class Keycloak:
             "clientId": LOGIN_CLIENT,
             "publicClient": True,
             "redirectUris": ["http://127.0.0.1/callback"],
-            "attributes": {"pkce.code.challenge.method": "S256", "oauth2.device.authorization.grant.enabled": "true"},
+            "attributes": {
+                "pkce.code.challenge.method": "S256",
+                "oauth2.device.authorization.grant.enabled": "true",
+                "post.logout.redirect.uris": realm.url,
+            },
             "protocolMappers": mappers,
         }
         realm.admin("POST", "/clients", client)
@@ -146,6 +150,12 @@ class Realm:
         form = client | {"grant_type": "urn:ietf:params:oauth:grant-type:device_code", "code_verifier": verifier}
         form["device_code"] = device["device_code"]
         return self._keycloak.request("POST", self.token_url, form=form)["id_token"]
+
+    def sign_out(self, browser):
+        """Ends the browser's session, as its user would."""
+        # Without a redirect, Keycloak 26.7 fails to create the security event.
+        query = urllib.parse.urlencode({"client_id": LOGIN_CLIENT, "post_logout_redirect_uri": self.url})
+        browser.visit(f"{self.url}/protocol/openid-connect/logout?{query}")
 
     def add_event_stream(self, push_url=None):
         """Creates the stream of session revocations, and returns its endpoint. Without `push_url`, it is polled."""

@@ -234,6 +234,11 @@ class SsoTest(unittest.TestCase):
             self.assertEqual(status, 401, f"{node}: {body}")
             self.assertEqual(body["error"]["details"][0]["reason"], "CREDENTIAL_REJECTED")
 
+    def wait_until_rejected(self, token, timeout=TIMEOUT):
+        for node in cluster.nodes:
+            wait_for(f"{node} to reject the token", lambda: curl("/v1/whoami", token, node=node)[0] == 401, timeout)
+        self.assert_rejected(token)
+
     def assert_denied(self, reason, call, *arguments, **options):
         with self.assertRaisesRegex(CommandFailed, f"(?s)exited with {DENIED}:.*{reason}"):
             call(*arguments, **options)
@@ -520,6 +525,16 @@ class SecurityEvents(SsoTest):
         partner.add_event_stream(push_url=f"https://{follower().address}/ssf/partner/events")
         self.check_revocation(User("sam", partner), User("tina", partner))
 
+    def test_signing_out_of_one_session_ends_only_its_login(self):
+        wendy, tokens = User("wendy"), []
+        laptop, desktop = Browser(keycloak, wendy.name), Browser(keycloak, wendy.name)
+        for browser in (laptop, desktop):
+            tokens.append(curl("/v1/login", body={"idToken": corp.id_token(browser)})[1]["token"])
+            self.assert_accepted(tokens[-1], wendy.principal)
+        corp.sign_out(laptop)
+        self.wait_until_rejected(tokens[0])
+        self.assert_accepted(tokens[1], wendy.principal)
+
     def check_revocation(self, user, colleague):
         user.login()
         colleague.login()
@@ -528,10 +543,8 @@ class SecurityEvents(SsoTest):
 
         user.realm.admin("POST", f"/users/{user.id}/logout")
         self.assert_stream_ends(tail)
-        # The record is written before every node enforces the event.
         self.assert_audited(f"issuers/{user.realm.name}", "ReceiveSecurityEvent", "allow")
-        for node in cluster.nodes:
-            wait_for(f"{node} to reject the token", lambda: curl("/v1/whoami", token, node=node)[0] == 401)
+        self.wait_until_rejected(token)
         self.assert_login_ended(user)
         self.assertEqual(colleague.whoami()["principal"], colleague.principal)
 
@@ -563,7 +576,7 @@ class SigningKeys(SsoTest):
         step("withdraw the old key, and make the cluster fetch the keys")
         corp.withdraw_signing_key(decode(old)[0]["kid"])
         cluster.cli("issuer", "update", "corp", "--url", corp.url)
-        self.wait_until_rejected(old, TIMEOUT)
+        self.wait_until_rejected(old)
         self.assert_rejected(created)
         self.assert_accepted(new, principal)
         self.assertEqual(uma.whoami()["principal"], uma.principal)
@@ -576,8 +589,3 @@ class SigningKeys(SsoTest):
         step("wait for the periodic refresh")
         self.wait_until_rejected(old, ISSUER_KEYS_REFRESH_SECONDS + 30)
         self.assert_accepted(partner.client_token("unattended"), "users/partner/service-account-unattended")
-
-    def wait_until_rejected(self, token, timeout):
-        for node in cluster.nodes:
-            wait_for(f"{node} to reject the key", lambda: curl("/v1/whoami", token, node=node)[0] == 401, timeout)
-        self.assert_rejected(token)

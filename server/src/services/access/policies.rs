@@ -60,8 +60,9 @@ impl Mutation for wire::ApplyPoliciesRequest {
     }
 
     fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<wire::ApplyPoliciesResponse, Refusal> {
-        let row = context.state.policy_set(parse_parent(&self.parent)?.as_ref());
-        Ok(wire::ApplyPoliciesResponse { revision: wire_revision(context.state, row) })
+        Ok(wire::ApplyPoliciesResponse {
+            revision: context.state.policy_revision(parse_parent(&self.parent)?.as_ref()),
+        })
     }
 }
 
@@ -91,7 +92,7 @@ impl Query for wire::ListPoliciesRequest {
         let policies: Vec<_> = row.into_iter().flat_map(|row| &row.documents).map(to_wire).collect();
         let detail = Detail::new().count("items", policies.len() as u64);
         let etag = etag(state, row.map_or(Revision::NONE, |row| row.revision));
-        Ok((wire::ListPoliciesResponse { policies, revision: wire_revision(state, row), etag }, detail))
+        Ok((wire::ListPoliciesResponse { policies, revision: state.policy_revision(namespace), etag }, detail))
     }
 }
 
@@ -175,9 +176,4 @@ fn parse_parent(parent: &str) -> Result<Option<NamespaceName>, Refusal> {
 
 fn target(namespace: Option<NamespaceName>) -> Target {
     namespace.map_or(Target::Cluster, Target::Namespace)
-}
-
-/// Returns the revision of a parent's policies as a sequence, or zero if it never had any.
-fn wire_revision(state: &State, row: Option<&rows::PolicySet>) -> u64 {
-    row.map_or(0, |row| state.sequence_at(row.revision))
 }

@@ -95,6 +95,7 @@ impl Attributes {
             | Action::IssueCertificate
             | Action::GrantRole
             | Action::RevokeRole
+            | Action::CreateScimToken
             | Action::CreateAccessToken => Self::of(&[A::Settings]),
             Action::TcpConnect => Self::of(&[A::Port]),
             Action::HttpRequest => Self::of(&[A::Port, A::Method, A::Path, A::User]),

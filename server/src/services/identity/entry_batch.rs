@@ -4,7 +4,7 @@
 use prost::Message as _;
 use proto::ca::v1 as wire;
 use state::{Command, EntryBatch, EntryCommand, Reply, State};
-use types::{Action, Reason, Refusal, limits};
+use types::{Action, EntryName, Reason, Refusal, limits};
 
 use crate::common::resource_name;
 use crate::pipeline::access::Access;
@@ -36,8 +36,11 @@ impl Mutation for wire::BatchWriteEntriesRequest {
         let mut accesses = item_accesses(&self.deletes, state, caller, target);
         accesses.extend(item_accesses(&self.updates, state, caller, target));
         accesses.extend(item_accesses(&self.creates, state, caller, target));
-        if accesses.is_empty() {
-            accesses.push(Access::new(Action::CreateEntry, target));
+        // Without a valid change, ask about an entry without labels. Policies know `CreateEntry` only for entries.
+        if accesses.is_empty()
+            && let (Ok(ns), Ok(name)) = (target.namespace(), EntryName::parse("unknown"))
+        {
+            accesses.push(Access::new(Action::CreateEntry, &Target::Entry(ns.clone(), name)));
         }
         accesses
     }

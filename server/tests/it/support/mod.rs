@@ -3,6 +3,7 @@
 #![expect(clippy::expect_used, clippy::indexing_slicing, reason = "a test should panic if its setup fails")]
 
 pub(crate) mod issuer;
+pub(crate) mod json_client;
 mod node;
 
 use std::path::{Path, PathBuf};
@@ -23,7 +24,7 @@ use server::config::{ArchiveSettings, AuditConfig, BackupSettings, SealKind, Sin
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
-use types::{ClusterId, NodeId, SpkiHash, Time};
+use types::{ClusterId, LimitValues, NodeId, SpkiHash, Time};
 
 use self::node::Node;
 
@@ -42,6 +43,8 @@ pub(crate) struct ClusterOptions {
     pub(crate) archive: Option<ArchiveSettings>,
     pub(crate) sinks: Vec<SinkSettings>,
     pub(crate) signals: server::config::SignalSettings,
+    /// Overrides of the default rate limits.
+    pub(crate) limits: LimitValues,
     /// Changes the resolved audit settings, which allows values below the limits of the configuration file.
     pub(crate) configure_audit: fn(&mut AuditConfig),
 }
@@ -58,6 +61,7 @@ impl Default for ClusterOptions {
             archive: None,
             sinks: Vec::new(),
             signals: Default::default(),
+            limits: LimitValues::new(),
             configure_audit: |_| {},
         }
     }
@@ -111,7 +115,7 @@ impl Cluster {
     }
 
     async fn bootstrap(dir: tempfile::TempDir, options: ClusterOptions, journal_dir: Option<&Path>) -> Self {
-        let ClusterOptions { size, seal, backup, trust_domain, web, archive, sinks, signals, configure_audit } =
+        let ClusterOptions { size, seal, backup, trust_domain, web, archive, sinks, signals, limits, configure_audit } =
             options;
         let signer = P256Signer::generate();
         let operator = Identity::self_signed(&signer, "operators/root", now()).expect("build client identity");
@@ -124,6 +128,7 @@ impl Cluster {
             node.archive = archive.clone();
             node.sinks = sinks.clone();
             node.signals = signals.clone();
+            node.limits = limits.clone();
             node.configure_audit = configure_audit;
             node.journal = journal_dir.map(|dir| dir.join(format!("{n}.journal")));
             node

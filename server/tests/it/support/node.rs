@@ -10,6 +10,7 @@ use server::config::{ArchiveSettings, AuditConfig, BackupSettings, SealKind, Set
 use tokio::runtime::Runtime;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
+use types::LimitValues;
 
 pub(super) struct Node {
     pub(super) dir: PathBuf,
@@ -21,6 +22,7 @@ pub(super) struct Node {
     pub(super) archive: Option<ArchiveSettings>,
     pub(super) sinks: Vec<SinkSettings>,
     pub(super) signals: server::config::SignalSettings,
+    pub(super) limits: LimitValues,
     pub(super) configure_audit: fn(&mut AuditConfig),
     /// Whether the node joins as a learner.
     pub(super) learner: bool,
@@ -54,6 +56,7 @@ impl Node {
             archive: None,
             sinks: Vec::new(),
             signals: Default::default(),
+            limits: LimitValues::new(),
             configure_audit: |_| {},
             learner: false,
             peer_ip,
@@ -92,6 +95,7 @@ impl Node {
             settings.web = WebSettings { listen: listen(self.ports[3]), ..web.clone() };
         }
         let mut resolved = Config::resolve(settings).expect("complete");
+        resolved.limits.extend(self.limits.clone());
         (self.configure_audit)(&mut resolved.audit);
         Config { join_as_learner: self.learner, ..resolved }
     }

@@ -17,7 +17,7 @@ use crate::JwtKey;
 use crate::attest::{TokenIssuer, claim_values};
 use crate::bundle::jwks;
 use crate::federation::{Endpoint, EndpointProfile};
-use crate::jwt::{HeaderRules, UnverifiedToken, parse_numeric_date};
+use crate::jwt::{HeaderRules, UnverifiedToken, decode, parse_numeric_date};
 
 /// Values of the `amr` claim (RFC 8176) by factor: knowledge, possession and inherence.
 const FACTORS: [&[&str]; 3] =
@@ -96,10 +96,12 @@ pub struct UnverifiedJwt {
     pub key_id: Option<String>,
 }
 
-/// Returns the `iss` claim of a user's token or a security event, without verifying anything.
+/// Returns the `iss` claim of a token, without verifying anything. The header and signature may be malformed, so that
+/// a token with `"alg": "none"` counts as an invalid token of its issuer and not as another kind of credential.
 #[must_use]
 pub fn unverified_issuer(token: &str) -> Option<String> {
-    UnverifiedJwt::parse(token)?.issuer
+    let claims: Map<String, Value> = decode(token.split('.').nth(1)?.trim_end_matches('='))?;
+    claims.get("iss")?.as_str().map(str::to_owned)
 }
 
 impl UnverifiedJwt {

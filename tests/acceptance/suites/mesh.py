@@ -105,6 +105,9 @@ class Services(unittest.TestCase):
         hour_ago = int(time.time()) - 3600
         tokens = {
             "forged": Issuer(self.cluster, "attacker").token(),
+            # The header is {"alg":"none"}.
+            "unsigned": f"eyJhbGciOiJub25lIn0.{self.token.split('.')[1]}.",
+            "padded": f"{self.token}==",
             "expired": self.issuer.token(iat=hour_ago - 60, exp=hour_ago),
             "wrong audience": self.issuer.token(aud="other"),
         }

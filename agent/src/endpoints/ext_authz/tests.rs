@@ -259,12 +259,16 @@ fn foreign_peer_needs_federation_and_has_no_posture() {
 fn only_valid_token_of_mesh_issuer_identifies_a_user() {
     let mut world = World::new();
     let (svid, valid) = (world.ca.certificate(), world.ca.bearer(ISSUER_URL, "shop"));
+    // The header is `{"alg":"none"}`.
+    let unsigned = format!("Bearer eyJhbGciOiJub25lIn0.{}.", valid.split('.').nth(1).expect("has claims"));
     let (invalid, no_user) = (denied_if_enforcing(401, "invalid_token"), denied_if_enforcing(403, "no_permit"));
     for (authorization, expected) in [
         (valid.clone(), allowed("write")),
         (valid.replace("Bearer", "bEARER "), allowed("write")),
         (world.ca.bearer(ISSUER_URL, "other"), invalid.clone()),
         (Ca::new("td").bearer(ISSUER_URL, "shop"), invalid.clone()),
+        (unsigned, invalid.clone()),
+        (format!("{valid}=="), invalid.clone()),
         (format!("Basic eA==,{valid}"), invalid.clone()),
         (world.ca.bearer("https://other.example.org", "shop"), no_user.clone()),
         ("Bearer opaque".to_owned(), no_user),

@@ -86,7 +86,7 @@ def add_access_rows(cluster, node, suffix):
     members = ["--member", f"issuers/{issuer}/groups/Engineering", "--member", f"users/{issuer}/carol"]
     cluster.cli("group", "create", group, *members)
     cluster.cli("group", "update", group, "--remove", f"users/{issuer}/carol")
-    cluster.cli("role", "grant", f"groups/{group}", "key-user", "--selector", "state=disabled")
+    cluster.cli("role", "grant", f"groups/{group}", "key-user", "--label", "state=disabled")
     cluster.cli("role", "grant", f"users/{issuer}/alice", "key-decrypter", "--key", "aes-256-gcm", "--ttl", "8h")
     cedar = f'forbid (principal in Group::"{group}", action == Action::"Decrypt", resource);\n'
     for scope in (["--cluster-wide"], ["--namespace", "default"]):

@@ -50,11 +50,11 @@ pub(crate) struct RoleArgs {
     #[arg(long)]
     cluster_wide: bool,
     /// The role applies only to this key
-    #[arg(long, value_name = "KEY", conflicts_with_all = ["cluster_wide", "selectors"])]
+    #[arg(long, value_name = "KEY", conflicts_with_all = ["cluster_wide", "labels"])]
     key: Option<String>,
     /// The role applies only to the keys or entries that have this label; if repeated, they must have all of them
-    #[arg(long = "selector", value_name = "KEY=VALUE", value_parser = parse_key_value, conflicts_with = "cluster_wide")]
-    selectors: Vec<(String, String)>,
+    #[arg(long = "label", value_name = "KEY=VALUE", value_parser = parse_key_value, conflicts_with = "cluster_wide")]
+    labels: Vec<(String, String)>,
 }
 
 impl RoleArgs {
@@ -65,9 +65,9 @@ impl RoleArgs {
             let name = context.key_name(key)?;
             return Scope::parse(&name).ok_or_else(|| invalid(format!("`{name}` is not the name of a key")));
         }
-        let labels = Labels::new(self.selectors.iter().cloned()).map_err(|refusal| invalid(refusal.message))?;
-        if labels.len() != self.selectors.len() {
-            return Err(invalid("`--selector` names a label twice: grant the role once for each value".to_owned()));
+        let labels = Labels::new(self.labels.iter().cloned()).map_err(|refusal| invalid(refusal.message))?;
+        if labels.len() != self.labels.len() {
+            return Err(invalid("`--label` names a label twice: grant the role once for each value".to_owned()));
         }
         Ok(if labels.is_empty() { Scope::Namespace(namespace) } else { Scope::Labels(namespace, labels) })
     }
@@ -170,7 +170,7 @@ async fn revoke(args: RoleArgs, context: &Context) -> Result<(), Failure> {
     };
     let result = context.client().await?.operators().revoke_role(request).await;
     let hint = format!(
-        "chancery role list; no role was revoked in {}; for another scope, pass --namespace NAME, --key, --selector \
+        "chancery role list; no role was revoked in {}; for another scope, pass --namespace NAME, --key, --label \
          or --cluster-wide",
         binding.scope
     );

@@ -89,7 +89,7 @@ pub(crate) struct EntryFieldArgs {
     /// When the entry expires: a duration, for example 30d, or an RFC 3339 time
     #[arg(long, value_name = "WHEN", value_parser = parse_future_time)]
     expires: Option<Time>,
-    /// Label for organizing and filtering entries; may be repeated
+    /// Label that filters, role bindings and policies can match; may be repeated
     #[arg(long = "label", value_name = "KEY=VALUE", value_parser = parse_key_value)]
     labels: Vec<(String, String)>,
     /// Trust domain (from `chancery federation list`) whose bundle the workloads receive; may be repeated

@@ -111,7 +111,7 @@ pub(crate) struct CreateArgs {
     rotation_jitter: Option<Millis>,
     #[command(flatten)]
     usage: UsageArgs,
-    /// Label for organizing and filtering keys; may be repeated
+    /// Label that filters, role bindings and policies can match; may be repeated
     #[arg(long = "label", value_name = "KEY=VALUE", value_parser = parse_key_value)]
     labels: Vec<(String, String)>,
     /// Prevent destruction of the key and its versions until `key update --deletion-protection off`

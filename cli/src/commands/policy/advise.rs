@@ -296,7 +296,7 @@ fn command(verb: &str, principal: &Principal, role: Role, scope: &Scope) -> Stri
     let narrowing: String = match scope {
         Scope::Cluster | Scope::Namespace(_) => String::new(),
         Scope::Key(_, key) => format!(" --key {key}"),
-        Scope::Labels(_, labels) => labels.iter().map(|(key, value)| format!(" --selector {key}={value}")).collect(),
+        Scope::Labels(_, labels) => labels.iter().map(|(key, value)| format!(" --label {key}={value}")).collect(),
     };
     format!("chancery role {verb} {principal} {role} {}{narrowing}", parent_flag(scope))
 }

@@ -58,7 +58,7 @@ impl Attributes {
         Self(attributes.iter().fold(0, |bits, attribute| bits | (1 << (*attribute as u16))))
     }
 
-    /// Returns the set of the one attribute with this name.
+    /// Returns a set that contains only the attribute with this name.
     pub(crate) fn named(text: &str) -> Option<Self> {
         NAMES.into_iter().find(|(_, name)| *name == text).map(|(attribute, _)| Self::of(&[attribute]))
     }

@@ -102,7 +102,7 @@ fn describe(error: &EvaluationError) -> &'static str {
     }
 }
 
-/// Collects the entities of a request. Each has a different type, so none can replace another. Groups, roles and
+/// Collects the entities of a request. No two have the same type, so their IDs cannot collide. Groups, roles and
 /// namespaces have no attributes or parents, so they need no entity.
 struct Builder {
     model: &'static Model,

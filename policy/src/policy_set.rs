@@ -38,7 +38,7 @@ pub struct PolicySet {
     by_action: BTreeMap<Action, Vec<usize>>,
     /// The context attributes that any rule reads.
     pub(crate) reads: Attributes,
-    /// The decision for every request in reach, if the policies did not parse.
+    /// If the policies did not parse, the decision for every request that they could affect.
     pub(crate) failure: Option<Decision>,
 }
 

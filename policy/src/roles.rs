@@ -92,7 +92,7 @@ pub const BREAK_GLASS: &[Action] = &[
     Action::GetApprovalRules,
 ];
 
-/// The shipped policy that applies without a role.
+/// The shipped policy for every operator, user and workload, whether or not it has a role.
 pub const AUTHENTICATED_POLICY: &str = include_str!("../cedar/roles/authenticated.cedar");
 
 /// The shipped policies, which every authorizer shares.

@@ -13,7 +13,7 @@ use crate::schema::{Kind, Model, Uid};
 use crate::source::Outline;
 use crate::stack;
 
-/// A statement.
+/// A parsed statement. [`crate::Statement`] is its public description.
 pub(crate) struct Rule {
     pub(crate) id: Arc<str>,
     pub(crate) is_forbid: bool,

@@ -12,7 +12,7 @@ use crate::schema::{Kind, Model, Uid, canonical_action};
 use crate::source::{Outline, Problem};
 use crate::stack;
 
-/// How much more work an invalid statement can be than a valid one. Cedar searches for a similar name at each error.
+/// The cost of an invalid statement relative to a valid one. At each error, Cedar searches for a name to suggest.
 const FAILURE_WORK_FACTOR: usize = 64;
 
 /// Validates the policies of `namespace`, or of the cluster, and returns warnings. Large policies take noticeable CPU
@@ -96,7 +96,8 @@ impl Check<'_> {
         types
     }
 
-    /// Estimates Cedar's work. It checks the scope for every type of request, and the rest for those that match.
+    /// Estimates the work of Cedar's validator, which checks the scope once for every type of request in the schema,
+    /// and the conditions once for each type that the scope matches.
     fn cost(&self) -> usize {
         let listed_actions = match self.rule.cedar.policies().next().map(|policy| policy.action_constraint()) {
             Some(ActionConstraint::In(actions)) => actions.len(),

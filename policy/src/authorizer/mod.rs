@@ -61,11 +61,9 @@ impl Authorizer {
             Slice::Conditional { rules, reads } => {
                 reads.write_key(&request.context, &mut key);
                 self.decisions.get_or_insert(&key, || {
-                    (
-                        stack::for_evaluation(|| self.evaluate(request, rules, *reads))
-                            .unwrap_or_else(conversion_error),
-                        0,
-                    )
+                    let decision = stack::for_evaluation(|| self.evaluate(request, rules, *reads));
+                    // A decision shares its statement ID with the policy set, so it adds no heap memory.
+                    (decision.unwrap_or_else(conversion_error), 0)
                 })
             }
         }
@@ -85,7 +83,7 @@ impl Authorizer {
             for set in self.sets_for(request) {
                 outcomes.extend(set.evaluate_all(&input)?);
             }
-            Some(combine(outcomes.into_iter().filter(|(rule, _)| governs(rule, &request.principal))))
+            Some(combine(outcomes.into_iter().filter(|(rule, _)| counts_for(rule, &request.principal))))
         });
         decision.unwrap_or_else(conversion_error)
     }
@@ -141,7 +139,7 @@ impl Authorizer {
             Err(decision) => return Slice::Decided(decision),
         };
         let in_scope = self.sets_for(request).flat_map(|set| set.slice(&parties));
-        let rules: Vec<Arc<Rule>> = in_scope.filter(|rule| governs(rule, &request.principal)).collect();
+        let rules: Vec<Arc<Rule>> = in_scope.filter(|rule| counts_for(rule, &request.principal)).collect();
         if !rules.iter().any(|rule| rule.is_conditional) {
             return Slice::Decided(combine(rules.iter().map(|rule| (&**rule, Ok(true)))));
         }
@@ -149,6 +147,7 @@ impl Authorizer {
         Slice::Conditional { rules, reads: reads.intersection(Attributes::for_action(parties.action)) }
     }
 
+    /// Returns `None` if the request cannot be converted for Cedar.
     fn evaluate(&self, request: &Request, rules: &[Arc<Rule>], reads: Attributes) -> Option<Decision> {
         let parties = Parties::new(request, self.trust_domain.as_ref())?;
         let input = Input::new(request, &parties, reads, rules.iter().any(|rule| rule.reads_tags))?;
@@ -180,7 +179,7 @@ fn scope_key(request: &Request) -> Key {
 }
 
 /// Returns whether a statement counts for a principal. Only the deliverer role can permit an agent anything.
-fn governs(rule: &Rule, principal: &Principal) -> bool {
+fn counts_for(rule: &Rule, principal: &Principal) -> bool {
     rule.is_forbid || !matches!(principal, Principal::Agent(_)) || &*rule.id == "roles/deliverer"
 }
 

@@ -26,14 +26,14 @@ pub(crate) struct MeshAgent {
     pub(crate) streams: usize,
     /// The revisions in the agent's last report to this node.
     pub(crate) revisions: BTreeMap<Scope, u64>,
-    /// Oldest first.
+    /// The mesh entries that the agent no longer delivers, and since when. Oldest first.
     removed: VecDeque<(Instant, MeshEntry)>,
 }
 
 #[derive(Default, Debug)]
 struct Rows {
     agents: BTreeMap<AgentName, MeshAgent>,
-    /// The number of rows at which those of removed agents are next dropped.
+    /// When there are more rows than this, those of removed agents are dropped.
     prune_at: usize,
 }
 

@@ -78,6 +78,7 @@ pub(crate) fn documents(set: &rows::PolicySet) -> Vec<Document> {
     set.documents.iter().map(document).collect()
 }
 
+/// An authorizer that is built on first use, outside the lock of the cache.
 #[derive(Debug)]
 struct LazyAuthorizer {
     cluster: Arc<LazySet>,
@@ -90,11 +91,15 @@ impl LazyAuthorizer {
     fn get(&self) -> &Arc<Authorizer> {
         self.authorizer.get_or_init(|| {
             let authorizer = Authorizer::new(self.cluster.get(), self.namespace.as_deref().map(LazySet::get));
-            Arc::new(self.trust_domain.iter().cloned().fold(authorizer, Authorizer::with_trust_domain))
+            Arc::new(match &self.trust_domain {
+                Some(trust_domain) => authorizer.with_trust_domain(trust_domain.clone()),
+                None => authorizer,
+            })
         })
     }
 }
 
+/// One revision of the policies of the cluster or of a namespace, compiled on first use.
 #[derive(Debug)]
 struct LazySet {
     namespace: Option<NamespaceName>,

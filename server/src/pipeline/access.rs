@@ -41,7 +41,7 @@ impl Access {
         Self { settings, ..self }
     }
 
-    /// Returns one access per encryption context of a batch, and one for an empty batch.
+    /// Returns one access per encryption context of a batch. An empty batch gets one too, so that it is authorized.
     pub(crate) fn for_contexts<'a>(
         action: Action,
         target: &Target,

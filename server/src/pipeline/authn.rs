@@ -49,7 +49,7 @@ pub(crate) struct Caller {
     pub(super) admission: Admission,
     /// What the request was authorized for.
     pub(super) authorization: Authorization,
-    /// The origin of the tokens that the caller's bearer credential can create.
+    /// What an access token that this caller creates would depend on. `None` for a certificate, and for a token.
     origin: Option<TokenOrigin>,
     /// Whether a JWT in the request message authenticated the caller, so that `credentials` do not identify it.
     is_from_message: bool,
@@ -302,7 +302,7 @@ fn untainted_roots(state: &StateView) -> Bundles {
 ///
 /// # Errors
 /// Returns [`Reason::CredentialRejected`] if no certificate was presented.
-pub(crate) fn join_token_bearer(credentials: &Credentials) -> Result<Caller, Refusal> {
+pub(crate) fn join_token_caller(credentials: &Credentials) -> Result<Caller, Refusal> {
     let spki = credentials.spki.ok_or_else(rejected)?;
     Ok(Caller::for_key(Principal::JoinToken, spki, credentials))
 }

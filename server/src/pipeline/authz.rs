@@ -83,7 +83,7 @@ pub(crate) fn request(
 }
 
 /// Decides a request. Cedar governs operators, users, workloads and the delivery of SVIDs. Fixed tables govern the
-/// calls that the cluster's own parts make, so that no policy can break them.
+/// calls of nodes, issuers and joining machines, and an agent's calls about itself, so that no policy can break them.
 pub(crate) fn decide(authorizer: &Authorizer, state: &State, request: &Request) -> Decision {
     let built_in = |actions: &[Action]| match actions.contains(&request.action) {
         true => Decision::Permit(Arc::clone(&BUILT_IN)),
@@ -131,13 +131,13 @@ fn check_all(
         return (Err(Refusal::new(Reason::Internal, "the request was not authorized")), Detail::new());
     };
     let usable = check_not_suspended(state, &caller.principal, first.action);
-    if let Err(refusal) = usable.and_then(|()| check_not_outliving_token(caller, first.action)) {
+    if let Err(refusal) = usable.and_then(|()| check_token_restrictions(caller, first.action)) {
         return (Err(refusal), Detail::new());
     }
     let (now, source_ip) = (effective_time(state), caller.source.map(|source| source.ip().to_canonical()));
     let (mut first_detail, mut allowed) = (None, Vec::<&Access>::new());
     for access in accesses {
-        // A batch has an access for each encryption context, but few policies read that.
+        // Accesses that differ only in their encryption context are decided once, unless a policy reads it.
         if allowed.iter().any(|other| {
             (other.action, &other.target, &other.settings) == (access.action, &access.target, &access.settings)
         }) {
@@ -217,7 +217,6 @@ fn audit_detail(request: &Request, decision: &Decision) -> Detail {
     if let Some(policy) = decision.policy() {
         detail = detail.text("policy", policy);
     }
-    // The error's message is left out, because it can quote the encryption context.
     if matches!(decision, Decision::Error { .. }) {
         detail = detail.count("policy_error", 1);
     }
@@ -228,7 +227,7 @@ fn audit_detail(request: &Request, decision: &Decision) -> Detail {
 }
 
 /// Keeps a created access token from obtaining a credential that would outlive it.
-fn check_not_outliving_token(caller: &Caller, action: Action) -> Result<(), Refusal> {
+fn check_token_restrictions(caller: &Caller, action: Action) -> Result<(), Refusal> {
     if caller.authentication.is_token
         && matches!(action, Action::EnrollOperator | Action::RenewOperator | Action::CreateJoinToken)
     {

@@ -112,7 +112,8 @@ impl Bearer {
         &self.text
     }
 
-    /// Returns the holder if the credential is authentic, and the cause if it must be rejected nevertheless.
+    /// Returns the holder of an authentic credential. If the credential has expired or been revoked, also returns that
+    /// cause, and the caller must reject it.
     pub(super) fn identify(&self, state: &State, now: Time) -> Option<(Holder, Option<&'static str>)> {
         match &self.form {
             Form::Token { id, secret_hash } => {
@@ -144,7 +145,7 @@ impl Bearer {
         }
     }
 
-    /// Returns whether the credential refers to a token or an issuer's key that a newer state could have.
+    /// Returns whether the credential names a token or an issuer's key that `state` lacks, but a newer state may have.
     pub(super) fn is_unknown(&self, state: &State, now: Time) -> bool {
         match &self.form {
             Form::Token { id, .. } => state.access_token(id).is_none(),
@@ -184,7 +185,7 @@ impl Bearer {
         let cluster = state.cluster().ok_or("the cluster is not initialized")?;
         let audience = cluster.id.audience();
         let time = now.min(jwt.expires.ok_or("the token has no expiry time")?.before(Millis(1)));
-        // No issuer may vouch for our own workloads, or their JWT-SVIDs could avoid revocation.
+        // A subject in our trust domain is always verified as a JWT-SVID, so that no issuer can bypass its revocation.
         let subject = jwt.subject.as_deref().and_then(|subject| SpiffeId::parse(subject).ok());
         if let Some(id) = subject.filter(|id| Some(id.trust_domain()) == state.trust_domain()) {
             let mut untainted = state.authorities().filter(|authority| authority.state != AuthorityState::Tainted);

@@ -61,12 +61,14 @@ pub(super) fn refusal(
         && (is_visible || bindings.iter().any(|binding| binding.scope.namespace() == Some(ns)))
     {
         return denied(format!(
-            "permission denied: no role or policy allows you {name} with the key of this ciphertext; {ADVICE}"
+            "permission denied: no role or policy allows you to call {name} with the key of this ciphertext; {ADVICE}"
         ));
     }
     let (kind, resource) = describe_target(target);
     if is_visible {
-        denied(format!("permission denied on {kind} `{resource}`: no role or policy allows you {name}; {ADVICE}"))
+        denied(format!(
+            "permission denied on {kind} `{resource}`: no role or policy allows you to call {name}; {ADVICE}"
+        ))
     } else {
         Refusal::not_found(kind, &resource)
     }

@@ -12,7 +12,7 @@ use types::{Action, AgentName, Principal, Reason, Refusal, limits};
 use super::watch_stream::WatchTask;
 use crate::common::{clock, resource_name};
 use crate::node::unsealed::{StateView, effective_time};
-use crate::pipeline::authn::{Caller, Credentials, join_token_bearer};
+use crate::pipeline::authn::{Caller, Credentials, join_token_caller};
 use crate::pipeline::mutation::Mutation;
 use crate::pipeline::query::Query;
 use crate::pipeline::stream::MessageStream;
@@ -41,7 +41,7 @@ fn token_rejected() -> Refusal {
 /// Invalid tokens are rejected here so that an unauthenticated client cannot cause a log entry. An enrolled node or
 /// agent is accepted by its key, because it may be retrying with a used token after a lost response.
 pub(crate) fn authenticate_join_token(state: &StateView, proof: &Credentials, text: &str) -> Result<Caller, Refusal> {
-    let mut caller = join_token_bearer(proof)?;
+    let mut caller = join_token_caller(proof)?;
     let token = parse_join_token(text)?;
     let hash = crypto::hash::sha256(token.secret.expose());
     let is_token_usable =

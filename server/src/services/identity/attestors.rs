@@ -14,7 +14,7 @@ use crate::common::etag::etag;
 use crate::common::resource_name;
 use crate::node::connected_agents;
 use crate::node::unsealed::{StateView, UnsealedNode, effective_time};
-use crate::pipeline::authn::{Caller, Credentials, join_token_bearer};
+use crate::pipeline::authn::{Caller, Credentials, join_token_caller};
 use crate::pipeline::mutation;
 use crate::pipeline::mutation::Mutation;
 use crate::pipeline::query;
@@ -206,7 +206,7 @@ impl Mutation for wire::AttestRequest {
 
     /// Rejects invalid evidence early, so that an unauthenticated client cannot cause a log entry.
     fn caller(&self, state: &StateView, proof: &Credentials) -> Result<Caller, Refusal> {
-        let caller = join_token_bearer(proof)?;
+        let caller = join_token_caller(proof)?;
         verify_evidence(state, self, &caller, effective_time(state)).map(|_| caller)
     }
 

@@ -31,7 +31,7 @@ impl Mutation for wire::ReportPostureRequest {
         let (agent, posture) = (calling_agent(context.caller)?, parse(self)?);
         match context.state.posture(&agent) {
             Some(stored) if stored.posture == posture => Ok(Command::Posture(PostureCommand::Refresh { agent })),
-            // Each change makes pending changes of all callers start over.
+            // A new posture makes the leader authorize every pending mutation again, so limit how often it changes.
             Some(stored) if age(context.state, stored) < POSTURE_CHANGE_INTERVAL_MIN => {
                 let message = format!("an agent's posture can change only once in {POSTURE_CHANGE_INTERVAL_MIN}");
                 Err(Refusal::rate_limited(&message, POSTURE_CHANGE_INTERVAL_MIN.to_std()))
@@ -52,7 +52,7 @@ fn parse(request: &wire::ReportPostureRequest) -> Result<Posture, Refusal> {
     posture.check().map(|()| posture)
 }
 
-/// Also counts backward, so that a report stored by a leader with a fast clock does not block the next one.
+/// Returns the absolute difference from now, so that a report dated in the future does not block the next one.
 fn age(state: &State, report: &PostureReport) -> Millis {
     Millis(effective_time(state).0.abs_diff(report.reported_at.0))
 }

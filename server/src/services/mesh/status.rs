@@ -14,7 +14,7 @@ use crate::services::wire::page;
 
 impl Query for wire::GetPolicyStatusRequest {
     const ACTION: Action = Action::GetPolicyStatus;
-    /// Local, because the point is to see which nodes are behind.
+    /// Each node responds from its own state, which shows whether it is behind.
     const CONSISTENCY: Consistency = Consistency::Local;
     type Output = wire::GetPolicyStatusResponse;
 

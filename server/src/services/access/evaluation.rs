@@ -191,7 +191,7 @@ fn build_request(
     let now = given.time.as_ref().map_or_else(|| Ok(effective_time(state)), |given| time::time("time", given))?;
     let context = hypothetical::default_context(&principal, action, now);
     let authentication = Authentication { kind: context.credential, ..Authentication::default() };
-    // Look the resource up as for a read, so that a past creation is decided with the labels that it led to.
+    // Look up the resource as GetKey would. A replayed CreateKey then sees the labels of the key that it created.
     let mut request = authz::request(state, &principal, &authentication, Action::GetKey, &target, context);
     request.action = action;
     let assumed: Vec<Attribute> = given.context.iter().map(|pair| (pair.name.clone(), pair.value.clone())).collect();

@@ -1,4 +1,4 @@
-//! Handlers for access control: namespaces, operators, roles and approvals.
+//! Handlers for access control: namespaces, operators, roles, groups, policies, issuers, tokens and approvals.
 
 pub(crate) mod approvals;
 mod evaluation;

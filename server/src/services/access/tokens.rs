@@ -80,7 +80,7 @@ impl Mutation for wire::LoginRequest {
         // The issuer may have changed since the caller was authenticated.
         let (id, user, ttl) = verify_id_token(context.state, &self.id_token)?;
         let expires = effective_time(context.state).after(ttl);
-        create(context, id, (Principal::User(user.user), user.authentication), TokenOrigin::IdToken, expires)
+        create_command(context, id, (Principal::User(user.user), user.authentication), TokenOrigin::IdToken, expires)
     }
 
     fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<wire::LoginResponse, Refusal> {
@@ -131,7 +131,7 @@ impl Mutation for wire::CreateAccessTokenRequest {
         let (origin, credential_expiry) = caller.token_origin(context.state).ok_or_else(cannot_create_tokens)?;
         let expires = effective_time(context.state).after(access_token_ttl(self)?).min(credential_expiry);
         let authentication = Authentication { is_token: true, ..caller.authentication.clone() };
-        create(context, derive_id(context), (caller.principal.clone(), authentication), origin, expires)
+        create_command(context, derive_id(context), (caller.principal.clone(), authentication), origin, expires)
     }
 
     fn response(
@@ -155,10 +155,6 @@ impl Mutation for wire::CreateScimTokenRequest {
         resource_name::issuer(&self.issuer).map(Target::Issuer)
     }
 
-    fn settings(&self, _state: &State) -> policy::Settings {
-        policy::Settings { ttl: scim_token_ttl(self).ok(), ..policy::Settings::default() }
-    }
-
     fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
         if context.caller.authentication.is_token {
             return Err(cannot_create_tokens());
@@ -167,7 +163,13 @@ impl Mutation for wire::CreateScimTokenRequest {
         context.state.issuer(&issuer).ok_or_else(|| Refusal::not_found("issuer", &issuer))?;
         let expires = effective_time(context.state).after(scim_token_ttl(self)?);
         let authentication = Authentication { is_token: true, ..Authentication::default() };
-        create(context, derive_id(context), (Principal::Issuer(issuer), authentication), TokenOrigin::Scim, expires)
+        create_command(
+            context,
+            derive_id(context),
+            (Principal::Issuer(issuer), authentication),
+            TokenOrigin::Scim,
+            expires,
+        )
     }
 
     fn response(
@@ -268,7 +270,8 @@ fn hash_to_id(input: &str) -> TokenId {
     TokenId(sha256(input.as_bytes()).first_chunk::<16>().copied().unwrap_or_default())
 }
 
-fn create(
+/// Builds the command that stores a login or token.
+fn create_command(
     context: &MutationContext<'_>,
     id: TokenId,
     (principal, authentication): (Principal, Authentication),

@@ -150,7 +150,7 @@ impl State {
 
     /// Returns one page of the rows of signals.
     #[must_use]
-    pub fn signals_page(&self, after: Option<&Principal>, size: usize) -> Page<(&Principal, &Signals), Principal> {
+    pub fn signals_after(&self, after: Option<&Principal>, size: usize) -> Page<(&Principal, &Signals), Principal> {
         page(self.signals_table().range(range_after(after)), size, |(key, _)| (*key).clone())
     }
 

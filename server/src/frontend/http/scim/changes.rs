@@ -7,7 +7,7 @@ use serde_json::Value;
 use types::limits::SCIM_FILTER_BYTES_MAX;
 
 use super::error::ScimError;
-use super::{member, normalize};
+use super::{field, normalize};
 use crate::services::access::scim::filter::{Attribute, Kind, ScimFilter};
 
 /// The net effect of a request. `None` keeps an attribute, and empty text removes it.
@@ -49,18 +49,18 @@ impl Changes {
     /// Reads the operations of a PATCH request (RFC 7644 §3.5.2), in order.
     pub(super) fn from_patch(kind: Kind, request: &Value) -> Result<Self, ScimError> {
         let syntax = |detail: &str| ScimError::bad_request("invalidSyntax", detail);
-        let operations = member(request, "Operations").and_then(Value::as_array);
+        let operations = field(request, "Operations").and_then(Value::as_array);
         let mut changes = Self::default();
         for item in operations.ok_or_else(|| syntax("`Operations` must be a list"))? {
-            let operation = match member(item, "op").and_then(Value::as_str).map(str::to_ascii_lowercase).as_deref() {
+            let operation = match field(item, "op").and_then(Value::as_str).map(str::to_ascii_lowercase).as_deref() {
                 Some("add") => Operation::Add,
                 Some("replace") => Operation::Replace,
                 Some("remove") => Operation::Remove,
                 _ => return Err(syntax("`op` must be `add`, `replace` or `remove`")),
             };
-            let path = member(item, "path").map_or(Some(""), Value::as_str);
+            let path = field(item, "path").map_or(Some(""), Value::as_str);
             let path = path.ok_or_else(|| ScimError::bad_request("invalidPath", "`path` must be a string"))?;
-            let value = member(item, "value").unwrap_or(&Value::Null);
+            let value = field(item, "value").unwrap_or(&Value::Null);
             if !path.is_empty() {
                 changes.apply(kind, operation, path, value)?;
             } else if operation == Operation::Remove {
@@ -132,7 +132,7 @@ fn member_ids(value: &Value) -> Result<Vec<String>, ScimError> {
         Value::Array(members) => members.as_slice(),
         member => std::slice::from_ref(member),
     };
-    let ids = members.iter().map(|item| member(item, "value").and_then(Value::as_str).map(str::to_owned));
+    let ids = members.iter().map(|item| field(item, "value").and_then(Value::as_str).map(str::to_owned));
     ids.collect::<Option<_>>().ok_or_else(|| invalid_value("members", "a list of objects with a `value`"))
 }
 

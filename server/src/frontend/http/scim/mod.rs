@@ -153,7 +153,7 @@ impl Call<'_> {
         Ok(respond(StatusCode::OK, &resource::list(resources, total, parameters.start_index)))
     }
 
-    /// Returns a page of at least one resource if there are any, and the number of matches.
+    /// Returns a page and the number of matches. A `count` of 0 is read as 1, because the RPC has no empty pages.
     async fn list(
         &self,
         kind: Kind,
@@ -238,8 +238,8 @@ fn parse_json(body: &[u8]) -> Result<Value, ScimError> {
     }
 }
 
-/// Returns a member of a JSON object, unless it is null. SCIM names ignore case (RFC 7643 §2.1).
-fn member<'a>(object: &'a Value, name: &str) -> Option<&'a Value> {
+/// Returns a field of a JSON object, unless it is null. SCIM names ignore case (RFC 7643 §2.1).
+fn field<'a>(object: &'a Value, name: &str) -> Option<&'a Value> {
     let (_, value) = object.as_object()?.iter().find(|(key, _)| key.eq_ignore_ascii_case(name))?;
     Some(value).filter(|value| !value.is_null())
 }

@@ -4,7 +4,7 @@ use serde_json::{Map, Value};
 use types::limits::{PAGE_SIZE_DEFAULT, PAGE_SIZE_MAX};
 
 use super::error::ScimError;
-use super::{member, normalize};
+use super::{field, normalize};
 
 /// The parameters of a query string or of a search request.
 #[derive(Debug)]
@@ -27,7 +27,7 @@ impl Parameters {
 
     /// Reads a search request. Numbers and lists may also be text, as they are in a query string.
     pub(super) fn from_search(request: &Value) -> Result<Self, ScimError> {
-        let filter = member(request, "filter").map_or(Some(""), Value::as_str);
+        let filter = field(request, "filter").map_or(Some(""), Value::as_str);
         let filter = filter.ok_or_else(|| ScimError::bad_request("invalidFilter", "`filter` must be a string"))?;
         let count = number(request, "count")?.map(|count| count.min(PAGE_SIZE_MAX as u64) as usize);
         Ok(Self {
@@ -62,7 +62,7 @@ impl Parameters {
 
 /// Reads an integer. A negative one counts as zero (RFC 7644 §3.4.2.4).
 fn number(request: &Value, name: &str) -> Result<Option<u64>, ScimError> {
-    let Some(value) = member(request, name) else { return Ok(None) };
+    let Some(value) = field(request, name) else { return Ok(None) };
     let number = value.as_i64().or_else(|| value.as_str()?.parse().ok());
     let number =
         number.ok_or_else(|| ScimError::bad_request("invalidValue", format!("`{name}` must be an integer")))?;
@@ -70,7 +70,7 @@ fn number(request: &Value, name: &str) -> Result<Option<u64>, ScimError> {
 }
 
 fn names(request: &Value, name: &str) -> Vec<String> {
-    let lists = match member(request, name) {
+    let lists = match field(request, name) {
         Some(Value::Array(items)) => items.as_slice(),
         Some(text) => std::slice::from_ref(text),
         None => &[],

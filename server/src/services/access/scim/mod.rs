@@ -24,23 +24,17 @@ const ALL_ISSUERS: &str = "issuers/-";
 /// Maximum length of a list of members.
 const MEMBERS_MAX: usize = SCIM_USERS_MAX as usize;
 
-/// Parses `issuers/{issuer}`.
-pub(super) fn parse_issuer(name: &str) -> Result<IssuerName, Refusal> {
-    let invalid = || Refusal::new(Reason::InvalidArgument, "an issuer's name has the form `issuers/NAME`");
-    IssuerName::parse(name.strip_prefix("issuers/").ok_or_else(invalid)?).map_err(resource_name::invalid_name)
-}
-
 impl Mutation for wire::PutUserRequest {
     const ACTION: Action = Action::PutUser;
     type Output = wire::ScimUser;
     request_fields!(dry);
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
-        parse_issuer(&self.parent).map(Target::Issuer)
+        resource_name::issuer(&self.parent).map(Target::Issuer)
     }
 
     fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
-        let (issuer, id) = (parse_issuer(&self.parent)?, id_or_new(&self.id, context)?);
+        let (issuer, id) = (resource_name::issuer(&self.parent)?, id_or_new(&self.id, context)?);
         let change = ScimUserChange {
             user_name: self.user_name.clone(),
             external_id: self.external_id.clone(),
@@ -56,7 +50,7 @@ impl Mutation for wire::PutUserRequest {
     }
 
     fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<wire::ScimUser, Refusal> {
-        let (issuer, id) = (parse_issuer(&self.parent)?, id_or_new(&self.id, context)?);
+        let (issuer, id) = (resource_name::issuer(&self.parent)?, id_or_new(&self.id, context)?);
         user(context.state, &issuer, &id, false).ok_or_else(|| Refusal::not_found("user", &id))
     }
 }
@@ -108,11 +102,11 @@ impl Mutation for wire::PutScimGroupRequest {
     }
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
-        parse_issuer(&self.parent).map(Target::Issuer)
+        resource_name::issuer(&self.parent).map(Target::Issuer)
     }
 
     fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
-        let (issuer, id) = (parse_issuer(&self.parent)?, id_or_new(&self.id, context)?);
+        let (issuer, id) = (resource_name::issuer(&self.parent)?, id_or_new(&self.id, context)?);
         if self.add_members.len().max(self.remove_members.len()) > MEMBERS_MAX {
             let message = format!("the request lists more than {MEMBERS_MAX} members: split it");
             return Err(Refusal::new(Reason::InvalidArgument, message));
@@ -132,7 +126,7 @@ impl Mutation for wire::PutScimGroupRequest {
     }
 
     fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<wire::ScimGroup, Refusal> {
-        let (issuer, id) = (parse_issuer(&self.parent)?, id_or_new(&self.id, context)?);
+        let (issuer, id) = (resource_name::issuer(&self.parent)?, id_or_new(&self.id, context)?);
         group(context.state, &issuer, &id, self.omit_members).ok_or_else(|| Refusal::not_found("group", &id))
     }
 }
@@ -206,7 +200,7 @@ impl Listing {
         convert: Convert<T>,
         omit_memberships: bool,
     ) -> Result<(Vec<T>, String, u64), Refusal> {
-        let only = (self.parent != ALL_ISSUERS).then(|| parse_issuer(&self.parent)).transpose()?;
+        let only = (self.parent != ALL_ISSUERS).then(|| resource_name::issuer(&self.parent)).transpose()?;
         if let Some(issuer) = only.as_ref().filter(|issuer| state.issuer(issuer).is_none()) {
             return Err(Refusal::not_found("issuer", issuer));
         }
@@ -238,14 +232,18 @@ impl Listing {
 }
 
 fn list_target(parent: &str) -> Result<Target, Refusal> {
-    if parent == ALL_ISSUERS { Ok(Target::Named(parent.to_owned())) } else { parse_issuer(parent).map(Target::Issuer) }
+    if parent == ALL_ISSUERS {
+        Ok(Target::Named(parent.to_owned()))
+    } else {
+        resource_name::issuer(parent).map(Target::Issuer)
+    }
 }
 
 /// Splits `issuers/{issuer}{collection}{id}`.
 fn parse_name<'a>(name: &'a str, collection: &str) -> Result<(IssuerName, &'a str), Refusal> {
     let invalid = || Refusal::new(Reason::InvalidArgument, format!("`name` must be `issuers/ISSUER{collection}ID`"));
     let (parent, id) = name.rsplit_once(collection).ok_or_else(invalid)?;
-    Ok((parse_issuer(parent)?, id))
+    Ok((resource_name::issuer(parent)?, id))
 }
 
 /// Returns the given ID, or else the ID of the new resource. That is the request ID, so a retry finds the resource.

@@ -7,7 +7,7 @@ use proto::access::v1 as wire;
 use state::{Command, Reply, SignalCommand};
 use types::{Action, IssuerName, Principal, Reason, Refusal, RiskLevel, Signals};
 
-use super::scim::parse_issuer;
+use crate::common::resource_name;
 use crate::node::unsealed::StateView;
 use crate::pipeline::authn::{Caller, Credentials};
 use crate::pipeline::mutation::{Mutation, MutationContext};
@@ -25,7 +25,7 @@ impl Mutation for wire::ReceiveSecurityEventRequest {
     request_fields!(dry);
 
     fn caller(&self, state: &StateView, credentials: &Credentials) -> Result<Caller, Refusal> {
-        let issuer = parse_issuer(&self.issuer)?;
+        let issuer = resource_name::issuer(&self.issuer)?;
         verify_event(state, &issuer, &self.token).map_err(|reason| rejected(&issuer, &reason))?;
         Ok(Caller::for_issuer(issuer, credentials))
     }
@@ -35,11 +35,11 @@ impl Mutation for wire::ReceiveSecurityEventRequest {
     }
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
-        parse_issuer(&self.issuer).map(Target::Issuer)
+        resource_name::issuer(&self.issuer).map(Target::Issuer)
     }
 
     fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
-        let issuer = parse_issuer(&self.issuer)?;
+        let issuer = resource_name::issuer(&self.issuer)?;
         // Verify again, because the issuer may have changed since authentication.
         let verified = verify_event(context.state, &issuer, &self.token);
         let (claims, url) = verified.map_err(|reason| rejected(&issuer, &reason))?;
@@ -84,7 +84,7 @@ impl Query for wire::ListSignalsRequest {
     async fn execute(self, context: &QueryContext<'_>) -> Result<(wire::ListSignalsResponse, Detail), Refusal> {
         let (after, size) = (page::parse_token(&self.page_token, Principal::parse)?, page::size(self.page_size)?);
         let result = list_page((&self.filter, "chancery.access.v1.SignalRecord"), size, after, |after, size| {
-            context.state.signals_page(after, size).map(|(principal, row)| record(principal, row))
+            context.state.signals_after(after, size).map(|(principal, row)| record(principal, row))
         })?;
         let detail = Detail::new().count("items", result.items.len() as u64);
         Ok((wire::ListSignalsResponse { signals: result.items, next_page_token: page::token(result.next) }, detail))

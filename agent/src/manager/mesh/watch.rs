@@ -49,7 +49,7 @@ pub(super) async fn watch_once<U: Upstream>(
         if sequence < *newest {
             return Err(UpstreamError::Unavailable("the node is behind the state that this agent has".to_owned()));
         }
-        // An update counts from when it was sent. It may have waited in a buffer, for example during a suspend.
+        // Date the update by when it was sent, because it may have waited in a buffer, for example during a suspend.
         let sent = opened.saturating_add(stream_age.to_std()).min(clock::uptime());
         let is_late = clock::uptime().saturating_sub(sent) > DELAY_MAX.min(mesh.0.max_outage / 2);
         let is_first = current.is_none();

@@ -21,7 +21,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(3);
 struct Reported {
     posture: Posture,
     uptime: Duration,
-    /// A new watch brings a new value. The agent may then have enrolled again, which removes its posture.
+    /// Replaced on every reconnect. The agent may then have enrolled again, which removes its posture.
     trust: Option<Arc<Trust>>,
 }
 

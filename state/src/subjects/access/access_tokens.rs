@@ -241,7 +241,7 @@ fn create(ctx: &mut ApplyContext<'_>, id: TokenId, grant: &TokenGrant) -> Handle
     Ok(Reply::Done)
 }
 
-/// Returns whether one party can create both principals: an issuer its users, or a namespace its workloads.
+/// Returns whether both principals are users of one issuer, or workloads of one namespace.
 fn is_same_tenant(first: &Principal, second: &Principal) -> bool {
     match (first, second) {
         (Principal::User(first), Principal::User(second)) => first.issuer() == second.issuer(),

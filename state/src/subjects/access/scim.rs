@@ -186,7 +186,7 @@ fn put_user(
     // Each identifier needs a row of signals once it is deactivated. A deactivation is never refused, so those rows are
     // bounded by refusing the changes that make another one possible.
     if (old.is_none() || has_new_identifier || new.is_active != base.is_active) && !is_deactivation {
-        signals::require_room(ctx, Some(issuer))?;
+        signals::ensure_capacity(ctx, Some(issuer))?;
     }
 
     ctx.state.put_scim_user((issuer.clone(), id.to_owned()), new.clone());
@@ -280,7 +280,7 @@ fn put_group(
     Ok(Reply::Done)
 }
 
-/// Adds users to a group or removes them, and records how many and, as far as a record has room, which.
+/// Adds users to a group or removes them, and audits their number and as many of their names as fit.
 fn set_membership(ctx: &mut ApplyContext<'_>, issuer: &IssuerName, group: &str, members: &[String], is_member: bool) {
     if members.is_empty() {
         return;

@@ -116,7 +116,7 @@ pub(super) fn reactivate(ctx: &mut ApplyContext<'_>, issuer: &IssuerName, identi
 
 /// Makes room for more rows of an issuer's users, or of the other principals, by removing the oldest that are not
 /// needed. Changes nothing if it fails, so call it as a handler's last check.
-pub(super) fn require_room(ctx: &mut ApplyContext<'_>, issuer: Option<&IssuerName>) -> Result<(), Refusal> {
+pub(super) fn ensure_capacity(ctx: &mut ApplyContext<'_>, issuer: Option<&IssuerName>) -> Result<(), Refusal> {
     let count = ctx.state.indexes().scim.signal_counts.get(&issuer.cloned()).copied().unwrap_or_default();
     if count < ROWS_MAX {
         return Ok(());
@@ -175,7 +175,8 @@ impl State {
         is_time_trusted && row.updated.after(SIGNAL_RETENTION).after(SECURITY_EVENT_SKEW_MAX) < self.time()
     }
 
-    /// Returns the oldest of the rows that `select` accepts and that restrict nothing but old sessions.
+    /// Returns the oldest of the rows that `select` accepts and that can be removed without restoring any access.
+    /// [`remove_rows`] keeps their session revocations.
     fn removable_signals(&self, select: impl Fn(&Principal, &Signals) -> bool) -> Vec<Principal> {
         let raised = self.signals().filter(|(key, row)| row.risk != RiskLevel::Low && issuer_of(key).is_some());
         let oldest_raised = raised.map(|(_, row)| row.risk_revision).min();
@@ -244,7 +245,7 @@ fn apply_event(
     let is_in_future = event.time > ctx.leader_time.after(SECURITY_EVENT_SKEW_MAX);
     let time = if is_in_future { whole_seconds(ctx.leader_time) } else { event.time };
     let needs_room = event.subjects.iter().any(|key| !ctx.state.signals_table().contains(key));
-    if needs_room && let Err(refusal) = require_room(ctx, Some(issuer)) {
+    if needs_room && let Err(refusal) = ensure_capacity(ctx, Some(issuer)) {
         if change != SignalChange::RevokeSessions {
             return Err(refusal);
         }
@@ -313,7 +314,7 @@ fn set_risk(ctx: &mut ApplyContext<'_>, principal: &Principal, risk: RiskLevel) 
     }
     let key = key_of(principal);
     if !ctx.state.signals_table().contains(&key) {
-        require_room(ctx, issuer_of(&key))?;
+        ensure_capacity(ctx, issuer_of(&key))?;
     }
     let old = row_of(ctx.state, &key);
     let row = Signals {

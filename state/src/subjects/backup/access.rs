@@ -66,11 +66,12 @@ impl State {
     }
 }
 
-/// Ends, as part of every restore, what is not journaled because it can be obtained again: logins, created tokens,
-/// discovered keys and posture. If no journal `covers` the backup, also ends SCIM tokens and quarantines all issuers.
-pub(super) fn reset(ctx: &mut ApplyContext<'_>, covers: bool) {
+/// Revokes logins and created tokens, and drops discovered keys and posture. Every restore does this, because they are
+/// not journaled and can be obtained again. Unless a journal covers the backup, also revokes SCIM tokens and quarantines
+/// all issuers.
+pub(super) fn reset(ctx: &mut ApplyContext<'_>, has_journal: bool) {
     let tokens =
-        access_tokens::revoke_matching(ctx, |principal, _| !(covers && matches!(principal, Principal::Issuer(_))));
+        access_tokens::revoke_matching(ctx, |principal, _| !(has_journal && matches!(principal, Principal::Issuer(_))));
     ctx.audit_count("revoked_tokens", tokens);
     let agents: Vec<_> = ctx.state.posture_table().iter().map(|(name, _)| name.clone()).collect();
     agents.iter().for_each(|name| ctx.state.remove_posture(name));
@@ -80,7 +81,7 @@ pub(super) fn reset(ctx: &mut ApplyContext<'_>, covers: bool) {
         row.issuer.keys.clear();
         ctx.state.put_issuer(name, Issuer { revision: ctx.revision, fetch_error: None, ..row });
     }
-    if !covers {
+    if !has_journal {
         quarantine_issuers(ctx);
     }
     let quarantined = ctx.state.pending_review().quarantined_issuers.len();

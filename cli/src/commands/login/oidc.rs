@@ -83,8 +83,7 @@ impl Provider {
             return Err(failed(Exit::Unavailable, format!("the issuer responded with HTTP {}", response.status)));
         }
         let metadata = Metadata::parse(&response.body, url).map_err(|reason| failed(Exit::Failed, reason))?;
-        let scopes = scopes.into_iter().filter(|scope| scope != "openid");
-        let scopes = std::iter::once("openid".to_owned()).chain(scopes).map(Scope::new).collect();
+        let scopes = scopes.into_iter().map(Scope::new).collect();
         Ok(Self { metadata, client_id: ClientId::new(client_id), scopes, tls })
     }
 

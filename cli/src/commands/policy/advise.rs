@@ -33,7 +33,7 @@ pub(crate) struct AdviseArgs {
     #[arg(long, value_name = "TIME", default_value = "30d")]
     since: String,
     #[command(flatten)]
-    search: LimitArgs,
+    limit: LimitArgs,
 }
 
 /// A role binding with its expiry.
@@ -83,7 +83,7 @@ pub(super) async fn run(args: AdviseArgs, context: &Context) -> Result<(), Failu
     let (parent, client) = (args.parent.scope(context), context.client().await?);
     let policies = stored::fetch(&client, &parent).await?.policies;
     let grants = list_grants(&client, &parent).await?;
-    let mut history = History::read(&client, &parent, &args.since, &args.search).await?;
+    let mut history = History::read(&client, &parent, &args.since, &args.limit).await?;
     if history.is_truncated {
         history.calls.clear();
     } else if !history.has_older_records(&client, &parent).await? {
@@ -224,9 +224,13 @@ impl Show for Advice {
         ] {
             lines.extend(bindings.first().map(|_| title.to_owned()));
             for BindingAdvice { principal, role, scope, used_actions, recent, commands } in bindings {
-                let used = if used_actions.is_empty() { "nothing".to_owned() } else { used_actions.join(", ") };
+                let usage = if used_actions.is_empty() {
+                    format!("did not use {role} in {scope}")
+                } else {
+                    format!("used {role} in {scope} for {}", used_actions.join(", "))
+                };
                 let age = if *recent { ", but got it within the window" } else { "" };
-                lines.push(format!("  # {} used {role} in {scope} for {used}{age}", shell_quote(principal)));
+                lines.push(format!("  # {} {usage}{age}", shell_quote(principal)));
                 lines.extend(commands.iter().map(|command| format!("  {command}")));
             }
         }

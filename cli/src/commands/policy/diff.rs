@@ -31,8 +31,8 @@ pub(crate) struct DiffArgs {
     #[arg(long, value_name = "TIME", default_value = "24h")]
     since: String,
     #[command(flatten)]
-    search: LimitArgs,
-    /// Exit with code 1 on these findings, separated by commas
+    limit: LimitArgs,
+    /// Exit with 1 on these findings, separated by commas
     #[arg(long, value_name = "FINDING", value_delimiter = ',')]
     fail_on: Vec<Finding>,
 }
@@ -83,7 +83,7 @@ pub(super) async fn run(args: DiffArgs, context: &Context) -> Result<(), Failure
         note("note: the files are the same as the current policies");
         return context.print(&Diff::default());
     }
-    let history = History::read(&client, &parent, &args.since, &args.search).await?;
+    let history = History::read(&client, &parent, &args.since, &args.limit).await?;
     let diff = Diff::new(&history, &replay(&client, &parent, &history, Some(plan.changes)).await?);
     context.print(&diff)?;
     let message = match args.fail_on.into_iter().find(|finding| diff.has(*finding)) {
@@ -106,7 +106,7 @@ impl Diff {
         let mut counts = BTreeMap::new();
         for item in replayed {
             let Replayed { call, count, evaluation } = item;
-            let (allowed, reason) = match (obstacle(item), &evaluation.current, &evaluation.proposed) {
+            let (allowed, reason) = match (unknown_input(item), &evaluation.current, &evaluation.proposed) {
                 (None, Some(current), Some(proposed)) => {
                     diff.replayed = diff.replayed.saturating_add(*count);
                     if current.allowed == proposed.allowed {
@@ -114,7 +114,7 @@ impl Diff {
                     }
                     (Some(proposed.allowed), proposed.reason.clone())
                 }
-                (obstacle, ..) => (None, obstacle.unwrap_or_else(|| "the node returned no decision".to_owned())),
+                (reason, ..) => (None, reason.unwrap_or_else(|| "the node returned no decision".to_owned())),
             };
             let http = call.context.iter().filter(|(name, _)| name == "method" || name == "path");
             let http = http.map(|(_, value)| value.as_str()).collect::<Vec<_>>().join(" ");
@@ -180,7 +180,7 @@ impl Show for Diff {
 }
 
 /// Returns why a result cannot be trusted, if the policies depend on something that is not known.
-fn obstacle(Replayed { call, evaluation, .. }: &Replayed<'_>) -> Option<String> {
+fn unknown_input(Replayed { call, evaluation, .. }: &Replayed<'_>) -> Option<String> {
     let read = evaluation.context_read.iter().map(String::as_str);
     let unrecorded: Vec<&str> = read.filter(|name| call.unrecorded.iter().any(|other| other == name)).collect();
     if !unrecorded.is_empty() {

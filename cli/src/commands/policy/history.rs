@@ -40,8 +40,8 @@ pub(super) struct Call {
     pub(super) was_allowed: bool,
 }
 
-/// How often a call was made, by the start of its minute and by the time of the caller's login. Each value has the
-/// exact time of one of those calls.
+/// Counts of a call. The key is the start of the minute, and when the caller logged in. The value is the exact time of
+/// one of those calls, and their number.
 pub(super) type Occurrences = BTreeMap<(u64, Option<Time>), (Time, u64)>;
 
 /// The requests in a time window.

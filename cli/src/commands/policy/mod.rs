@@ -57,7 +57,7 @@ pub(crate) async fn run(command: PolicyCommand, context: &Context) -> Result<(),
         PolicyCommand::Delete(args) => apply::delete(args, context).await,
         PolicyCommand::Explain(args) => explain::run(args, context).await,
         PolicyCommand::Advise(args) => advise::run(args, context).await,
-        PolicyCommand::Status(args) => status::run(context, args).await,
+        PolicyCommand::Status(args) => status::run(args, context).await,
         PolicyCommand::Schema => context.print_as(&serde_json::json!({ "schema": policy::schema() }), policy::schema()),
     }
 }

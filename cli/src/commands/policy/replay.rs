@@ -28,12 +28,12 @@ pub(super) async fn replay<'a>(
     history: &'a History,
     changes: Option<PolicyChanges>,
 ) -> Result<Vec<Replayed<'a>>, Failure> {
-    let empty = EvaluatePoliciesRequest { parent: parent.to_string(), requests: Vec::new(), changes };
+    let template = EvaluatePoliciesRequest { parent: parent.to_string(), requests: Vec::new(), changes };
     let newest = history.calls.iter().map(|(call, times)| {
         let newest = times.last_key_value().map(|((_, login), (time, _))| (*time, *login));
         request(call, newest.unwrap_or_default())
     });
-    let evaluations = evaluate(client, &empty, newest.collect()).await?;
+    let evaluations = evaluate(client, &template, newest.collect()).await?;
     let (mut replayed, mut timed, mut timed_requests) = (Vec::new(), Vec::new(), Vec::new());
     for ((call, times), evaluation) in history.calls.iter().zip(evaluations) {
         if evaluation.context_read.iter().any(|name| name == "now" || name == "login_age") {
@@ -46,7 +46,7 @@ pub(super) async fn replay<'a>(
             replayed.push(Replayed { call, count, evaluation });
         }
     }
-    let evaluations = evaluate(client, &empty, timed_requests).await?;
+    let evaluations = evaluate(client, &template, timed_requests).await?;
     replayed.extend(timed.into_iter().zip(evaluations).map(|((call, count), evaluation)| Replayed {
         call,
         count,
@@ -71,12 +71,12 @@ fn request(call: &Call, (time, login): (Time, Option<Time>)) -> HypotheticalRequ
 
 async fn evaluate(
     client: &Client,
-    empty: &EvaluatePoliciesRequest,
+    template: &EvaluatePoliciesRequest,
     requests: Vec<HypotheticalRequest>,
 ) -> Result<Vec<Evaluation>, Failure> {
     let (mut evaluations, expected) = (Vec::new(), requests.len());
-    for requests in batches(requests, REQUEST_BYTES_MAX.saturating_sub(empty.encoded_len())) {
-        let call = EvaluatePoliciesRequest { requests, ..empty.clone() };
+    for requests in batches(requests, REQUEST_BYTES_MAX.saturating_sub(template.encoded_len())) {
+        let call = EvaluatePoliciesRequest { requests, ..template.clone() };
         evaluations.extend(client.evaluations().evaluate(call).await?.evaluations);
     }
     if evaluations.len() != expected {

@@ -65,7 +65,7 @@ struct AgentView {
 type Answer = Result<(u64, Vec<AgentPolicyStatus>), String>;
 
 /// Runs `policy status`.
-pub(crate) async fn run(context: &Context, args: StatusArgs) -> Result<(), Failure> {
+pub(super) async fn run(args: StatusArgs, context: &Context) -> Result<(), Failure> {
     let (client, started) = (context.client().await?, Instant::now());
     loop {
         let view = StatusView::combine(ask_all_nodes(&client, context).await?);

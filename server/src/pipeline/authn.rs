@@ -49,7 +49,7 @@ pub(crate) struct Caller {
     pub(super) admission: Admission,
     /// What the request was authorized for.
     pub(super) authorization: Authorization,
-    /// What an access token that this caller creates would depend on. `None` for a certificate, and for a token.
+    /// The login or JWT that this caller's new access tokens depend on. `None` for all other credentials.
     origin: Option<TokenOrigin>,
     /// Whether a JWT in the request message authenticated the caller, so that `credentials` do not identify it.
     is_from_message: bool,

@@ -67,8 +67,8 @@ impl State {
 }
 
 /// Revokes logins and created tokens, and drops discovered keys and posture. Every restore does this, because they are
-/// not journaled and can be obtained again. Unless a journal covers the backup, also revokes SCIM tokens and quarantines
-/// all issuers.
+/// not journaled and can be obtained again. Unless a journal covers the backup, also revokes SCIM tokens and
+/// quarantines all issuers.
 pub(super) fn reset(ctx: &mut ApplyContext<'_>, has_journal: bool) {
     let tokens =
         access_tokens::revoke_matching(ctx, |principal, _| !(has_journal && matches!(principal, Principal::Issuer(_))));

@@ -155,6 +155,10 @@ impl Mutation for wire::CreateScimTokenRequest {
         resource_name::issuer(&self.issuer).map(Target::Issuer)
     }
 
+    fn settings(&self, _state: &State) -> policy::Settings {
+        policy::Settings { ttl: scim_token_ttl(self).ok(), ..policy::Settings::default() }
+    }
+
     fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
         if context.caller.authentication.is_token {
             return Err(cannot_create_tokens());

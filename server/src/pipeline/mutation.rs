@@ -601,8 +601,10 @@ impl<M: Mutation> Authenticated<M> {
     /// Authorizes the request, and keeps the state that the decision is based on.
     fn authorize(&self, unsealed: &UnsealedNode, target: &Target) -> Result<Authorized<'_, M>, Refusal> {
         let state = unsealed.state();
-        // `authorize` checks the status of operators and agents, but an SVID or token may have been revoked since.
-        if self.caller.spki.is_none() || matches!(self.caller.principal, types::Principal::Workload(_)) {
+        // The credential may have been revoked by now, and a policy can permit a principal that has lost its roles.
+        if self.caller.spki.is_none()
+            || matches!(self.caller.principal, types::Principal::Operator(_) | types::Principal::Workload(_))
+        {
             self.caller.reauthenticate(&state)?;
         }
         let mut caller = self.caller.clone();

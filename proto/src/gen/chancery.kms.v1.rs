@@ -4117,7 +4117,8 @@ pub mod crypto_service_client {
             self.inner.unary(req, path, codec).await
         }
         /// Decrypts a ciphertext and encrypts it again with the primary version of the same key, or of another key in the
-        /// namespace. The plaintext does not leave the node.
+        /// namespace. The plaintext does not leave the node. Changing the key or the encryption context also needs permission
+        /// to decrypt with the source key.
         pub async fn re_encrypt(
             &mut self,
             request: impl tonic::IntoRequest<super::ReEncryptRequest>,
@@ -4644,7 +4645,8 @@ pub mod crypto_service_server {
             tonic::Status,
         >;
         /// Decrypts a ciphertext and encrypts it again with the primary version of the same key, or of another key in the
-        /// namespace. The plaintext does not leave the node.
+        /// namespace. The plaintext does not leave the node. Changing the key or the encryption context also needs permission
+        /// to decrypt with the source key.
         async fn re_encrypt(
             &self,
             request: tonic::Request<super::ReEncryptRequest>,

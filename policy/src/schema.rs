@@ -171,7 +171,9 @@ mod tests {
     #[test]
     fn every_action_is_in_the_schema_or_a_fixed_table() {
         // Login verifies an ID token instead, a batch of entries is authorized per item, and a restore runs offline.
-        let exceptions: &[Action] = &[Action::Login, Action::BatchWriteEntries, Action::OpenGeneration];
+        // A sealed node serves the two seal calls, and it cannot read policies.
+        let exceptions: &[Action] =
+            &[Action::Login, Action::BatchWriteEntries, Action::OpenGeneration, Action::Unseal, Action::GetSealStatus];
         let tables = [AGENT, ANY_AUTHENTICATED, ISSUER, JOIN_TOKEN, LOCAL_ADMIN, NODE, SEAL, exceptions].concat();
         let model = Model::get().expect("valid schema");
         for &action in Action::ALL {

@@ -226,6 +226,10 @@ fn api_calls(record: &Record, action: Action) -> Option<Vec<(Call, Option<Time>)
     };
     // A denied call that needed several permissions names the one that it lacked.
     if let Some((name, resource)) = detail("denied_action").zip(detail("denied_resource")) {
+        // The search hides a resource outside the namespace, which that namespace's policies do not affect.
+        if resource == "(another namespace)" {
+            return Some(Vec::new());
+        }
         let denied = Action::ALL.iter().copied().find(|action| action.name() == name)?;
         return Some(vec![call(policy::canonical_action(denied), resource.to_owned())]);
     }

@@ -118,11 +118,16 @@ impl Filter {
         // The encoding is canonical, so encoding the record again yields its Merkle leaf.
         let mut record = audit::record(record, record.to_leaf());
         let Some(namespace) = &self.namespace else { return record };
-        // Only `to` is hidden. A caller could otherwise hide text that it chooses, such as a JWT's audiences, by making
-        // it look like a resource name.
+        // Only the details that name a resource are checked. A caller could otherwise hide text that it chooses, such
+        // as a JWT's audiences, by making it look like a resource name.
         if record.detail.get("to").is_some_and(|key| !is_within(key, namespace)) {
             record.detail.retain(|name, _| !DESTINATION_DETAILS.contains(&name.as_str()));
             record.detail.insert("to".to_owned(), OTHER_NAMESPACE.to_owned());
+            record.leaf.clear();
+        }
+        if record.detail.get("denied_resource").is_some_and(|name| name != "cluster" && !is_within(name, namespace)) {
+            record.detail.remove("policy");
+            record.detail.insert("denied_resource".to_owned(), OTHER_NAMESPACE.to_owned());
             record.leaf.clear();
         }
         record
@@ -222,6 +227,18 @@ mod tests {
         event.detail = Detail::new().text("audience", "namespaces/web vault");
         let record = filter.to_wire(&event.into_record(LogName::Cluster, 0));
         assert_eq!(record.detail.get("audience").map(String::as_str), Some("namespaces/web vault"));
+    }
+
+    #[test]
+    fn denied_key_of_another_namespace_is_hidden() {
+        let filter = Filter { query: audit_store::Query::default(), namespace: Some("namespaces/pay".to_owned()) };
+        let mut event = Event::allowed(Time(1), Principal::Seal, Action::ReEncrypt);
+        event.detail = Detail::new()
+            .text("denied_resource", "namespaces/web/keys/sessions")
+            .text("policy", "namespaces/web/policies/main#1");
+        let record = filter.to_wire(&event.into_record(LogName::Cluster, 0));
+        assert!(record.leaf.is_empty());
+        assert_eq!(record.detail.values().map(String::as_str).collect::<Vec<_>>(), [OTHER_NAMESPACE]);
     }
 
     #[test]

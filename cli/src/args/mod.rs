@@ -140,7 +140,7 @@ pub(crate) enum Command {
     Login(login::LoginArgs),
     /// Revoke and delete the saved login
     Logout,
-    /// Show the authenticated principal and its roles
+    /// Show the authenticated principal, its groups and its roles
     Whoami,
     /// Print a shell completion script
     Completions(completions::CompletionsArgs),

@@ -159,7 +159,7 @@ async fn policies_on_key_use_cover_batches_streams_and_re_encryption() {
     for (rpc, request) in &decryptions {
         assert_forbidden(&admin, rpc, request, "no").await;
     }
-    // With the same key and context, a re-encryption gives nobody new access.
+    // With the same key and context, a re-encryption grants no new access.
     admin.must("CryptoService.ReEncrypt", &re_encrypt(CARDS, &none)).await;
 
     let policy = r#"

@@ -20,7 +20,7 @@ const CIPHERTEXT_BYTES_MAX: usize = UNARY_PLAINTEXT_BYTES_MAX + 1_024;
 /// Arguments of `rewrap`.
 #[derive(Args, Debug)]
 pub(crate) struct RewrapArgs {
-    /// Re-encrypt with this key (or alias/NAME) instead of the ciphertext's own key
+    /// Re-encrypt with this key (or alias/NAME) instead of the ciphertext's own key; also needs permission to decrypt
     #[arg(long, value_name = "KEY")]
     to: Option<String>,
     #[command(flatten)]

@@ -34,6 +34,7 @@ use crate::node::peer_auth::RootKeyAuthenticator;
 use crate::node::peer_discovery::DiscoveredPeers;
 use crate::node::policies::PolicyCache;
 use crate::node::quota::QuotaCache;
+use crate::node::revocation_gate::RevocationGate;
 use crate::node::state_machine::{MachineChannels, StateMachine};
 use crate::node::trust_document::TrustDocumentCache;
 use crate::node::unsealed::UnsealedNode;
@@ -151,6 +152,7 @@ impl StartedRaft {
             quotas: usage,
             activity,
             connected_agents: Arc::default(),
+            revocation_gate: RevocationGate::default(),
             key_refreshes: KeyRefreshRequests::default(),
             mesh_agents: MeshAgents::default(),
             audit,

@@ -5,7 +5,7 @@
 //!
 //! The modules are the components of a node, and the operations that both request handlers and controllers need:
 //!
-//! - Replication: `state_machine`, `lease`, `fence`, `leadership`, `clock_skew` and `journal`.
+//! - Replication: `state_machine`, `lease`, `fence`, `revocation_gate`, `leadership`, `clock_skew` and `journal`.
 //! - Other nodes: `peers`, `peer_auth`, `peer_discovery`, `status`, `key_transfers` and `manual_seal`.
 //! - Keys: `key_generation`, `key_activity`, `quota` and `backup`.
 //! - Certificates: `authority`, `issuing`, `serving` and `trust_document`.
@@ -38,6 +38,7 @@ mod phase_control;
 pub(crate) mod policies;
 pub(crate) mod quota;
 pub(crate) mod rate_limits;
+pub(crate) mod revocation_gate;
 pub(crate) mod serving;
 pub(crate) mod state_machine;
 pub(crate) mod status;

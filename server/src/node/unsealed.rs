@@ -38,6 +38,7 @@ use crate::node::peer_auth::PeerAuthInterceptor;
 use crate::node::peer_discovery::DiscoveredPeers;
 use crate::node::policies::PolicyCache;
 use crate::node::quota::QuotaCache;
+use crate::node::revocation_gate::RevocationGate;
 use crate::node::state_machine::{AppliedState, StateMachine, decode_reply};
 use crate::node::trust_document::TrustDocumentCache;
 
@@ -69,6 +70,7 @@ pub(crate) struct UnsealedNode {
     /// The leases of other nodes, tracked while this node is the leader. A revocation is acknowledged only once each
     /// lease holder has applied it or its lease has expired.
     pub(crate) fences: LeaseTracker,
+    pub(crate) revocation_gate: RevocationGate,
     /// The private keys of this node's authorities.
     pub ca_keys: CaKeyStore,
     /// This node's clock skew relative to the cluster.

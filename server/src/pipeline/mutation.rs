@@ -14,7 +14,7 @@ use prost::Message as _;
 use state::{Command, Entry as LogEntry, IdempotencyKey, Proposal, Reply, State};
 use tonic::Request;
 use types::approvals::change_bytes;
-use types::{Action, Reason, Refusal, RequestId, limits};
+use types::{Action, Principal, Reason, Refusal, RequestId, limits};
 
 use super::access::Access;
 use super::admission::{RECORD_OVERHEAD_BYTES, admit};
@@ -501,6 +501,8 @@ async fn propose_with_retries<M: Mutation>(
         return replayed;
     }
     let (mut state_is_fresh, mut attempts_left, mut inputs) = (false, limits::MUTATION_ATTEMPTS_MAX, None);
+    let needs_no_role = M::ACTION == Action::Logout || matches!(request.caller.principal, Principal::Issuer(_));
+    let (mut turn, mut pause) = (None, None);
     while attempts_left > 0 {
         let mut authorized = request.authorize(unsealed, target);
         if inputs.is_none() {
@@ -538,6 +540,12 @@ async fn propose_with_retries<M: Mutation>(
                 Err(no_quorum) => return Outcome::Refused(no_quorum),
             },
         };
+        if needs_no_role && turn.is_none() && proposal.0.command.requires_fence() && !request.message.validate_only() {
+            drop(pause.take());
+            turn = Some(unsealed.revocation_gate.enter().await);
+            // The revocations that went first have invalidated this proposal.
+            continue;
+        }
         attempts_left -= 1;
         if request.message.validate_only() {
             return match proposal.dry_run(unsealed, request) {
@@ -550,11 +558,16 @@ async fn propose_with_retries<M: Mutation>(
             Err(error) => return error.into(),
         };
         match applied.reply {
-            Err(refusal) if refusal.reason == Reason::Conflict => {}
+            Err(refusal) if refusal.reason == Reason::Conflict => {
+                if turn.is_none() && pause.is_none() {
+                    pause = Some(unsealed.revocation_gate.pause().await);
+                }
+            }
             Err(refusal) => return Outcome::Applied(Err(refusal), applied.index),
             Ok(reply) => {
                 let state = unsealed.state();
                 let response = request.message.response(&request.context(unsealed, &state), &reply);
+                drop((turn, pause));
                 if proposal.0.command.requires_fence()
                     && let Err(fence_error) =
                         unsealed.complete_revocation(applied.index, FenceTerm::AtLeast(applied.term)).await
@@ -603,7 +616,7 @@ impl<M: Mutation> Authenticated<M> {
         let state = unsealed.state();
         // The credential may have been revoked by now, and a policy can permit a principal that has lost its roles.
         if self.caller.spki.is_none()
-            || matches!(self.caller.principal, types::Principal::Operator(_) | types::Principal::Workload(_))
+            || matches!(self.caller.principal, Principal::Operator(_) | Principal::Workload(_))
         {
             self.caller.reauthenticate(&state)?;
         }

@@ -1,6 +1,8 @@
 //! Tests for the SCIM endpoint, and for its effect on the credentials of provisioned users.
 #![expect(clippy::expect_used, reason = "a test should panic if its setup fails")]
 
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use chancery_client::Client;
@@ -190,5 +192,32 @@ async fn an_issuer_manages_only_its_own_users_and_groups() {
     }
     let (_, schemas) = call(http, "none", "GET Schemas", Value::Null).await;
     assert_eq!(schemas["totalResults"], 2);
+    cluster.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn a_flood_of_changes_does_not_starve_an_admin() {
+    let cluster = Cluster::form(1).await;
+    let (client, http) = (cluster.client().await, anonymous(&cluster, 0));
+    let token = Provider::new("corp").register(&client, "").await;
+    let request = format!("PATCH Groups/{}", create(http, &token, "Groups", json!({ "displayName": "Eng" })).await);
+    let is_done = AtomicBool::new(false);
+    // Every rename invalidates the authorization of all other changes.
+    let flood = (0..16).map(|_| async {
+        while !is_done.load(Ordering::Relaxed) {
+            let name = chancery_client::api::request_id();
+            let patch = json!({ "Operations": [{ "op": "replace", "path": "displayName", "value": name }] });
+            assert!(matches!(call(http, &token, &request, patch).await.0, 204 | 429));
+        }
+    });
+    let admin = async {
+        // The SDK would hide a conflict by retrying.
+        let mut tokens = wire::token_service_client::TokenServiceClient::new(cluster.channel(0));
+        for _ in 0..20 {
+            tokens.create_access_token(wire::CreateAccessTokenRequest::default()).await.expect("no conflict");
+        }
+        is_done.store(true, Ordering::Relaxed);
+    };
+    tokio::join!(join_all(flood), admin);
     cluster.stop_all().await;
 }

@@ -13,7 +13,6 @@ mod security_events;
 mod tests;
 
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
 
 use axum::Router;
 use axum::body::Body;
@@ -40,8 +39,6 @@ use crate::pipeline::mutation::{self, Mutation};
 use crate::services::registry::OPERATIONS;
 
 const JSON: &str = "application/json";
-/// How often [`HttpApi::mutate`] repeats a change that conflicted with others.
-const CONFLICT_RETRIES_MAX: u32 = 50;
 
 struct HttpApi {
     node: Arc<Node>,
@@ -131,21 +128,17 @@ impl HttpApi {
         Ok((response.headers, [(CONTENT_TYPE, JSON)], json).into_response())
     }
 
-    /// Runs a mutation for an identity provider, and repeats it after a conflict. Providers send many changes at once,
-    /// each of which invalidates the authorization of the others, and they do not retry a conflict promptly.
+    /// Runs a mutation for an identity provider. A conflict is reported as an outage, because providers retry only that.
     async fn mutate<M: Mutation>(&self, context: &RequestContext, request: M) -> Result<M::Output, HttpError> {
         if request.encoded_len() > REQUEST_BYTES_MAX {
             return Err(too_large());
         }
-        for attempt in 1..=CONFLICT_RETRIES_MAX {
-            match Box::pin(mutation::serve(&self.node, context.clone(), request.clone())).await {
-                Err(refusal) if refusal.reason == Reason::Conflict => {}
-                result => return Ok(result?.message),
+        match Box::pin(mutation::serve(&self.node, context.clone(), request)).await {
+            Err(refusal) if refusal.reason == Reason::Conflict => {
+                Err(Refusal::new(Reason::NodeNotReady, "too many changes are in progress: try again").into())
             }
-            let [jitter, ..] = uuid::Uuid::new_v4().into_bytes();
-            tokio::time::sleep(Duration::from_micros(100) * u32::from(jitter) * attempt).await;
+            result => Ok(result?.message),
         }
-        Err(Refusal::new(Reason::NodeNotReady, "too many changes are in progress: try again").into())
     }
 
     /// Reads the whole body. While it waits for more data, the bytes received so far count against the memory budget.

@@ -4,6 +4,8 @@ use serde::{Deserialize, Serialize};
 
 /// The start of every cluster's JWT audience.
 pub const AUDIENCE_PREFIX: &str = "urn:chancery:";
+/// The start of every ID token's nonce that names a cluster.
+pub const LOGIN_NONCE_PREFIX: &str = "chancery-";
 
 /// A node's number, as in `nodes/{n}`. The leader assigns it, and it is never reused.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, Serialize, Deserialize)]
@@ -138,6 +140,14 @@ impl ClusterId {
     #[must_use]
     pub fn audience(self) -> String {
         format!("{AUDIENCE_PREFIX}{self}")
+    }
+}
+
+impl SpkiHash {
+    /// Returns the start of the nonce that binds an ID token to the cluster with this key.
+    #[must_use]
+    pub fn login_nonce_prefix(self) -> String {
+        format!("{LOGIN_NONCE_PREFIX}{:.32}-", self.to_hex())
     }
 }
 

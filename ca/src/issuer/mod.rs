@@ -83,6 +83,15 @@ pub struct VerifiedUser {
     pub token_hash: [u8; 32],
 }
 
+/// Why a token was rejected. It is meant for logs and must not be sent to the client.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct JwtRejection {
+    /// The `cause` in audit records and metrics, such as `wrong_audience`.
+    pub cause: &'static str,
+    /// A description of the problem.
+    pub reason: String,
+}
+
 /// What a token says about itself. Use it only to choose the keys that verify the token.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct UnverifiedJwt {
@@ -104,13 +113,37 @@ pub fn unverified_issuer(token: &str) -> Option<String> {
     claims.get("iss")?.as_str().map(str::to_owned)
 }
 
+impl JwtRejection {
+    /// Creates a rejection with a specific cause. Converting from text gives the cause `invalid`.
+    #[must_use]
+    pub fn new(cause: &'static str, reason: &str) -> Self {
+        Self { cause, reason: reason.to_owned() }
+    }
+}
+
+impl From<&str> for JwtRejection {
+    fn from(reason: &str) -> Self {
+        Self::new("invalid", reason)
+    }
+}
+
+impl From<String> for JwtRejection {
+    fn from(reason: String) -> Self {
+        Self { cause: "invalid", reason }
+    }
+}
+
+impl From<JwtRejection> for String {
+    fn from(rejection: JwtRejection) -> Self {
+        rejection.reason
+    }
+}
+
 impl UnverifiedJwt {
     /// Parses a user's token, a JWT-SVID or a security event. Returns `None` if it is malformed.
     #[must_use]
     pub fn parse(token: &str) -> Option<Self> {
-        let parsed = UnverifiedToken::parse(token, HeaderRules::Oidc)
-            .or_else(|_| UnverifiedToken::parse(token, HeaderRules::SecurityEvent))
-            .ok()?;
+        let parsed = parse_any(token)?;
         let text = |name: &str| parsed.claims.get(name).and_then(Value::as_str).map(str::to_owned);
         Some(Self {
             issuer: text("iss"),
@@ -184,14 +217,14 @@ impl TrustedIssuer {
     /// kind of the result is [`CredentialKind::Jwt`].
     ///
     /// # Errors
-    /// Returns the reason for the rejection. It is meant for the log and must not be sent to the client.
+    /// Returns the reason for the rejection.
     pub fn verify_user(
         &self,
         name: &IssuerName,
         token: &str,
         audiences: &[&str],
         now: Time,
-    ) -> Result<VerifiedUser, String> {
+    ) -> Result<VerifiedUser, JwtRejection> {
         let (token, key_id) = self.verify(token, HeaderRules::Oidc, audiences)?;
         self.identify(name, &token, key_id, now)
     }
@@ -201,19 +234,22 @@ impl TrustedIssuer {
     ///
     /// # Errors
     /// Fails like [`Self::verify_user`].
-    pub fn verify_id_token(&self, name: &IssuerName, token: &str, now: Time) -> Result<VerifiedUser, String> {
+    pub fn verify_id_token(&self, name: &IssuerName, token: &str, now: Time) -> Result<VerifiedUser, JwtRejection> {
         let client_id = self.login.as_ref().ok_or("the issuer allows no logins")?.client_id.as_str();
         let (token, key_id) = self.verify(token, HeaderRules::IdToken, &[client_id])?;
         if token.claims.get("azp").is_some_and(|party| party.as_str() != Some(client_id)) {
-            return Err("the token was issued to another client".to_owned());
+            return Err(JwtRejection::new("wrong_audience", "the token was issued to another client"));
         }
         // Keycloak marks its access tokens with a claim instead of the header.
         if token.claims.get("typ").and_then(Value::as_str) == Some("Bearer") {
-            return Err("the token is an access token, not an ID token".to_owned());
+            return Err("the token is an access token, not an ID token".into());
         }
         let issued = parse_numeric_date(token.claims.get("iat")).ok_or("the `iat` claim is missing or invalid")?;
         if now >= issued.after(ID_TOKEN_AGE_MAX) || now.after(JWT_LEEWAY) < issued {
-            return Err(format!("the token was not issued within the last {ID_TOKEN_AGE_MAX}"));
+            return Err(JwtRejection::new(
+                "expired",
+                &format!("the token was not issued within the last {ID_TOKEN_AGE_MAX}"),
+            ));
         }
         let mut verified = self.identify(name, &token, key_id, now)?;
         verified.authentication.kind = CredentialKind::Login;
@@ -225,8 +261,17 @@ impl TrustedIssuer {
     ///
     /// # Errors
     /// Fails like [`Self::verify_user`].
-    pub fn verify_event(&self, token: &str, audience: &str) -> Result<Map<String, Value>, String> {
+    pub fn verify_event(&self, token: &str, audience: &str) -> Result<Map<String, Value>, JwtRejection> {
         self.verify(token, HeaderRules::SecurityEvent, &[audience]).map(|(token, _)| token.claims)
+    }
+
+    /// Returns the claims and the [`VerifiedUser::token_hash`] of any token that the issuer signed, to describe a
+    /// rejected one. This does not authenticate anyone.
+    #[must_use]
+    pub fn signed_claims(&self, token: &str) -> Option<(Claims, [u8; 32])> {
+        let token = parse_any(token)?;
+        token.signing_key(&parse_keys(&self.keys))?;
+        Some((claim_values(&token.claims), token.content_hash()))
     }
 
     /// Returns whether fetching the keys again could make a token with this `kid` header valid. A token without one
@@ -252,13 +297,16 @@ impl TrustedIssuer {
         token: &'a str,
         rules: HeaderRules,
         audiences: &[&str],
-    ) -> Result<(UnverifiedToken<'a>, String), String> {
+    ) -> Result<(UnverifiedToken<'a>, String), JwtRejection> {
         let token = UnverifiedToken::parse(token, rules).map_err(|_| "the token is malformed or of another type")?;
         if token.claims.get("iss").and_then(Value::as_str) != Some(self.url.as_str()) {
-            return Err("the token is from another issuer".to_owned());
+            return Err("the token is from another issuer".into());
         }
         if !audiences.iter().any(|audience| token.is_for(audience)) {
-            return Err("the token is for another audience".to_owned());
+            return Err(JwtRejection::new(
+                "wrong_audience",
+                &format!("the audience must be `{}`", audiences.join("` or `")),
+            ));
         }
         let keys = parse_keys(&self.keys);
         let key_id = token.signing_key(&keys).ok_or("the token is not signed by a key of its issuer")?.key_id.clone();
@@ -272,22 +320,24 @@ impl TrustedIssuer {
         token: &UnverifiedToken<'_>,
         key_id: String,
         now: Time,
-    ) -> Result<VerifiedUser, String> {
-        let expires = token.check_time(now).map_err(|_| "the token has expired, is not valid yet or has no `exp`")?;
+    ) -> Result<VerifiedUser, JwtRejection> {
+        let expires = token
+            .check_time(now)
+            .map_err(|_| JwtRejection::new("expired", "the token has expired, is not valid yet or has no `exp`"))?;
         // Not every issuer sets the `typ` header of logout tokens and security events.
         if token.claims.contains_key("events") {
-            return Err("the token reports an event and is not a credential".to_owned());
+            return Err("the token reports an event and is not a credential".into());
         }
         let mut claims = claim_values(&token.claims);
         if let Some(scopes) = claims.get_mut("scope") {
             *scopes = scopes.iter().flat_map(|scope| scope.split_whitespace()).map(str::to_owned).collect();
         }
         if let Some(condition) = self.required_claims.iter().find(|condition| !is_met(condition, &claims)) {
-            return Err(format!("the required claim `{condition}` is not met"));
+            return Err(JwtRejection::new("claim_mismatch", &format!("the required claim `{condition}` is not met")));
         }
         let is_email_unverified = has_value(&claims, "email_verified", "false");
         if self.username_claim == "email" && is_email_unverified {
-            return Err("the user's email address is not verified".to_owned());
+            return Err("the user's email address is not verified".into());
         }
         let user = single(&claims, &self.username_claim).and_then(|username| UserId::new(name.clone(), username));
         let user = user.ok_or_else(|| format!("the `{}` claim is missing or not a valid name", self.username_claim))?;
@@ -376,6 +426,12 @@ impl TrustedIssuer {
 pub fn keys_missing_from(keys: &str, other: &str) -> BTreeSet<String> {
     let other = parse_keys(other);
     parse_keys(keys).into_iter().filter(|key| !other.contains(key)).map(|key| key.key_id).collect()
+}
+
+fn parse_any(token: &str) -> Option<UnverifiedToken<'_>> {
+    UnverifiedToken::parse(token, HeaderRules::Oidc)
+        .or_else(|_| UnverifiedToken::parse(token, HeaderRules::SecurityEvent))
+        .ok()
 }
 
 fn parse_keys(keys: &str) -> Vec<JwtKey> {

@@ -42,7 +42,7 @@ impl Fixture {
         format!("{signed}.{}", URL_SAFE_NO_PAD.encode(crypto::jws::sign_es256(&self.signer, signed.as_bytes())))
     }
 
-    fn user(&self, claims: &Value) -> Result<VerifiedUser, String> {
+    fn user(&self, claims: &Value) -> Result<VerifiedUser, JwtRejection> {
         self.issuer.verify_user(&name(), &self.sign(&json!({}), claims), &["cli"], NOW)
     }
 }

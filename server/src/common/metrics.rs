@@ -21,6 +21,7 @@ pub(crate) struct Metrics {
     requests: Family<RequestLabels, Counter<u64, AtomicU64>>,
     request_seconds: Family<ActionLabels, Histogram>,
     rate_limited: Family<LimitLabels, Counter<u64, AtomicU64>>,
+    authn_failures: Family<AuthnLabels, Counter<u64, AtomicU64>>,
     mesh_decisions: Family<OutcomeLabels, Counter<u64, AtomicU64>>,
     /// Number of open `WatchMesh` streams.
     pub mesh_streams: Gauge<i64, AtomicI64>,
@@ -146,6 +147,12 @@ struct LimitLabels {
 }
 
 #[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
+struct AuthnLabels {
+    credential: &'static str,
+    cause: &'static str,
+}
+
+#[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
 struct OutcomeLabels {
     outcome: &'static str,
 }
@@ -198,6 +205,8 @@ impl Default for Metrics {
         };
         let rate_limited = Family::default();
         registry.register("rate_limited", "Calls rejected by a rate limit, by limit", rate_limited.clone());
+        let authn_failures = Family::default();
+        registry.register("authentication_failures", "Rejected credentials by kind and cause", authn_failures.clone());
         let mesh_decisions = Family::default();
         let help = "Decisions about traffic between services that agents reported to this node, by outcome";
         registry.register("mesh_decisions", help, mesh_decisions.clone());
@@ -230,6 +239,7 @@ impl Default for Metrics {
             gauge
         };
         Self {
+            authn_failures,
             mesh_decisions,
             mesh_streams: gauge("mesh_streams", "Agents' open streams of policy updates"),
             sealed: gauge("sealed", "1 while the node is sealed"),
@@ -290,6 +300,11 @@ impl Metrics {
     /// Counts one call that a rate limit rejected.
     pub(crate) fn record_rate_limited(&self, limit: &'static str) {
         self.rate_limited.get_or_create(&LimitLabels { limit }).inc();
+    }
+
+    /// Counts one call whose credential was rejected.
+    pub(crate) fn record_authn_failure(&self, credential: &'static str, cause: &'static str) {
+        self.authn_failures.get_or_create(&AuthnLabels { credential, cause }).inc();
     }
 
     /// Counts decisions that an agent reported.

@@ -13,6 +13,9 @@ use types::{Action, NodeId, Principal, Reason, Time};
 
 /// Maximum number of distinct counters per minute. Further failures are counted without their source address.
 const SOURCES_MAX: usize = 1_024;
+/// How many of the counters for credentials can go to JWTs without a principal. Strangers can obtain any number of those
+/// from a shared issuer, and must not hide the use of a revoked credential.
+const UNAUTHENTICATED_JWTS_MAX: usize = 64;
 
 /// The action, the source address, and the node whose identity key was used, if any.
 type FailureKey = (Action, Option<IpAddr>, Option<NodeId>);
@@ -53,11 +56,12 @@ impl AuthnFailureCounter {
         self.increment((action, Some(source.ip()), Some(node_id))) == 1
     }
 
-    /// Counts a rejected request whose principal is known. If there are too many credentials, it is counted like any
-    /// other failure.
+    /// Counts a rejected request whose credential is authentic. If there are too many credentials, it is counted like
+    /// any other failure.
     pub(crate) fn count_identified(&self, event: Event) {
         let (mut identified, key) = (self.identified.lock(), (event.principal.clone(), event.credential.clone()));
-        if identified.len() >= SOURCES_MAX && !identified.contains_key(&key) {
+        let max = if event.principal == Principal::Unauthenticated { UNAUTHENTICATED_JWTS_MAX } else { SOURCES_MAX };
+        if identified.len() >= max && !identified.contains_key(&key) {
             return self.count(event.action, event.source);
         }
         let (calls, _) = identified.entry(key).or_default().unwritten.get_or_insert((0, event));
@@ -143,6 +147,16 @@ mod tests {
         let counter = AuthnFailureCounter::default();
         (0..2 * SOURCES_MAX).for_each(|credential| counter.count_identified(revoked(credential)));
         assert_eq!((counter.take_first().len(), counter.take(Time(2)).len()), (SOURCES_MAX, 1));
+    }
+
+    #[test]
+    fn jwts_of_strangers_do_not_hide_a_revoked_credential() {
+        let counter = AuthnFailureCounter::default();
+        for credential in 0..SOURCES_MAX {
+            counter.count_identified(Event { principal: Principal::Unauthenticated, ..revoked(credential) });
+        }
+        counter.count_identified(revoked(0));
+        assert_eq!(counter.take_first().len(), UNAUTHENTICATED_JWTS_MAX + 1);
     }
 
     #[test]

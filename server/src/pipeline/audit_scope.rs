@@ -8,6 +8,7 @@ use types::{Action, Reason, Refusal, RequestId};
 
 use super::authn::{Caller, Credentials, identify_rejected};
 use super::denied_versions::DeniedVersions;
+use super::issuer_jwts::describe_rejected;
 use super::target::Target;
 use crate::node::Node;
 
@@ -69,7 +70,7 @@ impl AuditScope<'_> {
 
     /// Counts an authentication failure. These are aggregated before they are written to the audit log.
     pub(crate) fn count_authn_failure(&self, credentials: &Credentials, refusal: &Refusal) {
-        count_authn_failure(self.node, self.action, credentials, refusal);
+        count_authn_failure(self.node, self.action, credentials, None, refusal);
     }
 
     /// Updates the request metrics without writing an audit record. Call it directly when `apply` writes the record or
@@ -83,15 +84,38 @@ impl AuditScope<'_> {
     }
 }
 
-/// Counts `refusal` as an authentication failure if a credential or join token was rejected.
-pub(crate) fn count_authn_failure(node: &Node, action: Action, credentials: &Credentials, refusal: &Refusal) {
+/// Counts `refusal` as an authentication failure if a credential or join token was rejected. `jwt` is the JWT in the
+/// request message, if that is the credential.
+pub(crate) fn count_authn_failure(
+    node: &Node,
+    action: Action,
+    credentials: &Credentials,
+    jwt: Option<&str>,
+    refusal: &Refusal,
+) {
     if !matches!(refusal.reason, Reason::CredentialRejected | Reason::TokenRejected) {
         return;
     }
-    match node.unsealed().ok().and_then(|unsealed| identify_rejected(&unsealed.state(), credentials)) {
-        Some((caller, cause)) => {
-            let mut event = caller.event(action);
-            (event.outcome, event.detail) = (Outcome::Deny(refusal.reason), Detail::new().text("cause", cause));
+    let token = jwt.or_else(|| credentials.bearer.as_ref().map(|bearer| bearer.expose()));
+    let identified = node.unsealed().ok().and_then(|unsealed| {
+        let state = unsealed.state();
+        match jwt.is_none().then(|| identify_rejected(&state, credentials)).flatten() {
+            Some((caller, cause)) => Some((caller.event(action), cause)),
+            None => describe_rejected(&state, action, token?),
+        }
+    });
+    let kind = match (action, token) {
+        (Action::Login, _) => "id_token",
+        (Action::ReceiveSecurityEvent, _) => "security_event",
+        (_, Some(_)) => "bearer",
+        (_, None) => "other",
+    };
+    node.metrics.record_authn_failure(kind, identified.as_ref().map_or("unknown", |(_, cause)| *cause));
+    match identified {
+        Some((mut event, cause)) => {
+            (event.source, event.front_end) = (credentials.source, Some(credentials.front_end));
+            event.outcome = Outcome::Deny(refusal.reason);
+            event.detail = event.detail.text("cause", cause);
             node.authn_failures.count_identified(event);
         }
         None => node.authn_failures.count(action, credentials.source),

@@ -19,6 +19,7 @@ pub(crate) mod context;
 mod denial;
 pub(crate) mod denied_versions;
 pub(crate) mod freshness;
+pub(crate) mod issuer_jwts;
 pub(crate) mod mutation;
 pub(crate) mod operation;
 pub(crate) mod peer_certificates;

@@ -18,7 +18,7 @@ use types::{Action, Principal, Reason, Refusal, RequestId, limits};
 
 use super::access::Access;
 use super::admission::{RECORD_OVERHEAD_BYTES, admit};
-use super::audit_scope::AuditScope;
+use super::audit_scope::{AuditScope, count_authn_failure};
 use super::authn::{Caller, Credentials, authenticate};
 use super::authz::authorize_request;
 use super::context::{RequestContext, Response};
@@ -205,7 +205,8 @@ pub(crate) async fn serve<M: Mutation>(
         ensure_request_id(&mut message);
         // Authenticate here, so that unauthenticated requests are never forwarded to the leader.
         let caller = authenticate_fresh(node, &unsealed, &message, &credentials).await;
-        let caller = caller.inspect_err(|refusal| scope.count_authn_failure(&credentials, refusal))?;
+        let caller =
+            caller.inspect_err(|refusal| count_authn_failure(node, M::ACTION, &credentials, message.jwt(), refusal))?;
         let (original, is_dry_run) = (message.clone(), message.validate_only());
         match execute_on_leader(node, &unsealed, &scope, message, caller.clone(), &credentials).await {
             Err(refusal) if refusal.reason == Reason::ApprovalRequired && !is_dry_run => {

@@ -213,7 +213,8 @@ fn forwarded_mutation<'a, M: Mutation>(
         }
         let message: M = decode(request).map_err(ExecuteError::Refused)?;
         let caller = mutation::authenticate_fresh(node, unsealed, &message, credentials).await;
-        let caller = caller.inspect_err(|refusal| count_authn_failure(node, M::ACTION, credentials, refusal));
+        let caller =
+            caller.inspect_err(|refusal| count_authn_failure(node, M::ACTION, credentials, message.jwt(), refusal));
         let (response, index) =
             mutation::execute(node, unsealed, message, caller.map_err(ExecuteError::Refused)?).await?;
         Ok((response.encode_to_vec(), index))

@@ -19,7 +19,7 @@ use proto::cluster::v1::cluster_service_client::ClusterServiceClient;
 use serde_json::json;
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
-use types::Reason;
+use types::{Reason, SpkiHash};
 
 use crate::federation::{own_bundle, start_web_server_at};
 use crate::http_api::Http;
@@ -184,6 +184,31 @@ async fn only_valid_jwts_for_this_cluster_are_accepted() {
     assert_eq!(api.principal(&corp.token("alice", CLIENT_ID)).await, None, "an ID token is not a bearer credential");
     assert_eq!(api.principal(&partner.token("alice", &audience)).await, None, "the issuer has not opted in");
     assert_eq!(api.login(&corp.token("alice", &audience)).await, Err(Reason::TokenRejected));
+
+    let mut relayed = corp.claims("alice", CLIENT_ID);
+    relayed["nonce"] = json!(SpkiHash([7; 32]).login_nonce_prefix());
+    assert_eq!(api.login(&corp.sign("JWT", &relayed)).await, Err(Reason::TokenRejected), "it is for another cluster");
+    relayed["nonce"] = json!(nodes.key_hash().login_nonce_prefix());
+    api.login(&corp.sign("JWT", &relayed)).await.expect("logs in");
+
+    let client = nodes.client().await;
+    wait_until("the causes to be audited", Duration::from_secs(20), || async {
+        let search = SearchRequest { principal: "unauthenticated".to_owned(), ..Default::default() };
+        let records = client.audit().search(search).await.expect("searches").records;
+        let leaves: String = records.iter().map(|record| String::from_utf8_lossy(&record.leaf).into_owned()).collect();
+        ["wrong_audience", "urn:chancery:other", "claim_mismatch", "org=acme", "expired", "another cluster"]
+            .iter()
+            .all(|text| leaves.contains(text))
+    })
+    .await;
+    let metrics = nodes.metrics(0).await;
+    for labels in [r#""bearer",cause="claim_mismatch""#, r#""id_token",cause="expired""#, r#""bearer",cause="unknown""#]
+    {
+        assert!(
+            metrics.contains(&format!("chancery_authentication_failures_total{{credential={labels}}}")),
+            "{labels}"
+        );
+    }
 
     // This token is larger than the default header limit of the HTTP/2 server.
     let mut claims = corp.claims("alice", &audience);

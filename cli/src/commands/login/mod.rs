@@ -58,7 +58,9 @@ pub(crate) async fn run(args: LoginArgs, context: &Context) -> Result<(), Failur
     let id_token = if args.device {
         provider.device_flow(!args.no_browser).await?
     } else {
-        provider.code_flow(args.port.unwrap_or(0), !args.no_browser, args.reauthenticate).await?
+        provider
+            .code_flow(config.cluster_key_hash, args.port.unwrap_or(0), !args.no_browser, args.reauthenticate)
+            .await?
     };
     let login = anonymous.tokens().login(LoginRequest { id_token, ..LoginRequest::default() }).await?;
     let token = Zeroizing::new(login.token);

@@ -19,6 +19,7 @@ use oauth2::{
 use rustls::ClientConfig;
 use rustls::pki_types::CertificateDer;
 use serde::{Deserialize, Serialize};
+use types::SpkiHash;
 use url::Url;
 
 use super::callback::Callback;
@@ -90,11 +91,14 @@ impl Provider {
     /// Runs the authorization code flow with a listener on `port`, and returns the ID token.
     pub(super) async fn code_flow(
         &self,
+        cluster_key: SpkiHash,
         port: u16,
         use_browser: bool,
         reauthenticate: bool,
     ) -> Result<String, Failure> {
-        let (state, nonce, (challenge, verifier)) = (random_text(), random_text(), generate_pkce());
+        let (state, (challenge, verifier)) = (random_text(), generate_pkce());
+        // Name the cluster, so that its nodes cannot use the ID token at another cluster with the same issuer.
+        let nonce = format!("{}{:.32}", cluster_key.login_nonce_prefix(), random_text());
         let callback = Callback::listen(port, state.clone(), self.metadata.issuer.clone()).await?;
         let redirect_url = RedirectUrl::new(callback.redirect_url());
         let client = OAuthClient::new(self.client_id.clone())

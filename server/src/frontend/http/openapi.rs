@@ -19,15 +19,20 @@ pub(super) fn document(routes: &[Route]) -> Value {
         }
     }
     schemas.0.insert("Error".to_owned(), error_schema());
+    let description = "A login, an access token, a JWT-SVID or a JWT of a trusted issuer.";
+    let bearer = json!({ "type": "http", "scheme": "bearer", "description": description });
     json!({
         "openapi": "3.0.3",
         "info": {
             "title": "Chancery API",
             "version": env!("CARGO_PKG_VERSION"),
-            "description": "Clients authenticate with a TLS client certificate: an operator credential or an X.509-SVID.",
+            "description": "Clients authenticate with a bearer token, or with a TLS client certificate: an operator \
+                            credential or an X.509-SVID.",
         },
+        // OpenAPI 3.0 has no scheme for client certificates, so the empty requirement stands for them.
+        "security": [{ "bearer": [] }, {}],
         "paths": paths,
-        "components": { "schemas": schemas.0 },
+        "components": { "schemas": schemas.0, "securitySchemes": { "bearer": bearer } },
     })
 }
 

@@ -96,6 +96,8 @@ fn openapi_references_resolve() {
     }
     let encrypt = "/paths/~1v1~1namespaces~1{namespace}~1keys~1{key}:encrypt/post/description";
     assert!(document.pointer(encrypt).is_some_and(|text| text != ""), "comments are included");
+    assert!(document.pointer("/security/0/bearer").is_some());
+    assert!(document.pointer("/components/securitySchemes/bearer/scheme").is_some_and(|scheme| scheme == "bearer"));
 }
 
 #[test]

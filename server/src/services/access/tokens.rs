@@ -18,6 +18,7 @@ use crate::node::unsealed::{StateView, effective_time};
 use crate::pipeline::authn::{Caller, Credentials};
 use crate::pipeline::bearer::encode_token;
 use crate::pipeline::context::{RequestContext, Response};
+use crate::pipeline::issuer_jwts::verify_login;
 use crate::pipeline::mutation::{Mutation, MutationContext};
 use crate::pipeline::operation::CustomRequest;
 use crate::pipeline::query::{Query, QueryContext};
@@ -246,19 +247,20 @@ impl Mutation for wire::RevokeAccessTokensRequest {
 }
 
 /// Verifies an ID token, and returns the ID, user and lifetime of its login. The ID depends only on the token's
-/// content, so a token cannot be used twice. The client gets only a generic error; the reason goes to this node's log.
+/// content, so a token cannot be used twice. The client gets only a generic error.
 fn verify_id_token(state: &State, token: &str) -> Result<(TokenId, VerifiedUser, Millis), Refusal> {
     let verify = || -> Result<(TokenId, VerifiedUser, Millis), String> {
         let url = unverified_issuer(token).ok_or("the token is malformed")?;
         let (name, row) = state.issuer_by_url(&url).ok_or("no issuer has the token's `iss` claim as its URL")?;
         let ttl = row.issuer.login.as_ref().ok_or("the issuer allows no logins")?.ttl;
-        let user = row.issuer.verify_id_token(name, token, effective_time(state))?;
+        let user = verify_login(state, name, &row.issuer, token)?;
         Ok((hash_to_id(&format!("login {}", hex::encode(user.token_hash))), user, ttl))
     };
     verify().map_err(|reason| {
         // Debug level, because unauthenticated clients can trigger this at any rate.
         tracing::debug!(%reason, "rejected an ID token");
-        let text = "the ID token was rejected: log in again, or ask an admin for the reason in the node's debug log";
+        let text = "the ID token was rejected: run `chancery login --reauthenticate`, or ask an admin to search the \
+                    audit log for the cause";
         Refusal::new(Reason::TokenRejected, text)
     })
 }

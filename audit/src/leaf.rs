@@ -30,15 +30,32 @@ pub enum LeafError {
     NotCanonical,
 }
 
+/// Displays a principal as it appears in a leaf: printable ASCII without quotes. Only a user's name, which its issuer
+/// chooses, can have other characters. Those are written as JSON escapes.
+#[derive(Clone, Copy, Debug)]
+pub struct LeafPrincipal<'a>(pub &'a Principal);
+
+impl std::fmt::Display for LeafPrincipal<'_> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let Principal::User(user) = self.0 else { return write!(f, "{}", self.0) };
+        write!(f, "users/{}/", user.issuer())?;
+        user.name().encode_utf16().try_for_each(|unit| match u8::try_from(unit) {
+            Ok(byte @ b' '..=b'~') if !matches!(byte, b'"' | b'\\') => f.write_char(char::from(byte)),
+            _ => write!(f, "\\u{unit:04x}"),
+        })
+    }
+}
+
 impl Record {
-    /// Encodes the record as a leaf. This cannot fail, because no text needs escaping and every field has a size limit.
+    /// Encodes the record as a leaf. This cannot fail, because every field has a size limit.
     #[must_use]
     pub fn to_leaf(&self) -> Vec<u8> {
         let Self { log, index, event } = self;
         let Event { at, principal, action, resource, outcome, request_id, source, front_end, credential, detail } =
             event;
         let mut leaf = String::with_capacity(448);
-        // Writing to a String cannot fail. `Text`, names and SPIFFE IDs never need JSON escaping.
+        let principal = LeafPrincipal(principal);
+        // Writing to a String cannot fail. `Text` never needs JSON escaping.
         let _ = write!(leaf, r#"{{"v":{VERSION},"log":"{log}","index":{index},"at_ms":{}"#, at.0);
         let _ = write!(leaf, r#","principal":"{principal}","action":"{}""#, action.as_str());
         let _ = write!(leaf, r#","resource":"{resource}","outcome":"{}""#, outcome.as_str());
@@ -214,6 +231,15 @@ mod tests {
         assert_eq!(event.credential, Some(Text::sanitize("key:00ff")));
         assert_eq!(with(r#""credential":"key:00ff","front_end":"grpc""#), Err(LeafError::NotCanonical));
         assert_eq!(with(r#""credential":"key:\n""#), Err(LeafError::Field("credential")));
+    }
+
+    #[test]
+    fn user_name_cannot_break_out_of_its_field() {
+        let principal = Principal::parse("users/corp/a\"\\\u{e9}\u{1f511}").expect("valid principal");
+        let record = Event::allowed(Time(1), principal, Action::Encrypt).into_record(LogName::Cluster, 0);
+        let leaf = String::from_utf8(record.to_leaf()).expect("valid UTF-8");
+        assert!(leaf.contains(r#""principal":"users/corp/a\u0022\u005c\u00e9\ud83d\udd11","#), "{leaf}");
+        assert_eq!(Record::from_leaf(leaf.as_bytes()), Ok(record));
     }
 
     #[test]

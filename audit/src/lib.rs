@@ -36,7 +36,7 @@ pub use journal::{
     AccessEvent, JournalError, JournalEvent, JournalLine, JournalPosition, JournalReader, VerifiedJournal,
     salvage_journal, verify_journal,
 };
-pub use leaf::LeafError;
+pub use leaf::{LeafError, LeafPrincipal};
 pub use record::{Event, LogName, Outcome, Record};
 pub use tenant::Tenant;
 pub use text::Text;

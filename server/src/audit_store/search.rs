@@ -84,7 +84,7 @@ impl OutcomeKind {
 impl Query {
     /// Returns whether `record` meets all criteria.
     pub(crate) fn matches(&self, record: &Record) -> bool {
-        let (event, principal) = (&record.event, record.event.principal.to_string());
+        let (event, principal) = (&record.event, audit::LeafPrincipal(&record.event.principal).to_string());
         let fields = LeafFields {
             at: event.at,
             principal: &principal,
@@ -93,16 +93,21 @@ impl Query {
             outcome: event.outcome.as_str(),
         };
         self.log.is_none_or(|log| log == record.log)
-            && self.matches_fields(self.principal.as_ref().map(ToString::to_string).as_deref(), &fields)
+            && self.matches_fields(self.leaf_principal().as_deref(), &fields)
             && self.matches_context(record)
+    }
+
+    /// Returns the principal to search for, as leaves spell it.
+    pub(super) fn leaf_principal(&self) -> Option<String> {
+        self.principal.as_ref().map(|principal| audit::LeafPrincipal(principal).to_string())
     }
 
     fn matches_context(&self, record: &Record) -> bool {
         self.context.as_ref().is_none_or(|context| has_context(&record.event.detail, context))
     }
 
-    /// Returns whether a leaf matches all criteria except the log and the context. `principal` is the text of
-    /// `self.principal`.
+    /// Returns whether a leaf matches all criteria except the log and the context. `principal` is
+    /// [`Self::leaf_principal`].
     fn matches_fields(&self, principal: Option<&str>, fields: &LeafFields<'_>) -> bool {
         principal.is_none_or(|principal| principal == fields.principal)
             && self.action.is_none_or(|action| action.as_str() == fields.action)
@@ -233,7 +238,7 @@ impl LogScan<'_> {
         }
         let block = self.reader.block(start, self.below)?;
         *budget = budget.saturating_sub(block.leaves.len() as u64);
-        let principal = self.query.principal.as_ref().map(ToString::to_string);
+        let principal = self.query.leaf_principal();
         for (index, leaf) in (start..).zip(&block.leaves).filter(|(index, _)| *index >= pruned) {
             // A leaf that cannot be scanned is passed on, so that decoding reports it.
             if LeafFields::scan(leaf).is_none_or(|fields| self.query.matches_fields(principal.as_deref(), &fields)) {

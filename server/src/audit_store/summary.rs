@@ -63,7 +63,7 @@ impl Summary {
 
     /// Returns, for each block, whether it may contain a record that matches `query`.
     pub(super) fn candidates(&self, query: &Query) -> Vec<bool> {
-        let principal = query.principal.as_ref().map(ToString::to_string);
+        let principal = query.leaf_principal();
         let resource =
             query.resource_prefix.as_deref().and_then(|prefix| resource_prefixes(prefix.trim_end_matches('/')).last());
         let (action, outcome) = (query.action.map(|action| action.as_str()), query.outcome.map(|kind| kind.as_str()));

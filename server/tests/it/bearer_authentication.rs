@@ -192,6 +192,13 @@ async fn only_valid_jwts_for_this_cluster_are_accepted() {
     api.login(&corp.sign("JWT", &relayed)).await.expect("logs in");
 
     let client = nodes.client().await;
+    let name = "CORP\\j\u{f6}rg\",";
+    let principal = api.principal(&corp.token(name, &audience)).await.expect("authenticates");
+    wait_until("a name that needs escaping to be found", Duration::from_secs(20), || async {
+        let search = SearchRequest { principal: principal.clone(), ..Default::default() };
+        !client.audit().search(search).await.expect("searches").records.is_empty()
+    })
+    .await;
     wait_until("the causes to be audited", Duration::from_secs(20), || async {
         let search = SearchRequest { principal: "unauthenticated".to_owned(), ..Default::default() };
         let records = client.audit().search(search).await.expect("searches").records;

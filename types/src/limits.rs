@@ -667,6 +667,10 @@ pub const SCIM_USERS_MAX: u64 = 50_000;
 pub const SCIM_GROUPS_MAX: u64 = 10_000;
 /// Maximum number of provisioned groups that one user is a member of.
 pub const SCIM_GROUPS_PER_USER_MAX: usize = 256;
+/// Maximum number of memberships in all of one issuer's provisioned groups.
+pub const SCIM_MEMBERSHIPS_MAX: usize = 500_000;
+/// Maximum number of names in `attributes` or `excludedAttributes`.
+pub const SCIM_ATTRIBUTES_MAX: usize = 128;
 /// Maximum length of a SCIM filter or attribute path.
 pub const SCIM_FILTER_BYTES_MAX: usize = 1_024;
 /// Number of signal rows of one issuer, or of all principals that are not users, at which no more are added. The

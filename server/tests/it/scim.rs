@@ -190,6 +190,7 @@ async fn an_issuer_manages_only_its_own_users_and_groups() {
         let (_, list) = call(http, &token, "POST .search", search.clone()).await;
         assert_eq!((&list["totalResults"], &list["itemsPerPage"]), (&json!(total), &json!(page)), "{search}");
     }
+    assert_eq!(call(http, &token, "POST .search", json!({ "attributes": "a,".repeat(1_000) })).await.0, 400);
     let (_, schemas) = call(http, "none", "GET Schemas", Value::Null).await;
     assert_eq!(schemas["totalResults"], 2);
     cluster.stop_all().await;

@@ -13,6 +13,8 @@ pub(crate) struct ScimIndex {
     values: OrdSet<(IssuerName, ScimAttribute, String, String)>,
     pub(crate) user_counts: OrdMap<IssuerName, u64>,
     pub(crate) group_counts: OrdMap<IssuerName, u64>,
+    /// Number of memberships in each issuer's groups.
+    pub(crate) membership_counts: OrdMap<IssuerName, usize>,
     /// Number of signal rows of each issuer's users. `None` counts the rows of all other principals.
     pub(crate) signal_counts: OrdMap<Option<IssuerName>, u64>,
 }
@@ -42,6 +44,11 @@ impl ScimIndex {
             self.set_value(key, attribute, value, is_present);
         }
         count(&mut self.user_counts, &key.0, is_present);
+        let (old, change) = (self.membership_counts.remove(&key.0).unwrap_or_default(), user.groups.len());
+        let new = if is_present { old.saturating_add(change) } else { old.saturating_sub(change) };
+        if new > 0 {
+            self.membership_counts.insert(key.0.clone(), new);
+        }
     }
 
     /// Adds or removes a group's row.

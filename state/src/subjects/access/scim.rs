@@ -5,7 +5,9 @@
 use std::collections::BTreeSet;
 
 use audit::AccessEvent;
-use types::limits::{SCIM_GROUPS_MAX, SCIM_GROUPS_PER_USER_MAX, SCIM_USERS_MAX, USER_NAME_BYTES_MAX};
+use types::limits::{
+    SCIM_GROUPS_MAX, SCIM_GROUPS_PER_USER_MAX, SCIM_MEMBERSHIPS_MAX, SCIM_USERS_MAX, USER_NAME_BYTES_MAX,
+};
 use types::{Action, IssuerName, Reason, Refusal, UserId};
 
 use super::{groups, signals};
@@ -17,6 +19,8 @@ use crate::subjects::values::Values;
 
 /// Maximum number of users in one line of the revocation journal.
 const USERS_PER_JOURNAL_LINE: usize = 100;
+/// Unit tests reach the limit, which must not take long.
+const MEMBERSHIPS_MAX: usize = if cfg!(test) { 2 } else { SCIM_MEMBERSHIPS_MAX };
 
 pub(crate) fn describe(command: &ScimCommand) -> Description<'_> {
     let (action, collection, issuer, id, impact) = match command {
@@ -256,6 +260,12 @@ fn put_group(
         let is_member = |member: &str| ctx.state.scim_user(issuer, member).is_some_and(|user| user.groups.contains(id));
         change.remove.iter().filter(|member| is_member(member)).cloned().collect()
     };
+    let memberships = ctx.state.indexes().scim.membership_counts.get(issuer).copied().unwrap_or_default();
+    if memberships.saturating_add(added.len()).saturating_sub(removed.len()) > MEMBERSHIPS_MAX {
+        let message =
+            format!("issuer `{issuer}` can have at most {MEMBERSHIPS_MAX} group memberships: provision fewer groups");
+        return refuse(Reason::LimitExceeded, message);
+    }
 
     set_membership(ctx, issuer, id, &added, true);
     set_membership(ctx, issuer, id, &removed, false);
@@ -370,4 +380,42 @@ fn user_values(user: &ScimUser) -> Values {
 
 fn group_values(group: &ScimGroup) -> Values {
     Values::new().text("display_name", &group.display_name).text("external_id", &group.external_id)
+}
+
+#[cfg(test)]
+mod tests {
+    use types::{Principal, Revision, Time};
+
+    use super::*;
+
+    #[test]
+    fn memberships_are_limited_but_can_be_removed() {
+        let (mut state, issuer) = (State::new(), IssuerName::parse("corp").expect("valid name"));
+        for id in ["a", "b", "c"] {
+            state.put_scim_user((issuer.clone(), id.to_owned()), ScimUser::default());
+        }
+        let mut ctx = ApplyContext {
+            state: &mut state,
+            actor: &Principal::Issuer(issuer.clone()),
+            now: Time(1),
+            leader_time: Time(1),
+            revision: Revision(1),
+            effects: Vec::new(),
+            detail: audit::Detail::new(),
+        };
+        for (group, add, remove, expected) in [
+            ("g", "a b", "", None),
+            ("h", "c", "", Some(Reason::LimitExceeded)),
+            ("g", "c", "a", None),
+            ("g", "", "b", None),
+            ("h", "c", "", None),
+        ] {
+            let [add, remove] =
+                [add, remove].map(|ids| ids.split_whitespace().map(str::to_owned).collect::<BTreeSet<_>>());
+            let change =
+                ScimGroupChange { display_name: Some(group.to_owned()), add, remove, ..ScimGroupChange::default() };
+            let result = put_group(&mut ctx, &issuer, group, &ScimGroup::default(), &change);
+            assert_eq!(result.err().map(|refusal| refusal.reason), expected, "{change:?}");
+        }
+    }
 }

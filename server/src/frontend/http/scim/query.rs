@@ -1,7 +1,7 @@
 //! The parameters that select, page and shorten resources (RFC 7644 §3.4.2 and §3.9).
 
 use serde_json::{Map, Value};
-use types::limits::{PAGE_SIZE_DEFAULT, PAGE_SIZE_MAX};
+use types::limits::{PAGE_SIZE_DEFAULT, PAGE_SIZE_MAX, SCIM_ATTRIBUTES_MAX};
 
 use super::error::ScimError;
 use super::{field, normalize};
@@ -34,8 +34,8 @@ impl Parameters {
             filter: filter.to_owned(),
             start_index: number(request, "startIndex")?.unwrap_or_default().max(1),
             count: count.unwrap_or(PAGE_SIZE_DEFAULT),
-            attributes: names(request, "attributes"),
-            excluded_attributes: names(request, "excludedAttributes"),
+            attributes: names(request, "attributes")?,
+            excluded_attributes: names(request, "excludedAttributes")?,
         })
     }
 
@@ -69,12 +69,17 @@ fn number(request: &Value, name: &str) -> Result<Option<u64>, ScimError> {
     Ok(Some(u64::try_from(number).unwrap_or_default()))
 }
 
-fn names(request: &Value, name: &str) -> Vec<String> {
+/// Reads a list of attribute names. It is bounded, because it is searched for every attribute of every result.
+fn names(request: &Value, name: &str) -> Result<Vec<String>, ScimError> {
     let lists = match field(request, name) {
         Some(Value::Array(items)) => items.as_slice(),
         Some(text) => std::slice::from_ref(text),
         None => &[],
     };
     let names = lists.iter().filter_map(Value::as_str).flat_map(|list| list.split(','));
-    names.map(normalize).filter(|name| !name.is_empty()).collect()
+    if names.clone().nth(SCIM_ATTRIBUTES_MAX).is_some() {
+        let detail = format!("`{name}` can have at most {SCIM_ATTRIBUTES_MAX} names");
+        return Err(ScimError::bad_request("invalidValue", detail));
+    }
+    Ok(names.map(normalize).filter(|name| !name.is_empty()).collect())
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
-use types::{Action, NamespaceName};
+use types::{Action, NamespaceName, Role};
 
 use crate::attributes::Attributes;
 use crate::decision::Decision;
@@ -21,6 +21,16 @@ pub(crate) const NAMESPACE_LIFECYCLE: &[Action] = &[
     Action::ReleaseNamespace,
     Action::DestroyNamespace,
     Action::RestoreNamespace,
+];
+
+/// The actions with which an admin removes a tenant's access. A namespace's policies cannot deny them to an admin.
+const INCIDENT_RESPONSE: &[Action] = &[
+    Action::GetNamespace,
+    Action::ListBindings,
+    Action::RevokeRole,
+    Action::QuarantineIdentity,
+    Action::RevokeSvids,
+    Action::DisableKey,
 ];
 
 /// The parsed policies of the cluster or of one namespace.
@@ -67,8 +77,9 @@ impl PolicySet {
 
     /// Returns whether these policies may affect the request. This is the boundary of a namespace's policies.
     pub(crate) fn reaches(&self, request: &Request) -> bool {
-        self.namespace.is_none()
-            || (self.namespace == request.resource.namespace() && !NAMESPACE_LIFECYCLE.contains(&request.action))
+        let is_exempt = NAMESPACE_LIFECYCLE.contains(&request.action)
+            || (INCIDENT_RESPONSE.contains(&request.action) && request.roles.contains(&Role::Admin));
+        self.namespace.is_none() || (self.namespace == request.resource.namespace() && !is_exempt)
     }
 
     pub(crate) fn rule(&self, id: &str) -> Option<&Rule> {

@@ -87,6 +87,21 @@ fn namespace_policy_stays_in_its_namespace() {
 }
 
 #[test]
+fn namespace_policy_cannot_stop_an_admin_from_removing_access() {
+    let pay = || Resource::Namespace(namespace("pay"));
+    for (action, resource, role) in [
+        (Action::RevokeRole, pay(), Role::PolicyAdmin),
+        (Action::QuarantineIdentity, pay(), Role::EntryAdmin),
+        (Action::DisableKey, key("pay"), Role::KeyAdmin),
+    ] {
+        let admin = request("users/corp/ann", &[Role::Admin], action, resource.clone());
+        check(&authorizer("", FORBID_ALL), &admin, "permitted by roles/admin");
+        check(&authorizer(FORBID_ALL, ""), &admin, "forbidden by policies/p#1");
+        check(&authorizer("", FORBID_ALL), &request("operators/eve", &[role], action, resource), "forbidden");
+    }
+}
+
+#[test]
 fn policies_can_only_forbid_agents() {
     let name = "api".parse().expect("valid name");
     let entry = Resource::Entry { namespace: namespace("pay"), name, labels: Labels::default() };

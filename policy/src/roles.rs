@@ -90,6 +90,8 @@ pub const BREAK_GLASS: &[Action] = &[
     Action::GetApproval,
     Action::ListApprovals,
     Action::GetApprovalRules,
+    // Rules without a `policy` threshold deny every change to the cluster's policies.
+    Action::SetApprovalRules,
 ];
 
 /// The shipped policy for every operator, user and workload, whether or not it has a role.

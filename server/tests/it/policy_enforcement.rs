@@ -281,6 +281,7 @@ async fn bad_policies_fail_closed_and_a_break_glass_admin_can_fix_them() {
     assert_forbidden(&admin, "KeyService.GetKey", &cards, "all").await;
     assert_forbidden(&admin, "OperatorService.ListOperators", &json!({}), "all").await;
     let fix = [
+        ("ApprovalService.SetApprovalRules", json!({"rules": {}})),
         ("PolicyService.ListPolicies", json!({"parent": "cluster"})),
         ("PolicyService.ApplyPolicies", json!({"parent": "cluster", "changes": {"delete": ["test"]}})),
     ];

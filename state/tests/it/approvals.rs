@@ -450,6 +450,20 @@ fn admin_through_a_group_is_no_way_around_approvals() {
 }
 
 #[test]
+fn one_admin_cannot_lock_out_an_approver_by_its_risk_level() {
+    let mut fixture = ApprovalFixture::with_threshold(1);
+    fixture.enroll("carol", &P256Signer::generate()).expect("enrolled");
+    for (name, risk, expected) in [
+        ("alice", types::RiskLevel::Medium, Some(Reason::PreconditionFailed)),
+        ("alice", types::RiskLevel::Low, None),
+        ("carol", types::RiskLevel::High, None),
+    ] {
+        let set = state::SignalCommand::SetRisk { principal: Principal::Operator(operator_name(name)), risk };
+        assert_eq!(refusal_reason(fixture.cluster.execute(set)), expected, "{name}");
+    }
+}
+
+#[test]
 fn size_of_pending_approvals_is_limited() {
     let mut fixture = ApprovalFixture::with_threshold(1);
     for (byte, _) in (0_u8..).zip(0..APPROVAL_BYTES_PER_OPERATOR_MAX / APPROVAL_REQUEST_BYTES_MAX) {

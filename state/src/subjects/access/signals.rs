@@ -303,6 +303,16 @@ fn set_risk(ctx: &mut ApplyContext<'_>, principal: &Principal, risk: RiskLevel) 
         Principal::Operator(name) if !ctx.state.operator_table().contains(name) => {
             return Err(Refusal::not_found("operator", name));
         }
+        // With a policy on risk, one admin could otherwise lock out the others without the limits on suspensions.
+        Principal::Operator(name)
+            if risk != RiskLevel::Low && ctx.state.approval_rules().is_some() && ctx.state.is_admin(name) =>
+        {
+            let message = format!(
+                "the risk level of a break-glass admin cannot be raised while approval rules exist: run \
+                 `chancery operator suspend {name}` instead"
+            );
+            return refuse(Reason::PreconditionFailed, message);
+        }
         Principal::Agent(name) if !ctx.state.agent_table().contains(name) => {
             return Err(Refusal::not_found("agent", name));
         }

@@ -464,6 +464,23 @@ fn one_admin_cannot_lock_out_an_approver_by_its_risk_level() {
 }
 
 #[test]
+fn one_admin_cannot_take_over_the_name_of_a_group_member() {
+    let mut fixture = ApprovalFixture::with_threshold(1);
+    let expires = fixture.cluster.state.time().after(Millis::from_secs(60));
+    for (name, byte) in [("carol", 0xc1), ("dave", 0xd1)] {
+        let enroll = OperatorCommand::Enroll { name: operator_name(name), spki: SpkiHash([byte; 32]), expires };
+        fixture.cluster.execute(enroll).expect("enrolled");
+    }
+    let approval_id = fixture.request_approval(Action::CreateGroup, b"x");
+    fixture.approve("alice", approval_id).expect("approves");
+    fixture.send(Action::CreateGroup, b"x", create_group("keys", &["operators/carol"]).into()).expect("approved");
+
+    crate::signals::jump_to(&mut fixture.cluster, expires);
+    assert_eq!(refusal_reason(fixture.enroll("carol", &P256Signer::generate())), Some(Reason::ApprovalRequired));
+    fixture.enroll("dave", &P256Signer::generate()).expect("is in no group");
+}
+
+#[test]
 fn size_of_pending_approvals_is_limited() {
     let mut fixture = ApprovalFixture::with_threshold(1);
     for (byte, _) in (0_u8..).zip(0..APPROVAL_BYTES_PER_OPERATOR_MAX / APPROVAL_REQUEST_BYTES_MAX) {

@@ -1,6 +1,8 @@
 //! Enrolls, renews, suspends and revokes operators. An operator is a person or automation, identified by the hash of
 //! its public key and enrolled for at most a year.
 
+use std::collections::BTreeSet;
+
 use audit::AccessEvent;
 use types::approvals::ApprovalKind;
 use types::limits::{OPERATOR_SUSPENSION, OPERATOR_SUSPENSION_COOLDOWN, OPERATORS_MAX};
@@ -21,8 +23,9 @@ pub(crate) fn describe(command: &OperatorCommand) -> Description<'_> {
     match command {
         // Re-enrolling may shorten the expiry.
         OperatorCommand::Enroll { name, spki, expires } => {
-            let approval =
-                Approval::when(ApprovalKind::Govern, move |ctx| changes_admin_credential(ctx, name, *spki, *expires));
+            let approval = Approval::when(ApprovalKind::Govern, move |ctx| {
+                changes_admin_credential(ctx, name, *spki, *expires) || replaces_member_key(ctx, name, *spki)
+            });
             Description::new(Action::EnrollOperator, target(name), Actor::Caller, approval, Impact::REVOKES_AND_GROWS)
         }
         OperatorCommand::Renew { name, .. } => {
@@ -243,6 +246,12 @@ fn changes_admin_credential(ctx: &ApprovalContext<'_>, name: &OperatorName, spki
     // agreed to. Admins may shorten their own enrollment.
     let keeps_term = row.is_some_and(|row| expires == row.expires || (expires < row.expires && ctx.is_actor(name)));
     holds_admin(ctx, name) && !(same_key && keeps_term)
+}
+
+/// Whether an enrollment gives a group's member another key, whose holder would join the group without approval.
+fn replaces_member_key(ctx: &ApprovalContext<'_>, name: &OperatorName, spki: SpkiHash) -> bool {
+    ctx.state.operator(name).is_some_and(|row| row.spki != spki)
+        && !ctx.state.groups_of(&Principal::Operator(name.clone()), &BTreeSet::new()).is_empty()
 }
 
 /// Whether the operator holds the admin role, itself or through a group.

@@ -25,6 +25,8 @@ pub(crate) struct Rule {
     pub(crate) is_conditional: bool,
     pub(crate) reads: Attributes,
     pub(crate) reads_tags: bool,
+    /// An estimate of the work to evaluate it, in tokens.
+    pub(crate) work: usize,
     /// A set of only this statement, because Cedar evaluates and validates sets.
     pub(crate) cedar: cedar_policy::PolicySet,
 }
@@ -78,6 +80,8 @@ impl Rule {
             is_conditional: policy.has_non_scope_constraint(),
             reads: outline.reads,
             reads_tags: outline.reads_tags,
+            // A pattern is matched against a value of the request, or against a literal that counts as tokens.
+            work: outline.tokens + outline.pattern_bytes * (16 + outline.tokens / 4),
             cedar: cedar.map_err(|error| error.to_string())?,
         })
     }

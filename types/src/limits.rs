@@ -587,6 +587,8 @@ pub const POLICY_PATTERN_BYTES_MAX: usize = 4_096;
 /// Maximum work to validate the policies of the cluster or of a namespace. A statement costs its number of tokens for
 /// each combination of principal type, action and resource type that it applies to.
 pub const POLICY_VALIDATION_WORK_MAX: usize = 10_000_000;
+/// Maximum work to evaluate a namespace's policies for all items of one request, in about the number of tokens.
+pub const POLICY_REQUEST_WORK_MAX: usize = 500_000;
 /// Maximum number of errors or warnings that one validation reports.
 pub const POLICY_DIAGNOSTICS_MAX: usize = 20;
 /// Approximate size of each of an authorizer's two caches.

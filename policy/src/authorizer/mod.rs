@@ -98,6 +98,22 @@ impl Authorizer {
         }
     }
 
+    /// Estimates the work that the namespace's policies add to an uncached decision, in the unit of
+    /// [`types::limits::POLICY_REQUEST_WORK_MAX`].
+    #[must_use]
+    pub fn namespace_work(&self, request: &Request) -> usize {
+        if self.namespace.is_none() {
+            return 0;
+        }
+        match &*self.slice(&scope_key(request), request) {
+            Slice::Decided(_) => 0,
+            Slice::Conditional { rules, .. } => {
+                let evaluated = rules.iter().filter(|rule| rule.is_conditional && rule.id.starts_with("namespaces/"));
+                evaluated.map(|rule| rule.work).sum()
+            }
+        }
+    }
+
     /// Returns whether any policy can read the context attribute with this name.
     #[must_use]
     pub fn reads(&self, attribute: &str) -> bool {

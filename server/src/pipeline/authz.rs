@@ -8,6 +8,7 @@ use policy::roles::{
 };
 use policy::{Authorizer, Context, Decision, RecordedContext, Request};
 use state::State;
+use types::limits::POLICY_REQUEST_WORK_MAX;
 use types::{Action, Authentication, CredentialKind, Principal, Reason, Refusal, Role};
 
 use super::access::Access;
@@ -135,13 +136,20 @@ fn check_all(
         return (Err(refusal), Detail::new());
     }
     let (now, source_ip) = (effective_time(state), caller.source.map(|source| source.ip().to_canonical()));
-    let (mut first_detail, mut allowed) = (None, Vec::<&Access>::new());
+    let (mut first_detail, mut allowed, mut work) = (None, Vec::<&Access>::new(), 0_usize);
     for access in accesses {
         // Accesses that differ only in their encryption context are decided once, unless a policy reads it.
         if allowed.iter().any(|other| {
             (other.action, &other.target, &other.settings) == (access.action, &access.target, &access.settings)
         }) {
             continue;
+        }
+        // A tenant chooses both its policies and its batches, and this thread serves other tenants too. The caller was
+        // allowed the earlier accesses, so it may know that the namespace exists.
+        if work > POLICY_REQUEST_WORK_MAX {
+            let text = "the namespace's policies are too complex to check every item of this request: send smaller \
+                        batches, or narrow the scopes of the policies";
+            return (Err(Refusal::new(Reason::LimitExceeded, text)), Detail::new());
         }
         let authorizer = unsealed.policies.authorizer(state, access.target.containing_namespace());
         let reads_context = authorizer.reads("encryption_context");
@@ -164,8 +172,11 @@ fn check_all(
             return (Err(denial::refusal(state, &request, &access.target, &decision, has_own_target)), detail);
         }
         first_detail.get_or_insert_with(|| audit_detail(&request, &decision));
-        if accesses.len() > 1 && !reads_context {
-            allowed.push(access);
+        if accesses.len() > 1 {
+            work = work.saturating_add(authorizer.namespace_work(&request));
+            if !reads_context {
+                allowed.push(access);
+            }
         }
     }
     (Ok(()), first_detail.unwrap_or_default())

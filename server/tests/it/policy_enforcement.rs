@@ -329,6 +329,27 @@ async fn namespace_policy_cannot_reach_outside_its_namespace() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn batch_cannot_multiply_the_work_of_a_namespace_policy() {
+    let (cluster, admin) = set_up().await;
+    let policy = format!(
+        r#"forbid (principal, action == Action::"Encrypt", resource)
+        when {{ context.encryption_context.hasTag("id") && context.encryption_context.getTag("id") like "*{}" }};"#,
+        "x".repeat(1_000)
+    );
+    apply(&admin, NAMESPACE, &policy).await;
+    let batch = |count: usize| {
+        let items: Vec<Value> = (0..count).map(|id| json!({"context": {"id": id.to_string()}})).collect();
+        json!({"name": CARDS, "items": items})
+    };
+    let rpc = "CryptoService.BatchEncrypt";
+    admin.must(rpc, &batch(3)).await;
+    assert_eq!(refusal(&admin, rpc, &batch(100)).await.reason, Reason::LimitExceeded);
+    let nobody = admin.enroll_operator("nobody").await;
+    assert_eq!(refusal(&nobody, rpc, &batch(100)).await.reason, Reason::NotFound);
+    cluster.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn expiring_grant_and_policy_change_end_a_watch() {
     let (cluster, admin) = set_up().await;
     let watch = json!({"parent": NAMESPACE});

@@ -568,8 +568,8 @@ pub const NAMESPACE_POLICIES_BYTES_MAX: usize = 16 * 1_024 * 1_024;
 pub const ASSUMED_ATTRIBUTES_MAX: usize = 256;
 /// Maximum size of the name and value of an assumed context attribute.
 pub const ASSUMED_ATTRIBUTE_BYTES_MAX: usize = 4_096;
-/// Maximum number of `EvaluatePolicies` calls that a node works on concurrently. Further calls wait.
-pub const CONCURRENT_EVALUATIONS_MAX: usize = 2;
+/// Maximum number of namespaces whose proposed policies a node validates or evaluates concurrently. Others wait.
+pub const CONCURRENT_POLICY_TASKS_MAX: usize = 2;
 
 // Policy statements.
 

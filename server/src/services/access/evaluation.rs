@@ -8,10 +8,10 @@ use policy::hypothetical::{self, Attribute};
 use policy::{Authorizer, Decision, Document, PolicySet, Request, Resource};
 use proto::access::v1 as wire;
 use state::State;
-use tokio::sync::Semaphore;
-use types::limits::{ASSUMED_ATTRIBUTES_MAX, BATCH_ITEMS_MAX, CONCURRENT_EVALUATIONS_MAX};
+use types::limits::{ASSUMED_ATTRIBUTES_MAX, BATCH_ITEMS_MAX};
 use types::{Action, Authentication, GroupName, NamespaceName, PolicyName, Principal, Reason, Refusal};
 
+use super::policy_queue::POLICY_QUEUE;
 use crate::common::resource_name;
 use crate::node::policies::documents;
 use crate::node::rate_limits::Cost;
@@ -22,9 +22,6 @@ use crate::pipeline::authz;
 use crate::pipeline::query::{Query, QueryContext, trim};
 use crate::pipeline::target::Target;
 use crate::services::wire::time;
-
-/// Limits the threads that validate and compile proposed policies.
-static EVALUATIONS: Semaphore = Semaphore::const_new(CONCURRENT_EVALUATIONS_MAX);
 
 impl Query for wire::EvaluatePoliciesRequest {
     const ACTION: Action = Action::EvaluatePolicies;
@@ -61,9 +58,9 @@ impl Query for wire::EvaluatePoliciesRequest {
         let detail = Detail::new().count("items", self.requests.len() as u64);
         let (unsealed, state) = (context.node.unsealed()?, context.state.clone());
         let failed = || Refusal::new(Reason::Internal, "the evaluation was interrupted");
-        let permit = EVALUATIONS.acquire().await.map_err(|_| failed())?;
+        let turn = POLICY_QUEUE.wait(parent.as_ref()).await;
         let task = tokio::task::spawn_blocking(move || {
-            let _permit = permit;
+            let _turn = turn;
             evaluate_all(&unsealed, &state, parent.as_ref(), self)
         });
         let evaluations = task.await.map_err(|_| failed())??;

@@ -7,6 +7,7 @@ pub(crate) mod issuers;
 pub(crate) mod namespaces;
 pub(crate) mod operators;
 pub(crate) mod policies;
+mod policy_queue;
 pub(crate) mod roles;
 pub(crate) mod scim;
 pub(crate) mod signals;

@@ -7,10 +7,10 @@ use audit::Detail;
 use policy::Document;
 use proto::access::v1 as wire;
 use state::{Command, PolicyCommand, Reply, State, rows};
-use tokio::sync::Semaphore;
 use types::limits::POLICY_SET_FILES_MAX;
 use types::{Action, NamespaceName, PolicyName, Reason, Refusal, Revision};
 
+use super::policy_queue::POLICY_QUEUE;
 use crate::common::etag::etag;
 use crate::common::resource_name;
 use crate::node::Node;
@@ -25,9 +25,6 @@ use crate::services::wire::time::timestamp;
 
 /// Number of diagnostics that an error message quotes.
 const DIAGNOSTICS_SHOWN: usize = 3;
-
-/// Limits the threads that validate tenants' policies. The cluster's policies do not wait for them.
-static NAMESPACE_VALIDATIONS: Semaphore = Semaphore::const_new(2);
 
 impl Mutation for wire::ApplyPoliciesRequest {
     const ACTION: Action = Action::ApplyPolicies;
@@ -139,10 +136,9 @@ impl Change {
 async fn validate(request: &wire::ApplyPoliciesRequest, unsealed: &UnsealedNode) -> Result<Revision, Refusal> {
     let change = Change::parse(request)?;
     let namespace = change.namespace.clone();
-    let permit = match namespace {
-        Some(_) => NAMESPACE_VALIDATIONS.acquire().await.ok(),
-        None => None,
-    };
+    // An admin must be able to replace the cluster's policies, and to delete a tenant's, however busy the queue is.
+    let must_wait = namespace.is_some() && !change.set.is_empty();
+    let turn = if must_wait { Some(POLICY_QUEUE.wait(namespace.as_ref()).await) } else { None };
     let (documents, revision) = {
         let state = unsealed.fresh_state().await?;
         state.check_policy_change(namespace.as_ref(), &change.set, &change.delete)?;
@@ -154,8 +150,7 @@ async fn validate(request: &wire::ApplyPoliciesRequest, unsealed: &UnsealedNode)
         (change.result(current), revision)
     };
     let task = tokio::task::spawn_blocking(move || {
-        // The thread keeps running if the caller cancels, so it holds the permit.
-        let _permit = permit;
+        let _turn = turn;
         policy::validate(namespace.as_ref(), &documents)
     });
     let failed = |_| Refusal::new(Reason::Internal, "the validation of the policies failed unexpectedly");

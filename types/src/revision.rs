@@ -3,7 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Time, TokenId};
+use crate::Time;
 
 /// The index of the log entry that last changed a resource, or zero if the resource does not exist.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, Serialize, Deserialize)]
@@ -135,9 +135,6 @@ pub struct Preconditions {
     pub resource: Revision,
     /// Cluster time at which the decision expires.
     pub valid_until: Time,
-    /// The login or access token that authenticated the caller. It must not have been revoked.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub token: Option<TokenId>,
 }
 
 #[cfg(test)]

@@ -654,9 +654,7 @@ impl<M: Mutation> Authorized<'_, M> {
         let command = self.request.message.command(&context)?;
         self.state.check_version(command.min_version())?;
         // The preconditions must come from the state used for authorization, not from a newer one.
-        let mut preconditions = self.state.preconditions(&command, self.state.time().after(limits::DECISION_TTL));
-        // The token of a login's caller is the one that it creates.
-        preconditions.token = self.request.caller.token.filter(|_| M::ACTION != Action::Login);
+        let preconditions = self.state.preconditions(&command, self.state.time().after(limits::DECISION_TTL));
         let proposal = Proposal {
             actor: self.request.caller.principal.clone(),
             at: clock::now(),

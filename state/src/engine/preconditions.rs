@@ -29,11 +29,7 @@ pub(crate) fn check(state: &State, proposal: &Proposal, target: &Target<'_>) -> 
     if state.time() >= expected.valid_until {
         return conflict("too much time has passed");
     }
-    if expected.token.and_then(|id| state.access_token(&id)).is_some_and(|row| row.revoked.is_some()) {
-        return conflict("the caller's token has been revoked");
-    }
-    let Preconditions { global, namespace, resource, valid_until: _, token: _ } =
-        current(state, target, expected.valid_until);
+    let Preconditions { global, namespace, resource, valid_until: _ } = current(state, target, expected.valid_until);
     if global != expected.global {
         return conflict("principals, nodes or cluster-wide roles have changed");
     }
@@ -56,6 +52,5 @@ fn current(state: &State, target: &Target<'_>, valid_until: Time) -> Preconditio
         namespace: target.namespace_revision(state),
         resource: target.resource_revision(state),
         valid_until,
-        token: None,
     }
 }

@@ -65,6 +65,7 @@ fn logout_ends_created_tokens_and_keeps_the_id_token_used() {
 
     assert_eq!(execute_as(&mut cluster, "users/corp/bob", AccessTokenCommand::Logout { id }), Err(Reason::NotFound));
     assert_eq!(execute_as(&mut cluster, ALICE, AccessTokenCommand::Logout { id }), Ok(Reply::Count(2)));
+    assert!(cluster.state.global_revision() > revision);
     assert_eq!(rejection(&cluster, 2, INIT_TIME), Some("revoked"));
     assert_eq!(create(&mut cluster, ALICE, 1, TokenOrigin::IdToken), Err(Reason::TokenRejected));
     assert_eq!(create(&mut cluster, ALICE, 3, TokenOrigin::Login(id)), Err(Reason::TokenRejected));
@@ -72,24 +73,6 @@ fn logout_ends_created_tokens_and_keeps_the_id_token_used() {
     cluster.advance_to(INIT_TIME.after(ACCESS_TOKEN_RETENTION));
     assert_eq!(create(&mut cluster, ALICE, 4, TokenOrigin::IdToken), Ok(()));
     assert_eq!(cluster.state.access_token(&id), None, "the old row should be pruned");
-}
-
-#[test]
-fn logout_conflicts_only_with_changes_made_with_its_tokens() {
-    let mut cluster = cluster_with_issuer();
-    let id = TokenId([1; 16]);
-    for (number, origin) in [(1, TokenOrigin::IdToken), (2, TokenOrigin::Login(id)), (3, TokenOrigin::IdToken)] {
-        assert_eq!(create(&mut cluster, ALICE, number, origin), Ok(()));
-    }
-    let command = crate::policies::apply_policies(Some("default"), &[("a", "text")], &[]);
-    let authorized = cluster.state.preconditions(&command, Time::NEVER);
-    assert_eq!(execute_as(&mut cluster, ALICE, AccessTokenCommand::Logout { id }), Ok(Reply::Count(2)));
-    for (number, expected) in [(1, Some(Reason::Conflict)), (2, Some(Reason::Conflict)), (3, None)] {
-        let preconditions = Some(types::Preconditions { token: Some(TokenId([number; 16])), ..authorized });
-        let change = proposal(Principal::parse(ALICE).expect("valid principal"), command.clone());
-        let reply = cluster.propose(Proposal { preconditions, ..change }).reply;
-        assert_eq!(reply.err().map(|refusal| refusal.reason), expected, "token {number}");
-    }
 }
 
 #[test]

@@ -46,9 +46,7 @@ pub(crate) fn check(command: &Command, before: &State, after: &State) -> CheckRe
     }
     if let Some(loss) = lost_access(before, after) {
         ensure!(command.requires_fence(), "{loss} without a fence");
-        // A change that was authorized with a token names that token in its preconditions.
-        let is_logout = matches!(command, Command::AccessToken(AccessTokenCommand::Logout { .. }));
-        ensure!(is_invalidated || is_logout, "{loss} without a new global revision");
+        ensure!(is_invalidated, "{loss} without a new global revision");
     }
     let restored = replay(before, after)?;
     if let Some(loss) = lost_access(&restored, after) {

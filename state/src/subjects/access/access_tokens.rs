@@ -49,10 +49,7 @@ pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &AccessTokenCommand) ->
             let holder = ctx.state.access_token(id).map(|row| row.grant.principal.clone());
             let holder = holder.filter(|holder| !is_logout || holder == ctx.actor);
             let holder = holder.ok_or_else(|| Refusal::not_found("access token", id))?;
-            let matches = |other: &TokenId, grant: &TokenGrant| other == id || grant.origin == TokenOrigin::Login(*id);
-            // Any principal can log out, so that must not make the changes of others conflict. A change made with one
-            // of these tokens names it in its preconditions.
-            (holder, if is_logout { mark_revoked(ctx, matches) } else { revoke_where(ctx, matches) })
+            (holder, revoke_where(ctx, |other, grant| other == id || grant.origin == TokenOrigin::Login(*id)))
         }
         AccessTokenCommand::RevokeAll { principal } => {
             (principal.clone(), revoke_where(ctx, |_, grant| grant.principal == *principal))
@@ -74,15 +71,6 @@ pub(crate) fn revoke_matching(
 
 /// Revokes the unexpired tokens that match, and returns their number.
 pub(super) fn revoke_where(ctx: &mut ApplyContext<'_>, matches: impl Fn(&TokenId, &TokenGrant) -> bool) -> u64 {
-    let count = mark_revoked(ctx, matches);
-    if count > 0 {
-        ctx.bump_global_revision();
-    }
-    count
-}
-
-/// Like [`revoke_where`], without changing the global revision.
-fn mark_revoked(ctx: &mut ApplyContext<'_>, matches: impl Fn(&TokenId, &TokenGrant) -> bool) -> u64 {
     let rows = ctx.state.access_token_table().iter();
     let rows = rows.filter(|(id, row)| row.is_active(ctx.now) && matches(id, &row.grant));
     let rows: Vec<(TokenId, AccessToken)> = rows.map(|(id, row)| (*id, row.clone())).collect();
@@ -93,6 +81,7 @@ fn mark_revoked(ctx: &mut ApplyContext<'_>, matches: impl Fn(&TokenId, &TokenGra
             ctx.add_to_journal(AccessEvent::ScimTokenRevoked { id: id.to_hex() });
         }
         ctx.state.put_access_token(id, AccessToken { revoked: Some(ctx.leader_time), ..row });
+        ctx.bump_global_revision();
     }
     count
 }

@@ -1,8 +1,9 @@
-//! `chancery whoami`: shows the caller's principal, roles, groups and credential.
+//! `chancery whoami`: shows the caller's principal, roles, groups and credential, and what a client needs to
+//! authenticate to the cluster with a token.
 
 use chancery_client::proto::cluster::v1::WhoAmIRequest;
 use serde::Serialize;
-use types::Time;
+use types::{SpkiHash, Time};
 
 use crate::commands::role::BindingView;
 use crate::context::Context;
@@ -20,6 +21,8 @@ struct WhoAmIView {
     is_token: bool,
     mfa: bool,
     expire_time: Option<String>,
+    cluster_key_hash: String,
+    audience: String,
     #[serde(skip)]
     expires: Option<Time>,
 }
@@ -49,13 +52,16 @@ impl Show for WhoAmIView {
             ""
         };
         lines.push(format!("credential {}{token}{mfa}", self.credential));
+        lines.push(format!("cluster key {}   audience {}", self.cluster_key_hash, self.audience));
         lines.iter().map(|line| printable(line)).collect::<Vec<_>>().join("\n")
     }
 }
 
 /// Prints the caller's principal, roles and enrollment expiry.
 pub(crate) async fn run(context: &Context) -> Result<(), Failure> {
-    let response = context.client().await?.cluster().who_am_i(WhoAmIRequest {}).await?;
+    let client = context.client().await?;
+    let response = client.cluster().who_am_i(WhoAmIRequest {}).await?;
+    let trust = client.trust_document();
     context.print(&WhoAmIView {
         principal: response.principal,
         bindings: response.bindings.into_iter().map(BindingView::from).collect(),
@@ -64,6 +70,8 @@ pub(crate) async fn run(context: &Context) -> Result<(), Failure> {
         is_token: response.is_token,
         mfa: response.mfa,
         expire_time: rfc3339(response.expire_time.as_ref()),
+        cluster_key_hash: SpkiHash(crypto::hash::sha256(&trust.wire().cluster_spki)).to_hex(),
+        audience: trust.statement().cluster_id.audience(),
         expires: response.expire_time.as_ref().map(from_wire_time),
     })
 }

@@ -108,8 +108,8 @@ impl Context {
             (None, Some(key)) => (addresses, key, None),
             (None, None) => {
                 return Err(Failure::new(Exit::Usage, "cannot verify the cluster: its key is not known").hint(
-                    "pass `--addr` and `--cluster-key`, or set CHANCERY_ADDR and CHANCERY_CLUSTER_KEY; an admin finds \
-                     them with `chancery issuer describe`",
+                    "pass `--addr` and `--cluster-key`, or set CHANCERY_ADDR and CHANCERY_CLUSTER_KEY; an operator \
+                     finds the key with `chancery whoami`",
                 ));
             }
         };

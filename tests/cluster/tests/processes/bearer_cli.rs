@@ -33,6 +33,9 @@ async fn token_authenticates_until_revoked() {
     };
     let job = [("CHANCERY_TOKEN", token.as_str()), ("CHANCERY_CLUSTER_KEY", cluster_key.as_str())];
     assert_eq!(parse_json(&run(&job, &["whoami", "-o", "json"]))["principal"], cluster.root.name());
+    let caller = parse_json(&cluster.cli(&cluster.root, &["whoami", "-o", "json"]));
+    assert_eq!(caller["cluster_key_hash"], cluster_key.as_str());
+    assert!(caller["audience"].as_str().is_some_and(|audience| audience.starts_with("urn:chancery:")), "{caller}");
     let path = write_private_file(cluster.scratch_dir().join("token"), &token);
     let file = path.to_str().expect("UTF-8 path");
     assert!(run(&[], &["key", "list", "--token-file", file, "--cluster-key", &cluster_key]).status.success());

@@ -26,7 +26,13 @@ impl Problem {
         let after_id = error.message.strip_prefix("for policy `").and_then(|rest| rest.split_once('`'));
         let message = after_id.map_or(error.message.as_str(), |(_, rest)| rest.trim_start_matches([',', ':', ' ']));
         let location = error.source_locations.first();
-        let parts = [Some(message), location.and_then(|location| location.label.as_deref()), error.help.as_deref()];
+        // For `resource.labels`, Cedar would suggest an unrelated attribute.
+        let help = if message.starts_with("attribute `labels` on entity type") {
+            Some("labels are tags, as in `resource.hasTag(\"env\") && resource.getTag(\"env\") == \"prod\"`")
+        } else {
+            error.help.as_deref()
+        };
+        let parts = [Some(message), location.and_then(|location| location.label.as_deref()), help];
         let message = parts.into_iter().flatten().collect::<Vec<_>>().join(": ");
         Self::new(location.map_or(offset, |location| location.loc.start), message)
     }

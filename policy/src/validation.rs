@@ -132,7 +132,7 @@ impl Check<'_> {
         if self.rule.resource.entity.as_ref().is_some_and(is_outside) {
             return Err(format!(
                 "a policy of namespace `{namespace}` applies only to resources in it: move the statement to the \
-                 resource's namespace or to a cluster policy"
+                 resource's namespace (`--namespace`) or to a cluster policy (`--cluster-wide`)"
             ));
         }
         if types.iter().all(|(_, action, resource)| *resource == Kind::Cluster || NAMESPACE_LIFECYCLE.contains(action))

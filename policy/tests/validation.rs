@@ -56,6 +56,7 @@ fn invalid_policy_is_rejected_with_position_and_reason() {
     let policies = [
         ("permit (principal == ?principal, action, resource);", "p:1:1:", "templates"),
         ("@id(\"2\") permit (principal, action, resource);\nforbid (principal, action, resource);", "p:2:1:", "ID `2`"),
+        (r#"forbid (principal, action == Action::"Sign", resource) when { resource.labels.a };"#, "p:1:", "are tags"),
         (r#"@id("a b") permit (principal, action, resource);"#, "p:1:1:", "invalid `@id`"),
         (r#"forbid (principal == Group::"sre", action, resource);"#, "p:1:1:", "can never apply"),
         (r#"forbid (principal, action == Action::"use-keys", resource);"#, "p:1:1:", "can never apply"),

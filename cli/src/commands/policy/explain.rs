@@ -93,6 +93,10 @@ impl Show for Explanation {
 pub(super) async fn run(args: ExplainArgs, context: &Context) -> Result<(), Failure> {
     let invalid = |reason: String| Failure::new(Exit::Invalid, reason);
     let resource = qualify_resource(&args.resource, context.namespace());
+    if !resource.contains('/') && resource != "cluster" {
+        return Err(invalid(format!("`{resource}` does not say what kind of resource it is"))
+            .hint(format!("keys/{resource}, aliases/{resource}, entries/{resource} or namespaces/{resource}")));
+    }
     let (principal, action, parsed) = hypothetical::parse(&args.principal, &args.action, &resource).map_err(invalid)?;
     if context.explicit_namespace().is_some_and(|namespace| parsed.namespace().as_ref() != Some(namespace)) {
         let message = format!("`{resource}` is not in namespace `{}`", context.namespace());

@@ -79,6 +79,12 @@ impl Row for PolicyView {
 
 pub(super) async fn list(args: ParentArgs, context: &Context) -> Result<(), Failure> {
     let stored = fetch(&context.client().await?, &args.scope(context)).await?;
+    if context.format() == Format::Table && !args.cluster_wide && context.explicit_namespace().is_none() {
+        note(&format!(
+            "note: listing namespace `{}`; for the cluster's policies, pass --cluster-wide",
+            context.namespace()
+        ));
+    }
     context.print(&List(stored.policies.into_iter().map(PolicyView::from).collect()))
 }
 
@@ -157,8 +163,9 @@ pub(super) fn parent_flag(scope: &Scope) -> String {
 }
 
 pub(super) fn not_found(name: &str, parent: &Scope) -> Failure {
+    let other = if parent.namespace().is_some() { "; for a policy of the cluster, pass --cluster-wide" } else { "" };
     Failure::new(Exit::NotFound, format!("policy `{name}` not found in {parent}"))
-        .hint(format!("chancery policy list {}", parent_flag(parent)))
+        .hint(format!("chancery policy list {}{other}", parent_flag(parent)))
 }
 
 fn built_in_policy(name: &str) -> Option<&'static str> {

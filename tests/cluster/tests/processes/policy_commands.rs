@@ -58,6 +58,14 @@ async fn diff_predicts_a_denial_that_explain_and_advise_account_for() {
     assert_eq!(view(&owner, "policy list", 0)[0]["updated_by"], cluster.root.name());
     assert_eq!(run(&owner, "policy describe cards").1, POLICY);
     assert_eq!([encrypt("cards"), encrypt("orders")], [4, 0]);
+    for (line, hint) in [
+        ("policy list", "pass --cluster-wide"),
+        ("policy delete baseline", "pass --cluster-wide"),
+        ("policy explain operators/app Encrypt cards", "keys/cards"),
+    ] {
+        let stderr = run(&owner, line).2;
+        assert!(stderr.contains(hint), "{line}: {stderr}");
+    }
 
     // The namespace's admin sees the name of a cluster-wide role, but neither its binding nor the principal's risk.
     let explain = "policy explain operators/app Encrypt keys/cards";

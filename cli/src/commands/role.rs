@@ -170,8 +170,8 @@ async fn revoke(args: RoleArgs, context: &Context) -> Result<(), Failure> {
     };
     let result = context.client().await?.operators().revoke_role(request).await;
     let hint = format!(
-        "chancery role list; no role was revoked in {}; for another scope, pass --namespace NAME, --key, --label \
-         or --cluster-wide",
+        "find the role's scope with `chancery role list`, and pass it as --namespace NAME, --key, --label or \
+         --cluster-wide; no role was revoked in {}",
         binding.scope
     );
     result.map_err(|error| Failure::from(error).hint_for(Reason::NotFound, hint))?;

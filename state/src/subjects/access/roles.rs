@@ -256,7 +256,8 @@ pub(crate) fn check_grantee(state: &State, principal: &Principal) -> Result<(), 
             Err(Refusal::not_found("issuer", user.issuer()))
         }
         Principal::Workload(id) if state.trust_domain() != Some(id.trust_domain()) => {
-            refuse(Reason::InvalidArgument, format!("`{id}` is not in this cluster's trust domain"))
+            let own = state.trust_domain().map(ToString::to_string).unwrap_or_default();
+            refuse(Reason::InvalidArgument, format!("`{id}` is not in this cluster's trust domain, `{own}`"))
         }
         Principal::Workload(id) if id.path().is_empty() => {
             refuse(Reason::InvalidArgument, format!("`{id}` is not a workload ID: its path is empty"))

@@ -122,7 +122,7 @@ async fn invalid_entries_and_spiffe_ids_are_rejected() {
         `/ns/default/wéb`: invalid workload SPIFFE ID `spiffe://test.chancery/ns/default/wéb`: a path may contain only letters, digits, dots, hyphens and underscores between its slashes (INVALID_ARGUMENT)
         no selector: an entry needs at least one selector, or every process would match; add one such as `unix:uid:1000` (INVALID_ARGUMENT)
         malformed selector: invalid selector `unix:uid:root`: the UID must be a decimal number (INVALID_ARGUMENT)
-        `spiffe://UPPER/ns/default/web`: `spiffe://upper/ns/default/web` is not in this cluster's trust domain (INVALID_ARGUMENT)
+        `spiffe://UPPER/ns/default/web`: `spiffe://upper/ns/default/web` is not in this cluster's trust domain, `test.chancery` (INVALID_ARGUMENT)
         `spiffe://test.chancery`: `spiffe://test.chancery` is not a workload ID: its path is empty (INVALID_ARGUMENT)
         `spiffe://test.chancery/a//b`: `spiffe://test.chancery/a//b` is not the name of an operator, user, group or agent, and is not a SPIFFE ID: a path segment is empty, or the path ends with a slash (INVALID_ARGUMENT)
         `web`: `web` is not the name of an operator, user, group or agent, and is not a SPIFFE ID: a SPIFFE ID must start with `spiffe://` (INVALID_ARGUMENT)

@@ -105,7 +105,7 @@ def curl(path, token=None, body=None, method=None, media_type="application/json"
 
 
 def encrypt(token, key="cards"):
-    """The HTTP status of an Encrypt call."""
+    """The HTTP status of an Encrypt call. A denial is 404 if the caller has no role in the namespace."""
     return curl(f"/v1/namespaces/default/keys/{key}:encrypt", token, {"plaintext": "aGk="})[0]
 
 
@@ -243,6 +243,12 @@ class SsoTest(unittest.TestCase):
         with self.assertRaisesRegex(CommandFailed, f"(?s)exited with {DENIED}:.*{reason}"):
             call(*arguments, **options)
 
+    def assert_has_no_access(self, user):
+        """The user cannot encrypt, and does not even learn that the key exists."""
+        with self.assertRaisesRegex(CommandFailed, "you may not see it .NOT_FOUND"):
+            user.encrypt()
+        self.assert_audited(user.principal, "Encrypt", "deny")
+
     def assert_login_ended(self, user):
         for node in cluster.nodes:
             self.assert_denied("CREDENTIAL_REJECTED", user.whoami, node=node)
@@ -262,7 +268,8 @@ class BearerTokens(SsoTest):
     def test_client_credentials_jwt_has_only_the_granted_role(self):
         token, principal = service_token(corp, "deploy"), "users/corp/service-account-deploy"
         self.assert_accepted(token, principal)
-        self.assertEqual(encrypt(token), 403)
+        self.assertEqual(encrypt(token), 404)
+        self.assert_audited(principal, "Encrypt", "deny")
         grant(principal, "key-user", "--namespace", "default", "--key", "cards")
         self.assertEqual((encrypt(token), encrypt(token, "retired")), (200, 403))
         env = {"CHANCERY_TOKEN": token, "CHANCERY_ADDR": follower().address, "CHANCERY_CLUSTER_KEY": cluster_key}
@@ -357,15 +364,15 @@ class Login(SsoTest):
             member.encrypt()
         for outsider in (User("erin", groups=["Sales"]), User("frank", partner, groups=["Payments"])):
             outsider.login()
-            self.assert_denied("PERMISSION_DENIED", outsider.encrypt)
+            self.assert_has_no_access(outsider)
 
         step("leaving the group in Keycloak applies to the next login, and removing the mapping applies at once")
         corp.admin("DELETE", f"/users/{carol.id}/groups/{payments}")
         carol.login()
-        self.assert_denied("PERMISSION_DENIED", carol.encrypt)
+        self.assert_has_no_access(carol)
         dave.encrypt()
         cluster.cli("group", "update", "payments", "--remove", "issuers/corp/groups/Payments")
-        self.assert_denied("PERMISSION_DENIED", dave.encrypt)
+        self.assert_has_no_access(dave)
 
     def test_id_token_must_be_authentic_unused_and_for_the_login_client(self):
         heidi = User("heidi")
@@ -457,7 +464,7 @@ class Scim(SsoTest):
         self.assertNotIn("after-deactivation", tail.log.read_text())
         wait_for("the other stream", lambda: "after-deactivation" in other_tail.log.read_text())
         other_tail.stop()
-        self.assert_denied("", mia.login, "--reauthenticate")
+        self.assert_denied("TOKEN_REJECTED", mia.login, "--reauthenticate")
 
         step("reactivation allows a new login, and revives nothing")
         self.set_active(resource, True)
@@ -470,20 +477,21 @@ class Scim(SsoTest):
         self.assertEqual(curl("/scim/v2/corp/Users", self.token)[0], 200)
         self.assertEqual(curl("/scim/v2/corp/Users")[0], 401)
         self.assertEqual(curl("/scim/v2/partner/Users", self.token)[0], 403)
-        self.assertEqual(encrypt(self.token), 403)
+        self.assertEqual(encrypt(self.token), 404)
+        self.assert_audited("issuers/corp", "Encrypt", "deny")
 
     def test_provisioned_group_gives_and_withholds_access(self):
         olga = User("olga")
         olga.login()
         cluster.cli("group", "create", "support", "--member", "issuers/corp/groups/Support")
         grant("groups/support")
-        self.assert_denied("PERMISSION_DENIED", olga.encrypt)
+        self.assert_has_no_access(olga)
         user = self.scim("/Users", {"schemas": [f"{SCIM}:schemas:core:2.0:User"], "userName": olga.name})
         group = {"schemas": [f"{SCIM}:schemas:core:2.0:Group"], "displayName": "Support"}
         group = self.scim("/Groups", group | {"members": [{"value": user["id"]}]})
         olga.encrypt()
         self.patch(f"/Groups/{group['id']}", {"op": "remove", "path": f'members[value eq "{user["id"]}"]'})
-        self.assert_denied("PERMISSION_DENIED", olga.encrypt)
+        self.assert_has_no_access(olga)
 
     def test_scim2_tester_passes(self):
         env = {"SCIM_CLI_HEADERS": f"Authorization: Bearer {self.token}", "SSL_CERT_FILE": ca_file, "NO_PROXY": "*"}
@@ -580,6 +588,11 @@ class SigningKeys(SsoTest):
         self.assert_rejected(created)
         self.assert_accepted(new, principal)
         self.assertEqual(uma.whoami()["principal"], uma.principal)
+
+        step("polling continues, although the old key signed the leader's token for it")
+        token = uma.create_token()
+        corp.admin("POST", f"/users/{uma.id}/logout")
+        self.wait_until_rejected(token)
 
     def test_withdrawn_key_stops_working_unattended(self):
         old = service_token(partner, "unattended")

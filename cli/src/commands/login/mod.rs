@@ -62,7 +62,9 @@ pub(crate) async fn run(args: LoginArgs, context: &Context) -> Result<(), Failur
             .code_flow(config.cluster_key_hash, args.port.unwrap_or(0), !args.no_browser, args.reauthenticate)
             .await?
     };
-    let login = anonymous.tokens().login(LoginRequest { id_token, ..LoginRequest::default() }).await?;
+    let login = anonymous.tokens().login(LoginRequest { id_token, ..LoginRequest::default() }).await;
+    let hint = "`chancery login --reauthenticate`, or ask an admin whether your account is deactivated";
+    let login = login.map_err(|error| Failure::from(error).hint_for(Reason::TokenRejected, hint))?;
     let token = Zeroizing::new(login.token);
 
     // A login without a profile is for an unknown cluster, so do not send it. A damaged one is just replaced.

@@ -78,11 +78,15 @@ spec:
             - { name: socket, mountPath: /run/chancery }
             - { name: data, mountPath: /var/lib/chancery-agent }
             - { name: token, mountPath: /var/run/secrets/tokens }
+            # The agent reports the host's operating system instead of the image's (docs/operate/posture.md).
+            - { name: os-release, mountPath: /usr/lib/os-release, readOnly: true }
       volumes:
         - name: socket
           hostPath: { path: /run/chancery, type: DirectoryOrCreate }
         - name: data
           hostPath: { path: /var/lib/chancery-agent, type: DirectoryOrCreate }
+        - name: os-release
+          hostPath: { path: /etc/os-release, type: File }
         - name: token
           projected:
             sources:

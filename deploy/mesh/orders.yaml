@@ -40,6 +40,8 @@ static_resources:
                 common_http_protocol_options:
                   # Clients reconnect, with their current certificate, long before the old one expires.
                   max_connection_duration: 300s
+                  # A request is checked only when it starts, so a quarantine ends it within this time.
+                  max_stream_duration: 300s
                   # Some frameworks would read `x_chancery_user` as `x-chancery-user`.
                   headers_with_underscores_action: REJECT_REQUEST
                 route_config:

@@ -87,9 +87,8 @@ class Services(unittest.TestCase):
         self.assertEqual(self.call("POST", "/orders/").status, 403)
         self.assertEqual(self.call("POST", "/orders/", token=self.issuer.token(scope="email orders:write")).status, 200)
 
-        connection = socket.create_connection(("127.0.0.1", self.mesh.ports["inventory"]), TIMEOUT)
-        with self.mesh.tls(self.frontend).wrap_socket(connection) as connection:
-            self.assertEqual(exchange(connection), b"", "the frontend reached the inventory")
+        self.assertEqual(self.call_inventory(self.mesh.fetch_svid("orders")), GREETING)
+        self.assertEqual(self.call_inventory(self.frontend), b"", "the frontend reached the inventory")
         self.audited("inventory", "deny", peer=shop_id("frontend"))
         self.audited("inventory", "allow", peer=shop_id("orders"))
 
@@ -130,6 +129,7 @@ class Services(unittest.TestCase):
         for svid, reason in reasons.items():
             with self.assertRaises(OSError, msg="the sidecar should end the handshake"):
                 self.call("GET", "/orders/1", to="orders", svid=svid)
+            self.assertEqual(self.call_inventory(svid), b"", reason)
             for service in ("gateway", "reports"):
                 self.assertEqual(self.call("GET", "/reports/1", to=service, svid=svid).status, 403)
                 detail = self.audited(service, "deny", reason=reason, peer_address="127.0.0.1")
@@ -169,6 +169,7 @@ class Services(unittest.TestCase):
             # The connection is in use, so only its maximum age can end it.
             wait_for("the open connection to end", lambda: exchange(connection) == b"", retry_on=())
         wait_for("new connections to be refused", lambda: not self.reaches_inventory())
+        self.audited("inventory", "deny", peer=shop_id("orders"), reason="no_permit")
         self.mesh.set_secure_boot("orders", True)
         wait_for("new connections to be allowed", self.reaches_inventory)
 
@@ -246,12 +247,16 @@ class Services(unittest.TestCase):
             self.assertEqual(self.call("GET", path).status, 200)
         self.assertTrue(self.reaches_inventory())
         self.wait_for_status(503, "GET", "/orders/1")
-        step(f"traffic continued for {time.monotonic() - stopped:.0f} s, with max_outage = {OUTAGE_MAX} s")
+        elapsed = time.monotonic() - stopped
+        step(f"traffic continued for {elapsed:.0f} s, with max_outage = {OUTAGE_MAX} s")
+        # The limit counts from the last heartbeat, which precedes the outage.
+        self.assertGreater(elapsed, OUTAGE_MAX - 10, "traffic stopped early")
         self.wait_for_status(503, "GET", "/reports/1", to="reports", svid=self.gateway)
         wait_for("TCP connections to be refused", lambda: not self.reaches_inventory())
         for node in self.cluster.nodes:
             node.start()
         self.wait_for_all_services()
+        self.audited("gateway", "deny", reason="stale_policy")
 
     def apply_policies(self):
         self.cluster.cli("policy", "apply", self.policies, "--prune", "--namespace", NAMESPACE)
@@ -272,6 +277,12 @@ class Services(unittest.TestCase):
         self.wait_for_status(200, "GET", "/orders/1")
         self.wait_for_status(200, "GET", "/reports/1")
         wait_for("the inventory", self.reaches_inventory)
+
+    def call_inventory(self, svid):
+        """Connects directly to the inventory's sidecar, and returns the first line that it sends."""
+        connection = socket.create_connection(("127.0.0.1", self.mesh.ports["inventory"]), TIMEOUT)
+        with self.mesh.tls(svid).wrap_socket(connection) as connection:
+            return exchange(connection)
 
     def connect_to_inventory(self):
         """Connects as the orders application does, through its sidecar."""

@@ -68,13 +68,14 @@ async fn check_request(enforcer: &Enforcer, info: &ConnectionInfo, headers: &Hea
     Ok(answer)
 }
 
-/// Returns a header that the proxy sets. A second value could only have come from the client.
+/// Returns a header that the proxy sets. A second value could only have come from the client. A value that is not
+/// UTF-8 becomes empty, so that a request with such a path is denied and audited as ambiguous.
 fn single_header<'a>(headers: &'a HeaderMap, name: &str) -> Result<Option<&'a str>, Status> {
-    let mut values = headers.get_all(name).iter().map(|value| std::str::from_utf8(value.as_bytes()));
+    let mut values =
+        headers.get_all(name).iter().map(|value| std::str::from_utf8(value.as_bytes()).unwrap_or_default());
     match (values.next(), values.next()) {
-        (None, _) => Ok(None),
-        (Some(Ok(value)), None) => Ok(Some(value)),
-        _ => Err(Status::invalid_argument(format!("the header `{name}` must have one value, in UTF-8"))),
+        (value, None) => Ok(value),
+        _ => Err(Status::invalid_argument(format!("the header `{name}` must have one value"))),
     }
 }
 
@@ -110,4 +111,16 @@ fn http_response(answer: Result<Answer, Status>) -> Response<Body> {
     *response.status_mut() = status;
     *response.headers_mut() = headers;
     response
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn path_that_is_not_utf8_reaches_the_decision() {
+        let mut headers = HeaderMap::new();
+        headers.insert("x-forwarded-uri", HeaderValue::from_bytes(b"/a/\xc0\xae").expect("valid value"));
+        assert_eq!(single_header(&headers, "x-forwarded-uri").ok(), Some(Some("")));
+    }
 }

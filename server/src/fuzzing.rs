@@ -90,7 +90,6 @@ pub fn request(which: u8, bytes: &[u8]) -> Option<bool> {
                 resource_name::alias(text).is_ok(),
                 resource_name::entry(text).is_ok(),
                 resource_name::group(text).is_ok(),
-                types::Member::parse(text).is_some(),
                 resource_name::agent(text).is_ok(),
                 resource_name::operator(text).is_ok(),
                 wire::audit::parse_log_name(text).is_ok(),
@@ -100,7 +99,7 @@ pub fn request(which: u8, bytes: &[u8]) -> Option<bool> {
                 names.iter().filter(|is_one| **is_one).count() <= 1,
                 "`{text}` matches more than one resource type"
             );
-            names.contains(&true)
+            types::Member::parse(text).is_some() || names.contains(&true)
         }
     })
 }

@@ -25,7 +25,7 @@ fn p28_p41_p42_each_root_has_one_jwk() {
     expect![[r#"{"keys":null,"spiffe_refresh_hint":300,"spiffe_sequence":7}"#]].assert_eq(&json.to_string());
     let key = &keys[0];
     let names: Vec<_> = key.as_object().expect("JSON object").keys().map(String::as_str).collect();
-    assert_eq!(names, ["crv", "kty", "use", "x", "x5c", "y"], "no kid and no undefined parameters (p45)");
+    assert_eq!(names, ["kty", "use", "crv", "x", "y", "x5c"], "no kid and no undefined parameters (p45)");
     assert_eq!((&key["kty"], &key["crv"], &key["use"]), (&json!("EC"), &json!("P-256"), &json!("x509-svid")));
     let decode = |text: &Value, engine: &base64::engine::GeneralPurpose| {
         base64::Engine::decode(engine, text.as_str().expect("text")).expect("base64")
@@ -42,7 +42,7 @@ fn p38_jwt_keys_have_ids_and_separate_set() {
     let bundle = TestCa::new("example.org").bundle();
     let key = to_json_value(&bundle)["keys"][1].clone();
     let names: Vec<_> = key.as_object().expect("JSON object").keys().map(String::as_str).collect();
-    assert_eq!(names, ["crv", "kid", "kty", "use", "x", "y"]);
+    assert_eq!(names, ["kty", "use", "kid", "crv", "x", "y"]);
     assert_eq!((&key["use"], key["kid"].as_str()), (&json!("jwt-svid"), Some(bundle.jwt_keys[0].key_id.as_str())));
     let jwt_set: Value = serde_json::from_str(&bundle.jwt_jwks_json()).expect("JSON");
     assert_eq!(jwt_set, json!({"keys": [key]}), "a plain JWK set with only the JWT keys");

@@ -34,7 +34,7 @@ pub(crate) fn verify_login(
 }
 
 /// Returns the audit event and the cause for a JWT that did not authenticate `action`, if a trusted issuer signed it.
-/// The event has no principal, because a shared issuer signs tokens for strangers too.
+/// The event has no principal, because a shared issuer also signs tokens for other organizations.
 pub(super) fn describe_rejected(state: &State, action: Action, token: &str) -> Option<(Event, &'static str)> {
     let (name, row) = state.issuer_by_url(&unverified_issuer(token)?)?;
     let issuer = &row.issuer;

@@ -105,7 +105,7 @@ def curl(path, token=None, body=None, method=None, media_type="application/json"
 
 
 def encrypt(token, key="cards"):
-    """The HTTP status of an Encrypt call. A denial is 404 if the caller has no role in the namespace."""
+    """The HTTP status of an Encrypt call. A denial is 404 if the caller has no role on the key."""
     return curl(f"/v1/namespaces/default/keys/{key}:encrypt", token, {"plaintext": "aGk="})[0]
 
 
@@ -271,7 +271,10 @@ class BearerTokens(SsoTest):
         self.assertEqual(encrypt(token), 404)
         self.assert_audited(principal, "Encrypt", "deny")
         grant(principal, "key-user", "--namespace", "default", "--key", "cards")
-        self.assertEqual((encrypt(token), encrypt(token, "retired")), (200, 403))
+        cluster.cli("key", "create", "releases")
+        self.assertEqual((encrypt(token), encrypt(token, "releases")), (200, 404))
+        grant(principal, "key-user", "--namespace", "default", "--key", "releases")
+        self.assertEqual(encrypt(token, "releases"), 200)
         env = {"CHANCERY_TOKEN": token, "CHANCERY_ADDR": follower().address, "CHANCERY_CLUSTER_KEY": cluster_key}
         caller = json.loads(run(tools.chancery(), "whoami", "-o", "json", env=env))
         self.assertEqual((caller["principal"], caller["credential"]), (principal, "jwt"))

@@ -22,7 +22,7 @@ fn p28_p41_p42_each_root_has_one_jwk() {
     let test_ca = TestCa::new("example.org");
     let mut json = to_json_value(&test_ca.bundle());
     let keys = json["keys"].take();
-    expect![[r#"{"keys":null,"spiffe_refresh_hint":300,"spiffe_sequence":7}"#]].assert_eq(&json.to_string());
+    expect![[r#"{"keys":null,"spiffe_sequence":7,"spiffe_refresh_hint":300}"#]].assert_eq(&json.to_string());
     let key = &keys[0];
     let names: Vec<_> = key.as_object().expect("JSON object").keys().map(String::as_str).collect();
     assert_eq!(names, ["kty", "use", "crv", "x", "y", "x5c"], "no kid and no undefined parameters (p45)");

@@ -31,6 +31,7 @@ fn every_mutation_has_a_cli_command() {
         AgentService.Attest
         AgentService.RedeemToken
         ClusterService.RedeemNodeToken
+        MeshService.ReportPosture
         ScimService.DeleteScimGroup
         ScimService.DeleteUser
         ScimService.PutScimGroup

@@ -17,6 +17,7 @@ fn mutations_support_request_id_and_dry_run() {
         AgentService.Attest validate_only
         AgentService.RedeemToken validate_only
         AgentService.AckBundle validate_only
+        MeshService.ReportPosture validate_only
         ClusterService.Init request_id validate_only
         ClusterService.RedeemNodeToken validate_only
         ClusterService.TransferLeader request_id
@@ -33,8 +34,9 @@ fn mutations_support_request_id_and_dry_run() {
 #[test]
 fn unbounded_lists_support_paging_and_filters() {
     expect![[r#"
-        AuditService.ListRecords page_token filter next_page_token
+        PolicyService.ListPolicies page_size page_token filter next_page_token
         AuthorityService.ListAuthorities page_size page_token filter next_page_token
+        AuditService.ListRecords page_token filter next_page_token
     "#]]
     .assert_eq(&conventions::missing_list_fields().unwrap());
 }
@@ -43,6 +45,7 @@ fn unbounded_lists_support_paging_and_filters() {
 #[test]
 fn mutations_accept_resource_etags() {
     expect![[r#"
+        GroupService.CreateGroup etag
         AgentService.Attest etag
         AgentService.RedeemToken etag
         OperatorService.EnrollOperator etag

@@ -159,6 +159,9 @@ async fn svids_name_the_agent_whose_posture_is_listed() {
 async fn node_without_lease_sends_no_heartbeats_but_shows_its_status() {
     let mut nodes = Cluster::form(2).await;
     let client = nodes.client().await;
+    let lease_duration = Some(prost_types::Duration { seconds: 5, nanos: 0 });
+    let request = proto::cluster::v1::SetLeaseRequest { lease_duration, ..Default::default() };
+    client.cluster().set_lease(request).await.expect("sets the lease");
     let agent = enroll_agent(&nodes, &client, "edge", &[]).await;
     create_entry(&client, "api", ca::MeshMode::Monitor).await;
     nodes.wait_caught_up(0).await;

@@ -156,12 +156,10 @@ async fn svids_name_the_agent_whose_posture_is_listed() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[ignore = "slow: run by `make test-slow`"]
 async fn node_without_lease_sends_no_heartbeats_but_shows_its_status() {
     let mut nodes = Cluster::form(2).await;
     let client = nodes.client().await;
-    let lease_duration = Some(prost_types::Duration { seconds: 5, nanos: 0 });
-    let request = proto::cluster::v1::SetLeaseRequest { lease_duration, ..Default::default() };
-    client.cluster().set_lease(request).await.expect("sets the lease");
     let agent = enroll_agent(&nodes, &client, "edge", &[]).await;
     create_entry(&client, "api", ca::MeshMode::Monitor).await;
     nodes.wait_caught_up(0).await;
@@ -176,7 +174,9 @@ async fn node_without_lease_sends_no_heartbeats_but_shows_its_status() {
             message.expect("no error").expect("the stream stays open");
         }
     };
-    timeout(WAIT_TIMEOUT, until_silent).await.expect("the heartbeats stop");
+    timeout(types::limits::NODE_LEASE_DEFAULT.to_std() + WAIT_TIMEOUT, until_silent)
+        .await
+        .expect("the heartbeats stop");
     assert!(agent_status(&client).await.connected);
     nodes.stop_all().await;
 }

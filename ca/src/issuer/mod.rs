@@ -341,11 +341,16 @@ impl TrustedIssuer {
         }
         let user = single(&claims, &self.username_claim).and_then(|username| UserId::new(name.clone(), username));
         let user = user.ok_or_else(|| format!("the `{}` claim is missing or not a valid name", self.username_claim))?;
+        // A time in the future would be later than every session revocation.
+        let authenticated_at = parse_numeric_date(token.claims.get("auth_time").or_else(|| token.claims.get("iat")));
+        if authenticated_at.is_some_and(|at| now.after(JWT_LEEWAY) < at) {
+            return Err("the token's `auth_time` or `iat` is in the future".into());
+        }
         let subject_ids = [single(&claims, "sub"), single(&claims, "email").filter(|_| !is_email_unverified)];
         let authentication = Authentication {
             kind: CredentialKind::Jwt,
             mfa: self.has_mfa(&claims),
-            authenticated_at: parse_numeric_date(token.claims.get("auth_time").or_else(|| token.claims.get("iat"))),
+            authenticated_at,
             external_groups: self.groups(&claims)?,
             subject_ids: subject_ids.into_iter().flatten().map(str::to_owned).collect(),
             session_id: single(&claims, "sid").map(str::to_owned),

@@ -171,7 +171,8 @@ async fn only_valid_jwts_for_this_cluster_are_accepted() {
         for (case, token) in [
             ("forged", forger.token("alice", audience)),
             ("signed by another issuer", partner.sign("JWT", &corp.claims("alice", audience))),
-            ("expired", changed("exp", json!(now().as_unix_seconds() - 60))),
+            ("expired", changed("exp", json!(now().as_unix_seconds() - 3_600))),
+            ("future login", changed("auth_time", json!(now().as_unix_seconds() + 3_600))),
             ("wrong audience", changed("aud", json!("urn:chancery:other"))),
             ("required claim", changed("org", json!("other"))),
             ("unsigned", format!("{header}.{claims}.")),

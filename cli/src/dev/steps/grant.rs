@@ -44,7 +44,7 @@ pub(crate) async fn run(cluster: &mut DevCluster) -> Result<StepOutcome, StepErr
         [WorkloadEvent::Identity { .. }, WorkloadEvent::Allowed, WorkloadEvent::Denied { reason }] => {
             // The rest of the message is advice.
             let reason = reason.split(';').next().unwrap_or_default().trim_start_matches("permission denied: ");
-            Ok(StepOutcome::Passed(format!("{backend} decrypts with orders; {OTHER_KEY_ID} denied: {reason}")))
+            Ok(StepOutcome::Passed(format!("{backend} decrypts with orders; {OTHER_KEY_ID} denied:\n{reason}")))
         }
         events => Err(StepError::new(format!("expected one allowed and one denied decryption, got {events:?}"))),
     }

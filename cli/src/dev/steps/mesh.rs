@@ -63,7 +63,7 @@ forbid (principal == Workload::"{back_id}", action in Action::"mesh", resource =
     })
     .await?;
     let policy = policy.strip_prefix(PARENT).unwrap_or(&policy).trim_start_matches('/');
-    Ok(StepOutcome::Passed(format!("{frontend} → {backend} allowed; {backend} → {frontend} denied by {policy}")))
+    Ok(StepOutcome::Passed(format!("{frontend} → {backend} allowed; {backend} → {frontend} denied by\n{policy}")))
 }
 
 /// Connects two workloads over mutual TLS, and returns what the agent told the server about its caller.

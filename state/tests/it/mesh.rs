@@ -44,7 +44,7 @@ fn apply_policy(cluster: &mut Cluster, namespace: Option<NamespaceName>, text: &
 }
 
 #[test]
-fn only_a_changed_posture_is_audited_and_invalidates_decisions() {
+fn only_a_changed_posture_is_audited() {
     let mut cluster = Cluster::initialized();
     enroll(&mut cluster, 0x51);
     report(&mut cluster, "debian").reply.expect("stored");
@@ -53,11 +53,10 @@ fn only_a_changed_posture_is_audited_and_invalidates_decisions() {
     let refreshed = cluster.propose(state::Proposal { at: later, ..proposal(Principal::Agent(edge()), refresh) });
     assert!(refreshed.reply.is_ok() && refreshed.record.is_none());
     assert_eq!(cluster.state.posture(&edge()).map(|report| report.reported_at), Some(later));
-    assert_eq!(cluster.state.global_revision(), before);
 
     let leaf = String::from_utf8(report(&mut cluster, "ubuntu").record.expect("audited").bytes).expect("JSON");
     assert!(["old_os", "debian", "new_os", "ubuntu"].into_iter().all(|text| leaf.contains(text)), "{leaf}");
-    assert!(cluster.state.global_revision() > before);
+    assert_eq!(cluster.state.global_revision(), before, "an agent cannot make other changes conflict");
     assert_eq!(
         report(&mut cluster, &"x".repeat(65)).reply.map_err(|refusal| refusal.reason),
         Err(Reason::InvalidArgument)

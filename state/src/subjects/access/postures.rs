@@ -27,7 +27,7 @@ pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &PostureCommand) -> Han
         (PostureCommand::Change { posture, .. }, old) => {
             posture.check()?;
             ctx.audit_changes(&old.as_ref().map(values).unwrap_or_default(), &values(posture));
-            ctx.bump_global_revision();
+            // The global revision stays, or any agent could make every pending change in the cluster start over.
             posture.clone()
         }
         (PostureCommand::Refresh { .. }, Some(old)) => old,

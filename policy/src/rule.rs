@@ -107,6 +107,11 @@ impl Constraint {
                 .is_none_or(|uid| *uid == party.uid || (!self.is_exact && party.parents.contains(uid)))
     }
 
+    /// Returns whether every entity satisfies the constraint.
+    pub(crate) const fn is_any(&self) -> bool {
+        self.kind.is_none() && self.entity.is_none()
+    }
+
     /// Returns whether some entity of this type can satisfy the constraint.
     pub(crate) fn admits(&self, kind: Kind) -> bool {
         self.kind.is_none_or(|required| required == kind)

@@ -80,6 +80,14 @@ impl Check<'_> {
                            `deliverer` role instead";
             warnings.push(Problem::new(start, message));
         }
+        let is_unscoped = self.rule.principal.is_any()
+            && self.rule.resource.is_any()
+            && self.rule.actions.len() == self.model.actions.len();
+        if self.rule.is_forbid && is_unscoped && !self.rule.is_conditional {
+            let message = "this statement forbids every action to every principal: unless you intend that, narrow its \
+                           scope or add a condition";
+            warnings.push(Problem::new(start, message));
+        }
         Ok(warnings)
     }
 

@@ -96,6 +96,21 @@ fn permit_for_agents_gets_a_warning() {
 }
 
 #[test]
+fn forbidding_everything_gets_a_warning() {
+    for (text, expected) in [
+        ("forbid (principal, action, resource);", true),
+        ("forbid (principal, action, resource) unless { principal is User };", false),
+        ("forbid (principal is User, action, resource);", false),
+        (r#"forbid (principal, action == Action::"Sign", resource);"#, false),
+        (r#"forbid (principal, action, resource in Namespace::"pay");"#, false),
+        ("permit (principal, action, resource);", false),
+    ] {
+        let warnings = validate(None, &[document("p", text)]).expect(text);
+        assert_eq!(warnings.iter().any(|warning| warning.message.contains("every action")), expected, "{text}");
+    }
+}
+
+#[test]
 fn statements_have_ids_lines_and_annotations() {
     let text =
         "// Comment;\npermit (principal, action, resource);\n\n@id(\"no\")\nforbid (principal, action, resource);";

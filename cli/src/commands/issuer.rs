@@ -9,7 +9,6 @@ use chancery_client::proto::access::v1::{
 use chancery_client::{Client, Error};
 use clap::{Args, Subcommand};
 use serde::Serialize;
-use serde_json::json;
 use types::{IssuerName, Millis, Reason, SpkiHash};
 
 use super::token::print_created;
@@ -306,9 +305,10 @@ pub(crate) async fn run(command: IssuerCommand, context: &Context) -> Result<(),
         }
         IssuerCommand::Describe(target) => context.print(&describe(&client, &target.name).await?),
         IssuerCommand::Delete(NameArgs { name }) => {
-            let request = DeleteIssuerRequest { name: name.clone(), validate_only, ..DeleteIssuerRequest::default() };
+            let view = IssuerView::from(get(&client, &name).await?);
+            let request = DeleteIssuerRequest { name, validate_only, ..DeleteIssuerRequest::default() };
             issuers.delete(request).await.map_err(with_hint)?;
-            context.print_as(&json!({ "name": name }), &format!("deleted {name}"))
+            context.print_as(&view, &format!("deleted {}", view.name))
         }
         IssuerCommand::CreateScimToken { target, ttl } => {
             let (issuer, ttl) = (target.name, ttl.map(to_wire_duration));

@@ -66,7 +66,11 @@ messages! {
     ca: GetApiTlsRequest PrepareApiRootRequest ActivateApiRootRequest SetApiNamesRequest;
     member: SignNodeSvidRequest RefreshIssuerKeysRequest;
     access: ApplyPoliciesRequest ListPoliciesRequest CreateGroupRequest UpdateGroupRequest DeleteGroupRequest GetGroupRequest
-        ListGroupsRequest EvaluatePoliciesRequest;
+        ListGroupsRequest EvaluatePoliciesRequest SetIssuerRequest DeleteIssuerRequest ListIssuersRequest CreateScimTokenRequest
+        GetLoginOptionsRequest LoginRequest LogoutRequest CreateAccessTokenRequest ListAccessTokensRequest RevokeAccessTokensRequest
+        PutUserRequest DeleteUserRequest ListUsersRequest PutScimGroupRequest DeleteScimGroupRequest ListScimGroupsRequest
+        ReceiveSecurityEventRequest SetRiskRequest ListSignalsRequest
+        ReportPostureRequest WatchMeshRequest WatchMeshResponse ReportTrafficRequest GetPolicyStatusRequest;
 }
 
 fn again<M: Message + Default + PartialEq + std::fmt::Debug>(bytes: &[u8]) {

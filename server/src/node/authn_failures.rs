@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn jwts_of_strangers_do_not_hide_a_revoked_credential() {
+    fn unauthenticated_jwts_do_not_hide_a_revoked_credential() {
         let counter = AuthnFailureCounter::default();
         for credential in 0..SOURCES_MAX {
             counter.count_identified(Event { principal: Principal::Unauthenticated, ..revoked(credential) });

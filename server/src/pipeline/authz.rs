@@ -37,9 +37,11 @@ pub(super) fn authorize_request(
     unsealed: &UnsealedNode,
     state: &StateView,
     caller: &mut Caller,
+    action: Action,
     accesses: Vec<Access>,
 ) -> Result<(), Refusal> {
-    let (result, detail) = check_all(unsealed, state, caller, &accesses);
+    // The record of a batch of entries has the namespace as its resource, so it does not imply the first access.
+    let (result, detail) = check_all(unsealed, state, caller, &accesses, action == Action::BatchWriteEntries);
     caller.authorization = Authorization { accesses: result.is_ok().then(|| Arc::new(accesses)), detail };
     result
 }
@@ -55,7 +57,7 @@ pub(crate) fn authorize(
     action: Action,
     target: &Target,
 ) -> Result<(), Refusal> {
-    check_all(unsealed, state, caller, &[Access::new(action, target)]).0
+    check_all(unsealed, state, caller, &[Access::new(action, target)], false).0
 }
 
 /// Authenticates the caller and authorizes its request again. A stream calls this before each message, and other
@@ -66,7 +68,7 @@ pub(crate) fn authorize(
 /// [`authorize_request`].
 pub(crate) fn reauthorize(unsealed: &UnsealedNode, state: &StateView, caller: &Caller) -> Result<(), Refusal> {
     let accesses = caller.authorization.accesses.as_deref().map_or(&[][..], Vec::as_slice);
-    check_all(unsealed, state, &caller.reauthenticate(state)?, accesses).0
+    check_all(unsealed, state, &caller.reauthenticate(state)?, accesses, false).0
 }
 
 /// Builds the policy request for a hypothetical call. `context` supplies the time, address, encryption context and
@@ -121,12 +123,14 @@ fn is_break_glass(state: &State, request: &Request) -> bool {
         && state.bindings_of(&request.principal).any(|binding| binding.role == Role::Admin)
 }
 
-/// Decides `accesses` in order. Returns the audit details of the denied one, or else of the first.
+/// Decides `accesses` in order. Returns the audit details of the denied one, or else of the first. They name a denied
+/// access if it differs from the first, or if `names_first` is set.
 fn check_all(
     unsealed: &UnsealedNode,
     state: &StateView,
     caller: &Caller,
     accesses: &[Access],
+    names_first: bool,
 ) -> (Result<(), Refusal>, Detail) {
     let Some(first) = accesses.first() else {
         return (Err(Refusal::new(Reason::Internal, "the request was not authorized")), Detail::new());
@@ -163,7 +167,7 @@ fn check_all(
         let decision = if may_reach_target { decide(&authorizer, state, &request) } else { Decision::NoPermit };
         if !decision.is_allowed() {
             let mut detail = audit_detail(&request, &decision);
-            if access.action != first.action || access.target != first.target {
+            if names_first || access.action != first.action || access.target != first.target {
                 detail = detail
                     .text("denied_action", access.action.name())
                     .text("denied_resource", &access.target.to_string());

@@ -378,7 +378,7 @@ fn authorize_mutation<M: Mutation>(
     target: &Target,
 ) -> Result<(), Refusal> {
     let accesses = message.accesses(state, caller, target);
-    authorize_request(unsealed, state, caller, accesses)
+    authorize_request(unsealed, state, caller, M::ACTION, accesses)
 }
 
 /// The reason why a mutation was not executed on this node.

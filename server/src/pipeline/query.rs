@@ -221,7 +221,7 @@ fn authorize_query<Q: Query>(
     query: &Q,
     target: &Result<Target, Refusal>,
 ) -> Result<(), Refusal> {
-    authorize_request(unsealed, state, caller, query.accesses(state, target.as_ref().map_err(Clone::clone)?))
+    authorize_request(unsealed, state, caller, Q::ACTION, query.accesses(state, target.as_ref().map_err(Clone::clone)?))
 }
 
 /// Executes a query, checking the lease if required.

@@ -4,10 +4,10 @@
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
-use types::{Reason, Refusal};
+use types::{Millis, Reason, Refusal};
 
-use crate::support::json_client::{JsonClient, Responses, entry_request};
-use crate::support::{Cluster, wait_until};
+use crate::support::json_client::{JsonClient, Responses, entry_request, text};
+use crate::support::{Cluster, now, wait_until};
 
 const NAMESPACE: &str = "namespaces/default";
 const CARDS: &str = "namespaces/default/keys/cards";
@@ -192,9 +192,19 @@ async fn policies_require_algorithms_rotation_periods_and_ttls() {
     admin.enroll_agent("edge", &[NAMESPACE]).await;
     // A batch without a valid change is authorized too, and then rejected for its content.
     let outside = json!({"parent": NAMESPACE, "deletes": [{"name": "namespaces/other/entries/api"}]});
-    let nobody = admin.enroll_operator("nobody").await;
+    let outsider = admin.enroll_operator("outsider").await;
     assert_eq!(refusal(&admin, "EntryService.BatchWriteEntries", &outside).await.reason, Reason::InvalidArgument);
-    assert_eq!(refusal(&nobody, "EntryService.BatchWriteEntries", &outside).await.reason, Reason::PermissionDenied);
+    assert_eq!(refusal(&outsider, "EntryService.BatchWriteEntries", &outside).await.reason, Reason::PermissionDenied);
+    // The audit record names the denied entry, even if it is the first.
+    let denied = "namespaces/default/entries/denied";
+    refusal(&outsider, "EntryService.BatchWriteEntries", &json!({"parent": NAMESPACE, "deletes": [{"name": denied}]}))
+        .await;
+    let search = json!({"principal": "operators/outsider", "outcome": "deny"});
+    wait_until("a record that names the denied entry", WAIT_TIMEOUT, || async {
+        let response = admin.must("AuditService.Search", &search).await;
+        response["records"].as_array().into_iter().flatten().any(|record| record["detail"]["denied_resource"] == denied)
+    })
+    .await;
 
     let policy = r#"
         @id("algorithm") forbid (principal, action in [Action::"CreateKey", Action::"ImportKey"], resource)
@@ -344,8 +354,8 @@ async fn batch_cannot_multiply_the_work_of_a_namespace_policy() {
     let rpc = "CryptoService.BatchEncrypt";
     admin.must(rpc, &batch(3)).await;
     assert_eq!(refusal(&admin, rpc, &batch(100)).await.reason, Reason::LimitExceeded);
-    let nobody = admin.enroll_operator("nobody").await;
-    assert_eq!(refusal(&nobody, rpc, &batch(100)).await.reason, Reason::NotFound);
+    let outsider = admin.enroll_operator("outsider").await;
+    assert_eq!(refusal(&outsider, rpc, &batch(100)).await.reason, Reason::NotFound);
     cluster.stop_all().await;
 }
 
@@ -399,5 +409,24 @@ async fn required_posture_must_be_reported_by_the_delivering_agent() {
 
     apply(&admin, NAMESPACE, &require("secure_boot")).await;
     assert_forbidden(&workload, "CryptoService.Encrypt", &encrypt, "posture").await;
+    cluster.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn token_does_not_outlive_its_x509_svid() {
+    let cluster = Cluster::form(1).await;
+    let admin = JsonClient::admin(&cluster);
+    let agent = admin.enroll_agent("edge", &[NAMESPACE]).await;
+    let workload = agent.with_x509_svid(&admin.create_entry("api").await).await;
+    // The SVID is valid for one hour. RFC 3339 times in UTC sort as text.
+    let created = workload.must("TokenService.CreateAccessToken", &json!({"ttl": "43200s"})).await;
+    let limit = now().after(Millis::from_secs(3_660)).to_rfc3339();
+    assert!(text(&created["expireTime"]) < limit.as_str(), "expires at {}", created["expireTime"]);
+
+    let holder = admin.with_bearer(text(&created["token"]));
+    holder.must("ClusterService.WhoAmI", &json!({})).await;
+    let revoke = json!({"parent": NAMESPACE, "spiffeId": created["principal"]});
+    admin.must("IdentityService.RevokeSvids", &revoke).await;
+    assert_eq!(refusal(&holder, "ClusterService.WhoAmI", &json!({})).await.reason, Reason::CredentialRejected);
     cluster.stop_all().await;
 }

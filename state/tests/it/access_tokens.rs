@@ -2,13 +2,19 @@
 #![expect(clippy::expect_used, reason = "tests should panic if setup fails")]
 
 use ca::issuer::{LoginSettings, TrustedIssuer};
-use state::{AccessTokenCommand, Command, IssuerCommand, OperatorCommand, Proposal, Reply, TokenGrant, TokenOrigin};
+use state::{
+    AccessTokenCommand, AuthorityCommand, AuthorityStep, Command, IssuerCommand, NamespaceCommand, OperatorCommand,
+    Proposal, Reply, RevocationAction, TokenGrant, TokenOrigin,
+};
 use types::limits::{ACCESS_TOKEN_RETENTION, LOGINS_PER_USER_MAX};
 use types::{
-    Authentication, CredentialKind, IssuerName, Millis, OperatorName, Principal, Reason, SpkiHash, Time, TokenId,
+    Authentication, CredentialKind, IssuerName, Millis, NamespaceName, NodeId, OperatorName, Principal, Reason,
+    SpkiHash, Time, TokenId,
 };
 
 use crate::common::{Cluster, INIT_TIME, proposal};
+use crate::time::publish_authority;
+use crate::trust::{revocation_command, svid_serial};
 
 const KEYS: &str = r#"{"keys":[{"kty":"OKP","crv":"Ed25519","x":"11qYAYKxCrfVS_7TyWQHOg7hcvPapiMlrwIaaPcHURo"}]}"#;
 const ALICE: &str = "users/corp/alice";
@@ -122,4 +128,33 @@ fn operator_token_depends_on_its_key() {
     cluster.execute(OperatorCommand::Revoke { name: name() }).expect("revokes");
     cluster.execute(OperatorCommand::Enroll { name: name(), spki: SpkiHash([9; 32]), expires }).expect("enrolls");
     assert_eq!(rejection(&cluster, 1, INIT_TIME), Some("revoked"));
+}
+
+#[test]
+fn workload_token_ends_with_its_svid() {
+    const API: &str = "spiffe://example.org/ns/default/api";
+    let mut base = Cluster::initialized();
+    publish_authority(&mut base, 1, INIT_TIME).expect("publishes");
+    let authority = base.state.authorities().next().expect("exists").key;
+    // A taint leaves an authority in the bundle only if it has been active.
+    let activate = Command::Authority(AuthorityCommand::Advance { authority, step: AuthorityStep::Activate });
+    base.propose(proposal(Principal::Node(NodeId(1)), activate)).reply.expect("activates");
+    let origin = TokenOrigin::Svid { serial: Some(svid_serial(&base, 1)), authority };
+    assert_eq!(create(&mut base, API, 1, origin.clone()), Ok(()));
+
+    let (name, waiting_period) = (NamespaceName::default_namespace(), Some(Millis::from_days(30)));
+    let close = Command::Namespace(NamespaceCommand::Destroy { name, waiting_period, urgent: false, force: false });
+    for (command, expected) in [
+        (revocation_command("spiffe://example.org/ns/default/web", RevocationAction::Revoke), None),
+        (revocation_command(API, RevocationAction::Revoke), Some("revoked")),
+        (revocation_command(API, RevocationAction::Quarantine), Some("revoked")),
+        (Command::Authority(AuthorityCommand::Taint { authority, force: false }), Some("revoked")),
+        (Command::Authority(AuthorityCommand::Taint { authority, force: true }), Some("revoked")),
+        (close, Some("namespace_closed")),
+    ] {
+        let mut cluster = Cluster { state: base.state.clone(), index: base.index };
+        cluster.execute(command.clone()).expect("applies");
+        assert_eq!(rejection(&cluster, 1, INIT_TIME), expected, "{command:?}");
+        assert_eq!(create(&mut cluster, API, 2, origin.clone()).is_ok(), expected.is_none(), "{command:?}");
+    }
 }

@@ -4,17 +4,21 @@
 use std::collections::BTreeSet;
 
 use ca::RevocationTarget;
+use ca::issuer::TrustedIssuer;
 use ca::mesh::{MeshChange, MeshGroup};
 use state::{
-    AgentCommand, Command, GroupCommand, JoinKind, JoinTokenCommand, MeshFeed, Outcome, PolicyCommand, PostureCommand,
-    RevocationAction, RevocationCommand,
+    AgentCommand, Command, GroupCommand, IssuerCommand, JoinKind, JoinTokenCommand, MeshFeed, Outcome, PolicyCommand,
+    PostureCommand, RevocationAction, RevocationCommand, ScimCommand, ScimGroupChange, SignalCommand,
 };
 use types::{
-    AgentName, GroupName, Member, Millis, NamespaceName, PolicyName, Posture, Principal, Reason, SpkiHash, Time,
-    TokenId,
+    AgentName, GroupName, Member, Millis, NamespaceName, PolicyName, Posture, Principal, Reason, RiskLevel, SpkiHash,
+    Time, TokenId, UserId,
 };
 
 use crate::common::{Cluster, INIT_TIME, proposal};
+use crate::journal::{build_journal, open_next_generation, reconcile};
+use crate::signals::{cluster_with_issuer, corp, send};
+use crate::{roles, scim};
 
 fn edge() -> AgentName {
     AgentName::parse("edge").expect("valid name")
@@ -125,4 +129,79 @@ fn feed_has_only_what_an_agent_needs_and_what_changed() {
     cluster.execute(Command::Agent(AgentCommand::Revoke { name: edge(), ban: true })).expect("banned");
     let banned_at = cluster.state.sequence_at(types::Revision(cluster.index));
     assert_eq!(next(&cluster), [MeshChange::BannedAgents(vec![([0x51; 4], banned_at)])]);
+}
+
+#[test]
+fn restore_drops_posture() {
+    let mut cluster = Cluster::initialized();
+    enroll(&mut cluster, 0x51);
+    report(&mut cluster, "debian").reply.expect("stored");
+    let backup = &cluster.state;
+    assert!(backup.posture(&edge()).is_some());
+    let restored = open_next_generation(reconcile(backup, build_journal(backup, backup.index())), 0x77);
+    assert!(restored.state.agent(&edge()).is_some_and(|row| row.revoked.is_none()));
+    assert_eq!(restored.state.posture(&edge()), None);
+}
+
+#[test]
+fn feed_follows_the_members_of_provisioned_groups() {
+    let (mut cluster, mut feed) = (cluster_with_issuer(), MeshFeed::default());
+    let namespaces = BTreeSet::from([NamespaceName::default_namespace()]);
+    let mut next_members = |cluster: &Cluster| {
+        feed.advance(&cluster.state, &namespaces).iter().find_map(|change| {
+            let MeshChange::Group(_, group) = change else { return None };
+            Some(group.provisioned.iter().map(UserId::name).collect::<Vec<_>>().join(" "))
+        })
+    };
+    for (id, name) in [("1", "Alice"), ("2", "bob"), ("3", "carol"), ("4", "dave")] {
+        scim::create(&mut cluster, id, name, "").expect("created");
+    }
+    send(&mut cluster, 0, scim::create_group(["1", "2", "3"].map(str::to_owned).into())).expect("created");
+    assert_eq!(next_members(&cluster), None, "no group maps the provisioned group");
+    cluster.execute(roles::create_group("sre", &["issuers/corp/groups/Engineering"])).expect("created");
+    assert_eq!(next_members(&cluster).as_deref(), Some("alice bob carol"));
+
+    let rename_group = |name: &str| {
+        let change = ScimGroupChange { display_name: Some(name.to_owned()), ..ScimGroupChange::default() };
+        ScimCommand::UpdateGroup { issuer: corp(), id: "g".into(), change }
+    };
+    for (command, expected) in [
+        (scim::update("4", None, Some(false)), None),
+        (scim::update("1", None, Some(false)), Some("bob carol")),
+        (scim::update("1", None, Some(true)), Some("alice bob carol")),
+        (scim::update("1", Some("alicia"), None), Some("alicia bob carol")),
+        (scim::remove_member("2"), Some("alicia carol")),
+        (scim::delete("3"), Some("alicia")),
+        (rename_group("Sales"), Some("")),
+        (rename_group("Engineering"), Some("alicia")),
+        (ScimCommand::DeleteGroup { issuer: corp(), id: "g".into() }, Some("")),
+    ] {
+        send(&mut cluster, 0, command.clone()).expect("accepted");
+        assert_eq!(next_members(&cluster).as_deref(), expected, "{command:?}");
+    }
+}
+
+#[test]
+fn feed_adds_and_removes_issuers_and_signals() {
+    let (mut cluster, mut feed) = (cluster_with_issuer(), MeshFeed::default());
+    let namespaces = BTreeSet::from([NamespaceName::default_namespace()]);
+    let mut next = |cluster: &Cluster| feed.advance(&cluster.state, &namespaces);
+    assert!(!next(&cluster).iter().any(|change| matches!(change, MeshChange::Issuer(..))), "it has no mesh audience");
+
+    let plain = cluster.state.issuer(&corp()).expect("exists").issuer.clone();
+    let for_mesh = TrustedIssuer { mesh_audiences: vec!["shop".to_owned()], ..plain.clone() };
+    for (issuer, is_sent) in [(&for_mesh, true), (&plain, false), (&for_mesh, true)] {
+        let issuer = Box::new(issuer.clone());
+        cluster.execute(IssuerCommand::Set { name: corp(), issuer: issuer.clone() }).expect("set");
+        assert_eq!(next(&cluster), [MeshChange::Issuer(corp(), is_sent.then_some(issuer))]);
+    }
+
+    let alice = Principal::parse("users/corp/alice").expect("valid principal");
+    cluster.execute(SignalCommand::SetRisk { principal: alice.clone(), risk: RiskLevel::High }).expect("set");
+    assert!(matches!(
+        next(&cluster).as_slice(),
+        [MeshChange::Signals(key, Some(row))] if *key == alice && row.risk == RiskLevel::High
+    ));
+    cluster.execute(IssuerCommand::Delete { name: corp() }).expect("deleted");
+    assert_eq!(next(&cluster), [MeshChange::Issuer(corp(), None), MeshChange::Signals(alice, None)]);
 }

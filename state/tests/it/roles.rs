@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use ca::issuer::TrustedIssuer;
 use state::{Command, GroupCommand, IssuerCommand, OperatorCommand, Reply, RoleCommand};
-use types::limits::{BINDING_TTL_MAX, GROUP_MEMBERS_MAX};
+use types::limits::{BINDING_TTL_MAX, BINDINGS_PER_NAMESPACE_MAX, GROUP_MEMBERS_MAX};
 use types::{
     Binding, GroupName, IssuerName, Member, Millis, NamespaceName, NodeId, OperatorName, Principal, Reason, Refusal,
     Role, Scope, SpkiHash, Time,
@@ -196,7 +196,7 @@ fn invalid_group_changes_are_refused() {
         (create_group("sre", &[]), Reason::AlreadyExists),
         (GroupCommand::Create { name: group("nested"), members, description: String::new() }, Reason::InvalidArgument),
         (update_group("other", &[WORKLOAD], &[]), Reason::NotFound),
-        (update_group("sre", &["operators/nobody"], &[]), Reason::NotFound),
+        (update_group("sre", &["operators/unknown"], &[]), Reason::NotFound),
         (update_group("sre", &["issuers/corp/groups/SRE"], &[]), Reason::NotFound),
         (update_group("sre", &["attestors/fleet"], &[]), Reason::NotFound),
         (update_group("sre", &["spiffe://other.org/ns/default/api"], &[]), Reason::InvalidArgument),
@@ -207,4 +207,18 @@ fn invalid_group_changes_are_refused() {
         assert_eq!(reason(cluster.execute(command.clone())), Some(expected), "{command:?}");
     }
     assert_eq!(cluster.state.group(&group("sre")).map(|row| row.members.len()), Some(1));
+}
+
+#[test]
+fn one_namespace_cannot_use_up_the_bindings() {
+    let mut cluster = Cluster::initialized();
+    let numbered = |number: u64| binding(&format!("{WORKLOAD}{number} key-user namespaces/default"));
+    for number in 0..BINDINGS_PER_NAMESPACE_MAX {
+        cluster.execute(RoleCommand::Grant(numbered(number))).expect("granted");
+    }
+    let one_more = || RoleCommand::Grant(numbered(BINDINGS_PER_NAMESPACE_MAX));
+    assert_eq!(reason(cluster.execute(one_more())), Some(Reason::LimitExceeded));
+    cluster.execute(RoleCommand::Grant(binding("operators/root auditor cluster"))).expect("other scopes have room");
+    cluster.execute(RoleCommand::Revoke(numbered(0))).expect("revoked");
+    cluster.execute(one_more()).expect("fits again");
 }

@@ -10,27 +10,27 @@ use types::{Millis, NodeId, Principal, Reason, Refusal, UserId};
 use crate::common::{Cluster, INIT_TIME, proposal};
 use crate::signals::{at, cluster_with_issuer, corp, jump_to, rejection, send};
 
-fn create(cluster: &mut Cluster, id: &str, name: &str, external_id: &str) -> Result<(), Refusal> {
+pub(crate) fn create(cluster: &mut Cluster, id: &str, name: &str, external_id: &str) -> Result<(), Refusal> {
     let (user_name, external_id) = (Some(name.to_owned()), Some(external_id.to_owned()));
     let change = ScimUserChange { user_name, external_id, ..ScimUserChange::default() };
     send(cluster, 0, ScimCommand::CreateUser { issuer: corp(), id: id.to_owned(), change })
 }
 
-fn update(id: &str, name: Option<&str>, active: Option<bool>) -> ScimCommand {
+pub(crate) fn update(id: &str, name: Option<&str>, active: Option<bool>) -> ScimCommand {
     let change = ScimUserChange { user_name: name.map(str::to_owned), active, ..ScimUserChange::default() };
     ScimCommand::UpdateUser { issuer: corp(), id: id.to_owned(), change }
 }
 
-fn delete(id: &str) -> ScimCommand {
+pub(crate) fn delete(id: &str) -> ScimCommand {
     ScimCommand::DeleteUser { issuer: corp(), id: id.to_owned() }
 }
 
-fn create_group(add: BTreeSet<String>) -> ScimCommand {
+pub(crate) fn create_group(add: BTreeSet<String>) -> ScimCommand {
     let change = ScimGroupChange { display_name: Some("Engineering".into()), add, ..ScimGroupChange::default() };
     ScimCommand::CreateGroup { issuer: corp(), id: "g".into(), change }
 }
 
-fn remove_member(id: &str) -> ScimCommand {
+pub(crate) fn remove_member(id: &str) -> ScimCommand {
     let change = ScimGroupChange { remove: [id.to_owned()].into(), ..ScimGroupChange::default() };
     ScimCommand::UpdateGroup { issuer: corp(), id: "g".into(), change }
 }

@@ -19,7 +19,7 @@ fn refusal_reason<T>(result: Result<T, Refusal>) -> Option<Reason> {
     result.err().map(|refusal| refusal.reason)
 }
 
-fn revocation_command(subject: &str, step: RevocationAction) -> Command {
+pub(crate) fn revocation_command(subject: &str, step: RevocationAction) -> Command {
     let subject = RevocationTarget::parse(subject).expect("parse should succeed");
     Command::Revocation(RevocationCommand {
         namespace: NamespaceName::default_namespace(),
@@ -31,7 +31,7 @@ fn revocation_command(subject: &str, step: RevocationAction) -> Command {
 }
 
 /// Returns the serial number of an SVID signed now for the agent whose key is derived from `agent`.
-fn svid_serial(cluster: &Cluster, agent: u8) -> Serial {
+pub(crate) fn svid_serial(cluster: &Cluster, agent: u8) -> Serial {
     Serial::for_svid([1; 32], cluster.state.sequence_at(Revision(cluster.state.index())), &SpkiHash([agent; 32]))
 }
 

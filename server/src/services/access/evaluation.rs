@@ -80,8 +80,21 @@ fn evaluate_all(
     for given in &call.requests {
         let (request, target) = build_request(state, parent, given)?;
         let is_within_reach = authz::is_within_reach(state, &request.principal, &Access::new(request.action, &target));
+        // A namespace's admin does not see signals.
+        let is_deactivated =
+            parent.is_none() && state.signals_of(&request.principal, &Authentication::default()).is_deactivated;
         let decide = |authorizer: &Authorizer| {
-            decision(&if is_within_reach { authz::decide(authorizer, state, &request) } else { Decision::NoPermit })
+            let mut result = decision(&if is_within_reach {
+                authz::decide(authorizer, state, &request)
+            } else {
+                Decision::NoPermit
+            });
+            if is_deactivated {
+                result
+                    .reason
+                    .push_str("; the user cannot authenticate: it is deactivated, or its issuer is quarantined");
+            }
+            result
         };
         let namespace = request.resource.namespace().filter(|name| state.namespace(name).is_some());
         let current = unsealed.policies.authorizer(state, namespace.as_ref());

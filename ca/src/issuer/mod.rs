@@ -8,8 +8,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use types::id::AUDIENCE_PREFIX;
 use types::limits::{
-    ID_TOKEN_AGE_MAX, ISSUER_CA_BYTES_MAX, ISSUER_LIST_ITEMS_MAX, ISSUER_SETTING_BYTES_MAX, JWT_LEEWAY,
-    LOGIN_TTL_DEFAULT, LOGIN_TTL_MAX, LOGIN_TTL_MIN, USER_GROUPS_BYTES_MAX, USER_NAME_BYTES_MAX,
+    ID_TOKEN_AGE_MAX, ISSUER_CA_BYTES_MAX, ISSUER_CLOCK_SKEW_MAX, ISSUER_LIST_ITEMS_MAX, ISSUER_SETTING_BYTES_MAX,
+    JWT_LEEWAY, LOGIN_TTL_DEFAULT, LOGIN_TTL_MAX, LOGIN_TTL_MIN, USER_GROUPS_BYTES_MAX, USER_NAME_BYTES_MAX,
 };
 use types::{Authentication, CredentialKind, IssuerName, Millis, Reason, Refusal, Time, UserId};
 
@@ -343,7 +343,7 @@ impl TrustedIssuer {
         let user = user.ok_or_else(|| format!("the `{}` claim is missing or not a valid name", self.username_claim))?;
         // A time in the future would be later than every session revocation.
         let authenticated_at = parse_numeric_date(token.claims.get("auth_time").or_else(|| token.claims.get("iat")));
-        if authenticated_at.is_some_and(|at| now.after(JWT_LEEWAY) < at) {
+        if authenticated_at.is_some_and(|at| now.after(ISSUER_CLOCK_SKEW_MAX) < at) {
             return Err("the token's `auth_time` or `iat` is in the future".into());
         }
         let subject_ids = [single(&claims, "sub"), single(&claims, "email").filter(|_| !is_email_unverified)];

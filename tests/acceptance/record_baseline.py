@@ -95,7 +95,8 @@ def add_access_rows(cluster, node, suffix):
     cluster.cli("entry", "create", f"proxy-{suffix}", *proxy)
     agent = f"host-{suffix}"
     cluster.add_agent(agent)
-    wait_for("a posture report", lambda: cluster.json("agent", "describe", agent)["posture"])
+    reported = lambda: [row["name"] for row in cluster.json("agent", "list") if row.get("posture")]
+    wait_for("a posture report", lambda: any(name.endswith(agent) for name in reported()), timeout=30)
     cluster.agents[agent].stop()
 
 

@@ -611,8 +611,9 @@ pub const EXTERNAL_GROUP_BYTES_MAX: usize = 256;
 
 // Issuers and access tokens.
 
-/// How far in the future a JWT may say that its user authenticated.
-pub const ISSUER_CLOCK_SKEW_MAX: Millis = Millis::from_secs(60);
+/// How far in the future a JWT may say that its user authenticated. With a larger value, a session
+/// could look newer than the event that revokes it.
+pub const ISSUER_CLOCK_SKEW_MAX: Millis = SECURITY_EVENT_SKEW_MAX;
 /// Maximum length of a user's name.
 pub const USER_NAME_BYTES_MAX: usize = 256;
 /// Maximum total length of the group names in a user's token.

@@ -62,7 +62,7 @@ fn each_kind_of_token_is_accepted_only_for_its_purpose() {
         (json!({}), json!({"azp": "other"}), [true, false, false]),
         (json!({}), json!({"iat": SECONDS - 600}), [true, false, false]),
         (json!({}), json!({"iat": SECONDS + 30}), [true, false, false]),
-        (json!({}), json!({"auth_time": SECONDS + 61}), [false; 3]),
+        (json!({}), json!({"auth_time": SECONDS + 31}), [false; 3]),
         (json!({"typ": "secevent+jwt"}), json!({"exp": null}), [false, false, true]),
         (json!({"typ": "secevent+jwt"}), json!({"aud": "other"}), [false; 3]),
         (json!({}), json!({"events": {}}), [false; 3]),

@@ -413,6 +413,46 @@ async fn required_posture_must_be_reported_by_the_delivering_agent() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn policies_see_the_source_address() {
+    let (cluster, admin) = set_up().await;
+    let require = |network: &str| {
+        format!(
+            r#"@id("network") forbid (principal, action == Action::"GetKey", resource)
+            unless {{ context has source_ip && context.source_ip.isInRange(ip("{network}")) }};"#
+        )
+    };
+    apply(&admin, NAMESPACE, &require("127.0.0.0/8")).await;
+    admin.must("KeyService.GetKey", &json!({"name": CARDS})).await;
+    apply(&admin, NAMESPACE, &require("10.0.0.0/8")).await;
+    assert_forbidden(&admin, "KeyService.GetKey", &json!({"name": CARDS}), "network").await;
+    cluster.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn risk_and_posture_changes_end_a_watch() {
+    let (cluster, admin) = set_up().await;
+    let (agent, principal) = (admin.enroll_agent("edge", &[NAMESPACE]).await, "spiffe://test.chancery/ns/default/api");
+    let workload = agent.with_x509_svid(&admin.create_entry("api").await).await;
+    admin.grant(principal, "auditor", NAMESPACE).await;
+    let policy = r#"
+        @id("risk") forbid (principal, action == Action::"WatchEntries", resource) when { context.risk == "high" };
+        @id("posture") forbid (principal, action == Action::"WatchEntries", resource)
+        when { context has posture && !context.posture.secure_boot };"#;
+    apply(&admin, NAMESPACE, policy).await;
+    let watch = json!({"parent": NAMESPACE});
+
+    let stream = workload.open("EntryService.WatchEntries", &watch).await.expect("opens");
+    admin.must("SignalService.SetRisk", &json!({"principal": principal, "risk": "high"})).await;
+    assert!(stream_error(stream).await.message.contains("policies/test#risk`"));
+
+    admin.must("SignalService.SetRisk", &json!({"principal": principal, "risk": "low"})).await;
+    let stream = workload.open("EntryService.WatchEntries", &watch).await.expect("opens");
+    agent.must("MeshService.ReportPosture", &json!({"posture": {"os": "debian"}})).await;
+    assert!(stream_error(stream).await.message.contains("policies/test#posture`"));
+    cluster.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn token_does_not_outlive_its_x509_svid() {
     let cluster = Cluster::form(1).await;
     let admin = JsonClient::admin(&cluster);

@@ -13,8 +13,8 @@ use ca::{
 use crypto::sign::P256Signer;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use types::{
-    AgentName, IssuerName, MeshMode, Millis, NamespaceName, NodeId, Posture, PostureReport, Principal, Signals,
-    SpiffeId, Time, TrustDomain, UserId,
+    AgentName, IssuerName, MeshMode, Millis, NamespaceName, NodeId, Posture, PostureReport, Principal, RiskLevel,
+    Signals, SpiffeId, Time, TrustDomain, UserId,
 };
 
 use super::decision::{Caches, Check, HttpCheck, Verdict, decide};
@@ -32,6 +32,12 @@ const POLICIES: &str = r#"
     when { context.method == "POST" && context has user };
     @id("tcp") permit (principal, action == Action::"TcpConnect", resource)
     when { context has posture && context.posture.secure_boot };
+    @id("local") permit (principal, action == Action::"HttpRequest", resource)
+    when { context.method == "HEAD" && context has source_ip && context.source_ip.isLoopback() };
+    @id("risk") forbid (principal, action == Action::"HttpRequest", resource)
+    when { context.risk == "high" || (context has user && context.user.risk == "high") };
+    @id("device") forbid (principal, action == Action::"HttpRequest", resource)
+    when { context has user && context.user has device_compliant && !context.user.device_compliant };
 "#;
 
 /// The status, the reason, and whether monitor mode lets the traffic pass.
@@ -208,6 +214,24 @@ fn policy_sees_method_normalized_path_and_posture() {
     assert_eq!(world.check(&svid, "", ""), denied_if_enforcing(403, "no_permit"));
     world.policy = Err("policy_expired");
     assert_eq!(world.read(&svid), always_denied(503, "stale_policy"));
+}
+
+#[test]
+fn policy_sees_address_risk_and_device_compliance() {
+    let mut world = World::new();
+    let (svid, token) = (world.ca.certificate(), world.ca.bearer(ISSUER_URL, "shop"));
+    assert_eq!(world.check(&svid, "HEAD /", ""), allowed("local"));
+    let user = Principal::User(UserId::new(corp(), &world.ca.id("alice").to_string()).expect("valid name"));
+    let high_risk = Signals { risk: RiskLevel::High, ..Signals::default() };
+    for (principal, signals, statement) in [
+        (Principal::Workload(world.ca.id("gateway")), high_risk.clone(), "risk"),
+        (user.clone(), high_risk, "risk"),
+        (user, Signals { device_compliant: Some(false), ..Signals::default() }, "device"),
+    ] {
+        world.set_policy(vec![MeshChange::Signals(principal, Some(signals))]);
+        let expected = denied_if_enforcing(403, &format!("namespaces/shop/policies/mesh#{statement}"));
+        assert_eq!(world.check(&svid, "POST /orders/", &token), expected);
+    }
 }
 
 #[test]

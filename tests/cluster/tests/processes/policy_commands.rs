@@ -4,13 +4,35 @@ use proto::access::v1::{EvaluatePoliciesRequest, HypotheticalRequest, PolicyChan
 use serde_json::{Value, json};
 use types::Reason;
 
-use crate::support::{Cluster, ClusterSpec, Operator, create_key, expect_refusal};
+use crate::support::{Cluster, ClusterSpec, Operator, command, create_key, expect_refusal};
 
 const POLICY: &str = r#"// Only the billing app may use this key.
 @id("no-app")
 forbid (principal == Operator::"app", action in Action::"use-keys", resource == Key::"default/cards");
 "#;
 const STATEMENT: &str = "namespaces/default/policies/cards#no-app";
+
+#[test]
+fn validate_and_test_work_offline_and_write_junit() {
+    let dir = tempfile::tempdir().expect("temp dir");
+    let run = |subcommand: &str| {
+        let mut command = command();
+        command.args(["policy", subcommand, ".", "--junit", "report.xml"]).env("CHANCERY_IDENTITY", "missing");
+        let status = command.current_dir(dir.path()).output().expect("runs").status;
+        let report = std::fs::read_to_string(dir.path().join("report.xml")).expect("writes a report");
+        (status.success(), report.contains("<failure"))
+    };
+    let write = |name: &str, text: &str| std::fs::write(dir.path().join(name), text).expect("writes");
+    write("cards.cedar", &POLICY.replace("use-keys", "use-key"));
+    assert_eq!(run("validate"), (false, true));
+    write("cards.cedar", POLICY);
+    assert_eq!(run("validate"), (true, false));
+    for (expect, result) in [("deny", (true, false)), ("allow", (false, true))] {
+        let case = "name: app, principal: operators/app, roles: [key-user], action: Encrypt, resource: keys/cards";
+        write("cards.test.yaml", &format!("tests: [{{{case}, expect: {expect}}}]"));
+        assert_eq!(run("test"), result, "{expect}");
+    }
+}
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn diff_predicts_a_denial_that_explain_and_advise_account_for() {

@@ -151,7 +151,7 @@ async fn roles_do_not_cross_namespaces() {
         get in b: key `orders` was not found, or you may not see it (NOT_FOUND)
         list in b: you have no role that allows ListKeys in namespace `b`: `chancery whoami` lists your roles, and an admin grants one with `chancery role grant` (PERMISSION_DENIED)
         re-encrypt to b: key `orders` was not found, or you may not see it (NOT_FOUND)
-        rotate in a: permission denied on key `orders`: no role or policy allows you RotateKey; `chancery whoami` lists your roles, and an admin grants one with `chancery role grant` (PERMISSION_DENIED)
+        rotate in a: permission denied on key `orders`: no role or policy allows you to call RotateKey; `chancery whoami` lists your roles, and an admin grants one with `chancery role grant` (PERMISSION_DENIED)
         create node join token: permission denied: no role or policy allows you to call CreateJoinToken; `chancery whoami` lists your roles, and an admin grants one with `chancery role grant` (PERMISSION_DENIED)
     "#]]
     .assert_eq(&errors.0);

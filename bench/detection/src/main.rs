@@ -1,0 +1,3 @@
+//! Detection quality and capacity on simulated and NAB data.
+
+fn main() {}

@@ -1,0 +1,1 @@
+//! Threat detection with Sigma rules and learned baselines.

@@ -1,1 +1,17 @@
-//! Threat detection with Sigma rules and learned baselines.
+//! Threat detection: turns a stream of [`Event`]s into alerts (docs/spec/detection.md).
+//!
+//! A [`Detector`] evaluates Sigma rules, canary keys and indicator lists, and compares each identity with its own
+//! learned baseline. It uses only the times in the events and those that its caller passes, so a node and
+//! `chancery detect replay` get the same alerts from the same events.
+#![deny(clippy::disallowed_methods, clippy::disallowed_types)]
+
+pub mod activity;
+pub mod baselines;
+mod config;
+mod detector;
+mod event;
+pub mod rules;
+
+pub use config::Config;
+pub use detector::{CheckpointError, Detector};
+pub use event::{Event, EventKind, Outcome};

@@ -53,6 +53,11 @@ pub const NODE: &[Action] = &[
     Action::LearnBundle,
     Action::LearnKeys,
     Action::UpdateIssuerKeys,
+    Action::ReportAlert,
+    Action::PruneFindings,
+    Action::StartResponse,
+    Action::ConfirmResponse,
+    Action::ExpireResponse,
 ];
 
 /// Actions that an agent may perform for itself without a role.

@@ -40,6 +40,15 @@ pub mod access {
     }
 }
 
+/// Threat detection, findings and automated response: `chancery.security.v1`.
+pub mod security {
+    /// Version 1 of the API.
+    pub mod v1 {
+        #![allow(missing_docs, unreachable_pub, clippy::all, reason = "generated")]
+        include!("gen/chancery.security.v1.rs");
+    }
+}
+
 /// The audit logs: `chancery.audit.v1`.
 pub mod audit {
     /// Version 1 of the API.

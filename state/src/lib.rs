@@ -29,6 +29,7 @@ pub use model::{
     RoleCommand, RootKeyCommand, ScimCommand, SealKind, SealProof, SignalCommand, StateHash, TokenGrant, TokenOrigin,
     UsageCommand, VERSION_FIRST, VERSION_NEWEST,
 };
+pub use model::{DetectionCommand, FindingCommand, FindingId, ResponseCommand};
 pub use model::{ScimAttribute, ScimGroupChange, ScimUserChange, SecurityEvent, SignalChange};
 pub use store::snapshot::{SnapshotError, read_snapshot, write_snapshot};
 pub use store::{State, codec};
@@ -55,4 +56,5 @@ pub mod rows {
         RoleGrant, RootKeys, ScimGroup, ScimUser, Settings, Signals, Signature, StagedRoot, SvidRevocation, Token,
         UnsealGrant, Version,
     };
+    pub use crate::model::{Authored, Finding, Resolution, Response, ResponseState, SecuritySettings, SourceReport};
 }

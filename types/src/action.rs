@@ -448,6 +448,62 @@ actions! {
     TcpConnect = "MeshService"."TcpConnect", Use;
     /// Send an HTTP request to a service. An agent decides this; it is not an RPC.
     HttpRequest = "MeshService"."HttpRequest", Use;
+    /// Create or replace a Sigma rule.
+    SetRule = "DetectionService"."SetRule", Mutate, since 2;
+    /// Delete a Sigma rule.
+    DeleteRule = "DetectionService"."DeleteRule", Mutate, since 2;
+    /// List the shipped and user-written detection rules.
+    ListRules = "DetectionService"."ListRules", Read, since 2;
+    /// Create or replace a list of known-bad addresses and certificates.
+    SetIndicatorList = "DetectionService"."SetIndicatorList", Mutate, since 2;
+    /// Delete an indicator list.
+    DeleteIndicatorList = "DetectionService"."DeleteIndicatorList", Mutate, since 2;
+    /// List the indicator lists.
+    ListIndicatorLists = "DetectionService"."ListIndicatorLists", Read, since 2;
+    /// Mark a key as a canary, so that any use of it is a finding.
+    CreateCanary = "DetectionService"."CreateCanary", Mutate, since 2;
+    /// Stop treating a key as a canary.
+    DeleteCanary = "DetectionService"."DeleteCanary", Mutate, since 2;
+    /// List the canary keys.
+    ListCanaries = "DetectionService"."ListCanaries", Read, since 2;
+    /// Create a maintenance window or a drill.
+    CreateWindow = "DetectionService"."CreateWindow", Mutate, since 2;
+    /// End or delete a maintenance window or a drill.
+    DeleteWindow = "DetectionService"."DeleteWindow", Mutate, since 2;
+    /// List maintenance windows and drills.
+    ListWindows = "DetectionService"."ListWindows", Read, since 2;
+    /// Read the settings of detection and response.
+    GetSecuritySettings = "SecurityService"."GetSecuritySettings", Read, since 2;
+    /// Change the settings of detection and response, such as the response mode.
+    UpdateSecuritySettings = "SecurityService"."UpdateSecuritySettings", Mutate, since 2;
+    /// Read the seven security metrics and the health of the detector.
+    GetSecurityStatus = "SecurityService"."GetSecurityStatus", Read, since 2;
+    /// Read which identities call which services and use which keys.
+    GetServiceGraph = "SecurityService"."GetServiceGraph", Read, since 2;
+    /// Create or extend a finding. Called by the leader.
+    ReportAlert = "FindingService"."ReportAlert", Mutate, since 2;
+    /// Remove old findings with their responses, and old windows. Called by the leader.
+    PruneFindings = "FindingService"."PruneFindings", Mutate, since 2;
+    /// List findings.
+    ListFindings = "FindingService"."ListFindings", Read, since 2;
+    /// Describe one finding.
+    GetFinding = "FindingService"."GetFinding", Read, since 2;
+    /// Close a finding with a verdict.
+    ResolveFinding = "FindingService"."ResolveFinding", Mutate, since 2;
+    /// Start or widen the automated response to a finding. Called by the leader.
+    StartResponse = "ResponseService"."StartResponse", Mutate, since 2;
+    /// Record that every connected node and agent enforces a response. Called by the leader.
+    ConfirmResponse = "ResponseService"."ConfirmResponse", Mutate, since 2;
+    /// End a response whose time is up. Called by the leader.
+    ExpireResponse = "ResponseService"."ExpireResponse", Mutate, since 2;
+    /// End a response early.
+    UndoResponse = "ResponseService"."UndoResponse", Mutate, since 2;
+    /// List automated responses.
+    ListResponses = "ResponseService"."ListResponses", Read, since 2;
+    /// Create a one-time code that logs a browser in to the console as the caller.
+    CreateLoginLink = "TokenService"."CreateLoginLink", Mutate, since 2;
+    /// Exchange a one-time code for a console session.
+    RedeemLoginLink = "TokenService"."RedeemLoginLink", Mutate, since 2;
 }
 
 #[cfg(test)]

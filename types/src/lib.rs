@@ -7,6 +7,7 @@
 pub mod action;
 pub mod approvals;
 pub mod authentication;
+pub mod detection;
 pub mod front_end;
 pub mod id;
 pub mod labels;
@@ -34,8 +35,8 @@ pub use labels::Labels;
 pub use member::Member;
 pub use mesh_mode::MeshMode;
 pub use name::{
-    AgentName, AliasName, AttestorName, EntryName, GroupName, IssuerName, KeyName, NameError, NamespaceName,
-    OperatorName, PolicyName,
+    AgentName, AliasName, AttestorName, EntryName, GroupName, IndicatorListName, IssuerName, KeyName, NameError,
+    NamespaceName, OperatorName, PolicyName, RuleName, WindowName,
 };
 pub use posture::{Posture, PostureReport, RiskLevel};
 pub use principal::Principal;

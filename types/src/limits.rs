@@ -715,3 +715,22 @@ pub const TRAFFIC_TEXT_BYTES_MAX: usize = 256;
 pub const TRAFFIC_METHOD_BYTES_MAX: usize = 32;
 /// How long after its deletion an agent may still report traffic for a mesh entry.
 pub const TRAFFIC_GRACE_PERIOD: Millis = Millis::from_secs(5 * 60);
+
+// Detection and response.
+
+/// Maximum number of evidence items in an alert or a finding.
+pub const EVIDENCE_MAX: usize = 10;
+/// Maximum length of an alert's summary and subject, and of a comment or reason.
+pub const ALERT_TEXT_BYTES_MAX: usize = 2_048;
+/// Maximum length of an alert's title, and of the description of one evidence item.
+pub const EVIDENCE_TEXT_BYTES_MAX: usize = 256;
+/// Maximum size of one Sigma file.
+pub const RULE_BYTES_MAX: usize = 32 * 1_024;
+/// Maximum number of user-written rules.
+pub const RULES_MAX: usize = 200;
+/// Maximum number of indicators in one list.
+pub const INDICATORS_PER_LIST_MAX: usize = 10_000;
+/// Maximum number of indicator lists.
+pub const INDICATOR_LISTS_MAX: usize = 32;
+/// How long a new identity is observed before deviations from its baseline are reported, unless configured.
+pub const LEARNING_PERIOD_DEFAULT: Millis = Millis::from_hours(48);

@@ -165,6 +165,19 @@ name! {
     PolicyName, "policy"
 }
 
+name! {
+    /// The name in `rules/{name}`. A rule is a built-in detector or one Sigma file.
+    RuleName, "rule"
+}
+name! {
+    /// The name in `indicatorLists/{name}`.
+    IndicatorListName, "indicator list"
+}
+name! {
+    /// The name in `windows/{name}`: a maintenance window or a drill.
+    WindowName, "window"
+}
+
 impl NamespaceName {
     /// Returns the namespace that is created at initialization and used when a command names none.
     #[must_use]

@@ -17,6 +17,7 @@ mod cluster;
 mod kms;
 mod mesh;
 mod scim;
+mod security;
 mod streams;
 
 pub use access::{Evaluations, Groups, Issuers, Policies, Tokens};
@@ -25,6 +26,7 @@ pub use cluster::{Approvals, Audit, Backups, Cluster, Namespaces, Operators, Sea
 pub use kms::{Crypto, Keys};
 pub use mesh::Mesh;
 pub use scim::{Scim, Signals};
+pub use security::{Detection, Findings, Responses, Security};
 
 /// Generates a request ID (UUIDv7). Every mutation needs one for idempotency (AIP-155).
 #[must_use]

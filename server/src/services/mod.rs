@@ -12,4 +12,5 @@ mod macros;
 mod mesh;
 pub(crate) mod registry;
 mod seal;
+pub(crate) mod security;
 pub(crate) mod wire;

@@ -5,6 +5,7 @@ use proto::audit::v1 as audit;
 use proto::ca::v1 as ca;
 use proto::cluster::v1 as cluster;
 use proto::kms::v1 as kms;
+use proto::security::v1 as security;
 
 use crate::pipeline::operation::{Operation, bidirectional, custom, mutation, query, relayed, server_streaming};
 
@@ -189,6 +190,28 @@ pub(crate) static OPERATIONS: &[Operation] = &[
     query::<cluster::GetRootKeyRequest>().http("GET /v1/rootKey"),
     mutation::<cluster::RotateRootKeyRequest>().http("POST /v1/rootKey:rotate"),
     mutation::<cluster::CancelRootKeyRotationRequest>().http("POST /v1/rootKey:cancelRotation"),
+    // Detection and response
+    mutation::<security::SetRuleRequest>().http("PUT /v1/{name=rules/*}"),
+    mutation::<security::DeleteRuleRequest>().http("DELETE /v1/{name=rules/*}"),
+    query::<security::ListRulesRequest>().http("GET /v1/rules"),
+    mutation::<security::SetIndicatorListRequest>().http("PUT /v1/{name=indicatorLists/*}"),
+    mutation::<security::DeleteIndicatorListRequest>().http("DELETE /v1/{name=indicatorLists/*}"),
+    query::<security::ListIndicatorListsRequest>().http("GET /v1/indicatorLists"),
+    mutation::<security::CreateCanaryRequest>().http("POST /v1/canaries/{key=namespaces/*/keys/*}"),
+    mutation::<security::DeleteCanaryRequest>().http("DELETE /v1/canaries/{key=namespaces/*/keys/*}"),
+    query::<security::ListCanariesRequest>().http("GET /v1/canaries"),
+    mutation::<security::CreateWindowRequest>().http("POST /v1/{name=windows/*}"),
+    mutation::<security::DeleteWindowRequest>().http("DELETE /v1/{name=windows/*}"),
+    query::<security::ListWindowsRequest>().http("GET /v1/windows"),
+    query::<security::ListFindingsRequest>().http("GET /v1/findings"),
+    query::<security::GetFindingRequest>().http("GET /v1/{name=findings/*}"),
+    mutation::<security::ResolveFindingRequest>().http("POST /v1/{name=findings/*}:resolve"),
+    query::<security::ListResponsesRequest>().http("GET /v1/responses"),
+    mutation::<security::UndoResponseRequest>().http("POST /v1/{name=responses/*}:undo"),
+    query::<security::GetSecuritySettingsRequest>().http("GET /v1/security/settings"),
+    mutation::<security::UpdateSecuritySettingsRequest>().http("PATCH /v1/security/settings"),
+    relayed::<security::GetSecurityStatusRequest>().http("GET /v1/security/status"),
+    relayed::<security::GetServiceGraphRequest>().http("GET /v1/security/serviceGraph"),
     // Audit logs
     query::<audit::ListRecordsRequest>().http("GET /v1/audit/records"),
     query::<audit::SearchRequest>().http("GET /v1/audit/records:search"),

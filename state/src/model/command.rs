@@ -8,9 +8,10 @@ use types::{AgentName, NodeId, Preconditions, Principal, Revision, Time};
 
 use super::{
     AccessTokenCommand, AgentCommand, AliasCommand, ApiTlsCommand, ApprovalCommand, AttestorCommand, AuditCommand,
-    AuthorityCommand, ClusterCommand, EntryCommand, FederationCommand, GroupCommand, IdempotencyKey, IssuerCommand,
-    JoinTokenCommand, KeyCommand, NamespaceCommand, NodeCommand, OperatorCommand, PeerUnsealCommand, PolicyCommand,
-    PostureCommand, RevocationCommand, RoleCommand, RootKeyCommand, ScimCommand, SignalCommand, UsageCommand,
+    AuthorityCommand, ClusterCommand, DetectionCommand, EntryCommand, FederationCommand, FindingCommand, GroupCommand,
+    IdempotencyKey, IssuerCommand, JoinTokenCommand, KeyCommand, NamespaceCommand, NodeCommand, OperatorCommand,
+    PeerUnsealCommand, PolicyCommand, PostureCommand, ResponseCommand, RevocationCommand, RoleCommand, RootKeyCommand,
+    ScimCommand, SignalCommand, UsageCommand,
 };
 
 /// An entry of the replicated log, as passed to `apply`.
@@ -133,6 +134,12 @@ commands! {
     Signal(SignalCommand),
     /// The posture that agents report.
     Posture(PostureCommand),
+    /// Detection rules, indicator lists, canary keys, windows and settings.
+    Detection(DetectionCommand),
+    /// Findings.
+    Finding(FindingCommand),
+    /// Automated responses.
+    Response(ResponseCommand),
 }
 
 /// The result of an accepted command. Together with the applied state, it is enough to respond to the caller and to

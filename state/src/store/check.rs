@@ -62,6 +62,13 @@ impl State {
             (TableId::ScimGroups, self.scim_groups.recompute_sum()),
             (TableId::Signals, self.signals.recompute_sum()),
             (TableId::Postures, self.postures.recompute_sum()),
+            (TableId::Rules, self.rules.recompute_sum()),
+            (TableId::IndicatorLists, self.indicator_lists.recompute_sum()),
+            (TableId::Canaries, self.canaries.recompute_sum()),
+            (TableId::Windows, self.windows.recompute_sum()),
+            (TableId::SecuritySettings, self.security_settings.recompute_sum()),
+            (TableId::Findings, self.findings.recompute_sum()),
+            (TableId::Responses, self.responses.recompute_sum()),
         ];
         for (stored, actual) in self.sums().into_iter().zip(recomputed) {
             if stored != actual {

@@ -47,7 +47,7 @@ impl State {
     }
 
     /// Returns the incrementally maintained sum of each table.
-    pub(super) fn sums(&self) -> [(TableId, RowSum); 48] {
+    pub(super) fn sums(&self) -> [(TableId, RowSum); 55] {
         [
             (self.cluster.id(), *self.cluster.sum()),
             (self.namespaces.id(), *self.namespaces.sum()),
@@ -97,12 +97,19 @@ impl State {
             (self.scim_groups.id(), *self.scim_groups.sum()),
             (self.signals.id(), *self.signals.sum()),
             (self.postures.id(), *self.postures.sum()),
+            (self.rules.id(), *self.rules.sum()),
+            (self.indicator_lists.id(), *self.indicator_lists.sum()),
+            (self.canaries.id(), *self.canaries.sum()),
+            (self.windows.id(), *self.windows.sum()),
+            (self.security_settings.id(), *self.security_settings.sum()),
+            (self.findings.id(), *self.findings.sum()),
+            (self.responses.id(), *self.responses.sum()),
         ]
     }
 
     /// Adds up the table sums and the progress row. That row changes with every entry, so it is hashed on demand
     /// instead of on every write.
-    pub(super) fn total_sum(&self, sums: [(TableId, RowSum); 48]) -> RowSum {
+    pub(super) fn total_sum(&self, sums: [(TableId, RowSum); 55]) -> RowSum {
         let mut total = RowSum::default();
         for (_, sum) in sums {
             total.merge(&sum);

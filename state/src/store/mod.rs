@@ -16,19 +16,21 @@ mod write;
 
 use audit::LogName;
 use ca::RevocationTarget;
+use types::detection::Window;
 use types::{
-    AgentName, AliasName, AttestorName, Binding, EntryName, GroupName, IssuerName, KeyName, NamespaceName, NodeId,
-    OperatorName, PostureReport, Principal, RequestId, Revision, Scope, SpkiHash, TokenId, TrustDomain,
+    AgentName, AliasName, AttestorName, Binding, EntryName, GroupName, IndicatorListName, IssuerName, KeyName,
+    NamespaceName, NodeId, OperatorName, PostureReport, Principal, RequestId, Revision, RuleName, Scope, SpkiHash,
+    TokenId, TrustDomain, WindowName,
 };
 
 use self::indexes::Indexes;
 use self::table::{Table, TableId};
 use crate::model::{
     AccessToken, ActivityCoverage, ActivityCursor, Agent, Alias, ApiTls, ApprovalRules, Attestor, AuditLog, AuditSink,
-    Cluster, Destruction, ErasureReport, Federation, GenerationHistory, Group, IdempotencyRecord, Issuer, JournalRow,
-    LastUse, Namespace, Node, Operator, PeerUnseal, PendingChange, PolicySet, Progress, Quarantine, Recovery,
-    RemovedNode, Report, RoleGrant, RootKeys, ScimGroup, ScimUser, Settings, Signals, SvidRevocation, Token, Version,
-    VersionKey,
+    Authored, Cluster, Destruction, ErasureReport, Federation, Finding, FindingId, GenerationHistory, Group,
+    IdempotencyRecord, Issuer, JournalRow, LastUse, Namespace, Node, Operator, PeerUnseal, PendingChange, PolicySet,
+    Progress, Quarantine, Recovery, RemovedNode, Report, Response, RoleGrant, RootKeys, ScimGroup, ScimUser,
+    SecuritySettings, Settings, Signals, SvidRevocation, Token, Version, VersionKey,
 };
 
 /// The complete replicated state of the cluster.
@@ -108,6 +110,13 @@ pub struct State {
     scim_groups: Table<(IssuerName, String), ScimGroup>,
     signals: Table<Principal, Signals>,
     postures: Table<AgentName, PostureReport>,
+    rules: Table<RuleName, Authored<String>>,
+    indicator_lists: Table<IndicatorListName, Authored<Vec<String>>>,
+    canaries: Table<(NamespaceName, KeyName), Authored<()>>,
+    windows: Table<WindowName, Authored<Window>>,
+    security_settings: Table<(), Authored<SecuritySettings>>,
+    findings: Table<FindingId, Finding>,
+    responses: Table<FindingId, Response>,
     indexes: Indexes,
 }
 
@@ -165,6 +174,13 @@ impl State {
             scim_groups: Table::new(TableId::ScimGroups),
             signals: Table::new(TableId::Signals),
             postures: Table::new(TableId::Postures),
+            rules: Table::new(TableId::Rules),
+            indicator_lists: Table::new(TableId::IndicatorLists),
+            canaries: Table::new(TableId::Canaries),
+            windows: Table::new(TableId::Windows),
+            security_settings: Table::new(TableId::SecuritySettings),
+            findings: Table::new(TableId::Findings),
+            responses: Table::new(TableId::Responses),
             indexes: Indexes::default(),
         }
     }
@@ -252,4 +268,11 @@ tables! {
     scim_group_table = scim_groups: (IssuerName, String) => ScimGroup;
     signals_table = signals: Principal => Signals;
     posture_table = postures: AgentName => PostureReport;
+    rule_table = rules: RuleName => Authored<String>;
+    indicator_list_table = indicator_lists: IndicatorListName => Authored<Vec<String>>;
+    canary_table = canaries: (NamespaceName, KeyName) => Authored<()>;
+    window_table = windows: WindowName => Authored<Window>;
+    security_settings_table = security_settings: () => Authored<SecuritySettings>;
+    finding_table = findings: FindingId => Finding;
+    response_table = responses: FindingId => Response;
 }

@@ -75,6 +75,13 @@ pub(crate) enum TableId {
     ScimGroups = 47,
     Signals = 48,
     Postures = 49,
+    Rules = 50,
+    IndicatorLists = 51,
+    Canaries = 52,
+    Windows = 53,
+    SecuritySettings = 54,
+    Findings = 55,
+    Responses = 56,
 }
 
 impl TableId {
@@ -131,6 +138,13 @@ impl TableId {
             T::ScimGroups,
             T::Signals,
             T::Postures,
+            T::Rules,
+            T::IndicatorLists,
+            T::Canaries,
+            T::Windows,
+            T::SecuritySettings,
+            T::Findings,
+            T::Responses,
         ]
         .into_iter()
         .find(|id| *id as u8 == byte)

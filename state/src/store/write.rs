@@ -6,9 +6,11 @@ use ca::RevocationTarget;
 use kms::key::ChangeStamp;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use types::detection::Window;
 use types::{
-    AgentName, AliasName, AttestorName, Binding, EntryName, GroupName, IssuerName, KeyName, NamespaceName, NodeId,
-    OperatorName, PostureReport, Principal, RequestId, Revision, Scope, SpkiHash, TokenId, TrustDomain,
+    AgentName, AliasName, AttestorName, Binding, EntryName, GroupName, IndicatorListName, IssuerName, KeyName,
+    NamespaceName, NodeId, OperatorName, PostureReport, Principal, RequestId, Revision, RuleName, Scope, SpkiHash,
+    TokenId, TrustDomain, WindowName,
 };
 
 use super::State;
@@ -17,10 +19,10 @@ use super::row_sum::encode_row;
 use super::table::{Table, TableId};
 use crate::model::{
     AccessToken, ActivityCoverage, ActivityCursor, Agent, Alias, ApiTls, ApprovalRules, Attestor, AuditLog, AuditSink,
-    Cluster, Destruction, ErasureReport, Federation, GenerationHistory, Group, IdempotencyRecord, Issuer, JournalRow,
-    LastUse, Namespace, Node, Operator, PeerUnseal, PendingChange, PolicySet, Progress, Quarantine, Recovery,
-    RemovedNode, Report, RoleGrant, RootKeys, ScimGroup, ScimUser, Settings, Signals, SvidRevocation, Token, Version,
-    VersionKey,
+    Authored, Cluster, Destruction, ErasureReport, Federation, Finding, FindingId, GenerationHistory, Group,
+    IdempotencyRecord, Issuer, JournalRow, LastUse, Namespace, Node, Operator, PeerUnseal, PendingChange, PolicySet,
+    Progress, Quarantine, Recovery, RemovedNode, Report, Response, RoleGrant, RootKeys, ScimGroup, ScimUser,
+    SecuritySettings, Settings, Signals, SvidRevocation, Token, Version, VersionKey,
 };
 
 impl State {
@@ -447,6 +449,58 @@ impl State {
         self.postures.remove(key);
     }
 
+    pub(crate) fn put_rule(&mut self, key: RuleName, row: Authored<String>) {
+        self.rules.put(key, row);
+    }
+
+    pub(crate) fn remove_rule(&mut self, key: &RuleName) {
+        self.rules.remove(key);
+    }
+
+    pub(crate) fn put_indicator_list(&mut self, key: IndicatorListName, row: Authored<Vec<String>>) {
+        self.indicator_lists.put(key, row);
+    }
+
+    pub(crate) fn remove_indicator_list(&mut self, key: &IndicatorListName) {
+        self.indicator_lists.remove(key);
+    }
+
+    pub(crate) fn put_canary(&mut self, key: (NamespaceName, KeyName), row: Authored<()>) {
+        self.canaries.put(key, row);
+    }
+
+    pub(crate) fn remove_canary(&mut self, key: &(NamespaceName, KeyName)) {
+        self.canaries.remove(key);
+    }
+
+    pub(crate) fn put_window(&mut self, key: WindowName, row: Authored<Window>) {
+        self.windows.put(key, row);
+    }
+
+    pub(crate) fn remove_window(&mut self, key: &WindowName) {
+        self.windows.remove(key);
+    }
+
+    pub(crate) fn put_security_settings(&mut self, key: (), row: Authored<SecuritySettings>) {
+        self.security_settings.put(key, row);
+    }
+
+    pub(crate) fn put_finding(&mut self, key: FindingId, row: Finding) {
+        self.findings.put(key, row);
+    }
+
+    pub(crate) fn remove_finding(&mut self, key: &FindingId) {
+        self.findings.remove(key);
+    }
+
+    pub(crate) fn put_response(&mut self, key: FindingId, row: Response) {
+        self.responses.put(key, row);
+    }
+
+    pub(crate) fn remove_response(&mut self, key: &FindingId) {
+        self.responses.remove(key);
+    }
+
     pub(crate) fn put_generation_history(&mut self, row: GenerationHistory) {
         self.generation_history.put((), row);
     }
@@ -533,6 +587,13 @@ impl State {
             TableId::ScimGroups => row(table, bytes).map(|(key, row)| self.put_scim_group(key, row)),
             TableId::Signals => row(table, bytes).map(|(key, row)| self.put_signals(key, row)),
             TableId::Postures => row(table, bytes).map(|(key, row)| self.put_posture(key, row)),
+            TableId::Rules => row(table, bytes).map(|(key, row)| self.put_rule(key, row)),
+            TableId::IndicatorLists => row(table, bytes).map(|(key, row)| self.put_indicator_list(key, row)),
+            TableId::Canaries => row(table, bytes).map(|(key, row)| self.put_canary(key, row)),
+            TableId::Windows => row(table, bytes).map(|(key, row)| self.put_window(key, row)),
+            TableId::SecuritySettings => row(table, bytes).map(|(key, row)| self.put_security_settings(key, row)),
+            TableId::Findings => row(table, bytes).map(|(key, row)| self.put_finding(key, row)),
+            TableId::Responses => row(table, bytes).map(|(key, row)| self.put_response(key, row)),
         }
     }
 }
@@ -600,6 +661,13 @@ pub(crate) fn write_rows<E>(state: &State, sink: &mut impl FnMut(&[u8]) -> Resul
         scim_groups,
         signals,
         postures,
+        rules,
+        indicator_lists,
+        canaries,
+        windows,
+        security_settings,
+        findings,
+        responses,
         indexes: _,
     } = state;
     macro_rules! tables {
@@ -612,7 +680,7 @@ pub(crate) fn write_rows<E>(state: &State, sink: &mut impl FnMut(&[u8]) -> Resul
         horizons version settings quarantines destructions erasures removed_nodes root_keys journal_rows generation_history recoveries
         peer_unseal aliases usages activities activity_cursors activity_coverage approvals approval_rules attestors revocations
         federations last_uses api_tls audit_logs audit_sinks policy_sets groups issuers access_tokens
-        scim_users scim_groups signals postures
+        scim_users scim_groups signals postures rules indicator_lists canaries windows security_settings findings responses
     }
     Ok(())
 }

@@ -19,6 +19,7 @@ pub(crate) mod keys;
 pub(crate) mod namespaces;
 pub(crate) mod page;
 pub(crate) mod seal;
+pub(crate) mod security;
 mod values;
 
 use self::access::{access_tokens, approvals, groups, issuers, operators, policies, postures, roles, scim, signals};
@@ -28,6 +29,7 @@ use self::description::Description;
 use self::identity::{agents, api_tls, attestors, authorities, entries, federation, revocations};
 use self::keys::{aliases, usage};
 use self::seal::{peer_unseal, root_keys};
+use self::security::{detection, findings, responses};
 use crate::model::Command;
 
 impl Command {
@@ -79,6 +81,9 @@ pub(crate) fn describe(command: &Command) -> Description<'_> {
         Command::Scim(command) => scim::describe(command),
         Command::Signal(command) => signals::describe(command),
         Command::Posture(command) => postures::describe(command),
+        Command::Detection(command) => detection::describe(command),
+        Command::Finding(command) => findings::describe(command),
+        Command::Response(command) => responses::describe(command),
     }
 }
 
@@ -112,6 +117,9 @@ pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &Command) -> HandlerRes
         Command::Scim(command) => scim::apply(ctx, command),
         Command::Signal(command) => signals::apply(ctx, command),
         Command::Posture(command) => postures::apply(ctx, command),
+        Command::Detection(command) => detection::apply(ctx, command),
+        Command::Finding(command) => findings::apply(ctx, command),
+        Command::Response(command) => responses::apply(ctx, command),
     }
 }
 

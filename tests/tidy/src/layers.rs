@@ -15,6 +15,8 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
     ("ca", &["crypto", "types"]),
     ("audit", &["crypto", "types"]),
     ("policy", &["types"]),
+    ("detect", &["types"]),
+    ("console", &["proto", "crypto", "types"]),
     ("state", &["kms", "ca", "audit", "crypto", "types"]),
     ("proto", &[]),
     ("daemon", &[]),
@@ -22,10 +24,24 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
     ("chancery-client", &["proto", "kms", "ca", "crypto", "types"]),
     (
         "server",
-        &["state", "raft", "daemon", "chancery-client", "proto", "policy", "audit", "kms", "ca", "crypto", "types"],
+        &[
+            "state",
+            "detect",
+            "console",
+            "raft",
+            "daemon",
+            "chancery-client",
+            "proto",
+            "policy",
+            "audit",
+            "kms",
+            "ca",
+            "crypto",
+            "types",
+        ],
     ),
     ("agent", &["daemon", "chancery-client", "proto", "policy", "ca", "crypto", "types"]),
-    ("cli", &["server", "agent", "chancery-client", "policy", "audit", "crypto", "types"]),
+    ("cli", &["server", "agent", "detect", "chancery-client", "policy", "audit", "crypto", "types"]),
 ];
 
 /// Additional dependencies allowed in tests.
@@ -47,6 +63,10 @@ const RESTRICTED_CRATES: &[(&str, &str)] = &[
     ("rustls-webpki", "ca"),
     ("humantime", "types"),
     ("cedar-policy", "policy"),
+    ("rsigma-eval", "detect"),
+    ("rsigma-parser", "detect"),
+    ("krcflib", "detect"),
+    ("askama", "console"),
 ];
 
 /// A workspace member and its dependencies.
@@ -146,7 +166,8 @@ pub fn check_unused_dependencies(member: &Member, code: &[TextFile]) -> Vec<Stri
 /// Returns whether the crate is a benchmark, test or fuzz crate. These may depend on anything, and nothing depends on
 /// them.
 fn is_exempt(member: &Member) -> bool {
-    ["bench", "fuzz"].contains(&member.dir.as_str()) || member.dir.starts_with("tests/")
+    ["bench", "fuzz"].contains(&member.dir.as_str())
+        || ["tests/", "bench/"].iter().any(|dir| member.dir.starts_with(dir))
 }
 
 #[cfg(test)]
@@ -189,11 +210,11 @@ mod tests {
     fn test_crate_imports_and_unknown_crates_are_reported() {
         let mut members = workspace_with(member("cli", "cli", &[("sim", true)]));
         members.push(member("sim", "tests/sim", &[("state", false)]));
-        members.push(member("detect", "detect", &[]));
+        members.push(member("extra", "extra", &[]));
         let violations = check_imports(&members);
         assert_eq!(violations.len(), 2, "{violations:?}");
         assert!(
-            violations[0].starts_with("`cli` imports `sim`") && violations[1].starts_with("`detect` is not"),
+            violations[0].starts_with("`cli` imports `sim`") && violations[1].starts_with("`extra` is not"),
             "{violations:?}"
         );
     }

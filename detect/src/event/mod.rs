@@ -1,0 +1,124 @@
+//! The events that the detectors evaluate, whatever their origin.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use serde_json::Value;
+use types::Time;
+use types::detection::{Evidence, EvidenceSource};
+use types::limits::EVIDENCE_TEXT_BYTES_MAX;
+
+/// An API call, an authentication, or a number of equal requests between two services.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Event {
+    /// The audit record, as `{log}/{index}`. For another system's event, its `metadata.uid` or line number.
+    pub id: String,
+    /// When it happened. Events from different logs arrive a few seconds out of order.
+    pub at: Time,
+    /// The kind of event.
+    pub kind: EventKind,
+    /// The identity that acted. For traffic, this is the calling peer and not the agent. Empty if it is unknown.
+    pub subject: String,
+    /// Who vouches that `subject` acted.
+    pub source: EvidenceSource,
+    /// The operation, such as `CryptoService.Decrypt` or `MeshService.HttpRequest`.
+    pub operation: String,
+    /// The resource, such as `namespaces/pay/keys/cards` or `namespaces/pay/services/api`. May be empty.
+    pub resource: String,
+    /// The result. Traffic that monitor mode allowed against policy counts as denied.
+    pub outcome: Outcome,
+    /// The error reason, such as `PERMISSION_DENIED`. Empty on success.
+    pub reason: String,
+    /// The subject's address.
+    pub address: Option<IpAddr>,
+    /// The credential that the subject presented, such as `svid:{serial}` or `login:{id}`. May be empty.
+    pub credential: String,
+    /// How many calls, batch items or requests the event stands for. At least 1.
+    pub count: u64,
+    /// The distinct encryption contexts, each as the first 40 bits of its HMAC.
+    pub contexts: Vec<u64>,
+    /// The audit record's details. Counts are numbers, and hashes are lowercase hex.
+    pub details: BTreeMap<String, Value>,
+    /// The whole OCSF event if it came from another system, so that rules can use any of its fields.
+    pub original: Option<Value>,
+}
+
+/// The kind of an [`Event`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum EventKind {
+    /// A call to an API.
+    Api,
+    /// An OCSF Authentication event of another system.
+    Authentication,
+    /// Requests or connections between services, as an agent reported them.
+    Traffic,
+}
+
+/// The result of an [`Event`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Outcome {
+    /// It succeeded.
+    Allow,
+    /// It was refused because of the subject's permissions or status.
+    Deny,
+    /// It was permitted, but failed.
+    Fail,
+}
+
+impl Event {
+    /// Creates one successful API call that a node authenticated.
+    #[must_use]
+    pub fn call(at: Time, subject: &str, operation: &str, resource: &str) -> Self {
+        Self {
+            id: String::new(),
+            at,
+            kind: EventKind::Api,
+            subject: subject.to_owned(),
+            source: EvidenceSource::Node,
+            operation: operation.to_owned(),
+            resource: resource.to_owned(),
+            outcome: Outcome::Allow,
+            reason: String::new(),
+            address: None,
+            credential: String::new(),
+            count: 1,
+            contexts: Vec::new(),
+            details: BTreeMap::new(),
+            original: None,
+        }
+    }
+
+    /// Returns the operation without its service, such as `Decrypt`.
+    #[must_use]
+    pub fn method(&self) -> &str {
+        self.operation.rsplit('.').next().unwrap_or_default()
+    }
+
+    /// Returns a text detail.
+    #[must_use]
+    pub fn text(&self, name: &str) -> Option<&str> {
+        self.details.get(name)?.as_str()
+    }
+
+    /// Returns a numeric detail.
+    #[must_use]
+    pub fn number(&self, name: &str) -> Option<u64> {
+        self.details.get(name)?.as_u64()
+    }
+
+    /// Describes the event as evidence for an alert.
+    #[must_use]
+    pub fn to_evidence(&self) -> Evidence {
+        let times = if self.count > 1 { format!("{} x ", self.count) } else { String::new() };
+        let resource = if self.resource.is_empty() { String::new() } else { format!(" {}", self.resource) };
+        let from = self.address.map(|address| format!(" from {address}")).unwrap_or_default();
+        let outcome = match self.outcome {
+            Outcome::Allow => "allowed",
+            Outcome::Deny => "denied",
+            Outcome::Fail => "failed",
+        };
+        let mut description = format!("{times}{}{resource}{from}: {outcome}", self.method());
+        description.truncate(description.floor_char_boundary(EVIDENCE_TEXT_BYTES_MAX));
+        Evidence { at: self.at, record: self.id.clone(), description }
+    }
+}

@@ -1,0 +1,8 @@
+//! Threat detection and automated response: their configuration, findings, responses and metrics.
+
+mod detection;
+mod findings;
+mod graph;
+pub(crate) mod responses;
+mod settings;
+mod status;

@@ -1,0 +1,86 @@
+//! What admins configure for detection and response: rules, indicator lists, canary keys, windows and settings.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+use types::detection::{ResponseMode, Window};
+use types::limits::LEARNING_PERIOD_DEFAULT;
+use types::{IndicatorListName, KeyName, Millis, NamespaceName, Principal, Revision, RuleName, Time, WindowName};
+
+/// A change to the configuration of detection and response.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum DetectionCommand {
+    /// Creates or replaces a Sigma rule that the leader has validated.
+    SetRule {
+        /// The rule.
+        name: RuleName,
+        /// The Sigma YAML.
+        text: String,
+    },
+    /// Deletes a Sigma rule.
+    DeleteRule(RuleName),
+    /// Creates or replaces an indicator list that the leader has validated.
+    SetIndicatorList {
+        /// The list.
+        name: IndicatorListName,
+        /// IP addresses, CIDR ranges and SHA-256 hashes of certificates, in canonical form.
+        indicators: Vec<String>,
+    },
+    /// Deletes an indicator list.
+    DeleteIndicatorList(IndicatorListName),
+    /// Marks an existing key as a canary.
+    CreateCanary(NamespaceName, KeyName),
+    /// Stops treating a key as a canary.
+    DeleteCanary(NamespaceName, KeyName),
+    /// Creates a maintenance window or a drill.
+    CreateWindow {
+        /// The window's name.
+        name: WindowName,
+        /// The window.
+        window: Window,
+    },
+    /// Deletes a maintenance window or a drill.
+    DeleteWindow(WindowName),
+    /// Replaces the settings. Leaving [`ResponseMode::Enforce`] ends all active responses.
+    SetSettings(SecuritySettings),
+}
+
+/// A configured item, with who last changed it.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Authored<T> {
+    /// The item.
+    pub value: T,
+    /// The principal that last changed it.
+    pub actor: Principal,
+    /// When it was last changed.
+    pub updated: Time,
+    /// The entry that last changed it.
+    pub revision: Revision,
+}
+
+/// The settings of detection and response.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct SecuritySettings {
+    /// Whether responses take effect.
+    pub mode: ResponseMode,
+    /// How many identities can be contained at once.
+    pub contained_max: u32,
+    /// How long a response lasts.
+    pub response_duration: Millis,
+    /// How long a new identity is observed before deviations from its baseline are reported.
+    pub learning_period: Millis,
+    /// The rules that do not run.
+    pub disabled_rules: BTreeSet<RuleName>,
+}
+
+impl Default for SecuritySettings {
+    fn default() -> Self {
+        Self {
+            mode: ResponseMode::Monitor,
+            contained_max: 10,
+            response_duration: Millis::from_hours(1),
+            learning_period: LEARNING_PERIOD_DEFAULT,
+            disabled_rules: BTreeSet::new(),
+        }
+    }
+}

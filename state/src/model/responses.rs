@@ -1,0 +1,76 @@
+//! Automated responses to findings.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+use types::detection::ResponseStep;
+use types::{AgentName, Principal, Revision, Time};
+
+use super::FindingId;
+
+/// A change to the response to a finding. A finding has at most one response, so repeating a command has no effect.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum ResponseCommand {
+    /// Starts the response that the finding's evidence justifies, or widens it after new evidence.
+    Start(FindingId),
+    /// Records that every connected node and agent enforces the response.
+    Confirm(FindingId),
+    /// Ends a response whose time is up.
+    Expire(FindingId),
+    /// Ends a response early.
+    Undo {
+        /// The finding.
+        id: FindingId,
+        /// An explanation. May be empty.
+        reason: String,
+    },
+}
+
+/// The response to one finding.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Response {
+    /// The identity that it applies to.
+    pub subject: Principal,
+    /// The steps.
+    pub steps: BTreeSet<ResponseStep>,
+    /// If set, only these agents isolate the subject, because the evidence comes from them alone.
+    pub agents: Option<BTreeSet<AgentName>>,
+    /// Whether it is in effect.
+    pub state: ResponseState,
+    /// The leader's time when it started.
+    pub created: Time,
+    /// When it ends by itself.
+    pub expires: Time,
+    /// When every connected node and agent first enforced it.
+    pub effective: Option<Time>,
+    /// The entry that last changed its steps, agents or state.
+    pub revision: Revision,
+}
+
+/// Whether a response is in effect.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum ResponseState {
+    /// It is enforced.
+    Active,
+    /// It would have been enforced, but the cluster was in monitor mode.
+    Monitored,
+    /// A safeguard prevented it.
+    Skipped {
+        /// The safeguard, as a sentence.
+        reason: String,
+    },
+    /// Its time was up.
+    Expired {
+        /// When it ended.
+        at: Time,
+    },
+    /// A person ended it.
+    Undone {
+        /// When it ended.
+        at: Time,
+        /// The principal that ended it.
+        actor: Principal,
+        /// An explanation. May be empty.
+        reason: String,
+    },
+}

@@ -1,0 +1,5 @@
+//! Threat detection and automated response: their configuration, findings and responses.
+
+pub(crate) mod detection;
+pub(crate) mod findings;
+pub(crate) mod responses;

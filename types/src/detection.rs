@@ -1,0 +1,197 @@
+//! The vocabulary that the detectors, the replicated state and the API share (docs/spec/detection.md).
+//!
+//! These types are stored in the log, so read `docs/spec/compatibility.md` before changing one.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use crate::{AgentName, RuleName, Time};
+
+/// Declares an enum whose variants each have a name in the API and in audit records.
+macro_rules! named_enum {
+    ($(#[$doc:meta])* $name:ident { $($(#[$variant_doc:meta])* $variant:ident = $text:literal,)* }) => {
+        $(#[$doc])*
+        #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
+        pub enum $name {
+            $($(#[$variant_doc])* #[serde(rename = $text)] $variant,)*
+        }
+
+        impl $name {
+            /// Every value, in ascending order.
+            pub const ALL: &[Self] = &[$(Self::$variant,)*];
+
+            /// Returns the name used in the API and in audit records.
+            #[must_use]
+            pub const fn as_str(self) -> &'static str {
+                match self { $(Self::$variant => $text,)* }
+            }
+
+            /// Parses the result of [`Self::as_str`].
+            #[must_use]
+            pub fn parse(text: &str) -> Option<Self> {
+                Self::ALL.iter().copied().find(|value| value.as_str() == text)
+            }
+        }
+
+        impl std::fmt::Display for $name {
+            fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+                f.pad(self.as_str())
+            }
+        }
+    };
+}
+
+/// One report from a detector. The state merges the alerts of one rule about one subject into a finding.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Alert {
+    /// The rule that matched.
+    pub rule: RuleName,
+    /// A short name for the behavior, such as `Bulk decryption`.
+    pub title: String,
+    /// One sentence that says what happened and why it is unusual.
+    pub summary: String,
+    /// How urgent the alert is.
+    pub severity: Severity,
+    /// The MITRE ATT&CK technique, such as `T1530`. Empty if the rule names none.
+    pub technique: String,
+    /// The identity whose behavior is reported. For Chancery's own events, this is a principal in its `Display` form.
+    pub subject: String,
+    /// Who vouches for the evidence. One alert never mixes the evidence of two sources.
+    pub source: EvidenceSource,
+    /// The response that the evidence justifies. Empty if it justifies only a finding.
+    pub steps: BTreeSet<ResponseStep>,
+    /// The time of the first event of the behavior.
+    pub first_event: Time,
+    /// The time of the event that triggered the alert.
+    pub last_event: Time,
+    /// A sample of the events, oldest first. It has at most [`crate::limits::EVIDENCE_MAX`] items.
+    pub evidence: Vec<Evidence>,
+}
+
+/// One event that supports an alert.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub struct Evidence {
+    /// When the event happened.
+    pub at: Time,
+    /// The audit record, as `{log}/{index}`. For another system's event, its `metadata.uid` or line number.
+    pub record: String,
+    /// The event in a few words, such as `Decrypt namespaces/pay/keys/cards from 10.0.0.7: allowed`.
+    pub description: String,
+}
+
+/// Who vouches that an event's subject caused it. This limits the response.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
+pub enum EvidenceSource {
+    /// A node authenticated the subject.
+    Node,
+    /// An agent reported traffic from the subject to one of its own workloads. The agent may be compromised.
+    Agent(AgentName),
+    /// The subject was not authenticated, as with an expired credential. Such evidence never leads to a response.
+    Unverified,
+}
+
+impl std::fmt::Display for EvidenceSource {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::Node => f.write_str("nodes"),
+            Self::Agent(name) => write!(f, "agents/{name}"),
+            Self::Unverified => f.write_str("unverified"),
+        }
+    }
+}
+
+named_enum! {
+    /// How urgent a finding is.
+    Severity {
+        /// Worth a look during routine review.
+        Low = "low",
+        /// Unusual, but it may have a harmless cause.
+        Medium = "medium",
+        /// Probably an attack.
+        High = "high",
+        /// Almost certainly an attack.
+        Critical = "critical",
+    }
+}
+
+named_enum! {
+    /// One step of an automated response.
+    ResponseStep {
+        /// Policies see `context.risk == "high"`.
+        RaiseRisk = "raise-risk",
+        /// The subject's API calls get a low rate limit.
+        Throttle = "throttle",
+        /// The subject's logins and access tokens are revoked.
+        EndLogins = "end-logins",
+        /// Nodes reject the subject's credentials and issue it no new ones.
+        Quarantine = "quarantine",
+        /// Agents deny the subject's traffic to their workloads.
+        Isolate = "isolate",
+    }
+}
+
+named_enum! {
+    /// Whether automated responses take effect.
+    ResponseMode {
+        /// No responses are recorded.
+        Off = "off",
+        /// Responses are recorded to show what would have happened, but have no effect.
+        Monitor = "monitor",
+        /// Responses take effect.
+        Enforce = "enforce",
+    }
+}
+
+named_enum! {
+    /// What a person concluded about a finding.
+    Verdict {
+        /// It was an attack.
+        Malicious = "malicious",
+        /// It was a false positive.
+        Benign = "benign",
+        /// It was an exercise.
+        Drill = "drill",
+    }
+}
+
+named_enum! {
+    /// The purpose of a window.
+    WindowKind {
+        /// Planned work. Matching alerts are dropped.
+        Maintenance = "maintenance",
+        /// An exercise. Matching findings get their usual response, but the metrics count them separately.
+        Drill = "drill",
+    }
+}
+
+/// A period in which alerts about some subjects are expected.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Window {
+    /// What happens to matching alerts.
+    pub kind: WindowKind,
+    /// A subject, or a prefix followed by `*`.
+    pub subject: String,
+    /// The rules that it applies to. Empty for all rules.
+    pub rules: BTreeSet<RuleName>,
+    /// When it starts.
+    pub start: Time,
+    /// When it ends.
+    pub end: Time,
+    /// Why it was created. May be empty.
+    pub reason: String,
+}
+
+impl Window {
+    /// Returns whether the window applies to the alert, judged by the time of the alert's last event.
+    #[must_use]
+    pub fn covers(&self, alert: &Alert) -> bool {
+        let is_subject = match self.subject.strip_suffix('*') {
+            Some(prefix) => alert.subject.starts_with(prefix),
+            None => alert.subject == self.subject,
+        };
+        is_subject
+            && (self.start..self.end).contains(&alert.last_event)
+            && (self.rules.is_empty() || self.rules.contains(&alert.rule))
+    }
+}

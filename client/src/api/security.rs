@@ -3,7 +3,7 @@
 use proto::security::v1::detection_service_client::DetectionServiceClient;
 use proto::security::v1::finding_service_client::FindingServiceClient;
 use proto::security::v1::response_service_client::ResponseServiceClient;
-use proto::security::v1::security_service_client::graphClient;
+use proto::security::v1::security_service_client::SecurityServiceClient;
 use proto::security::v1::{
     Canary, CreateCanaryRequest, CreateWindowRequest, DeleteCanaryRequest, DeleteCanaryResponse,
     DeleteIndicatorListRequest, DeleteIndicatorListResponse, DeleteRuleRequest, DeleteRuleResponse,
@@ -68,7 +68,7 @@ service! {
 
 service! {
     /// Client for the security metrics, the service graph and the settings of detection and response.
-    Security over graphClient, from security;
+    Security over SecurityServiceClient, from security;
     /// Returns the seven security metrics and the health of the detector.
     read status(GetSecurityStatusRequest) -> SecurityStatus = get_security_status;
     /// Returns which identities called which services and used which keys in the last 24 hours.

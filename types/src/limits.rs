@@ -728,6 +728,48 @@ pub const EVIDENCE_TEXT_BYTES_MAX: usize = 256;
 pub const RULE_BYTES_MAX: usize = 32 * 1_024;
 /// Maximum number of user-written rules.
 pub const RULES_MAX: usize = 200;
+/// Maximum total size of the user-written rules.
+pub const RULES_BYTES_MAX: usize = 2 * 1_024 * 1_024;
+/// Maximum length of one indicator: a SHA-256 hash in hex.
+pub const INDICATOR_BYTES_MAX: usize = 64;
+/// Maximum number of indicators in all lists together.
+pub const INDICATORS_MAX: usize = 50_000;
+/// Maximum number of canary keys.
+pub const CANARIES_MAX: usize = 1_000;
+/// Maximum number of maintenance windows and drills, including those that ended and are not pruned yet.
+pub const WINDOWS_MAX: usize = 500;
+/// How long a maintenance window or a drill can last.
+pub const WINDOW_DURATION_MAX: Millis = Millis::from_days(7);
+/// How far in the future a maintenance window or a drill can start.
+pub const WINDOW_LEAD_MAX: Millis = Millis::from_days(90);
+/// How long a drill is kept after it ends, so that the metrics can count it if it was missed.
+pub const DRILL_RETENTION: Millis = Millis::from_days(30);
+/// The highest setting for how many identities can be contained at once.
+pub const CONTAINED_MAX: u32 = 1_000;
+/// The shortest setting for how long a response lasts.
+pub const RESPONSE_DURATION_MIN: Millis = Millis::from_secs(10);
+/// The longest setting for how long a response lasts.
+pub const RESPONSE_DURATION_MAX: Millis = Millis::from_days(7);
+/// The shortest setting for the learning period.
+pub const LEARNING_PERIOD_MIN: Millis = Millis::from_secs(60);
+/// The longest setting for the learning period.
+pub const LEARNING_PERIOD_MAX: Millis = Millis::from_days(30);
+/// Maximum number of findings.
+pub const FINDINGS_MAX: usize = 5_000;
+/// The quota of findings of one namespace, one issuer's users, or one agent's uncorroborated reports.
+pub const FINDINGS_PER_OWNER_MAX: usize = 500;
+/// Maximum number of sources of one finding. The nodes are admitted beyond it.
+pub const FINDING_SOURCES_MAX: usize = 100;
+/// How long a finding is kept after its latest event.
+pub const FINDING_RETENTION: Millis = Millis::from_days(90);
+/// After this long without an alert, the next alert starts a new finding.
+pub const FINDING_QUIET_PERIOD: Millis = Millis::from_hours(24);
+/// For this long after a finding is resolved as benign, the same alert does not start a new one.
+pub const BENIGN_QUIET_PERIOD: Millis = Millis::from_hours(1);
+/// How often one source's alerts update a finding, unless they add steps or raise its severity.
+pub const ALERT_MERGE_INTERVAL: Millis = Millis::from_secs(60);
+/// How long before a finding's latest event a source's report can be and still count toward a response.
+pub const SOURCE_STEPS_TTL: Millis = Millis::from_secs(15 * 60);
 /// Maximum number of indicators in one list.
 pub const INDICATORS_PER_LIST_MAX: usize = 10_000;
 /// Maximum number of indicator lists.

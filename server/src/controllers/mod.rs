@@ -17,6 +17,7 @@ mod clock_skew;
 mod destruction;
 mod erasure;
 mod federation;
+mod finding_pruning;
 mod https_fetch;
 mod issuer_keys;
 mod key_rotation;
@@ -86,6 +87,7 @@ pub(crate) fn start(
     tasks.spawn("issuer key refresh", issuer_keys::run(node(), unsealed()));
     tasks.spawn("membership", membership::run(node(), unsealed()));
     tasks.spawn("signal pruning", signal_pruning::run(unsealed()));
+    tasks.spawn("finding pruning", finding_pruning::run(unsealed()));
     for stream in streams {
         tasks.spawn("signal poll", signal_poll::run(node(), unsealed(), stream));
     }

@@ -123,7 +123,11 @@ impl State {
             return None;
         }
         let mut event = Event::allowed(self.time(), proposal.actor.clone(), description.action);
-        event.resource = audit::Text::sanitize(&description.target.name);
+        event.resource = match &result.reply {
+            // An alert does not know which finding it will become part of.
+            Ok(Reply::Finding(id)) => audit::Text::sanitize(&format!("findings/{id}")),
+            _ => audit::Text::sanitize(&description.target.name),
+        };
         event.outcome = audit_outcome(&result.reply);
         event.request_id = proposal.request.map(|request| request.id);
         event.source = proposal.origin.source;

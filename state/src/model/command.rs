@@ -165,4 +165,6 @@ pub enum Reply {
     Approval(Revision),
     /// The number of items that were affected.
     Count(u64),
+    /// The finding that was created or changed.
+    Finding(super::FindingId),
 }

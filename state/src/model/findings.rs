@@ -12,7 +12,8 @@ pub type FindingId = u64;
 /// A change to the findings.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum FindingCommand {
-    /// Creates a finding, or merges the alert into an existing one. Repeating an alert has no effect.
+    /// Creates a finding, or merges the alert into an existing one. An alert that adds nothing is refused with
+    /// `CONFLICT` and leaves no audit record. Text that is too long is truncated.
     Report(Box<Alert>),
     /// Closes a finding.
     Resolve {
@@ -23,7 +24,7 @@ pub enum FindingCommand {
         /// An explanation. May be empty.
         comment: String,
     },
-    /// Removes old findings with their responses, and old windows.
+    /// Removes old findings with their responses, old windows, and the canaries of destroyed keys.
     Prune,
 }
 
@@ -42,7 +43,8 @@ pub struct Finding {
     pub technique: String,
     /// The identity whose behavior is reported.
     pub subject: String,
-    /// The subject's namespace, if the subject is a workload of this trust domain.
+    /// The subject's namespace, if the subject is a workload of this trust domain. The namespace's readers can see the
+    /// finding, so it is `None` for a finding about a canary.
     pub namespace: Option<NamespaceName>,
     /// What each source has reported.
     pub sources: BTreeMap<EvidenceSource, SourceReport>,
@@ -80,11 +82,17 @@ pub struct Resolution {
     pub comment: String,
     /// The principal that closed it.
     pub actor: Principal,
-    /// When it was closed.
+    /// When it was first closed.
     pub at: Time,
 }
 
 impl Finding {
+    /// Returns whether the finding reports the use of a canary key, and therefore names that key.
+    #[must_use]
+    pub fn is_about_canary(&self) -> bool {
+        self.rule.as_str() == "canary-key"
+    }
+
     /// Returns whether the finding belongs to an exercise.
     #[must_use]
     pub fn is_drill(&self) -> bool {

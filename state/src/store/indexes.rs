@@ -9,6 +9,7 @@ use types::{
     RequestId, Revision, Role, Scope, SpkiHash, Time, TokenId,
 };
 
+use super::finding_index::FindingIndex;
 use super::request_shares::RequestShares;
 use super::scim_index::ScimIndex;
 use crate::model::{Agent, Group, NamespaceLifecycle, RoleGrant};
@@ -52,6 +53,8 @@ pub(crate) struct Indexes {
     pub(crate) alias_counts: OrdMap<NamespaceName, u64>,
     /// Provisioned users and groups by attribute, and the row counts of each issuer.
     pub(crate) scim: ScimIndex,
+    /// Findings by rule and subject, and by owner.
+    pub(crate) findings: FindingIndex,
     /// Join tokens, ordered by expiry.
     pub(crate) token_expiries: OrdSet<(Time, TokenId)>,
     /// Registration entries ordered by parent: first those whose parent is a named agent, then those that every agent
@@ -281,7 +284,7 @@ impl Indexes {
 
 /// Edits one key's set in place, and removes the set if it ends up empty. Editing a clone would share tree nodes
 /// with the original, and copy them on every change.
-fn edit_set<K: Ord + Clone, T: Ord + Clone>(
+pub(super) fn edit_set<K: Ord + Clone, T: Ord + Clone>(
     sets: &mut OrdMap<K, OrdSet<T>>,
     key: &K,
     change: impl FnOnce(&mut OrdSet<T>),
@@ -294,7 +297,7 @@ fn edit_set<K: Ord + Clone, T: Ord + Clone>(
 }
 
 /// Inserts or removes `item`.
-fn set_item<T: Ord + Clone>(set: &mut OrdSet<T>, item: T, is_present: bool) {
+pub(super) fn set_item<T: Ord + Clone>(set: &mut OrdSet<T>, item: T, is_present: bool) {
     if is_present {
         set.insert(item);
     } else {

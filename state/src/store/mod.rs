@@ -5,6 +5,7 @@
 
 mod check;
 pub mod codec;
+pub(crate) mod finding_index;
 mod hash;
 mod indexes;
 mod request_shares;

@@ -262,10 +262,10 @@ mod tests {
 
     #[test]
     fn table_numbers_round_trip() {
-        for byte in 1..=49 {
+        for byte in 1..=56 {
             assert_eq!(TableId::from_byte(byte).map(|id| id as u8), Some(byte));
         }
         assert_eq!(TableId::from_byte(0), None);
-        assert_eq!(TableId::from_byte(50), None);
+        assert_eq!(TableId::from_byte(57), None);
     }
 }

@@ -486,11 +486,15 @@ impl State {
     }
 
     pub(crate) fn put_finding(&mut self, key: FindingId, row: Finding) {
+        self.remove_finding(&key);
+        self.indexes.findings.set(key, &row, true);
         self.findings.put(key, row);
     }
 
     pub(crate) fn remove_finding(&mut self, key: &FindingId) {
-        self.findings.remove(key);
+        if let Some(old) = self.findings.remove(key) {
+            self.indexes.findings.set(*key, &old, false);
+        }
     }
 
     pub(crate) fn put_response(&mut self, key: FindingId, row: Response) {

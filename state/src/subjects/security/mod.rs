@@ -2,4 +2,6 @@
 
 pub(crate) mod detection;
 pub(crate) mod findings;
+mod merging;
 pub(crate) mod responses;
+mod retention;

@@ -724,6 +724,10 @@ pub const EVIDENCE_MAX: usize = 10;
 pub const ALERT_TEXT_BYTES_MAX: usize = 2_048;
 /// Maximum length of an alert's title, and of the description of one evidence item.
 pub const EVIDENCE_TEXT_BYTES_MAX: usize = 256;
+/// Evidence that is older than this leads to no response.
+pub const RESPONSE_EVIDENCE_AGE_MAX: Millis = Millis::from_secs(5 * 60);
+/// The calls or batch items per second that each node allows an identity that a response throttles.
+pub const THROTTLED_CALLS_PER_SECOND: u64 = 1;
 /// Maximum size of one Sigma file.
 pub const RULE_BYTES_MAX: usize = 32 * 1_024;
 /// Maximum number of user-written rules.

@@ -57,6 +57,13 @@ impl Principal {
         // Accept only the canonical form, not `nodes/01` or `SPIFFE://…`.
         (principal.to_string() == text).then_some(principal)
     }
+
+    /// Returns the principal with a user's name in ASCII lowercase, the form in which signals and responses match it.
+    #[must_use]
+    pub fn lowercase(&self) -> Self {
+        let Self::User(user) = self else { return self.clone() };
+        UserId::new(user.issuer().clone(), &user.name().to_ascii_lowercase()).map_or_else(|| self.clone(), Self::User)
+    }
 }
 
 impl std::fmt::Display for Principal {

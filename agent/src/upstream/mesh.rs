@@ -23,6 +23,8 @@ pub struct MeshUpdate {
     pub trust_domain: TrustDomain,
     /// What differs from the previous update.
     pub changes: Vec<MeshChange>,
+    /// Whether the cluster is waiting to hear that the agent enforces this update.
+    pub acknowledge: bool,
 }
 
 /// The result of a decision about traffic.
@@ -68,6 +70,8 @@ pub struct TrafficReport {
     pub revisions: BTreeMap<Scope, u64>,
     /// The number of decisions for which the agent had no room.
     pub dropped: u64,
+    /// The sequence of the update that the report acknowledges, or zero.
+    pub acknowledged: u64,
 }
 
 /// Assembles updates from the messages of a `WatchMesh` stream.
@@ -96,7 +100,8 @@ impl MeshUpdateBuilder {
         let stream_age = message.stream_age.and_then(|age| to_millis(age.seconds, age.nanos));
         match (stream_age, TrustDomain::parse(&message.trust_domain)) {
             (Some(stream_age), Ok(trust_domain)) => {
-                Ok(Some(MeshUpdate { sequence: message.sequence, stream_age, trust_domain, changes }))
+                let (sequence, acknowledge) = (message.sequence, message.acknowledge);
+                Ok(Some(MeshUpdate { sequence, stream_age, trust_domain, changes, acknowledge }))
             }
             _ => Err(invalid_response("the mesh update has no valid age or trust domain")),
         }
@@ -109,6 +114,7 @@ impl TrafficReport {
             records: self.records.iter().map(|(record, count)| record.to_wire(*count)).collect(),
             revisions: self.revisions.iter().map(|(scope, revision)| (scope.to_string(), *revision)).collect(),
             dropped_count: self.dropped,
+            acknowledged_sequence: self.acknowledged,
         }
     }
 }
@@ -144,7 +150,14 @@ mod tests {
 
     fn message(changes: &str, has_more: bool) -> wire::WatchMeshResponse {
         let (stream_age, trust_domain) = (Some(prost_types::Duration::default()), "td".to_owned());
-        wire::WatchMeshResponse { sequence: 1, stream_age, trust_domain, changes: changes.into(), has_more }
+        wire::WatchMeshResponse {
+            sequence: 1,
+            stream_age,
+            trust_domain,
+            changes: changes.into(),
+            has_more,
+            acknowledge: false,
+        }
     }
 
     #[test]

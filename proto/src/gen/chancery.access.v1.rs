@@ -2395,6 +2395,9 @@ pub struct WatchMeshResponse {
     /// Whether the next message continues `changes`.
     #[prost(bool, tag = "5")]
     pub has_more: bool,
+    /// If true, the update includes an automated response, and the agent reports `sequence` as soon as it enforces it.
+    #[prost(bool, tag = "6")]
+    pub acknowledge: bool,
 }
 /// A number of equal decisions. A field that is unknown, or that the agent dropped to bound the report, is empty.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2452,6 +2455,9 @@ pub struct ReportTrafficRequest {
     /// The number of decisions for which the agent had no room.
     #[prost(uint64, tag = "3")]
     pub dropped_count: u64,
+    /// The sequence of an update that asked for an acknowledgment, and that the agent now enforces. Otherwise zero.
+    #[prost(uint64, tag = "4")]
+    pub acknowledged_sequence: u64,
 }
 /// Response for `MeshService.ReportTraffic`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -313,6 +313,32 @@ pub struct FindAgentResponse {
     #[prost(bool, tag = "1")]
     pub connected: bool,
 }
+/// Request for `MemberService.ListMeshAgents`.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListMeshAgentsRequest {}
+/// Response for `MemberService.ListMeshAgents`.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListMeshAgentsResponse {
+    /// The agents with mesh entries that are connected to the node or have reported to it.
+    #[prost(message, repeated, tag = "1")]
+    pub agents: ::prost::alloc::vec::Vec<MeshAgentStatus>,
+}
+/// What one node knows about an agent that authorizes traffic.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct MeshAgentStatus {
+    /// Name of the agent, without `agents/`.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// Whether the agent has a WatchMesh stream open on the node.
+    #[prost(bool, tag = "2")]
+    pub connected: bool,
+    /// Whether the agent has reported the current revisions of its policies to the node.
+    #[prost(bool, tag = "3")]
+    pub up_to_date: bool,
+    /// The sequence of the last update that the agent acknowledged to the node.
+    #[prost(uint64, tag = "4")]
+    pub acknowledged_sequence: u64,
+}
 /// Request for `MemberService.RefreshIssuerKeys`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RefreshIssuerKeysRequest {
@@ -763,6 +789,33 @@ pub mod member_service_client {
                 );
             self.inner.unary(req, path, codec).await
         }
+        /// Returns what the node knows about the agents that authorize traffic.
+        pub async fn list_mesh_agents(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListMeshAgentsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListMeshAgentsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/chancery.member.v1.MemberService/ListMeshAgents",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("chancery.member.v1.MemberService", "ListMeshAgents"),
+                );
+            self.inner.unary(req, path, codec).await
+        }
         /// Asks the leader to fetch a trusted issuer's keys soon, because a token named an unknown key.
         pub async fn refresh_issuer_keys(
             &mut self,
@@ -1041,6 +1094,14 @@ pub mod member_service_server {
             request: tonic::Request<super::FindAgentRequest>,
         ) -> std::result::Result<
             tonic::Response<super::FindAgentResponse>,
+            tonic::Status,
+        >;
+        /// Returns what the node knows about the agents that authorize traffic.
+        async fn list_mesh_agents(
+            &self,
+            request: tonic::Request<super::ListMeshAgentsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListMeshAgentsResponse>,
             tonic::Status,
         >;
         /// Asks the leader to fetch a trusted issuer's keys soon, because a token named an unknown key.
@@ -1570,6 +1631,52 @@ pub mod member_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = FindAgentSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/chancery.member.v1.MemberService/ListMeshAgents" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListMeshAgentsSvc<T: MemberService>(pub Arc<T>);
+                    impl<
+                        T: MemberService,
+                    > tonic::server::UnaryService<super::ListMeshAgentsRequest>
+                    for ListMeshAgentsSvc<T> {
+                        type Response = super::ListMeshAgentsResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ListMeshAgentsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as MemberService>::list_mesh_agents(&inner, request)
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListMeshAgentsSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

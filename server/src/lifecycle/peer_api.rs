@@ -364,6 +364,14 @@ impl MemberService for PeerService {
         into_response(key.map(|key| wire::FindAgentResponse { connected: unsealed.connected_agents.contains(key) }))
     }
 
+    async fn list_mesh_agents(
+        &self,
+        request: Request<wire::ListMeshAgentsRequest>,
+    ) -> Result<Response<wire::ListMeshAgentsResponse>, Status> {
+        let (unsealed, _) = self.authenticate_peer(&request).map_err(|refusal| status(&refusal))?;
+        Ok(Response::new(wire::ListMeshAgentsResponse { agents: unsealed.mesh_agents.to_wire(&unsealed.state()) }))
+    }
+
     async fn refresh_issuer_keys(
         &self,
         request: Request<wire::RefreshIssuerKeysRequest>,

@@ -1,14 +1,21 @@
 //! What this node knows about the agents that authorize traffic: their streams, the revisions that they enforce, and
-//! the mesh entries that they served until a moment ago. None of it is replicated.
+//! the mesh entries that they served until a moment ago. None of it is replicated, so [`cluster_status`] asks
+//! every node.
 
-use std::collections::{BTreeMap, VecDeque};
-use std::time::Instant;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::{Duration, Instant};
 
+use futures::future::join_all;
 use parking_lot::Mutex;
+use proto::member::v1::{ListMeshAgentsRequest, MeshAgentStatus};
 use state::State;
 use types::limits::TRAFFIC_GRACE_PERIOD;
 use types::{AgentName, NamespaceName, Scope};
 
+use crate::node::unsealed::UnsealedNode;
+
+/// Timeout for asking another node about its agents.
+const PEER_TIMEOUT: Duration = Duration::from_millis(500);
 /// Maximum number of removed entries that are remembered for each agent.
 const REMOVED_ENTRIES_MAX: usize = 256;
 
@@ -26,8 +33,21 @@ pub(crate) struct MeshAgent {
     pub(crate) streams: usize,
     /// The revisions in the agent's last report to this node.
     pub(crate) revisions: BTreeMap<Scope, u64>,
+    /// The sequence of the last update that the agent acknowledged to this node.
+    pub(crate) acknowledged: u64,
     /// The mesh entries that the agent no longer delivers, and since when. Oldest first.
     removed: VecDeque<(Instant, MeshEntry)>,
+}
+
+/// What the reachable nodes together know about one agent.
+#[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
+pub(crate) struct AgentEnforcement {
+    /// Whether it has a `WatchMesh` stream to any node.
+    pub connected: bool,
+    /// Whether it has reported the current revisions of its policies.
+    pub is_up_to_date: bool,
+    /// The sequence of the last update that it acknowledged.
+    pub acknowledged: u64,
 }
 
 #[derive(Default, Debug)]
@@ -37,7 +57,41 @@ struct Rows {
     prune_at: usize,
 }
 
+/// Returns the status of every enrolled agent that delivers mesh entries. A node that does not respond, or whose build
+/// lacks the call, counts as having no agents.
+pub(crate) async fn cluster_status(unsealed: &UnsealedNode) -> BTreeMap<AgentName, AgentEnforcement> {
+    let peers: Vec<_> = unsealed.state().nodes().map(|(node, _)| node).filter(|node| *node != unsealed.node).collect();
+    let responses = join_all(peers.into_iter().map(|node| async move {
+        let mut peer = unsealed.peer_client(node).ok()?;
+        let call = peer.list_mesh_agents(ListMeshAgentsRequest {});
+        Some(tokio::time::timeout(PEER_TIMEOUT, call).await.ok()?.ok()?.into_inner().agents)
+    }))
+    .await;
+    let mut agents = unsealed.mesh_agents.status(&unsealed.state());
+    for reported in responses.into_iter().flatten().flatten() {
+        let Some(merged) = AgentName::parse(&reported.name).ok().and_then(|name| agents.get_mut(&name)) else {
+            continue;
+        };
+        merged.connected |= reported.connected;
+        merged.is_up_to_date |= reported.up_to_date;
+        merged.acknowledged = merged.acknowledged.max(reported.acknowledged_sequence);
+    }
+    agents
+}
+
 impl MeshAgents {
+    /// Returns what this node knows, for another node's [`cluster_status`].
+    pub(crate) fn to_wire(&self, state: &State) -> Vec<MeshAgentStatus> {
+        let known = self.status(state).into_iter().filter(|(_, status)| *status != AgentEnforcement::default());
+        let agents = known.map(|(name, status)| MeshAgentStatus {
+            name: name.to_string(),
+            connected: status.connected,
+            up_to_date: status.is_up_to_date,
+            acknowledged_sequence: status.acknowledged,
+        });
+        agents.collect()
+    }
+
     /// Calls `access` with the row of an agent, which is created if there is none.
     pub(crate) fn with<T>(&self, state: &State, name: &AgentName, access: impl FnOnce(&mut MeshAgent) -> T) -> T {
         let mut rows = self.0.lock();
@@ -49,9 +103,27 @@ impl MeshAgents {
         row.removed.retain(|(since, _)| since.elapsed() < TRAFFIC_GRACE_PERIOD.to_std());
         access(row)
     }
+
+    fn status(&self, state: &State) -> BTreeMap<AgentName, AgentEnforcement> {
+        let agents = state.mesh_agents(None, usize::MAX).items.into_iter().map(|(name, namespaces)| {
+            let status = self.with(state, &name, |row| AgentEnforcement {
+                connected: row.streams > 0,
+                is_up_to_date: row.is_up_to_date(state, &namespaces),
+                acknowledged: row.acknowledged,
+            });
+            (name, status)
+        });
+        agents.collect()
+    }
 }
 
 impl MeshAgent {
+    /// Returns whether the agent has reported the current policies of the cluster and of `namespaces`.
+    pub(crate) fn is_up_to_date(&self, state: &State, namespaces: &BTreeSet<NamespaceName>) -> bool {
+        let mut scopes = namespaces.iter().cloned().map(Scope::Namespace).chain([Scope::Cluster]);
+        scopes.all(|scope| self.revisions.get(&scope) == Some(&state.policy_revision(scope.namespace())))
+    }
+
     /// Remembers an entry that the agent no longer delivers, because its last decisions are still to be reported.
     pub(crate) fn add_removed(&mut self, entry: MeshEntry) {
         if self.removed.len() >= REMOVED_ENTRIES_MAX {

@@ -247,6 +247,7 @@ pub(crate) fn authenticate(state: &StateView, credentials: &Credentials) -> Resu
     match state.principal_by_spki(&spki, now) {
         // Node keys are accepted only on the peer port.
         Ok(Principal::Node(_)) => return Err(rejected()),
+        Ok(principal) if state.is_quarantined_by_response(&principal) => return Err(rejected()),
         Ok(principal) => return Ok(Caller::for_key(principal, spki, credentials)),
         Err(CredentialError::Unknown) => {}
         Err(CredentialError::Revoked | CredentialError::Expired) => return Err(rejected()),
@@ -266,9 +267,10 @@ pub(crate) fn identify_rejected(state: &StateView, credentials: &Credentials) ->
     }
     let spki = credentials.spki?;
     if let Some(holder) = state.spki_holder(&spki) {
-        let cause = match state.principal_by_spki(&spki, now).err()? {
-            CredentialError::Expired => "expired",
-            CredentialError::Revoked | CredentialError::Unknown => "revoked",
+        let cause = match state.principal_by_spki(&spki, now) {
+            Ok(_) => state.is_quarantined_by_response(holder).then_some("revoked")?,
+            Err(CredentialError::Expired) => "expired",
+            Err(CredentialError::Revoked | CredentialError::Unknown) => "revoked",
         };
         return Some((Caller::for_key(holder.clone(), spki, credentials), cause));
     }

@@ -74,3 +74,34 @@ pub enum ResponseState {
         reason: String,
     },
 }
+
+impl Response {
+    /// Returns whether it is enforced.
+    #[must_use]
+    pub fn is_active(&self) -> bool {
+        self.state == ResponseState::Active
+    }
+}
+
+impl ResponseState {
+    /// Returns the name that the API, audit records and metrics use.
+    #[must_use]
+    pub const fn as_str(&self) -> &'static str {
+        match self {
+            Self::Active => "active",
+            Self::Monitored => "monitored",
+            Self::Skipped { .. } => "skipped",
+            Self::Expired { .. } => "expired",
+            Self::Undone { .. } => "undone",
+        }
+    }
+
+    /// Returns why the response was skipped or undone. Empty in the other states.
+    #[must_use]
+    pub fn reason(&self) -> &str {
+        match self {
+            Self::Skipped { reason } | Self::Undone { reason, .. } => reason,
+            Self::Active | Self::Monitored | Self::Expired { .. } => "",
+        }
+    }
+}

@@ -119,6 +119,7 @@ impl State {
             svid_ttls,
             request_shares,
             horizons,
+            active_responses,
         } = &self.indexes;
         let expected = &rebuilt.indexes;
         let comparisons = [
@@ -152,6 +153,7 @@ impl State {
             ("svid_ttls", *svid_ttls == expected.svid_ttls),
             ("shares", *request_shares == expected.request_shares),
             ("horizons", *horizons == expected.horizons),
+            ("active_responses", *active_responses == expected.active_responses),
         ];
         match comparisons.iter().find(|(_, same)| !same) {
             Some((name, _)) => Err(format!("index {name} does not match its table")),

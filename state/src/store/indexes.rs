@@ -12,7 +12,7 @@ use types::{
 use super::finding_index::FindingIndex;
 use super::request_shares::RequestShares;
 use super::scim_index::ScimIndex;
-use crate::model::{Agent, Group, NamespaceLifecycle, RoleGrant};
+use crate::model::{Agent, FindingId, Group, NamespaceLifecycle, Response, RoleGrant};
 
 /// All secondary indexes.
 #[derive(Clone, Default, PartialEq)]
@@ -80,6 +80,8 @@ pub(crate) struct Indexes {
     pub(crate) request_shares: RequestShares,
     /// Request ID horizons, lowest first.
     pub(crate) horizons: OrdSet<(RequestId, Principal)>,
+    /// The active responses of each subject, with users in lowercase.
+    pub(crate) active_responses: OrdMap<Principal, OrdSet<FindingId>>,
 }
 
 /// Counts of a namespace's keys that are not destroyed.
@@ -253,6 +255,13 @@ impl Indexes {
     pub(crate) fn set_group(&mut self, name: &GroupName, row: &Group, is_present: bool) {
         for member in &row.members {
             edit_set(&mut self.memberships, member, |set| set_item(set, name.clone(), is_present));
+        }
+    }
+
+    /// Adds or removes a response's row.
+    pub(crate) fn set_response(&mut self, id: FindingId, row: &Response, is_present: bool) {
+        if row.is_active() {
+            edit_set(&mut self.active_responses, &row.subject.lowercase(), |set| set_item(set, id, is_present));
         }
     }
 

@@ -498,11 +498,15 @@ impl State {
     }
 
     pub(crate) fn put_response(&mut self, key: FindingId, row: Response) {
+        self.remove_response(&key);
+        self.indexes.set_response(key, &row, true);
         self.responses.put(key, row);
     }
 
     pub(crate) fn remove_response(&mut self, key: &FindingId) {
-        self.responses.remove(key);
+        if let Some(old) = self.responses.remove(key) {
+            self.indexes.set_response(*key, &old, false);
+        }
     }
 
     pub(crate) fn put_generation_history(&mut self, row: GenerationHistory) {

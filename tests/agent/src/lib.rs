@@ -415,8 +415,13 @@ impl Upstream for Cluster {
                 (state.mesh_changes[sent..].to_vec(), state.forced_error.clone())
             };
             let (sent, stream_age) = (sent + changes.len(), Millis(opened.elapsed().as_millis() as u64));
-            let update =
-                MeshUpdate { sequence: sent as u64, stream_age, trust_domain: cluster.trust_domain(), changes };
+            let update = MeshUpdate {
+                sequence: sent as u64,
+                stream_age,
+                trust_domain: cluster.trust_domain(),
+                changes,
+                acknowledge: false,
+            };
             Some((error.map_or(Ok(update), Err), (cluster, changed, sent)))
         });
         Ok(updates.boxed())

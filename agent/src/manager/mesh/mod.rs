@@ -35,6 +35,8 @@ struct Shared {
     policy: RwLock<Result<(Arc<MeshPolicy>, Duration), &'static str>>,
     /// Set when a stream starts, because its node may not know which revisions this agent enforces.
     is_new_stream: AtomicBool,
+    /// The sequence of the last enforced update for which the cluster asked for an acknowledgment.
+    to_acknowledge: tokio::sync::watch::Sender<u64>,
     traffic: Mutex<TrafficCounts>,
 }
 
@@ -45,6 +47,7 @@ impl MeshHandle {
             max_outage: max_outage.to_std(),
             policy: RwLock::new(Err("no_policy")),
             is_new_stream: AtomicBool::new(false),
+            to_acknowledge: tokio::sync::watch::Sender::new(0),
             traffic: Mutex::default(),
         }))
     }

@@ -1,4 +1,4 @@
-//! The background task that reports decisions, and the revisions that this agent enforces.
+//! The background task that reports decisions, and the revisions and automated responses that this agent enforces.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,6 +22,29 @@ const REVISION_INTERVAL: Duration = Duration::from_secs(3_600);
 
 /// Sends what there is to report, and keeps it while the cluster is unreachable. Never returns.
 pub(crate) async fn report_traffic<U: Upstream>(upstream: Arc<U>, mesh: MeshHandle) {
+    tokio::join!(report_periodically(&*upstream, &mesh), send_acknowledgments(&*upstream, &mesh));
+}
+
+/// Acknowledges an update as soon as it is enforced, without waiting for a report of decisions. Never returns.
+async fn send_acknowledgments<U: Upstream>(upstream: &U, mesh: &MeshHandle) {
+    let (mut sequences, mut sent, mut backoff) = (mesh.0.to_acknowledge.subscribe(), 0, Backoff::new());
+    loop {
+        // `mesh` owns the sender, so the wait cannot fail.
+        let acknowledged = sequences.wait_for(|sequence| *sequence != sent).await.map_or(sent, |sequence| *sequence);
+        match upstream.report_traffic(&TrafficReport { acknowledged, ..TrafficReport::default() }).await {
+            Ok(_) => {
+                sent = acknowledged;
+                backoff.reset();
+            }
+            Err(error) => {
+                tracing::warn!(%error, "cannot acknowledge an automated response; retrying");
+                backoff.wait().await;
+            }
+        }
+    }
+}
+
+async fn report_periodically<U: Upstream>(upstream: &U, mesh: &MeshHandle) {
     let (mut backoff, mut reported) = (Backoff::new(), BTreeMap::new());
     let (mut allowed_due, mut revisions_due) = (Instant::now() + ALLOWED_INTERVAL, Instant::now());
     loop {
@@ -32,8 +55,8 @@ pub(crate) async fn report_traffic<U: Upstream>(upstream: Arc<U>, mesh: MeshHand
             revisions_due = now + REVISION_INTERVAL;
         }
         let with_allowed = now >= allowed_due;
-        let result = match send_revisions(&*upstream, &mesh, &mut reported).await {
-            Ok(()) => send_records(&*upstream, &mesh, with_allowed).await,
+        let result = match send_revisions(upstream, mesh, &mut reported).await {
+            Ok(()) => send_records(upstream, mesh, with_allowed).await,
             failed => failed,
         };
         if let Err(error) = result {
@@ -75,7 +98,7 @@ pub(super) async fn send_records<U: Upstream>(
     while records.len() > 0 || dropped > 0 {
         let batch = records.by_ref().take(TRAFFIC_RECORDS_MAX).collect();
         let report =
-            TrafficReport { records: batch, dropped: std::mem::take(&mut dropped), revisions: BTreeMap::new() };
+            TrafficReport { records: batch, dropped: std::mem::take(&mut dropped), ..TrafficReport::default() };
         let result = upstream.report_traffic(&report).await;
         let mut counts = mesh.0.traffic.lock();
         match result {

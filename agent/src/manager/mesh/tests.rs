@@ -159,7 +159,7 @@ async fn new_stream_replaces_the_data_unless_it_is_older() {
         [(5, closed(), true, true), (4, Vec::new(), false, true), (6, Vec::new(), true, false)]
     {
         let trust_domain = TrustDomain::parse("td").expect("valid name");
-        let first = MeshUpdate { sequence, stream_age: Millis::ZERO, trust_domain, changes };
+        let first = MeshUpdate { sequence, stream_age: Millis::ZERO, trust_domain, changes, acknowledge: false };
         let heartbeat = MeshUpdate { changes: Vec::new(), ..first.clone() };
         let upstream = ScriptedUpstream { updates: vec![first, heartbeat], ..ScriptedUpstream::default() };
         let result = watch_once(&upstream, &mesh, &mut newest, &mut Backoff::new()).await;

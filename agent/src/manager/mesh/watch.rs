@@ -45,7 +45,7 @@ pub(super) async fn watch_once<U: Upstream>(
     let opened = clock::uptime();
     let mut current: Option<Arc<MeshPolicy>> = None;
     while let Some(update) = updates.next().await {
-        let MeshUpdate { sequence, stream_age, trust_domain, changes } = update?;
+        let MeshUpdate { sequence, stream_age, trust_domain, changes, acknowledge } = update?;
         if sequence < *newest {
             return Err(UpstreamError::Unavailable("the node is behind the state that this agent has".to_owned()));
         }
@@ -68,6 +68,9 @@ pub(super) async fn watch_once<U: Upstream>(
         *newest = sequence;
         mesh.publish(Ok((Arc::clone(&policy), sent)));
         mesh.0.is_new_stream.fetch_or(is_first, Ordering::Relaxed);
+        if acknowledge {
+            mesh.0.to_acknowledge.send_replace(sequence);
+        }
         current = Some(policy);
         if is_late {
             return Err(UpstreamError::Unavailable("the node's updates arrive late".to_owned()));

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use audit::Detail;
 use proto::access::v1 as wire;
-use types::{Action, AgentName, NamespaceName, Refusal, Scope};
+use types::{Action, AgentName, NamespaceName, Refusal};
 
 use crate::node::unsealed::StateView;
 use crate::pipeline::authn::Caller;
@@ -26,7 +26,7 @@ impl Query for wire::GetPolicyStatusRequest {
         let state = &context.state;
         let after = page::parse_token(&self.page_token, |text| AgentName::parse(text).ok())?;
         let agents = state.mesh_agents(after.as_ref(), page::size(self.page_size)?);
-        let agents = agents.map(|(agent, namespaces)| agent_status(context, &agent, namespaces));
+        let agents = agents.map(|(agent, namespaces)| agent_status(context, &agent, &namespaces));
         let revision = state.policy_sets().map(|(scope, _)| state.policy_revision(scope.namespace())).max();
         let response = wire::GetPolicyStatusResponse {
             revision: revision.unwrap_or_default(),
@@ -40,16 +40,14 @@ impl Query for wire::GetPolicyStatusRequest {
 fn agent_status(
     context: &QueryContext<'_>,
     agent: &AgentName,
-    namespaces: BTreeSet<NamespaceName>,
+    namespaces: &BTreeSet<NamespaceName>,
 ) -> wire::AgentPolicyStatus {
-    let scopes = namespaces.into_iter().map(Scope::Namespace).chain([Scope::Cluster]);
-    let expected: Vec<(u64, Scope)> =
-        scopes.map(|scope| (context.state.policy_revision(scope.namespace()), scope)).collect();
+    let expected = namespaces.iter().map(Some).chain([None]).map(|name| context.state.policy_revision(name)).max();
     context.unsealed.mesh_agents.with(&context.state, agent, |row| wire::AgentPolicyStatus {
         name: format!("agents/{agent}"),
         connected: row.streams > 0,
         revision: row.revisions.values().copied().max(),
-        expected_revision: expected.iter().map(|(revision, _)| *revision).max().unwrap_or_default(),
-        up_to_date: expected.iter().all(|(revision, scope)| row.revisions.get(scope) == Some(revision)),
+        expected_revision: expected.unwrap_or_default(),
+        up_to_date: row.is_up_to_date(&context.state, namespaces),
     })
 }

@@ -55,6 +55,11 @@ impl Query for wire::ReportTrafficRequest {
             store_revisions(context, &agent, &self.revisions);
             detail = detail.count("revision", *revision);
         }
+        if self.acknowledged_sequence > 0 {
+            let sequence = self.acknowledged_sequence;
+            context.unsealed.mesh_agents.with(&context.state, &agent, |row| row.acknowledged = sequence);
+            detail = detail.count("acknowledged", sequence);
+        }
         let mut entries = mesh_entries(&context.state, &agent);
         entries.extend(context.unsealed.mesh_agents.with(&context.state, &agent, |row| row.removed()));
         let mut response = wire::ReportTrafficResponse::default();

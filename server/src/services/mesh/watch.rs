@@ -72,13 +72,13 @@ impl MeshWatch {
             node: Arc::clone(context.node),
             unsealed,
             caller: context.caller.clone(),
+            feed: MeshFeed::for_agent(agent.clone()),
             agent,
             opened: Instant::now(),
             last_sent: None,
             deliveries: None,
             entries: Vec::new(),
             namespaces: BTreeSet::new(),
-            feed: MeshFeed::default(),
         })
     }
 
@@ -91,7 +91,9 @@ impl MeshWatch {
         }
         self.refresh_entries(state);
         let changes = self.feed.advance(state, &self.namespaces);
-        if changes.is_empty() && self.last_sent.is_some_and(|sent| sent.elapsed() < HEARTBEAT_INTERVAL) {
+        let acknowledge = self.feed.has_new_response();
+        if changes.is_empty() && !acknowledge && self.last_sent.is_some_and(|sent| sent.elapsed() < HEARTBEAT_INTERVAL)
+        {
             return Ok(Vec::new());
         }
         self.last_sent = Some(Instant::now());
@@ -99,6 +101,7 @@ impl MeshWatch {
             sequence: state.sequence_at(Revision(state.index())),
             stream_age: Some(duration(Millis(u64::try_from(self.opened.elapsed().as_millis()).unwrap_or(u64::MAX)))),
             trust_domain: state.trust_domain().map(ToString::to_string).unwrap_or_default(),
+            acknowledge,
             ..wire::WatchMeshResponse::default()
         };
         if changes.is_empty() {

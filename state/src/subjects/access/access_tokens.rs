@@ -133,6 +133,7 @@ impl State {
         now: Time,
     ) -> Option<&'static str> {
         match (principal, origin) {
+            _ if self.is_quarantined_by_response(principal) => Some("revoked"),
             (Principal::User(user), _) if self.issuer(user.issuer()).is_none() => Some("revoked"),
             (Principal::User(_), TokenOrigin::Login(id)) => {
                 let login = self.access_token(id).filter(|row| row.grant.origin == TokenOrigin::IdToken);

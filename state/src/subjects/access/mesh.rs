@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ca::Parent;
 use ca::mesh::{MeshChange, MeshDocument, MeshGroup, MeshPolicies};
-use types::{AgentName, GroupName, IssuerName, Member, NamespaceName, Principal, UserId};
+use types::{AgentName, GroupName, IssuerName, Member, NamespaceName, Principal, Signals, UserId};
 
-use crate::model::{Agent, Issuer, ScimAttribute};
+use crate::model::{Agent, Issuer, Response, ScimAttribute};
 use crate::store::State;
 use crate::subjects::page::{Page, page, range_after};
 
@@ -19,16 +19,31 @@ pub struct MeshFeed {
     /// The namespaces whose policies the agent has. `None` stands for the cluster.
     parents: BTreeSet<Option<NamespaceName>>,
     has_postures: bool,
+    /// Without a name, the agent gets only the responses that apply everywhere.
+    agent: Option<AgentName>,
+    has_new_response: bool,
 }
 
 impl MeshFeed {
+    /// Returns the feed of an agent that has received nothing.
+    #[must_use]
+    pub fn for_agent(agent: AgentName) -> Self {
+        Self { agent: Some(agent), ..Self::default() }
+    }
+
+    /// Whether the last [`Self::advance`] covered an automated response that is waiting for this agent to enforce it.
+    #[must_use]
+    pub const fn has_new_response(&self) -> bool {
+        self.has_new_response
+    }
+
     /// Returns the changes that bring an agent up to `state`, and assumes that it receives them. `namespaces` are those
     /// of its mesh entries. Without any, it keeps no data. The cost depends on the number of changes.
     pub fn advance(&mut self, state: &State, namespaces: &BTreeSet<NamespaceName>) -> Vec<MeshChange> {
         if namespaces.is_empty() && self.parents.is_empty() {
             return Vec::new();
         }
-        let mut next = Self::default();
+        let mut next = Self { agent: self.agent.clone(), ..Self::default() };
         if !namespaces.is_empty() {
             next.state = state.clone();
             // An agent denies the traffic of a namespace whose policies it lacks.
@@ -39,7 +54,10 @@ impl MeshFeed {
         next.has_postures = if changes.is_empty() { self.has_postures } else { next.may_read_posture() };
         let (old, new) = (&self.state, &next.state);
         changes.extend(group_changes(old, new));
-        add_credential_changes(old, new, &mut changes);
+        add_credential_changes(old, new, self.agent.as_ref(), &mut changes);
+        next.has_new_response = new.response_table().changes_since(old.response_table()).any(|(_, _, row)| {
+            row.is_some_and(|row| row.effective.is_none() && row.concerns_agent(self.agent.as_ref()))
+        });
         if self.has_postures || next.has_postures {
             let empty = State::new();
             let old = if self.has_postures { old } else { &empty };
@@ -102,6 +120,11 @@ impl State {
             (agent.clone(), namespaces)
         });
         page(agents.filter(|(_, namespaces)| !namespaces.is_empty()), size, |(agent, _)| agent.clone())
+    }
+
+    /// Returns a principal's row of signals, with the effects of its responses.
+    fn mesh_signals(&self, principal: &Principal) -> Option<Signals> {
+        Some(self.with_responses(principal, self.stored_signals(principal))).filter(|row| *row != Signals::default())
     }
 
     fn mesh_group(&self, name: &GroupName) -> MeshGroup {
@@ -167,7 +190,7 @@ fn group_changes(old: &State, new: &State) -> Vec<MeshChange> {
 }
 
 /// Adds the changes to what decides whether a peer's SVID or an end user's JWT is accepted.
-fn add_credential_changes(old: &State, new: &State, changes: &mut Vec<MeshChange>) {
+fn add_credential_changes(old: &State, new: &State, agent: Option<&AgentName>, changes: &mut Vec<MeshChange>) {
     let for_mesh = |row: Option<&Issuer>| {
         row.filter(|row| !row.issuer.mesh_audiences.is_empty()).map(|row| Box::new(row.issuer.clone()))
     };
@@ -177,15 +200,37 @@ fn add_credential_changes(old: &State, new: &State, changes: &mut Vec<MeshChange
             changes.push(MeshChange::Issuer(name.clone(), issuer));
         }
     }
-    for (principal, _, row) in new.signals_table().changes_since(old.signals_table()) {
-        if matches!(principal, Principal::User(_) | Principal::Workload(_) | Principal::Issuer(_)) {
-            changes.push(MeshChange::Signals(principal.clone(), row.cloned()));
+    let signals = new.signals_table().changes_since(old.signals_table());
+    let mut principals: BTreeSet<Principal> = signals.map(|(principal, _, _)| principal.clone()).collect();
+    let revocations = new.revocation_table().changes_since(old.revocation_table());
+    let mut namespaces: BTreeSet<NamespaceName> = revocations.map(|((namespace, _), _, _)| namespace.clone()).collect();
+    // Automated responses are sent as signals and quarantines, which agents of every version understand.
+    for (_, before, after) in new.response_table().changes_since(old.response_table()) {
+        let Some(Response { subject, .. }) = before.into_iter().chain(after).find(|row| row.concerns_agent(agent))
+        else {
+            continue;
+        };
+        if old.mesh_signals(subject) != new.mesh_signals(subject) {
+            principals.insert(subject.lowercase());
+        }
+        let [was_denied, is_denied] = [before, after].map(|row| row.is_some_and(|row| row.denies_traffic_at(agent)));
+        if let Principal::Workload(id) = subject
+            && was_denied != is_denied
+        {
+            namespaces.extend(id.namespace());
         }
     }
-    let revocations = new.revocation_table().changes_since(old.revocation_table());
-    for namespace in revocations.map(|((namespace, _), _, _)| namespace).collect::<BTreeSet<_>>() {
-        let active = new.revocations(namespace).map(|(target, row)| (target.clone(), row.max_sequence));
-        changes.push(MeshChange::Revocations(namespace.clone(), active.collect()));
+    for principal in principals {
+        if matches!(principal, Principal::User(_) | Principal::Workload(_) | Principal::Issuer(_)) {
+            let signals = new.mesh_signals(&principal);
+            changes.push(MeshChange::Signals(principal, signals));
+        }
+    }
+    for namespace in namespaces {
+        let active = new.revocations(&namespace).map(|(target, row)| (target.clone(), row.max_sequence));
+        let denied = new.denied_peers(&namespace, agent).into_iter().map(|target| (target, None));
+        let items = active.chain(denied).collect();
+        changes.push(MeshChange::Revocations(namespace, items));
     }
     for (name, _, _) in new.namespace_table().changes_since(old.namespace_table()) {
         let is_closed = new.check_not_closed(name).is_err();

@@ -134,13 +134,14 @@ pub(super) fn ensure_capacity(ctx: &mut ApplyContext<'_>, issuer: Option<&Issuer
 }
 
 impl State {
-    /// Returns the combined signals that apply to a credential.
+    /// Returns the combined signals that apply to a credential, including the effects of automated responses.
     #[must_use]
     pub fn signals_of(&self, principal: &Principal, authentication: &Authentication) -> Signals {
-        if self.signals_table().first().is_none() {
-            return Signals::default();
-        }
-        Signals::lookup(principal, authentication, |key| self.signals_table().get(key))
+        let stored = match self.signals_table().first() {
+            Some(_) => Signals::lookup(principal, authentication, |key| self.signals_table().get(key)),
+            None => Signals::default(),
+        };
+        self.with_responses(principal, stored)
     }
 
     /// Returns all rows of signals, in order of their keys.
@@ -157,7 +158,7 @@ impl State {
     /// Returns the signals stored under a principal's own name.
     #[must_use]
     pub fn stored_signals(&self, principal: &Principal) -> Signals {
-        row_of(self, &key_of(principal))
+        row_of(self, &principal.lowercase())
     }
 
     /// Whether [`SignalCommand::Prune`] would remove a row. Reads the whole table.
@@ -206,7 +207,7 @@ impl State {
                 _ => None,
             });
         let bound = self.binding_table().iter().map(|(binding, _)| &binding.principal);
-        bound.chain(members).filter(|principal| issuer_of(principal).is_some()).map(key_of).collect()
+        bound.chain(members).filter(|principal| issuer_of(principal).is_some()).map(Principal::lowercase).collect()
     }
 }
 
@@ -322,7 +323,7 @@ fn set_risk(ctx: &mut ApplyContext<'_>, principal: &Principal, risk: RiskLevel) 
             return refuse(Reason::InvalidArgument, message);
         }
     }
-    let key = key_of(principal);
+    let key = principal.lowercase();
     if !ctx.state.signals_table().contains(&key) {
         ensure_capacity(ctx, issuer_of(&key))?;
     }
@@ -380,13 +381,6 @@ fn remove_rows(ctx: &mut ApplyContext<'_>, keys: &[Principal]) {
         ctx.state.remove_signals(key);
     }
     ctx.audit_count("pruned_signals", keys.len() as u64);
-}
-
-fn key_of(principal: &Principal) -> Principal {
-    match principal {
-        Principal::User(user) => Signals::key(user.issuer(), user.name()).unwrap_or_else(|| principal.clone()),
-        other => other.clone(),
-    }
 }
 
 fn row_of(state: &State, key: &Principal) -> Signals {

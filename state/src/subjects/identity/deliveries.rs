@@ -6,7 +6,7 @@ use std::ops::Bound;
 use ca::{Parent, RevocationTarget};
 use types::{AgentName, Binding, EntryName, Member, NamespaceName, Principal, Role, Scope, Time, TrustDomain};
 
-use crate::model::{Federation, Namespace, SvidRevocation};
+use crate::model::{Federation, FindingId, Namespace, Response, SvidRevocation};
 use crate::store::State;
 use crate::store::table::Table;
 
@@ -21,6 +21,7 @@ pub struct DeliverySnapshot {
     namespaces: Table<NamespaceName, Namespace>,
     pub(super) revocations: Table<(NamespaceName, RevocationTarget), SvidRevocation>,
     pub(super) federations: Table<TrustDomain, Federation>,
+    pub(super) responses: Table<FindingId, Response>,
 }
 
 /// How an agent's entries have changed since a snapshot.
@@ -129,6 +130,7 @@ impl State {
             namespaces: self.namespace_table().clone(),
             revocations: self.revocation_table().clone(),
             federations: self.federation_table().clone(),
+            responses: self.response_table().clone(),
         }
     }
 

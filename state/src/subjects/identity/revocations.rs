@@ -7,7 +7,7 @@ use types::limits::{REVOCATION_REASON_BYTES_MAX, REVOCATIONS_PER_NAMESPACE_MAX, 
 use types::{Action, AgentName, NamespaceName, Principal, Reason, Refusal, SpiffeId, SpkiHash};
 
 use super::deliveries::DeliverySnapshot;
-use crate::model::{Reply, RevocationAction, RevocationCommand, RevokedItem, SvidRevocation};
+use crate::model::{Reply, Response, RevocationAction, RevocationCommand, RevokedItem, SvidRevocation};
 use crate::store::State;
 use crate::subjects::access::credentials::CredentialError;
 use crate::subjects::context::{ApplyContext, HandlerResult, refuse};
@@ -113,17 +113,19 @@ impl State {
         let namespace = id.namespace();
         let mut revocations = namespace.iter().flat_map(|namespace| self.revocations(namespace));
         let from_banned_agent = serial.is_some_and(|serial| self.is_from_banned_agent(serial));
-        let is_covered =
-            from_banned_agent || revocations.any(|(target, row)| target.covers(row.max_sequence, id, serial));
+        let is_covered = from_banned_agent
+            || self.is_workload_quarantined_by_response(id)
+            || revocations.any(|(target, row)| target.covers(row.max_sequence, id, serial));
         if is_covered { Err(CredentialError::Revoked) } else { Ok(()) }
     }
 
-    /// Whether an identity is quarantined, so that no SVIDs may be issued for it.
+    /// Whether an identity is quarantined, by a person or an automated response, so that no SVIDs may be issued for it.
     #[must_use]
     pub fn is_quarantined(&self, id: &SpiffeId) -> bool {
         let namespace = id.namespace();
         let mut revocations = namespace.iter().flat_map(|namespace| self.revocations(namespace));
-        revocations.any(|(target, row)| row.max_sequence.is_none() && target.covers(None, id, None))
+        self.is_workload_quarantined_by_response(id)
+            || revocations.any(|(target, row)| row.max_sequence.is_none() && target.covers(None, id, None))
     }
 
     /// Whether the SVID was issued to an agent before that agent was banned.
@@ -148,8 +150,15 @@ impl State {
     /// Whether revocations or federated bundles have changed since `snapshot`, so that the agent needs an update.
     #[must_use]
     pub fn trust_changed_since(&self, snapshot: &DeliverySnapshot) -> bool {
-        let DeliverySnapshot { revocations, federations, .. } = snapshot;
-        self.revocation_table().sum() != revocations.sum() || self.federation_table().sum() != federations.sum()
+        let DeliverySnapshot { revocations, federations, responses, .. } = snapshot;
+        let have_quarantines_changed = || {
+            self.response_table().changes_since(responses).any(|(_, old, new)| {
+                old.and_then(Response::quarantined_workload) != new.and_then(Response::quarantined_workload)
+            })
+        };
+        self.revocation_table().sum() != revocations.sum()
+            || self.federation_table().sum() != federations.sum()
+            || (self.response_table().sum() != responses.sum() && have_quarantines_changed())
     }
 }
 

@@ -1,0 +1,241 @@
+//! Decides the response to a finding: what its evidence justifies, and what the safeguards allow
+//! (`docs/spec/detection.md` §5).
+
+use std::cell::OnceCell;
+use std::collections::{BTreeMap, BTreeSet};
+
+use types::detection::{EvidenceSource, ResponseMode, ResponseStep};
+use types::limits::RESPONSE_EVIDENCE_AGE_MAX;
+use types::{AgentName, Principal, Revision, Time};
+
+use crate::model::{Finding, FindingId, Response, ResponseState, SecuritySettings};
+use crate::store::State;
+
+/// Decides responses from one state at one time.
+pub(super) struct Planner<'a> {
+    state: &'a State,
+    settings: SecuritySettings,
+    now: Time,
+    occupancy: OnceCell<Occupancy>,
+}
+
+/// The steps of a response, and where they apply.
+#[derive(Clone, Default, PartialEq, Eq)]
+struct Plan {
+    /// The steps that apply at every node and agent.
+    everywhere: BTreeSet<ResponseStep>,
+    /// The agents that isolate the subject on their own evidence.
+    agents: BTreeSet<AgentName>,
+}
+
+/// The identities that count toward the caps, with users in lowercase.
+#[derive(Default)]
+struct Occupancy {
+    everywhere: BTreeSet<Principal>,
+    by_agent: BTreeMap<AgentName, BTreeSet<Principal>>,
+}
+
+impl<'a> Planner<'a> {
+    pub(super) fn new(state: &'a State, now: Time) -> Self {
+        Self { state, settings: state.security_settings(), now, occupancy: OnceCell::new() }
+    }
+
+    /// Returns the row that `Start` writes, except for its revision. Returns `None` if `Start` has nothing to change.
+    pub(super) fn next(&self, id: FindingId, finding: &Finding) -> Option<Response> {
+        let unhindered = match self.settings.mode {
+            ResponseMode::Off => return None,
+            ResponseMode::Monitor => ResponseState::Monitored,
+            ResponseMode::Enforce => ResponseState::Active,
+        };
+        let is_current = finding.resolution.is_none()
+            && finding.sources.values().any(|report| self.is_recent(report.last_event))
+            && !self.settings.disabled_rules.contains(&finding.rule);
+        if !is_current {
+            return None;
+        }
+        let old = self.state.response(id);
+        let running = match old {
+            Some(row) if row.state == unhindered && self.now < row.expires => Some(row),
+            Some(row) if row.state == unhindered => return None,
+            Some(Response { state: ResponseState::Monitored | ResponseState::Skipped { .. }, .. }) | None => None,
+            Some(_) => return None,
+        };
+        let subject = Principal::parse(&finding.subject)?;
+        let justified = self.justified(finding, &subject);
+        if justified.is_empty() {
+            return None;
+        }
+        let expires = running.map_or(self.now.after(self.settings.response_duration), |row| row.expires);
+        let allowed = self.check_subject(&subject, expires).and_then(|()| self.within_caps(&subject, &justified));
+        let (plan, state) = match (allowed, running) {
+            (Ok(plan), Some(row)) => {
+                let before = Plan::of(row);
+                let (steps, agents) = before.clone().union(plan).into_fields();
+                return ((steps.clone(), agents.clone()) != before.into_fields()).then(|| Response {
+                    steps,
+                    agents,
+                    ..row.clone()
+                });
+            }
+            (Ok(plan), None) => (plan, unhindered),
+            (Err(_), Some(_)) => return None,
+            (Err(_), None) if old.is_some_and(|row| matches!(row.state, ResponseState::Skipped { .. })) => return None,
+            (Err(reason), None) => (justified, ResponseState::Skipped { reason }),
+        };
+        let ((steps, agents), created, revision) = (plan.into_fields(), self.now, Revision::NONE);
+        Some(Response { subject, steps, agents, state, created, expires, effective: None, revision })
+    }
+
+    /// A time far in the future comes from a wrong clock, and would otherwise stay recent until it has passed.
+    fn is_recent(&self, event: Time) -> bool {
+        self.now.since(event).max(event.since(self.now)) <= RESPONSE_EVIDENCE_AGE_MAX
+    }
+
+    /// Returns what the recent evidence justifies. A step applies everywhere if the nodes or two agents justify it.
+    fn justified(&self, finding: &Finding, subject: &Principal) -> Plan {
+        let is_workload = matches!(subject, Principal::Workload(_));
+        let (mut plan, mut by_an_agent) = (Plan::default(), BTreeSet::new());
+        for (source, report) in finding.sources.iter().filter(|(_, report)| self.is_recent(report.last_event)) {
+            match source {
+                EvidenceSource::Node => plan.everywhere.extend(&report.steps),
+                // An agent authenticates only workloads. A banned or evicted agent is no longer a witness.
+                EvidenceSource::Agent(name) if is_workload && self.is_enrolled(name) => {
+                    plan.everywhere.extend(report.steps.iter().filter(|step| !by_an_agent.insert(**step)));
+                    if report.steps.contains(&ResponseStep::Isolate) || report.steps.contains(&ResponseStep::Quarantine)
+                    {
+                        plan.agents.insert(name.clone());
+                    }
+                }
+                EvidenceSource::Agent(_) | EvidenceSource::Unverified => {}
+            }
+        }
+        if !is_workload {
+            plan.everywhere.remove(&ResponseStep::Isolate);
+        }
+        plan
+    }
+
+    fn is_enrolled(&self, agent: &AgentName) -> bool {
+        self.state.check_credential(&Principal::Agent(agent.clone()), self.now).is_ok()
+    }
+
+    /// Checks that the subject may be contained until `expires`. The error is the safeguard, as a sentence.
+    fn check_subject(&self, subject: &Principal, expires: Time) -> Result<(), String> {
+        let state = self.state;
+        let reason = match subject {
+            Principal::Workload(id) if state.trust_domain() != Some(id.trust_domain()) => {
+                "Workloads of other trust domains are never contained."
+            }
+            Principal::Workload(id) if id.namespace().is_none() => {
+                "Identities outside a namespace are never contained."
+            }
+            Principal::Operator(name) if state.is_admin(name) => "Break-glass admins are never contained.",
+            // Any user may be an admin through a groups claim, which the state does not show.
+            Principal::Operator(_) | Principal::User(_)
+                if (matches!(subject, Principal::User(_)) || state.has_admin_role(subject))
+                    && !self.has_break_glass_admin(expires) =>
+            {
+                "It may be the last admin: no break-glass admin could undo the response until it expires."
+            }
+            Principal::Workload(_) | Principal::Operator(_) | Principal::User(_) => return Ok(()),
+            _ => "Only workloads, operators and users are contained.",
+        };
+        Err(reason.to_owned())
+    }
+
+    /// Whether a break-glass admin can act from now until `until`.
+    fn has_break_glass_admin(&self, until: Time) -> bool {
+        let mut admins = self.state.active_admins(until).map(|name| Principal::Operator(name.clone()));
+        admins.any(|admin| self.state.suspension_end(&admin, self.now).is_none())
+    }
+
+    /// Returns the part of `plan` for which the caps have room. The error names a cap if nothing is left.
+    fn within_caps(&self, subject: &Principal, plan: &Plan) -> Result<Plan, String> {
+        let occupancy = self.occupancy.get_or_init(|| self.count_occupancy());
+        let (subject, max) = (subject.lowercase(), self.settings.contained_max as usize);
+        let (mut plan, mut reason) = (plan.clone(), None);
+        if !plan.everywhere.is_empty() && !occupancy.everywhere.contains(&subject) {
+            let share = max.div_ceil(2);
+            let is_full = |own: &String| {
+                occupancy.everywhere.iter().filter(|other| tenant(other).as_ref() == Some(own)).count() >= share
+            };
+            reason = if occupancy.everywhere.len() >= max {
+                Some(format!("The limit of {max} contained identities is reached."))
+            } else {
+                let full = tenant(&subject).filter(is_full);
+                full.map(|name| format!("The limit of {share} contained identities for {name} is reached."))
+            };
+            if reason.is_some() {
+                plan.everywhere.clear();
+            }
+        }
+        plan.agents.retain(|agent| match occupancy.by_agent.get(agent) {
+            Some(isolated) => isolated.len() < max || isolated.contains(&subject),
+            None => max > 0,
+        });
+        if plan.is_empty() {
+            return Err(reason.unwrap_or_else(|| format!("The limit of {max} isolated peers per agent is reached.")));
+        }
+        Ok(plan)
+    }
+
+    /// Counts the active responses, or in monitor mode those that would still be active.
+    fn count_occupancy(&self) -> Occupancy {
+        let rows: Vec<&Response> = if self.settings.mode == ResponseMode::Enforce {
+            self.state.active_responses().map(|(_, row)| row).collect()
+        } else {
+            let rows = self.state.responses().map(|(_, row)| row);
+            rows.filter(|row| row.state == ResponseState::Monitored && self.now < row.expires).collect()
+        };
+        let mut occupancy = Occupancy::default();
+        for row in rows {
+            let plan = Plan::of(row);
+            if !plan.everywhere.is_empty() {
+                occupancy.everywhere.insert(row.subject.lowercase());
+            }
+            for agent in plan.agents {
+                occupancy.by_agent.entry(agent).or_default().insert(row.subject.lowercase());
+            }
+        }
+        occupancy
+    }
+}
+
+impl Plan {
+    fn of(row: &Response) -> Self {
+        let mut everywhere = row.steps.clone();
+        if row.agents.is_some() {
+            everywhere.remove(&ResponseStep::Isolate);
+        }
+        Self { everywhere, agents: row.agents.clone().unwrap_or_default() }
+    }
+
+    fn is_empty(&self) -> bool {
+        self.everywhere.is_empty() && self.agents.is_empty()
+    }
+
+    fn union(mut self, other: Self) -> Self {
+        self.everywhere.extend(other.everywhere);
+        self.agents.extend(other.agents);
+        self
+    }
+
+    /// Returns [`Response::steps`] and [`Response::agents`].
+    fn into_fields(self) -> (BTreeSet<ResponseStep>, Option<BTreeSet<AgentName>>) {
+        let Self { everywhere: mut steps, agents } = self;
+        if agents.is_empty() || steps.contains(&ResponseStep::Isolate) || steps.contains(&ResponseStep::Quarantine) {
+            return (steps, None);
+        }
+        steps.insert(ResponseStep::Isolate);
+        (steps, Some(agents))
+    }
+}
+
+/// Returns the namespace or issuer that can create any number of principals like this one.
+fn tenant(principal: &Principal) -> Option<String> {
+    match principal {
+        Principal::Workload(id) => id.namespace().map(|name| format!("namespaces/{name}")),
+        Principal::User(user) => Some(format!("issuers/{}", user.issuer())),
+        _ => None,
+    }
+}

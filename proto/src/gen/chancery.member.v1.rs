@@ -387,6 +387,23 @@ pub struct CommitAuditHeadRequest {}
 /// Response for `MemberService.CommitAuditHead`.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CommitAuditHeadResponse {}
+/// Request for `MemberService.FetchDetectorCheckpoint`.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FetchDetectorCheckpointRequest {
+    /// Offset of the first byte to return.
+    #[prost(uint64, tag = "1")]
+    pub offset: u64,
+    /// Number of bytes to return, limited to 1 MiB.
+    #[prost(uint64, tag = "2")]
+    pub length: u64,
+}
+/// Response for `MemberService.FetchDetectorCheckpoint`.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FetchDetectorCheckpointResponse {
+    /// The bytes. Shorter than requested at the end of the file, and empty if the node has no checkpoint.
+    #[prost(bytes = "vec", tag = "1")]
+    pub data: ::prost::alloc::vec::Vec<u8>,
+}
 /// Request for `MemberService.Propose`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ProposeRequest {
@@ -906,6 +923,36 @@ pub mod member_service_client {
                 );
             self.inner.unary(req, path, codec).await
         }
+        /// Returns a part of the node's detector checkpoint file (docs/spec/detection.md).
+        pub async fn fetch_detector_checkpoint(
+            &mut self,
+            request: impl tonic::IntoRequest<super::FetchDetectorCheckpointRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::FetchDetectorCheckpointResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/chancery.member.v1.MemberService/FetchDetectorCheckpoint",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new(
+                        "chancery.member.v1.MemberService",
+                        "FetchDetectorCheckpoint",
+                    ),
+                );
+            self.inner.unary(req, path, codec).await
+        }
         /// Proposes a command about the calling node, such as its status report or a new CA.
         pub async fn propose(
             &mut self,
@@ -1126,6 +1173,14 @@ pub mod member_service_server {
             request: tonic::Request<super::CommitAuditHeadRequest>,
         ) -> std::result::Result<
             tonic::Response<super::CommitAuditHeadResponse>,
+            tonic::Status,
+        >;
+        /// Returns a part of the node's detector checkpoint file (docs/spec/detection.md).
+        async fn fetch_detector_checkpoint(
+            &self,
+            request: tonic::Request<super::FetchDetectorCheckpointRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::FetchDetectorCheckpointResponse>,
             tonic::Status,
         >;
         /// Proposes a command about the calling node, such as its status report or a new CA.
@@ -1815,6 +1870,57 @@ pub mod member_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = CommitAuditHeadSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/chancery.member.v1.MemberService/FetchDetectorCheckpoint" => {
+                    #[allow(non_camel_case_types)]
+                    struct FetchDetectorCheckpointSvc<T: MemberService>(pub Arc<T>);
+                    impl<
+                        T: MemberService,
+                    > tonic::server::UnaryService<super::FetchDetectorCheckpointRequest>
+                    for FetchDetectorCheckpointSvc<T> {
+                        type Response = super::FetchDetectorCheckpointResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<
+                                super::FetchDetectorCheckpointRequest,
+                            >,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as MemberService>::fetch_detector_checkpoint(
+                                        &inner,
+                                        request,
+                                    )
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = FetchDetectorCheckpointSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

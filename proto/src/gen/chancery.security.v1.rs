@@ -2710,6 +2710,15 @@ pub struct IncidentMetrics {
     /// The number of drills that ended without a finding. Missed real attacks cannot be counted.
     #[prost(uint64, tag = "4")]
     pub missed_count: u64,
+    /// The part of `time_to_detect` that comes from rules, canary keys and indicators. Its target is 5 seconds.
+    #[prost(message, optional, tag = "5")]
+    pub time_to_detect_by_rules: ::core::option::Option<Latency>,
+    /// The part that comes from learned baselines, without slow attacks. Its target is 90 seconds.
+    #[prost(message, optional, tag = "6")]
+    pub time_to_detect_by_statistics: ::core::option::Option<Latency>,
+    /// The part that comes from slow exfiltration and silent sources. It has no target.
+    #[prost(message, optional, tag = "7")]
+    pub time_to_detect_slow_attacks: ::core::option::Option<Latency>,
 }
 /// A distribution of durations.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

@@ -6,7 +6,7 @@ use ::ca::{
     DnsName, Entry, Identity, IssuedCertificate, JwtSigningRequest, NamespaceGrant, Pattern, RequestedKey, Serial,
     SvidSigningRequest, TemplateValues,
 };
-use audit::Detail;
+use audit::{Detail, DetailValue};
 use proto::ca::v1 as wire;
 use state::State;
 use types::limits::{AUDIENCE_BYTES_MAX, AUDIENCES_MAX, AUDIT_TEXT_BYTES_MAX, CSR_BYTES_MAX};
@@ -109,6 +109,7 @@ impl Query for wire::IssueX509SvidRequest {
         let detail = Detail::new()
             .text("spiffe_id", &spiffe_id)
             .text("serial", &serial)
+            .with("certificate", DetailValue::Digest(crypto::hash::sha256(issued.certificate.der())))
             .count("not_after_ms", issued.not_after.0);
         let response = wire::IssueX509SvidResponse {
             expire_time: timestamp(issued.not_after),

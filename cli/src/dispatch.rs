@@ -57,6 +57,7 @@ pub(crate) async fn dispatch(cli: Cli) -> Result<(), Failure> {
         Command::Token(command) => token::run(command, &context).await,
         Command::Login(args) => login::run(args, &context).await,
         Command::Logout => login::logout(&context).await,
+        Command::Console(args) => crate::commands::console::run(args, &context).await,
         Command::Whoami => whoami::run(&context).await,
         Command::Completions(args) => completions::run(&args, Cli::command()),
         Command::Man(args) => man::run(&args, Cli::command()),

@@ -147,6 +147,19 @@ pub async fn post_form(request: GetRequest<'_>, form: Vec<u8>) -> Result<HttpRes
     send(ClientBuilder::new(), request, Some(form)).await
 }
 
+/// Like [`post_form`], but connects like [`get_at`].
+///
+/// # Errors
+/// Fails in the same cases as [`get`].
+pub async fn post_form_at(
+    request: GetRequest<'_>,
+    form: Vec<u8>,
+    host: &str,
+    addresses: &[std::net::SocketAddr],
+) -> Result<HttpResponse, HttpsError> {
+    send(ClientBuilder::new().resolve_to_addrs(host, addresses), request, Some(form)).await
+}
+
 async fn send(
     client: ClientBuilder,
     GetRequest { url, tls, bearer_token, max_bytes }: GetRequest<'_>,

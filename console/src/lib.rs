@@ -1,10 +1,79 @@
 //! The web console: pages over the API, called as the logged-in user (docs/adr/0029-console.md).
+//!
+//! The console has no privileges and no state of its own. A session is a bearer token in a cookie, and every page is
+//! built from API calls with that token, which a node makes through [`Backend`].
+//!
+//! Every request passes `guard`, which checks its origin and sets the security headers. `login` starts and ends
+//! sessions, `session` identifies the user, and `pages` renders.
 
+mod backend;
+mod cookie;
+mod guard;
+mod login;
 mod pages;
 mod session;
+#[cfg(test)]
+mod tests;
 
 use std::sync::Arc;
 
+use axum::Router;
+use axum::middleware::from_fn_with_state;
+use url::{Host, Url};
+
+pub use self::backend::{Backend, Call, ClusterInfo, IssuerRequest};
+use self::login::DiscoveryCache;
+
+/// The path of the console's first page.
+const HOME: &str = "/console/";
+
 /// The state that all of the console's routes share. Clones are cheap.
 #[derive(Clone)]
-pub struct Console(Arc<()>);
+pub struct Console {
+    backend: Arc<dyn Backend>,
+    listener: Arc<Listener>,
+    discovery: Arc<DiscoveryCache>,
+}
+
+/// How browsers reach a console.
+#[derive(Clone, Debug)]
+pub enum Listener {
+    /// Over HTTPS.
+    Tls {
+        /// `https://host[:port]` of a load balancer. If `None`, the host that each request names is used.
+        public_origin: Option<String>,
+    },
+    /// Over plain HTTP on a loopback address. Requests that name any other host are refused.
+    Loopback,
+}
+
+impl Console {
+    /// Creates the console for one listener.
+    #[must_use]
+    pub fn new(backend: Arc<dyn Backend>, listener: Listener) -> Self {
+        Self { backend, listener: Arc::new(listener), discovery: Arc::default() }
+    }
+
+    /// Returns the console's routes. They read the client's address from the `ConnectInfo<SocketAddr>` extension.
+    pub fn into_router(self) -> Router {
+        let routes = pages::routes().merge(login::routes());
+        routes.layer(from_fn_with_state(self.clone(), guard::guard)).with_state(self)
+    }
+}
+
+/// Returns whether a request for `path` belongs to the console.
+#[must_use]
+pub fn serves(path: &str) -> bool {
+    matches!(path, "/" | "/console") || path.starts_with(HOME)
+}
+
+/// Returns whether the URL's host is `localhost` or a loopback address.
+#[must_use]
+pub fn is_loopback(url: &Url) -> bool {
+    match url.host() {
+        Some(Host::Domain(name)) => name == "localhost",
+        Some(Host::Ipv4(ip)) => ip.is_loopback(),
+        Some(Host::Ipv6(ip)) => ip.is_loopback(),
+        None => false,
+    }
+}

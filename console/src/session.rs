@@ -1,11 +1,21 @@
 //! The logged-in user of a request, and the API calls that pages make for that user.
 
-use proto::cluster::v1::WhoAmIResponse;
-use types::{Action, Refusal, Time};
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use axum::extract::FromRequestParts;
+use axum::response::{IntoResponse as _, Redirect, Response};
+use http::request::Parts;
+use http::{Method, StatusCode};
+use proto::cluster::v1::{WhoAmIRequest, WhoAmIResponse};
+use types::{Action, Reason, Refusal, Time};
+use zeroize::Zeroizing;
+
+use crate::guard::{RequestInfo, unavailable};
+use crate::login::LOGIN_PATH;
+use crate::{Backend, Console, HOME, backend};
 
 /// The logged-in user. As an extractor, it redirects to the login page if the request has no valid session.
-///
-/// It implements `FromRequestParts<Console>` with `Rejection = axum::response::Response`, and is `Clone + Send + Sync`.
 #[derive(Clone)]
 pub(crate) struct Session {
     /// The user, such as `operators/alice`.
@@ -16,6 +26,9 @@ pub(crate) struct Session {
     pub(crate) csrf_token: String,
     /// The node's time when the request arrived.
     pub(crate) now: Time,
+    backend: Arc<dyn Backend>,
+    token: Zeroizing<String>,
+    source: Option<SocketAddr>,
 }
 
 impl Session {
@@ -25,6 +38,55 @@ impl Session {
         action: Action,
         request: Q,
     ) -> Result<R, Refusal> {
-        Err(Refusal::new(types::Reason::Unimplemented, format!("{action:?} {}", request.encoded_len())))
+        backend::call(&*self.backend, (Some(self.token.as_str()), self.source), action, request).await
+    }
+}
+
+impl FromRequestParts<Console> for Session {
+    type Rejection = Response;
+
+    async fn from_request_parts(parts: &mut Parts, console: &Console) -> Result<Self, Response> {
+        let Some(info) = parts.extensions.get::<Arc<RequestInfo>>() else {
+            // Only a request for a missing asset gets here, while the node is not ready.
+            return Err(StatusCode::NOT_FOUND.into_response());
+        };
+        let Some(token) = info.token(&parts.headers) else { return Err(redirect_to_login(parts)) };
+        let who: Result<WhoAmIResponse, Refusal> =
+            backend::call(&*console.backend, (Some(token), info.source), Action::WhoAmI, WhoAmIRequest {}).await;
+        match who {
+            Ok(who) => Ok(Self {
+                principal: who.principal.clone(),
+                who,
+                csrf_token: csrf_token(token),
+                now: console.backend.now(),
+                backend: Arc::clone(&console.backend),
+                token: Zeroizing::new(token.to_owned()),
+                source: info.source,
+            }),
+            Err(refusal) if refusal.reason == Reason::CredentialRejected => {
+                // Otherwise a page that updates itself would keep failing to authenticate.
+                let mut response = redirect_to_login(parts);
+                info.session_cookie.clear(&mut response);
+                Err(response)
+            }
+            Err(refusal) => Err(unavailable(&refusal)),
+        }
+    }
+}
+
+/// Derives a session's CSRF token. Every node computes the same one, and it does not reveal the bearer token.
+pub(crate) fn csrf_token(session_token: &str) -> String {
+    hex::encode(crypto::mac::hmac_sha256(session_token.as_bytes(), &[b"chancery console csrf"]))
+}
+
+/// Redirects to the login page, which returns to the requested page afterward.
+fn redirect_to_login(parts: &Parts) -> Response {
+    let target = parts.uri.path_and_query().map(http::uri::PathAndQuery::as_str);
+    match target.filter(|target| parts.method == Method::GET && *target != HOME) {
+        Some(target) => {
+            let next: String = form_urlencoded::byte_serialize(target.as_bytes()).collect();
+            Redirect::to(&format!("{LOGIN_PATH}?next={next}")).into_response()
+        }
+        None => Redirect::to(LOGIN_PATH).into_response(),
     }
 }

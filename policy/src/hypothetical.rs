@@ -106,7 +106,8 @@ pub const fn is_governed(principal: &Principal) -> bool {
 /// Returns whether the action is allowed or denied regardless of roles and policies.
 #[must_use]
 pub fn is_exempt(action: Action) -> bool {
-    action == Action::Login || [ANY_AUTHENTICATED, AGENT, JOIN_TOKEN].iter().any(|actions| actions.contains(&action))
+    matches!(action, Action::Login | Action::RedeemLoginLink)
+        || [ANY_AUTHENTICATED, AGENT, JOIN_TOKEN].iter().any(|actions| actions.contains(&action))
 }
 
 /// Returns whether the action is traffic between services.

@@ -14,7 +14,8 @@ pub const fn schema() -> &'static str {
     include_str!("../cedar/schema.cedarschema")
 }
 
-/// Returns the action that policies see: the single call for a batch or stream, and otherwise `action` itself.
+/// Returns the action that policies see: the single call for a batch or stream, `CreateAccessToken` for a login link,
+/// and otherwise `action` itself.
 #[must_use]
 pub const fn canonical_action(action: Action) -> Action {
     match action {
@@ -27,6 +28,7 @@ pub const fn canonical_action(action: Action) -> Action {
         Action::BatchGenerateMacs => Action::GenerateMac,
         Action::BatchVerifyMacs => Action::VerifyMac,
         Action::BatchAsymmetricDecrypt => Action::AsymmetricDecrypt,
+        Action::CreateLoginLink => Action::CreateAccessToken,
         other => other,
     }
 }
@@ -170,10 +172,16 @@ mod tests {
 
     #[test]
     fn every_action_is_in_the_schema_or_a_fixed_table() {
-        // Login verifies an ID token instead, a batch of entries is authorized per item, and a restore runs offline.
-        // A sealed node serves the two seal calls, and it cannot read policies.
-        let exceptions: &[Action] =
-            &[Action::Login, Action::BatchWriteEntries, Action::OpenGeneration, Action::Unseal, Action::GetSealStatus];
+        // A login verifies an ID token or a code instead, a batch of entries is authorized per item, and a restore runs
+        // offline. A sealed node serves the two seal calls, and it cannot read policies.
+        let exceptions: &[Action] = &[
+            Action::Login,
+            Action::RedeemLoginLink,
+            Action::BatchWriteEntries,
+            Action::OpenGeneration,
+            Action::Unseal,
+            Action::GetSealStatus,
+        ];
         let tables = [AGENT, ANY_AUTHENTICATED, ISSUER, JOIN_TOKEN, LOCAL_ADMIN, NODE, SEAL, exceptions].concat();
         let model = Model::get().expect("valid schema");
         for &action in Action::ALL {

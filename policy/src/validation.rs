@@ -191,6 +191,9 @@ fn literal_advice(model: &Model, uid: &Uid) -> Option<String> {
             let action = Action::ALL.iter().copied().find(|action| action.name() == id)?;
             return match canonical_action(action) {
                 Action::BatchWriteEntries => Some("name CreateEntry, UpdateEntry or DeleteEntry instead".to_owned()),
+                Action::CreateAccessToken if action == Action::CreateLoginLink => {
+                    Some("name `Action::\"CreateAccessToken\"`, which also covers login links".to_owned())
+                }
                 single if single != action => {
                     Some(format!("name `Action::\"{}\"`, which also covers its batches and streams", single.name()))
                 }

@@ -79,7 +79,7 @@ fn run_boxed(
     Box::pin(run_node(config, join_token, stop))
 }
 
-async fn run_node(config: Config, join_token: Option<String>, stop: CancellationToken) -> Result<(), RunError> {
+async fn run_node(mut config: Config, join_token: Option<String>, stop: CancellationToken) -> Result<(), RunError> {
     crypto::tls::install_provider();
     let limiters = check_host()?;
     let hangups = signal(SignalKind::hangup());
@@ -97,6 +97,9 @@ async fn run_node(config: Config, join_token: Option<String>, stop: Cancellation
         Some(address) => Some(frontend::bind("web", address)?),
         None => None,
     };
+    let console = config.console.listen.map(|address| frontend::bind("console", address)).transpose()?;
+    // Login links need the real port if it was chosen automatically.
+    config.console.listen = console.as_ref().map(TcpListener::local_addr).transpose()?;
     let api_address = advertised_address("api", config.api.advertise.as_ref(), &api)?;
     let peer_address = advertised_address("peer", config.peer.advertise.as_ref(), &peer)?;
     let web_address = web.as_ref().map(TcpListener::local_addr).transpose()?;
@@ -105,6 +108,7 @@ async fn run_node(config: Config, join_token: Option<String>, stop: Cancellation
         "peer": peer_address,
         "health": health.local_addr()?,
         "web": web_address,
+        "console": config.console.listen,
     });
     data_dir.write_json(ADDRESSES_FILE, &addresses)?;
     let phase = membership.map_or(Phase::Empty, |membership| initial_phase(&data_dir, membership));
@@ -129,7 +133,7 @@ async fn run_node(config: Config, join_token: Option<String>, stop: Cancellation
     tests::inject_failure(&node);
     tokio::spawn(node.supervisor.supervise("shutdown", stop_gracefully(stop, Arc::clone(&node))));
     tokio::spawn(node.supervisor.supervise("reload", forward_hangups(hangups, Arc::clone(&node))));
-    let serving = serve(Arc::clone(&node), api, health, web);
+    let serving = serve(Arc::clone(&node), api, health, web, console);
     let startup = join_and_unseal(&node, join_token);
     tokio::pin!(serving);
     let served = tokio::select! {
@@ -344,6 +348,7 @@ async fn serve(
     api: TcpListener,
     health_listener: TcpListener,
     web_listener: Option<TcpListener>,
+    console_listener: Option<TcpListener>,
 ) -> Result<(), RunError> {
     let health = async { Ok(health::serve(health_listener, Arc::clone(&node), node.stop.clone()).await?) };
     let web = async {
@@ -352,8 +357,14 @@ async fn serve(
             None => Ok(()),
         }
     };
+    let console = async {
+        match console_listener {
+            Some(listener) => frontend::console::serve_loopback(listener, &node).await.map_err(RunError::from),
+            None => Ok(()),
+        }
+    };
     // Any listener failure stops the node. Otherwise it would go unnoticed until that listener was needed.
-    tokio::try_join!(serve_api(Arc::clone(&node), api), serve_admin(Arc::clone(&node)), health, web).map(drop)
+    tokio::try_join!(serve_api(Arc::clone(&node), api), serve_admin(Arc::clone(&node)), health, web, console).map(drop)
 }
 
 async fn serve_api(node: Arc<Node>, listener: TcpListener) -> Result<(), RunError> {

@@ -30,7 +30,7 @@ pub use model::{
     UsageCommand, VERSION_FIRST, VERSION_NEWEST,
 };
 pub use model::{DetectionCommand, FindingCommand, FindingId, ResponseCommand};
-pub use model::{ScimAttribute, ScimGroupChange, ScimUserChange, SecurityEvent, SignalChange};
+pub use model::{LoginLink, ScimAttribute, ScimGroupChange, ScimUserChange, SecurityEvent, SignalChange};
 pub use store::snapshot::{SnapshotError, read_snapshot, write_snapshot};
 pub use store::{State, codec};
 pub use subjects::access::credentials::CredentialError;

@@ -11,6 +11,8 @@ pub enum FrontEnd {
     Http,
     /// gRPC on the node's local admin socket.
     AdminSocket,
+    /// The web console. It is used only from cluster version 2.
+    Console,
 }
 
 impl FrontEnd {
@@ -21,6 +23,7 @@ impl FrontEnd {
             Self::Grpc => "grpc",
             Self::Http => "http",
             Self::AdminSocket => "admin_socket",
+            Self::Console => "console",
         }
     }
 }

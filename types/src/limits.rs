@@ -649,6 +649,10 @@ pub const LOGIN_TTL_MAX: Millis = Millis::from_hours(12);
 pub const ACCESS_TOKEN_TTL_DEFAULT: Millis = Millis::from_secs(900);
 /// Maximum lifetime of a created access token.
 pub const ACCESS_TOKEN_TTL_MAX: Millis = Millis::from_hours(12);
+/// Lifetime of the one-time code in a login link.
+pub const LOGIN_LINK_TTL: Millis = Millis::from_secs(300);
+/// Maximum size of a form that is sent to the console.
+pub const CONSOLE_FORM_BYTES_MAX: usize = 64 * 1_024;
 /// Default lifetime of a SCIM token.
 pub const SCIM_TOKEN_TTL_DEFAULT: Millis = Millis::from_days(365);
 /// Maximum lifetime of a SCIM token.

@@ -142,7 +142,7 @@ const RULES: &[(&[&str], &[Flags])] = &[
         ],
         &[CONNECT, OUTPUT, LOCAL_READ],
     ),
-    (&["issuer", "token"], &[CONNECT, OUTPUT, CHANGE]),
+    (&["issuer", "token", "console"], &[CONNECT, OUTPUT, CHANGE]),
     (&["issuer list", "issuer describe", "token list"], &[CONNECT, OUTPUT, READ]),
     (&["bundle"], &[CONNECT, OUTPUT, LOCAL_READ]),
     (&["seal", "backup"], &[CONNECT, OUTPUT]),

@@ -140,6 +140,8 @@ pub(crate) enum Command {
     Login(login::LoginArgs),
     /// Revoke and delete the saved login
     Logout,
+    /// Open the web console with a one-time link that logs in as the caller
+    Console(crate::commands::console::ConsoleArgs),
     /// Show the authenticated principal, its groups and its roles
     Whoami,
     /// Print a shell completion script

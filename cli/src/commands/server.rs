@@ -7,7 +7,8 @@ use std::path::PathBuf;
 use chancery_client::join_token::JoinToken;
 use clap::{Args, ValueEnum};
 use server::config::{
-    Config, Listener, LogFormat, LogSettings, SealKind, SealSettings, Settings, TlsSettings, WebSettings,
+    Config, ConsoleSettings, Listener, LogFormat, LogSettings, SealKind, SealSettings, Settings, TlsSettings,
+    WebSettings,
 };
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
@@ -95,6 +96,15 @@ pub(crate) struct AddressArgs {
     /// OpenID Connect issuer URL of this trust domain; must be the same on every node
     #[arg(long, value_name = "URL")]
     web_issuer: Option<String>,
+    /// Whether this node serves the web console [default: true]
+    #[arg(long, value_name = "BOOL")]
+    console_enabled: Option<bool>,
+    /// URL at which browsers reach the API port, such as that of a load balancer
+    #[arg(long, value_name = "URL")]
+    console_url: Option<String>,
+    /// Loopback address that also serves the console, without TLS; disabled if omitted
+    #[arg(long, value_name = "IP:PORT")]
+    console_listen: Option<SocketAddr>,
 }
 
 /// Values of `--seal`.
@@ -216,6 +226,9 @@ impl NodeArgs {
             health_listen,
             web_listen,
             web_issuer,
+            console_enabled,
+            console_url,
+            console_listen,
         } = self.ports;
         let kind = self.seal.map(|seal| match seal {
             SealArg::File => SealKind::File,
@@ -229,6 +242,7 @@ impl NodeArgs {
             peer: Listener { listen: peer_listen, advertise: peer_advertise },
             health: Listener { listen: health_listen, advertise: None },
             web: WebSettings { listen: web_listen, issuer: web_issuer, ..WebSettings::default() },
+            console: ConsoleSettings { enabled: console_enabled, url: console_url, listen: console_listen },
             seal: SealSettings { kind, passphrase_file: self.seal_passphrase_file, ..SealSettings::default() },
             ..Settings::default()
         }

@@ -7,12 +7,13 @@ use proto::access::v1::policy_service_client::PolicyServiceClient;
 use proto::access::v1::token_service_client::TokenServiceClient;
 use proto::access::v1::{
     ApplyPoliciesRequest, ApplyPoliciesResponse, CreateAccessTokenRequest, CreateAccessTokenResponse,
-    CreateGroupRequest, CreateScimTokenRequest, CreateScimTokenResponse, DeleteGroupRequest, DeleteGroupResponse,
-    DeleteIssuerRequest, DeleteIssuerResponse, EvaluatePoliciesRequest, EvaluatePoliciesResponse, GetGroupRequest,
-    GetLoginOptionsRequest, GetLoginOptionsResponse, Group, Issuer, ListAccessTokensRequest, ListAccessTokensResponse,
-    ListGroupsRequest, ListGroupsResponse, ListIssuersRequest, ListIssuersResponse, ListPoliciesRequest,
-    ListPoliciesResponse, LoginRequest, LoginResponse, LogoutRequest, LogoutResponse, RevokeAccessTokensRequest,
-    RevokeAccessTokensResponse, SetIssuerRequest, UpdateGroupRequest,
+    CreateGroupRequest, CreateLoginLinkRequest, CreateLoginLinkResponse, CreateScimTokenRequest,
+    CreateScimTokenResponse, DeleteGroupRequest, DeleteGroupResponse, DeleteIssuerRequest, DeleteIssuerResponse,
+    EvaluatePoliciesRequest, EvaluatePoliciesResponse, GetGroupRequest, GetLoginOptionsRequest,
+    GetLoginOptionsResponse, Group, Issuer, ListAccessTokensRequest, ListAccessTokensResponse, ListGroupsRequest,
+    ListGroupsResponse, ListIssuersRequest, ListIssuersResponse, ListPoliciesRequest, ListPoliciesResponse,
+    LoginRequest, LoginResponse, LogoutRequest, LogoutResponse, RedeemLoginLinkRequest, RedeemLoginLinkResponse,
+    RevokeAccessTokensRequest, RevokeAccessTokensResponse, SetIssuerRequest, UpdateGroupRequest,
 };
 
 use super::service;
@@ -72,6 +73,10 @@ service! {
     mutate logout(LogoutRequest) -> LogoutResponse = logout;
     /// Creates a short-lived token that acts as the caller.
     mutate create(CreateAccessTokenRequest) -> CreateAccessTokenResponse = create_access_token;
+    /// Creates a one-time code that logs a browser in to the console as the caller.
+    mutate create_login_link(CreateLoginLinkRequest) -> CreateLoginLinkResponse = create_login_link;
+    /// Exchanges the code of a login link for an access token. Needs no other credential.
+    mutate redeem_login_link(RedeemLoginLinkRequest) -> RedeemLoginLinkResponse = redeem_login_link;
     /// Lists one page of logins, access tokens and SCIM tokens.
     read list(ListAccessTokensRequest) -> ListAccessTokensResponse = list_access_tokens;
     /// Revokes one login or token, or all those of a principal.

@@ -68,6 +68,7 @@ messages! {
     access: ApplyPoliciesRequest ListPoliciesRequest CreateGroupRequest UpdateGroupRequest DeleteGroupRequest GetGroupRequest
         ListGroupsRequest EvaluatePoliciesRequest SetIssuerRequest DeleteIssuerRequest ListIssuersRequest CreateScimTokenRequest
         GetLoginOptionsRequest LoginRequest LogoutRequest CreateAccessTokenRequest ListAccessTokensRequest RevokeAccessTokensRequest
+        CreateLoginLinkRequest RedeemLoginLinkRequest
         PutUserRequest DeleteUserRequest ListUsersRequest PutScimGroupRequest DeleteScimGroupRequest ListScimGroupsRequest
         ReceiveSecurityEventRequest SetRiskRequest ListSignalsRequest
         ReportPostureRequest WatchMeshRequest WatchMeshResponse ReportTrafficRequest GetPolicyStatusRequest;

@@ -4569,13 +4569,14 @@ pub struct AccessToken {
     /// Resource name: `accessTokens/{id}`.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// `login`, `token` or `scim`.
+    /// `login`, `token`, `scim`, or `link` for the token of a login link that has not been used yet.
     #[prost(string, tag = "2")]
     pub kind: ::prost::alloc::string::String,
     /// The principal that the token authenticates.
     #[prost(string, tag = "3")]
     pub principal: ::prost::alloc::string::String,
-    /// For the kind `token`, the credential that created it: `key`, `x509-svid`, `jwt-svid`, `jwt` or `login`.
+    /// For the kinds `token` and `link`, the credential that created it: `key`, `x509-svid`, `jwt-svid`, `jwt`
+    /// or `login`.
     #[prost(string, tag = "4")]
     pub credential: ::prost::alloc::string::String,
     /// Whether the user's issuer reported multi-factor authentication.
@@ -4692,6 +4693,79 @@ pub struct CreateAccessTokenResponse {
     #[prost(message, optional, tag = "3")]
     pub expire_time: ::core::option::Option<::prost_types::Timestamp>,
     /// The principal that the token authenticates.
+    #[prost(string, tag = "4")]
+    pub principal: ::prost::alloc::string::String,
+}
+/// Request for `TokenService.CreateLoginLink`.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CreateLoginLinkRequest {
+    /// Lifetime of the session, counted from now, at most 12 hours. Defaults to 1 hour. It is shortened if the caller's
+    /// credential expires earlier.
+    #[prost(message, optional, tag = "1")]
+    pub ttl: ::core::option::Option<::prost_types::Duration>,
+    /// Optional idempotency key, a UUIDv7 (AIP-155). A retry with the same ID and credential returns the same code.
+    #[prost(string, tag = "2")]
+    pub request_id: ::prost::alloc::string::String,
+    /// If true, validates the request but changes nothing (AIP-163).
+    #[prost(bool, tag = "3")]
+    pub validate_only: bool,
+}
+/// Response for `TokenService.CreateLoginLink`. The link is the console's URL, followed by `link#` and the code.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct CreateLoginLinkResponse {
+    /// The secret code. The cluster stores only its hash. Empty if `validate_only` was set.
+    #[prost(string, tag = "1")]
+    pub code: ::prost::alloc::string::String,
+    /// Resource name of the session: `accessTokens/{id}`.
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    /// Time when the code expires.
+    #[prost(message, optional, tag = "3")]
+    pub expire_time: ::core::option::Option<::prost_types::Timestamp>,
+    /// Time when the session expires.
+    #[prost(message, optional, tag = "4")]
+    pub session_expire_time: ::core::option::Option<::prost_types::Timestamp>,
+    /// The console's URL in the responding node's configuration, ending in `/console/`. If it is empty, the console is at
+    /// `/console/` on the API port.
+    #[prost(string, tag = "5")]
+    pub console_url: ::prost::alloc::string::String,
+    /// The `host:port` that the responding node advertises for its API.
+    #[prost(string, tag = "6")]
+    pub api_address: ::prost::alloc::string::String,
+}
+/// Request for `TokenService.RedeemLoginLink`.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct RedeemLoginLinkRequest {
+    /// Required. The code of a login link.
+    #[prost(string, tag = "1")]
+    pub code: ::prost::alloc::string::String,
+    /// Optional random bytes that a retry must repeat. Without them, a used code and its request ID, which is in the audit
+    /// log, are enough to obtain the token again until the code expires.
+    #[prost(bytes = "vec", tag = "2")]
+    pub retry_secret: ::prost::alloc::vec::Vec<u8>,
+    /// Optional idempotency key, a UUIDv7 (AIP-155). A retry with the same ID returns the same token.
+    #[prost(string, tag = "3")]
+    pub request_id: ::prost::alloc::string::String,
+    /// If true, validates the request but changes nothing (AIP-163).
+    #[prost(bool, tag = "4")]
+    pub validate_only: bool,
+}
+/// Response for `TokenService.RedeemLoginLink`.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct RedeemLoginLinkResponse {
+    /// The secret token. Empty if `validate_only` was set.
+    #[prost(string, tag = "1")]
+    pub token: ::prost::alloc::string::String,
+    /// Resource name of the token: `accessTokens/{id}`.
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    /// Time when the token expires.
+    #[prost(message, optional, tag = "3")]
+    pub expire_time: ::core::option::Option<::prost_types::Timestamp>,
+    /// The principal that created the link.
     #[prost(string, tag = "4")]
     pub principal: ::prost::alloc::string::String,
 }
@@ -4937,6 +5011,62 @@ pub mod token_service_client {
                 );
             self.inner.unary(req, path, codec).await
         }
+        /// Creates a one-time code that logs a browser in to the console as the caller. The session is an access token, and
+        /// policies see this call as `CreateAccessToken`.
+        pub async fn create_login_link(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CreateLoginLinkRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CreateLoginLinkResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/chancery.access.v1.TokenService/CreateLoginLink",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("chancery.access.v1.TokenService", "CreateLoginLink"),
+                );
+            self.inner.unary(req, path, codec).await
+        }
+        /// Exchanges a one-time code for its access token. Needs no other credential. Fails with TOKEN_REJECTED unless the
+        /// code is valid, at most 5 minutes old and unused.
+        pub async fn redeem_login_link(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RedeemLoginLinkRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RedeemLoginLinkResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/chancery.access.v1.TokenService/RedeemLoginLink",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("chancery.access.v1.TokenService", "RedeemLoginLink"),
+                );
+            self.inner.unary(req, path, codec).await
+        }
         /// Lists the logins, access tokens and SCIM tokens that have not expired or been revoked, ordered by name.
         pub async fn list_access_tokens(
             &mut self,
@@ -5039,6 +5169,24 @@ pub mod token_service_server {
             request: tonic::Request<super::CreateAccessTokenRequest>,
         ) -> std::result::Result<
             tonic::Response<super::CreateAccessTokenResponse>,
+            tonic::Status,
+        >;
+        /// Creates a one-time code that logs a browser in to the console as the caller. The session is an access token, and
+        /// policies see this call as `CreateAccessToken`.
+        async fn create_login_link(
+            &self,
+            request: tonic::Request<super::CreateLoginLinkRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CreateLoginLinkResponse>,
+            tonic::Status,
+        >;
+        /// Exchanges a one-time code for its access token. Needs no other credential. Fails with TOKEN_REJECTED unless the
+        /// code is valid, at most 5 minutes old and unused.
+        async fn redeem_login_link(
+            &self,
+            request: tonic::Request<super::RedeemLoginLinkRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RedeemLoginLinkResponse>,
             tonic::Status,
         >;
         /// Lists the logins, access tokens and SCIM tokens that have not expired or been revoked, ordered by name.
@@ -5316,6 +5464,98 @@ pub mod token_service_server {
                     };
                     Box::pin(fut)
                 }
+                "/chancery.access.v1.TokenService/CreateLoginLink" => {
+                    #[allow(non_camel_case_types)]
+                    struct CreateLoginLinkSvc<T: TokenService>(pub Arc<T>);
+                    impl<
+                        T: TokenService,
+                    > tonic::server::UnaryService<super::CreateLoginLinkRequest>
+                    for CreateLoginLinkSvc<T> {
+                        type Response = super::CreateLoginLinkResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::CreateLoginLinkRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as TokenService>::create_login_link(&inner, request)
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = CreateLoginLinkSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/chancery.access.v1.TokenService/RedeemLoginLink" => {
+                    #[allow(non_camel_case_types)]
+                    struct RedeemLoginLinkSvc<T: TokenService>(pub Arc<T>);
+                    impl<
+                        T: TokenService,
+                    > tonic::server::UnaryService<super::RedeemLoginLinkRequest>
+                    for RedeemLoginLinkSvc<T> {
+                        type Response = super::RedeemLoginLinkResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::RedeemLoginLinkRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as TokenService>::redeem_login_link(&inner, request)
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = RedeemLoginLinkSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
                 "/chancery.access.v1.TokenService/ListAccessTokens" => {
                     #[allow(non_camel_case_types)]
                     struct ListAccessTokensSvc<T: TokenService>(pub Arc<T>);
@@ -5494,6 +5734,41 @@ impl ::core::fmt::Debug for LoginResponse {
 impl ::core::fmt::Debug for CreateAccessTokenResponse {
     fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
         f.debug_struct("CreateAccessTokenResponse")
+            .field("token", &::core::format_args!("<{} bytes>", self.token.len()))
+            .field("name", &self.name)
+            .field("expire_time", &self.expire_time)
+            .field("principal", &self.principal)
+            .finish()
+    }
+}
+/// Redacts fields marked `debug_redact`, showing at most their length.
+impl ::core::fmt::Debug for CreateLoginLinkResponse {
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        f.debug_struct("CreateLoginLinkResponse")
+            .field("code", &::core::format_args!("<{} bytes>", self.code.len()))
+            .field("name", &self.name)
+            .field("expire_time", &self.expire_time)
+            .field("session_expire_time", &self.session_expire_time)
+            .field("console_url", &self.console_url)
+            .field("api_address", &self.api_address)
+            .finish()
+    }
+}
+/// Redacts fields marked `debug_redact`, showing at most their length.
+impl ::core::fmt::Debug for RedeemLoginLinkRequest {
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        f.debug_struct("RedeemLoginLinkRequest")
+            .field("code", &::core::format_args!("<{} bytes>", self.code.len()))
+            .field("retry_secret", &::core::format_args!("<{} bytes>", self.retry_secret.len()))
+            .field("request_id", &self.request_id)
+            .field("validate_only", &self.validate_only)
+            .finish()
+    }
+}
+/// Redacts fields marked `debug_redact`, showing at most their length.
+impl ::core::fmt::Debug for RedeemLoginLinkResponse {
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        f.debug_struct("RedeemLoginLinkResponse")
             .field("token", &::core::format_args!("<{} bytes>", self.token.len()))
             .field("name", &self.name)
             .field("expire_time", &self.expire_time)

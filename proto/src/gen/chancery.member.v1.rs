@@ -141,7 +141,7 @@ pub struct ForwardRequest {
     /// Network address of the client, for the audit record.
     #[prost(string, tag = "4")]
     pub source: ::prost::alloc::string::String,
-    /// Protocol that the client used, for the audit record: `grpc` or `http`.
+    /// Protocol that the client used, for the audit record: `grpc`, `http` or `console`.
     #[prost(string, tag = "5")]
     pub front_end: ::prost::alloc::string::String,
     /// The client's bearer credential, if it presented one.

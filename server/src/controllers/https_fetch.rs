@@ -1,4 +1,4 @@
-//! Fetches documents from other organizations over HTTPS, for `federation` and `issuer_keys`.
+//! Fetches documents from other organizations over HTTPS, for `federation`, `issuer_keys` and console logins.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -21,14 +21,14 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Fetches the documents of one OpenID Connect issuer. The issuer chooses the URL of its keys and any redirects, so only
 /// its own host, which an admin chose, may have an internal address.
-pub(super) struct IssuerFetcher {
+pub(crate) struct IssuerFetcher {
     tls: Arc<ClientConfig>,
     issuer: Url,
 }
 
 impl IssuerFetcher {
     /// Uses the node's CAs for the Web PKI unless `ca_certificates` has any.
-    pub(super) fn new(node: &Node, state: &State, url: &str, ca_certificates: &[Vec<u8>]) -> Result<Self, String> {
+    pub(crate) fn new(node: &Node, state: &State, url: &str, ca_certificates: &[Vec<u8>]) -> Result<Self, String> {
         let tls = if ca_certificates.is_empty() {
             tls_config_for(node, state, &EndpointProfile::Web)?
         } else {
@@ -39,10 +39,16 @@ impl IssuerFetcher {
     }
 
     /// Fetches a document like [`fetch`].
-    pub(super) async fn fetch(&self, url: &str) -> Result<String, String> {
-        let endpoint = Endpoint { url: url.to_owned(), profile: EndpointProfile::Web };
-        endpoint.check().map_err(|_| "the URL must be https://host/path, without user info")?;
-        follow_redirects(&self.tls, &endpoint, Some(&self.issuer)).await
+    pub(crate) async fn fetch(&self, url: &str) -> Result<String, String> {
+        follow_redirects(&self.tls, &web_endpoint(url)?, Some(&self.issuer)).await
+    }
+
+    /// Posts a form, and returns the response whatever its status. Redirects are not followed.
+    pub(crate) async fn post_form(&self, url: &str, form: Vec<u8>) -> Result<HttpResponse, String> {
+        web_endpoint(url)?;
+        let tls = Arc::clone(&self.tls);
+        let request = GetRequest { url, tls, bearer_token: None, max_bytes: FEDERATED_BUNDLE_BYTES_MAX };
+        send_for_issuer(request, Some(form), &self.issuer).await
     }
 }
 
@@ -51,6 +57,12 @@ impl IssuerFetcher {
 pub(super) async fn fetch(node: &Node, state: &State, endpoint: &Endpoint) -> Result<String, String> {
     let tls = tls_config_for(node, state, &endpoint.profile)?;
     follow_redirects(&tls, endpoint, None).await
+}
+
+fn web_endpoint(url: &str) -> Result<Endpoint, String> {
+    let endpoint = Endpoint { url: url.to_owned(), profile: EndpointProfile::Web };
+    endpoint.check().map_err(|_| "the URL must be https://host/path, without user info")?;
+    Ok(endpoint)
 }
 
 async fn follow_redirects(
@@ -67,7 +79,7 @@ async fn follow_redirects(
             max_bytes: FEDERATED_BUNDLE_BYTES_MAX,
         };
         let response = match issuer {
-            Some(issuer) => get_for_issuer(request, issuer).await?,
+            Some(issuer) => send_for_issuer(request, None, issuer).await?,
             None => https::get(request).await.map_err(|error| error.to_string())?,
         };
         match (response.status, response.location) {
@@ -87,8 +99,8 @@ async fn follow_redirects(
 }
 
 /// Checks the addresses of the request's host and connects only to those, so that a second DNS response cannot change
-/// them.
-async fn get_for_issuer(request: GetRequest<'_>, issuer: &Url) -> Result<HttpResponse, String> {
+/// them. Posts `form` if there is one.
+async fn send_for_issuer(request: GetRequest<'_>, form: Option<Vec<u8>>, issuer: &Url) -> Result<HttpResponse, String> {
     let url = Url::parse(request.url).map_err(|error| format!("invalid URL: {error}"))?;
     let port = url.port_or_known_default().unwrap_or_default();
     let addresses: Vec<SocketAddr> = match url.host().ok_or("the URL has no host")? {
@@ -104,9 +116,15 @@ async fn get_for_issuer(request: GetRequest<'_>, issuer: &Url) -> Result<HttpRes
     if !addresses.iter().all(|address| is_allowed_target(address.ip(), is_issuer_host)) {
         return Err(format!("`{host}` has a link-local address, or an internal one and is not the issuer's host"));
     }
-    https::get_at(request, host, &addresses).await.map_err(|error| {
-        if addresses.is_empty() { format!("cannot resolve `{host}`: {error}") } else { error.to_string() }
-    })
+    let response = match form {
+        Some(form) => https::post_form_at(request, form, host, &addresses).await,
+        None => https::get_at(request, host, &addresses).await,
+    };
+    response.map_err(
+        |error| {
+            if addresses.is_empty() { format!("cannot resolve `{host}`: {error}") } else { error.to_string() }
+        },
+    )
 }
 
 /// Returns whether an issuer's documents may be fetched from `ip`. Link-local addresses, which include the metadata

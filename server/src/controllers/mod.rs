@@ -18,7 +18,7 @@ mod destruction;
 mod erasure;
 mod federation;
 mod finding_pruning;
-mod https_fetch;
+pub(crate) mod https_fetch;
 mod issuer_keys;
 mod key_rotation;
 mod leader_loop;

@@ -1,8 +1,9 @@
 //! The protocols that a node serves. A front end only translates: it passes each request to the pipeline.
 //!
-//! The API port terminates TLS 1.3 and serves gRPC and JSON over HTTP. It accepts any client certificate whose private
-//! key the client holds, or none. Authentication happens later, in the pipeline.
+//! The API port terminates TLS 1.3 and serves gRPC, JSON over HTTP and the console. It accepts any client certificate
+//! whose private key the client holds, or none. Authentication happens later, in the pipeline.
 
+pub(crate) mod console;
 pub(crate) mod grpc;
 pub(crate) mod health;
 pub(crate) mod http;
@@ -26,7 +27,7 @@ use self::memory_budget::MemoryBudget;
 pub(crate) use self::plain::LimitedListener;
 use crate::node::Node;
 
-/// Serves gRPC and the JSON API on `listener` until the node stops.
+/// Serves gRPC, the JSON API and the console on `listener` until the node stops.
 ///
 /// # Errors
 /// Fails if TLS or the routes cannot be set up.
@@ -37,6 +38,7 @@ pub(crate) async fn serve_api(node: &Arc<Node>, listener: TcpListener) -> io::Re
 
     let budget = MemoryBudget::default();
     let json_api = http::router(node, budget.clone()).map_err(io::Error::other)?;
+    let json_api = self::console::mount(node, json_api, budget.clone());
     let router = Router::for_node(node, FrontEnd::Grpc, budget)?.with_health_and_reflection(node)?;
 
     let http1_connections = TaskTracker::new();

@@ -13,7 +13,7 @@ use ca::{AuthorityState, Bundle, Bundles};
 use http::HeaderMap;
 use proto::member::v1::ForwardRequest;
 use rustls::pki_types::CertificateDer;
-use state::{CredentialError, State, TokenOrigin};
+use state::{CredentialError, State, TokenGrant, TokenOrigin};
 use types::{
     Action, Authentication, CredentialKind, FrontEnd, IssuerName, Principal, Reason, Refusal, SpkiHash, Time, TokenId,
 };
@@ -51,7 +51,7 @@ pub(crate) struct Caller {
     pub(super) authorization: Authorization,
     /// The login or JWT that this caller's new access tokens depend on. `None` for all other credentials.
     origin: Option<TokenOrigin>,
-    /// Whether a JWT in the request message authenticated the caller, so that `credentials` do not identify it.
+    /// Whether a JWT or code in the request authenticated the caller, so that `credentials` do not identify it.
     is_from_message: bool,
     /// What the client presented, kept so that the caller can be authenticated again.
     credentials: Credentials,
@@ -100,6 +100,12 @@ impl Caller {
     pub(crate) fn for_login(id: TokenId, user: VerifiedUser, credentials: &Credentials) -> Self {
         let caller = Self::new(Principal::User(user.user), Some(token_credential(id, true)), credentials);
         Self { authentication: user.authentication, token: Some(id), is_from_message: true, ..caller }
+    }
+
+    /// Returns the caller that has presented the code of the login link for the token `id`.
+    pub(crate) fn for_login_link(id: TokenId, grant: &TokenGrant, credentials: &Credentials) -> Self {
+        let caller = Self::new(grant.principal.clone(), Some(token_credential(id, false)), credentials);
+        Self { authentication: grant.authentication.clone(), token: Some(id), is_from_message: true, ..caller }
     }
 
     /// Returns the caller of a security event whose signature has been verified.
@@ -226,7 +232,10 @@ impl Credentials {
             bearer: (!request.bearer_token.is_empty()).then(|| Arc::new(Bearer::new(&request.bearer_token))),
             source: request.source.parse().ok(),
             // Requests from the admin socket are never forwarded, so another node cannot claim one.
-            front_end: if request.front_end == FrontEnd::Http.as_str() { FrontEnd::Http } else { FrontEnd::Grpc },
+            front_end: [FrontEnd::Http, FrontEnd::Console]
+                .into_iter()
+                .find(|front_end| front_end.as_str() == request.front_end)
+                .unwrap_or(FrontEnd::Grpc),
         }
     }
 }

@@ -100,6 +100,8 @@ pub(crate) fn decide(authorizer: &Authorizer, state: &State, request: &Request) 
         _ if ANY_AUTHENTICATED.contains(&request.action) => built_in(ANY_AUTHENTICATED),
         // Only a verified ID token authenticates the caller of this action.
         Principal::User(_) if request.action == Action::Login => built_in(&[Action::Login]),
+        // Only a valid code authenticates the caller of this action, and creating the link was authorized.
+        _ if request.action == Action::RedeemLoginLink => built_in(&[Action::RedeemLoginLink]),
         Principal::Node(_) => built_in(NODE),
         Principal::Issuer(_) => built_in(ISSUER),
         Principal::Agent(_) if AGENT.contains(&request.action) => built_in(AGENT),

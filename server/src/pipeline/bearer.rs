@@ -22,6 +22,8 @@ use zeroize::Zeroizing;
 
 /// The start of every login and access token. Secret scanners can search for it.
 const TOKEN_PREFIX: &str = "chy_";
+/// The start of the code in a login link.
+const LINK_CODE_PREFIX: &str = "chy_link_";
 /// Replaces an unusable `Authorization` header, so that the client certificate is not used instead.
 const MALFORMED: &str = "malformed";
 
@@ -68,6 +70,19 @@ struct Verification {
 /// Returns the text of a login or access token.
 pub(crate) fn encode_token(id: TokenId, secret: &Secret<32>) -> String {
     format!("{TOKEN_PREFIX}{id}_{}", hex::encode(secret.expose()))
+}
+
+/// Returns the code of the login link for the token `id`. It is not a bearer credential.
+pub(crate) fn encode_link_code(id: TokenId, secret: &Secret<32>) -> String {
+    format!("{LINK_CODE_PREFIX}{id}_{}", hex::encode(secret.expose()))
+}
+
+/// Returns the token ID in the code of a login link, and the SHA-256 of the code's secret.
+pub(crate) fn parse_link_code(code: &str) -> Option<(TokenId, [u8; 32])> {
+    match parse_token(code.strip_prefix(LINK_CODE_PREFIX)?)? {
+        Form::Token { id, secret_hash } => Some((id, secret_hash)),
+        Form::Jwt(_) | Form::Malformed => None,
+    }
 }
 
 /// Returns the name of a login or access token in audit records.

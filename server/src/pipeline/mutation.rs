@@ -293,8 +293,9 @@ pub(crate) async fn authenticate_fresh<M: Mutation>(
     credentials: &Credentials,
 ) -> Result<Caller, Refusal> {
     let token = message.jwt().or_else(|| credentials.bearer.as_ref().map(|bearer| bearer.expose()));
+    let has_credential = credentials.spki.is_some() || token.is_some() || M::ACTION == Action::RedeemLoginLink;
     match message.caller(&unsealed.state(), credentials) {
-        Err(_) if (credentials.spki.is_some() || token.is_some()) && node.rate_limits.allow_unknown_caller_read() => {
+        Err(_) if has_credential && node.rate_limits.allow_unknown_caller_read() => {
             if let Some(token) = token {
                 Box::pin(crate::node::issuer_keys::refresh_if_unknown(unsealed, token)).await;
             }

@@ -91,6 +91,11 @@ impl Operation {
         Self { forwarded: Some(forwarded_mutation::<M>), ..self }
     }
 
+    /// Marks a [`CustomRequest`] whose handler runs the mutation `M`, and completes its response on the receiving node.
+    pub(crate) const fn wraps<M: Mutation>(self) -> Self {
+        Self { forwarded: Some(forwarded_mutation::<M>), ..self }
+    }
+
     /// Calls a unary operation with an encoded request, and returns the encoded response.
     pub(crate) fn call<'a>(
         &self,

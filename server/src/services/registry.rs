@@ -138,6 +138,8 @@ pub(crate) static OPERATIONS: &[Operation] = &[
     mutation::<access::LoginRequest>().http("POST /v1/login"),
     mutation::<access::LogoutRequest>().http("POST /v1/logout"),
     mutation::<access::CreateAccessTokenRequest>().http("POST /v1/accessTokens"),
+    custom::<access::CreateLoginLinkRequest>().http("POST /v1/loginLinks").wraps::<access::CreateLoginLinkRequest>(),
+    mutation::<access::RedeemLoginLinkRequest>().http("POST /v1/loginLinks:redeem"),
     query::<access::ListAccessTokensRequest>().http("GET /v1/accessTokens"),
     mutation::<access::RevokeAccessTokensRequest>().http("POST /v1/accessTokens:revoke"),
 

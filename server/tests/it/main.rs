@@ -13,6 +13,7 @@ mod backup_restore;
 mod batch_crypto;
 mod bearer_authentication;
 mod cluster_membership;
+mod console;
 mod disk_full;
 mod dry_run_paging_etags;
 mod federation;

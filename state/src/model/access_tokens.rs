@@ -29,6 +29,22 @@ pub enum AccessTokenCommand {
         /// The principal.
         principal: Principal,
     },
+    /// Stores an access token that authenticates only after its login link has been redeemed.
+    CreateLink {
+        /// Public ID of the token.
+        id: TokenId,
+        /// The token.
+        token: Box<TokenGrant>,
+        /// SHA-256 of the secret in the link's code.
+        code_hash: [u8; 32],
+    },
+    /// Uses up the login link of one of the actor's own tokens.
+    RedeemLink {
+        /// The token.
+        id: TokenId,
+        /// SHA-256 of the secret in the presented code.
+        code_hash: [u8; 32],
+    },
 }
 
 /// The credential with which a token was obtained.
@@ -80,6 +96,20 @@ pub struct AccessToken {
     pub created: Time,
     /// When the token was revoked. The row is kept for a while, so that a login's ID token cannot be used again.
     pub revoked: Option<Time>,
+    /// The login link through which the token is obtained, from cluster version 2.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub link: Option<LoginLink>,
+}
+
+/// A one-time code that can be exchanged for an access token.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct LoginLink {
+    /// SHA-256 of the code's secret.
+    pub code_hash: [u8; 32],
+    /// When the code expires.
+    pub expires: Time,
+    /// Whether the code has been used.
+    pub is_redeemed: bool,
 }
 
 /// The purpose of a token. Each kind has its own limits.
@@ -91,6 +121,20 @@ pub enum AccessTokenKind {
     Created,
     /// The token of an issuer's SCIM client.
     Scim,
+}
+
+impl AccessToken {
+    /// Returns the token's login link, unless it has been redeemed.
+    #[must_use]
+    pub fn unredeemed_link(&self) -> Option<LoginLink> {
+        self.link.filter(|link| !link.is_redeemed)
+    }
+
+    /// Returns when the token expires. Until its login link is redeemed, it expires with the link.
+    #[must_use]
+    pub fn expires(&self) -> Time {
+        self.unredeemed_link().map_or(self.grant.expires, |link| link.expires)
+    }
 }
 
 impl TokenGrant {

@@ -44,6 +44,7 @@ impl Command {
                 | AccessTokenCommand::Revoke { .. }
                 | AccessTokenCommand::RevokeAll { .. },
             ) => 1,
+            Self::AccessToken(AccessTokenCommand::CreateLink { .. } | AccessTokenCommand::RedeemLink { .. }) => 2,
             Self::Scim(
                 ScimCommand::CreateUser { .. }
                 | ScimCommand::UpdateUser { .. }

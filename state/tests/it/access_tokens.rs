@@ -6,7 +6,7 @@ use state::{
     AccessTokenCommand, AuthorityCommand, AuthorityStep, Command, IssuerCommand, NamespaceCommand, OperatorCommand,
     Proposal, Reply, RevocationAction, TokenGrant, TokenOrigin,
 };
-use types::limits::{ACCESS_TOKEN_RETENTION, LOGINS_PER_USER_MAX};
+use types::limits::{ACCESS_TOKEN_RETENTION, LOGIN_LINK_TTL, LOGINS_PER_USER_MAX};
 use types::{
     Authentication, CredentialKind, IssuerName, Millis, NamespaceName, NodeId, OperatorName, Principal, Reason,
     SpkiHash, Time, TokenId,
@@ -79,6 +79,59 @@ fn logout_ends_created_tokens_and_keeps_the_id_token_used() {
     cluster.advance_to(INIT_TIME.after(ACCESS_TOKEN_RETENTION));
     assert_eq!(create(&mut cluster, ALICE, 4, TokenOrigin::IdToken), Ok(()));
     assert_eq!(cluster.state.access_token(&id), None, "the old row should be pruned");
+}
+
+/// Logs Alice in with the ID 1, and creates links from that login. The code hash of each is the complement of its ID.
+fn cluster_with_links(ids: &[u8]) -> Cluster {
+    let mut cluster = cluster_with_issuer();
+    create(&mut cluster, ALICE, 1, TokenOrigin::IdToken).expect("logs in");
+    let login = cluster.state.access_token(&TokenId([1; 16])).expect("row exists").grant.clone();
+    for &id in ids {
+        let token = Box::new(TokenGrant { origin: TokenOrigin::Login(TokenId([1; 16])), ..login.clone() });
+        let command = AccessTokenCommand::CreateLink { id: TokenId([id; 16]), token, code_hash: [!id; 32] };
+        assert_eq!(Command::AccessToken(command.clone()).min_version(), 2);
+        execute_as(&mut cluster, ALICE, command).expect("creates the link");
+    }
+    cluster
+}
+
+fn redeem(cluster: &mut Cluster, actor: &str, id: u8, code: u8) -> Result<(), Reason> {
+    let command = AccessTokenCommand::RedeemLink { id: TokenId([id; 16]), code_hash: [code; 32] };
+    execute_as(cluster, actor, command).map(drop)
+}
+
+#[test]
+fn login_link_is_redeemed_once_with_its_code() {
+    let mut cluster = cluster_with_links(&[2]);
+    assert!(rejection(&cluster, 2, INIT_TIME).is_some(), "the token should not work before the link is redeemed");
+    assert_eq!(redeem(&mut cluster, ALICE, 2, 7), Err(Reason::TokenRejected));
+    assert_eq!(redeem(&mut cluster, ALICE, 1, 1), Err(Reason::TokenRejected), "a login has no link");
+    assert_eq!(redeem(&mut cluster, "users/corp/bob", 2, !2), Err(Reason::TokenRejected));
+    assert_eq!(redeem(&mut cluster, ALICE, 2, !2), Ok(()));
+    assert_eq!(rejection(&cluster, 2, INIT_TIME.after(LOGIN_LINK_TTL)), None);
+    assert_eq!(redeem(&mut cluster, ALICE, 2, !2), Err(Reason::TokenRejected));
+}
+
+#[test]
+fn unused_login_link_expires_and_is_pruned() {
+    let mut cluster = cluster_with_links(&[2, 3]);
+    assert_eq!(redeem(&mut cluster, ALICE, 3, !3), Ok(()));
+    cluster.advance_to(cluster.state.time().after(LOGIN_LINK_TTL));
+    assert_eq!(redeem(&mut cluster, ALICE, 2, !2), Err(Reason::TokenRejected));
+    cluster.advance_to(cluster.state.time().after(ACCESS_TOKEN_RETENTION));
+    assert_eq!(create(&mut cluster, ALICE, 4, TokenOrigin::IdToken), Ok(()));
+    assert_eq!(cluster.state.access_token(&TokenId([2; 16])), None);
+    assert_eq!(rejection(&cluster, 3, cluster.state.time()), None);
+}
+
+#[test]
+fn login_links_and_their_sessions_end_with_the_creating_login() {
+    let mut cluster = cluster_with_links(&[2, 3]);
+    assert_eq!(redeem(&mut cluster, ALICE, 3, !3), Ok(()));
+    let logout = AccessTokenCommand::Logout { id: TokenId([1; 16]) };
+    assert_eq!(execute_as(&mut cluster, ALICE, logout), Ok(Reply::Count(3)));
+    assert_eq!(redeem(&mut cluster, ALICE, 2, !2), Err(Reason::TokenRejected));
+    assert_eq!(rejection(&cluster, 3, INIT_TIME), Some("revoked"));
 }
 
 #[test]

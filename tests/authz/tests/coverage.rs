@@ -22,7 +22,7 @@ fn every_rpc_has_an_sdk_method() {
     .assert_eq(&rpcs_unused_in("client/src/api", |_| true));
 }
 
-/// The exceptions are called by agents and joining nodes for themselves.
+/// The exceptions are called by agents and joining nodes for themselves, by identity providers, or by the console.
 #[test]
 fn every_mutation_has_a_cli_command() {
     let is_mutation = |name: &str| Action::parse(name).is_some_and(|action| action.kind() == ActionKind::Mutate);
@@ -37,6 +37,7 @@ fn every_mutation_has_a_cli_command() {
         ScimService.PutScimGroup
         ScimService.PutUser
         SignalService.ReceiveSecurityEvent
+        TokenService.RedeemLoginLink
     "#]]
     .assert_eq(&rpcs_unused_in("cli/src/commands", is_mutation));
 }

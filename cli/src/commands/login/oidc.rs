@@ -1,7 +1,6 @@
 //! Obtains an ID token from an OpenID Connect issuer, with the authorization code flow (RFC 8252) or the device flow
 //! (RFC 8628). The cluster verifies the token.
 
-use std::process::Stdio;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -23,6 +22,7 @@ use types::SpkiHash;
 use url::Url;
 
 use super::callback::Callback;
+use crate::commands::browser;
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::output::{note, printable};
@@ -223,20 +223,12 @@ fn to_failure<T: ErrorResponse + 'static>(error: RequestTokenError<HttpsError, T
     Failure::new(exit, format!("the login failed: {}", printable(&reason)))
 }
 
-/// Prints the URL of the login page, and opens it with `$BROWSER` or `xdg-open`.
+/// Prints the URL of the login page, and opens it in a browser.
 fn show_page(url: &Url, use_browser: bool) {
     note(&format!("open this URL to log in:\n{url}"));
     // Other schemes would let the issuer start arbitrary local programs.
-    if !use_browser || url.scheme() != "https" {
-        return;
-    }
-    let browser = std::env::var("BROWSER").unwrap_or_default();
-    let mut words = browser.split_whitespace().filter(|word| *word != "%s");
-    let program = words.next().unwrap_or("xdg-open");
-    let mut command = tokio::process::Command::new(program);
-    command.args(words).arg(url.as_str()).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
-    if let Err(error) = command.spawn() {
-        note(&format!("note: cannot run `{program}` ({error}); open the URL yourself"));
+    if use_browser && url.scheme() == "https" {
+        browser::open(url);
     }
 }
 

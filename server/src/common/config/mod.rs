@@ -7,6 +7,7 @@
 mod audit;
 mod audit_archive;
 mod audit_sinks;
+mod console;
 mod journal;
 mod limits;
 mod pkcs11;
@@ -23,6 +24,7 @@ use serde::Deserialize;
 use types::Millis;
 
 pub use self::audit::{AuditConfig, AuditSettings, WhenFull};
+pub use self::console::{ConsoleConfig, ConsoleSettings};
 pub use audit_archive::{ArchiveConfig, ArchiveLocation, ArchiveSettings};
 pub use audit_sinks::{SinkConfig, SinkKind, SinkSettings, SinkTarget, SinkTls};
 pub use journal::JournalSettings;
@@ -58,6 +60,8 @@ pub struct Settings {
     pub health: Listener,
     /// The web port, which publishes the trust domain's public keys.
     pub web: WebSettings,
+    /// The web console.
+    pub console: ConsoleSettings,
     /// The seal that protects the root key on this node's disk.
     pub seal: SealSettings,
     /// The audit log.
@@ -149,6 +153,8 @@ pub struct Config {
     pub health: Port,
     /// The web port, and the CAs trusted when fetching foreign bundles.
     pub web: WebConfig,
+    /// The web console.
+    pub console: ConsoleConfig,
     /// The seal type for a node that has no seal yet. There is no default: `init` or the joined cluster decides.
     pub seal: Option<SealKind>,
     /// File from which the passphrase seal reads its passphrase at startup.
@@ -269,6 +275,9 @@ pub enum ConfigError {
     /// The web port settings are invalid.
     #[error("invalid `[web]` settings: {0}")]
     Web(String),
+    /// The console settings are invalid.
+    #[error("invalid `[console]` settings: {0}")]
+    Console(String),
     /// No data directory is configured.
     #[error("no data directory: set `data_dir` in the configuration, CHANCERY_DATA_DIR, or --data-dir")]
     NoDataDir,
@@ -325,6 +334,11 @@ impl Settings {
                 listen: parse_variable("CHANCERY_WEB_LISTEN", lookup("CHANCERY_WEB_LISTEN"))?,
                 ..WebSettings::from_variables(&lookup)
             },
+            console: ConsoleSettings {
+                enabled: lookup("CHANCERY_CONSOLE_ENABLED").map(|text| parse_console_enabled(&text)).transpose()?,
+                url: lookup("CHANCERY_CONSOLE_URL"),
+                listen: parse_variable("CHANCERY_CONSOLE_LISTEN", lookup("CHANCERY_CONSOLE_LISTEN"))?,
+            },
             seal: SealSettings {
                 kind: parse_variable("CHANCERY_SEAL_TYPE", lookup("CHANCERY_SEAL_TYPE"))?,
                 passphrase_file: lookup("CHANCERY_SEAL_PASSPHRASE_FILE").map(PathBuf::from),
@@ -357,7 +371,8 @@ impl Settings {
     /// Merges two sources. Fields that are set in `overrides` take precedence.
     #[must_use]
     pub fn overridden_by(self, overrides: Self) -> Self {
-        let Self { data_dir, api, tls, peer, health, web, seal, audit, backup, journal, signals, limits, log } = self;
+        let Self { data_dir, api, tls, peer, health, web, console, seal, audit, backup, journal, signals, limits, log } =
+            self;
         Self {
             data_dir: overrides.data_dir.or(data_dir),
             api: api.overridden_by(overrides.api),
@@ -365,6 +380,7 @@ impl Settings {
             peer: peer.overridden_by(overrides.peer),
             health: health.overridden_by(overrides.health),
             web: web.overridden_by(overrides.web),
+            console: console.overridden_by(overrides.console),
             seal: SealSettings {
                 kind: overrides.seal.kind.or(seal.kind),
                 passphrase_file: overrides.seal.passphrase_file.or(seal.passphrase_file),
@@ -395,6 +411,11 @@ fn parse_reserve_bytes(text: &str) -> Result<u64, ConfigError> {
 fn parse_backup_keep(text: &str) -> Result<usize, ConfigError> {
     let invalid = |_| "expected a whole number".to_owned();
     text.parse().map_err(invalid).map_err(|reason| ConfigError::Variable { name: "CHANCERY_BACKUP_KEEP", reason })
+}
+
+fn parse_console_enabled(text: &str) -> Result<bool, ConfigError> {
+    let invalid = |_| "expected `true` or `false`".to_owned();
+    text.parse().map_err(invalid).map_err(|reason| ConfigError::Variable { name: "CHANCERY_CONSOLE_ENABLED", reason })
 }
 
 impl BackupSettings {
@@ -472,8 +493,22 @@ impl Config {
     /// # Errors
     /// Fails if the settings are inconsistent or no data directory is set.
     pub fn resolve(settings: Settings) -> Result<Self, ConfigError> {
-        let Settings { data_dir, api, tls, peer, health, web, seal, audit, backup, journal, signals, limits, log } =
-            settings;
+        let Settings {
+            data_dir,
+            api,
+            tls,
+            peer,
+            health,
+            web,
+            console,
+            seal,
+            audit,
+            backup,
+            journal,
+            signals,
+            limits,
+            log,
+        } = settings;
         let kind = match (seal.kind, &seal.passphrase_file) {
             (None | Some(SealKind::Passphrase), Some(_)) => Some(SealKind::Passphrase),
             (Some(other), Some(_)) => return Err(ConfigError::PassphraseWithoutSeal(other)),
@@ -495,6 +530,7 @@ impl Config {
             peer: peer.resolve(([0, 0, 0, 0], 7444)),
             health: health.resolve(([127, 0, 0, 1], 7445)),
             web: web.resolve().map_err(ConfigError::Web)?,
+            console: console.resolve().map_err(ConfigError::Console)?,
             seal: kind,
             passphrase_file: seal.passphrase_file,
             hsm,
@@ -551,10 +587,26 @@ mod tests {
     fn full_example_parses_and_covers_every_setting() {
         let text = include_str!("../../../../deploy/conf/chancery_full.toml");
         let shipped = Settings::from_toml(text).expect("the shipped example is valid");
-        let Settings { data_dir, api, tls, peer, health, web, seal, audit, backup, journal, signals, limits, log } =
-            shipped;
+        let Settings {
+            data_dir,
+            api,
+            tls,
+            peer,
+            health,
+            web,
+            console,
+            seal,
+            audit,
+            backup,
+            journal,
+            signals,
+            limits,
+            log,
+        } = shipped;
         let web = web.resolve().expect("web settings are complete");
         assert!(web.listen.is_some() && web.issuer.is_some() && web.certificate.is_some() && web.authorities.is_some());
+        assert!(console.enabled.is_some() && console.url.is_some() && console.listen.is_some());
+        assert!(console.resolve().is_ok());
         assert!(backup.dir.is_some() && backup.every.is_some() && backup.keep.is_some());
         assert!(backup.clone().resolve().is_ok_and(|backup| !backup.recipients.is_empty()));
         assert!(signals.resolve().is_ok_and(|streams| !streams.is_empty()));

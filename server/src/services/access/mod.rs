@@ -4,6 +4,7 @@ pub(crate) mod approvals;
 mod evaluation;
 pub(crate) mod groups;
 pub(crate) mod issuers;
+mod login_links;
 pub(crate) mod namespaces;
 pub(crate) mod operators;
 pub(crate) mod policies;

@@ -41,19 +41,7 @@ impl CustomRequest for wire::GetLoginOptionsRequest {
         _context: RequestContext,
     ) -> Result<Response<wire::GetLoginOptionsResponse>, Refusal> {
         let unsealed = node.accept_request(Action::Login)?;
-        let state = unsealed.state();
-        let issuers = state.issuers().filter_map(|(name, row)| {
-            let login = row.issuer.login.as_ref()?;
-            let other_scopes = login.scopes.iter().filter(|scope| *scope != OPENID_SCOPE).cloned();
-            Some(wire::LoginOption {
-                name: format!("issuers/{name}"),
-                url: row.issuer.url.clone(),
-                client_id: login.client_id.clone(),
-                scopes: std::iter::once(OPENID_SCOPE.to_owned()).chain(other_scopes).collect(),
-                ca_certificates: row.issuer.ca_certificates.clone(),
-            })
-        });
-        let issuers = issuers.collect();
+        let issuers = login_options(&unsealed.state());
         Ok(Response::new(wire::GetLoginOptionsResponse { issuers, audience: unsealed.cluster.audience() }))
     }
 }
@@ -128,11 +116,9 @@ impl Mutation for wire::CreateAccessTokenRequest {
     }
 
     fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
-        let caller = context.caller;
-        let (origin, credential_expiry) = caller.token_origin(context.state).ok_or_else(cannot_create_tokens)?;
-        let expires = effective_time(context.state).after(access_token_ttl(self)?).min(credential_expiry);
-        let authentication = Authentication { is_token: true, ..caller.authentication.clone() };
-        create_command(context, derive_id(context), (caller.principal.clone(), authentication), origin, expires)
+        let id = derive_id(context);
+        let token = access_token_grant(context, id, access_token_ttl(self)?)?;
+        Ok(Command::AccessToken(AccessTokenCommand::Create { id, token }))
     }
 
     fn response(
@@ -246,6 +232,22 @@ impl Mutation for wire::RevokeAccessTokensRequest {
     }
 }
 
+/// Returns the issuers that allow logins.
+pub(crate) fn login_options(state: &State) -> Vec<wire::LoginOption> {
+    let issuers = state.issuers().filter_map(|(name, row)| {
+        let login = row.issuer.login.as_ref()?;
+        let other_scopes = login.scopes.iter().filter(|scope| *scope != OPENID_SCOPE).cloned();
+        Some(wire::LoginOption {
+            name: format!("issuers/{name}"),
+            url: row.issuer.url.clone(),
+            client_id: login.client_id.clone(),
+            scopes: std::iter::once(OPENID_SCOPE.to_owned()).chain(other_scopes).collect(),
+            ca_certificates: row.issuer.ca_certificates.clone(),
+        })
+    });
+    issuers.collect()
+}
+
 /// Verifies an ID token, and returns the ID, user and lifetime of its login. The ID depends only on the token's
 /// content, so a token cannot be used twice. The client gets only a generic error.
 fn verify_id_token(state: &State, token: &str) -> Result<(TokenId, VerifiedUser, Millis), Refusal> {
@@ -267,34 +269,58 @@ fn verify_id_token(state: &State, token: &str) -> Result<(TokenId, VerifiedUser,
 
 /// Derives a token's ID from the request, so that a retry returns the same token. The ID depends on the caller's
 /// credential, so that another credential of the same principal cannot obtain the secret by repeating the request.
-fn derive_id(context: &MutationContext<'_>) -> TokenId {
+pub(super) fn derive_id(context: &MutationContext<'_>) -> TokenId {
     let credential = context.caller.credential.as_ref().map_or("", audit::Text::as_str);
     hash_to_id(&format!("token {} {credential} {}", context.request_id, context.caller.principal))
 }
 
-fn hash_to_id(input: &str) -> TokenId {
+pub(super) fn hash_to_id(input: &str) -> TokenId {
     TokenId(sha256(input.as_bytes()).first_chunk::<16>().copied().unwrap_or_default())
+}
+
+/// Builds an access token that acts as the caller.
+pub(super) fn access_token_grant(
+    context: &MutationContext<'_>,
+    id: TokenId,
+    ttl: Millis,
+) -> Result<Box<TokenGrant>, Refusal> {
+    let caller = context.caller;
+    let (origin, credential_expiry) = caller.token_origin(context.state).ok_or_else(cannot_create_tokens)?;
+    let expires = effective_time(context.state).after(ttl).min(credential_expiry);
+    let authentication = Authentication { is_token: true, ..caller.authentication.clone() };
+    new_grant(context, id, (caller.principal.clone(), authentication), origin, expires)
 }
 
 /// Builds the command that stores a login or token.
 fn create_command(
     context: &MutationContext<'_>,
     id: TokenId,
-    (principal, authentication): (Principal, Authentication),
+    holder: (Principal, Authentication),
     origin: TokenOrigin,
     expires: Time,
 ) -> Result<Command, Refusal> {
+    let token = new_grant(context, id, holder, origin, expires)?;
+    Ok(Command::AccessToken(AccessTokenCommand::Create { id, token }))
+}
+
+fn new_grant(
+    context: &MutationContext<'_>,
+    id: TokenId,
+    (principal, authentication): (Principal, Authentication),
+    origin: TokenOrigin,
+    expires: Time,
+) -> Result<Box<TokenGrant>, Refusal> {
     let secret_hash = sha256(context.keyring.token_secret(context.state.root_epoch(), id)?.expose());
     let token = Box::new(TokenGrant { secret_hash, principal, authentication, origin, expires });
     // A concurrent attempt of the same request may have created the token. `apply` recognizes such a retry.
     if context.state.idempotency_record(&context.caller.principal, context.request_id).is_none() {
         context.state.check_new_access_token(&id, &token, effective_time(context.state))?;
     }
-    Ok(Command::AccessToken(AccessTokenCommand::Create { id, token }))
+    Ok(token)
 }
 
 /// Returns the text of the token that a request created, and what it grants. A dry run has no usable token to return.
-fn reveal<'a>(
+pub(super) fn reveal<'a>(
     context: &MutationContext<'a>,
     id: TokenId,
     is_dry_run: bool,
@@ -319,7 +345,7 @@ fn scim_token_ttl(request: &wire::CreateScimTokenRequest) -> Result<Millis, Refu
     parse_ttl(request.ttl.as_ref(), limits::SCIM_TOKEN_TTL_DEFAULT, limits::SCIM_TOKEN_TTL_MAX)
 }
 
-fn parse_ttl(ttl: Option<&prost_types::Duration>, default: Millis, max: Millis) -> Result<Millis, Refusal> {
+pub(super) fn parse_ttl(ttl: Option<&prost_types::Duration>, default: Millis, max: Millis) -> Result<Millis, Refusal> {
     let ttl = ttl.map_or(Ok(default), |ttl| time::parse_duration("ttl", ttl))?;
     if (Millis::from_secs(1)..=max).contains(&ttl) {
         return Ok(ttl);
@@ -332,7 +358,7 @@ fn cannot_create_tokens() -> Refusal {
     Refusal::new(Reason::PermissionDenied, text)
 }
 
-fn token_name(id: TokenId) -> String {
+pub(super) fn token_name(id: TokenId) -> String {
     format!("accessTokens/{id}")
 }
 
@@ -341,11 +367,11 @@ fn to_wire(id: TokenId, row: &rows::AccessToken) -> wire::AccessToken {
     let credential = if kind == AccessTokenKind::Created { grant.authentication.kind.as_str() } else { "" };
     wire::AccessToken {
         name: token_name(id),
-        kind: kind.as_str().to_owned(),
+        kind: if row.unredeemed_link().is_some() { "link" } else { kind.as_str() }.to_owned(),
         principal: grant.principal.to_string(),
         credential: credential.to_owned(),
         mfa: grant.authentication.mfa,
         create_time: time::timestamp(row.created),
-        expire_time: time::timestamp(grant.expires),
+        expire_time: time::timestamp(row.expires()),
     }
 }

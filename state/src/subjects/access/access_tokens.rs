@@ -1,4 +1,4 @@
-//! Handles logins, created access tokens and SCIM tokens (`docs/spec/authentication.md`).
+//! Handles logins, created access tokens, login links and SCIM tokens (`docs/spec/authentication.md`).
 //!
 //! A created token is checked against its origin on every use, so revoking a key or an SVID needs no change here.
 
@@ -7,12 +7,13 @@ use ca::{AuthorityState, Serial};
 use types::approvals::ApprovalKind;
 use types::limits::{
     ACCESS_TOKEN_RETENTION, ACCESS_TOKEN_TTL_MAX, ACCESS_TOKENS_MAX, ACCESS_TOKENS_PER_PRINCIPAL_MAX,
-    ACCESS_TOKENS_PER_TENANT_MAX, LOGIN_TTL_MAX, LOGINS_PER_USER_MAX, SCIM_TOKEN_TTL_MAX, SCIM_TOKENS_PER_ISSUER_MAX,
+    ACCESS_TOKENS_PER_TENANT_MAX, LOGIN_LINK_TTL, LOGIN_TTL_MAX, LOGINS_PER_USER_MAX, SCIM_TOKEN_TTL_MAX,
+    SCIM_TOKENS_PER_ISSUER_MAX,
 };
 use types::{Action, Authentication, Principal, Reason, Refusal, SpiffeId, Time, TokenId};
 
 use super::credentials::CredentialError;
-use crate::model::{AccessToken, AccessTokenCommand, AccessTokenKind, Reply, TokenGrant, TokenOrigin};
+use crate::model::{AccessToken, AccessTokenCommand, AccessTokenKind, LoginLink, Reply, TokenGrant, TokenOrigin};
 use crate::store::State;
 use crate::subjects::checks;
 use crate::subjects::context::{ApplyContext, HandlerResult, refuse};
@@ -30,6 +31,12 @@ pub(crate) fn describe(command: &AccessTokenCommand) -> Description<'_> {
             };
             (action, token_name(id), approval, Impact::GROWS)
         }
+        AccessTokenCommand::CreateLink { id, .. } => {
+            (Action::CreateLoginLink, token_name(id), Approval::Never, Impact::GROWS)
+        }
+        AccessTokenCommand::RedeemLink { id, .. } => {
+            (Action::RedeemLoginLink, token_name(id), Approval::Never, Impact::NONE)
+        }
         AccessTokenCommand::Logout { id } => (Action::Logout, token_name(id), Approval::Never, Impact::REVOKES),
         AccessTokenCommand::Revoke { id } => {
             (Action::RevokeAccessTokens, token_name(id), Approval::Never, Impact::REVOKES)
@@ -43,7 +50,9 @@ pub(crate) fn describe(command: &AccessTokenCommand) -> Description<'_> {
 
 pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &AccessTokenCommand) -> HandlerResult {
     let (principal, count) = match command {
-        AccessTokenCommand::Create { id, token } => return create(ctx, *id, token),
+        AccessTokenCommand::Create { id, token } => return create(ctx, *id, token, None),
+        AccessTokenCommand::CreateLink { id, token, code_hash } => return create_link(ctx, *id, token, *code_hash),
+        AccessTokenCommand::RedeemLink { id, code_hash } => return redeem_link(ctx, *id, code_hash),
         AccessTokenCommand::Logout { id } | AccessTokenCommand::Revoke { id } => {
             let is_logout = matches!(command, AccessTokenCommand::Logout { .. });
             let holder = ctx.state.access_token(id).map(|row| row.grant.principal.clone());
@@ -108,7 +117,18 @@ impl State {
     /// Returns why a login or token does not authenticate at `now`, as the cause in an audit record.
     #[must_use]
     pub fn access_token_rejection(&self, row: &AccessToken, now: Time) -> Option<&'static str> {
-        if row.revoked.is_some() { Some("revoked") } else { self.grant_rejection(&row.grant, now) }
+        let is_usable = row.revoked.is_none() && row.unredeemed_link().is_none();
+        if is_usable { self.grant_rejection(&row.grant, now) } else { Some("revoked") }
+    }
+
+    /// Returns the token of the login link with this code, if both the code and the token are valid at `now`. The link
+    /// may have been redeemed already.
+    #[must_use]
+    pub fn linked_access_token(&self, id: &TokenId, code_hash: &[u8; 32], now: Time) -> Option<&AccessToken> {
+        let row = self.access_token(id)?;
+        let link = row.link?;
+        let is_code_valid = crypto::constant_time::eq(&link.code_hash, code_hash) && now < link.expires;
+        (is_code_valid && row.revoked.is_none() && self.grant_rejection(&row.grant, now).is_none()).then_some(row)
     }
 
     /// Returns why a correctly signed SVID does not authenticate, as the cause in an audit record.
@@ -209,20 +229,20 @@ impl State {
 
 impl AccessToken {
     fn is_active(&self, now: Time) -> bool {
-        self.revoked.is_none() && now < self.grant.expires
+        self.revoked.is_none() && now < self.expires()
     }
 
     /// Returns the cluster time from which the row can be deleted, and no longer counts toward the limits.
     fn prune_time(&self) -> Time {
         match self.revoked {
             Some(revoked) => revoked.max(self.created).after(ACCESS_TOKEN_RETENTION),
-            None => self.grant.expires.max(self.created.after(ACCESS_TOKEN_RETENTION)),
+            None => self.expires().max(self.created.after(ACCESS_TOKEN_RETENTION)),
         }
     }
 }
 
 /// Stores a token. Creating one also prunes the old rows, so their number is bounded without a background task.
-fn create(ctx: &mut ApplyContext<'_>, id: TokenId, grant: &TokenGrant) -> HandlerResult {
+fn create(ctx: &mut ApplyContext<'_>, id: TokenId, grant: &TokenGrant, link: Option<LoginLink>) -> HandlerResult {
     let kind = grant.kind();
     if kind != AccessTokenKind::Scim && grant.principal != *ctx.actor {
         return refuse(Reason::PermissionDenied, "a principal can create tokens only for itself");
@@ -238,7 +258,27 @@ fn create(ctx: &mut ApplyContext<'_>, id: TokenId, grant: &TokenGrant) -> Handle
     ctx.audit_text("holder", &grant.principal.to_string());
     ctx.audit_text("kind", kind.as_str());
     ctx.audit_text("expires", &grant.expires.to_rfc3339());
-    ctx.state.put_access_token(id, AccessToken { grant: grant.clone(), created: ctx.leader_time, revoked: None });
+    ctx.state.put_access_token(id, AccessToken { grant: grant.clone(), created: ctx.leader_time, revoked: None, link });
+    Ok(Reply::Done)
+}
+
+fn create_link(ctx: &mut ApplyContext<'_>, id: TokenId, grant: &TokenGrant, code_hash: [u8; 32]) -> HandlerResult {
+    if grant.kind() != AccessTokenKind::Created {
+        return refuse(Reason::InvalidArgument, "a login link can grant only an access token of its creator");
+    }
+    let expires = ctx.leader_time.after(LOGIN_LINK_TTL).min(grant.expires);
+    create(ctx, id, grant, Some(LoginLink { code_hash, expires, is_redeemed: false }))
+}
+
+fn redeem_link(ctx: &mut ApplyContext<'_>, id: TokenId, code_hash: &[u8; 32]) -> HandlerResult {
+    let row = ctx.state.linked_access_token(&id, code_hash, ctx.leader_time);
+    let row = row.filter(|row| row.grant.principal == *ctx.actor && row.unredeemed_link().is_some());
+    let Some(row) = row.cloned() else {
+        return refuse(Reason::TokenRejected, "the login link is invalid, expired or already used: create a new one");
+    };
+    let link = row.link.map(|link| LoginLink { is_redeemed: true, ..link });
+    ctx.audit_text("expires", &row.grant.expires.to_rfc3339());
+    ctx.state.put_access_token(id, AccessToken { link, ..row });
     Ok(Reply::Done)
 }
 

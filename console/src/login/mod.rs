@@ -1,0 +1,162 @@
+//! Starts and ends sessions: the login page, one-time links and logout. Single sign-on is in `oidc`.
+
+mod oidc;
+
+use std::sync::Arc;
+
+use axum::Router;
+use axum::body::Bytes;
+use axum::extract::{Extension, RawQuery, State};
+use axum::response::{IntoResponse as _, Redirect, Response};
+use axum::routing::{get, post};
+use http::{HeaderMap, StatusCode};
+use prost_types::Timestamp;
+use proto::access::v1::{LoginOption, LogoutRequest, LogoutResponse, RedeemLoginLinkRequest, RedeemLoginLinkResponse};
+use types::{Action, Millis, Reason, Refusal};
+
+pub(crate) use self::oidc::DiscoveryCache;
+use crate::guard::{FETCH_SITE, RequestInfo, field, message, sentence, status_of};
+use crate::pages::login::{LinkPage, LoginPage};
+use crate::{Console, HOME, backend};
+
+/// The path of the login page.
+pub(crate) const LOGIN_PATH: &str = "/console/login";
+/// The path of a one-time link. The code is in the fragment, which browsers do not send.
+pub(crate) const LINK_PATH: &str = "/console/link";
+
+const CALLBACK_PATH: &str = "/console/callback";
+/// Maximum length of the path to return to after a login. Encoded, it must fit in a cookie of 4 KiB.
+const NEXT_BYTES_MAX: usize = 1_024;
+
+/// Returns the routes that start and end sessions.
+pub(crate) fn routes() -> Router<Console> {
+    Router::new()
+        .route(LOGIN_PATH, get(show_login))
+        .route("/console/login/oidc/{issuer}", get(oidc::start))
+        .route(CALLBACK_PATH, get(oidc::finish))
+        .route(LINK_PATH, get(show_link).post(redeem_link))
+        .route("/console/logout", post(log_out))
+}
+
+async fn show_login(Extension(info): Extension<Arc<RequestInfo>>, RawQuery(query): RawQuery) -> Response {
+    login_page(&info, None, next_in(&query.unwrap_or_default())).into_response()
+}
+
+/// Shows the page that submits a link's code. If another site could open it, that site could log the user in to an
+/// attacker's account (login CSRF).
+async fn show_link(headers: HeaderMap) -> Response {
+    if headers.get(FETCH_SITE).is_some_and(|site| site != "none" && site != "same-origin") {
+        let text =
+            "Another web page opened this login link. If you created the link yourself, paste it into a new tab.";
+        return message(StatusCode::FORBIDDEN, "Open the link directly", text);
+    }
+    LinkPage {}.into_response()
+}
+
+async fn redeem_link(
+    State(console): State<Console>,
+    Extension(info): Extension<Arc<RequestInfo>>,
+    form: Bytes,
+) -> Response {
+    let request = RedeemLoginLinkRequest {
+        code: field(&form, "code").unwrap_or_default().trim().to_owned(),
+        retry_secret: crypto::entropy::array::<32>().to_vec(),
+        request_id: String::new(),
+        validate_only: false,
+    };
+    let redeemed: Result<RedeemLoginLinkResponse, Refusal> =
+        backend::call(&*console.backend, (None, info.source), Action::RedeemLoginLink, request).await;
+    match redeemed {
+        Ok(redeemed) => start_session(&console, &info, (&redeemed.token, redeemed.expire_time.as_ref()), HOME),
+        Err(refusal) => login_failed(&info, &refusal, HOME),
+    }
+}
+
+/// Revokes the session's token. If that fails the cookie stays, so that the user can try again.
+async fn log_out(
+    State(console): State<Console>,
+    Extension(info): Extension<Arc<RequestInfo>>,
+    headers: HeaderMap,
+) -> Response {
+    let caller = (info.token(&headers), info.source);
+    let result: Result<LogoutResponse, Refusal> =
+        backend::call(&*console.backend, caller, Action::Logout, LogoutRequest::default()).await;
+    if let Err(refusal) = result
+        && refusal.reason != Reason::CredentialRejected
+    {
+        return message(status_of(&refusal), "You may still be logged in", &sentence(&refusal));
+    }
+    let mut response = Redirect::to(LOGIN_PATH).into_response();
+    info.session_cookie.clear(&mut response);
+    response
+}
+
+/// Stores a token in the session cookie until it expires, and redirects to `next`.
+fn start_session(
+    console: &Console,
+    info: &RequestInfo,
+    (token, expire_time): (&str, Option<&Timestamp>),
+    next: &str,
+) -> Response {
+    let expires = expire_time.and_then(|time| u64::try_from(time.seconds).ok()).unwrap_or_default();
+    let lifetime = Millis::from_secs(expires.saturating_sub(console.backend.now().as_unix_seconds()));
+    let mut response = Redirect::to(next).into_response();
+    info.session_cookie.set(&mut response, token, lifetime);
+    response
+}
+
+fn login_failed(info: &RequestInfo, refusal: &Refusal, next: &str) -> Response {
+    (status_of(refusal), login_page(info, Some(sentence(refusal)), next.to_owned())).into_response()
+}
+
+fn login_page(info: &RequestInfo, error: Option<String>, next: String) -> LoginPage {
+    let issuers = info.cluster.issuers.iter().map(|issuer| issuer_name(issuer).to_owned()).collect();
+    LoginPage { issuers, error, next }
+}
+
+fn issuer_name(issuer: &LoginOption) -> &str {
+    issuer.name.strip_prefix("issuers/").unwrap_or(&issuer.name)
+}
+
+/// Returns the `next` field of a query if it is the path of a console page, and otherwise the first page.
+fn next_in(query: &str) -> String {
+    let is_page = |next: &String| {
+        let path = next.split('?').next().unwrap_or_default().to_ascii_lowercase().replace("%2e", ".");
+        next.starts_with(HOME)
+            && next.len() <= NEXT_BYTES_MAX
+            && next.bytes().all(|byte| byte.is_ascii_graphic() && !b"#\\".contains(&byte))
+            && !path.split('/').any(|segment| matches!(segment, "." | ".."))
+            && ![LOGIN_PATH, LINK_PATH, CALLBACK_PATH].iter().any(|own| path.starts_with(own))
+    };
+    field(query.as_bytes(), "next").filter(is_page).unwrap_or_else(|| HOME.to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn next_is_always_a_console_page() {
+        let check = |next: &str| {
+            next_in(&format!("next={}", form_urlencoded::byte_serialize(next.as_bytes()).collect::<String>()))
+        };
+        assert_eq!(check("/console/keys?namespace=a&q=b%20c"), "/console/keys?namespace=a&q=b%20c");
+        let too_long = format!("/console/{}", "a".repeat(NEXT_BYTES_MAX));
+        for next in [
+            "",
+            "https://evil.example/console/",
+            "//evil.example/console/",
+            "/console.evil.example",
+            "/console/..//evil.example",
+            "/console/%2E%2e/v1/keys",
+            "/console/..\\v1",
+            "/console/a\r\nSet-Cookie: b",
+            "/console/keys#code",
+            "/console/link",
+            "/console/login/oidc/corp",
+            too_long.as_str(),
+        ] {
+            assert_eq!(check(next), HOME, "{next}");
+        }
+    }
+}

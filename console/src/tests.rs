@@ -1,0 +1,243 @@
+//! Tests of the guard, sessions and logins through the router, with a fake node.
+
+use std::sync::Arc;
+
+use axum::Router;
+use axum::body::Body;
+use axum::response::Response;
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use futures::future::{BoxFuture, ready};
+use http::request::Builder;
+use http::{Request, StatusCode};
+use parking_lot::Mutex;
+use prost::Message as _;
+use prost_types::Timestamp;
+use proto::access::v1::{LoginOption, LoginResponse, RedeemLoginLinkRequest, RedeemLoginLinkResponse};
+use serde_json::json;
+use tower::ServiceExt as _;
+use types::limits::CONSOLE_FORM_BYTES_MAX;
+use types::{Action, Reason, Refusal, SpkiHash, Time};
+use url::Url;
+
+use crate::guard::field;
+use crate::session::csrf_token;
+use crate::{Backend, Call, ClusterInfo, Console, IssuerRequest, Listener};
+
+const ORIGIN: &str = "https://node:7443";
+const ISSUER: &str = "https://idp";
+const CLUSTER_KEY: SpkiHash = SpkiHash([0xab; 32]);
+const TOKEN: &str = "chy_01_02";
+const SESSION: &str = "__Host-chancery-session-abababababab=chy_01_02";
+
+/// A node that knows the token [`TOKEN`] and the link code `good`. Its issuer uses the authorization code as the nonce.
+#[derive(Default)]
+struct FakeNode {
+    outage: Option<Reason>,
+    calls: Mutex<Vec<Action>>,
+    /// The form of each request to the issuer.
+    issuer_requests: Mutex<Vec<Option<String>>>,
+}
+
+impl Backend for FakeNode {
+    fn cluster(&self) -> Result<ClusterInfo, Refusal> {
+        let issuer = LoginOption { name: "issuers/corp".to_owned(), url: ISSUER.to_owned(), ..LoginOption::default() };
+        match self.outage {
+            Some(reason) => Err(Refusal::new(reason, "run the remedy")),
+            None => Ok(ClusterInfo { key_hash: CLUSTER_KEY, issuers: vec![issuer] }),
+        }
+    }
+
+    fn now(&self) -> Time {
+        Time(1_000_000)
+    }
+
+    fn call<'a>(&'a self, call: Call<'a>) -> BoxFuture<'a, Result<Vec<u8>, Refusal>> {
+        self.calls.lock().push(call.action);
+        let (token, expire_time) = (TOKEN.to_owned(), Some(Timestamp { seconds: 1_060, nanos: 0 }));
+        let is_good_code = RedeemLoginLinkRequest::decode(call.request).is_ok_and(|request| request.code == "good");
+        Box::pin(ready(match call.action {
+            Action::Login => Ok(LoginResponse { token, expire_time, ..Default::default() }.encode_to_vec()),
+            Action::RedeemLoginLink if is_good_code => {
+                Ok(RedeemLoginLinkResponse { token, expire_time, ..Default::default() }.encode_to_vec())
+            }
+            Action::RedeemLoginLink => Err(Refusal::new(Reason::TokenRejected, "invalid link")),
+            _ if call.token == Some(TOKEN) => Ok(Vec::new()),
+            _ => Err(Refusal::new(Reason::CredentialRejected, "invalid token")),
+        }))
+    }
+
+    fn call_issuer<'a>(&'a self, request: IssuerRequest<'a>) -> BoxFuture<'a, Result<Vec<u8>, Refusal>> {
+        self.issuer_requests.lock().push(request.form.map(str::to_owned));
+        let response = match request.form {
+            Some(form) => {
+                let claims = json!({"iss": ISSUER, "nonce": field(form.as_bytes(), "code")});
+                json!({"id_token": format!("e30.{}.c2ln", URL_SAFE_NO_PAD.encode(claims.to_string()))})
+            }
+            None => json!({
+                "issuer": ISSUER, "authorization_endpoint": "https://idp/auth", "token_endpoint": "https://idp/token",
+            }),
+        };
+        Box::pin(ready(Ok(response.to_string().into_bytes())))
+    }
+}
+
+fn console_on(listener: Listener, node: FakeNode) -> (Router, Arc<FakeNode>) {
+    let node = Arc::new(node);
+    (Console::new(node.clone(), listener).into_router(), node)
+}
+
+fn console() -> (Router, Arc<FakeNode>) {
+    console_on(Listener::Tls { public_origin: None }, FakeNode::default())
+}
+
+fn get(path: &str) -> Builder {
+    Request::get(path).header("host", "node:7443")
+}
+
+fn post(path: &str) -> Builder {
+    Request::post(path).header("host", "node:7443")
+}
+
+async fn send(router: &Router, request: Builder, body: &str) -> Response {
+    let request = request.body(Body::from(body.to_owned())).expect("valid request");
+    router.clone().oneshot(request).await.expect("responds")
+}
+
+/// Returns the first header with this name, or an empty string.
+fn header<'a>(response: &'a Response, name: &str) -> &'a str {
+    response.headers().get(name).map_or("", |value| value.to_str().expect("ASCII"))
+}
+
+#[tokio::test]
+async fn post_needs_our_origin_and_the_csrf_token_of_its_session() {
+    let (router, node) = console();
+    let (valid, foreign) = (format!("csrf={}", csrf_token(TOKEN)), format!("csrf={}", csrf_token("chy_03_04")));
+    let oversized = format!("{valid}&a={}", "a".repeat(CONSOLE_FORM_BYTES_MAX));
+    let cases: [(&[(&str, &str)], &str, u16); 9] = [
+        (&[("origin", ORIGIN)], "", 403),
+        (&[("origin", ORIGIN)], foreign.as_str(), 403),
+        (&[], valid.as_str(), 403),
+        (&[("origin", "null")], valid.as_str(), 403),
+        (&[("origin", "https://evil.example")], valid.as_str(), 403),
+        (&[("origin", "https://node:8443")], valid.as_str(), 403),
+        (&[("origin", ORIGIN), ("sec-fetch-site", "same-site")], valid.as_str(), 403),
+        (&[("origin", ORIGIN)], oversized.as_str(), 413),
+        (&[("origin", ORIGIN), ("sec-fetch-site", "same-origin")], valid.as_str(), 303),
+    ];
+    for (headers, form, status) in cases {
+        let request = post("/console/logout").header("cookie", SESSION);
+        let request = headers.iter().fold(request, |request, (name, value)| request.header(*name, *value));
+        let response = send(&router, request, form).await;
+        assert_eq!(response.status().as_u16(), status, "{headers:?}");
+        assert_eq!(header(&response, "set-cookie").contains("Max-Age=0"), status == 303);
+    }
+    assert_eq!(*node.calls.lock(), [Action::Logout]);
+}
+
+#[tokio::test]
+async fn every_response_has_the_security_headers() {
+    let (router, _) = console();
+    for request in [get("/"), get("/console/"), get("/console/login"), get("/console/missing"), post("/console/link")] {
+        let response = send(&router, request, "").await;
+        assert!(header(&response, "content-security-policy").starts_with("default-src 'none'; script-src 'self';"));
+        assert_eq!(header(&response, "cache-control"), "no-store");
+        assert_eq!(header(&response, "x-content-type-options"), "nosniff");
+    }
+}
+
+#[tokio::test]
+async fn only_a_valid_cookie_is_a_session() {
+    let (router, node) = console();
+    assert_eq!(header(&send(&router, get("/console"), "").await, "location"), "/console/");
+    let request = get("/console/?a=b").header("authorization", format!("Bearer {TOKEN}"));
+    assert_eq!(header(&send(&router, request, "").await, "location"), "/console/login?next=%2Fconsole%2F%3Fa%3Db");
+    assert!(node.calls.lock().is_empty());
+
+    let response = send(&router, get("/console/").header("cookie", format!("{SESSION}0")), "").await;
+    assert_eq!(header(&response, "location"), "/console/login");
+    assert!(header(&response, "set-cookie").contains("Max-Age=0"));
+
+    let request = get("/console/").header("cookie", "a=b").header("cookie", format!("c=d; {SESSION}"));
+    assert_eq!(send(&router, request, "").await.status(), StatusCode::OK);
+}
+
+#[tokio::test]
+async fn link_sets_the_cookie_unless_another_site_sent_it() {
+    let (router, _) = console();
+    for (site, status) in [("none", StatusCode::OK), ("cross-site", StatusCode::FORBIDDEN)] {
+        assert_eq!(send(&router, get("/console/link").header("sec-fetch-site", site), "").await.status(), status);
+    }
+    let cookie = format!("{SESSION}; Max-Age=60; Path=/; HttpOnly; SameSite=Lax; Secure");
+    for (origin, form, expected) in
+        [(ORIGIN, "code=good", cookie.as_str()), (ORIGIN, "code=bad", ""), ("https://evil.example", "code=good", "")]
+    {
+        let response = send(&router, post("/console/link").header("origin", origin), form).await;
+        assert_eq!(header(&response, "set-cookie"), expected);
+    }
+}
+
+#[tokio::test]
+async fn loopback_listener_checks_the_host_and_sets_a_plain_cookie() {
+    let (router, _) = console_on(Listener::Loopback, FakeNode::default());
+    let cookie = "chancery-session-abababababab=chy_01_02; Max-Age=60; Path=/; HttpOnly; SameSite=Lax";
+    for (host, expected) in
+        [("127.0.0.1:1", cookie), ("localhost:2", cookie), ("[::1]:3", cookie), ("127.0.0.1.evil.example", "")]
+    {
+        let request = Request::post("/console/link").header("host", host).header("origin", format!("http://{host}"));
+        assert_eq!(header(&send(&router, request, "code=good").await, "set-cookie"), expected, "{host}");
+    }
+}
+
+#[tokio::test]
+async fn unready_node_explains_why_instead_of_asking_for_a_login() {
+    for reason in [Reason::Sealed, Reason::NodeNotReady, Reason::PreconditionFailed] {
+        let node = FakeNode { outage: Some(reason), ..FakeNode::default() };
+        let (router, node) = console_on(Listener::Tls { public_origin: None }, node);
+        let response = send(&router, get("/console/").header("cookie", SESSION), "").await;
+        assert_eq!((response.status(), header(&response, "set-cookie")), (StatusCode::SERVICE_UNAVAILABLE, ""));
+        let page = axum::body::to_bytes(response.into_body(), usize::MAX).await.expect("has a body");
+        assert!(String::from_utf8_lossy(&page).contains("Run the remedy."));
+        assert!(node.calls.lock().is_empty());
+    }
+}
+
+#[tokio::test]
+async fn single_sign_on_finishes_on_another_node_only_with_its_state_and_nonce() {
+    let behind_proxy = || Listener::Tls { public_origin: Some("https://lb".to_owned()) };
+    let (first, first_node) = console_on(behind_proxy(), FakeNode::default());
+    let (second, second_node) = console_on(behind_proxy(), FakeNode::default());
+    assert_eq!(send(&first, get("/console/login/oidc/other"), "").await.status(), StatusCode::NOT_FOUND);
+    send(&first, get("/console/login/oidc/corp"), "").await;
+    let started = send(&first, get("/console/login/oidc/corp?next=/console/keys"), "").await;
+    assert_eq!(first_node.issuer_requests.lock().len(), 1, "the discovery document should be cached");
+
+    let url = Url::parse(header(&started, "location")).expect("redirects to the issuer");
+    let parameter = |name: &str| field(url.query().expect("has a query").as_bytes(), name).expect("has the parameter");
+    let (state, nonce) = (parameter("state"), parameter("nonce"));
+    assert_eq!(parameter("redirect_uri"), "https://lb/console/callback");
+    assert!(nonce.starts_with(&CLUSTER_KEY.login_nonce_prefix()));
+    let cookie = header(&started, "set-cookie").split(';').next().expect("sets a cookie");
+    let callback = |query: &str, cookie: &str| get(&format!("/console/callback?{query}")).header("cookie", cookie);
+
+    let valid = format!("state={state}&code={nonce}");
+    for request in [
+        callback(&valid, "a=b"),
+        callback(&format!("state=forged&code={nonce}"), cookie),
+        callback(&format!("{valid}&iss=https://other"), cookie),
+        callback(&format!("{valid}&error=access_denied"), cookie),
+    ] {
+        assert_eq!(send(&second, request, "").await.status(), StatusCode::FORBIDDEN);
+    }
+    assert!(second_node.issuer_requests.lock().is_empty());
+    let wrong_nonce = send(&second, callback(&format!("state={state}&code=other"), cookie), "").await;
+    assert_eq!(wrong_nonce.status(), StatusCode::FORBIDDEN);
+    assert!(second_node.calls.lock().is_empty());
+
+    let finished = send(&second, callback(&valid, cookie), "").await;
+    assert_eq!(header(&finished, "location"), "/console/keys");
+    assert!(header(&finished, "set-cookie").starts_with(SESSION));
+    let form = second_node.issuer_requests.lock().pop().flatten().expect("posts the code");
+    let verifier = field(form.as_bytes(), "code_verifier").expect("sends the verifier");
+    assert_eq!(URL_SAFE_NO_PAD.encode(crypto::hash::sha256(verifier.as_bytes())), parameter("code_challenge"));
+}

@@ -1,0 +1,192 @@
+//! The console front end: mounts the `console` crate on the API port and on the optional loopback listener, and runs its
+//! calls through the pipeline (docs/adr/0029-console.md).
+
+use std::hash::{BuildHasher as _, RandomState};
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use ::console::{Backend, Call, ClusterInfo, Console, IssuerRequest, Listener};
+use axum::Router;
+use axum::extract::{ConnectInfo, Request, State};
+use axum::middleware::{Next, from_fn_with_state};
+use axum::response::{IntoResponse as _, Response};
+use axum::serve::ListenerExt as _;
+use daemon::Source;
+use daemon::rate_limit::RateLimiter;
+use futures::future::BoxFuture;
+use http::header::AUTHORIZATION;
+use http::{HeaderMap, HeaderValue, StatusCode};
+use proto::access::v1::LoginOption;
+use tokio::net::TcpListener;
+use tower::ServiceExt as _;
+use types::limits::CONSOLE_FORM_BYTES_MAX;
+use types::{Action, FrontEnd, Reason, Refusal, Time};
+use zeroize::Zeroizing;
+
+use super::LimitedListener;
+use super::listener::ApiConnection;
+use super::memory_budget::{CALL_OVERHEAD_BYTES, MemoryBudget};
+use crate::common::clock;
+use crate::controllers::https_fetch::IssuerFetcher;
+use crate::node::Node;
+use crate::node::lease::ClockReading;
+use crate::pipeline::authn::Credentials;
+use crate::pipeline::context::RequestContext;
+use crate::services::access::tokens::login_options;
+use crate::services::registry;
+
+/// Requests per second, and the burst, that one listener's logins may send to issuers.
+const ISSUER_RATE: (u64, u64) = (10, 50);
+/// The share of [`ISSUER_RATE`] for one client address, so that a single client cannot block all logins.
+const ISSUER_RATE_PER_SOURCE: (u64, u64) = (2, 20);
+/// Client addresses are hashed to this many rate limiters, which bounds their memory.
+const SOURCE_BUCKETS: usize = 256;
+
+/// Adds the console to the HTTP routes of the API port, unless it is disabled.
+pub(super) fn mount(node: &Arc<Node>, json_api: Router, budget: MemoryBudget) -> Router {
+    if !node.config.console.enabled {
+        return json_api;
+    }
+    let public_origin = node.config.console.origin.clone().filter(|origin| origin.starts_with("https://"));
+    let console = router(node, Listener::Tls { public_origin });
+    json_api.layer(from_fn_with_state((console, budget), divert))
+}
+
+/// Serves only the console, without TLS, until the node stops. Its connections count toward the API port's limit.
+///
+/// # Errors
+/// Fails if the listener fails.
+pub(crate) async fn serve_loopback(listener: TcpListener, node: &Arc<Node>) -> io::Result<()> {
+    // axum provides `ConnectInfo` for a custom listener only through `tap_io`.
+    let listener = LimitedListener { listener, limiter: node.limiters.api.clone() }.tap_io(|_| {});
+    let service = router(node, Listener::Loopback).into_make_service_with_connect_info::<SocketAddr>();
+    axum::serve(listener, service).with_graceful_shutdown(node.stop.clone().cancelled_owned()).await
+}
+
+fn router(node: &Arc<Node>, listener: Listener) -> Router {
+    let backend = NodeBackend { node: Arc::clone(node), issuer_requests: IssuerLimiter::new() };
+    Console::new(Arc::new(backend), listener).into_router()
+}
+
+/// Passes a request to the console if it is for one of its paths. Of the connection, the console gets only the address.
+async fn divert(State((console, budget)): State<(Router, MemoryBudget)>, mut request: Request, next: Next) -> Response {
+    if !::console::serves(request.uri().path()) {
+        return next.run(request).await;
+    }
+    let body_bytes = if request.method().is_safe() { 0 } else { CONSOLE_FORM_BYTES_MAX };
+    let _reservation = match budget.reserve(CALL_OVERHEAD_BYTES + body_bytes, || false) {
+        Ok(reservation) => reservation,
+        Err(status) => return (StatusCode::SERVICE_UNAVAILABLE, status.message().to_owned()).into_response(),
+    };
+    if let Some(connection) = request.extensions_mut().remove::<ApiConnection>() {
+        request.extensions_mut().insert(ConnectInfo(connection.source));
+    }
+    console.oneshot(request).await.into_response()
+}
+
+struct NodeBackend {
+    node: Arc<Node>,
+    issuer_requests: IssuerLimiter,
+}
+
+impl Backend for NodeBackend {
+    fn cluster(&self) -> Result<ClusterInfo, Refusal> {
+        // This action needs cluster version 2, like `FrontEnd::Console` in audit records.
+        let unsealed = self.node.accept_request(Action::RedeemLoginLink)?;
+        unsealed.lease.check(ClockReading::now())?;
+        let state = unsealed.state();
+        let cluster =
+            state.cluster().ok_or_else(|| Refusal::new(Reason::NotInitialized, "the cluster is not initialized"))?;
+        Ok(ClusterInfo { key_hash: ca::spki_hash(&cluster.spki), issuers: login_options(&state) })
+    }
+
+    fn now(&self) -> Time {
+        clock::now()
+    }
+
+    fn call<'a>(&'a self, call: Call<'a>) -> BoxFuture<'a, Result<Vec<u8>, Refusal>> {
+        Box::pin(async move {
+            let Call { action, request, token, source } = call;
+            let internal = |text: &str| Refusal::new(Reason::Internal, text);
+            let operation = registry::find(action.as_str()).ok_or_else(|| internal("the action has no RPC"))?;
+            let mut headers = HeaderMap::new();
+            if let Some(token) = token {
+                let value = HeaderValue::from_str(&Zeroizing::new(format!("Bearer {token}")));
+                headers.insert(AUTHORIZATION, value.map_err(|_| internal("the session token is malformed"))?);
+            }
+            let credentials = Credentials { source, ..Credentials::anonymous(FrontEnd::Console) };
+            let response = operation.call(&self.node, RequestContext::new(credentials, &headers), request).await?;
+            Ok(response.message)
+        })
+    }
+
+    fn call_issuer<'a>(&'a self, request: IssuerRequest<'a>) -> BoxFuture<'a, Result<Vec<u8>, Refusal>> {
+        Box::pin(async move {
+            let IssuerRequest { issuer, url, form, source } = request;
+            self.issuer_requests.acquire(source)?;
+            self.send_to_issuer(issuer, url, form).await.map_err(|reason| {
+                // The client is not authenticated, and the reason may describe the internal network.
+                tracing::warn!(issuer = issuer.name.as_str(), ?reason, "a console login failed at the issuer");
+                let text = "the issuer is unreachable or refused the login: try again, or ask an admin to check the \
+                            node's log";
+                Refusal::new(Reason::TokenRejected, text)
+            })
+        })
+    }
+}
+
+impl NodeBackend {
+    async fn send_to_issuer(&self, issuer: &LoginOption, url: &str, form: Option<&str>) -> Result<Vec<u8>, String> {
+        let unsealed = self.node.unsealed().map_err(|refusal| refusal.message)?;
+        let fetcher = IssuerFetcher::new(&self.node, &unsealed.state(), &issuer.url, &issuer.ca_certificates)?;
+        let Some(form) = form else { return fetcher.fetch(url).await.map(String::into_bytes) };
+        let response = fetcher.post_form(url, form.as_bytes().to_vec()).await?;
+        if response.status == 200 {
+            return Ok(response.body);
+        }
+        // Report only the error code (RFC 6749 §5.2), because the description may repeat the authorization code.
+        let body: serde_json::Value = serde_json::from_slice(&response.body).unwrap_or_default();
+        let error = body.get("error").and_then(serde_json::Value::as_str).unwrap_or_default();
+        Err(format!("the token endpoint returned HTTP status {} {error:.64}", response.status))
+    }
+}
+
+/// Limits the requests to issuers that unauthenticated clients can cause.
+struct IssuerLimiter {
+    total: RateLimiter,
+    by_source: Vec<RateLimiter>,
+    hasher: RandomState,
+}
+
+impl IssuerLimiter {
+    fn new() -> Self {
+        let limiter = |(per_second, burst): (u64, u64)| RateLimiter::new(per_second, burst);
+        let by_source = (0..SOURCE_BUCKETS).map(|_| limiter(ISSUER_RATE_PER_SOURCE)).collect();
+        Self { total: limiter(ISSUER_RATE), by_source, hasher: RandomState::new() }
+    }
+
+    fn acquire(&self, source: Option<SocketAddr>) -> Result<(), Refusal> {
+        let hash = self.hasher.hash_one(source.map(|source| Source::from_ip(source.ip())));
+        let own = self.by_source.get(hash as usize % SOURCE_BUCKETS);
+        let acquired = own.into_iter().chain([&self.total]).try_for_each(|limiter| limiter.try_acquire(1));
+        acquired.map_err(|delay| Refusal::rate_limited("too many logins are in progress on this node", delay))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn requests_to_issuers_are_limited_per_source_and_in_total() {
+        let limiter = IssuerLimiter::new();
+        let allowed = |hosts: &[u8]| {
+            let sources = hosts.iter().map(|host| SocketAddr::from(([192, 0, 2, *host], 1)));
+            sources.filter(|source| limiter.acquire(Some(*source)).is_ok()).count()
+        };
+        // The buckets refill while the test runs, so the upper bounds have a margin.
+        assert!((20..30).contains(&allowed(&[1; 200])));
+        assert!((20..100).contains(&allowed(&(2..=255).collect::<Vec<u8>>())));
+    }
+}

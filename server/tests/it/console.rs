@@ -1,0 +1,95 @@
+//! Tests of the console on the API port: login links, sessions and their audit records.
+#![expect(clippy::expect_used, reason = "tests should panic if setup fails")]
+
+use std::time::Duration;
+
+use proto::access::v1::CreateLoginLinkRequest;
+use proto::audit::v1::SearchRequest;
+use serde_json::json;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tower::ServiceExt as _;
+use types::Reason;
+
+use crate::support::json_client::{JsonClient, text};
+use crate::support::{Cluster, wait_until};
+
+/// Sends an HTTP/1.1 request as a browser on the console's own page would, and returns the whole response.
+async fn send(cluster: &Cluster, node: usize, request: &str, cookie: &str, form: &str) -> String {
+    let origin = if request.starts_with("POST") { "Origin: https://kms\r\n" } else { "" };
+    let request = format!(
+        "{request} HTTP/1.1\r\nHost: kms\r\n{origin}Cookie: {cookie}\r\nConnection: close\r\n\
+         Content-Type: application/x-www-form-urlencoded\r\nContent-Length: {}\r\n\r\n{form}",
+        form.len()
+    );
+    let (mut stream, mut response) = (cluster.connect_tls(node, "http/1.1", false).await, String::new());
+    stream.write_all(request.as_bytes()).await.expect("writes");
+    stream.read_to_string(&mut response).await.expect("reads");
+    response
+}
+
+fn between<'a>(response: &'a str, start: &str, end: char) -> &'a str {
+    let (_, rest) = response.split_once(start).ok_or(response).expect("the response should contain the text");
+    rest.split(end).next().unwrap_or_default()
+}
+
+fn status(response: &str) -> &str {
+    between(response, "HTTP/1.1 ", ' ')
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn login_link_starts_one_audited_session_on_every_node() {
+    let cluster = Cluster::form(2).await;
+    let leader = cluster.leader().await;
+    let follower = 1 - leader;
+    for node in [leader, follower] {
+        let is_ready = || async { status(&send(&cluster, node, "GET /console/login", "a=b", "").await) == "200" };
+        wait_until("the console", Duration::from_secs(30), is_ready).await;
+    }
+
+    // This HTTP/2 request presents the admin's client certificate, which must not count as a session.
+    let request = http::Request::get("/console/").body(tonic::body::Body::empty()).expect("valid request");
+    let response = cluster.channel(leader).oneshot(request).await.expect("responds");
+    assert_eq!(response.headers().get("location").expect("redirects"), "/console/login");
+
+    let (client, admin) = (cluster.node_client(follower).await, JsonClient::admin(&cluster));
+    let link = client.tokens().create_login_link(CreateLoginLinkRequest::default()).await.expect("creates a link");
+    assert_eq!(link.api_address, cluster.api_endpoint(follower).0.as_str());
+    for bearer in [link.code.clone(), link.code.replace("link_", "")] {
+        let refusal = admin.with_bearer(&bearer).call("ClusterService.WhoAmI", &json!({})).await.expect_err("fails");
+        assert_eq!(refusal.reason, Reason::CredentialRejected);
+    }
+
+    let code = format!("code={}", link.code);
+    let redeemed = send(&cluster, follower, "POST /console/link", "a=b", &code).await;
+    let cookie = between(&redeemed, "set-cookie: ", ';');
+    assert_eq!(status(&send(&cluster, leader, "POST /console/link", "a=b", &code).await), "403");
+    assert_eq!(status(&send(&cluster, follower, "GET /console/", cookie, "").await), "200");
+    let page = send(&cluster, leader, "GET /console/", cookie, "").await;
+    assert_eq!(status(&page), "200");
+    let api = send(&cluster, leader, "GET /v1/accessTokens", cookie, "").await;
+    assert_eq!(status(&api), "401", "the JSON API should ignore cookies");
+
+    let listed = admin.must("TokenService.ListAccessTokens", &json!({})).await;
+    assert_eq!(listed.pointer("/accessTokens/0/name").map(text), Some(link.name.as_str()));
+    let session = admin.with_bearer(cookie.split_once('=').expect("has a value").1);
+    let refusal = session.call("TokenService.CreateLoginLink", &json!({})).await.expect_err("cannot extend itself");
+    assert_eq!(refusal.reason, Reason::PermissionDenied);
+
+    assert_eq!(status(&send(&cluster, follower, "POST /console/logout", cookie, "csrf=forged").await), "403");
+    let csrf = format!("csrf={}", between(&page, r#"name="csrf" value=""#, '"'));
+    assert_eq!(status(&send(&cluster, follower, "POST /console/logout", cookie, &csrf).await), "303");
+    let ended = send(&cluster, leader, "GET /console/", cookie, "").await;
+    assert_eq!(between(&ended, "location: ", '\r'), "/console/login");
+
+    // The follower has forwarded the first and the last of these calls.
+    let credential = link.name.replace("accessTokens/", "token:");
+    for action in ["TokenService.RedeemLoginLink", "ClusterService.WhoAmI", "TokenService.Logout"] {
+        let search = SearchRequest { action: action.to_owned(), ..SearchRequest::default() };
+        let is_recorded = || async {
+            let records = client.audit().search(search.clone()).await.expect("searches").records;
+            records.iter().any(|record| record.credential == credential && record.front_end == "console")
+        };
+        wait_until(action, Duration::from_secs(30), is_recorded).await;
+    }
+    cluster.stop_all().await;
+}

@@ -1,5 +1,5 @@
 # Target names are a stable interface. Do not rename them.
-.PHONY: verify test-slow deny fix proto programs interop acceptance baseline bench chaos power-cut sim sim-build sim-plants fuzz fuzz-build
+.PHONY: verify test-slow deny fix proto programs interop acceptance baseline bench bench-detection chaos power-cut sim sim-build sim-plants fuzz fuzz-build
 
 # Binaries use the release profile by default. PROFILE=dev reuses the `cargo test` build: it also selects a test target,
 # so that libraries get the same features as in that build.
@@ -95,6 +95,13 @@ baseline:
 ETCD ?= $(shell command -v etcd)
 bench:
 	cargo run --profile dist --locked --package bench -- $(BENCH_ARGS) $(if $(ETCD),--etcd $(ETCD))
+
+# Scores the detectors on ten simulated 14-day runs with held-out attacks, then measures their capacity
+# (docs/BENCHMARKS.md). While changing a detector, use DETECTION_ARGS="--set tuning --runs 3 --verbose" instead.
+DETECTION_ARGS ?= --set held-out --runs 10
+bench-detection:
+	cargo run --release --locked --package bench-detection -- simulate $(DETECTION_ARGS)
+	cargo run --release --locked --package bench-detection -- capacity
 
 # Injects faults into real processes (docs/RELIABILITY.md). The default run takes under five minutes. ROUNDS=n runs n
 # times as many rounds and adds the long scenarios. Scenarios that this machine cannot run are reported as skipped.

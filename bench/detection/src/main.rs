@@ -1,3 +1,39 @@
-//! Detection quality and capacity on simulated and NAB data.
+//! Detection quality and capacity on simulated and NAB data (docs/BENCHMARKS.md).
+#![expect(clippy::print_stdout, clippy::print_stderr, reason = "a command-line tool")]
 
-fn main() {}
+mod capacity;
+mod random;
+mod records;
+mod simulate;
+
+use std::process::ExitCode;
+
+use clap::Parser;
+
+/// Measures the quality and the capacity of Chancery's detectors.
+#[derive(Parser)]
+enum Command {
+    /// Replays a simulated company with labeled attacks, and scores the findings.
+    Simulate(simulate::SimulateArgs),
+    /// Measures throughput, memory and checkpoint size with many identities.
+    Capacity(capacity::CapacityArgs),
+}
+
+fn main() -> ExitCode {
+    let result = match Command::parse() {
+        Command::Simulate(args) => simulate::run(&args),
+        Command::Capacity(args) => capacity::run(&args),
+    };
+    match result {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(message) => {
+            eprintln!("error: {message}");
+            ExitCode::FAILURE
+        }
+    }
+}
+
+/// Describes whether a target is met.
+const fn verdict(is_met: bool) -> &'static str {
+    if is_met { "met" } else { "NOT MET" }
+}

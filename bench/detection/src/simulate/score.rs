@@ -1,0 +1,156 @@
+//! Merges alerts into findings, and matches them with the labeled attacks.
+
+use std::collections::BTreeMap;
+
+use super::kinds::Kind;
+use crate::records::DAY;
+
+/// An attack that took place.
+#[derive(Clone, PartialEq, Debug)]
+pub(super) struct Incident {
+    pub(super) kind: Kind,
+    pub(super) speed: f64,
+    pub(super) subject: String,
+    /// The times of the first and the last malicious event.
+    pub(super) start: u64,
+    pub(super) end: u64,
+}
+
+/// An alert, or a finding described by its first alert.
+#[derive(Clone, PartialEq, Debug)]
+pub(super) struct Raised {
+    /// When the detector produced the alert.
+    pub(super) at: u64,
+    pub(super) rule: String,
+    pub(super) subject: String,
+    pub(super) summary: String,
+    pub(super) asks_for_response: bool,
+}
+
+/// What happened to an attack.
+#[derive(PartialEq, Debug)]
+pub(super) struct Detection {
+    pub(super) incident: Incident,
+    /// The milliseconds until the first alert of a fitting rule, and that rule. `None` if the attack was missed.
+    pub(super) first_alert: Option<(u64, String)>,
+    pub(super) has_response: bool,
+}
+
+/// The result of one run.
+#[derive(PartialEq, Debug)]
+pub(super) struct Score {
+    pub(super) detections: Vec<Detection>,
+    pub(super) true_findings: Vec<Raised>,
+    pub(super) false_findings: Vec<Raised>,
+}
+
+impl Score {
+    /// Scores alerts, which must be ordered by time.
+    pub(super) fn new(incidents: Vec<Incident>, alerts: &[Raised]) -> Self {
+        let (true_findings, false_findings) =
+            merge(alerts).into_iter().partition(|finding| incidents.iter().any(|incident| incident.explains(finding)));
+        let detect = |incident: Incident| Detection {
+            first_alert: alerts
+                .iter()
+                .find(|alert| incident.is_detected_by(alert))
+                .map(|alert| (alert.at - incident.start, alert.rule.clone())),
+            has_response: alerts.iter().any(|alert| alert.asks_for_response && incident.explains(alert)),
+            incident,
+        };
+        Self { detections: incidents.into_iter().map(detect).collect(), true_findings, false_findings }
+    }
+}
+
+impl Incident {
+    fn is_detected_by(&self, alert: &Raised) -> bool {
+        self.covers(alert, self.kind.grace_period()) && self.kind.rules().contains(&alert.rule.as_str())
+    }
+
+    /// Returns whether the attack accounts for an alert, also of a rule that looks for something else.
+    fn explains(&self, alert: &Raised) -> bool {
+        match self.kind {
+            // Over several days, the victim may well get an unrelated alert.
+            Kind::SlowExfiltration => self.is_detected_by(alert),
+            Kind::BulkDecryption if alert.rule == Kind::SlowExfiltration.name() => self.covers(alert, DAY),
+            _ => self.covers(alert, self.kind.grace_period()),
+        }
+    }
+
+    fn covers(&self, alert: &Raised, grace_period: u64) -> bool {
+        alert.subject == self.subject && (self.start..=self.end + grace_period).contains(&alert.at)
+    }
+}
+
+/// Returns the Wilson 95% interval of a proportion, or `None` without trials.
+pub(super) fn wilson(successes: usize, trials: usize) -> Option<(f64, f64)> {
+    const Z: f64 = 1.959_964;
+    let (k, n) = (successes as f64, trials as f64);
+    let center = (k + Z * Z / 2.0) / (n + Z * Z);
+    let radius = Z / (n + Z * Z) * (k * (n - k) / n + Z * Z / 4.0).sqrt();
+    (trials > 0).then(|| ((center - radius).max(0.0), (center + radius).min(1.0)))
+}
+
+/// Merges alerts as the cluster does: one finding per rule and subject, and a new one after 24 quiet hours.
+fn merge(alerts: &[Raised]) -> Vec<Raised> {
+    let mut findings: Vec<Raised> = Vec::new();
+    let mut open = BTreeMap::<(&str, &str), (usize, u64)>::new();
+    for alert in alerts {
+        let key = (alert.rule.as_str(), alert.subject.as_str());
+        let position = open.get(&key).filter(|(_, last)| alert.at < last + DAY).map_or(findings.len(), |open| open.0);
+        match findings.get_mut(position) {
+            Some(finding) => finding.asks_for_response |= alert.asks_for_response,
+            None => findings.push(alert.clone()),
+        }
+        open.insert(key, (position, alert.at));
+    }
+    findings
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::records::{HOUR, MINUTE};
+
+    fn alert(at: u64, rule: &str, subject: &str) -> Raised {
+        Raised { at, rule: rule.into(), subject: subject.into(), summary: String::new(), asks_for_response: false }
+    }
+
+    /// Returns the time to detect, and the numbers of true and false findings, for probing from 01:00 to 02:00.
+    fn check(alerts: &[Raised]) -> (Option<u64>, usize, usize) {
+        let incident = Incident { kind: Kind::Probing, speed: 1.0, subject: "a".into(), start: HOUR, end: 2 * HOUR };
+        let score = Score::new(vec![incident], alerts);
+        let delay = score.detections[0].first_alert.as_ref().map(|first| first.0);
+        (delay, score.true_findings.len(), score.false_findings.len())
+    }
+
+    #[test]
+    fn detection_needs_the_rule_the_subject_and_the_time() {
+        assert_eq!(check(&[alert(HOUR + 5, "probing", "a"), alert(HOUR + 9, "probing", "a")]), (Some(5), 1, 0));
+        assert_eq!(check(&[alert(HOUR + 5, "canary-key", "a")]), (None, 1, 0));
+        assert_eq!(check(&[alert(HOUR + 5, "probing", "b")]), (None, 0, 1));
+        assert_eq!(check(&[alert(HOUR - 1, "probing", "a")]), (None, 0, 1));
+        assert_eq!(check(&[alert(2 * HOUR + 16 * MINUTE, "probing", "a")]), (None, 0, 1));
+    }
+
+    #[test]
+    fn a_finding_that_precedes_the_attack_stays_false() {
+        assert_eq!(check(&[alert(0, "probing", "a"), alert(HOUR + 5, "probing", "a")]), (Some(5), 0, 1));
+    }
+
+    #[test]
+    fn a_new_finding_starts_after_a_quiet_day() {
+        let alerts = [0, 23, 46, 70].map(|hour| alert(hour * HOUR, "probing", "a"));
+        assert_eq!(merge(&alerts).iter().map(|finding| finding.at / HOUR).collect::<Vec<_>>(), [0, 70]);
+    }
+
+    /// The values are from Newcombe, "Two-sided confidence intervals for the single proportion", 1998, table II.
+    #[test]
+    fn wilson_intervals_match_published_values() {
+        for (successes, trials, low, high) in [(81, 263, 0.2553, 0.3662), (0, 20, 0.0, 0.1611), (1, 29, 0.0061, 0.1718)]
+        {
+            let interval = wilson(successes, trials).unwrap();
+            assert!((interval.0 - low).abs() < 1e-4 && (interval.1 - high).abs() < 1e-4, "{interval:?}");
+        }
+        assert_eq!(wilson(0, 0), None);
+    }
+}

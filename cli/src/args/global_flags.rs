@@ -128,6 +128,8 @@ const RULES: &[(&[&str], &[Flags])] = &[
     ),
     (&["risk"], &[CONNECT, OUTPUT, CHANGE]),
     (&["risk list", "user"], &[CONNECT, OUTPUT, READ]),
+    (&["response"], &[CONNECT, OUTPUT, CHANGE]),
+    (&["response list"], &[CONNECT, OUTPUT, NAMESPACE, READ]),
     (&["federation bundle"], &[CONNECT, OUTPUT, READ]),
     (
         &[

@@ -106,6 +106,9 @@ pub(crate) enum Command {
     /// Set risk levels, and show what identity providers have reported about their users
     #[command(subcommand)]
     Risk(crate::commands::risk::RiskCommand),
+    /// List and undo automated responses to findings, and turn their enforcement on or off
+    #[command(subcommand)]
+    Response(crate::commands::response::ResponseCommand),
     /// Test, apply and explain Cedar policies
     #[command(subcommand)]
     Policy(policy::PolicyCommand),

@@ -28,6 +28,7 @@ pub(crate) mod namespace;
 pub(crate) mod operator;
 mod pending_approval;
 pub(crate) mod policy;
+pub(crate) mod response;
 pub(crate) mod risk;
 pub(crate) mod role;
 pub(crate) mod seal;

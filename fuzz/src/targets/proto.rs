@@ -62,7 +62,7 @@ messages! {
     cluster: DeleteApprovalRequest GetApprovalRequest ListApprovalsRequest GetApprovalRulesRequest ListBackupsRequest ListOperatorsRequest
         ConfirmTimeRequest WhoAmIRequest GetTrustDocumentRequest SealServiceGetStatusRequest CancelUnsealGrantRequest CancelRootKeyRotationRequest
         GetRootKeyRequest DestroyNamespaceRequest RestoreNamespaceRequest GetNamespaceRequest ListNamespacesRequest;
-    member: ListMembersRequest FindAgentRequest FlushActivityRequest CommitAuditHeadRequest;
+    member: ListMembersRequest FindAgentRequest ListMeshAgentsRequest FlushActivityRequest CommitAuditHeadRequest;
     ca: GetApiTlsRequest PrepareApiRootRequest ActivateApiRootRequest SetApiNamesRequest;
     member: SignNodeSvidRequest RefreshIssuerKeysRequest;
     access: ApplyPoliciesRequest ListPoliciesRequest CreateGroupRequest UpdateGroupRequest DeleteGroupRequest GetGroupRequest

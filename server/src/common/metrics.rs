@@ -23,6 +23,7 @@ pub(crate) struct Metrics {
     rate_limited: Family<LimitLabels, Counter<u64, AtomicU64>>,
     authn_failures: Family<AuthnLabels, Counter<u64, AtomicU64>>,
     mesh_decisions: Family<OutcomeLabels, Counter<u64, AtomicU64>>,
+    responses: Family<ResponseLabels, Counter<u64, AtomicU64>>,
     /// Number of open `WatchMesh` streams.
     pub mesh_streams: Gauge<i64, AtomicI64>,
     /// 1 while sealed.
@@ -89,6 +90,11 @@ struct PollFamilies {
     last_success: Family<PollLabels, Gauge<i64, AtomicI64>>,
     failures: Family<PollLabels, Counter<u64, AtomicU64>>,
     refused: Family<PollLabels, Counter<u64, AtomicU64>>,
+}
+
+#[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
+struct ResponseLabels {
+    state: &'static str,
 }
 
 #[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
@@ -210,6 +216,9 @@ impl Default for Metrics {
         let mesh_decisions = Family::default();
         let help = "Decisions about traffic between services that agents reported to this node, by outcome";
         registry.register("mesh_decisions", help, mesh_decisions.clone());
+        let responses = Family::default();
+        let help = "Automated responses that reached a state while this node was the leader, by state";
+        registry.register("responses", help, responses.clone());
         let rotations = Family::default();
         registry.register("rotations", "Automatic key rotations performed by this node, by cause", rotations.clone());
         let near_usage_limit = Family::default();
@@ -241,6 +250,7 @@ impl Default for Metrics {
         Self {
             authn_failures,
             mesh_decisions,
+            responses,
             mesh_streams: gauge("mesh_streams", "Agents' open streams of policy updates"),
             sealed: gauge("sealed", "1 while the node is sealed"),
             leader: gauge("raft_leader", "1 while this node is the leader"),
@@ -310,6 +320,11 @@ impl Metrics {
     /// Counts decisions that an agent reported.
     pub(crate) fn record_mesh_decisions(&self, outcome: &'static str, count: u64) {
         self.mesh_decisions.get_or_create(&OutcomeLabels { outcome }).inc_by(count);
+    }
+
+    /// Counts an automated response that has reached `state`.
+    pub(crate) fn record_response(&self, state: &'static str) {
+        self.responses.get_or_create(&ResponseLabels { state }).inc();
     }
 
     /// Returns the metrics of an audit sink, and starts exporting them.

@@ -31,6 +31,7 @@ mod peer_allowlist;
 mod pruning;
 mod rate_limits;
 mod removal;
+mod responses;
 mod root_key_rotation;
 mod signal_poll;
 mod signal_pruning;
@@ -86,6 +87,7 @@ pub(crate) fn start(
     tasks.spawn("federation", federation::run(node(), unsealed()));
     tasks.spawn("issuer key refresh", issuer_keys::run(node(), unsealed()));
     tasks.spawn("membership", membership::run(node(), unsealed()));
+    tasks.spawn("responses", responses::run(node(), unsealed()));
     tasks.spawn("signal pruning", signal_pruning::run(unsealed()));
     tasks.spawn("finding pruning", finding_pruning::run(unsealed()));
     for stream in streams {

@@ -3,12 +3,13 @@
 use audit::{DetailValue, Event, Tenant};
 use policy::roles::ANY_AUTHENTICATED;
 use types::action::ActionKind;
+use types::detection::ResponseStep;
 use types::{Action, LimitValues, NamespaceName, Principal, Refusal, Role};
 
 use super::authn::Caller;
 use super::target::Target;
 use crate::node::Node;
-use crate::node::rate_limits::{Call, Cost, removes_access};
+use crate::node::rate_limits::{Call, Cost, Rejection, removes_access};
 use crate::node::unsealed::StateView;
 
 /// Typical size of the field names, numbers, action and source address of an audit record.
@@ -28,7 +29,18 @@ pub(super) fn admit(
     (action, authorized): (Action, Option<&Target>),
     mut cost: Cost,
 ) -> Result<(), Refusal> {
-    let principal = &caller.principal;
+    let (principal, no_overrides) = (&caller.principal, LimitValues::new());
+    let reject = |rejection: Rejection| {
+        node.metrics.record_rate_limited(rejection.limit);
+        rejection.refusal
+    };
+    // An automated response also throttles the admins that are exempt below.
+    if let Some(response) = state.response_with_step(principal, ResponseStep::Throttle) {
+        let (source, is_denied) = (caller.source, authorized.is_none());
+        let call = Call { principal, action, source, namespace: None, overrides: &no_overrides, is_denied, cost };
+        let is_active = |id| state.response(id).is_some_and(state::rows::Response::is_active);
+        node.rate_limits.admit_throttled(response, &call, is_active).map_err(reject)?;
+    }
     let target_namespace = authorized.and_then(Target::containing_namespace);
     // An admin is exempt except for data-plane calls, so that no tenant can lock an admin out.
     let is_data_plane = action.kind() == ActionKind::Use && target_namespace.is_some();
@@ -60,14 +72,10 @@ pub(super) fn admit(
         Some(_) => {}
     }
     let is_denied = authorized.is_none() || (ANY_AUTHENTICATED.contains(&action) && bindings().is_empty());
-    let no_overrides = LimitValues::new();
     let row = namespace.as_ref().and_then(|name| state.namespace(name));
     let overrides = row.map_or(&no_overrides, |row| &row.settings.limits);
     let call = Call { principal, action, source: caller.source, namespace, overrides, is_denied, cost };
-    caller.admission = node.rate_limits.admit(&call).map_err(|rejection| {
-        node.metrics.record_rate_limited(rejection.limit);
-        rejection.refusal
-    })?;
+    caller.admission = node.rate_limits.admit(&call).map_err(reject)?;
     Ok(())
 }
 

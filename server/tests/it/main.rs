@@ -33,6 +33,7 @@ mod rate_limits;
 mod read_consistency;
 mod registration_entries;
 mod regressions;
+mod responses;
 mod revocation_fence;
 mod revocation_journal;
 mod roles;

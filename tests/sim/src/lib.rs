@@ -24,6 +24,7 @@ pub mod certificates;
 mod keys;
 pub mod model;
 pub mod propose;
+mod responses;
 mod revocations;
 pub mod rng;
 mod root_keys;

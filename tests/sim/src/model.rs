@@ -20,6 +20,7 @@ use crate::access;
 use crate::activity::ActivityModel;
 use crate::aliases::AliasModel;
 use crate::keys::{CheckContext, KeysModel};
+use crate::responses;
 use crate::revocations::check_svids_still_trusted;
 use crate::root_keys::RootKeyModel;
 use crate::unseal::UnsealModel;
@@ -90,6 +91,9 @@ impl Model {
                 // Whether these commands change a revision depends on rows that the model does not track.
                 self.global_revision = after.global_revision().0;
                 self.namespace_revisions.extend(after.namespaces().map(|(name, row)| (name.clone(), row.revision.0)));
+            } else if responses::is_security_command(&entry.proposal.command) {
+                responses::check(&entry.proposal.command, before, after)?;
+                self.global_revision = after.global_revision().0;
             } else {
                 self.apply(before, entry, outcome, after)?;
             }
@@ -132,6 +136,7 @@ impl Model {
         stats.root_rotations += u64::from(is_root_rotation && outcome.reply.is_ok());
         stats.scheduled_rotations += u64::from(by_schedule && outcome.reply.is_ok());
         let counter = match entry.proposal.command {
+            Command::Response(state::ResponseCommand::Start(_)) => &mut stats.responses,
             Command::Key(KeyCommand::ActivateVersion { .. }) => &mut stats.activated,
             Command::Key(KeyCommand::AddVersion { cause: RotationCause::Count, .. }) => &mut stats.count_rotations,
             Command::Key(KeyCommand::ExecuteDestruction { .. })

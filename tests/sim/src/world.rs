@@ -37,6 +37,8 @@ pub struct RunStats {
     pub restored: u64,
     /// Pre-active versions that were activated.
     pub activated: u64,
+    /// Automated responses that were recorded or widened.
+    pub responses: u64,
     /// Replica restarts, from a snapshot or from an empty state.
     pub crashes: u64,
 }

@@ -71,6 +71,7 @@ fn invariants_hold_in_long_runs() {
     if seeds >= LONG_SEEDS {
         assert!(activated > 0 && destroyed > 0 && restored > 0, "an expected key lifecycle event never occurred");
         assert!(count_rotations > 0 && exhausted > 0, "no count-based rotation or usage limit refusal occurred");
+        assert!(total(|t| t.responses) > 0, "no automated response was started");
     }
 }
 

@@ -24,6 +24,8 @@ const PERMIT: &str = r#"permit (principal, action == Action::"TcpConnect", resou
 struct ScriptedUpstream {
     updates: Vec<MeshUpdate>,
     answers: Mutex<VecDeque<Result<Vec<usize>, UpstreamError>>>,
+    /// The acknowledged sequence of each report.
+    acknowledged: Mutex<Vec<u64>>,
 }
 
 impl Upstream for ScriptedUpstream {
@@ -48,7 +50,8 @@ impl Upstream for ScriptedUpstream {
         }
         Ok(futures::stream::iter(self.updates.clone()).map(Ok).boxed())
     }
-    async fn report_traffic(&self, _: &TrafficReport) -> Result<Vec<usize>, UpstreamError> {
+    async fn report_traffic(&self, report: &TrafficReport) -> Result<Vec<usize>, UpstreamError> {
+        self.acknowledged.lock().push(report.acknowledged);
         self.answers.lock().pop_front().expect("no more reports are expected")
     }
 }
@@ -166,6 +169,21 @@ async fn new_stream_replaces_the_data_unless_it_is_older() {
         let rejection = mesh.current().expect("has a policy").peer_rejection(&id("web/a"), None);
         assert_eq!((result.is_ok(), rejection.is_some()), (is_accepted, is_closed), "sequence {sequence}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn requested_acknowledgment_is_sent_at_once_and_retried() {
+    let (mesh, trust_domain) = (MeshHandle::new(Millis::from_hours(1)), TrustDomain::parse("td").expect("valid name"));
+    let first =
+        MeshUpdate { sequence: 7, stream_age: Millis::ZERO, trust_domain, changes: Vec::new(), acknowledge: true };
+    let heartbeat = MeshUpdate { sequence: 8, acknowledge: false, ..first.clone() };
+    let answers = Mutex::new(VecDeque::from([Err(UpstreamError::Unavailable("away".to_owned())), Ok(Vec::new())]));
+    let upstream =
+        Arc::new(ScriptedUpstream { updates: vec![first, heartbeat], answers, ..ScriptedUpstream::default() });
+    assert_eq!(watch_once(&*upstream, &mesh, &mut 0, &mut Backoff::new()).await, Ok(()));
+    let report = report_traffic(Arc::clone(&upstream), mesh);
+    assert!(tokio::time::timeout(Duration::from_millis(900), report).await.is_err(), "the task never returns");
+    assert_eq!(*upstream.acknowledged.lock(), [7, 7]);
 }
 
 #[tokio::test(start_paused = true)]

@@ -13,11 +13,12 @@ use std::time::Duration;
 
 use audit::Tenant;
 use daemon::rate_limit::RateLimiter;
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
+use state::FindingId;
 use types::action::ActionKind;
 use types::limits::{
     ADMIN_AUDIT_RESERVE_BYTES, BATCH_ITEMS_PER_CALL, DISK_CRITICAL_BYTES, DISK_TENANT_STOP_BYTES,
-    UNKNOWN_CALLER_READS_PER_SECOND,
+    THROTTLED_CALLS_PER_SECOND, UNKNOWN_CALLER_READS_PER_SECOND,
 };
 use types::{Action, LimitValues, NamespaceName, Principal, Reason, Refusal};
 
@@ -36,6 +37,8 @@ pub(crate) struct RateLimits {
     accounts: Accounts,
     restrictions: RwLock<Restrictions>,
     unknown_caller_reads: RateLimiter,
+    /// The bucket of each automated response that throttles its subject.
+    response_throttles: Mutex<BTreeMap<FindingId, RateLimiter>>,
     /// The rejections that have not been recorded yet.
     pub(crate) rejections: RejectionCounter,
 }
@@ -119,6 +122,7 @@ impl RateLimits {
             accounts: Accounts::new(configured),
             restrictions: RwLock::default(),
             unknown_caller_reads: RateLimiter::new(UNKNOWN_CALLER_READS_PER_SECOND, UNKNOWN_CALLER_READS_PER_SECOND),
+            response_throttles: Mutex::default(),
             rejections: RejectionCounter::default(),
         }
     }
@@ -129,6 +133,31 @@ impl RateLimits {
     /// Counts the call for a later audit record, and returns the limit that it exceeds.
     pub(crate) fn admit(&self, call: &Call<'_>) -> Result<Admission, Rejection> {
         self.try_admit(call).inspect_err(|rejection| self.rejections.count(call, rejection))
+    }
+
+    /// Charges a call to the automated response that throttles its principal. `is_active` says which other responses
+    /// still need their buckets.
+    ///
+    /// # Errors
+    /// Fails like [`Self::admit`]. The message does not reveal the response.
+    pub(crate) fn admit_throttled(
+        &self,
+        response: FindingId,
+        call: &Call<'_>,
+        is_active: impl Fn(FindingId) -> bool,
+    ) -> Result<(), Rejection> {
+        let mut throttles = self.response_throttles.lock();
+        if !throttles.contains_key(&response) {
+            throttles.retain(|id, _| is_active(*id));
+        }
+        let (rate, burst) = (THROTTLED_CALLS_PER_SECOND, THROTTLED_CALLS_PER_SECOND * account::BURST_SECONDS);
+        let bucket = throttles.entry(response).or_insert_with(|| RateLimiter::new(rate, burst));
+        bucket.try_acquire(call.cost.batch_items.max(1)).map_err(|delay| {
+            let text = format!("`{}` exceeded its rate limit: slow down, or ask a cluster admin", call.principal);
+            let rejection = Rejection { limit: "response_throttle", refusal: Refusal::rate_limited(&text, delay) };
+            self.rejections.count(call, &rejection);
+            rejection
+        })
     }
 
     /// Returns whether to ask the leader about a credential that the local state rejects. Such reads are rate limited.

@@ -325,9 +325,14 @@ impl Cluster {
 
     /// Returns a raw channel to one node as the initial operator, without the client's retries and failover.
     pub(crate) fn channel(&self, index: usize) -> Channel {
+        self.channel_as(index, &self.operator)
+    }
+
+    /// Like [`Self::channel`], but authenticated as `identity`.
+    pub(crate) fn channel_as(&self, index: usize, identity: &Identity) -> Channel {
         let (address, spki) = self.api_endpoint(index);
-        let tls = tls::client_config(&self.operator, PinnedServerVerifier::new(PinSet::new([spki])))
-            .expect("build TLS config");
+        let tls =
+            tls::client_config(identity, PinnedServerVerifier::new(PinSet::new([spki]))).expect("build TLS config");
         tls::channel(Connector::new(address, Arc::new(tls))).expect("build channel")
     }
 

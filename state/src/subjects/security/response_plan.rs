@@ -32,6 +32,8 @@ struct Plan {
 #[derive(Default)]
 struct Occupancy {
     everywhere: BTreeSet<Principal>,
+    /// How many of those belong to each [`tenant`].
+    by_tenant: BTreeMap<String, usize>,
     by_agent: BTreeMap<AgentName, BTreeSet<Principal>>,
 }
 
@@ -156,9 +158,7 @@ impl<'a> Planner<'a> {
         let (mut plan, mut reason) = (plan.clone(), None);
         if !plan.everywhere.is_empty() && !occupancy.everywhere.contains(&subject) {
             let share = max.div_ceil(2);
-            let is_full = |own: &String| {
-                occupancy.everywhere.iter().filter(|other| tenant(other).as_ref() == Some(own)).count() >= share
-            };
+            let is_full = |name: &String| occupancy.by_tenant.get(name).is_some_and(|count| *count >= share);
             reason = if occupancy.everywhere.len() >= max {
                 Some(format!("The limit of {max} contained identities is reached."))
             } else {
@@ -190,8 +190,11 @@ impl<'a> Planner<'a> {
         let mut occupancy = Occupancy::default();
         for row in rows {
             let plan = Plan::of(row);
-            if !plan.everywhere.is_empty() {
-                occupancy.everywhere.insert(row.subject.lowercase());
+            if !plan.everywhere.is_empty()
+                && occupancy.everywhere.insert(row.subject.lowercase())
+                && let Some(name) = tenant(&row.subject)
+            {
+                *occupancy.by_tenant.entry(name).or_default() += 1;
             }
             for agent in plan.agents {
                 occupancy.by_agent.entry(agent).or_default().insert(row.subject.lowercase());

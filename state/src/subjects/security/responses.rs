@@ -86,6 +86,12 @@ impl State {
         expired.chain(started.map(|(id, _)| ResponseCommand::Start(*id))).collect()
     }
 
+    /// Whether `Start` would change the response to a finding at the leader's time `now`.
+    #[must_use]
+    pub fn needs_response(&self, id: FindingId, now: Time) -> bool {
+        self.finding(id).is_some_and(|finding| Planner::new(self, now).next(id, finding).is_some())
+    }
+
     /// Whether the findings, the responses or their settings differ from those in `older`.
     #[must_use]
     pub fn response_inputs_changed(&self, older: &Self) -> bool {

@@ -20,6 +20,7 @@ mod registrations;
 use crate::activity;
 use crate::audit_logs;
 use crate::certificates::{AUTHORITIES, TRUST_DOMAIN, expires_at, generated_at, jwt_public_key};
+use crate::responses;
 use crate::rng::Rng;
 use crate::root_keys::wrapped_under;
 use crate::usage;
@@ -157,6 +158,9 @@ fn actor(rng: &mut Rng, view: &State, command: &Command) -> Principal {
     if rng.chance(2) {
         return rng.pick(&[Principal::LocalAdmin, Principal::JoinToken, Principal::Node(NodeId(2))]).clone();
     }
+    if responses::is_from_leader(command) {
+        return Principal::Node(NodeId(1));
+    }
     if let Some(actor) = access::actor(view, command) {
         return actor;
     }
@@ -200,6 +204,12 @@ fn actor(rng: &mut Rng, view: &State, command: &Command) -> Principal {
 }
 
 fn command(world: &mut World, view: &State) -> Command {
+    // The leader responds to a finding at once, while its evidence is recent.
+    if let Some(due) = view.responses_due(world.clock(1)).pop()
+        && world.rng.chance(80)
+    {
+        return Command::Response(due);
+    }
     // Real nodes report every second, so keep cluster time close to their clocks.
     let behind = world.clock(1).since(view.time()) > Millis::from_secs(30);
     if behind && world.rng.chance(70) {
@@ -211,6 +221,10 @@ fn command(world: &mut World, view: &State) -> Command {
     if world.rng.chance(12) {
         let clock = world.clock(1);
         return access::command(&mut world.rng, view, clock);
+    }
+    if world.rng.chance(5) {
+        let clock = world.clock(1);
+        return responses::command(&mut world.rng, view, clock);
     }
     match world.rng.below(100) {
         0..=8 => report(world, view),

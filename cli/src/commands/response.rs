@@ -1,0 +1,254 @@
+//! `chancery response`: shows and undoes automated responses, and sets whether they take effect.
+
+use chancery_client::proto::security::v1::{
+    GetSecuritySettingsRequest, ListResponsesRequest, Response, SecuritySettings, UndoResponseRequest,
+    UpdateSecuritySettingsRequest,
+};
+use clap::{Args, Subcommand};
+use serde::Serialize;
+use types::{Millis, Time};
+
+use crate::context::Context;
+use crate::failure::Failure;
+use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
+use crate::input::values::{from_wire_time, now, parse_duration, short_name, to_wire_duration};
+use crate::output::fields::{format_fields, json_duration, or_dash, rfc3339, table_duration, table_time};
+use crate::output::{List, Row, Show, Table, printable};
+
+/// Without `--all`, `response list` shows monitored and skipped responses for this long.
+const RECENT: Millis = Millis::from_hours(24);
+
+/// Subcommands of `response`.
+#[derive(Subcommand, Debug)]
+pub(crate) enum ResponseCommand {
+    /// List the active responses, and those that were monitored or skipped in the last 24 hours
+    ///
+    /// A monitored response shows what would have happened in enforce mode. Without --namespace, the list covers the
+    /// whole cluster.
+    List(ListArgs),
+    /// End an active response now
+    ///
+    /// Logins and tokens that it revoked stay revoked. Its finding gets no other response, so resolve the finding if
+    /// further alerts should start a new one.
+    Undo(UndoArgs),
+    /// Show or set whether responses take effect, how many identities they can contain, and for how long
+    ///
+    /// Leaving enforce mode undoes all active responses.
+    Mode(ModeArgs),
+}
+
+/// Arguments of `response list`.
+#[derive(Args, Debug)]
+pub(crate) struct ListArgs {
+    /// Include older responses, and those that expired or were undone; --filter does so too
+    #[arg(long)]
+    all: bool,
+    #[command(flatten)]
+    filter: FilterArgs,
+}
+
+/// Arguments of `response undo`.
+#[derive(Args, Debug)]
+pub(crate) struct UndoArgs {
+    /// The ID of the response, which is also that of its finding
+    #[arg(value_parser = parse_id)]
+    id: u64,
+    /// Why the response is undone, for the audit log
+    #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
+    reason: String,
+}
+
+/// Arguments of `response mode`.
+#[derive(Args, Debug)]
+pub(crate) struct ModeArgs {
+    /// The new mode: off records no responses, and monitor records what enforce would do
+    #[arg(value_parser = ["off", "monitor", "enforce"])]
+    mode: Option<String>,
+    /// How many identities can be contained at once
+    #[arg(long, value_name = "N")]
+    max_contained: Option<u32>,
+    /// How long new responses last, for example 30m
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    duration: Option<Millis>,
+}
+
+/// Output form of a `Response`.
+#[derive(Serialize, Debug)]
+pub(crate) struct ResponseView {
+    name: String,
+    finding: String,
+    rule: String,
+    subject: String,
+    steps: Vec<String>,
+    agents: Vec<String>,
+    state: String,
+    reason: String,
+    drill: bool,
+    create_time: Option<String>,
+    effective_time: Option<String>,
+    expire_time: Option<String>,
+    end_time: Option<String>,
+    undone_by: String,
+    #[serde(skip)]
+    wire: Response,
+}
+
+/// Output form of the settings that concern responses.
+#[derive(Serialize, Debug)]
+struct ModeView {
+    mode: String,
+    max_contained: u32,
+    response_duration: Option<String>,
+    #[serde(skip)]
+    duration_text: String,
+}
+
+/// Runs a `response` subcommand.
+pub(crate) async fn run(command: ResponseCommand, context: &Context) -> Result<(), Failure> {
+    let (client, validate_only) = (context.client().await?, context.dry_run());
+    match command {
+        ResponseCommand::List(ListArgs { all, filter: FilterArgs { filter } }) => {
+            let responses = client.responses();
+            let parent = context.explicit_namespace().map(|name| format!("namespaces/{name}")).unwrap_or_default();
+            let fetch = async |page_token| {
+                let (parent, filter) = (parent.clone(), filter.clone());
+                let request = ListResponsesRequest { parent, page_size: PAGE_SIZE, page_token, filter };
+                responses.list(request).await.map(|page| (page.responses, page.next_page_token))
+            };
+            let (rows, now) = (fetch_all_pages(fetch).await?, now());
+            let shown = rows.into_iter().filter(|row| all || !filter.is_empty() || is_current(row, now));
+            context.print(&List(shown.map(ResponseView::from).collect()))
+        }
+        ResponseCommand::Undo(UndoArgs { id, reason }) => {
+            let name = format!("responses/{id}");
+            let request = UndoResponseRequest { name, reason, validate_only, ..Default::default() };
+            context.print(&ResponseView::from(client.responses().undo(request).await?))
+        }
+        ResponseCommand::Mode(ModeArgs { mode: None, max_contained: None, duration: None }) => {
+            context.print(&ModeView::from(client.security().settings(GetSecuritySettingsRequest::default()).await?))
+        }
+        ResponseCommand::Mode(ModeArgs { mode, max_contained, duration }) => {
+            let response_duration = duration.map(to_wire_duration);
+            let request = UpdateSecuritySettingsRequest {
+                mode,
+                max_contained,
+                response_duration,
+                validate_only,
+                ..Default::default()
+            };
+            context.print(&ModeView::from(client.security().update_settings(request).await?))
+        }
+    }
+}
+
+/// Describes a response's steps, such as `throttle, isolate at agents/edge`.
+pub(crate) fn steps_text(response: &Response) -> String {
+    let describe = |step: &String| match step.as_str() {
+        "isolate" if !response.agents.is_empty() => format!("isolate at {}", response.agents.join(" and ")),
+        _ => step.clone(),
+    };
+    response.steps.iter().map(describe).collect::<Vec<_>>().join(", ")
+}
+
+impl From<Response> for ResponseView {
+    fn from(wire: Response) -> Self {
+        Self {
+            name: wire.name.clone(),
+            finding: wire.finding.clone(),
+            rule: wire.rule.clone(),
+            subject: wire.subject.clone(),
+            steps: wire.steps.clone(),
+            agents: wire.agents.clone(),
+            state: wire.state.clone(),
+            reason: wire.reason.clone(),
+            drill: wire.drill,
+            create_time: rfc3339(wire.create_time.as_ref()),
+            effective_time: rfc3339(wire.effective_time.as_ref()),
+            expire_time: rfc3339(wire.expire_time.as_ref()),
+            end_time: rfc3339(wire.end_time.as_ref()),
+            undone_by: wire.undone_by.clone(),
+            wire,
+        }
+    }
+}
+
+impl Row for ResponseView {
+    fn table() -> Table {
+        Table::new(["ID", "STATE", "SUBJECT", "RULE", "STEPS", "STARTED", "ENDS", "NOTE"])
+    }
+
+    fn add_to(&self, table: &mut Table) {
+        let wire = &self.wire;
+        let note = match wire.state.as_str() {
+            "monitored" => "not enforced: monitor mode",
+            "active" if wire.effective_time.is_none() => "propagating",
+            _ => wire.reason.as_str(),
+        };
+        table.row([
+            short_name(&wire.name).to_owned(),
+            if wire.drill { format!("{} (drill)", wire.state) } else { wire.state.clone() },
+            wire.subject.clone(),
+            short_name(&wire.rule).to_owned(),
+            steps_text(wire),
+            table_time(wire.create_time.as_ref()),
+            table_time(wire.end_time.as_ref().or(wire.expire_time.as_ref())),
+            or_dash(note),
+        ]);
+    }
+}
+
+impl Show for ResponseView {
+    fn text(&self) -> String {
+        printable(&format!("undid {} for {}: {}", self.name, self.subject, steps_text(&self.wire)))
+    }
+}
+
+impl From<SecuritySettings> for ModeView {
+    fn from(wire: SecuritySettings) -> Self {
+        Self {
+            response_duration: json_duration(wire.response_duration.as_ref()),
+            duration_text: table_duration(wire.response_duration.as_ref()),
+            max_contained: wire.max_contained,
+            mode: wire.mode,
+        }
+    }
+}
+
+impl Show for ModeView {
+    fn text(&self) -> String {
+        format_fields(&[
+            ("mode", self.mode.clone()),
+            ("max contained", self.max_contained.to_string()),
+            ("duration", self.duration_text.clone()),
+        ])
+    }
+}
+
+/// Returns whether `response list` shows a response without `--all`.
+fn is_current(response: &Response, now: Time) -> bool {
+    let is_recent = response.create_time.as_ref().is_some_and(|time| now.since(from_wire_time(time)) < RECENT);
+    response.state == "active" || (response.end_time.is_none() && is_recent)
+}
+
+fn parse_id(text: &str) -> Result<u64, String> {
+    let id = text.strip_prefix("responses/").or_else(|| text.strip_prefix("findings/")).unwrap_or(text);
+    id.parse().map_err(|_| "expected a number from `chancery response list`, such as 412".to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn monitored_response_shows_what_would_have_happened() {
+        let response = Response {
+            name: "responses/7".to_owned(),
+            state: "monitored".to_owned(),
+            steps: vec!["throttle".to_owned(), "isolate".to_owned()],
+            agents: vec!["agents/edge".to_owned()],
+            ..Response::default()
+        };
+        let text = List(vec![ResponseView::from(response)]).text();
+        assert!(text.contains("throttle, isolate at agents/edge") && text.contains("not enforced"), "{text}");
+    }
+}

@@ -1,0 +1,99 @@
+//! Tests an automated response from the attack to its undoing, on three nodes.
+#![expect(clippy::expect_used, reason = "a test should panic if its setup fails")]
+
+use std::time::Duration;
+
+use ::ca::mesh::MeshChange;
+use chancery_client::Client;
+use chancery_client::tls::Identity;
+use proto::access::v1 as access;
+use proto::ca::v1 as ca;
+use proto::cluster::v1::WhoAmIRequest;
+use proto::cluster::v1::cluster_service_client::ClusterServiceClient;
+use proto::kms::v1 as kms;
+use proto::security::v1 as security;
+use types::Reason;
+
+use crate::registration_entries::{enroll_agent, entry};
+use crate::support::{Cluster, wait_until};
+use crate::svid_revocation::Workload;
+
+const API: &str = "spiffe://test.chancery/ns/default/api";
+const CANARY: &str = "namespaces/default/keys/payroll";
+const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
+
+async fn responses(admin: &Client) -> Vec<security::Response> {
+    admin.responses().list(security::ListResponsesRequest::default()).await.expect("lists").responses
+}
+
+/// Returns why each of the three nodes rejects the identity, if it does.
+async fn rejections(nodes: &Cluster, identity: &Identity) -> Vec<Option<Reason>> {
+    let mut reasons = Vec::new();
+    for index in 0..3 {
+        let mut node = ClusterServiceClient::new(nodes.channel_as(index, identity));
+        let status = node.who_am_i(WhoAmIRequest {}).await.err();
+        reasons.push(status.map(|status| chancery_client::Error::from_status(&status).reason().expect("is a refusal")));
+    }
+    reasons
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn workload_that_uses_a_canary_is_contained_everywhere_until_undone() {
+    let nodes = Cluster::form(3).await;
+    let admin = nodes.client().await;
+    let agent = enroll_agent(&nodes, &admin, "edge", &[]).await;
+    let mut register = entry("default", "api", vec!["unix:uid:1000".to_owned()]);
+    register.entry = register.entry.map(|entry| ca::Entry { mesh: ca::MeshMode::Enforce.into(), ..entry });
+    admin.entries().create(register).await.expect("registers");
+    let (parent, key_id) = ("namespaces/default".to_owned(), "payroll".to_owned());
+    admin.keys().create(kms::CreateKeyRequest { parent, key_id, ..Default::default() }).await.expect("creates");
+    let canary = security::CreateCanaryRequest { key: CANARY.to_owned(), ..Default::default() };
+    admin.detection().create_canary(canary).await.expect("marks the key");
+    let enforce = security::UpdateSecuritySettingsRequest { mode: Some("enforce".to_owned()), ..Default::default() };
+    admin.security().update_settings(enforce).await.expect("enforces");
+    wait_until("an SVID is issued", WAIT_TIMEOUT, async || Workload::issue(&agent).await.is_ok()).await;
+    let workload = Workload::issue(&agent).await.expect("issues");
+    let identity = Identity::from_chain(workload.key.to_pkcs8().expose(), workload.chain.clone()).expect("matches");
+    let mut mesh = agent.mesh().watch(access::WatchMeshRequest {}).await.expect("opens");
+
+    let attack = kms::EncryptRequest { name: CANARY.to_owned(), plaintext: b"x".to_vec(), ..Default::default() };
+    assert!(nodes.client_as(identity.clone()).await.crypto().encrypt(attack).await.is_err(), "it has no role");
+
+    // The agent is told to deny the workload's traffic, and the response waits for its acknowledgment.
+    let asked = async {
+        loop {
+            let message = mesh.next().await.expect("is open").expect("has a message");
+            if message.acknowledge {
+                return message;
+            }
+        }
+    };
+    let update = tokio::time::timeout(WAIT_TIMEOUT, asked).await.expect("the response reaches the agent");
+    let changes: Vec<MeshChange> = serde_json::from_slice(&update.changes).expect("valid JSON");
+    let denied = vec![(::ca::RevocationTarget::parse(API).expect("valid target"), None)];
+    assert!(changes.contains(&MeshChange::Revocations(types::NamespaceName::default_namespace(), denied)));
+    assert!(responses(&admin).await.iter().all(|response| response.effective_time.is_none()));
+    let report = access::ReportTrafficRequest { acknowledged_sequence: update.sequence, ..Default::default() };
+    agent.mesh().report_traffic(report).await.expect("acknowledges");
+    let is_effective = async || responses(&admin).await.iter().any(|response| response.effective_time.is_some());
+    wait_until("the response is confirmed", WAIT_TIMEOUT, is_effective).await;
+
+    let response = responses(&admin).await.pop().expect("has a response");
+    assert_eq!((response.subject.as_str(), response.state.as_str()), (API, "active"));
+    let seconds = |time: Option<prost_types::Timestamp>| time.expect("is set").seconds;
+    assert!(seconds(response.effective_time) - seconds(response.create_time) < 5, "it must not wait for the timeout");
+    assert_eq!(rejections(&nodes, &identity).await, [Some(Reason::CredentialRejected); 3]);
+    let refused = Workload::issue(&agent).await.err().and_then(|error| error.reason());
+    assert_eq!(refused, Some(Reason::PermissionDenied));
+
+    let undo = security::UndoResponseRequest { name: response.name, ..Default::default() };
+    assert_eq!(admin.responses().undo(undo).await.expect("undoes").state, "undone");
+    wait_until("the SVID works again", WAIT_TIMEOUT, async || rejections(&nodes, &identity).await == [None; 3]).await;
+    Workload::issue(&agent).await.expect("issues again");
+    let leader = nodes.leader().await;
+    let is_counted = async || nodes.metrics(leader).await.contains(r#"chancery_responses_total{state="undone"} 1"#);
+    wait_until("the response is counted", WAIT_TIMEOUT, is_counted).await;
+    assert_eq!(responses(&admin).await.len(), 1, "the rejected calls cause no further response");
+    drop(mesh);
+    nodes.stop_all().await;
+}

@@ -1,0 +1,156 @@
+//! Tests of what active responses mean for nodes and agents, and that ending one restores what was there.
+#![expect(clippy::expect_used, reason = "tests should panic if setup fails")]
+
+use std::collections::BTreeSet;
+
+use ca::RevocationTarget;
+use ca::mesh::MeshChange;
+use state::{
+    AccessTokenCommand, Command, MeshFeed, Proposal, ResponseCommand, RevocationAction, RevocationCommand,
+    SignalCommand, TokenGrant, TokenOrigin,
+};
+use types::{Authentication, NamespaceName, RiskLevel, Signals, SpiffeId, SpkiHash, Time, TokenId};
+
+use crate::common::{Cluster, INIT_TIME, proposal};
+use crate::responses::{
+    API, HOUR, NODES, agent, alert, as_leader, enforcing, enroll_bob, principal, reconcile, report, undo,
+};
+use crate::signals::{at, rejection};
+
+fn api() -> SpiffeId {
+    SpiffeId::parse(API).expect("valid SPIFFE ID")
+}
+
+/// Returns the feed of an agent that has received the current state.
+fn feed(cluster: &Cluster, name: &str) -> MeshFeed {
+    let mut feed = MeshFeed::for_agent(agent(name));
+    advance(&mut feed, cluster);
+    feed
+}
+
+fn advance(feed: &mut MeshFeed, cluster: &Cluster) -> Vec<MeshChange> {
+    feed.advance(&cluster.state, &BTreeSet::from([NamespaceName::default_namespace()]))
+}
+
+/// Returns the change that makes an agent deny exactly these peers.
+fn denying(peers: &[&str]) -> MeshChange {
+    let items = peers.iter().map(|peer| (RevocationTarget::parse(peer).expect("valid target"), None));
+    MeshChange::Revocations(NamespaceName::default_namespace(), items.collect())
+}
+
+#[test]
+fn quarantine_lasts_until_the_last_response_ends() {
+    let mut cluster = enforcing();
+    let before = cluster.state.delivery_snapshot(&agent("a"));
+    let first = alert(&mut cluster, 0, API, NODES, "quarantine");
+    report(&mut cluster, 0, "other", API, NODES, "quarantine");
+    reconcile(&mut cluster, 0);
+    assert!(cluster.state.trust_changed_since(&before), "agents must withdraw the SVID");
+    undo(&mut cluster, first).expect("undone");
+    assert_eq!((cluster.state.svid_rejection(&api(), None), cluster.state.contained_count()), (Some("revoked"), 1));
+    assert!(cluster.state.is_quarantined(&api()));
+    assert_eq!(cluster.state.response_quarantines_for_agent(&agent("a")).len(), 1);
+    assert!(cluster.state.response_quarantines_for_agent(&agent("stranger")).is_empty());
+    assert_eq!(cluster.state.check(), Ok(()), "the index can be rebuilt from a snapshot");
+
+    let during = cluster.state.delivery_snapshot(&agent("a"));
+    reconcile(&mut cluster, HOUR);
+    assert_eq!((cluster.state.svid_rejection(&api(), None), cluster.state.is_quarantined(&api())), (None, false));
+    assert!(cluster.state.trust_changed_since(&during), "agents must serve the SVID again");
+}
+
+#[test]
+fn isolation_reaches_only_the_listed_agents_and_keeps_manual_quarantines() {
+    let (mut cluster, manual) = (enforcing(), "spiffe://example.org/ns/default/manual");
+    let quarantine = RevocationCommand {
+        namespace: NamespaceName::default_namespace(),
+        target: RevocationTarget::parse(manual).expect("valid target"),
+        action: RevocationAction::Quarantine,
+        reason: String::new(),
+        by_admin: true,
+    };
+    cluster.execute(Command::Revocation(quarantine)).expect("quarantined");
+    let (mut a, mut c) = (feed(&cluster, "a"), feed(&cluster, "c"));
+    let deliveries = cluster.state.delivery_snapshot(&agent("a"));
+
+    let id = alert(&mut cluster, 0, API, "a", "raise-risk quarantine isolate");
+    assert_eq!((advance(&mut a, &cluster), a.has_new_response()), (vec![denying(&[manual, API])], true));
+    assert_eq!((advance(&mut c, &cluster), c.has_new_response()), (Vec::new(), false));
+    assert!(feed(&cluster, "a").has_new_response(), "an agent that reconnects is asked again");
+    as_leader(&mut cluster, 1, Command::Response(ResponseCommand::Confirm(id))).expect("confirmed");
+    assert_eq!((advance(&mut a, &cluster), a.has_new_response()), (Vec::new(), false));
+
+    alert(&mut cluster, 2, API, "b", "isolate");
+    assert_eq!(advance(&mut c, &cluster), [denying(&[manual, API])]);
+    assert_eq!(cluster.state.svid_rejection(&api(), None), None, "an isolated workload keeps its credentials");
+    assert!(!cluster.state.trust_changed_since(&deliveries));
+
+    undo(&mut cluster, id).expect("undone");
+    assert_eq!([advance(&mut a, &cluster), advance(&mut c, &cluster)], [[denying(&[manual])], [denying(&[manual])]]);
+}
+
+#[test]
+fn raised_risk_overlays_the_stored_level_at_nodes_and_agents() {
+    for subject in [API, "users/corp/Alice"] {
+        let (mut cluster, principal) = (enforcing(), principal(subject));
+        let mut feed = feed(&cluster, "a");
+        let mut levels = |cluster: &Cluster| {
+            let (changes, authentication) = (advance(&mut feed, cluster), Authentication::default());
+            let at_agent = Signals::lookup(&principal, &authentication, |key| {
+                changes.iter().find_map(|change| match change {
+                    MeshChange::Signals(changed, row) if changed == key => row.as_ref(),
+                    _ => None,
+                })
+            });
+            [cluster.state.signals_of(&principal.lowercase(), &authentication).risk, at_agent.risk]
+        };
+        let id = alert(&mut cluster, 0, subject, NODES, "raise-risk");
+        assert_eq!(levels(&cluster), [RiskLevel::High; 2], "{subject}");
+        cluster.execute(SignalCommand::SetRisk { principal: principal.clone(), risk: RiskLevel::Medium }).expect("set");
+        assert_eq!(levels(&cluster), [RiskLevel::High; 2], "{subject}");
+        undo(&mut cluster, id).expect("undone");
+        assert_eq!(levels(&cluster), [RiskLevel::Medium; 2], "{subject}");
+    }
+}
+
+#[test]
+fn ending_logins_rejects_earlier_jwts_only_while_it_lasts() {
+    let mut cluster = enforcing();
+    let id = alert(&mut cluster, 10, "users/corp/alice", NODES, "end-logins");
+    assert_eq!(rejection(&cluster, "ALICE", "sub-1", 5), Some("session_revoked"));
+    assert_eq!(rejection(&cluster, "alice", "sub-1", 11), None, "the user can authenticate again");
+    assert_eq!(rejection(&cluster, "bob", "sub-2", 5), None);
+    undo(&mut cluster, id).expect("undone");
+    assert_eq!(rejection(&cluster, "alice", "sub-1", 5), None);
+
+    report(&mut cluster, 10, "other", "users/corp/alice", NODES, "quarantine");
+    reconcile(&mut cluster, 10);
+    assert!(rejection(&cluster, "alice", "sub-1", 11).is_some(), "a quarantined user cannot");
+}
+
+#[test]
+fn ended_tokens_stay_revoked_but_quarantined_ones_work_again() {
+    for (step, afterward) in [("end-logins", Some("revoked")), ("quarantine", None)] {
+        let (mut cluster, id, bob) = (enforcing(), TokenId([9; 16]), principal("operators/bob"));
+        enroll_bob(&mut cluster);
+        let token = Box::new(TokenGrant {
+            secret_hash: [9; 32],
+            principal: bob.clone(),
+            authentication: Authentication::default(),
+            origin: TokenOrigin::Key(SpkiHash([0x61; 32])),
+            expires: at(HOUR),
+        });
+        let create = Command::AccessToken(AccessTokenCommand::Create { id, token });
+        let preconditions = Some(cluster.state.preconditions(&create, Time::NEVER));
+        cluster.propose(Proposal { preconditions, ..proposal(bob, create) }).reply.expect("created");
+        let rejection = |cluster: &Cluster| {
+            cluster.state.access_token_rejection(cluster.state.access_token(&id).expect("exists"), INIT_TIME)
+        };
+        let revision = cluster.state.global_revision();
+        let response = alert(&mut cluster, 0, "operators/bob", NODES, step);
+        assert_eq!(rejection(&cluster), Some("revoked"), "{step}");
+        assert!(cluster.state.global_revision() > revision, "decisions in flight must be invalidated");
+        undo(&mut cluster, response).expect("undone");
+        assert_eq!(rejection(&cluster), afterward, "{step}");
+    }
+}

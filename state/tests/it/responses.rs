@@ -1,0 +1,355 @@
+//! Tests of automated responses: what evidence justifies, the safeguards, and the life cycle.
+#![expect(clippy::expect_used, reason = "tests should panic if setup fails")]
+
+use state::rows::SecuritySettings;
+use state::{
+    AgentCommand, Command, DetectionCommand, FindingCommand, FindingId, JoinKind, JoinTokenCommand, OperatorCommand,
+    Proposal, Reply, ResponseCommand, RoleCommand,
+};
+use types::detection::{Alert, EvidenceSource, ResponseMode, ResponseStep, Severity, Verdict};
+use types::limits::ENROLLMENT_TTL_MAX;
+use types::{
+    AgentName, Binding, Millis, NamespaceName, NodeId, OperatorName, Principal, Reason, Role, RuleName, Scope,
+    SpkiHash, TokenId,
+};
+
+use crate::common::{Cluster, INIT_TIME, proposal, root};
+use crate::signals::{at, cluster_with_issuer};
+
+pub(crate) const API: &str = "spiffe://example.org/ns/default/api";
+/// The source of evidence that a node authenticated. Any other name is that of an agent.
+pub(crate) const NODES: &str = "nodes";
+/// The default duration of a response, in seconds.
+pub(crate) const HOUR: u64 = 3_600;
+
+/// Returns a cluster in enforce mode, with the issuer `corp` and the agents `a`, `b` and `c`.
+pub(crate) fn enforcing() -> Cluster {
+    let mut cluster = cluster_with_issuer();
+    for (number, name) in [(0x51, "a"), (0x52, "b"), (0x53, "c")] {
+        let (id, secret_hash, expires) = (TokenId([number; 16]), [number; 32], at(HOUR));
+        let (kind, allowed_namespaces) = (JoinKind::Agent(agent(name)), [NamespaceName::default_namespace()].into());
+        let create = JoinTokenCommand::Create { id, secret_hash, kind, expires, allowed_namespaces };
+        cluster.execute(Command::JoinToken(create)).expect("token is created");
+        let (spki, expires) = (SpkiHash([number; 32]), at(24 * HOUR));
+        let redeem = AgentCommand::RedeemToken { token: id, secret_hash, spki, expires };
+        cluster.propose(proposal(Principal::JoinToken, Command::Agent(redeem))).reply.expect("enrolls");
+    }
+    configure(&mut cluster, ResponseMode::Enforce, 10);
+    cluster
+}
+
+pub(crate) fn agent(name: &str) -> AgentName {
+    AgentName::parse(name).expect("valid name")
+}
+
+pub(crate) fn principal(text: &str) -> Principal {
+    Principal::parse(text).expect("valid principal")
+}
+
+/// Enrolls `operators/bob`, who has no role.
+pub(crate) fn enroll_bob(cluster: &mut Cluster) {
+    let (name, spki) = (OperatorName::parse("bob").expect("valid name"), SpkiHash([0x61; 32]));
+    let enroll = OperatorCommand::Enroll { name, spki, expires: at(24 * HOUR) };
+    cluster.execute(Command::Operator(enroll)).expect("enrolls");
+}
+
+/// Reports an alert in the given second, and applies the commands that are then due. `steps` has spaces between names.
+pub(crate) fn alert(cluster: &mut Cluster, second: u64, subject: &str, source: &str, steps: &str) -> FindingId {
+    let id = report(cluster, second, "test", subject, source, steps);
+    reconcile(cluster, second);
+    id
+}
+
+/// Reports an alert of a rule in the given second, and returns its finding.
+pub(crate) fn report(
+    cluster: &mut Cluster,
+    second: u64,
+    rule: &str,
+    subject: &str,
+    source: &str,
+    steps: &str,
+) -> FindingId {
+    let alert = Alert {
+        rule: RuleName::parse(rule).expect("valid name"),
+        title: "Test".to_owned(),
+        summary: "Something happened.".to_owned(),
+        severity: Severity::High,
+        technique: String::new(),
+        subject: subject.to_owned(),
+        source: match source {
+            NODES => EvidenceSource::Node,
+            "unverified" => EvidenceSource::Unverified,
+            name => EvidenceSource::Agent(agent(name)),
+        },
+        steps: steps.split_whitespace().map(|step| ResponseStep::parse(step).expect("known step")).collect(),
+        first_event: at(second),
+        last_event: at(second),
+        evidence: Vec::new(),
+    };
+    let id = match as_leader(cluster, second, Command::Finding(FindingCommand::Report(Box::new(alert)))) {
+        Ok(Reply::Finding(id)) => Some(id),
+        _ => None,
+    };
+    id.expect("the alert should create or change a finding")
+}
+
+/// Applies the commands that are due in the given second, as the leader does, and checks that they settle.
+pub(crate) fn reconcile(cluster: &mut Cluster, second: u64) {
+    for _ in 0..20 {
+        let Some(command) = cluster.state.responses_due(at(second)).into_iter().next() else { break };
+        as_leader(cluster, second, Command::Response(command)).expect("a due command should be accepted");
+    }
+    assert_eq!(cluster.state.responses_due(at(second)), []);
+}
+
+pub(crate) fn as_leader(cluster: &mut Cluster, second: u64, command: Command) -> Result<Reply, Reason> {
+    let proposal = Proposal { at: at(second), ..proposal(Principal::Node(NodeId(1)), command) };
+    cluster.propose(proposal).reply.map_err(|refusal| refusal.reason)
+}
+
+pub(crate) fn undo(cluster: &mut Cluster, id: FindingId) -> Result<Reply, Reason> {
+    let command = ResponseCommand::Undo { id, reason: "a mistake".to_owned() };
+    cluster.execute(Command::Response(command)).map_err(|refusal| refusal.reason)
+}
+
+fn configure(cluster: &mut Cluster, mode: ResponseMode, contained_max: u32) {
+    let settings = SecuritySettings { mode, contained_max, ..SecuritySettings::default() };
+    cluster.execute(Command::Detection(DetectionCommand::SetSettings(settings))).expect("settings are valid");
+}
+
+/// Describes a response, such as `active throttle isolate @a`.
+fn summary(cluster: &Cluster, id: FindingId) -> String {
+    let Some(row) = cluster.state.response(id) else { return "none".to_owned() };
+    let steps = row.steps.iter().map(ToString::to_string);
+    let agents = row.agents.iter().flatten().map(|agent| format!("@{agent}"));
+    [row.state.as_str().to_owned()].into_iter().chain(steps).chain(agents).collect::<Vec<_>>().join(" ")
+}
+
+/// Reports an alert in second 0, and returns the state of its response.
+fn state_after(cluster: &mut Cluster, subject: &str, source: &str) -> &'static str {
+    let id = alert(cluster, 0, subject, source, "quarantine");
+    cluster.state.response(id).expect("has a response").state.as_str()
+}
+
+fn workload(path: &str) -> String {
+    format!("spiffe://example.org/ns/{path}")
+}
+
+#[test]
+fn evidence_decides_the_steps_and_where_they_apply() {
+    /// The second, source and steps of each alert.
+    type Alerts = &'static [(u64, &'static str, &'static str)];
+    let cases: [(&str, Alerts, &str); 16] = [
+        (API, &[(0, NODES, "throttle isolate")], "active throttle isolate"),
+        (API, &[(0, NODES, "")], "none"),
+        (API, &[(0, "unverified", "quarantine")], "none"),
+        (API, &[(0, "a", "raise-risk quarantine isolate")], "active isolate @a"),
+        (API, &[(0, "a", "throttle")], "none"),
+        (API, &[(0, "a", "quarantine"), (70, "a", "quarantine")], "active isolate @a"),
+        (API, &[(0, "a", "isolate"), (1, "b", "isolate")], "active isolate"),
+        (API, &[(0, "a", "quarantine isolate"), (1, "b", "throttle isolate")], "active isolate"),
+        (API, &[(0, "a", "isolate"), (1, "b", "")], "active isolate @a"),
+        (API, &[(0, "a", "isolate"), (301, "b", "isolate")], "active isolate @a @b"),
+        (API, &[(0, "a", "isolate"), (1, "unknown", "isolate")], "active isolate @a"),
+        (API, &[(0, "a", "isolate"), (1, NODES, "throttle")], "active throttle isolate @a"),
+        (API, &[(0, NODES, "throttle"), (70, NODES, "raise-risk")], "active raise-risk throttle"),
+        ("users/corp/alice", &[(0, NODES, "end-logins isolate")], "active end-logins"),
+        ("users/corp/alice", &[(0, "a", "quarantine"), (1, "b", "quarantine")], "none"),
+        ("10.0.0.7", &[(0, NODES, "quarantine")], "none"),
+    ];
+    for (subject, alerts, expected) in cases {
+        let mut cluster = enforcing();
+        let ids: Vec<_> =
+            alerts.iter().map(|(second, source, steps)| alert(&mut cluster, *second, subject, source, steps)).collect();
+        assert_eq!(summary(&cluster, *ids.first().expect("has alerts")), expected, "{subject} {alerts:?}");
+        assert!(cluster.state.responses().count() <= 1, "widening keeps one response");
+    }
+}
+
+#[test]
+fn banned_agent_is_no_second_source() {
+    let mut cluster = enforcing();
+    alert(&mut cluster, 0, API, "a", "isolate");
+    cluster.execute(Command::Agent(AgentCommand::Revoke { name: agent("a"), ban: true })).expect("banned");
+    let id = alert(&mut cluster, 1, API, "b", "isolate");
+    assert_eq!(summary(&cluster, id), "active isolate @a @b");
+}
+
+#[test]
+fn protected_principals_are_never_contained() {
+    let mut cluster = enforcing();
+    let (foreign, node) = ("spiffe://other.org/ns/default/api", "spiffe://example.org/chancery/node");
+    for subject in ["nodes/1", "agents/a", "issuers/corp", "operators/root", "seal", foreign, node] {
+        assert_eq!(state_after(&mut cluster, subject, NODES), "skipped", "{subject}");
+    }
+    assert_eq!(cluster.state.contained_count(), 0);
+}
+
+#[test]
+fn user_is_contained_only_while_a_break_glass_admin_can_undo_it() {
+    for (seconds_left, expected) in [(HOUR + 1, "active quarantine"), (HOUR - 1, "skipped quarantine")] {
+        let mut cluster = enforcing();
+        let second = ENROLLMENT_TTL_MAX.0 / 1_000 - seconds_left;
+        let id = alert(&mut cluster, second, "users/corp/alice", NODES, "quarantine");
+        assert_eq!(summary(&cluster, id), expected);
+        let id = alert(&mut cluster, second, API, NODES, "quarantine");
+        assert_eq!(summary(&cluster, id), "active quarantine", "a workload cannot be an admin");
+    }
+}
+
+#[test]
+fn operator_that_becomes_a_break_glass_admin_is_released() {
+    let (mut cluster, bob) = (enforcing(), principal("operators/bob"));
+    enroll_bob(&mut cluster);
+    alert(&mut cluster, 0, "operators/bob", NODES, "quarantine");
+    assert!(cluster.state.is_quarantined_by_response(&bob));
+    let binding = Binding { principal: bob.clone(), role: Role::Admin, scope: Scope::Cluster };
+    cluster.execute(RoleCommand::Grant(binding)).expect("granted");
+    assert!(!cluster.state.is_contained(&bob));
+}
+
+#[test]
+fn cap_limits_identities_and_each_tenant_gets_half() {
+    for (mode, allowed) in [(ResponseMode::Enforce, "active"), (ResponseMode::Monitor, "monitored")] {
+        let mut cluster = enforcing();
+        configure(&mut cluster, mode, 5);
+        for (subject, expected) in [
+            (workload("pay/1"), allowed),
+            (workload("pay/2"), allowed),
+            (workload("pay/3"), allowed),
+            (workload("pay/4"), "skipped"),
+            (workload("web/1"), allowed),
+            ("users/corp/alice".to_owned(), allowed),
+            ("users/corp/ALICE".to_owned(), allowed),
+            (workload("web/2"), "skipped"),
+        ] {
+            assert_eq!(state_after(&mut cluster, &subject, NODES), expected, "{subject} in mode {mode}");
+        }
+        assert_eq!(cluster.state.contained_count(), if mode == ResponseMode::Enforce { 5 } else { 0 });
+    }
+}
+
+#[test]
+fn one_issuer_cannot_fill_the_cap() {
+    let mut cluster = enforcing();
+    configure(&mut cluster, ResponseMode::Enforce, 2);
+    let states = ["users/corp/1", "users/corp/2", API].map(|subject| state_after(&mut cluster, subject, NODES));
+    assert_eq!(states, ["active", "skipped", "active"]);
+}
+
+#[test]
+fn lying_agent_fills_only_its_own_cap_and_causes_no_conflicts() {
+    let mut cluster = enforcing();
+    configure(&mut cluster, ResponseMode::Enforce, 1);
+    let revision = cluster.state.global_revision();
+    assert_eq!(state_after(&mut cluster, &workload("pay/1"), "a"), "active");
+    assert_eq!(state_after(&mut cluster, &workload("pay/2"), "a"), "skipped");
+    assert_eq!(state_after(&mut cluster, &workload("pay/3"), "b"), "active");
+    assert_eq!(cluster.state.global_revision(), revision);
+    assert_eq!(state_after(&mut cluster, &workload("pay/4"), NODES), "active");
+    assert!(cluster.state.global_revision() > revision);
+
+    // The cap also prevents widening, but each witness still protects its own workloads.
+    let id = alert(&mut cluster, 1, &workload("pay/1"), "c", "quarantine");
+    assert_eq!(summary(&cluster, id), "active isolate @a @c");
+}
+
+#[test]
+fn only_an_ongoing_attack_is_contained_when_room_frees_up() {
+    let mut cluster = enforcing();
+    configure(&mut cluster, ResponseMode::Enforce, 1);
+    alert(&mut cluster, 0, API, NODES, "throttle");
+    let over = alert(&mut cluster, 0, &workload("pay/over"), NODES, "throttle");
+    let ongoing = alert(&mut cluster, HOUR - 10, &workload("pay/ongoing"), NODES, "throttle");
+    assert_eq!(summary(&cluster, ongoing), "skipped throttle");
+    reconcile(&mut cluster, HOUR);
+    assert_eq!([over, ongoing].map(|id| summary(&cluster, id)), ["skipped throttle", "active throttle"]);
+    assert_eq!(cluster.state.response(ongoing).map(|row| row.expires), Some(at(2 * HOUR)));
+}
+
+#[test]
+fn only_an_ongoing_attack_is_contained_when_enforcement_starts() {
+    for (mode, before) in [(ResponseMode::Monitor, "monitored quarantine"), (ResponseMode::Off, "none")] {
+        let mut cluster = enforcing();
+        configure(&mut cluster, mode, 10);
+        let old = alert(&mut cluster, 0, API, NODES, "quarantine");
+        let ongoing = alert(&mut cluster, 400, &workload("pay/ongoing"), NODES, "quarantine");
+        assert_eq!((summary(&cluster, ongoing).as_str(), cluster.state.contained_count()), (before, 0));
+        configure(&mut cluster, ResponseMode::Enforce, 10);
+        reconcile(&mut cluster, 410);
+        assert_eq!([old, ongoing].map(|id| summary(&cluster, id)), [before, "active quarantine"]);
+        assert_eq!(as_leader(&mut cluster, 410, Command::Response(ResponseCommand::Start(old))), Err(Reason::NotDue));
+    }
+}
+
+#[test]
+fn ended_response_is_never_restarted() {
+    let ways: [fn(&mut Cluster, FindingId); 3] = [
+        |cluster, id| drop(undo(cluster, id).expect("undone")),
+        |cluster, _| {
+            configure(cluster, ResponseMode::Off, 10);
+            configure(cluster, ResponseMode::Enforce, 10);
+        },
+        |cluster, id| {
+            let resolve = FindingCommand::Resolve { id, verdict: Verdict::Benign, comment: String::new() };
+            cluster.execute(Command::Finding(resolve)).expect("resolved");
+        },
+    ];
+    for end in ways {
+        let mut cluster = enforcing();
+        let id = alert(&mut cluster, 0, API, NODES, "quarantine");
+        end(&mut cluster, id);
+        reconcile(&mut cluster, 1);
+        assert_eq!((summary(&cluster, id).as_str(), cluster.state.contained_count()), ("undone quarantine", 0));
+        assert_eq!(undo(&mut cluster, id), Err(Reason::PreconditionFailed));
+    }
+}
+
+#[test]
+fn resolved_finding_gets_no_response() {
+    let mut cluster = enforcing();
+    let id = report(&mut cluster, 0, "test", API, NODES, "quarantine");
+    let resolve = FindingCommand::Resolve { id, verdict: Verdict::Malicious, comment: String::new() };
+    cluster.execute(Command::Finding(resolve)).expect("resolved");
+    assert_eq!(cluster.state.responses_due(at(1)), []);
+}
+
+#[test]
+fn response_is_confirmed_once_and_expires_on_time() {
+    let mut cluster = enforcing();
+    let id = alert(&mut cluster, 0, API, NODES, "throttle");
+    let [start, confirm, expire] =
+        [ResponseCommand::Start(id), ResponseCommand::Confirm(id), ResponseCommand::Expire(id)].map(Command::Response);
+    assert!(start.requires_fence() && !start.grows_state());
+    assert_eq!(cluster.execute(expire.clone()).map_err(|refusal| refusal.reason), Err(Reason::PermissionDenied));
+    for (second, command, expected) in [
+        (1, &start, Err(Reason::NotDue)),
+        (1, &confirm, Ok(Reply::Done)),
+        (2, &confirm, Err(Reason::NotDue)),
+        (HOUR - 1, &expire, Err(Reason::NotDue)),
+        (HOUR, &expire, Ok(Reply::Done)),
+        (HOUR, &expire, Err(Reason::NotDue)),
+    ] {
+        assert_eq!(as_leader(&mut cluster, second, command.clone()), expected, "{command:?} at {second}");
+    }
+    let row = cluster.state.response(id).expect("is kept");
+    assert_eq!((row.state.as_str(), row.effective), ("expired", Some(INIT_TIME.after(Millis::from_secs(1)))));
+    let next = alert(&mut cluster, HOUR + 1, API, NODES, "throttle");
+    assert_eq!((next == id, summary(&cluster, next).as_str()), (false, "active throttle"));
+}
+
+#[test]
+fn audit_record_describes_the_response() {
+    let mut cluster = enforcing();
+    let id = report(&mut cluster, 0, "test", API, "a", "isolate");
+    let start = Command::Response(ResponseCommand::Start(id));
+    let leaf = cluster.propose(proposal(Principal::Node(NodeId(1)), start)).record.expect("is audited");
+    let leaf = String::from_utf8(leaf.bytes).expect("JSON");
+    let (resource, finding) = (format!("responses/{id}"), format!("findings/{id}"));
+    for text in [resource.as_str(), finding.as_str(), API, "isolate", "agents", "active"] {
+        assert!(leaf.contains(text), "{text} in {leaf}");
+    }
+    undo(&mut cluster, id).expect("undone");
+    let state = &cluster.state.response(id).expect("is kept").state;
+    assert!(matches!(state, state::rows::ResponseState::Undone { actor, .. } if *actor == root()));
+}

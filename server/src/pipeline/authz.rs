@@ -8,6 +8,7 @@ use policy::roles::{
 };
 use policy::{Authorizer, Context, Decision, RecordedContext, Request};
 use state::State;
+use types::detection::ResponseStep;
 use types::limits::POLICY_REQUEST_WORK_MAX;
 use types::{Action, Authentication, CredentialKind, Principal, Reason, Refusal, Role};
 
@@ -174,6 +175,9 @@ fn check_all(
                     .text("denied_action", access.action.name())
                     .text("denied_resource", &access.target.to_string());
             }
+            if is_denied_by_raised_risk(&authorizer, state, &request) {
+                detail = detail.text("cause", "raised_risk");
+            }
             let has_own_target = may_reach_target && matches!(caller.principal, Principal::Agent(_));
             return (Err(denial::refusal(state, &request, &access.target, &decision, has_own_target)), detail);
         }
@@ -186,6 +190,17 @@ fn check_all(
         }
     }
     (Ok(()), first_detail.unwrap_or_default())
+}
+
+/// Returns whether a denied request would be allowed if no automated response had raised its principal's risk level.
+/// The detectors must not take such a denial for a further attack.
+fn is_denied_by_raised_risk(authorizer: &Authorizer, state: &State, request: &Request) -> bool {
+    if state.response_with_step(&request.principal, ResponseStep::RaiseRisk).is_none() {
+        return false;
+    }
+    let mut unraised = request.clone();
+    unraised.context.risk = state.stored_signals(&request.principal).risk;
+    decide(authorizer, state, &unraised).is_allowed()
 }
 
 fn build_request(

@@ -154,7 +154,7 @@ impl RateLimits {
         let bucket = throttles.entry(response).or_insert_with(|| RateLimiter::new(rate, burst));
         bucket.try_acquire(call.cost.batch_items.max(1)).map_err(|delay| {
             let text = format!("`{}` exceeded its rate limit: slow down, or ask a cluster admin", call.principal);
-            let rejection = Rejection { limit: "response_throttle", refusal: Refusal::rate_limited(&text, delay) };
+            let rejection = Rejection { limit: "throttled", refusal: Refusal::rate_limited(&text, delay) };
             self.rejections.count(call, &rejection);
             rejection
         })

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 use ca::RevocationTarget;
 use types::detection::ResponseStep;
-use types::{AgentName, NamespaceName, Principal, RiskLevel, Signals, SpiffeId};
+use types::{AgentName, NamespaceName, Principal, RiskLevel, Signals, SpiffeId, Time};
 
 use crate::model::{FindingId, Response};
 use crate::store::State;
@@ -73,7 +73,9 @@ impl State {
             if is_user && row.steps.contains(&ResponseStep::EndLogins) {
                 signals.sessions_revoked_at = signals.sessions_revoked_at.max(Some(row.created));
             }
-            signals.is_deactivated |= is_user && row.steps.contains(&ResponseStep::Quarantine);
+            if is_user && row.steps.contains(&ResponseStep::Quarantine) {
+                signals.sessions_revoked_at = Some(Time::NEVER);
+            }
         }
         signals
     }

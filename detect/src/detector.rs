@@ -1,21 +1,27 @@
 //! The [`Detector`], which passes each event to the rules, the baselines and the activity counters.
 
-use serde::{Deserialize, Serialize};
-use types::detection::Alert;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use types::detection::{Alert, EvidenceSource};
+use types::limits::{ALERT_TEXT_BYTES_MAX, EVIDENCE_TEXT_BYTES_MAX};
 use types::{RuleName, Time};
 
 use crate::activity::Activity;
 use crate::baselines::Baselines;
-use crate::rules::RuleError;
+use crate::rules::{RuleError, Rules, is_enabled, is_suppressed};
 use crate::{Config, Event};
 
+/// The start of a checkpoint. Its last byte is the format version (docs/spec/detection.md §1).
+const CHECKPOINT_MAGIC: &[u8] = b"CHYDET01";
+
 /// All detectors and what they have learned. Its memory use is bounded, whatever the events.
-#[derive(Debug, Default, Serialize, Deserialize)]
+#[derive(Debug, Default)]
 pub struct Detector {
+    rules: Rules,
     baselines: Baselines,
     activity: Activity,
-    #[serde(skip)]
     config: Config,
+    lost_parts: Vec<&'static str>,
 }
 
 /// An error from saving or loading a checkpoint.
@@ -27,20 +33,40 @@ impl Detector {
     /// Replaces the configuration and keeps what was learned. Returns the rules that are invalid and do not run. Call
     /// it once before [`Self::observe`], also after [`Self::load`].
     pub fn configure(&mut self, config: Config) -> Vec<(RuleName, RuleError)> {
+        let errors = self.rules.configure(&config, &self.config);
         self.config = config;
-        Vec::new()
+        errors
     }
 
     /// Evaluates one event, and appends any alerts.
     pub fn observe(&mut self, event: &Event, alerts: &mut Vec<Alert>) {
+        if event.is_gap() {
+            return self.note_gap(event.at);
+        }
         self.activity.observe(event);
-        self.baselines.observe(event, &self.config, alerts);
+        if event.is_caused_by_containment() || event.is_detector_output() {
+            return;
+        }
+        let mut found = Vec::new();
+        self.rules.observe(event, &self.config, &mut found);
+        self.baselines.observe(event, &self.config, &mut found);
+        self.report(found, alerts);
     }
 
     /// Tells the detector that it has seen every event of every log up to `complete_until`, and appends any alerts.
     /// Alerts about something that did not happen, such as an issuance, come only from here.
     pub fn advance(&mut self, complete_until: Time, alerts: &mut Vec<Alert>) {
-        self.baselines.advance(complete_until, &self.config, alerts);
+        let mut found = Vec::new();
+        self.rules.advance(complete_until, &mut found);
+        self.baselines.advance(complete_until, &self.config, &mut found);
+        self.report(found, alerts);
+    }
+
+    /// Appends the repeated alerts that are still waiting for their rate limit. Call it after the last event of a file.
+    pub fn finish(&mut self, alerts: &mut Vec<Alert>) {
+        let mut found = Vec::new();
+        self.rules.advance(Time::NEVER, &mut found);
+        self.report(found, alerts);
     }
 
     /// Tells the detector that some events before `at` were pruned or lost, so that their absence proves nothing.
@@ -65,14 +91,100 @@ impl Detector {
     /// # Errors
     /// Does not fail in practice.
     pub fn save(&self) -> Result<Vec<u8>, CheckpointError> {
-        rmp_serde::to_vec(self).map_err(|error| CheckpointError(error.to_string()))
+        let mut bytes = CHECKPOINT_MAGIC.to_vec();
+        write_part(&mut bytes, &self.rules)?;
+        write_part(&mut bytes, &self.baselines)?;
+        write_part(&mut bytes, &self.activity)?;
+        Ok(bytes)
     }
 
-    /// Decodes the result of [`Self::save`].
+    /// Decodes the result of [`Self::save`]. A part that cannot be decoded starts empty: see [`Self::lost_parts`].
     ///
     /// # Errors
-    /// Fails if the bytes are damaged or have an unsupported format.
+    /// Fails if the bytes are truncated or have an unsupported format.
     pub fn load(bytes: &[u8]) -> Result<Self, CheckpointError> {
-        rmp_serde::from_slice(bytes).map_err(|error| CheckpointError(error.to_string()))
+        let mut rest = bytes
+            .strip_prefix(CHECKPOINT_MAGIC)
+            .ok_or_else(|| CheckpointError("its format version is not supported".to_owned()))?;
+        let mut lost_parts = Vec::new();
+        Ok(Self {
+            rules: read_part(&mut rest, "rules", &mut lost_parts)?,
+            baselines: read_part(&mut rest, "baselines", &mut lost_parts)?,
+            activity: read_part(&mut rest, "activity", &mut lost_parts)?,
+            config: Config::default(),
+            lost_parts,
+        })
+    }
+
+    /// Returns the parts that [`Self::load`] could not decode: `rules`, `baselines` or `activity`.
+    #[must_use]
+    pub fn lost_parts(&self) -> &[&'static str] {
+        &self.lost_parts
+    }
+
+    /// Applies the checks that hold for every alert, whichever detector raised it.
+    fn report(&self, found: Vec<Alert>, alerts: &mut Vec<Alert>) {
+        for mut alert in found {
+            if !is_enabled(&self.config, &alert.rule)
+                || is_suppressed(&self.config, &alert.rule, &alert.subject, alert.last_event)
+            {
+                continue;
+            }
+            if alert.source == EvidenceSource::Unverified {
+                alert.steps.clear();
+            }
+            alert.title.truncate(alert.title.floor_char_boundary(EVIDENCE_TEXT_BYTES_MAX));
+            alert.summary.truncate(alert.summary.floor_char_boundary(ALERT_TEXT_BYTES_MAX));
+            alert.subject.truncate(alert.subject.floor_char_boundary(ALERT_TEXT_BYTES_MAX));
+            alerts.push(alert);
+        }
+    }
+}
+
+fn write_part(bytes: &mut Vec<u8>, part: &impl Serialize) -> Result<(), CheckpointError> {
+    let encoded = rmp_serde::to_vec(part).map_err(|error| CheckpointError(error.to_string()))?;
+    let length = u32::try_from(encoded.len()).map_err(|error| CheckpointError(error.to_string()))?;
+    bytes.extend(length.to_be_bytes());
+    bytes.extend(encoded);
+    Ok(())
+}
+
+fn read_part<T: DeserializeOwned + Default>(
+    rest: &mut &[u8],
+    name: &'static str,
+    lost: &mut Vec<&'static str>,
+) -> Result<T, CheckpointError> {
+    let (part, after) = rest
+        .split_first_chunk::<4>()
+        .and_then(|(length, body)| body.split_at_checked(u32::from_be_bytes(*length) as usize))
+        .ok_or_else(|| CheckpointError(format!("it ends inside the part `{name}`")))?;
+    *rest = after;
+    Ok(rmp_serde::from_slice(part).unwrap_or_else(|_| {
+        lost.push(name);
+        T::default()
+    }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{WEB, at};
+
+    #[test]
+    fn damaged_part_does_not_lose_the_others() {
+        let mut detector = Detector::default();
+        detector.configure(Config::default());
+        detector.observe(&Event::call(at(0), WEB, "CryptoService.Decrypt", "namespaces/pay/keys/a"), &mut Vec::new());
+        let mut bytes = detector.save().unwrap();
+        assert!(Detector::load(&bytes).unwrap().lost_parts().is_empty());
+
+        bytes[CHECKPOINT_MAGIC.len() + 4] = 0xc1;
+        let loaded = Detector::load(&bytes).unwrap();
+        assert_eq!(loaded.lost_parts(), ["rules"]);
+        assert_eq!(loaded.baseline_counts().0, detector.baseline_counts().0);
+
+        assert!(Detector::load(&bytes[..bytes.len() - 1]).unwrap_err().to_string().contains("ends inside"));
+        bytes[CHECKPOINT_MAGIC.len() - 1] = b'2';
+        assert!(Detector::load(&bytes).unwrap_err().to_string().contains("format version"));
     }
 }

@@ -10,8 +10,11 @@ pub mod baselines;
 mod config;
 mod detector;
 mod event;
+mod rule_info;
 pub mod rules;
+#[cfg(test)]
+mod testing;
 
 pub use config::Config;
 pub use detector::{CheckpointError, Detector};
-pub use event::{Event, EventKind, Outcome};
+pub use event::{AuditFields, Event, EventError, EventKind, Outcome};

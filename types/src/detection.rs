@@ -186,12 +186,16 @@ impl Window {
     /// Returns whether the window applies to the alert, judged by the time of the alert's last event.
     #[must_use]
     pub fn covers(&self, alert: &Alert) -> bool {
+        self.applies_to(&alert.rule, &alert.subject, alert.last_event)
+    }
+
+    /// Returns whether the window applies to the rule and the subject at the given time.
+    #[must_use]
+    pub fn applies_to(&self, rule: &RuleName, subject: &str, at: Time) -> bool {
         let is_subject = match self.subject.strip_suffix('*') {
-            Some(prefix) => alert.subject.starts_with(prefix),
-            None => alert.subject == self.subject,
+            Some(prefix) => subject.starts_with(prefix),
+            None => subject == self.subject,
         };
-        is_subject
-            && (self.start..self.end).contains(&alert.last_event)
-            && (self.rules.is_empty() || self.rules.contains(&alert.rule))
+        is_subject && (self.start..self.end).contains(&at) && (self.rules.is_empty() || self.rules.contains(rule))
     }
 }

@@ -1,5 +1,8 @@
 //! The events that the detectors evaluate, whatever their origin.
 
+mod audit;
+mod ocsf;
+
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
@@ -7,6 +10,9 @@ use serde_json::Value;
 use types::Time;
 use types::detection::{Evidence, EvidenceSource};
 use types::limits::EVIDENCE_TEXT_BYTES_MAX;
+
+pub use self::audit::AuditFields;
+pub use self::ocsf::EventError;
 
 /// An API call, an authentication, or a number of equal requests between two services.
 #[derive(Clone, PartialEq, Eq, Debug)]

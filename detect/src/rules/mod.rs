@@ -1,35 +1,144 @@
-//! Sigma rules, canary keys and indicator lists.
+//! Sigma rules, canary keys and indicator lists (docs/reference/detection-rules.md).
 
-use std::collections::BTreeSet;
+mod canary;
+mod indicators;
+mod rate_limit;
+mod sigma;
+mod subject;
+mod table;
+#[cfg(test)]
+mod tests;
 
-use types::RuleName;
-use types::detection::{ResponseStep, Severity};
+use std::collections::BTreeMap;
+use std::sync::{Arc, LazyLock};
 
-/// The description of a shipped or user-written rule.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct RuleInfo {
-    /// The rule's name.
-    pub name: RuleName,
-    /// A short name for the behavior that it detects.
-    pub title: String,
-    /// What it detects.
-    pub description: String,
-    /// The highest severity of its alerts.
-    pub severity: Severity,
-    /// The MITRE ATT&CK technique. May be empty.
-    pub technique: String,
-    /// The most that its alerts can ask for.
-    pub steps: BTreeSet<ResponseStep>,
-    /// The Sigma YAML. Empty for a detector that is built in.
-    pub text: String,
+use serde::{Deserialize, Serialize};
+use types::detection::{Alert, WindowKind};
+use types::{Millis, RuleName, Time};
+
+use self::indicators::Indicators;
+pub use self::indicators::parse_indicators;
+use self::rate_limit::RateLimit;
+use self::sigma::{Correlations, SigmaFile};
+pub use crate::rule_info::{RuleError, RuleInfo};
+use crate::{Config, Event, baselines};
+
+const SHIPPED_FILES: &[(&str, &str)] = &[
+    ("brute-force", include_str!("../../rules/brute-force.yml")),
+    ("lateral-movement", include_str!("../../rules/lateral-movement.yml")),
+    ("probing", include_str!("../../rules/probing.yml")),
+    ("ransomware", include_str!("../../rules/ransomware.yml")),
+    ("tampering", include_str!("../../rules/tampering.yml")),
+];
+
+/// How often expired state is removed and delayed alerts are sent.
+const SWEEP_INTERVAL: Millis = Millis::from_secs(5);
+
+/// A test checks that every shipped file compiles.
+static SHIPPED: LazyLock<Vec<Arc<SigmaFile>>> = LazyLock::new(|| {
+    let compile = |(name, text): &(&str, &str)| SigmaFile::compile(&RuleName::parse(name).ok()?, text).ok();
+    SHIPPED_FILES.iter().filter_map(compile).map(Arc::new).collect()
+});
+
+/// Returns every shipped rule, sorted by name: Sigma, built-in and learned.
+#[must_use]
+pub fn catalog() -> Vec<RuleInfo> {
+    let mut rules: Vec<RuleInfo> = SHIPPED.iter().map(|file| file.info.clone()).collect();
+    rules.extend(canary::RULE.clone());
+    rules.extend(indicators::RULE.clone());
+    rules.extend(baselines::catalog());
+    rules.sort_by(|a, b| a.name.cmp(&b.name));
+    rules
 }
 
-/// Why a rule or an indicator list is invalid.
-#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("line {line}: {message}")]
-pub struct RuleError {
-    /// The line of the problem, counted from 1.
-    pub line: usize,
-    /// What is wrong, and how to fix it.
-    pub message: String,
+/// Checks a user-written Sigma file, and describes it.
+///
+/// # Errors
+/// Returns the first problem, with its line.
+pub fn validate(name: &RuleName, text: &str) -> Result<RuleInfo, RuleError> {
+    compile_user_rule(name, text).map(|file| file.info)
+}
+
+/// Returns whether the rule can be neither disabled nor suppressed by a maintenance window.
+#[must_use]
+pub fn is_mandatory(name: &RuleName) -> bool {
+    name.as_str() == "tampering"
+}
+
+pub(crate) fn is_enabled(config: &Config, rule: &RuleName) -> bool {
+    is_mandatory(rule) || !config.disabled_rules.contains(rule)
+}
+
+/// Returns whether a maintenance window covers the rule and the subject at the given time.
+pub(crate) fn is_suppressed(config: &Config, rule: &RuleName, subject: &str, at: Time) -> bool {
+    let mut windows = config.windows.iter().filter(|window| window.kind == WindowKind::Maintenance);
+    !is_mandatory(rule) && windows.any(|window| window.applies_to(rule, subject, at))
+}
+
+/// The running rules and their state.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Rules {
+    correlations: Correlations,
+    indicators: Indicators,
+    rate_limit: RateLimit,
+    #[serde(skip)]
+    files: BTreeMap<RuleName, Arc<SigmaFile>>,
+    #[serde(skip)]
+    last_sweep: Time,
+}
+
+impl Rules {
+    /// Compiles what has changed since `old`. Returns the rules that are invalid.
+    pub(crate) fn configure(&mut self, config: &Config, old: &Config) -> Vec<(RuleName, RuleError)> {
+        let mut files: BTreeMap<_, _> = SHIPPED.iter().map(|file| (file.info.name.clone(), Arc::clone(file))).collect();
+        let mut errors = Vec::new();
+        for (name, text) in &config.rules {
+            let unchanged = self.files.remove(name).filter(|file| file.info.text == *text && !files.contains_key(name));
+            match unchanged.map_or_else(|| compile_user_rule(name, text).map(Arc::new), Ok) {
+                Ok(file) => drop(files.insert(name.clone(), file)),
+                Err(error) => errors.push((name.clone(), error)),
+            }
+        }
+        files.retain(|name, _| is_enabled(config, name));
+        self.correlations.retain_unchanged(files.values().map(Arc::as_ref));
+        self.files = files;
+        if config.indicators != old.indicators {
+            self.indicators.set_lists(&config.indicators);
+        }
+        errors
+    }
+
+    pub(crate) fn observe(&mut self, event: &Event, config: &Config, alerts: &mut Vec<Alert>) {
+        let mut matches = Vec::new();
+        for (name, file) in &self.files {
+            // Planned work must not count toward a correlation that completes after its window.
+            let is_planned = || is_suppressed(config, name, &subject::name(event), event.at);
+            file.observe(event, is_planned, &mut self.correlations, &mut matches);
+        }
+        matches.extend(canary::check(event, &config.canaries));
+        matches.extend(self.indicators.observe(event));
+        // Dropped alerts must not use up the rate limit.
+        matches.retain(|alert| {
+            is_enabled(config, &alert.rule) && !is_suppressed(config, &alert.rule, &alert.subject, alert.last_event)
+        });
+        // If several documents of a file match, the most severe one is sent first.
+        matches.sort_by_key(|alert| std::cmp::Reverse((alert.severity, alert.steps.len())));
+        alerts.extend(matches.into_iter().filter_map(|alert| self.rate_limit.admit(alert)));
+    }
+
+    pub(crate) fn advance(&mut self, now: Time, alerts: &mut Vec<Alert>) {
+        if now.0.abs_diff(self.last_sweep.0) >= SWEEP_INTERVAL.0 {
+            self.last_sweep = now;
+            self.rate_limit.advance(now, alerts);
+            self.correlations.expire(now);
+            self.indicators.expire(now);
+        }
+    }
+}
+
+fn compile_user_rule(name: &RuleName, text: &str) -> Result<SigmaFile, RuleError> {
+    if catalog().iter().any(|rule| rule.name == *name) {
+        return Err(RuleError::new(1, format!("`{name}` is the name of a shipped rule: choose another name")));
+    }
+    SigmaFile::compile(name, text)
 }

@@ -1,0 +1,29 @@
+# Expired or revoked credentials are not counted, because their holders retry them and guess nothing.
+title: Brute force
+id: 3e8b6d25-f971-4a0c-85e4-9b2f7c1a5d01
+description: Many attempts to guess a seal's secret, or to log in to one account of another system.
+status: stable
+tags: [attack.credential-access, attack.t1110]
+correlation:
+  type: value_sum
+  rules: [wrong_secret]
+  group-by: [subject]
+  timespan: 10m
+  condition:
+    field: count
+    gte: 10
+level: medium
+chancery.summary: '{subject} failed {method} {total} times in {elapsed}, which is more than typing errors explain.'
+---
+title: Wrong secret
+id: 3e8b6d25-f971-4a0c-85e4-9b2f7c1a5d02
+name: wrong_secret
+logsource:
+  product: chancery
+detection:
+  seal:
+    status_code: UNSEAL_FAILED
+  login:
+    kind: authentication
+    outcome: deny
+  condition: seal or login

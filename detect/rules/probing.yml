@@ -1,0 +1,125 @@
+# Distinct attempts are counted, so a misconfigured service that retries a few denied calls does not match.
+title: Probing
+id: 6f0d8c1e-3b52-4c7a-9a41-2e7d5b8f1c01
+description: An identity is denied many different operations or resources.
+status: stable
+tags: [attack.discovery, attack.t1526]
+correlation:
+  type: value_count
+  rules: [denied_call]
+  group-by: [subject]
+  timespan: 10m
+  condition:
+    field: attempt
+    gte: 10
+falsepositives:
+  - A service that uses ten or more keys loses its role.
+level: high
+chancery.response: [raise-risk, throttle]
+chancery.summary: >-
+  {subject} was denied {total} different calls in {elapsed}, most recently {attempt}, whereas a misconfigured client
+  repeats the same few.
+---
+title: Probing
+id: 6f0d8c1e-3b52-4c7a-9a41-2e7d5b8f1c02
+description: An identity enumerates operations or resources on a large scale.
+status: stable
+tags: [attack.discovery, attack.t1526]
+correlation:
+  type: value_count
+  rules: [denied_call]
+  group-by: [subject]
+  timespan: 10m
+  condition:
+    field: attempt
+    gte: 50
+level: high
+chancery.response: [raise-risk, throttle, end-logins, quarantine, isolate]
+chancery.summary: >-
+  {subject} was denied {total} different calls in {elapsed}, most recently {attempt}, whereas a misconfigured client
+  repeats the same few.
+---
+title: Probing
+id: 6f0d8c1e-3b52-4c7a-9a41-2e7d5b8f1c03
+description: An identity is denied many different operations or resources, slowly.
+status: stable
+tags: [attack.discovery, attack.t1526]
+correlation:
+  type: value_count
+  rules: [denied_call]
+  group-by: [subject]
+  timespan: 24h
+  condition:
+    field: attempt
+    gte: 25
+level: medium
+chancery.summary: >-
+  {subject} was denied {total} different calls in {elapsed}, most recently {attempt}, whereas a misconfigured client
+  repeats the same few.
+---
+title: Probing
+id: 6f0d8c1e-3b52-4c7a-9a41-2e7d5b8f1c04
+description: A person is denied reads of many different resources.
+status: stable
+tags: [attack.discovery, attack.t1526]
+correlation:
+  type: value_count
+  rules: [denied_read]
+  group-by: [subject]
+  timespan: 10m
+  condition:
+    field: target
+    gte: 15
+level: medium
+chancery.summary: >-
+  {subject} was denied reading {total} different resources in {elapsed}, most recently {target}, which is more than
+  browsing explains.
+---
+title: Denied call
+id: 6f0d8c1e-3b52-4c7a-9a41-2e7d5b8f1c05
+name: denied_call
+logsource:
+  product: chancery
+detection:
+  denied:
+    outcome: deny
+    kind: api
+  filter_rejected_credential:
+    status_code: [CREDENTIAL_REJECTED, TOKEN_REJECTED]
+  # The console asks for everything that a page can show. These reads are counted by resource, below.
+  filter_browsing:
+    subject|startswith: [operators/, users/]
+    method|startswith: [List, Get, Search]
+  # A permitted check of whether something exists, as `chancery apply` makes before it creates a key.
+  filter_missing:
+    status_code: NOT_FOUND
+    method|startswith: Get
+    unmapped.detail.policy|exists: true
+  # Only a change that was authorized reaches the cluster's log.
+  filter_authorized_change:
+    metadata.log_name: cluster
+  # Agents keep requesting SVIDs for entries that were just deleted or quarantined.
+  filter_renewal:
+    subject|startswith: agents/
+    api.operation: [SvidService.IssueX509Svid, SvidService.IssueJwtSvid]
+  # A policy that forbids calls at high risk is the effect of a response.
+  filter_raised_risk:
+    unmapped.detail.policy|exists: true
+    unmapped.detail.policy_context|contains: risk=high
+  condition: denied and not 1 of filter_*
+---
+title: Denied read by a person
+id: 6f0d8c1e-3b52-4c7a-9a41-2e7d5b8f1c06
+name: denied_read
+logsource:
+  product: chancery
+detection:
+  denied:
+    outcome: deny
+    status_code: [PERMISSION_DENIED, NOT_FOUND]
+    subject|startswith: [operators/, users/]
+    method|startswith: [List, Get, Search]
+  filter_missing:
+    status_code: NOT_FOUND
+    unmapped.detail.policy|exists: true
+  condition: denied and not filter_missing

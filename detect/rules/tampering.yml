@@ -1,0 +1,72 @@
+# This rule cannot be disabled or suppressed. It has no response, because only admins can make these changes.
+title: Tampering with controls
+id: 92d51b7c-4a08-4e96-a3f7-1c6b0d8e4f01
+description: A change weakens the seals, the approval rules, or detection and response.
+status: stable
+tags: [attack.defense-evasion, attack.t1562]
+logsource:
+  product: chancery
+detection:
+  seal:
+    api.operation: [SealService.AddSeal, SealService.DeleteSeal, SealService.RecoverOperator]
+    outcome: allow
+  peer_unseal:
+    unmapped.detail.new_peer_unseal: 'on'
+    outcome: allow
+  filter_no_change:
+    - unmapped.detail.validate_only|exists: true
+    - unmapped.detail.repeats_entry|exists: true
+  condition: (seal or peer_unseal) and not filter_no_change
+falsepositives:
+  - Planned administration. Confirm it with the admin, and resolve the finding.
+level: high
+chancery.summary: '{subject} called {method}, which changes or uses a way to obtain the root key.'
+---
+title: Tampering with controls
+id: 92d51b7c-4a08-4e96-a3f7-1c6b0d8e4f02
+description: Approval rules or security settings are weakened, or a rule, canary or indicator list is deleted.
+status: stable
+tags: [attack.defense-evasion, attack.t1562]
+logsource:
+  product: chancery
+detection:
+  change:
+    weakened|exists: true
+    outcome: allow
+  filter_replacement:
+    api.operation: [DetectionService.SetRule, DetectionService.SetIndicatorList]
+  condition: change and not filter_replacement
+level: high
+chancery.summary: '{subject} called {method} on {target}, which weakens a security control ({weakened}).'
+---
+title: Tampering with controls
+id: 92d51b7c-4a08-4e96-a3f7-1c6b0d8e4f03
+description: A rule is replaced, or indicators are removed from a list.
+status: stable
+tags: [attack.defense-evasion, attack.t1562]
+logsource:
+  product: chancery
+detection:
+  change:
+    weakened|exists: true
+    api.operation: [DetectionService.SetRule, DetectionService.SetIndicatorList]
+    outcome: allow
+  condition: change
+level: low
+chancery.summary: '{subject} replaced {target}, which may now match less than before.'
+---
+title: Tampering with controls
+id: 92d51b7c-4a08-4e96-a3f7-1c6b0d8e4f04
+description: A maintenance window is created.
+status: stable
+tags: [attack.defense-evasion, attack.t1562]
+logsource:
+  product: chancery
+detection:
+  window:
+    unmapped.detail.new_kind: maintenance
+    api.operation: DetectionService.CreateWindow
+    outcome: allow
+  condition: window
+level: low
+chancery.summary: '{subject} created {target}, which suppresses alerts about {unmapped.detail.new_subject}.'

@@ -1,0 +1,189 @@
+//! Maps Chancery's audit records to events (docs/spec/detection.md §1).
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use serde_json::Value;
+use types::detection::EvidenceSource;
+use types::{Action, AgentName, Reason, Time};
+
+use super::{Event, EventKind, Outcome};
+
+/// Number of hex digits that a batch record keeps of each context's HMAC.
+const CONTEXT_DIGITS: usize = 10;
+
+/// The fields of an audit record (docs/spec/audit.md §2).
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct AuditFields {
+    /// The record, as `{log}/{index}`.
+    pub id: String,
+    /// When it was written.
+    pub at: Time,
+    /// The principal, in its `Display` form.
+    pub principal: String,
+    /// The action, as `Service.Method`.
+    pub action: String,
+    /// The resource name. May be empty.
+    pub resource: String,
+    /// The recorded outcome.
+    pub outcome: Outcome,
+    /// The error reason. Empty on success.
+    pub reason: String,
+    /// The caller's address.
+    pub address: Option<IpAddr>,
+    /// The caller's credential. May be empty.
+    pub credential: String,
+    /// The details. Counts are numbers, and hashes are lowercase hex.
+    pub details: BTreeMap<String, Value>,
+}
+
+impl Event {
+    /// Converts an audit record.
+    #[must_use]
+    pub fn from_audit(fields: AuditFields) -> Self {
+        let mut event = Self {
+            id: fields.id,
+            at: fields.at,
+            kind: EventKind::Api,
+            subject: fields.principal,
+            source: EvidenceSource::Node,
+            operation: fields.action,
+            resource: fields.resource,
+            outcome: fields.outcome,
+            reason: fields.reason,
+            address: fields.address.map(|address| address.to_canonical()),
+            credential: fields.credential,
+            count: 1,
+            contexts: Vec::new(),
+            details: fields.details,
+            original: None,
+        };
+        if event.is_one_of(&[Action::TcpConnect, Action::HttpRequest]) {
+            return event.into_traffic();
+        }
+        let is_rejected = event.reason == Reason::CredentialRejected.as_str()
+            || event.reason == Reason::TokenRejected.as_str()
+            || event.subject == "unauthenticated";
+        if is_rejected {
+            event.source = EvidenceSource::Unverified;
+            event.address = event.address.or_else(|| event.address_in("from"));
+        }
+        event.count = event.number("calls").or_else(|| event.number("items")).unwrap_or(1).max(1);
+        event.contexts = event.recorded_contexts();
+        event
+    }
+
+    /// Returns whether the event is a refusal because its subject is contained, quarantined or revoked. Such an event
+    /// is the effect of a response, so it must not cause another alert.
+    #[must_use]
+    pub fn is_caused_by_containment(&self) -> bool {
+        match (self.kind, self.outcome) {
+            (_, Outcome::Allow) | (EventKind::Authentication, _) => false,
+            (EventKind::Traffic, _) => matches!(
+                self.text("reason"),
+                Some("isolated" | "quarantined" | "revoked" | "session_revoked" | "namespace_closed")
+            ),
+            (EventKind::Api, Outcome::Deny) => {
+                matches!(self.text("cause"), Some("revoked" | "session_revoked" | "namespace_closed"))
+            }
+            (EventKind::Api, Outcome::Fail) => self.text("limit") == Some("throttled"),
+        }
+    }
+
+    /// Returns whether the event is the leader's own record of an alert or a response.
+    pub(crate) fn is_detector_output(&self) -> bool {
+        self.subject.starts_with("nodes/")
+            && (self.operation.starts_with("FindingService.") || self.operation.starts_with("ResponseService."))
+    }
+
+    /// Returns whether the event is a sink's notice that some records were never delivered.
+    pub(crate) fn is_gap(&self) -> bool {
+        self.operation == "AuditSink.SkipRecords"
+    }
+
+    pub(crate) fn is_one_of(&self, actions: &[Action]) -> bool {
+        actions.iter().any(|action| action.as_str() == self.operation)
+    }
+
+    /// Replaces the reporting agent with the peer that it reported.
+    fn into_traffic(mut self) -> Self {
+        let agent = self.subject.strip_prefix("agents/").and_then(|name| AgentName::parse(name).ok());
+        self.kind = EventKind::Traffic;
+        self.source = agent.map_or(EvidenceSource::Unverified, EvidenceSource::Agent);
+        self.subject = self.text("peer").unwrap_or_default().to_owned();
+        self.address = self.address_in("peer_address");
+        self.credential.clear();
+        self.count = self.number("count").unwrap_or(1).max(1);
+        if self.details.contains_key("would_deny") {
+            self.outcome = Outcome::Deny;
+        }
+        self
+    }
+
+    fn address_in(&self, detail: &str) -> Option<IpAddr> {
+        self.text(detail)?.parse::<IpAddr>().ok().map(|address| address.to_canonical())
+    }
+
+    fn recorded_contexts(&self) -> Vec<u64> {
+        let single =
+            ["context", "source_context"].into_iter().filter_map(|name| self.text(name)?.get(..CONTEXT_DIGITS));
+        let batches = ["contexts", "source_contexts"].into_iter().filter_map(|name| self.text(name));
+        let mut contexts: Vec<u64> = single
+            .chain(batches)
+            .flat_map(|digits| digits.as_bytes().chunks_exact(CONTEXT_DIGITS))
+            .filter_map(|digits| u64::from_str_radix(std::str::from_utf8(digits).ok()?, 16).ok())
+            .collect();
+        contexts.sort_unstable();
+        contexts.dedup();
+        contexts
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::testing::{WEB, record};
+
+    #[test]
+    fn batch_has_its_items_and_distinct_contexts() {
+        let details = json!({"items": 7, "contexts": "00000000020000000001", "source_contexts": "0000000002"});
+        let batch = record(0, WEB, "CryptoService.BatchReEncrypt", "", "", details);
+        assert_eq!((batch.count, batch.contexts), (7, vec![1, 2]));
+        let single =
+            record(0, WEB, "CryptoService.Decrypt", "", "", json!({"context": format!("{:0<64}", "00000000ff")}));
+        assert_eq!((single.count, single.contexts, single.source), (1, vec![255], EvidenceSource::Node));
+    }
+
+    #[test]
+    fn rejected_credentials_are_unverified() {
+        let failure =
+            |principal, details| record(0, principal, "KeyService.GetKey", "", "CREDENTIAL_REJECTED", details);
+        let anonymous = failure("unauthenticated", json!({"calls": 40, "from": "::ffff:192.0.2.9"}));
+        assert_eq!((anonymous.count, &anonymous.source), (40, &EvidenceSource::Unverified));
+        assert_eq!(anonymous.address, "192.0.2.9".parse().ok());
+        let expired = failure(WEB, json!({"calls": 3, "cause": "expired"}));
+        assert_eq!((expired.subject.as_str(), &expired.source), (WEB, &EvidenceSource::Unverified));
+        assert!(!expired.is_caused_by_containment());
+        assert!(failure(WEB, json!({"calls": 3, "cause": "revoked"})).is_caused_by_containment());
+    }
+
+    #[test]
+    fn only_the_throttle_step_counts_as_containment() {
+        let limited =
+            |limit| record(0, WEB, "KeyService.GetKey", "", "RATE_LIMITED", json!({"calls": 9, "limit": limit}));
+        assert!(limited("throttled").is_caused_by_containment());
+        assert!(!limited("audit_share").is_caused_by_containment());
+        assert_eq!(limited("audit_share").count, 9);
+    }
+
+    #[test]
+    fn traffic_is_attributed_to_the_peer() {
+        let details = json!({"peer": WEB, "peer_address": "10.0.0.7", "count": 5, "would_deny": 1});
+        let event = record(0, "agents/edge", "MeshService.HttpRequest", "namespaces/pay/services/api", "", details);
+        assert_eq!((event.kind, event.outcome, event.count), (EventKind::Traffic, Outcome::Deny, 5));
+        assert_eq!((event.subject.as_str(), event.source.to_string().as_str()), (WEB, "agents/edge"));
+        assert_eq!(event.address, "10.0.0.7".parse().ok());
+    }
+}

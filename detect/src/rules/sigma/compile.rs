@@ -1,0 +1,407 @@
+//! Compiles a Sigma file, and rejects with its line whatever would not run as written.
+
+use rsigma_eval::compiler::compile_detection;
+use rsigma_eval::{CompiledRule, EvalError, compile_rule};
+use rsigma_parser::{
+    ConditionExpr, ConditionOperator, CorrelationCondition, CorrelationRule, CorrelationType, Detection, Modifier,
+    SigmaRule, WindowMode, parse_condition, parse_field_spec, parse_sigma_yaml,
+};
+use types::{Millis, RuleName};
+
+use super::correlation::{Correlation, ITEMS_MAX, Input, Measure};
+use super::outline::{Node, Outline};
+use super::report::{Metadata, RESPONSE, Report};
+use super::{Document, Matcher, SigmaFile, cost, fields};
+use crate::rules::{RuleError, RuleInfo};
+
+const TIMESPAN_MAX: Millis = Millis::from_days(7);
+const GROUP_BY_MAX: usize = 8;
+/// The condition parser recurses for each `(` and `not`.
+const CONDITION_NESTING_MAX: usize = 32;
+const CONDITION_BYTES_MAX: usize = 2_048;
+const CORRELATION_KEYS: &[&str] =
+    &["type", "rules", "group-by", "timespan", "timeframe", "condition", "aliases", "generate"];
+
+/// A parsed document.
+struct Parsed {
+    outline: Outline,
+    body: Body,
+}
+
+enum Body {
+    Detection(SigmaRule),
+    Correlation(CorrelationRule),
+}
+
+impl SigmaFile {
+    pub(in crate::rules) fn compile(name: &RuleName, text: &str) -> Result<Self, RuleError> {
+        let mut total_cost = 0;
+        let parse_one = |outline: Outline| {
+            outline.nodes.iter().try_for_each(|node| check_node(node, &mut total_cost))?;
+            Ok(Parsed { body: parse(&outline)?, outline })
+        };
+        let parsed = sort(Outline::split(text)?.into_iter().map(parse_one).collect::<Result<_, RuleError>>()?)?;
+        // A rule for another product may use any field, because `detect replay` can run it on that product's events.
+        let is_strict = parsed.iter().any(|document| {
+            matches!(&document.body, Body::Detection(rule) if rule.logsource.product.as_deref() == Some("chancery"))
+        });
+        let mut documents = Vec::new();
+        for document in &parsed {
+            if is_strict {
+                check_field_names(document)?;
+            }
+            let compiled = compile_document(name, document, &parsed, &documents)?;
+            documents.push(compiled);
+        }
+        let reported =
+            || documents.iter().filter(|document| document.is_reported).map(|document| &document.report.info);
+        let first = reported().next().ok_or_else(|| RuleError::new(1, "the file has no Sigma rule"))?;
+        let info = RuleInfo {
+            severity: reported().map(|info| info.severity).fold(first.severity, Ord::max),
+            steps: reported().flat_map(|info| info.steps.iter().copied()).collect(),
+            text: text.to_owned(),
+            ..first.clone()
+        };
+        Ok(Self { info, documents })
+    }
+}
+
+impl Parsed {
+    /// Returns the name and the ID, by which correlations refer to the document.
+    fn names(&self) -> impl Iterator<Item = &String> {
+        match &self.body {
+            Body::Detection(rule) => rule.name.iter().chain(&rule.id),
+            Body::Correlation(rule) => rule.name.iter().chain(&rule.id),
+        }
+    }
+
+    fn is_named(&self, reference: &String) -> bool {
+        self.names().any(|name| name == reference)
+    }
+
+    const fn correlation(&self) -> Option<&CorrelationRule> {
+        match &self.body {
+            Body::Detection(_) => None,
+            Body::Correlation(rule) => Some(rule),
+        }
+    }
+
+    fn references(&self) -> &[String] {
+        self.correlation().map(|rule| rule.rules.as_slice()).unwrap_or_default()
+    }
+}
+
+/// Checks one key or value before rsigma parses it.
+fn check_node(node: &Node, total_cost: &mut u64) -> Result<(), RuleError> {
+    let path: Vec<&str> = node.path.iter().map(String::as_str).collect();
+    let problem = match (path.as_slice(), node.value.as_deref()) {
+        (["action"], _) => "`action` is not supported: write each document in full".to_owned(),
+        (["filter"], _) => "filter documents are not supported: add `and not` to the rule's condition".to_owned(),
+        (["detection", "timeframe"], _) => "`timeframe` is not supported here: use a correlation".to_owned(),
+        (["detection", "condition"], Some(condition)) => return check_condition(condition, node.line),
+        (["detection", _, _, _], _) => "a field cannot hold a mapping: join the names with dots".to_owned(),
+        (["detection", _, field], None) => match parse_field_spec(field) {
+            Ok(spec) if spec.has_modifier(Modifier::Expand) => "`expand` is not supported: list the values".to_owned(),
+            Ok(_) => return Ok(()),
+            Err(error) => describe(&error),
+        },
+        (["detection", _, field @ ..], Some(value)) => {
+            let spec = field.first().and_then(|field| parse_field_spec(field).ok());
+            *total_cost =
+                total_cost.saturating_add(cost::of_value(value, &spec.map_or(Vec::new(), |spec| spec.modifiers)));
+            if *total_cost <= cost::FILE_COST_MAX {
+                return Ok(());
+            }
+            "the patterns in this file are too large: use fewer or smaller ones, and `[a-z0-9]` for `\\w`".to_owned()
+        }
+        (["correlation", "condition"], Some(_)) => "the condition must be a mapping, such as `gte: 10`".to_owned(),
+        (["correlation", "condition", key], _) if !matches!(*key, "gt" | "gte" | "field") => {
+            format!("`{key}` is not supported in a correlation's condition: use gt or gte")
+        }
+        (["correlation", key], _) if !CORRELATION_KEYS.contains(key) => {
+            format!("`{key}` is not supported in a correlation: use {}", CORRELATION_KEYS.join(", "))
+        }
+        _ => return Ok(()),
+    };
+    Err(RuleError::new(node.line, problem))
+}
+
+fn check_condition(condition: &str, line: usize) -> Result<(), RuleError> {
+    let nesting = condition.matches('(').count() + condition.matches("not").count();
+    let problem = if condition.len() > CONDITION_BYTES_MAX || nesting > CONDITION_NESTING_MAX {
+        "the condition is too long or too deeply nested: use `1 of` or `all of` with a pattern".to_owned()
+    } else if condition.contains('|') {
+        "aggregations in a condition are not supported: use a correlation".to_owned()
+    } else if let Err(error) = parse_condition(condition) {
+        let column = error.location().map_or(1, |location| location.col);
+        format!("the condition is invalid at character {column}: join selections with and, or, not, `1 of` or `all of`")
+    } else {
+        return Ok(());
+    };
+    Err(RuleError::new(line, problem))
+}
+
+fn parse(outline: &Outline) -> Result<Body, RuleError> {
+    /// Words in rsigma's messages, and the key that each is about.
+    const KEYS: &[(&str, &[&str])] = &[
+        ("invalid level", &["level"]),
+        ("invalid status", &["status"]),
+        ("sigma-version", &["sigma-version"]),
+        ("related", &["related"]),
+        ("logsource", &["logsource"]),
+        ("timespan", &["correlation", "timespan"]),
+        ("correlation type", &["correlation", "type"]),
+        ("orrelation condition", &["correlation", "condition"]),
+        ("correlation", &["correlation"]),
+        ("condition", &["detection", "condition"]),
+        ("detection", &["detection"]),
+    ];
+    let locate = |message: &dyn std::fmt::Display| {
+        let message = describe(message);
+        let keys = KEYS.iter().find(|(word, _)| message.contains(word)).map_or(&[][..], |(_, keys)| keys);
+        outline.error(keys, message)
+    };
+    let mut collection = parse_sigma_yaml(&outline.text).map_err(|error| locate(&error))?;
+    if let Some(error) = collection.errors.first() {
+        return Err(locate(error));
+    }
+    let body = collection.rules.pop().map(Body::Detection).or(collection.correlations.pop().map(Body::Correlation));
+    body.ok_or_else(|| outline.error(&[], "the document needs `detection` or `correlation`"))
+}
+
+/// Checks the references, and moves each correlation after the documents that it refers to.
+fn sort(mut waiting: Vec<Parsed>) -> Result<Vec<Parsed>, RuleError> {
+    for document in &waiting {
+        for reference in document.references() {
+            let problem = match waiting.iter().filter(|other| other.is_named(reference)).count() {
+                1 => continue,
+                0 => format!("no document in this file has the name or ID `{reference}`"),
+                _ => format!("several documents have the name or ID `{reference}`: rename one"),
+            };
+            return Err(document.outline.error(&["correlation", "rules", reference], problem));
+        }
+    }
+    let mut sorted: Vec<Parsed> = Vec::new();
+    while let Some(first) = waiting.first() {
+        let is_sorted = |reference| sorted.iter().any(|other| other.is_named(reference));
+        let Some(ready) = waiting.iter().position(|document| document.references().iter().all(is_sorted)) else {
+            return Err(first
+                .outline
+                .error(&["correlation", "rules"], "the correlations refer to each other in a cycle"));
+        };
+        sorted.push(waiting.remove(ready));
+    }
+    Ok(sorted)
+}
+
+fn check_field_names(document: &Parsed) -> Result<(), RuleError> {
+    let is_alias =
+        |name| document.correlation().is_some_and(|rule| rule.aliases.iter().any(|alias| alias.alias == name));
+    for node in &document.outline.nodes {
+        let path: Vec<&str> = node.path.iter().map(String::as_str).collect();
+        let name = match (path.as_slice(), node.value.as_deref()) {
+            (["detection", _, field], None) => field.split('|').next().unwrap_or_default(),
+            (["detection", _, field], Some(name)) if field.contains("|fieldref") => name,
+            (["correlation", "group-by"], Some(name)) if !is_alias(name) => name,
+            (["correlation", "condition", "field"] | ["correlation", "aliases", _, _], Some(name)) => name,
+            _ => continue,
+        };
+        if !name.is_empty() && !fields::is_known(name) {
+            let message = format!("Chancery's events have no field `{name}`: see docs/reference/detection-rules.md");
+            return Err(RuleError::new(node.line, message));
+        }
+    }
+    Ok(())
+}
+
+/// `earlier` has the compiled form of the documents in `all` that precede this one.
+fn compile_document(
+    name: &RuleName,
+    document: &Parsed,
+    all: &[Parsed],
+    earlier: &[Document],
+) -> Result<Document, RuleError> {
+    let outline = &document.outline;
+    macro_rules! metadata {
+        ($rule:ident) => {
+            Metadata {
+                title: &$rule.title,
+                description: $rule.description.as_deref(),
+                level: $rule.level,
+                tags: &$rule.tags,
+                attributes: serde_json::to_value(&$rule.custom_attributes)
+                    .map_err(|error| outline.error(&[], format!("invalid custom attribute: {error}")))?,
+                is_correlation: document.correlation().is_some(),
+            }
+        };
+    }
+    let (matcher, metadata) = match &document.body {
+        Body::Detection(rule) => (Matcher::Detection(compile_selections(rule, outline)?), metadata!(rule)),
+        Body::Correlation(rule) => {
+            (Matcher::Correlation(compile_correlation(rule, outline, all, earlier)?), metadata!(rule))
+        }
+    };
+    let report = Report::new(name, &metadata, default_summary(&matcher), outline)?;
+    let mut users = all.iter().filter_map(Parsed::correlation);
+    let is_input = |rule: &&CorrelationRule| rule.rules.iter().any(|reference| document.is_named(reference));
+    let is_reported = users.clone().filter(is_input).any(|rule| rule.generate) || !users.any(|rule| is_input(&rule));
+    let problem = match &matcher {
+        _ if report.info.steps.is_empty() => None,
+        _ if !is_reported => Some("this document only feeds a correlation: move the response there"),
+        Matcher::Correlation(correlation) if !correlation.is_per_subject => Some(
+            "a response needs `subject` in `group-by`, also in nested correlations, so that only the subject's own events count",
+        ),
+        _ => None,
+    };
+    problem.map_or(Ok(Document { matcher, report, is_reported }), |problem| Err(outline.error(&[RESPONSE], problem)))
+}
+
+fn compile_selections(rule: &SigmaRule, outline: &Outline) -> Result<CompiledRule, RuleError> {
+    if rule.sigma_version.is_some_and(|version| version > 2) {
+        return Err(outline.error(&["sigma-version"], "only Sigma version 2 is supported"));
+    }
+    if rule.detection.conditions.is_empty() {
+        return Err(outline.error(&["detection", "condition"], "the condition is empty: name a selection"));
+    }
+    if let Some(unknown) = rule.detection.conditions.iter().find_map(|condition| unknown_selection(condition, rule)) {
+        return Err(
+            outline.error(&["detection", "condition"], format!("the condition names no selection with `{unknown}`"))
+        );
+    }
+    compile_rule(rule).map_err(|error| {
+        let selections = outline.nodes.iter().filter_map(|node| match node.path.as_slice() {
+            [top, name] if top == "detection" => Some((name, rule.detection.named.get(name)?)),
+            _ => None,
+        });
+        let mut failures = selections.filter_map(|(name, selection)| Some((name, find_failure(selection)?)));
+        match failures.next() {
+            Some((name, (field, error))) => {
+                let is_field = |key: &&String| parse_field_spec(key).ok() == field;
+                let mut keys = outline.nodes.iter().filter_map(|node| node.path.get(2));
+                outline.error(&["detection", name, keys.find(is_field).map_or("", String::as_str)], describe(&error))
+            }
+            None => outline.error(&["detection"], describe(&error)),
+        }
+    })
+}
+
+/// Compiles the fields of a selection one at a time, to find the invalid one.
+fn find_failure(selection: &Detection) -> Option<(Option<rsigma_parser::FieldSpec>, EvalError)> {
+    let inner = match selection {
+        Detection::AnyOf(alternatives) => alternatives.iter().find_map(find_failure),
+        Detection::AllOf(items) => items.iter().find_map(|item| {
+            Some((Some(item.field.clone()), compile_detection(&Detection::AllOf(vec![item.clone()])).err()?))
+        }),
+        _ => None,
+    };
+    inner.or_else(|| Some((None, compile_detection(selection).err()?)))
+}
+
+/// Returns a name or pattern that matches no selection. `all of` such a pattern would match every event.
+fn unknown_selection(condition: &ConditionExpr, rule: &SigmaRule) -> Option<String> {
+    let named = &rule.detection.named;
+    match condition {
+        ConditionExpr::And(parts) | ConditionExpr::Or(parts) => {
+            parts.iter().find_map(|part| unknown_selection(part, rule))
+        }
+        ConditionExpr::Not(inner) => unknown_selection(inner, rule),
+        ConditionExpr::Identifier(name) => (!named.contains_key(name)).then(|| name.clone()),
+        ConditionExpr::Selector { pattern, .. } => {
+            (!named.keys().any(|name| pattern.matches_detection_name(name))).then(|| pattern.to_string())
+        }
+    }
+}
+
+fn compile_correlation(
+    rule: &CorrelationRule,
+    outline: &Outline,
+    all: &[Parsed],
+    earlier: &[Document],
+) -> Result<Correlation, RuleError> {
+    let invalid = |key, message: &str| Err(outline.error(&["correlation", key], message));
+    let timespan = Millis(rule.timespan.seconds.saturating_mul(1_000));
+    if timespan == Millis::ZERO || timespan > TIMESPAN_MAX {
+        return invalid("timespan", &format!("the timespan must be between 1s and {TIMESPAN_MAX}"));
+    }
+    if rule.rules.is_empty() || rule.rules.len() > all.len() {
+        return invalid("rules", "`rules` must list the names of other documents in this file");
+    }
+    if rule.group_by.len() > GROUP_BY_MAX {
+        return invalid("group-by", &format!("a correlation can group by at most {GROUP_BY_MAX} fields"));
+    }
+    let (CorrelationCondition::Threshold { predicates, field, .. }, WindowMode::Sliding) =
+        (&rule.condition, rule.window)
+    else {
+        return invalid("condition", "only a threshold in a sliding window is supported");
+    };
+    let measure = match (rule.correlation_type, field.as_deref()) {
+        (CorrelationType::EventCount, None) => Measure::Events,
+        (CorrelationType::Temporal, None) => Measure::Inputs,
+        (CorrelationType::TemporalOrdered, None) => Measure::OrderedInputs,
+        (CorrelationType::ValueCount, Some([field])) => Measure::DistinctValues(field.clone()),
+        (CorrelationType::ValueSum, Some([field])) => Measure::Sum(field.clone()),
+        (CorrelationType::ValueAvg | CorrelationType::ValuePercentile | CorrelationType::ValueMedian, _) => {
+            return invalid(
+                "type",
+                "the type must be event_count, value_count, value_sum, temporal or temporal_ordered",
+            );
+        }
+        _ => return invalid("condition", "value_count and value_sum need one `field` here, and other types take none"),
+    };
+    let lowest = |(operator, count): &(_, u64)| count.saturating_add(u64::from(*operator == ConditionOperator::Gt));
+    let mut threshold = predicates.iter().map(lowest).fold(1, u64::max);
+    let threshold_max = match measure {
+        Measure::Inputs | Measure::OrderedInputs => rule.rules.len() as u64,
+        Measure::DistinctValues(_) => ITEMS_MAX as u64,
+        Measure::Events | Measure::Sum(_) => u64::MAX / 2,
+    };
+    if threshold > threshold_max {
+        return invalid("condition", &format!("the threshold must be between 1 and {threshold_max}"));
+    }
+    // Only a temporal correlation can omit the condition. It then needs all of its rules.
+    if !outline.nodes.iter().any(|node| node.path == ["correlation", "condition"]) {
+        threshold = threshold_max;
+    }
+    let input = |reference: &String| {
+        let resolve = |name: &String| {
+            let alias = rule.aliases.iter().find(|alias| alias.alias == *name);
+            alias.and_then(|alias| alias.mapping.get(reference)).unwrap_or(name).clone()
+        };
+        let position = all.iter().position(|document| document.is_named(reference))?;
+        Some(Input { position, group_by: rule.group_by.iter().map(resolve).collect() })
+    };
+    let inputs: Vec<Input> = rule.rules.iter().filter_map(input).collect();
+    let is_subject =
+        |column: usize| inputs.iter().all(|input| input.group_by.get(column).is_some_and(|name| name == "subject"));
+    let mixes_subjects = |input: &Input| {
+        let matcher = earlier.get(input.position).map(|document| &document.matcher);
+        matches!(matcher, Some(Matcher::Correlation(nested)) if !nested.is_per_subject)
+    };
+    let is_per_subject = (0..rule.group_by.len()).any(is_subject) && !inputs.iter().any(mixes_subjects);
+    Ok(Correlation { measure, inputs, group_by: rule.group_by.clone(), timespan, threshold, is_per_subject })
+}
+
+fn default_summary(matcher: &Matcher) -> String {
+    let Matcher::Correlation(Correlation { measure, threshold, timespan, .. }) = matcher else {
+        return "{subject} called {method} on {target} with the outcome {outcome}, which matches \"{title}\"."
+            .to_owned();
+    };
+    let total = match measure {
+        Measure::Events => "{total} matching events".to_owned(),
+        Measure::DistinctValues(field) => format!("{{total}} different values of {field}"),
+        Measure::Sum(field) => format!("a total {field} of {{total}}"),
+        Measure::Inputs | Measure::OrderedInputs => "{total} kinds of related events".to_owned(),
+    };
+    format!("{{subject}} had {total} in {{elapsed}}, and \"{{title}}\" reports {threshold} or more in {timespan}.")
+}
+
+/// Puts one of rsigma's messages on one line, starting in lowercase.
+fn describe(error: &dyn std::fmt::Display) -> String {
+    let mut message = error.to_string().split_whitespace().collect::<Vec<_>>().join(" ");
+    message.truncate(message.floor_char_boundary(400));
+    let starts_with_word = message.chars().nth(1).is_some_and(char::is_lowercase);
+    if let Some(first) = message.get_mut(..1).filter(|_| starts_with_word) {
+        first.make_ascii_lowercase();
+    }
+    message
+}

@@ -1,0 +1,54 @@
+//! Builds events and runs the rules in unit tests.
+
+use serde_json::Value;
+use types::Time;
+use types::detection::Alert;
+
+use crate::{AuditFields, Config, Detector, Event, Outcome, baselines};
+
+pub(crate) const WEB: &str = "spiffe://example.org/ns/pay/web";
+
+/// Returns the time `second` seconds after the start of a test.
+pub(crate) const fn at(second: u64) -> Time {
+    Time((1_800_000_000 + second) * 1_000)
+}
+
+/// Returns the event for an audit record. `reason` determines the outcome, as it does on a node.
+pub(crate) fn record(
+    second: u64,
+    principal: &str,
+    action: &str,
+    resource: &str,
+    reason: &str,
+    details: Value,
+) -> Event {
+    Event::from_audit(AuditFields {
+        id: format!("node-1/{second}"),
+        at: at(second),
+        principal: principal.to_owned(),
+        action: action.to_owned(),
+        resource: resource.to_owned(),
+        outcome: match reason {
+            "" => Outcome::Allow,
+            "NOT_FOUND" | "PERMISSION_DENIED" | "CREDENTIAL_REJECTED" => Outcome::Deny,
+            _ => Outcome::Fail,
+        },
+        reason: reason.to_owned(),
+        address: None,
+        credential: String::new(),
+        details: serde_json::from_value(details).unwrap(),
+    })
+}
+
+/// Runs a new detector over the events, and returns its alerts without those of the learned baselines.
+pub(crate) fn alerts(config: Config, events: impl IntoIterator<Item = Event>) -> Vec<Alert> {
+    let (mut detector, mut alerts) = (Detector::default(), Vec::new());
+    assert_eq!(detector.configure(config), []);
+    for event in events {
+        detector.observe(&event, &mut alerts);
+        detector.advance(event.at, &mut alerts);
+    }
+    detector.finish(&mut alerts);
+    alerts.retain(|alert| baselines::catalog().iter().all(|learned| learned.name != alert.rule));
+    alerts
+}

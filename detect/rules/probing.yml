@@ -102,10 +102,6 @@ detection:
   filter_renewal:
     subject|startswith: agents/
     api.operation: [SvidService.IssueX509Svid, SvidService.IssueJwtSvid]
-  # A policy that forbids calls at high risk is the effect of a response.
-  filter_raised_risk:
-    unmapped.detail.policy|exists: true
-    unmapped.detail.policy_context|contains: risk=high
   condition: denied and not 1 of filter_*
 ---
 title: Denied read by a person

@@ -79,12 +79,11 @@ impl Event {
     pub fn is_caused_by_containment(&self) -> bool {
         match (self.kind, self.outcome) {
             (_, Outcome::Allow) | (EventKind::Authentication, _) => false,
-            (EventKind::Traffic, _) => matches!(
-                self.text("reason"),
-                Some("isolated" | "quarantined" | "revoked" | "session_revoked" | "namespace_closed")
-            ),
+            (EventKind::Traffic, _) => {
+                matches!(self.text("reason"), Some("quarantined" | "revoked" | "session_revoked" | "namespace_closed"))
+            }
             (EventKind::Api, Outcome::Deny) => {
-                matches!(self.text("cause"), Some("revoked" | "session_revoked" | "namespace_closed"))
+                matches!(self.text("cause"), Some("revoked" | "session_revoked" | "raised_risk" | "namespace_closed"))
             }
             (EventKind::Api, Outcome::Fail) => self.text("limit") == Some("throttled"),
         }

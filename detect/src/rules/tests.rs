@@ -89,9 +89,7 @@ fn probing_ignores_harmless_denials() {
         &|n| record(n, ADMIN, "KeyService.GetKey", &key(n), "NOT_FOUND", json!({"policy": "roles/admin"})),
         &|n| record(n, "agents/a", "SvidService.IssueX509Svid", &key(n), DENIED, none()),
         &|n| record(n, WEB, &format!("Service.Call{n}"), "", "CREDENTIAL_REJECTED", json!({"cause": "expired"})),
-        &|n| {
-            record(n, WEB, "CryptoService.Sign", &key(n), DENIED, json!({"policy": "p", "policy_context": "risk=high"}))
-        },
+        &|n| record(n, WEB, "CryptoService.Sign", &key(n), DENIED, json!({"cause": "raised_risk"})),
     ];
     for case in cases {
         assert_eq!(run((0..60).map(case)), []);
@@ -234,7 +232,7 @@ fn indicators_match_addresses_and_presented_certificates() {
 
     let presented = Some((WEB.to_owned(), Severity::Critical, 5));
     assert_eq!(check(&[traffic(0, "agents/a", 0, json!({"certificate": hash}))]), presented);
-    assert_eq!(check(&[traffic(0, "agents/a", 0, json!({"certificate": hash, "reason": "isolated"}))]), None);
+    assert_eq!(check(&[traffic(0, "agents/a", 0, json!({"certificate": hash, "reason": "quarantined"}))]), None);
     let details = json!({"spiffe_id": WEB, "serial": "01", "certificate": hash, "not_after_ms": at(3_600).0});
     let issued = record(0, "agents/a", "SvidService.IssueX509Svid", "", "", details);
     assert_eq!(check(&[issued.clone(), call("203.0.114.9", "svid:01")]), presented);

@@ -248,9 +248,9 @@ fn compile_document(
     let problem = match &matcher {
         _ if report.info.steps.is_empty() => None,
         _ if !is_reported => Some("this document only feeds a correlation: move the response there"),
-        Matcher::Correlation(correlation) if !correlation.is_per_subject => Some(
-            "a response needs `subject` in `group-by`, also in nested correlations, so that only the subject's own events count",
-        ),
+        Matcher::Correlation(correlation) if !correlation.is_per_subject => {
+            Some("a response needs `subject` in `group-by`, also in nested correlations")
+        }
         _ => None,
     };
     problem.map_or(Ok(Document { matcher, report, is_reported }), |problem| Err(outline.error(&[RESPONSE], problem)))
@@ -264,9 +264,8 @@ fn compile_selections(rule: &SigmaRule, outline: &Outline) -> Result<CompiledRul
         return Err(outline.error(&["detection", "condition"], "the condition is empty: name a selection"));
     }
     if let Some(unknown) = rule.detection.conditions.iter().find_map(|condition| unknown_selection(condition, rule)) {
-        return Err(
-            outline.error(&["detection", "condition"], format!("the condition names no selection with `{unknown}`"))
-        );
+        return Err(outline
+            .error(&["detection", "condition"], format!("no selection matches `{unknown}`: check the condition")));
     }
     compile_rule(rule).map_err(|error| {
         let selections = outline.nodes.iter().filter_map(|node| match node.path.as_slice() {

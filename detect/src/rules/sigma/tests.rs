@@ -111,8 +111,8 @@ fn bad_rules_are_rejected_with_their_line() {
         line 6: the patterns in this file are too large: use fewer or smaller ones, and `[a-z0-9]` for `\w`
         line 6: the patterns in this file are too large: use fewer or smaller ones, and `[a-z0-9]` for `\w`
         line 7: the condition is invalid at character 6: join selections with and, or, not, `1 of` or `all of`
-        line 7: the condition names no selection with `b`
-        line 7: the condition names no selection with `b*`
+        line 7: no selection matches `b`: check the condition
+        line 7: no selection matches `b*`: check the condition
         line 7: aggregations in a condition are not supported: use a correlation
         line 7: the condition is too long or too deeply nested: use `1 of` or `all of` with a pattern
         line 8: invalid level: 'severe'
@@ -127,7 +127,7 @@ fn bad_rules_are_rejected_with_their_line() {
         line 17: the correlations refer to each other in a cycle
         line 20: value_count and value_sum need one `field` here, and other types take none
         line 20: the threshold must be between 1 and 1000
-        line 21: a response needs `subject` in `group-by`, also in nested correlations, so that only the subject's own events count
+        line 21: a response needs `subject` in `group-by`, also in nested correlations
         line 1: `probing` is the name of a shipped rule: choose another name
     "#]].assert_eq(&(errors.join("\n") + "\n"));
 }

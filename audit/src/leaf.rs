@@ -349,7 +349,9 @@ mod tests {
             log in logs(), (index, at) in any::<(u64, u64)>(), principal in principals(),
             action in prop::sample::select(Action::ALL), resource in any::<String>(), outcome in outcomes(),
             id in any::<Option<[u8; 16]>>(), source in any::<Option<std::net::SocketAddr>>(), detail in facts(),
-            front_end in prop::option::of(prop::sample::select(vec![FrontEnd::Grpc, FrontEnd::Http, FrontEnd::AdminSocket, FrontEnd::Console])),
+            front_end in prop::option::of(prop::sample::select(
+                vec![FrontEnd::Grpc, FrontEnd::Http, FrontEnd::AdminSocket, FrontEnd::Console],
+            )),
         ) {
             let version_7 = |id: [u8; 16]| (u128::from_be_bytes(id) & !(0xf << 76) & !(3 << 62)) | 7 << 76 | 2 << 62;
             let request_id = id.map(|id| RequestId(version_7(id).to_be_bytes()));

@@ -1,6 +1,7 @@
-//! Single sign-on with the OpenID Connect authorization code flow and PKCE (RFC 7636). The cluster verifies the ID token.
+//! Single sign-on with the OpenID Connect authorization code flow and PKCE (RFC 7636).
 //!
-//! The state of a login is in a cookie, because the browser may return to another node.
+//! The state of a login is in a cookie, because the browser may return to another node. The cluster verifies the ID
+//! token.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

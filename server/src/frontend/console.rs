@@ -1,5 +1,5 @@
-//! The console front end: mounts the `console` crate on the API port and on the optional loopback listener, and runs its
-//! calls through the pipeline (docs/adr/0029-console.md).
+//! The console front end: mounts the `console` crate on the API port and on the optional loopback listener, and runs
+//! its calls through the pipeline (docs/adr/0029-console.md).
 
 use std::hash::{BuildHasher as _, RandomState};
 use std::io;

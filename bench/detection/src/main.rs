@@ -10,6 +10,10 @@ use std::process::ExitCode;
 
 use clap::Parser;
 
+/// The same allocator as `chancery`.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 /// Measures the quality and the capacity of Chancery's detectors.
 #[derive(Parser)]
 enum Command {

@@ -19,7 +19,7 @@ const LOGS: [(&str, i64, u64); 4] = [("cluster", 0, 0), ("node-1", 0, 0), ("node
 #[derive(Default)]
 pub(super) struct Logs {
     /// Each record with its arrival time and its position in [`LOGS`].
-    pending: Vec<(u64, usize, AuditFields)>,
+    pending: Vec<(u64, usize, Box<AuditFields>)>,
     /// The counts of the agents' next reports, by time and host.
     reports: BTreeMap<(u64, usize), BTreeMap<Flow, u64>>,
     lengths: [u64; LOGS.len()],
@@ -38,7 +38,7 @@ impl Logs {
         // A node commits the head of its log once a second.
         let arrival = record.at.0.next_multiple_of(SECOND) + delay;
         record.at = Time(record.at.0.saturating_add_signed(skew));
-        self.pending.push((arrival, log, record));
+        self.pending.push((arrival, log, Box::new(record)));
     }
 
     /// Counts requests in the next report of a host's agent: within a second for denials, and otherwise within ten.
@@ -50,7 +50,7 @@ impl Logs {
     }
 
     /// Removes and returns the records that arrive before `end`, each with its arrival time, in that order.
-    pub(super) fn deliver(&mut self, end: u64) -> Vec<(u64, AuditFields)> {
+    pub(super) fn deliver(&mut self, end: u64) -> impl Iterator<Item = (u64, AuditFields)> {
         let later = self.reports.split_off(&(end, 0));
         for ((at, host), flows) in std::mem::replace(&mut self.reports, later) {
             let agent = Caller::agent(host);
@@ -61,13 +61,14 @@ impl Logs {
         }
         self.pending.sort_by_cached_key(|(arrival, log, record)| (*arrival, *log, record.at));
         let due = self.pending.partition_point(|(arrival, ..)| *arrival < end);
-        let number = |(arrival, log, mut record): (u64, usize, AuditFields)| {
-            if let (Some((name, ..)), Some(length)) = (LOGS.get(log), self.lengths.get_mut(log)) {
+        let lengths = &mut self.lengths;
+        let number = move |(arrival, log, mut record): (u64, usize, Box<AuditFields>)| {
+            if let (Some((name, ..)), Some(length)) = (LOGS.get(log), lengths.get_mut(log)) {
                 record.id = format!("{name}/{length}");
                 *length += 1;
             }
-            (arrival, record)
+            (arrival, *record)
         };
-        self.pending.drain(..due).map(number).collect()
+        self.pending.drain(..due).map(number)
     }
 }

@@ -50,6 +50,7 @@ pub(crate) async fn dispatch(cli: Cli) -> Result<(), Failure> {
         Command::Policy(command) => policy::run(command, &context).await,
         Command::Seal(command) => seal::run(command, &context).await,
         Command::Audit(command) => audit::run(command, &context).await,
+        Command::Security(command) => crate::commands::security::run(command, &context).await,
         Command::Journal(command) => journal::run(command, &context),
         Command::Backup(command) => backup::run(command, &context).await,
         Command::Ca(command) => ca::run(command, &context).await,

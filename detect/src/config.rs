@@ -2,12 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use serde::{Deserialize, Serialize};
 use types::detection::Window;
 use types::limits::LEARNING_PERIOD_DEFAULT;
 use types::{IndicatorListName, Millis, RuleName};
 
 /// The configuration of a [`crate::Detector`]. The default runs all shipped rules.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Config {
     /// The Sigma YAML of each user-written rule.
     pub rules: BTreeMap<RuleName, String>,

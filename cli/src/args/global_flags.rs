@@ -147,6 +147,8 @@ const RULES: &[(&[&str], &[Flags])] = &[
     (&["issuer", "token", "console"], &[CONNECT, OUTPUT, CHANGE]),
     (&["issuer list", "issuer describe", "token list"], &[CONNECT, OUTPUT, READ]),
     (&["bundle"], &[CONNECT, OUTPUT, LOCAL_READ]),
+    (&["security"], &[CONNECT, OUTPUT]),
+    (&["security graph"], &[CONNECT, OUTPUT, NAMESPACE]),
     (&["seal", "backup"], &[CONNECT, OUTPUT]),
     (&["seal add", "seal delete", "cluster drain", "cluster transfer-leader"], &[CONNECT, OUTPUT, &["dry-run"]]),
 ];

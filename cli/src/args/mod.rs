@@ -121,6 +121,9 @@ pub(crate) enum Command {
     /// Read and verify the audit logs
     #[command(subcommand)]
     Audit(audit::AuditCommand),
+    /// Show the security metrics and the service graph
+    #[command(subcommand)]
+    Security(crate::commands::security::SecurityCommand),
     /// Back up and restore the cluster
     #[command(subcommand)]
     Backup(backup::BackupCommand),

@@ -32,6 +32,7 @@ pub(crate) mod response;
 pub(crate) mod risk;
 pub(crate) mod role;
 pub(crate) mod seal;
+pub(crate) mod security;
 pub(crate) mod server;
 pub(crate) mod svid;
 pub(crate) mod token;

@@ -14,6 +14,8 @@ use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::{Registry, Unit};
 use types::Action;
 
+use super::security_metrics::SecurityMetrics;
+
 /// The node's counters and gauges.
 #[derive(Debug)]
 pub(crate) struct Metrics {
@@ -73,6 +75,7 @@ pub(crate) struct Metrics {
     near_usage_limit: Family<LevelLabels, Gauge<i64, AtomicI64>>,
     rotations: Family<CauseLabels, Counter<u64, AtomicU64>>,
     pub(crate) usage: UsageCounters,
+    pub(crate) security: SecurityMetrics,
     sinks: SinkFamilies,
     polls: PollFamilies,
 }
@@ -239,6 +242,7 @@ impl Default for Metrics {
             "Polled security events that were refused",
             polls.refused.clone(),
         );
+        let security = SecurityMetrics::register(&mut registry);
         let clock_skew = Gauge::default();
         let help = "Offset of this node's clock from the cluster's median clock; negative if behind";
         registry.register_with_unit("clock_skew", help, Unit::Seconds, clock_skew.clone());
@@ -290,6 +294,7 @@ impl Default for Metrics {
             near_usage_limit,
             rotations,
             usage,
+            security,
             sinks,
             polls,
             registry,

@@ -11,4 +11,5 @@ pub(crate) mod limiter;
 pub(crate) mod metrics;
 pub(crate) mod node_file;
 pub(crate) mod resource_name;
+pub(crate) mod security_metrics;
 pub(crate) mod wake_batch;

@@ -15,6 +15,7 @@ mod authority;
 mod backup_schedule;
 mod clock_skew;
 mod destruction;
+mod detection;
 mod erasure;
 mod federation;
 mod finding_pruning;
@@ -74,6 +75,7 @@ pub(crate) fn start(
     tasks.spawn("erasure", erasure::run(unsealed()));
     tasks.spawn("usage quota", quota::run_fetches(unsealed(), quota_fetches));
     tasks.spawn("key activity", key_activity::run(unsealed()));
+    tasks.spawn("detection", detection::run(node(), unsealed()));
     tasks.spawn("root key rotation", RootKeyRotator { node: node(), unsealed: unsealed() }.run());
 
     // These return at once unless they are configured.

@@ -26,6 +26,7 @@ use crate::keystore::key_transfer::StagedKeyTransfer;
 use crate::lifecycle::decommission;
 use crate::lifecycle::peer_unseal;
 use crate::node::audit_logs;
+use crate::node::detection::checkpoint;
 use crate::node::fence::LeaseGrant;
 use crate::node::key_activity;
 use crate::node::peer_auth;
@@ -398,6 +399,14 @@ impl MemberService for PeerService {
     ) -> Result<Response<wire::CommitAuditHeadResponse>, Status> {
         let (unsealed, _) = self.authenticate_peer(&request).map_err(|refusal| status(&refusal))?;
         into_response(audit_logs::commit_head(&unsealed).await.map(|()| wire::CommitAuditHeadResponse {}))
+    }
+
+    async fn fetch_detector_checkpoint(
+        &self,
+        request: Request<wire::FetchDetectorCheckpointRequest>,
+    ) -> Result<Response<wire::FetchDetectorCheckpointResponse>, Status> {
+        self.authenticate_peer(&request).map_err(|refusal| status(&refusal))?;
+        into_response(checkpoint::serve(&self.node.data_dir, request.get_ref()).await)
     }
 
     async fn decommission(

@@ -8,6 +8,7 @@
 //! - Replication: `state_machine`, `lease`, `fence`, `revocation_gate`, `leadership`, `clock_skew` and `journal`.
 //! - Other nodes: `peers`, `peer_auth`, `peer_discovery`, `status`, `key_transfers` and `manual_seal`.
 //! - Keys: `key_generation`, `key_activity`, `quota` and `backup`.
+//! - Threats: `detection`.
 //! - Certificates: `authority`, `issuing`, `serving` and `trust_document`.
 //! - Clients: `policies`, `connection_limits`, `rate_limits`, `connected_agents`, `mesh_agents` and `authn_failures`.
 
@@ -20,6 +21,7 @@ pub(crate) mod backup;
 pub(crate) mod clock_skew;
 pub(crate) mod connected_agents;
 pub(crate) mod connection_limits;
+pub(crate) mod detection;
 pub(crate) mod fence;
 pub(crate) mod issuer_keys;
 pub(crate) mod issuing;
@@ -390,11 +392,13 @@ impl Node {
     pub(crate) fn refresh_metrics(&self) {
         let Ok(unsealed) = self.unsealed() else {
             self.metrics.sealed.set(1);
+            self.metrics.security.set_gauges(Vec::new());
             return;
         };
         let status = unsealed.raft.status();
         let to_i64 = |value: u64| i64::try_from(value).unwrap_or(i64::MAX);
         self.metrics.sealed.set(0);
+        self.metrics.security.set_gauges(detection::status::samples(&unsealed));
         self.metrics.leader.set(i64::from(status.role == Role::Leader));
         self.metrics.applied.set(to_i64(status.applied.unwrap_or(0)));
         self.metrics.lease.set(i64::from(unsealed.lease.check(ClockReading::now()).is_ok()));

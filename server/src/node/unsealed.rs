@@ -28,6 +28,7 @@ use crate::keystore::storage_cipher::StorageCipher;
 use crate::node::audit_logs::AuditLogs;
 use crate::node::clock_skew::ClockMonitor;
 use crate::node::connected_agents::ConnectedAgents;
+use crate::node::detection::Detection;
 use crate::node::fence::{GrantId, LeaseTracker};
 use crate::node::issuer_keys::KeyRefreshRequests;
 use crate::node::journal::RevocationJournal;
@@ -94,6 +95,8 @@ pub(crate) struct UnsealedNode {
     /// The issuers whose keys this node has been asked to fetch as the leader.
     pub(crate) key_refreshes: KeyRefreshRequests,
     pub(crate) mesh_agents: MeshAgents,
+    /// The progress of the detector, while this node is the leader.
+    pub(crate) detection: Detection,
     pub(crate) audit: AuditStore,
     pub(crate) audit_logs: AuditLogs,
     pub(crate) stop: CancellationToken,

@@ -14,6 +14,7 @@ mod batch_crypto;
 mod bearer_authentication;
 mod cluster_membership;
 mod console;
+mod detector;
 mod disk_full;
 mod dry_run_paging_etags;
 mod federation;

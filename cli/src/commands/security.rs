@@ -1,0 +1,254 @@
+//! `chancery security`: shows the seven security metrics and the service graph.
+
+use chancery_client::proto::security::v1 as wire;
+use clap::{Args, Subcommand};
+use prost_types::Timestamp;
+use serde::Serialize;
+use serde_json::{Value, json};
+
+use crate::context::Context;
+use crate::failure::Failure;
+use crate::output::fields::{format_fields, json_duration, rfc3339, table_duration, table_time};
+use crate::output::{List, Row, Table, counted, note, printable};
+
+/// Shown in place of a metric that cannot be computed yet.
+const NO_DATA: &str = "no data";
+
+/// Subcommands of `security`.
+#[derive(Subcommand, Debug)]
+pub(crate) enum SecurityCommand {
+    /// Show the seven security metrics with their targets, and the health of the detector
+    Status,
+    /// Show which identities called which services and used which keys in the last 24 hours
+    ///
+    /// Edges with denials come first, then the busiest. With --namespace, only calls to that namespace's services and
+    /// keys are shown.
+    Graph(GraphArgs),
+}
+
+/// Arguments of `security graph`.
+#[derive(Args, Debug)]
+pub(crate) struct GraphArgs {
+    /// Maximum number of edges to show
+    #[arg(long, value_name = "N", default_value_t = 200, value_parser = clap::value_parser!(i32).range(1..=1_000))]
+    limit: i32,
+}
+
+/// Runs a `security` subcommand.
+pub(crate) async fn run(command: SecurityCommand, context: &Context) -> Result<(), Failure> {
+    let client = context.client().await?;
+    match command {
+        SecurityCommand::Status => {
+            let status = client.security().status(wire::GetSecurityStatusRequest {}).await?;
+            context.print_as(&status_json(&status), &status_text(&status))
+        }
+        SecurityCommand::Graph(GraphArgs { limit }) => {
+            let parent = context.explicit_namespace().map(|name| format!("namespaces/{name}")).unwrap_or_default();
+            let graph =
+                client.security().service_graph(wire::GetServiceGraphRequest { parent, max_edges: limit }).await?;
+            let shown = graph.edges.len() as u64;
+            if graph.total_edge_count > shown {
+                note(&format!("showing {shown} of {} edges: use --limit or --namespace", graph.total_edge_count));
+            }
+            context.print(&List(graph.edges.into_iter().map(EdgeView::from).collect()))
+        }
+    }
+}
+
+/// Output form of a `ServiceEdge`.
+#[derive(Serialize, Debug)]
+struct EdgeView {
+    caller: String,
+    target: String,
+    kind: String,
+    allowed_count: u64,
+    denied_count: u64,
+    last_seen_time: Option<String>,
+    caller_contained: bool,
+    #[serde(skip)]
+    last_seen: Option<Timestamp>,
+}
+
+impl From<wire::ServiceEdge> for EdgeView {
+    fn from(edge: wire::ServiceEdge) -> Self {
+        let wire::ServiceEdge { caller, target, kind, allowed_count, denied_count, last_seen_time, caller_contained } =
+            edge;
+        let (last_seen, last_seen_time) = (last_seen_time, rfc3339(last_seen_time.as_ref()));
+        Self { caller, target, kind, allowed_count, denied_count, last_seen_time, caller_contained, last_seen }
+    }
+}
+
+impl Row for EdgeView {
+    fn table() -> Table {
+        Table::new(["CALLER", "TARGET", "KIND", "ALLOWED", "DENIED", "LAST SEEN"])
+    }
+
+    fn add_to(&self, table: &mut Table) {
+        table.row([
+            format!("{}{}", self.caller, if self.caller_contained { " (contained)" } else { "" }),
+            self.target.clone(),
+            self.kind.clone(),
+            self.allowed_count.to_string(),
+            self.denied_count.to_string(),
+            table_time(self.last_seen.as_ref()),
+        ]);
+    }
+}
+
+/// Returns the status with the field names of the API. A metric that has no data is null.
+fn status_json(status: &wire::SecurityStatus) -> Value {
+    let latency = |latency: wire::Latency| {
+        let (median, max) = (json_duration(latency.median.as_ref()), json_duration(latency.max.as_ref()));
+        json!({ "count": latency.count, "median": median, "max": max })
+    };
+    let proportion = |wire::Proportion { count, total, lower_bound, upper_bound }| json!({ "count": count, "total": total, "lower_bound": lower_bound, "upper_bound": upper_bound });
+    let incidents = |metrics: wire::IncidentMetrics| {
+        json!({
+            "time_to_detect": metrics.time_to_detect.map(latency),
+            "time_to_detect_by_rules": metrics.time_to_detect_by_rules.map(latency),
+            "time_to_detect_by_statistics": metrics.time_to_detect_by_statistics.map(latency),
+            "time_to_detect_slow_attacks": metrics.time_to_detect_slow_attacks.map(latency),
+            "time_to_respond": metrics.time_to_respond.map(latency),
+            "automated_responses": metrics.automated_responses.map(proportion),
+            "missed_count": metrics.missed_count,
+        })
+    };
+    let detector = status.detector.as_ref().map(|detector| {
+        json!({
+            "lag_records": detector.lag_records,
+            "skipped_records": detector.skipped_records,
+            "baseline_count": detector.baseline_count,
+            "learning_count": detector.learning_count,
+            "warnings": detector.warnings,
+        })
+    });
+    let coverage = status.coverage.as_ref().map(|coverage| {
+        let uncovered = coverage.uncovered.iter().map(|item| json!({ "service": item.service, "reason": item.reason }));
+        let uncovered: Vec<Value> = uncovered.collect();
+        json!({ "covered_count": coverage.covered_count, "observed_count": coverage.observed_count, "uncovered": uncovered })
+    });
+    json!({
+        "mode": status.mode,
+        "detector": detector,
+        "open_finding_count": status.open_finding_count,
+        "contained_count": status.contained_count,
+        "incidents": status.incidents.map(incidents),
+        "drills": status.drills.map(incidents),
+        "events_monitored": status.events_monitored,
+        "coverage": coverage,
+        "false_positives": status.false_positives.map(proportion),
+        "access_violations": status.access_violations,
+    })
+}
+
+fn status_text(status: &wire::SecurityStatus) -> String {
+    let mut sections = vec![overview(status), metrics_table(status).text()];
+    if let Some(drills) = &status.drills {
+        let mut table = Table::new(["DRILLS (30 DAYS)", "VALUE", "TARGET"]);
+        add_incident_rows(&mut table, drills);
+        add_row(&mut table, "Missed drills", Some(drills.missed_count.to_string()), "0");
+        sections.push(table.text());
+    }
+    if let Some(coverage) = status.coverage.as_ref().filter(|coverage| !coverage.uncovered.is_empty()) {
+        let mut table = Table::new(["NOT COVERED", "REASON"]);
+        coverage.uncovered.iter().for_each(|item| table.row([item.service.clone(), item.reason.clone()]));
+        let uncovered = coverage.observed_count.saturating_sub(coverage.covered_count);
+        let unlisted = uncovered.saturating_sub(coverage.uncovered.len() as u64);
+        if unlisted > 0 {
+            table.row([format!("and {unlisted} more"), String::new()]);
+        }
+        sections.push(table.text());
+    }
+    let warnings = status.detector.iter().flat_map(|detector| &detector.warnings);
+    sections.push(warnings.map(|warning| format!("warning: {}\n", printable(warning))).collect::<Vec<_>>().concat());
+    sections.join("\n\n").trim_end().to_owned()
+}
+
+fn overview(status: &wire::SecurityStatus) -> String {
+    let mode = match status.mode.as_str() {
+        "monitor" => "monitor (responses are recorded, but have no effect)",
+        "enforce" => "enforce (responses take effect)",
+        "off" => "off (findings get no response)",
+        other => other,
+    };
+    let detector = status.detector.clone().unwrap_or_default();
+    let mut progress = format!("{} waiting", counted(detector.lag_records, "audit record"));
+    if detector.skipped_records > 0 {
+        progress = format!("{progress}, {} skipped", detector.skipped_records);
+    }
+    format_fields(&[
+        ("Response mode", mode.to_owned()),
+        ("Open findings", status.open_finding_count.to_string()),
+        ("Contained identities", status.contained_count.to_string()),
+        ("Baselines", format!("{}, of which {} still learning", detector.baseline_count, detector.learning_count)),
+        ("Detector", progress),
+    ])
+}
+
+fn metrics_table(status: &wire::SecurityStatus) -> Table {
+    let mut table = Table::new(["METRIC (30 DAYS)", "VALUE", "TARGET"]);
+    add_incident_rows(&mut table, &status.incidents.unwrap_or_default());
+    let false_positives = status.false_positives.map(|share| {
+        let (lower, upper) = (100.0 * share.lower_bound, 100.0 * share.upper_bound);
+        format!("{}, 95% interval {lower:.1}% to {upper:.1}%", percentage(share.count, share.total, "triaged finding"))
+    });
+    add_row(&mut table, "False positives", false_positives, "at most 5%");
+    add_row(&mut table, "Access violations", status.access_violations.map(|count| count.to_string()), "-");
+    add_row(&mut table, "Events monitored (24 hours)", status.events_monitored.map(|count| count.to_string()), "-");
+    let coverage = status.coverage.as_ref().map(|all| percentage(all.covered_count, all.observed_count, "service"));
+    add_row(&mut table, "Coverage (24 hours)", coverage, "at least 90%");
+    table
+}
+
+fn add_incident_rows(table: &mut Table, metrics: &wire::IncidentMetrics) {
+    let latency = |latency: wire::Latency| {
+        let (median, max) = (table_duration(latency.median.as_ref()), table_duration(latency.max.as_ref()));
+        format!("median {median}, longest {max} ({})", counted(latency.count, "finding"))
+    };
+    add_row(table, "Time to detect, by rules", metrics.time_to_detect_by_rules.map(latency), "median at most 5s");
+    let by_statistics = metrics.time_to_detect_by_statistics.map(latency);
+    add_row(table, "Time to detect, by statistics", by_statistics, "median at most 90s");
+    if let Some(slow) = metrics.time_to_detect_slow_attacks {
+        add_row(table, "Time to detect, slow attacks", Some(latency(slow)), "-");
+    }
+    add_row(table, "Time to respond", metrics.time_to_respond.map(latency), "at most 2s");
+    let automated = metrics.automated_responses.map(|share| percentage(share.count, share.total, "incident"));
+    add_row(table, "Automated responses", automated, "at least 90%");
+}
+
+fn add_row(table: &mut Table, metric: &str, value: Option<String>, target: &str) {
+    table.row([metric.to_owned(), value.unwrap_or_else(|| NO_DATA.to_owned()), target.to_owned()]);
+}
+
+/// Formats a share, such as `75.0% (3 of 4 services)`.
+fn percentage(count: u64, total: u64, noun: &str) -> String {
+    format!("{:.1}% ({count} of {})", 100.0 * count as f64 / total.max(1) as f64, counted(total, noun))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn missing_metrics_differ_from_zero() {
+        let uncovered = vec![wire::UncoveredService { service: "192.0.2.7".to_owned(), reason: "no SVID".to_owned() }];
+        let status = wire::SecurityStatus {
+            access_violations: Some(0),
+            coverage: Some(wire::Coverage { covered_count: 1, observed_count: 4, uncovered }),
+            detector: Some(wire::DetectorStatus { warnings: vec!["stalled".to_owned()], ..Default::default() }),
+            ..Default::default()
+        };
+        let text = status_text(&status).split_whitespace().collect::<Vec<_>>().join(" ");
+        for expected in [
+            "Time to respond no data at most 2s",
+            "Access violations 0 -",
+            "Coverage (24 hours) 25.0% (1 of 4 services) at least 90%",
+            "192.0.2.7 no SVID and 2 more warning: stalled",
+        ] {
+            assert!(text.contains(expected), "`{expected}` is missing from: {text}");
+        }
+        assert!(!text.contains("DRILLS"), "{text}");
+        let json = status_json(&status);
+        assert_eq!((&json["access_violations"], &json["events_monitored"]), (&json!(0), &Value::Null));
+    }
+}

@@ -1,0 +1,132 @@
+//! Tests the leader's detector across a failover, with the security status and the service graph.
+#![expect(clippy::expect_used, reason = "a test should panic if its setup fails")]
+
+use std::ops::Range;
+use std::time::Duration;
+
+use chancery_client::Client;
+use proto::access::v1 as access;
+use proto::ca::v1 as ca;
+use proto::kms::v1 as kms;
+use proto::security::v1 as wire;
+
+use crate::key_aliases::enroll_operator;
+use crate::registration_entries::{enroll_agent, entry};
+use crate::support::{Cluster, wait_until_every};
+
+const NAMESPACE: &str = "namespaces/default";
+
+async fn wait_for<F: Future<Output = bool>>(description: &str, condition: impl FnMut() -> F) {
+    wait_until_every(Duration::from_millis(100), description, Duration::from_secs(40), condition).await;
+}
+
+/// Returns whether the call succeeded.
+async fn encrypt(client: &Client, key: &str) -> bool {
+    let (name, plaintext) = (format!("{NAMESPACE}/keys/{key}"), b"an order".to_vec());
+    client.crypto().encrypt(kms::EncryptRequest { name, plaintext, ..Default::default() }).await.is_ok()
+}
+
+async fn probe(client: &Client, keys: Range<u32>) {
+    for key in keys {
+        assert!(!encrypt(client, &format!("guess-{key}")).await);
+    }
+}
+
+/// Returns the subjects of a rule's findings, newest first.
+async fn subjects(client: &Client, rule: &str) -> Vec<String> {
+    let findings = client.findings().list(wire::ListFindingsRequest::default()).await.unwrap_or_default().findings;
+    findings
+        .into_iter()
+        .filter(|finding| finding.rule == format!("rules/{rule}"))
+        .map(|finding| finding.subject)
+        .collect()
+}
+
+async fn status(client: &Client) -> wire::SecurityStatus {
+    client.security().status(wire::GetSecurityStatusRequest {}).await.unwrap_or_default()
+}
+
+/// Returns the allowed and denied calls of `caller` in the graph of `parent`.
+async fn calls(client: &Client, parent: &str, caller: &str) -> (u64, u64) {
+    let request = wire::GetServiceGraphRequest { parent: parent.to_owned(), max_edges: 0 };
+    let edges = client.security().service_graph(request).await.expect("returns the graph").edges;
+    let own = edges.iter().filter(|edge| edge.caller == caller);
+    own.fold((0, 0), |(allowed, denied), edge| (allowed + edge.allowed_count, denied + edge.denied_count))
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn findings_and_counts_survive_the_loss_of_the_leader() {
+    let mut cluster = Cluster::form(3).await;
+    let leader = cluster.leader().await;
+    // All calls go to a follower, because a killed node's newest records are not available.
+    let follower = (leader + 1) % 3;
+    let (address, _) = cluster.api_endpoint(follower);
+    let at_follower = |client: Client| client.for_address(&address).expect("is a node");
+    let admin = at_follower(cluster.client().await);
+    let eve = at_follower(enroll_operator(&cluster, "eve", None).await);
+    let mallory = at_follower(enroll_operator(&cluster, "mallory", None).await);
+    let agent = at_follower(enroll_agent(&cluster, &admin, "edge", &[]).await);
+    for key in ["orders", "backup"] {
+        let request =
+            kms::CreateKeyRequest { parent: NAMESPACE.to_owned(), key_id: key.to_owned(), ..Default::default() };
+        admin.keys().create(request).await.expect("creates");
+    }
+    let other = proto::cluster::v1::CreateNamespaceRequest { namespace_id: "other".to_owned(), ..Default::default() };
+    admin.namespaces().create(other).await.expect("creates");
+    let mut request = entry("default", "api", vec!["unix:uid:1000".to_owned()]);
+    request.entry = request.entry.map(|entry| ca::Entry { mesh: ca::MeshMode::Enforce.into(), ..entry });
+    let destination = admin.entries().create(request).await.expect("registers").spiffe_id;
+    for _ in 0..5 {
+        assert!(encrypt(&admin, "orders").await);
+    }
+
+    // A canary counts from the moment that it is created until the moment that it is deleted.
+    let key = format!("{NAMESPACE}/keys/backup");
+    let create = wire::CreateCanaryRequest { key: key.clone(), ..Default::default() };
+    admin.detection().create_canary(create.clone()).await.expect("creates");
+    wait_for("the detector to start", async || status(&admin).await.events_monitored.is_some()).await;
+    assert!(!encrypt(&eve, "backup").await);
+    admin.detection().delete_canary(wire::DeleteCanaryRequest { key, ..Default::default() }).await.expect("deletes");
+    wait_for("the canary finding", async || subjects(&admin, "canary-key").await == ["operators/eve"]).await;
+
+    // One of the two observed services is covered.
+    let _stream = agent.mesh().watch(access::WatchMeshRequest {}).await.expect("opens");
+    let outcome = access::TrafficOutcome::Deny.into();
+    let peer_address = "192.0.2.7".to_owned();
+    let records = vec![access::TrafficRecord { destination, peer_address, outcome, count: 3, ..Default::default() }];
+    let revisions = [("cluster".to_owned(), 0), (NAMESPACE.to_owned(), 0)].into();
+    let report = access::ReportTrafficRequest { records, revisions, ..Default::default() };
+    agent.mesh().report_traffic(report).await.expect("reports");
+    wait_for("the coverage", async || {
+        status(&admin).await.coverage.is_some_and(|all| (all.covered_count, all.observed_count) == (1, 2))
+    })
+    .await;
+    let gauge = "\nchancery_security_coverage_ratio 0.5\n";
+    assert!(cluster.metrics(leader).await.contains(gauge));
+    assert!(!cluster.metrics(follower).await.contains("chancery_security_"));
+
+    let has_checkpoint = || (0..3).all(|node| cluster.dir(node).join("detector.checkpoint").exists());
+    wait_for("the followers to copy a checkpoint", async || has_checkpoint()).await;
+    probe(&mallory, 0..40).await;
+    wait_for("the probing finding", async || !subjects(&admin, "probing").await.is_empty()).await;
+    let baselines = status(&admin).await.detector.expect("has a detector").baseline_count;
+    probe(&mallory, 40..45).await;
+    cluster.kill(leader).await;
+    probe(&mallory, 45..80).await;
+
+    // The new leader replays the burst. It has finished when it reports a later event.
+    admin.detection().create_canary(create).await.expect("creates");
+    assert!(!encrypt(&mallory, "backup").await);
+    wait_for("the second canary finding", async || subjects(&admin, "canary-key").await.len() > 1).await;
+    wait_for("the graph", async || calls(&admin, "", "operators/mallory").await.1 >= 81).await;
+    assert_eq!(subjects(&admin, "canary-key").await, ["operators/mallory", "operators/eve"]);
+    assert_eq!(subjects(&admin, "probing").await, ["operators/mallory"]);
+    assert_eq!(calls(&admin, "", "operators/mallory").await, (0, 81));
+    assert_eq!(calls(&admin, NAMESPACE, "operators/root").await, (5, 0));
+    assert_eq!(calls(&admin, NAMESPACE, "192.0.2.7").await, (0, 3));
+    assert_eq!(calls(&admin, "namespaces/other", "operators/root").await, (0, 0));
+    let after = status(&admin).await;
+    assert!(baselines > 0 && after.detector.expect("has a detector").baseline_count >= baselines);
+    assert!(after.access_violations >= Some(3) && after.false_positives.is_none() && after.drills.is_none());
+    cluster.stop_all().await;
+}

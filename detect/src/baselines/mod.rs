@@ -1,29 +1,140 @@
-//! Detectors that compare an identity with its own history.
+//! Detectors that compare an identity with its own history (docs/spec/detection.md §2).
+
+mod bulk_decryption;
+mod dormant_identity;
+mod identities;
+mod new_service_edges;
+mod rate;
+mod rate_detector;
+mod report;
+mod rogue_certificate;
+mod silent_source;
+mod sketch;
+mod slow_exfiltration;
+mod stolen_credential;
+mod table;
+#[cfg(test)]
+mod tests;
+mod traffic;
+mod traffic_spike;
 
 use serde::{Deserialize, Serialize};
-use types::Time;
-use types::detection::Alert;
+use types::detection::{Alert, EvidenceSource};
+use types::{Millis, Time};
 
+use self::identities::Identities;
+pub use self::rate_detector::RateDetector;
+use self::report::Reporter;
+use self::rogue_certificate::Certificates;
+use self::silent_source::Sources;
+use self::traffic::Traffic;
 use crate::rules::RuleInfo;
-use crate::{Config, Event};
+use crate::{Config, Event, EventKind};
+
+const MINUTE: Millis = Millis::from_secs(60);
+const HOUR: Millis = Millis::from_hours(1);
+const DAY: Millis = Millis::from_days(1);
+/// The most that one event adds to the observed time.
+const CLOCK_STEP_MAX: Millis = Millis::from_hours(6);
 
 /// What has been learned about each identity.
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub struct Baselines {}
+pub struct Baselines {
+    identities: Identities,
+    traffic: Traffic,
+    certificates: Certificates,
+    sources: Sources,
+    reporter: Reporter,
+    /// The time of the latest event.
+    latest: Time,
+    /// For how long events have been observed. Idle state expires by this clock, so neither an outage nor a wrong
+    /// timestamp can erase it.
+    observed: Millis,
+    /// The observed time at the last gap.
+    gap: Millis,
+}
+
+/// What each detector needs besides its own state.
+struct Context<'a> {
+    config: &'a Config,
+    /// The observed time.
+    now: Millis,
+    reporter: &'a mut Reporter,
+    alerts: &'a mut Vec<Alert>,
+}
 
 /// Describes the rules that this module implements.
 pub(crate) fn catalog() -> Vec<RuleInfo> {
-    Vec::new()
+    let rules = [
+        bulk_decryption::RULE,
+        dormant_identity::RULE,
+        new_service_edges::RULE,
+        rogue_certificate::RULE,
+        silent_source::RULE,
+        slow_exfiltration::RULE,
+        stolen_credential::RULE,
+        traffic_spike::RULE,
+    ];
+    rules.iter().filter_map(report::Rule::info).collect()
 }
 
 impl Baselines {
-    pub(crate) fn observe(&mut self, _event: &Event, _config: &Config, _alerts: &mut Vec<Alert>) {}
-
-    pub(crate) fn advance(&mut self, _complete_until: Time, _config: &Config, _alerts: &mut Vec<Alert>) {}
-
-    pub(crate) fn note_gap(&mut self, _at: Time) {}
-
-    pub(crate) fn counts(&self, _config: &Config) -> (usize, usize) {
-        (0, 0)
+    pub(crate) fn observe(&mut self, event: &Event, config: &Config, alerts: &mut Vec<Alert>) {
+        if event.source == EvidenceSource::Unverified {
+            return;
+        }
+        self.tick(event.at);
+        let context = &mut Context { config, now: self.observed, reporter: &mut self.reporter, alerts };
+        self.sources.observe(event, context);
+        self.certificates.observe(event, context);
+        match (&event.source, event.kind) {
+            _ if event.subject.is_empty() => {}
+            (EvidenceSource::Agent(agent), EventKind::Traffic) => self.traffic.observe(agent, event, context),
+            (EvidenceSource::Node, EventKind::Api | EventKind::Authentication) => {
+                self.identities.observe(event, self.gap, context);
+            }
+            _ => {}
+        }
     }
+
+    pub(crate) fn advance(&mut self, complete_until: Time, config: &Config, alerts: &mut Vec<Alert>) {
+        let context = &mut Context { config, now: self.observed, reporter: &mut self.reporter, alerts };
+        self.certificates.advance(complete_until, context);
+        self.sources.advance(complete_until, context);
+    }
+
+    pub(crate) fn note_gap(&mut self, at: Time) {
+        self.gap = self.observed;
+        self.certificates.note_gap(at);
+        self.sources.note_gap(at);
+    }
+
+    pub(crate) fn counts(&self, config: &Config) -> (usize, usize) {
+        self.identities.counts(self.latest, config.learning_period)
+    }
+
+    /// Advances the observed time, and removes idle state once in each of its hours.
+    fn tick(&mut self, at: Time) {
+        let before = self.observed;
+        if self.latest != Time::EPOCH {
+            self.observed = Millis(before.0.saturating_add(at.since(self.latest).min(CLOCK_STEP_MAX).0));
+        }
+        if self.latest.since(at) > HOUR {
+            // If the latest time was wrong, issuances have been forgotten too early.
+            self.certificates.note_gap(at);
+        }
+        self.latest = later(self.latest, at);
+        if before.0 / HOUR.0 != self.observed.0 / HOUR.0 {
+            self.identities.expire(self.observed);
+            self.traffic.expire(self.observed);
+            self.certificates.expire(self.observed);
+            self.sources.expire(self.observed);
+            self.reporter.expire(at);
+        }
+    }
+}
+
+/// Returns the later time, unless `known` is so far ahead of a new event's time that it must have been wrong.
+fn later(known: Time, at: Time) -> Time {
+    if known.since(at) > DAY { at } else { known.max(at) }
 }

@@ -1,0 +1,66 @@
+//! The `dormant-identity` rule: an identity calls the API after a much longer pause than it has ever made.
+
+use serde::{Deserialize, Serialize};
+use types::detection::Severity;
+use types::{Millis, Time};
+
+use super::report::{Observation, Rule};
+use super::{Context, HOUR, later};
+use crate::Event;
+
+pub(super) const RULE: Rule = Rule {
+    name: "dormant-identity",
+    title: "Dormant identity used",
+    description: "An identity calls the API after more than eight days, and more than twice its longest earlier pause.",
+    technique: "T1078",
+    severity: Severity::Medium,
+    steps: &[],
+    interval: HOUR,
+};
+
+/// This is longer than the pause of a weekly job.
+const PAUSE_MIN: Millis = Millis::from_days(8);
+
+/// When an identity was last used.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct LastUse {
+    at: Time,
+    /// The observed time at `at`.
+    observed: Millis,
+    longest_pause: Millis,
+}
+
+impl LastUse {
+    pub(super) const fn new(at: Time, observed: Millis) -> Self {
+        Self { at, observed, longest_pause: Millis::ZERO }
+    }
+
+    pub(super) const fn at(&self) -> Time {
+        self.at
+    }
+
+    /// Evaluates a call. The identity may have been used at any time before the observed time `gap`.
+    pub(super) fn observe(&mut self, event: &Event, gap: Millis, is_learning: bool, context: &mut Context<'_>) {
+        let pause = event.at.since(self.at).min(Millis(context.now.0.saturating_sub(self.observed.max(gap).0)));
+        if !is_learning && pause > PAUSE_MIN && pause.0 / 2 > self.longest_pause.0 {
+            let observation = Observation {
+                subject: &event.subject,
+                source: &event.source,
+                severity: RULE.severity,
+                steps: RULE.steps,
+                first_event: event.at,
+                last_event: event.at,
+            };
+            RULE.report(context, observation, || {
+                let (since, longest) = (event.at.since(self.at), self.longest_pause);
+                let text = format!("was used after {since} without a call; its longest earlier pause was {longest}");
+                (text, vec![event.to_evidence()])
+            });
+        }
+        *self = Self {
+            at: later(self.at, event.at),
+            observed: context.now,
+            longest_pause: self.longest_pause.max(pause),
+        };
+    }
+}

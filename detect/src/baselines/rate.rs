@@ -1,0 +1,237 @@
+//! Compares the minute in progress with the busiest minutes of the past. Decryption and traffic rates both use it.
+
+use serde::{Deserialize, Serialize};
+use types::{Millis, Time};
+
+use super::RateDetector;
+use super::table::{Limits, Table};
+use super::{Context, DAY, HOUR, MINUTE};
+
+/// A minute is extreme above this multiple of the busiest minute at any time of day.
+const EXTREME_FACTOR: u64 = 5;
+/// A minute is unusual above this multiple of the busiest minute at this time of day.
+const UNUSUAL_FACTOR: u64 = 4;
+/// The same multiple for a series whose forest also scores the minute at least [`FOREST_SCORE_MIN`].
+const FOREST_FACTOR: u64 = 2;
+const FOREST_SCORE_MIN: f64 = 3.0;
+/// A series gets a forest, if one is free, once it has been active in this many minutes.
+const FOREST_MINUTES_MIN: u8 = 60;
+const FOREST_LIMITS: Limits = Limits { per_owner: 4, total: 32 };
+/// Nothing is learned for this long after an excess, because the end of an attack is below the thresholds.
+const COOLDOWN: Millis = Millis::from_secs(10 * 60);
+/// An excess is learned once it has been seen on this many days.
+const LASTING_DAYS: u8 = 3;
+/// Days with an excess count together if they are at most this far apart, which includes monthly jobs.
+const RECURRENCE_MAX: Millis = Millis::from_days(35);
+/// Peaks are stored as logarithms, with this many levels for each doubling.
+const LEVELS_PER_DOUBLING: f64 = 8.0;
+/// Peaks fall by one level in this time, so they halve in 24 days.
+const DECAY_INTERVAL: Millis = Millis::from_days(3);
+
+/// The history of one per-minute quantity.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(super) struct Rate {
+    started: Time,
+    /// The first event of the minute in progress.
+    opened: Time,
+    value: u64,
+    /// The level of the busiest minute for each hour of the day (UTC).
+    peaks: [u8; 24],
+    /// Peaks that do not count yet, so that a gradual attack cannot raise its own threshold.
+    pending: [u8; 24],
+    merged: Time,
+    decayed: Time,
+    active_minutes: u8,
+    /// The value at which the forest last scored the minute in progress.
+    scored: u64,
+    episode: Option<Episode>,
+}
+
+/// The values that a minute must exceed, however quiet its history is.
+#[derive(Clone, Copy)]
+pub(super) struct Floors {
+    pub(super) unusual: u64,
+    pub(super) extreme: u64,
+}
+
+/// A minute that is above its baseline.
+#[derive(Clone, Copy)]
+pub(super) struct Excess {
+    /// Whether it is far above every earlier minute. Only then may an alert have steps.
+    pub(super) is_extreme: bool,
+    /// The peak that it was compared with.
+    pub(super) usual: u64,
+    pub(super) since: Time,
+}
+
+/// The forests of one rule.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(super) struct Forests(Table<u64, RateDetector>);
+
+/// The place of one series in [`Forests`].
+pub(super) struct ForestSlot<'a> {
+    pub(super) forests: &'a mut Forests,
+    pub(super) key: u64,
+    pub(super) owner: u64,
+}
+
+/// The recent excesses of a series.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+struct Episode {
+    /// The start of the latest uninterrupted excess.
+    since: Time,
+    last: Time,
+    days: u8,
+    /// When `days` last increased.
+    counted: Time,
+}
+
+impl Rate {
+    /// Creates the history of a quantity that has been observed since `started`.
+    pub(super) fn new(started: Time) -> Self {
+        Self { started, ..Self::default() }
+    }
+
+    /// Ends the minute in progress if `at` belongs to another one, and returns whether it did. An event from the
+    /// preceding minute counts toward the one in progress, because logs are a few seconds out of order.
+    pub(super) fn roll(&mut self, at: Time, context: &Context<'_>, slot: Option<&mut ForestSlot<'_>>) -> bool {
+        if matches!((self.opened.0 / MINUTE.0).checked_sub(at.0 / MINUTE.0), Some(0 | 1)) {
+            return false;
+        }
+        if self.value > 0 && !self.is_in_excess(self.opened) {
+            raise(&mut self.pending, self.opened, self.value);
+            self.active_minutes = self.active_minutes.saturating_add(1);
+            if let Some(ForestSlot { forests, key, owner }) = slot.filter(|_| self.active_minutes >= FOREST_MINUTES_MIN)
+                && let Some(forest) = forests.0.get_or_add(*key, *owner, FOREST_LIMITS, context.now, Default::default)
+            {
+                forest.observe(self.value as f64);
+            }
+        }
+        if at.0.abs_diff(self.decayed.0) >= DECAY_INTERVAL.0 {
+            self.peaks = self.peaks.map(|level| level.saturating_sub(1));
+            self.decayed = at;
+        }
+        if at.0.abs_diff(self.merged.0) >= context.config.learning_period.min(DAY).0 {
+            for (peak, pending) in self.peaks.iter_mut().zip(std::mem::take(&mut self.pending)) {
+                *peak = pending.max(*peak);
+            }
+            self.merged = at;
+        }
+        (self.opened, self.value, self.scored) = (at, 0, 0);
+        true
+    }
+
+    /// Returns the value of the minute in progress.
+    pub(super) const fn value(&self) -> u64 {
+        self.value
+    }
+
+    /// Returns the time of the first event of the minute in progress.
+    pub(super) const fn opened(&self) -> Time {
+        self.opened
+    }
+
+    /// Sets the value of the minute in progress, and accepts it as normal.
+    pub(super) fn learn(&mut self, value: u64) {
+        self.value = value;
+        raise(&mut self.peaks, self.opened, value);
+    }
+
+    /// Sets the value of the minute in progress, and compares it with the baseline.
+    pub(super) fn check(&mut self, value: u64, floors: Floors, slot: Option<&mut ForestSlot<'_>>) -> Option<Excess> {
+        self.value = value;
+        if value <= floors.unusual {
+            return None;
+        }
+        let overall = to_value(self.peaks.iter().copied().max().unwrap_or_default());
+        let nearby = [23, 0, 1].iter().filter_map(|offset| self.peaks.get((hour(self.opened) + offset) % 24));
+        // A new series has not seen every time of day. The overall peak stands in for two days.
+        let is_mature = self.opened.since(self.started) >= Millis::from_days(2);
+        let nearby = if is_mature { to_value(nearby.copied().max().unwrap_or_default()) } else { overall };
+        let is_extreme = value > overall.saturating_mul(EXTREME_FACTOR).max(floors.extreme);
+        let is_excess = is_extreme
+            || value > nearby.saturating_mul(UNUSUAL_FACTOR)
+            || (value > nearby.saturating_mul(FOREST_FACTOR) && self.is_outlier(slot));
+        if !is_excess {
+            return None;
+        }
+        let episode = self.extend_episode();
+        if episode.days >= LASTING_DAYS {
+            self.learn(value);
+            return None;
+        }
+        Some(Excess { is_extreme, usual: if is_extreme { overall } else { nearby }, since: episode.since })
+    }
+
+    /// Returns whether there was an excess shortly before or after `at`.
+    pub(super) fn is_in_excess(&self, at: Time) -> bool {
+        self.episode.is_some_and(|episode| episode.days < LASTING_DAYS && at.0.abs_diff(episode.last.0) < COOLDOWN.0)
+    }
+
+    /// Asks the forest, at most once for each 25% that the minute grows.
+    fn is_outlier(&mut self, slot: Option<&mut ForestSlot<'_>>) -> bool {
+        if self.value < self.scored.saturating_add(self.scored / 4) {
+            return false;
+        }
+        self.scored = self.value;
+        let forest = slot.and_then(|slot| slot.forests.0.get_mut(&slot.key));
+        forest.is_some_and(|forest| forest.score(self.value as f64) >= FOREST_SCORE_MIN)
+    }
+
+    fn extend_episode(&mut self) -> Episode {
+        let at = self.opened;
+        // Once a change has been accepted, it has a day to show its shape. A later excess is a new matter.
+        let is_current = |episode: &Episode| {
+            at.0.abs_diff(episode.counted.0) < if episode.days >= LASTING_DAYS { DAY.0 } else { RECURRENCE_MAX.0 }
+        };
+        let mut episode =
+            self.episode.filter(is_current).unwrap_or(Episode { since: at, last: at, days: 1, counted: at });
+        if at.since(episode.counted) >= Millis::from_hours(23) && episode.days < LASTING_DAYS {
+            (episode.days, episode.counted) = (episode.days + 1, at);
+        }
+        if at.0.abs_diff(episode.last.0) >= COOLDOWN.0 {
+            episode.since = at;
+        }
+        episode.last = at;
+        self.episode = Some(episode);
+        // The attack may have started below the threshold.
+        for offset in [23, 0] {
+            if let Some(level) = self.pending.get_mut((hour(at) + offset) % 24) {
+                *level = 0;
+            }
+        }
+        episode
+    }
+}
+
+impl Excess {
+    /// Describes the baseline, as the end of a sentence.
+    pub(super) fn describe_usual(&self, unit: &str) -> String {
+        let when = if self.is_extreme { "" } else { " at this time of day" };
+        match self.usual {
+            0 => format!("it usually has no {unit}{when}"),
+            usual => format!("its busiest minute{when} usually has about {usual} {unit}"),
+        }
+    }
+}
+
+impl Forests {
+    /// Frees the forests of series that have been idle for a day.
+    pub(super) fn expire(&mut self, now: Millis) {
+        self.0.retain(FOREST_LIMITS, now, |_, idle, _| idle < DAY);
+    }
+}
+
+const fn hour(at: Time) -> usize {
+    (at.0 / HOUR.0 % 24) as usize
+}
+
+fn raise(levels: &mut [u8; 24], at: Time, value: u64) {
+    if let Some(level) = levels.get_mut(hour(at)) {
+        *level = (*level).max(((value as f64 + 1.0).log2() * LEVELS_PER_DOUBLING).round() as u8);
+    }
+}
+
+fn to_value(level: u8) -> u64 {
+    ((f64::from(level) / LEVELS_PER_DOUBLING).exp2() - 1.0).round() as u64
+}

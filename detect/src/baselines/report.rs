@@ -1,0 +1,109 @@
+//! The descriptions of the learned rules, and the [`Reporter`] that turns their observations into alerts.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use types::detection::{Alert, Evidence, EvidenceSource, ResponseStep, Severity};
+use types::limits::{ALERT_TEXT_BYTES_MAX, EVIDENCE_MAX};
+use types::{Millis, RuleName, Time};
+
+use super::table::hash;
+use super::{Context, DAY};
+use crate::rules::RuleInfo;
+
+/// The number of (rule, subject, source) whose last alert is remembered.
+const RECENT_MAX: usize = 50_000;
+
+/// A learned rule.
+pub(super) struct Rule {
+    pub(super) name: &'static str,
+    pub(super) title: &'static str,
+    pub(super) description: &'static str,
+    pub(super) technique: &'static str,
+    /// The highest severity of its alerts.
+    pub(super) severity: Severity,
+    /// The most that its alerts ask for.
+    pub(super) steps: &'static [ResponseStep],
+    /// The least time between two alerts about one subject from one source, unless the second has more steps.
+    pub(super) interval: Millis,
+}
+
+/// What a rule has noticed.
+pub(super) struct Observation<'a> {
+    pub(super) subject: &'a str,
+    pub(super) source: &'a EvidenceSource,
+    pub(super) severity: Severity,
+    pub(super) steps: &'static [ResponseStep],
+    pub(super) first_event: Time,
+    pub(super) last_event: Time,
+}
+
+/// Limits the rate of alerts.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(super) struct Reporter {
+    /// The time and the number of steps of the last alert, by a hash of its rule, subject and source.
+    recent: BTreeMap<u64, (Time, usize)>,
+}
+
+impl Rule {
+    pub(super) fn info(&self) -> Option<RuleInfo> {
+        Some(RuleInfo {
+            name: RuleName::parse(self.name).ok()?,
+            title: self.title.to_owned(),
+            description: self.description.to_owned(),
+            severity: self.severity,
+            technique: self.technique.to_owned(),
+            steps: self.steps.iter().copied().collect(),
+            text: String::new(),
+        })
+    }
+
+    /// Appends an alert unless it would repeat a recent one. `describe` returns the evidence, and the part of the
+    /// summary that follows the subject.
+    pub(super) fn report(
+        &self,
+        context: &mut Context<'_>,
+        observation: Observation<'_>,
+        describe: impl FnOnce() -> (String, Vec<Evidence>),
+    ) {
+        let Observation { subject, source, severity, steps, first_event, last_event } = observation;
+        let agent = if let EvidenceSource::Agent(name) = source { name.as_str() } else { "" };
+        let (key, recent) = (hash(&[self.name, subject, agent]), &mut context.reporter.recent);
+        let is_repeat = |(at, count): &(Time, usize)| at.0.abs_diff(last_event.0) < self.interval.0 && steps.len() <= *count;
+        if recent.get(&key).is_some_and(is_repeat) {
+            return;
+        }
+        let Ok(rule) = RuleName::parse(self.name) else { return };
+        if recent.len() >= RECENT_MAX {
+            recent.pop_first();
+        }
+        recent.insert(key, (last_event, steps.len()));
+        let (predicate, mut evidence) = describe();
+        evidence.sort();
+        evidence.truncate(EVIDENCE_MAX);
+        context.alerts.push(Alert {
+            rule,
+            title: self.title.to_owned(),
+            summary: format!("{} {predicate}.", shorten(subject, ALERT_TEXT_BYTES_MAX / 2)),
+            severity,
+            technique: self.technique.to_owned(),
+            subject: shorten(subject, ALERT_TEXT_BYTES_MAX).to_owned(),
+            source: source.clone(),
+            steps: steps.iter().copied().collect(),
+            first_event: first_event.min(last_event),
+            last_event,
+            evidence,
+        });
+    }
+}
+
+impl Reporter {
+    pub(super) fn expire(&mut self, at: Time) {
+        self.recent.retain(|_, (last, _)| last.0.abs_diff(at.0) < DAY.0);
+    }
+}
+
+/// Returns at most the first `bytes` bytes of a text.
+pub(super) fn shorten(text: &str, bytes: usize) -> &str {
+    text.get(..text.floor_char_boundary(bytes)).unwrap_or_default()
+}

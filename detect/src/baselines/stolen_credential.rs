@@ -1,0 +1,229 @@
+//! The `stolen-credential` rule: one credential in two networks at once, or in a network that is new for its identity.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+
+use serde::{Deserialize, Serialize};
+use types::detection::ResponseStep::{EndLogins, Quarantine, RaiseRisk};
+use types::detection::{ResponseStep, Severity};
+use types::{Millis, Time};
+
+use super::report::{Observation, Rule};
+use super::table::hash;
+use super::{Context, DAY, later};
+use crate::Event;
+
+pub(super) const RULE: Rule = Rule {
+    name: "stolen-credential",
+    title: "Stolen credential",
+    description: "One credential is used from two networks at once, or from a network that is new for its identity.",
+    technique: "T1550",
+    severity: Severity::High,
+    steps: &[RaiseRisk, EndLogins, Quarantine],
+    interval: Millis::from_secs(5 * 60),
+};
+
+const NETWORKS_MAX: usize = 32;
+const NETWORK_RETENTION: Millis = Millis::from_days(60);
+const CREDENTIALS_MAX: usize = 32;
+const CREDENTIAL_RETENTION: Millis = Millis::from_hours(2);
+/// A return to the previous network means two places at once if it comes within this time of the use elsewhere.
+const OVERLAP_WINDOW: Millis = Millis::from_secs(10 * 60);
+/// Calls that were in flight during a move, and differences between the nodes' clocks, stay within this time.
+const REORDERING_MAX: Millis = Millis::from_secs(5);
+
+/// Where an identity and its credentials have been used.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(super) struct Places {
+    networks: Vec<KnownNetwork>,
+    credentials: Vec<Credential>,
+    /// Whether one credential normally alternates between networks, as behind some NAT gateways.
+    is_multihomed: bool,
+}
+
+/// An IPv4 /24 or an IPv6 /48, as its first address.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+struct Network(IpAddr);
+
+#[derive(Debug, Serialize, Deserialize)]
+struct KnownNetwork {
+    network: Network,
+    /// The observed times of its first and last use.
+    first: Millis,
+    last: Millis,
+    /// Whether it was used in the learning period, or for more than a day.
+    is_familiar: bool,
+}
+
+/// The uses of a credential over one IP version. A dual-stack client therefore has two, which are never compared.
+#[derive(Debug, Serialize, Deserialize)]
+struct Credential {
+    key: u64,
+    /// The observed time of its last use.
+    used: Millis,
+    current: Stay,
+    previous: Option<Stay>,
+    /// The number of returns to the previous network in quick succession.
+    returns: u8,
+}
+
+/// Consecutive uses from one network.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+struct Stay {
+    network: Network,
+    first: Time,
+    last: Time,
+}
+
+/// How a use of a credential relates to the one before.
+enum Movement {
+    None,
+    Moved { from: Network },
+    Returned { from: Stay, times: u8 },
+}
+
+impl Places {
+    pub(super) fn observe(&mut self, event: &Event, is_learning: bool, context: &mut Context<'_>) {
+        let Some(network) = event.address.map(Network::of) else { return };
+        let is_workload = event.subject.starts_with("spiffe://");
+        let peers = || self.networks.iter().filter(|known| known.network.0.is_ipv4() == network.0.is_ipv4());
+        let (known_count, is_near) = (peers().count(), peers().any(|known| known.network.is_near(network)));
+        let is_new = self.note_network(network, is_learning, context.now) && known_count > 0;
+        let movement = self.note_credential(event, network, context.now);
+        if is_learning {
+            self.is_multihomed |= matches!(movement, Movement::Returned { .. });
+            return;
+        }
+        let mut report = |severity, steps: &'static [ResponseStep], first_event, text: &dyn Fn() -> String| {
+            let (subject, source, last_event) = (event.subject.as_str(), &event.source, event.at);
+            let observation = Observation { subject, source, severity, steps, first_event, last_event };
+            RULE.report(context, observation, || (text(), vec![event.to_evidence()]));
+        };
+        match movement {
+            // A person's laptop can lose its network once and come back.
+            Movement::Returned { from, times } if is_workload || times >= 2 => {
+                let is_familiar = |place| self.networks.iter().any(|known| known.network == place && known.is_familiar);
+                let (here, there) = (is_familiar(network), is_familiar(from.network));
+                if (here && there) || (self.is_multihomed && network.is_near(from.network)) {
+                    return;
+                }
+                // Steps need two signals: the overlap, and a distant, unfamiliar network beside a familiar one.
+                let steps: &[_] = match is_workload {
+                    _ if here == there || self.is_multihomed || network.is_near(from.network) => &[],
+                    true => RULE.steps,
+                    false => &[RaiseRisk, EndLogins],
+                };
+                let stranger = if here { from.network } else { network };
+                let severity = if steps.is_empty() { Severity::Medium } else { Severity::High };
+                report(severity, steps, from.first, &|| {
+                    let other = from.network;
+                    format!("used one credential from {network} and {other} at once; it does not usually use {stranger}")
+                });
+            }
+            // A workload that is rescheduled gets a new credential.
+            Movement::Moved { from } if is_workload && is_new && !is_near => {
+                report(Severity::Medium, &[], event.at, &|| {
+                    format!("used a credential from {network}, where it has never been, after using it from {from}")
+                });
+            }
+            // Deployments move between private networks, and an identity that has used several may roam.
+            _ if is_new && !is_near && network.is_public() && (known_count == 1 || is_workload) => {
+                report(Severity::Medium, &[], event.at, &|| {
+                    format!("called from the public network {network}, far from the {known_count} that it has used")
+                });
+            }
+            _ => {}
+        }
+    }
+
+    pub(super) fn expire(&mut self, now: Millis) {
+        self.networks.retain(|known| now.0.saturating_sub(known.last.0) < NETWORK_RETENTION.0);
+        self.credentials.retain(|credential| now.0.saturating_sub(credential.used.0) < CREDENTIAL_RETENTION.0);
+    }
+
+    /// Records the use of a network, and returns whether it is the first.
+    fn note_network(&mut self, network: Network, is_learning: bool, now: Millis) -> bool {
+        if let Some(known) = self.networks.iter_mut().find(|known| known.network == network) {
+            known.last = now;
+            known.is_familiar |= now.0.saturating_sub(known.first.0) > DAY.0;
+            return false;
+        }
+        make_room(&mut self.networks, NETWORKS_MAX, |known| known.last);
+        self.networks.push(KnownNetwork { network, first: now, last: now, is_familiar: is_learning });
+        true
+    }
+
+    fn note_credential(&mut self, event: &Event, network: Network, now: Millis) -> Movement {
+        if event.credential.is_empty() {
+            return Movement::None;
+        }
+        let key = hash(&[&event.credential, if network.0.is_ipv4() { "4" } else { "6" }]);
+        let stay = Stay { network, first: event.at, last: event.at };
+        let Some(credential) = self.credentials.iter_mut().find(|credential| credential.key == key) else {
+            make_room(&mut self.credentials, CREDENTIALS_MAX, |credential| credential.used);
+            self.credentials.push(Credential { key, used: now, current: stay, previous: None, returns: 0 });
+            return Movement::None;
+        };
+        credential.used = now;
+        let from = credential.current;
+        if from.network == network {
+            credential.current.last = later(from.last, event.at);
+            return Movement::None;
+        }
+        let is_return = credential.previous.is_some_and(|previous| previous.network == network);
+        if event.at < from.first || (is_return && event.at.since(from.first) <= REORDERING_MAX) {
+            return Movement::None;
+        }
+        (credential.current, credential.previous) = (stay, Some(from));
+        if is_return && event.at.since(from.last) <= OVERLAP_WINDOW {
+            // Two long stays in a row are a commute, and not an overlap.
+            let is_quick = event.at.since(from.first) <= OVERLAP_WINDOW;
+            credential.returns = if is_quick { credential.returns.saturating_add(1) } else { 0 };
+            return Movement::Returned { from, times: credential.returns };
+        }
+        credential.returns = 0;
+        Movement::Moved { from: from.network }
+    }
+}
+
+impl Network {
+    fn of(address: IpAddr) -> Self {
+        Self(match address.to_canonical() {
+            IpAddr::V4(address) => Ipv4Addr::from_bits(address.to_bits() & !0xff).into(),
+            IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 80 << 80).into(),
+        })
+    }
+
+    /// Returns whether both are in one IPv4 /16 or IPv6 /32.
+    fn is_near(self, other: Self) -> bool {
+        match (self.0, other.0) {
+            (IpAddr::V4(a), IpAddr::V4(b)) => a.to_bits() >> 16 == b.to_bits() >> 16,
+            (IpAddr::V6(a), IpAddr::V6(b)) => a.to_bits() >> 96 == b.to_bits() >> 96,
+            _ => false,
+        }
+    }
+
+    fn is_public(self) -> bool {
+        match self.0 {
+            IpAddr::V4(address) => {
+                let is_shared = matches!(address.octets(), [100, 64..=127, ..]); // RFC 6598
+                !(address.is_private() || address.is_loopback() || address.is_link_local() || is_shared)
+            }
+            IpAddr::V6(address) => address.to_bits() >> 125 == 1, // 2000::/3
+        }
+    }
+}
+
+impl std::fmt::Display for Network {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{}/{}", self.0, if self.0.is_ipv4() { 24 } else { 48 })
+    }
+}
+
+/// Removes the least recently used item if there are `max`.
+fn make_room<T>(items: &mut Vec<T>, max: usize, used: impl Fn(&T) -> Millis) {
+    if items.len() >= max
+        && let Some((oldest, _)) = items.iter().enumerate().min_by_key(|(_, item)| used(item))
+    {
+        items.swap_remove(oldest);
+    }
+}

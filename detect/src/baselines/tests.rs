@@ -1,0 +1,295 @@
+//! Tests that each learned rule reports its attack, and not the harmless behavior that resembles it.
+
+use serde_json::json;
+use types::AgentName;
+
+use super::*;
+use crate::Outcome;
+
+const WEB: &str = "spiffe://td/ns/shop/web";
+const ANN: &str = "users/sso/ann";
+const NONE: [&str; 0] = [];
+// Times in seconds.
+const M: u64 = 60;
+const H: u64 = 60 * M;
+const D: u64 = 24 * H;
+
+struct Harness {
+    baselines: Baselines,
+    config: Config,
+    alerts: Vec<Alert>,
+}
+
+impl Harness {
+    fn new(learning_seconds: u64) -> Self {
+        let learning_period = Millis::from_secs(learning_seconds);
+        let config = Config { learning_period, trust_domain: Some("td".to_owned()), ..Config::default() };
+        Self { baselines: Baselines::default(), config, alerts: Vec::new() }
+    }
+
+    fn feed(&mut self, events: impl IntoIterator<Item = Event>) -> &mut Self {
+        events.into_iter().for_each(|event| self.baselines.observe(&event, &self.config, &mut self.alerts));
+        self
+    }
+
+    fn advance(&mut self, seconds: u64) -> &mut Self {
+        self.baselines.advance(time(seconds), &self.config, &mut self.alerts);
+        self
+    }
+
+    /// Takes the alerts, each as its rule and steps, and then continues from a checkpoint.
+    fn take(&mut self) -> Vec<String> {
+        self.baselines = rmp_serde::from_slice(&rmp_serde::to_vec(&self.baselines).unwrap()).unwrap();
+        let describe = |alert: Alert| {
+            let info = catalog().into_iter().find(|info| info.name == alert.rule).unwrap();
+            assert!(alert.steps.is_subset(&info.steps) && alert.severity <= info.severity, "{alert:?}");
+            assert!(!alert.evidence.is_empty() && alert.first_event <= alert.last_event, "{alert:?}");
+            alert.steps.iter().fold(alert.rule.to_string(), |text, step| format!("{text} {step}"))
+        };
+        let mut alerts: Vec<_> = self.alerts.drain(..).map(describe).collect();
+        alerts.dedup();
+        alerts
+    }
+}
+
+fn time(seconds: u64) -> Time {
+    Time(Millis::from_days(20_000).0).after(Millis::from_secs(seconds))
+}
+
+fn call(seconds: u64, subject: &str) -> Event {
+    Event::call(time(seconds), subject, "CryptoService.Encrypt", "namespaces/shop/keys/cards")
+}
+
+fn decrypt(seconds: u64, contexts: std::ops::Range<u64>) -> Event {
+    let (count, operation) = (contexts.end - contexts.start, "CryptoService.BatchDecrypt".to_owned());
+    Event { count, operation, contexts: contexts.collect(), ..call(seconds, WEB) }
+}
+
+fn from(seconds: u64, subject: &str, credential: &str, address: &str) -> Event {
+    Event { credential: credential.to_owned(), address: address.parse().ok(), ..call(seconds, subject) }
+}
+
+fn traffic(seconds: u64, agent: &str, service: &str, count: u64) -> Event {
+    Event {
+        kind: EventKind::Traffic,
+        source: EvidenceSource::Agent(AgentName::parse(agent).unwrap()),
+        count,
+        ..Event::call(time(seconds), WEB, "MeshService.HttpRequest", &format!("namespaces/shop/services/{service}"))
+    }
+}
+
+fn with(mut event: Event, details: serde_json::Value) -> Event {
+    event.details = serde_json::from_value(details).unwrap();
+    event
+}
+
+fn every(step: u64, range: std::ops::Range<u64>) -> impl Iterator<Item = u64> {
+    range.step_by(step as usize)
+}
+
+#[test]
+fn bulk_decryption_is_reported_but_a_deployment_is_not() {
+    let mut harness = Harness::new(M);
+    harness.feed(every(5, 0..2 * M).map(|at| decrypt(at, 0..5)));
+    assert_eq!(harness.feed((0..30).map(|_| decrypt(2 * M, 0..20))).take(), NONE);
+    harness.feed([Event { source: EvidenceSource::Unverified, ..decrypt(3 * M, 0..900) }]);
+    assert_eq!(harness.feed([Event { outcome: Outcome::Deny, ..decrypt(3 * M, 0..900) }]).take(), NONE);
+    harness.feed([decrypt(3 * M, 0..400)]);
+    assert!(harness.alerts[0].summary.starts_with("spiffe://td/ns/shop/web decrypted 400 items with about"));
+    assert_eq!(harness.take(), ["bulk-decryption raise-risk throttle end-logins quarantine"]);
+    let repeats = Event { count: 9_000, ..decrypt(H, 0..1) };
+    assert_eq!(harness.feed([repeats]).take(), ["bulk-decryption raise-risk throttle"]);
+}
+
+#[test]
+fn nightly_job_is_normal_only_at_night() {
+    let mut harness = Harness::new(2 * D);
+    let job = |at| decrypt(at, 0..if at % D == 2 * H { 1_000 } else { 5 });
+    assert_eq!(harness.feed(every(H, 0..4 * D + 12 * H).map(job)).take(), NONE);
+    assert_eq!(harness.feed([decrypt(4 * D + 12 * H, 0..1_000)]).take(), ["bulk-decryption"]);
+}
+
+#[test]
+fn newcomer_is_held_to_a_fixed_limit() {
+    assert_eq!(Harness::new(H).feed([decrypt(0, 0..2_000)]).take(), NONE);
+    assert_eq!(Harness::new(H).feed([call(0, ANN), decrypt(2 * H, 0..2_000)]).take(), ["bulk-decryption"]);
+}
+
+#[test]
+fn slow_exfiltration_is_reported_but_steady_turnover_is_not() {
+    let run = |usual_new: u64, later_new: u64| {
+        let hourly = |hour: u64| {
+            let new = if hour < 7 * 24 { usual_new } else { later_new };
+            let first = 1_000 + hour * 100;
+            [decrypt(hour * H, hour % 8 * 25..hour % 8 * 25 + 25), decrypt(hour * H + M, first..first + new)]
+        };
+        Harness::new(2 * D).feed((0..14 * 24).flat_map(hourly)).take()
+    };
+    assert_eq!(run(0, 8), ["slow-exfiltration raise-risk"]);
+    assert_eq!(run(8, 10), NONE);
+}
+
+#[test]
+fn credential_in_two_places_is_reported() {
+    let run = |subject, addresses: &[&str]| {
+        let uses = (0..).zip(addresses).map(|(step, address)| from(H + step * 20, subject, "token:1", address));
+        Harness::new(M).feed([from(0, subject, "token:0", "10.0.0.1")]).feed(uses).take()
+    };
+    let (home, away) = ("10.0.0.1", "10.9.0.1");
+    assert_eq!(run(WEB, &[home, away, home]), ["stolen-credential", "stolen-credential raise-risk end-logins quarantine"]);
+    assert_eq!(run(ANN, &[home, away, home, away]), ["stolen-credential raise-risk end-logins"]);
+    assert_eq!(run(WEB, &["203.0.113.9"]), ["stolen-credential"]);
+    // A laptop that moves and returns, a NAT pool, dual stack, and a deployment.
+    assert_eq!(run(ANN, &[home, away, away, home]), NONE);
+    assert_eq!(run(WEB, &[home, "10.0.0.2", home, "10.0.0.2"]), NONE);
+    assert_eq!(run(WEB, &[home, "2001:db8::1", home, "2001:db8::1"]), NONE);
+    assert_eq!(run(WEB, &[away, away]), NONE);
+}
+
+#[test]
+fn reordered_calls_during_a_move_are_not_two_places() {
+    let uses = [(0, "10.0.0.1"), (H, "10.9.0.1"), (H - 1, "10.0.0.1"), (H + 1, "10.9.0.1"), (H + 2, "10.0.0.1")];
+    let uses = uses.into_iter().chain([(H + 9, "10.9.0.1")]).map(|(at, address)| from(at, ANN, "login:1", address));
+    assert_eq!(Harness::new(M).feed(uses).take(), NONE);
+}
+
+#[test]
+fn traffic_spike_is_reported_but_a_backlog_is_not() {
+    let mut harness = Harness::new(M);
+    harness.feed(every(10, 0..2 * M).map(|at| traffic(at, "a", "api", 20)));
+    harness.feed([traffic(H, "a", "api", 3_500), traffic(H + 1, "a", "api", 3_500)]);
+    assert_eq!(harness.feed([traffic(H + 11, "a", "api", 20)]).take(), NONE);
+    // Another agent's reports about the same edge do not raise the threshold.
+    harness.feed([traffic(H + 12, "liar", "api", 1_000_000), traffic(H + 21, "a", "api", 1_000)]);
+    assert_eq!(harness.alerts[0].source.to_string(), "agents/a");
+    assert_eq!(harness.take(), ["traffic-spike isolate"]);
+}
+
+#[test]
+fn spike_is_learned_only_when_it_lasts() {
+    let mut harness = Harness::new(M);
+    harness.feed(every(10, 0..2 * M).map(|at| traffic(at, "a", "api", 20)));
+    let mut spike = |start| harness.feed(every(10, start..start + 5 * M).map(|at| traffic(at, "a", "api", 900))).take();
+    for start in [H, 5 * H, D + 5 * H] {
+        assert_eq!(spike(start), ["traffic-spike isolate"]);
+    }
+    assert_eq!([spike(2 * D + 5 * H), spike(9 * D + 5 * H)], [NONE; 2]);
+}
+
+#[test]
+fn forest_reports_a_smaller_spike_without_steps() {
+    let run = |minutes| {
+        let steady = (0..minutes).map(|minute| traffic(minute * M, "a", "api", 500 + minute * 7 % 40));
+        Harness::new(M).feed(steady).feed([traffic(minutes * M, "a", "api", 1_600)]).take()
+    };
+    assert_eq!(run(300), ["traffic-spike"]);
+    assert_eq!(run(30), NONE);
+}
+
+#[test]
+fn several_new_edges_are_reported() {
+    let services = ["s1", "s2", "s3", "s4", "s5"];
+    let run = |subject: &str, agents: &[&str]| {
+        let mut harness = Harness::new(H);
+        for (service, agent) in services.iter().zip(agents) {
+            harness.feed([Event { subject: "spiffe://td/ns/shop/other".to_owned(), ..traffic(0, agent, service, 1) }]);
+        }
+        let edges = services.iter().zip(agents).map(|(service, agent)| traffic(2 * H, agent, service, 1));
+        let edges = edges.map(|event| Event { subject: subject.to_owned(), ..event });
+        harness.feed([traffic(0, "a", "api", 1)]).feed(edges).take()
+    };
+    assert_eq!(run(WEB, &["a"; 5]), ["new-service-edges", "new-service-edges isolate"]);
+    assert_eq!(run(WEB, &["a", "b", "b", "b", "b"]), ["new-service-edges"]);
+    // A release that adds two dependencies, and a new workload.
+    assert_eq!(run(WEB, &["a"; 2]), NONE);
+    assert_eq!(run("spiffe://td/ns/shop/new", &["a"; 5]), NONE);
+}
+
+#[test]
+fn dormant_identity_is_reported_unless_we_were_not_looking() {
+    let run = |days: u64, step, has_gap| {
+        let mut harness = Harness::new(H);
+        harness.feed([call(0, ANN)]).feed(every(step, 0..days * D).map(|at| call(at, WEB)));
+        if has_gap {
+            harness.baselines.note_gap(time(days * D));
+        }
+        harness.feed([call(days * D, ANN)]).take()
+    };
+    assert_eq!(run(10, 4 * H, false), ["dormant-identity"]);
+    assert_eq!([run(7, 4 * H, false), run(10, 4 * H, true), run(10, 10 * D, false)], [NONE; 3]);
+}
+
+#[test]
+fn silent_source_is_reported_unless_removed_or_all_are_silent() {
+    let run = |remaining: &[&str], removal: Option<&str>| {
+        let mut harness = Harness::new(H);
+        for at in every(M, 0..3 * H) {
+            for agent in if at < 2 * H { &["a", "b", "c"] } else { remaining } {
+                harness.feed([traffic(at, agent, "api", 1)]);
+            }
+            let remove = |name| Event::call(time(at), ANN, "AgentService.DeleteAgent", name);
+            harness.feed(removal.filter(|_| at == 2 * H).map(remove)).advance(at);
+        }
+        harness.take()
+    };
+    assert_eq!(run(&["a", "b"], None), ["silent-source"]);
+    assert_eq!([run(&["a", "b"], Some("agents/c")), run(&["a"], None), run(&[], None)], [NONE; 3]);
+}
+
+#[test]
+fn silent_node_log_is_reported() {
+    let mut harness = Harness::new(H);
+    for at in every(M, 0..3 * H) {
+        let nodes = 1..=if at < 2 * H { 3 } else { 2 };
+        harness.feed(nodes.map(|node| Event { id: format!("node-{node}/{at}"), ..call(at, WEB) })).advance(at);
+    }
+    assert_eq!(Vec::from_iter(harness.alerts.iter().map(|alert| &alert.subject)), ["nodes/3"]);
+}
+
+fn issuance(seconds: u64, certificate: Option<&str>) -> Event {
+    let event = Event::call(time(seconds), "agents/a", "SvidService.IssueX509Svid", "");
+    with(event, json!({"spiffe_id": WEB, "serial": "01", "certificate": certificate, "not_after_ms": time(seconds + H).0}))
+}
+
+fn sighting(seconds: u64, certificate: &str) -> Event {
+    with(traffic(seconds, "a", "api", 1), json!({ "certificate": certificate }))
+}
+
+#[test]
+fn rogue_certificate_is_reported_once_the_logs_are_complete() {
+    let mut harness = Harness::new(H);
+    // The issuance is in a log that is read later.
+    harness.feed([sighting(5, "aa"), from(5, WEB, "svid:01", "")]).advance(4).feed([issuance(4, Some("aa"))]);
+    let foreign = Event { subject: "spiffe://td2/web".to_owned(), ..sighting(6, "cc") };
+    assert_eq!(harness.feed([foreign]).advance(M).take(), NONE);
+    assert_eq!(harness.feed([sighting(2 * M, "bb")]).advance(2 * M).take(), NONE);
+    assert_eq!(harness.advance(3 * M).take(), ["rogue-certificate"]);
+    assert_eq!(harness.feed([from(4 * M, WEB, "svid:02", "")]).advance(5 * M).take(), ["rogue-certificate"]);
+}
+
+#[test]
+fn missing_records_prove_no_forgery() {
+    assert_eq!(Harness::new(H).feed([issuance(0, None), sighting(5, "aa")]).advance(M).take(), NONE);
+    let mut harness = Harness::new(H);
+    harness.baselines.note_gap(time(0));
+    // One connection stays in use for longer than any certificate is valid.
+    for at in every(H, 0..40 * H) {
+        harness.feed([sighting(at, "aa")]).advance(at + M);
+    }
+    assert_eq!(harness.take(), NONE);
+    assert_eq!(harness.feed([sighting(40 * H, "bb")]).advance(41 * H).take(), ["rogue-certificate"]);
+}
+
+#[test]
+fn extreme_times_and_counts_leave_the_baselines_intact() {
+    let mut harness = Harness::new(M);
+    harness.feed(every(10, 0..2 * M).map(|at| traffic(at, "a", "api", 20))).feed([issuance(2 * M, Some("aa"))]);
+    for at in [Time::NEVER, Time::EPOCH, Time::NEVER] {
+        let events = [decrypt(0, 0..5), traffic(0, "b", "api", 1), from(0, ANN, "login:1", "::1")];
+        harness.feed(events.map(|event| Event { at, count: u64::MAX, ..event }));
+        harness.baselines.advance(at, &harness.config, &mut Vec::new());
+    }
+    harness.take();
+    harness.feed([sighting(2 * M, "aa"), traffic(2 * M + 10, "a", "api", 1_000)]).advance(5 * M);
+    assert_eq!(harness.take(), ["traffic-spike isolate"]);
+}

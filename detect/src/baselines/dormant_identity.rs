@@ -57,10 +57,7 @@ impl LastUse {
                 (text, vec![event.to_evidence()])
             });
         }
-        *self = Self {
-            at: later(self.at, event.at),
-            observed: context.now,
-            longest_pause: self.longest_pause.max(pause),
-        };
+        *self =
+            Self { at: later(self.at, event.at), observed: context.now, longest_pause: self.longest_pause.max(pause) };
     }
 }

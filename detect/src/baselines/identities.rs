@@ -40,7 +40,8 @@ impl Identities {
     pub(super) fn observe(&mut self, event: &Event, gap: Millis, context: &mut Context<'_>) {
         // These principals are the cluster itself, or are shared by unrelated callers.
         let subject = event.subject.as_str();
-        if subject.starts_with("nodes/") || ["local-admin", "join-token", "seal", "unauthenticated"].contains(&subject) {
+        if subject.starts_with("nodes/") || ["local-admin", "join-token", "seal", "unauthenticated"].contains(&subject)
+        {
             return;
         }
         let (key, owner, period) = (hash(&[subject]), tenant(subject), context.config.learning_period);

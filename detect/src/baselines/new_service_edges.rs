@@ -31,8 +31,7 @@ const WITNESSES_MIN: usize = 2;
 
 /// Evaluates the first report of an edge to a service that the agent has served for the whole learning period.
 pub(super) fn observe(edges: &mut Table<EdgeKey, Edge>, key: EdgeKey, event: &Event, context: &mut Context<'_>) {
-    let of_caller =
-        EdgeKey { service: 0, agent: 0, ..key }..=EdgeKey { service: u64::MAX, agent: u64::MAX, ..key };
+    let of_caller = EdgeKey { service: 0, agent: 0, ..key }..=EdgeKey { service: u64::MAX, agent: u64::MAX, ..key };
     let is_old = |edge: &Edge| event.at.since(edge.first_seen) >= context.config.learning_period;
     let old_edges = || edges.range(of_caller.clone()).filter(|(_, edge)| is_old(edge));
     let witnesses = old_edges().filter(|(other, _)| other.service == key.service).take(WITNESSES_MIN);

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use krcflib::rcf::{RCF, RCFBuilder, RCFOptionsBuilder};
+use rcflib::rcf::{RCF, RCFBuilder, RCFOptionsBuilder};
 use serde::{Deserialize, Serialize};
 
 const TREES: usize = 50;

@@ -110,11 +110,13 @@ impl Certificates {
                     continue;
                 }
                 // An agent can invent a hash.
-                let (severity, kind) = if is_node { (RULE.severity, "serial number") } else { (Severity::High, "hash") };
+                let (severity, kind) =
+                    if is_node { (RULE.severity, "serial number") } else { (Severity::High, "hash") };
                 let observation =
                     Observation { subject: &subject, source, severity, steps: &[], first_event: at, last_event: at };
                 RULE.report(context, observation, || {
-                    let text = format!("was presented in a certificate with the {kind} {name}, which no node has issued");
+                    let text =
+                        format!("was presented in a certificate with the {kind} {name}, which no node has issued");
                     (text, vec![evidence])
                 });
             }

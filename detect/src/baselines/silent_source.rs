@@ -110,7 +110,9 @@ impl Sources {
                 let (silence, usual) = (now.since(source.last), source.longest_pause);
                 let description = "The last record before the silence".to_owned();
                 (
-                    format!("has been silent for {silence} while others continue; it usually pauses for at most {usual}"),
+                    format!(
+                        "has been silent for {silence} while others continue; it usually pauses for at most {usual}"
+                    ),
                     vec![Evidence { at: source.last, record: source.last_record.clone(), description }],
                 )
             });
@@ -140,7 +142,9 @@ impl Sources {
             retired: None,
             resumed: None,
         };
-        let Some(source) = self.rows.get_or_add(hash(&[kind, name]), hash(&[kind]), LIMITS, now, create) else { return };
+        let Some(source) = self.rows.get_or_add(hash(&[kind, name]), hash(&[kind]), LIMITS, now, create) else {
+            return;
+        };
         if source.retired.is_some_and(|retired| event.at.since(retired) < HOUR) {
             return;
         }

@@ -87,7 +87,8 @@ impl ContextHistory {
         };
         RULE.report(context, observation, || {
             let span = Millis::from_days(days);
-            let text = format!("decrypted about {count} distinct contexts within {span}; it usually needs about {usual}");
+            let text =
+                format!("decrypted about {count} distinct contexts within {span}; it usually needs about {usual}");
             (text, vec![event.to_evidence()])
         });
     }

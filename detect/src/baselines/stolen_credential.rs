@@ -116,7 +116,9 @@ impl Places {
                 let severity = if steps.is_empty() { Severity::Medium } else { Severity::High };
                 report(severity, steps, from.first, &|| {
                     let other = from.network;
-                    format!("used one credential from {network} and {other} at once; it does not usually use {stranger}")
+                    format!(
+                        "used one credential from {network} and {other} at once; it does not usually use {stranger}"
+                    )
                 });
             }
             // A workload that is rescheduled gets a new credential.

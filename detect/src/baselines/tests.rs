@@ -136,7 +136,10 @@ fn credential_in_two_places_is_reported() {
         Harness::new(M).feed([from(0, subject, "token:0", "10.0.0.1")]).feed(uses).take()
     };
     let (home, away) = ("10.0.0.1", "10.9.0.1");
-    assert_eq!(run(WEB, &[home, away, home]), ["stolen-credential", "stolen-credential raise-risk end-logins quarantine"]);
+    assert_eq!(
+        run(WEB, &[home, away, home]),
+        ["stolen-credential", "stolen-credential raise-risk end-logins quarantine"]
+    );
     assert_eq!(run(ANN, &[home, away, home, away]), ["stolen-credential raise-risk end-logins"]);
     assert_eq!(run(WEB, &["203.0.113.9"]), ["stolen-credential"]);
     // A laptop that moves and returns, a NAT pool, dual stack, and a deployment.
@@ -248,7 +251,10 @@ fn silent_node_log_is_reported() {
 
 fn issuance(seconds: u64, certificate: Option<&str>) -> Event {
     let event = Event::call(time(seconds), "agents/a", "SvidService.IssueX509Svid", "");
-    with(event, json!({"spiffe_id": WEB, "serial": "01", "certificate": certificate, "not_after_ms": time(seconds + H).0}))
+    with(
+        event,
+        json!({"spiffe_id": WEB, "serial": "01", "certificate": certificate, "not_after_ms": time(seconds + H).0}),
+    )
 }
 
 fn sighting(seconds: u64, certificate: &str) -> Event {

@@ -64,7 +64,8 @@ impl RequestRate {
             last_event: event.at,
         };
         RULE.report(context, observation, || {
-            let (service, usual) = (shorten(&event.resource, EVIDENCE_TEXT_BYTES_MAX), excess.describe_usual("requests"));
+            let (service, usual) =
+                (shorten(&event.resource, EVIDENCE_TEXT_BYTES_MAX), excess.describe_usual("requests"));
             (format!("sent {requests} requests to {service} within a minute; {usual}"), vec![event.to_evidence()])
         });
     }

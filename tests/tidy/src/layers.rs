@@ -16,7 +16,7 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
     ("audit", &["crypto", "types"]),
     ("policy", &["types"]),
     ("detect", &["types"]),
-    ("console", &["proto", "crypto", "types"]),
+    ("console", &["proto", "policy", "audit", "crypto", "types"]),
     ("state", &["kms", "ca", "audit", "crypto", "types"]),
     ("proto", &[]),
     ("daemon", &[]),

@@ -1,0 +1,231 @@
+// The console's only script. Pages work without it. It adds the theme toggle, live updates, keyboard shortcuts, copy
+// buttons, relative times, highlighting in the service graph, and the link login.
+"use strict";
+
+const REFRESH_INTERVAL_MS = 5_000;
+const REFRESH_INTERVAL_MAX_MS = 60_000;
+const REFRESH_TIMEOUT_MS = 20_000;
+// Every update writes audit records, so an unattended page stops updating.
+const IDLE_TIMEOUT_MS = 15 * 60_000;
+const SHORTCUT_TIMEOUT_MS = 1_500;
+
+const root = document.documentElement;
+// The difference between the node's clock and the browser's.
+let clockOffset = 0;
+
+// This runs before the first paint.
+root.classList.add("has-script");
+root.dataset.theme = loadSetting("theme") ?? "system";
+
+document.addEventListener("DOMContentLoaded", () => {
+  setUpLinkLogin();
+  setUpCopyButtons();
+  const main = document.getElementById("main");
+  if (!main) return;
+  clockOffset = Number(main.dataset.now) - Date.now();
+  setUpThemeToggle();
+  setUpShortcuts();
+  setUpGraphHighlight();
+  if ("refresh" in main.dataset) setUpLiveUpdates();
+  showRelativeTimes(document);
+  setInterval(() => showRelativeTimes(document), 10_000);
+});
+
+function loadSetting(name) {
+  try {
+    return localStorage.getItem(`chancery-${name}`);
+  } catch {
+    return null;
+  }
+}
+
+function saveSetting(name, value) {
+  try {
+    localStorage.setItem(`chancery-${name}`, value);
+  } catch {
+    // Storage is blocked, so the setting lasts only for this page.
+  }
+}
+
+// The code is in the fragment, which browsers send to no server. It is removed from the history before it is used.
+function setUpLinkLogin() {
+  const form = document.querySelector("[data-link-login]");
+  if (!form) return;
+  const submit = () => {
+    const code = location.hash.slice(1);
+    if (!code) return;
+    history.replaceState(null, "", location.pathname);
+    form.elements.code.value = code;
+    form.submit();
+  };
+  addEventListener("hashchange", submit);
+  submit();
+}
+
+function setUpCopyButtons() {
+  document.addEventListener("click", async (event) => {
+    const button = event.target.closest("[data-copy]");
+    if (!button) return;
+    const code = button.parentElement.querySelector("code");
+    try {
+      await navigator.clipboard.writeText(code.textContent);
+      button.textContent = "Copied";
+    } catch {
+      getSelection().selectAllChildren(code);
+      button.textContent = "Selected";
+    }
+    setTimeout(() => (button.textContent = "Copy"), 2_000);
+  });
+}
+
+function setUpThemeToggle() {
+  const button = document.querySelector("[data-theme-toggle]");
+  const system = matchMedia("(prefers-color-scheme: dark)");
+  const isDark = () => (root.dataset.theme === "system" ? system.matches : root.dataset.theme === "dark");
+  const update = () => button.setAttribute("aria-pressed", String(isDark()));
+  button.addEventListener("click", () => {
+    const dark = !isDark();
+    // Choosing the system's theme follows the system again.
+    root.dataset.theme = dark === system.matches ? "system" : dark ? "dark" : "light";
+    saveSetting("theme", root.dataset.theme);
+    update();
+  });
+  system.addEventListener("change", update);
+  update();
+}
+
+function setUpShortcuts() {
+  const dialog = document.getElementById("shortcuts");
+  const enabled = dialog.querySelector("[data-shortcuts-enabled]");
+  enabled.checked = loadSetting("shortcuts") !== "false";
+  enabled.addEventListener("change", () => saveSetting("shortcuts", enabled.checked));
+  document.querySelector("[data-help]").addEventListener("click", () => dialog.showModal());
+  let prefixTime = -Infinity;
+  document.addEventListener("keydown", (event) => {
+    const isTyping = event.target.closest("input, select, textarea");
+    if (!enabled.checked || dialog.open || isTyping || event.ctrlKey || event.metaKey || event.altKey) return;
+    const hasPrefix = event.timeStamp - prefixTime < SHORTCUT_TIMEOUT_MS;
+    prefixTime = event.key === "g" ? event.timeStamp : -Infinity;
+    const search = document.querySelector("input[type=search]");
+    if (event.key === "?") {
+      dialog.showModal();
+    } else if (event.key === "/" && search) {
+      event.preventDefault();
+      search.focus();
+      search.select();
+    } else if (hasPrefix) {
+      [...document.querySelectorAll("[data-shortcut]")].find((link) => link.dataset.shortcut === event.key)?.click();
+    }
+  });
+}
+
+function setUpGraphHighlight() {
+  const update = () => {
+    const diagram = document.querySelector(".diagram");
+    if (!diagram) return;
+    const name = (diagram.querySelector(".node:hover") ?? diagram.querySelector(".node:focus"))?.dataset.name;
+    diagram.classList.toggle("has-highlight", name !== undefined);
+    for (const edge of diagram.querySelectorAll(".edge")) {
+      edge.classList.toggle("is-related", edge.dataset.caller === name || edge.dataset.target === name);
+    }
+  };
+  for (const type of ["mouseover", "focusin", "focusout"]) document.addEventListener(type, update);
+}
+
+function showRelativeTimes(container) {
+  const format = new Intl.RelativeTimeFormat("en");
+  const units = [["year", 31_536_000], ["day", 86_400], ["hour", 3_600], ["minute", 60], ["second", 1]];
+  for (const element of container.querySelectorAll("time")) {
+    const seconds = (Date.parse(element.dateTime) - Date.now() - clockOffset) / 1_000;
+    if (Number.isNaN(seconds) || isSelected(element)) continue;
+    const [unit, length] = units.find(([, length]) => Math.abs(seconds) >= 2 * length) ?? [];
+    const text = unit ? format.format(Math.round(seconds / length), unit) : "just now";
+    if (element.textContent !== text) element.textContent = text;
+  }
+}
+
+function isSelected(element) {
+  const selection = getSelection();
+  return !selection.isCollapsed && selection.containsNode(element, true);
+}
+
+// Fetches the page again and replaces the `data-live` sections that changed. These sections contain no forms.
+function setUpLiveUpdates() {
+  const status = document.querySelector("[data-live-status]");
+  const toggle = document.querySelector("[data-live-toggle]");
+  const sections = (page) => [...page.querySelectorAll("[data-live]")];
+  // The HTML of each section as the node sent it, before this script changed anything.
+  const shown = new Map(sections(document).map((section) => [section.dataset.live, section.innerHTML]));
+  let [lastActivity, lastAttempt, failures] = [Date.now(), Date.now(), 0];
+  let [isPaused, isFetching, hasEnded] = [false, false, false];
+
+  const isIdle = () => Date.now() - lastActivity > IDLE_TIMEOUT_MS;
+  const setStatus = (tone, text) => {
+    status.className = `live ${tone}`;
+    if (status.textContent !== text) status.textContent = text;
+  };
+  const showStatus = () => {
+    if (hasEnded) return;
+    if (isPaused) setStatus("neutral", "Paused");
+    else if (isIdle()) setStatus("neutral", "Paused while idle");
+    else if (failures > 0) setStatus("warning", "Connection lost. Retrying…");
+    else setStatus("good", "Live");
+  };
+  const end = (text, action) => {
+    hasEnded = toggle.hidden = true;
+    setStatus("bad", text);
+    const href = location.pathname + location.search;
+    status.append(" ", Object.assign(document.createElement("a"), { href, textContent: action }));
+  };
+
+  const replace = (section, fresh) => {
+    const isInUse = isSelected(section) || section.querySelector(":focus-visible, .node:hover, a:active");
+    if (!fresh || isInUse || shown.get(section.dataset.live) === fresh.innerHTML) return;
+    shown.set(section.dataset.live, fresh.innerHTML);
+    const offsets = [...section.querySelectorAll(".scroll")].map((element) => element.scrollLeft);
+    section.replaceChildren(...fresh.childNodes);
+    section.querySelectorAll(".scroll").forEach((element, index) => (element.scrollLeft = offsets[index] ?? 0));
+    showRelativeTimes(section);
+  };
+
+  const refresh = async () => {
+    const response = await fetch(location.pathname + location.search, {
+      headers: { "X-Console-Refresh": "1" },
+      redirect: "manual",
+      cache: "no-store",
+      signal: AbortSignal.timeout(REFRESH_TIMEOUT_MS),
+    });
+    if (response.type === "opaqueredirect" || response.status === 401) return end("Session ended.", "Log in again");
+    if (response.status >= 500 || response.status === 429) throw new Error(`status ${response.status}`);
+    const page = new DOMParser().parseFromString(await response.text(), "text/html");
+    const fresh = new Map(sections(page).map((section) => [section.dataset.live, section]));
+    for (const section of sections(document)) replace(section, fresh.get(section.dataset.live));
+    // The node omits the attribute after a denied call, which must not be repeated.
+    if (!page.querySelector("main[data-refresh]")) end("Updates stopped.", "Reload");
+  };
+
+  setInterval(async () => {
+    showStatus();
+    const interval = Math.min(REFRESH_INTERVAL_MS * 2 ** failures, REFRESH_INTERVAL_MAX_MS);
+    const isDue = !isFetching && Date.now() - lastAttempt >= interval;
+    if (!isDue || hasEnded || isPaused || isIdle() || document.hidden) return;
+    isFetching = true;
+    try {
+      await refresh();
+      failures = 0;
+    } catch {
+      failures += 1;
+    }
+    [isFetching, lastAttempt] = [false, Date.now()];
+  }, 500);
+
+  toggle.addEventListener("click", () => {
+    isPaused = !isPaused;
+    toggle.textContent = isPaused ? "Resume updates" : "Pause updates";
+    showStatus();
+  });
+  for (const type of ["pointermove", "pointerdown", "keydown", "wheel", "visibilitychange"]) {
+    document.addEventListener(type, () => (lastActivity = Date.now()), { passive: true });
+  }
+  showStatus();
+}

@@ -1,0 +1,152 @@
+//! The request that a page handles: its user, its parameters and its API calls.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use axum::body::to_bytes;
+use axum::extract::{FromRequest, FromRequestParts as _, RawPathParams, Request};
+use axum::response::{IntoResponse as _, Redirect, Response};
+use http::Method;
+use prost::Message;
+use types::limits::CONSOLE_FORM_BYTES_MAX;
+use types::{Action, KeyName, Millis, NamespaceName, RequestId};
+
+use super::access::Access;
+use super::failure::Failure;
+use super::login::not_found;
+use super::view::Form;
+use crate::Console;
+use crate::cookie::Cookie;
+use crate::guard::RequestInfo;
+use crate::session::Session;
+
+/// How long the result of a change waits for the next page.
+const RESULT_LIFETIME: Millis = Millis::from_secs(30);
+
+/// The header with which the script marks a live update.
+const REFRESH_HEADER: &str = "x-console-refresh";
+
+/// One request of a logged-in user.
+pub(crate) struct Context {
+    pub(crate) session: Session,
+    pub(crate) access: Access,
+    /// The path of the URL, without the query.
+    pub(crate) path: String,
+    /// Whether the request submits a form. Only such a request has passed the CSRF check and may change anything.
+    pub(crate) is_post: bool,
+    /// Whether the request is a live update, for which only the live sections need to be loaded.
+    pub(crate) is_refresh: bool,
+    /// The result of the change that redirected to this page.
+    pub(crate) result: Option<String>,
+    /// Carries the result across the redirect. A link cannot set a cookie, so it cannot forge a result.
+    result_cookie: Cookie,
+    /// The parameters from the path, and from the query or the submitted form.
+    params: BTreeMap<String, String>,
+    /// Set once a call fails in a way that repeating it does not fix.
+    refused: AtomicBool,
+}
+
+impl FromRequest<Console> for Context {
+    type Rejection = Response;
+
+    async fn from_request(request: Request, console: &Console) -> Result<Self, Response> {
+        let (mut parts, body) = request.into_parts();
+        let session = Session::from_request_parts(&mut parts, console).await?;
+        let path_params = RawPathParams::from_request_parts(&mut parts, console).await.map_err(|_| not_found())?;
+        let (path, is_post) = (parts.uri.path().to_owned(), parts.method == Method::POST);
+        let is_refresh = parts.headers.contains_key(REFRESH_HEADER);
+        let body = to_bytes(body, CONSOLE_FORM_BYTES_MAX).await.map_err(|_| not_found())?;
+        let info = parts.extensions.get::<Arc<RequestInfo>>().ok_or_else(not_found)?;
+        let result_cookie = Cookie::new("result", info.cluster.key_hash, &console.listener);
+        let result = result_cookie
+            .read(&parts.headers)
+            .filter(|_| !is_refresh)
+            .and_then(|value| form_urlencoded::parse(value.as_bytes()).next().map(|(text, _)| text.into_owned()));
+        let input: &[u8] = if is_post { &body } else { parts.uri.query().unwrap_or_default().as_bytes() };
+        let mut params: BTreeMap<String, String> = form_urlencoded::parse(input).into_owned().collect();
+        params.extend(path_params.iter().map(|(name, value)| (name.to_owned(), value.to_owned())));
+        let (access, refused) = (Access::new(&session.who), AtomicBool::new(false));
+        let context = Self { session, access, path, is_post, is_refresh, result, result_cookie, params, refused };
+        if context.has_valid_names() { Ok(context) } else { Err(not_found()) }
+    }
+}
+
+impl Context {
+    /// Returns a parameter without surrounding spaces. It is empty if the request does not have it.
+    pub(crate) fn param(&self, name: &str) -> &str {
+        self.params.get(name).map_or("", |value| value.trim())
+    }
+
+    /// Returns this page's URL with some parameters replaced.
+    pub(crate) fn url_with(&self, changes: &[(&str, &str)]) -> String {
+        let mut params: BTreeMap<&str, &str> = self.params.iter().map(|(k, v)| (k.as_str(), v.as_str())).collect();
+        params.extend(changes.iter().copied());
+        url(&self.path, &params.into_iter().collect::<Vec<_>>())
+    }
+
+    /// Calls the API as the user.
+    pub(crate) async fn call<R: Message + Default>(&self, action: Action, request: impl Message) -> Result<R, Failure> {
+        let result = self.session.call(action, request).await.map_err(|refusal| Failure { action, refusal });
+        if result.as_ref().is_err_and(|failure| !failure.is_transient()) {
+            self.refused.store(true, Ordering::Relaxed);
+        }
+        result
+    }
+
+    /// Returns whether loading the page again is harmless. Repeating a denied call would look like probing.
+    pub(crate) fn is_repeatable(&self) -> bool {
+        !self.is_post && !self.refused.load(Ordering::Relaxed)
+    }
+
+    /// Returns the idempotency key of the submitted form.
+    pub(crate) fn request_id(&self) -> String {
+        self.param("request_id").to_owned()
+    }
+
+    /// Creates a form that posts to this page. `failure` is the result of the previous submission, if there was one.
+    pub(crate) fn change_form(&self, submit: &str, failure: Option<&Failure>) -> Form {
+        // The change may have been committed, so the retry must have the same ID.
+        let is_retry = failure.is_some_and(Failure::is_transient);
+        let request_id = if is_retry { self.request_id() } else { self.generate_request_id() };
+        Form::post(&self.path, submit).hidden("csrf", &self.session.csrf_token).hidden("request_id", &request_id)
+    }
+
+    /// Redirects to `location`, which shows `result` once.
+    pub(crate) fn redirect(&self, location: &str, result: &str) -> Response {
+        let value: String = form_urlencoded::byte_serialize(result.as_bytes()).collect();
+        let mut response = Redirect::to(location).into_response();
+        self.result_cookie.set(&mut response, &value, RESULT_LIFETIME);
+        response
+    }
+
+    /// Deletes the result, if there is one, once `response` shows it.
+    pub(crate) fn clear_result(&self, response: &mut Response) {
+        if self.result.is_some() {
+            self.result_cookie.clear(response);
+        }
+    }
+
+    /// Generates a UUIDv7 (RFC 9562 §5.7).
+    fn generate_request_id(&self) -> String {
+        let random = u128::from_be_bytes(crypto::entropy::array());
+        let (random_a, random_b) = (random & (0xfff << 64), random & ((1 << 62) - 1));
+        let uuid = (u128::from(self.session.now.0) << 80) | (7 << 76) | random_a | (2 << 62) | random_b;
+        RequestId(uuid.to_be_bytes()).to_string()
+    }
+
+    /// Checks the parameters that pages put into headings, links and commands to copy.
+    fn has_valid_names(&self) -> bool {
+        let (namespace, key, id) = (self.param("ns"), self.param("key"), self.param("id"));
+        (namespace.is_empty() || NamespaceName::parse(namespace).is_ok())
+            && (key.is_empty() || KeyName::parse(key).is_ok())
+            && (id.is_empty() || id.parse::<u64>().is_ok())
+    }
+}
+
+/// Builds a URL from a path and the parameters that are not empty.
+pub(crate) fn url(path: &str, params: &[(&str, &str)]) -> String {
+    let params = params.iter().filter(|(_, value)| !value.is_empty());
+    let query = form_urlencoded::Serializer::new(String::new()).extend_pairs(params).finish();
+    if query.is_empty() { path.to_owned() } else { format!("{path}?{query}") }
+}

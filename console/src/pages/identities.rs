@@ -1,0 +1,151 @@
+//! The pages of workload identities and of agents.
+
+use axum::response::Response;
+use proto::ca::v1::{
+    Agent, Entry, EntryState, ListAgentsRequest, ListAgentsResponse, ListEntriesRequest, ListEntriesResponse,
+    ListRevocationsRequest, ListRevocationsResponse, Revocation,
+};
+use types::{Action, Time};
+
+use super::context::Context;
+use super::layout::Page;
+use super::navigation::{AGENTS, IDENTITIES, parent};
+use super::paging::{Listing, PAGE_SIZE, no_matches, search_filter};
+use super::view::{Cell, Field, Form, Part, Section, Tone, duration, short_name, time};
+
+pub(crate) async fn list_entries(context: Context) -> Response {
+    let context = &context;
+    let (namespace, search) = (IDENTITIES.namespace(context), context.param("q"));
+    let fetch = Listing::fetch(context, |page_token| {
+        let filter = search_filter("spiffe_id", "", search);
+        let request = ListEntriesRequest { parent: parent(&namespace), page_size: PAGE_SIZE, page_token, filter };
+        async move {
+            let list: ListEntriesResponse = context.call(Action::ListEntries, request).await?;
+            Ok(Listing { items: list.entries, next: list.next_page_token })
+        }
+    });
+    let (switcher, listing, revocations) =
+        futures::join!(IDENTITIES.switcher(context, ""), fetch, revocations(context, &namespace));
+    let empty = if search.is_empty() {
+        let command = format!(
+            "chancery entry create billing --parent agents/web-1 --selector unix:uid:1000 --namespace {namespace}"
+        );
+        Part::empty("No identities yet", "A registration entry gives a SPIFFE ID to matching workloads.", &command)
+    } else {
+        no_matches()
+    };
+    let parts = listing.map_or_else(|failure| failure.parts(), |listing| listing.parts(context, entry_table, empty));
+    let search_field = Field::search("q", "Search", search).placeholder("Part of a SPIFFE ID, or a filter");
+    Page::main(IDENTITIES, "The SPIFFE IDs that agents deliver to workloads.")
+        .filters(Form::filters(IDENTITIES.path, "Apply").field(switcher).field(search_field))
+        .section(Section::new("Registration entries", parts).live_if(search.is_empty()))
+        .sections(revocations.map(|section| section.live_if(search.is_empty())))
+        .render(context)
+}
+
+pub(crate) async fn list_agents(context: Context) -> Response {
+    let context = &context;
+    let search = context.param("q");
+    let fetch = Listing::fetch(context, |page_token| {
+        let filter = search_filter("name", "agents/", search);
+        let request = ListAgentsRequest { page_size: PAGE_SIZE, page_token, filter };
+        async move {
+            let list: ListAgentsResponse = context.call(Action::ListAgents, request).await?;
+            Ok(Listing { items: list.agents, next: list.next_page_token })
+        }
+    });
+    let empty = if search.is_empty() {
+        let command = "chancery cluster token create --for agent --agent web-1 --out web-1.token";
+        Part::empty("No agents yet", "Create a join token, and run the agent with it on a host.", command)
+    } else {
+        no_matches()
+    };
+    let parts = match fetch.await {
+        Ok(listing) => listing.parts(context, |agents| agent_table(agents, context.session.now), empty),
+        Err(failure) => failure.parts(),
+    };
+    let search_field = Field::search("q", "Search", search).placeholder("Name, or a filter such as banned = true");
+    Page::main(AGENTS, "The agents that attest workloads and enforce policies on each host.")
+        .filters(Form::filters(AGENTS.path, "Apply").field(search_field))
+        .section(Section::new("Enrolled hosts", parts).live_if(search.is_empty()))
+        .render(context)
+}
+
+async fn revocations(context: &Context, namespace: &str) -> Option<Section> {
+    if !context.access.allows(Action::ListRevocations, namespace) {
+        return None;
+    }
+    let request = ListRevocationsRequest { parent: parent(namespace), page_size: PAGE_SIZE, ..Default::default() };
+    let parts = match context.call::<ListRevocationsResponse>(Action::ListRevocations, request).await {
+        Err(failure) => failure.parts(),
+        Ok(list) if list.revocations.is_empty() => vec![Part::Text("There are none in this namespace.".to_owned())],
+        Ok(list) => {
+            let headers = ["Identity", "State", "Reason", "By", "Since"];
+            let mut parts = vec![Part::table("Quarantines", headers, list.revocations.iter().map(revocation_row))];
+            if !list.next_page_token.is_empty() {
+                parts.push(Part::Text("There are more. To list them all:".to_owned()));
+                parts.push(Part::Command(format!("chancery identity list --namespace {namespace}")));
+            }
+            parts
+        }
+    };
+    let description = "Set by admins. Automated containment is listed under Responses.";
+    Some(Section::new("Quarantines and revocations", parts).description(description))
+}
+
+fn revocation_row(revocation: &Revocation) -> [Cell; 5] {
+    let (tone, state) = if revocation.quarantined { (Tone::Bad, "quarantined") } else { (Tone::Warning, "revoked") };
+    [
+        Cell::name(if revocation.spiffe_id.is_empty() { &revocation.serial } else { &revocation.spiffe_id }),
+        Cell::badge(tone, state),
+        Cell::text(&revocation.reason),
+        Cell::name(&revocation.principal),
+        Cell::time(revocation.create_time),
+    ]
+}
+
+fn entry_table(entries: &[Entry]) -> Part {
+    let rows = entries.iter().map(|entry| {
+        let state = match entry.state() {
+            EntryState::Active => Cell::badge(Tone::Good, "active"),
+            EntryState::Orphaned => Cell::badge(Tone::Warning, "orphaned").note("No agent serves it"),
+            EntryState::Expired => Cell::badge(Tone::Neutral, "expired"),
+            EntryState::Unspecified => Cell::badge(Tone::Neutral, "unknown"),
+        };
+        [
+            Cell::name(&entry.spiffe_id).note(short_name(&entry.name)),
+            state,
+            Cell::text(if entry.parent_agent == "agents/-" { "Any" } else { short_name(&entry.parent_agent) }),
+            Cell::tags(&entry.selectors).note(&entry.hint),
+            Cell::text(duration(entry.svid_ttl)),
+            Cell::labels(&entry.labels),
+        ]
+    });
+    Part::table("Registration entries", ["SPIFFE ID", "State", "Agent", "Selectors", "SVID lifetime", "Labels"], rows)
+}
+
+fn agent_table(agents: &[Agent], now: Time) -> Part {
+    let rows = agents.iter().map(|agent| {
+        let state = if agent.banned {
+            Cell::badge(Tone::Bad, "banned")
+        } else if agent.revoked {
+            Cell::badge(Tone::Warning, "evicted")
+        } else if agent.expire_time.is_some_and(|expires| time(expires) <= now) {
+            Cell::badge(Tone::Neutral, "expired")
+        } else {
+            Cell::badge(Tone::Good, "enrolled")
+        };
+        let host = agent.posture.as_ref().map_or(Cell::text(""), |posture| {
+            Cell::text(format!("{} {}", posture.os, posture.os_version)).note(&posture.kernel_version)
+        });
+        [
+            Cell::text(short_name(&agent.name)),
+            state,
+            Cell::text(if agent.attestor.is_empty() { "Join token" } else { agent.attestor.as_str() }),
+            host,
+            Cell::time(agent.acknowledge_time),
+            Cell::time(agent.expire_time),
+        ]
+    });
+    Part::table("Agents", ["Name", "State", "Joined with", "Reported system", "Bundle acknowledged", "Expires"], rows)
+}

@@ -1,0 +1,115 @@
+//! The page of one key: its settings, usage and versions.
+
+use axum::response::Response;
+use proto::kms::v1::{GetKeyRequest, Key, KeyVersion, ListKeyVersionsRequest, ListKeyVersionsResponse, VersionState};
+use types::Action;
+
+use super::{algorithm_name, href, requested_name, state};
+use crate::pages::context::{Context, url};
+use crate::pages::layout::Page;
+use crate::pages::navigation::{AUDIT, KEYS};
+use crate::pages::paging::{Listing, PAGE_SIZE};
+use crate::pages::view::{Cell, Chart, Link, Part, Section, Tone, capitalize, duration, enum_name, grouped};
+
+/// The number of versions in the usage chart.
+const CHART_VERSIONS: usize = 6;
+
+pub(crate) async fn show(context: Context) -> Response {
+    let (namespace, title, name) = (context.param("ns"), context.param("key"), requested_name(&context));
+    let key: Key = match context.call(Action::GetKey, GetKeyRequest { name: name.clone() }).await {
+        Ok(key) => key,
+        Err(failure) => return Page::failed(KEYS, title, &failure).render(&context),
+    };
+    let allows = |action: Action| context.access.allows_on_key(action, namespace, &key);
+    let change = |action: Action, label: &'static str, path: &str| {
+        (key.destroy_time.is_none() && allows(action)).then(|| Link::new(label, format!("{}/{path}", href(&name))))
+    };
+    let audit = Link::new("View audit records", url(AUDIT.path, &[("ns", namespace), ("resource", name.as_str())]));
+    let page = Page::detail(KEYS, title, &name)
+        .actions(context.access.allows(Action::SearchRecords, namespace).then_some(audit))
+        .actions(change(Action::DisableKey, "Disable", "disable").filter(|_| key.enabled))
+        .actions(change(Action::EnableKey, "Enable", "enable").filter(|_| !key.enabled))
+        .actions(change(Action::RotateKey, "Rotate", "rotate").map(Link::primary))
+        .section(Section::new("Details", details(&key)).half().live());
+    let (usage, versions) = if allows(Action::ListKeyVersions) {
+        usage_and_versions(&context, name).await
+    } else {
+        let text = "Usage and versions need the permission ListKeyVersions, which your roles do not include.";
+        (vec![Part::notice(Tone::Neutral, "Not available", text)], None)
+    };
+    page.section(Section::new("Usage", usage).description("Operations by version, on all nodes.").half().live())
+        .sections(versions.map(|parts| Section::new("Versions", parts).live()))
+        .render(&context)
+}
+
+fn details(key: &Key) -> Vec<Part> {
+    let forecast = key.rotation_forecast.clone().unwrap_or_default();
+    let period = duration(key.rotation_period);
+    let limit = key.usage_limit.as_ref().map(|limit| limit.uses).filter(|uses| *uses > 0);
+    let reserved = grouped(key.usage.as_ref().map_or(0, |usage| usage.uses));
+    let limit = limit.map(|limit| format!("{reserved} of {} operations reserved", grouped(limit)));
+    let yes_or_no = |value: bool| Cell::text(if value { "Yes" } else { "No" });
+    let mut parts = vec![Part::facts([
+        ("State", state(key)),
+        ("Algorithm", Cell::name(algorithm_name(key.algorithm()))),
+        ("Primary version", Cell::number(u64::from(key.primary_version))),
+        ("Rotation period", Cell::text(if period.is_empty() { "None" } else { period.as_str() })),
+        ("Next rotation", Cell::time(forecast.time).note(if forecast.estimated { "Estimated from usage" } else { "" })),
+        ("Usage limit", Cell::text(limit.unwrap_or_default())),
+        ("Labels", Cell::labels(&key.labels)),
+        ("Created", Cell::time(key.create_time)),
+        ("Destruction", Cell::time(key.destroy_time.or(key.scheduled_destroy_time))),
+        ("Deletion protection", yes_or_no(key.deletion_protection)),
+        ("Exportable", yes_or_no(key.exportable)),
+        ("Key ID", Cell::name(&key.key_id)),
+    ])];
+    if !forecast.blocked_reason.is_empty() {
+        parts.push(Part::notice(Tone::Warning, "Rotation is blocked", capitalize(&forecast.blocked_reason)));
+    }
+    parts
+}
+
+async fn usage_and_versions(context: &Context, parent: String) -> (Vec<Part>, Option<Vec<Part>>) {
+    let page_token = context.param("page").to_owned();
+    let request = ListKeyVersionsRequest { parent, page_size: PAGE_SIZE, page_token, filter: String::new() };
+    let list: ListKeyVersionsResponse = match context.call(Action::ListKeyVersions, request).await {
+        Ok(list) => list,
+        Err(failure) => return (failure.parts(), None),
+    };
+    let counts = list.versions.iter().map(|version| (format!("v{}", version.version), operation_counts(version)));
+    let used: Vec<_> = counts.filter(|(_, counts)| *counts != [0; 3]).take(CHART_VERSIONS).collect();
+    let usage = if used.is_empty() {
+        Part::empty("No usage yet", "Operations with these versions appear here after a few seconds.", "")
+    } else {
+        let label = "Operations of the newest used versions. The table of versions has the same numbers.";
+        Part::Chart(Chart::new(label, ["Encrypted or signed", "Decrypted or verified", "Refused"], &used))
+    };
+    let listing = Listing { items: list.versions, next: list.next_page_token };
+    (vec![usage], Some(listing.parts(context, table, Part::empty("No versions", "The key has no versions.", ""))))
+}
+
+fn operation_counts(version: &KeyVersion) -> [u64; 3] {
+    version
+        .activity
+        .as_ref()
+        .map_or([0; 3], |counts| [counts.protect_count, counts.process_count, counts.refused_count])
+}
+
+fn table(versions: &[KeyVersion]) -> Part {
+    let rows = versions.iter().map(|version| {
+        let state = match version.state() {
+            VersionState::Enabled => Cell::badge(Tone::Good, "enabled"),
+            VersionState::Disabled => Cell::badge(Tone::Warning, "disabled"),
+            VersionState::PreActive => Cell::badge(Tone::Info, "pre-active"),
+            VersionState::DestroyScheduled => Cell::badge(Tone::Bad, "destruction scheduled"),
+            VersionState::Destroyed => Cell::badge(Tone::Neutral, "destroyed"),
+            VersionState::Unspecified => Cell::badge(Tone::Neutral, "unknown"),
+        };
+        let [protected, processed, refused] = operation_counts(version).map(Cell::number);
+        let cause = Cell::text(capitalize(&enum_name(version.cause().as_str_name(), "ROTATION_CAUSE_")));
+        let (name, created) = (Cell::text(format!("v{}", version.version)), Cell::time(version.create_time));
+        [name, state, created, cause, protected, processed, refused]
+    });
+    let headers = ["Version", "State", "Created", "Cause", "Encrypted or signed", "Decrypted or verified", "Refused"];
+    Part::table("Versions", headers, rows)
+}

@@ -1,0 +1,91 @@
+//! The list of keys, and what the pages about keys share.
+
+pub(crate) mod change;
+pub(crate) mod detail;
+
+use axum::response::Response;
+use proto::kms::v1::{Algorithm, Key, ListKeysRequest, ListKeysResponse, VersionState};
+use types::{Action, KeyName};
+
+use super::context::{Context, url};
+use super::layout::Page;
+use super::navigation::{KEYS, parent};
+use super::paging::{Listing, PAGE_SIZE, no_matches, search_filter};
+use super::view::{Cell, Field, Form, Link, Part, Section, Tone, enum_name, short_name};
+
+pub(crate) async fn list(context: Context) -> Response {
+    let context = &context;
+    let (namespace, search) = (KEYS.namespace(context), context.param("q"));
+    let fetch = Listing::fetch(context, |page_token| {
+        let filter = search_filter("name", &format!("namespaces/{namespace}/keys/"), search);
+        let request = ListKeysRequest { parent: parent(&namespace), page_size: PAGE_SIZE, page_token, filter };
+        async move {
+            let list: ListKeysResponse = context.call(Action::ListKeys, request).await?;
+            Ok(Listing { items: list.keys, next: list.next_page_token })
+        }
+    });
+    let (switcher, listing) = futures::join!(KEYS.switcher(context, ""), fetch);
+    let empty = if search.is_empty() {
+        let command = format!("chancery key create invoices --rotation-period 90d --namespace {namespace}");
+        Part::empty("No keys yet", "A key encrypts or signs data without leaving the cluster.", &command)
+    } else {
+        no_matches()
+    };
+    // In a large namespace, a search takes several pages to reach a key. Its exact name leads there at once.
+    let is_partial = listing.as_ref().is_ok_and(|listing| !listing.next.is_empty());
+    let exact = (is_partial && KeyName::parse(search).is_ok())
+        .then(|| Link::new("Open the key with this exact name", format!("{}/{namespace}/{search}", KEYS.path)));
+    let parts = listing.map_or_else(|failure| failure.parts(), |listing| listing.parts(context, table, empty));
+    let create = Link::new("Create key", url("/console/keys/new", &[("ns", namespace.as_str())])).primary();
+    let search_field = Field::search("q", "Search", search).placeholder("Name, or a filter such as labels.env = prod");
+    Page::main(KEYS, "Encryption and signing keys, with their versions and rotation.")
+        .actions(context.access.allows(Action::CreateKey, &namespace).then_some(create))
+        .filters(Form::filters(KEYS.path, "Apply").field(switcher).field(search_field))
+        .section(Section::new(&format!("In {namespace}"), parts).links(exact).live_if(search.is_empty()))
+        .render(context)
+}
+
+/// Returns the page of the key with this resource name, or an empty string if it does not name a key.
+pub(crate) fn href(name: &str) -> String {
+    match name.split('/').collect::<Vec<_>>().as_slice() {
+        ["namespaces", namespace, "keys", key] => format!("{}/{namespace}/{key}", KEYS.path),
+        _ => String::new(),
+    }
+}
+
+fn table(keys: &[Key]) -> Part {
+    let rows = keys.iter().map(|key| {
+        [
+            Cell::text(short_name(&key.name)).link(href(&key.name)),
+            state(key),
+            Cell::name(algorithm_name(key.algorithm())),
+            Cell::number(u64::from(key.primary_version)),
+            Cell::time(key.next_rotation_time),
+            Cell::labels(&key.labels),
+        ]
+    });
+    Part::table("Keys", ["Name", "State", "Algorithm", "Primary version", "Next rotation", "Labels"], rows)
+}
+
+fn state(key: &Key) -> Cell {
+    if key.destroy_time.is_some() {
+        Cell::badge(Tone::Neutral, "destroyed")
+    } else if key.scheduled_destroy_time.is_some() {
+        Cell::badge(Tone::Bad, "destruction scheduled")
+    } else if !key.enabled {
+        Cell::badge(Tone::Warning, "disabled")
+    } else if key.primary_state() == VersionState::Enabled {
+        Cell::badge(Tone::Good, "enabled")
+    } else {
+        Cell::badge(Tone::Warning, "primary version unusable")
+    }
+}
+
+fn algorithm_name(algorithm: Algorithm) -> String {
+    enum_name(algorithm.as_str_name(), "ALGORITHM_")
+}
+
+/// Returns the resource name of the key in the URL's path.
+fn requested_name(context: &Context) -> String {
+    format!("namespaces/{}/keys/{}", context.param("ns"), context.param("key"))
+}

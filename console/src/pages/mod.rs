@@ -1,0 +1,60 @@
+//! The console's pages. A handler calls the API as the user and arranges the results as [`view`] values, which the
+//! templates escape and render.
+
+pub(crate) mod login;
+
+mod access;
+mod approvals;
+mod assets;
+mod audit;
+mod context;
+mod failure;
+mod findings;
+mod graph;
+mod identities;
+mod keys;
+mod layout;
+mod navigation;
+mod overview;
+mod paging;
+mod policies;
+mod responses;
+mod rules;
+mod view;
+
+use axum::Router;
+use axum::routing::get;
+
+use crate::Console;
+
+/// Returns the routes of all pages and assets. A page with a form also handles its submission.
+pub(crate) fn routes() -> Router<Console> {
+    Router::new()
+        .route("/console", get(overview::show))
+        .route("/console/", get(overview::show))
+        .route("/console/keys", get(keys::list))
+        .route("/console/keys/new", get(keys::change::create).post(keys::change::create))
+        .route("/console/keys/{ns}/{key}", get(keys::detail::show))
+        .route("/console/keys/{ns}/{key}/{change}", get(keys::change::confirm).post(keys::change::confirm))
+        .route("/console/identities", get(identities::list_entries))
+        .route("/console/agents", get(identities::list_agents))
+        .route("/console/graph", get(graph::show))
+        .route("/console/policies", get(policies::list))
+        .route("/console/policies/explain", get(policies::explain))
+        .route("/console/approvals", get(approvals::list))
+        .route("/console/approvals/{id}", get(approvals::show))
+        .route("/console/approvals/{id}/delete", get(approvals::delete).post(approvals::delete))
+        .route("/console/audit", get(audit::search))
+        .route("/console/audit/{log}/{id}", get(audit::record::show))
+        .route("/console/findings", get(findings::list))
+        .route("/console/findings/{id}", get(findings::show).post(findings::show))
+        .route("/console/responses", get(responses::list))
+        .route("/console/responses/mode", get(responses::change_mode).post(responses::change_mode))
+        .route("/console/responses/{id}/undo", get(responses::undo).post(responses::undo))
+        .route("/console/rules", get(rules::list))
+        .route("/console/assets/{name}", get(assets::serve))
+        .route("/console/{*rest}", get(|| async { login::not_found() }))
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,207 @@
+//! The areas of the console, which of them a user is offered, and the namespace that each shows.
+
+use proto::cluster::v1::{ListNamespacesRequest, ListNamespacesResponse};
+use types::Action;
+
+use super::context::{Context, url};
+use super::view::{Field, short_name};
+
+/// Maximum number of namespaces in the switcher. With more, the user types the name.
+const SWITCHER_NAMESPACES_MAX: i32 = 200;
+
+/// One entry of the sidebar, with the pages under it.
+#[derive(Clone, Copy)]
+pub(crate) struct Area {
+    pub(crate) label: &'static str,
+    pub(crate) path: &'static str,
+    /// The key that opens the area after `g`.
+    pub(crate) shortcut: char,
+    /// The SVG path of a 24 by 24 icon.
+    pub(crate) icon: &'static str,
+    /// The call without which the area shows nothing.
+    action: Action,
+    extent: Extent,
+}
+
+/// What one page of an area covers.
+#[derive(Clone, Copy, PartialEq)]
+enum Extent {
+    Cluster,
+    Namespace,
+    ClusterOrNamespace,
+}
+
+pub(crate) const OVERVIEW: Area = Area {
+    label: "Overview",
+    path: "/console/",
+    shortcut: 'o',
+    icon: "M4 4h7v9H4zM15 4h5v5h-5zM15 13h5v7h-5zM4 17h7v3H4z",
+    action: Action::WhoAmI,
+    extent: Extent::Cluster,
+};
+pub(crate) const FINDINGS: Area = Area {
+    label: "Findings",
+    path: "/console/findings",
+    shortcut: 'f',
+    icon: "M12 4 3 20h18zM12 10v4M12 17v.1",
+    action: Action::ListFindings,
+    extent: Extent::ClusterOrNamespace,
+};
+pub(crate) const RESPONSES: Area = Area {
+    label: "Responses",
+    path: "/console/responses",
+    shortcut: 'r',
+    icon: "M12 3 5 6v6c0 4 3 7.5 7 9 4-1.5 7-5 7-9V6zM9 12l2 2 4-4",
+    action: Action::ListResponses,
+    extent: Extent::ClusterOrNamespace,
+};
+pub(crate) const RULES: Area = Area {
+    label: "Detection rules",
+    path: "/console/rules",
+    shortcut: 'd',
+    icon: "M4 5h16l-6 8v7l-4-2v-5z",
+    action: Action::ListRules,
+    extent: Extent::Cluster,
+};
+pub(crate) const GRAPH: Area = Area {
+    label: "Service graph",
+    path: "/console/graph",
+    shortcut: 's',
+    icon: "M3 9.5h5v5H3zM16 3h5v5h-5zM16 16h5v5h-5zM8 12h4M16 5.5h-4v13h4",
+    action: Action::GetServiceGraph,
+    extent: Extent::ClusterOrNamespace,
+};
+pub(crate) const KEYS: Area = Area {
+    label: "Keys",
+    path: "/console/keys",
+    shortcut: 'k',
+    icon: "M12 16a4 4 0 1 1-8 0 4 4 0 0 1 8 0zM11 13l9-9M16 8l3 3",
+    action: Action::ListKeys,
+    extent: Extent::Namespace,
+};
+pub(crate) const IDENTITIES: Area = Area {
+    label: "Identities",
+    path: "/console/identities",
+    shortcut: 'i',
+    icon: "M3 5h18v14H3zM7 10h4v4H7zM14 10h3M14 14h3",
+    action: Action::ListEntries,
+    extent: Extent::Namespace,
+};
+pub(crate) const AGENTS: Area = Area {
+    label: "Agents",
+    path: "/console/agents",
+    shortcut: 'n',
+    icon: "M4 4h16v6H4zM4 14h16v6H4zM8 7h.1M8 17h.1",
+    action: Action::ListAgents,
+    extent: Extent::Cluster,
+};
+pub(crate) const POLICIES: Area = Area {
+    label: "Policies",
+    path: "/console/policies",
+    shortcut: 'p',
+    icon: "M6 3h8l5 5v13H6zM14 3v5h5M9 13h7M9 17h5",
+    action: Action::ListPolicies,
+    extent: Extent::ClusterOrNamespace,
+};
+pub(crate) const APPROVALS: Area = Area {
+    label: "Approvals",
+    path: "/console/approvals",
+    shortcut: 'v',
+    icon: "M21 12a9 9 0 1 1-18 0 9 9 0 0 1 18 0zM8 12l3 3 5-6",
+    action: Action::ListApprovals,
+    extent: Extent::Cluster,
+};
+pub(crate) const AUDIT: Area = Area {
+    label: "Audit log",
+    path: "/console/audit",
+    shortcut: 'a',
+    icon: "M9 6h11M9 12h11M9 18h11M4 6h1M4 12h1M4 18h1",
+    action: Action::SearchRecords,
+    extent: Extent::ClusterOrNamespace,
+};
+
+/// The areas under one heading of the sidebar.
+pub(crate) struct Group {
+    pub(crate) label: &'static str,
+    pub(crate) items: Vec<Item>,
+}
+
+/// A link in the sidebar.
+pub(crate) struct Item {
+    pub(crate) area: Area,
+    pub(crate) href: String,
+    pub(crate) is_current: bool,
+}
+
+/// Returns the areas that the user's roles give access to.
+pub(crate) fn sidebar(context: &Context, current: Area) -> Vec<Group> {
+    let group = |label: &'static str, areas: &[Area]| {
+        let offered = areas.iter().filter(|area| area.is_offered(context));
+        let item = |area: &Area| Item { area: *area, href: area.href(context), is_current: area.path == current.path };
+        Group { label, items: offered.map(item).collect() }
+    };
+    let groups = [
+        group("", &[OVERVIEW]),
+        group("Security", &[FINDINGS, RESPONSES, GRAPH, RULES]),
+        group("Resources", &[KEYS, IDENTITIES, AGENTS]),
+        group("Governance", &[POLICIES, APPROVALS, AUDIT]),
+    ];
+    groups.into_iter().filter(|group| !group.items.is_empty()).collect()
+}
+
+/// Returns the `parent` of a request for `namespace`. It is empty for the whole cluster.
+pub(crate) fn parent(namespace: &str) -> String {
+    if namespace.is_empty() { String::new() } else { format!("namespaces/{namespace}") }
+}
+
+impl Area {
+    /// Returns whether the user's roles give access to the area, in at least one namespace.
+    pub(crate) fn is_offered(self, context: &Context) -> bool {
+        self.action == Action::WhoAmI
+            || context.access.allows(self.action, "")
+            || (self.extent != Extent::Cluster && !context.access.namespaces(self.action).is_empty())
+    }
+
+    /// Returns the link to the area. It keeps the selected namespace only where one is required, so that a namespace
+    /// selected for keys does not hide other namespaces' findings.
+    pub(crate) fn href(self, context: &Context) -> String {
+        let namespace = context.param("ns");
+        let keeps = self.extent == Extent::Namespace && context.access.allows(self.action, namespace);
+        url(self.path, &[("ns", if keeps { namespace } else { "" })])
+    }
+
+    /// Returns the namespace to show: the selected one, or else one that the user may read. Empty means the cluster.
+    pub(crate) fn namespace(self, context: &Context) -> String {
+        if !context.param("ns").is_empty() {
+            return context.param("ns").to_owned();
+        }
+        let own = context.access.namespaces(self.action).into_iter().next();
+        let fallback = if self.extent == Extent::Namespace { "default" } else { "" };
+        own.filter(|_| !context.access.allows(self.action, "")).unwrap_or_else(|| fallback.to_owned())
+    }
+
+    /// Returns the namespace switcher. `whole_cluster` labels the choice of no namespace, if the area has it.
+    pub(crate) async fn switcher(self, context: &Context, whole_cluster: &str) -> Field {
+        let (current, is_cluster_wide) = (self.namespace(context), context.access.allows(self.action, ""));
+        let names =
+            if is_cluster_wide { all_namespaces(context).await } else { Some(context.access.namespaces(self.action)) };
+        let Some(names) = names.filter(|names| !names.is_empty()) else {
+            return Field::text("ns", "Namespace", &current).placeholder(whole_cluster);
+        };
+        let offers_cluster = is_cluster_wide && self.extent == Extent::ClusterOrNamespace;
+        let mut choices = if offers_cluster { vec![("", whole_cluster)] } else { Vec::new() };
+        choices.extend(names.iter().map(|name| (name.as_str(), name.as_str())));
+        Field::select("ns", "Namespace", &current, &choices)
+    }
+}
+
+/// Returns the names of all namespaces, or `None` if they cannot be listed in one call.
+async fn all_namespaces(context: &Context) -> Option<Vec<String>> {
+    if context.is_refresh || !context.access.allows(Action::ListNamespaces, "") {
+        return None;
+    }
+    let request = ListNamespacesRequest { page_size: SWITCHER_NAMESPACES_MAX, ..Default::default() };
+    let list: ListNamespacesResponse = context.call(Action::ListNamespaces, request).await.ok()?;
+    let names = list.namespaces.iter().map(|namespace| short_name(&namespace.name).to_owned()).collect();
+    list.next_page_token.is_empty().then_some(names)
+}

@@ -1,0 +1,245 @@
+//! Tests that render pages through the router, with a fake node.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use axum::body::{Body, to_bytes};
+use futures::future::{BoxFuture, ready};
+use http::request::Builder;
+use http::{HeaderMap, Request, StatusCode};
+use parking_lot::Mutex;
+use prost::Message;
+use proto::cluster::v1::{Binding, WhoAmIResponse};
+use proto::kms::v1::{CreateKeyRequest, Key, ListKeysRequest, ListKeysResponse};
+use proto::security::v1::{Evidence, Finding, ListFindingsResponse, ServiceEdge, ServiceGraph};
+use tower::ServiceExt as _;
+use types::{Action, Reason, Refusal, RequestId, SpkiHash, Time};
+
+use crate::{Backend, Call, ClusterInfo, Console, IssuerRequest, Listener};
+
+const SESSION: &str = "__Host-chancery-session-abababababab=chy_01_02";
+const NOW: Time = Time(1_800_000_000_000);
+const HOSTILE: &str = "\"><script>alert(1)</script>";
+
+/// A node that returns the configured replies, and an empty message for every other call.
+#[derive(Default)]
+struct FakeNode {
+    replies: Mutex<BTreeMap<Action, Result<Vec<u8>, Refusal>>>,
+    calls: Mutex<Vec<(Action, Vec<u8>)>>,
+}
+
+impl Backend for FakeNode {
+    fn cluster(&self) -> Result<ClusterInfo, Refusal> {
+        Ok(ClusterInfo { key_hash: SpkiHash([0xab; 32]), issuers: Vec::new() })
+    }
+
+    fn now(&self) -> Time {
+        NOW
+    }
+
+    fn call<'a>(&'a self, call: Call<'a>) -> BoxFuture<'a, Result<Vec<u8>, Refusal>> {
+        self.calls.lock().push((call.action, call.request.to_vec()));
+        Box::pin(ready(self.replies.lock().get(&call.action).cloned().unwrap_or(Ok(Vec::new()))))
+    }
+
+    fn call_issuer<'a>(&'a self, _request: IssuerRequest<'a>) -> BoxFuture<'a, Result<Vec<u8>, Refusal>> {
+        Box::pin(ready(Err(Refusal::new(Reason::Unimplemented, "no issuer"))))
+    }
+}
+
+/// A user's browser, and the node that it is connected to.
+struct Browser(Arc<FakeNode>);
+
+struct Reply {
+    status: StatusCode,
+    headers: HeaderMap,
+    html: String,
+}
+
+impl Browser {
+    fn with_role(role: &str, scope: &str) -> Self {
+        let binding = Binding { role: role.to_owned(), scope: scope.to_owned(), ..Default::default() };
+        let browser = Self(Arc::default());
+        browser.reply(Action::WhoAmI, &WhoAmIResponse { bindings: vec![binding], ..Default::default() });
+        browser
+    }
+
+    fn reply(&self, action: Action, message: &impl Message) {
+        self.0.replies.lock().insert(action, Ok(message.encode_to_vec()));
+    }
+
+    fn refuse(&self, action: Action, reason: Reason, message: &str) {
+        self.0.replies.lock().insert(action, Err(Refusal::new(reason, message)));
+    }
+
+    /// Returns the actions that the latest request called, without `WhoAmI`.
+    fn actions(&self) -> Vec<Action> {
+        self.0.calls.lock().iter().map(|(action, _)| *action).filter(|action| *action != Action::WhoAmI).collect()
+    }
+
+    /// Returns the message of the latest request's last call of `action`.
+    fn request<Q: Message + Default>(&self, action: Action) -> Q {
+        let calls = self.0.calls.lock();
+        Q::decode(calls.iter().rfind(|(called, _)| *called == action).expect("was called").1.as_slice()).unwrap()
+    }
+
+    async fn get(&self, path: &str) -> Reply {
+        self.send(Request::get(path), String::new()).await
+    }
+
+    /// Submits the form of `page` with its hidden fields.
+    async fn submit(&self, path: &str, page: &Reply, fields: &str) -> Reply {
+        let (csrf, id) = (page.after("name=\"csrf\" value=\""), page.after("name=\"request_id\" value=\""));
+        let request = Request::post(path).header("origin", "https://node");
+        self.send(request, format!("csrf={csrf}&request_id={id}&{fields}")).await
+    }
+
+    async fn send(&self, request: Builder, body: String) -> Reply {
+        self.0.calls.lock().clear();
+        let router = Console::new(self.0.clone(), Listener::Tls { public_origin: None }).into_router();
+        let request = request.header("host", "node").header("cookie", SESSION).body(Body::from(body)).unwrap();
+        let (head, body) = router.oneshot(request).await.unwrap().into_parts();
+        let html = String::from_utf8(to_bytes(body, usize::MAX).await.unwrap().to_vec()).unwrap();
+        Reply { status: head.status, headers: head.headers, html }
+    }
+}
+
+impl Reply {
+    /// Returns the rest of the attribute value that starts with `prefix`.
+    fn after(&self, prefix: &str) -> String {
+        let (_, rest) = self.html.split_once(prefix).unwrap_or_else(|| panic!("no `{prefix}` in {}", self.html));
+        rest.split('"').next().unwrap().replace("&#38;", "&").replace("&amp;", "&")
+    }
+
+    fn sidebar(&self) -> Vec<&str> {
+        let links = self.html.split("\" data-shortcut=").filter_map(|before| before.rsplit_once("href=\""));
+        links.map(|(_, href)| href).filter(|href| !href.contains('"')).collect()
+    }
+}
+
+fn key(name: &str) -> Key {
+    Key { name: format!("namespaces/pay/keys/{name}"), enabled: true, ..Default::default() }
+}
+
+#[tokio::test]
+async fn every_page_renders_and_get_changes_nothing() {
+    let admin = Browser::with_role("admin", "cluster");
+    let overview = admin.get("/console/").await;
+    assert_eq!(overview.html.matches("No data").count(), 7);
+    assert_eq!(overview.sidebar().len(), 11);
+    let others = [
+        "/console/keys/new?name=a&algorithm=ed25519",
+        "/console/keys/pay/cards",
+        "/console/keys/pay/cards/disable",
+        "/console/policies/explain",
+        "/console/approvals/4",
+        "/console/approvals/4/delete",
+        "/console/findings/4?verdict=benign",
+        "/console/responses/4/undo",
+        "/console/responses/mode?mode=off",
+    ];
+    for path in overview.sidebar().into_iter().chain(others) {
+        assert_eq!(admin.get(path).await.status, StatusCode::OK, "{path}");
+        assert!(admin.actions().iter().all(|action| action.kind() == types::action::ActionKind::Read), "{path}");
+    }
+    for path in ["/console/missing", "/console/keys?ns=a;reboot", "/console/keys/pay/cards/burn"] {
+        assert_eq!(admin.get(path).await.status, StatusCode::NOT_FOUND, "{path}");
+    }
+}
+
+#[tokio::test]
+async fn hostile_text_is_escaped() {
+    let admin = Browser::with_role("admin", "cluster");
+    let hostile = || HOSTILE.to_owned();
+    let labeled = Key { labels: [(hostile(), hostile())].into(), ..key(HOSTILE) };
+    let evidence = vec![Evidence { record: hostile(), description: hostile(), event_time: None }];
+    let finding = Finding { title: hostile(), summary: hostile(), comment: hostile(), evidence, ..Default::default() };
+    let edges = vec![ServiceEdge { caller: hostile(), target: hostile(), ..Default::default() }];
+    admin.reply(Action::GetKey, &labeled);
+    admin.reply(Action::ListKeys, &ListKeysResponse { keys: vec![labeled], ..Default::default() });
+    admin.reply(Action::GetFinding, &finding);
+    admin.reply(Action::ListFindings, &ListFindingsResponse { findings: vec![finding], ..Default::default() });
+    admin.reply(Action::GetServiceGraph, &ServiceGraph { edges, ..Default::default() });
+    admin.refuse(Action::ListPolicies, Reason::Internal, HOSTILE);
+    let reflected = "audit?principal=%22%3E%3Cscript%3Ealert(1)";
+    for path in ["", "keys", "keys/pay/cards", "findings", "findings/4", "graph", "policies", reflected] {
+        let html = admin.get(&format!("/console/{path}")).await.html;
+        assert!(html.contains("alert(1)") && !html.contains("<script>"), "{path}");
+    }
+}
+
+#[tokio::test]
+async fn tenant_is_offered_only_what_its_role_allows() {
+    let tenant = Browser::with_role("key-admin", "namespaces/pay");
+    let overview = tenant.get("/console/").await;
+    assert_eq!(overview.sidebar(), ["/console/", "/console/keys"]);
+    assert_eq!(tenant.actions(), [Action::ListKeys]);
+    let keys = tenant.get("/console/keys").await;
+    assert_eq!(tenant.actions(), [Action::ListKeys]);
+    assert_eq!(tenant.request::<ListKeysRequest>(Action::ListKeys).parent, "namespaces/pay");
+    assert!(keys.html.contains("Create key"));
+    assert!(!Browser::with_role("key-user", "namespaces/pay").get("/console/keys").await.html.contains("Create key"));
+}
+
+#[tokio::test]
+async fn denied_section_names_the_permission_and_stops_live_updates() {
+    let admin = Browser::with_role("admin", "cluster");
+    admin.refuse(Action::ListFindings, Reason::NoQuorum, "no leader");
+    assert!(admin.get("/console/").await.html.contains("data-refresh"));
+    admin.send(Request::get("/console/").header("x-console-refresh", "1"), String::new()).await;
+    assert_eq!(admin.actions(), [Action::GetClusterStatus, Action::GetSecurityStatus, Action::ListFindings]);
+    admin.refuse(Action::ListFindings, Reason::PermissionDenied, "a policy forbids it");
+    let html = admin.get("/console/").await.html;
+    assert!(html.contains("permission ListFindings") && html.contains("Time to detect"));
+    assert!(!html.contains("data-refresh"));
+}
+
+#[tokio::test]
+async fn paging_leads_forward_and_back_with_bounded_urls() {
+    let tenant = Browser::with_role("key-admin", "namespaces/pay");
+    let token = |number: usize| format!("{number:080}");
+    let mut path = "/console/keys?q=ca".to_owned();
+    for number in 1..=50 {
+        tenant.reply(Action::ListKeys, &ListKeysResponse { keys: vec![key("cards")], next_page_token: token(number) });
+        path = tenant.get(&path).await.after("rel=\"next\" href=\"");
+        assert!(path.len() < 2_000);
+    }
+    let previous = tenant.get(&path).await.after("rel=\"prev\" href=\"");
+    assert!(tenant.get(&previous).await.html.contains("Page 50"));
+    let request: ListKeysRequest = tenant.request(Action::ListKeys);
+    assert_eq!((request.page_token, request.filter.as_str()), (token(49), "name = \"namespaces/pay/keys/*ca*\""));
+
+    tenant.reply(Action::ListKeys, &ListKeysResponse { keys: Vec::new(), next_page_token: token(1) });
+    let html = tenant.get("/console/keys?q=ca").await.html;
+    assert!(html.contains("No matches so far") && html.contains("rel=\"next\""));
+    assert_eq!(tenant.actions().len(), 10);
+}
+
+#[tokio::test]
+async fn form_keeps_its_input_and_reports_the_result_once() {
+    let (path, fields) = ("/console/keys/new", "ns=pay&name=cards&algorithm=ed25519&labels=env%3Dprod");
+    let id = |page: &Reply| page.after("name=\"request_id\" value=\"");
+    let tenant = Browser::with_role("key-admin", "namespaces/pay");
+    let form = tenant.get(path).await;
+    assert_eq!(RequestId::parse(&id(&form)).map(RequestId::time), Some(NOW));
+
+    tenant.refuse(Action::CreateKey, Reason::NoQuorum, "no leader");
+    let retry = tenant.submit(path, &form, fields).await;
+    assert!(retry.html.contains("value=\"cards\"") && retry.html.contains("value=\"ed25519\" selected"));
+    assert_eq!(id(&retry), id(&form));
+
+    tenant.refuse(Action::CreateKey, Reason::ApprovalRequired, "run `chancery approval approve approvals/4`");
+    let pending = tenant.submit(path, &retry, fields).await;
+    assert!(pending.html.contains("<code>chancery approval approve approvals/4</code>"));
+    assert_ne!(id(&pending), id(&form));
+
+    tenant.reply(Action::CreateKey, &key("cards"));
+    let created = tenant.submit(path, &pending, fields).await;
+    let request: CreateKeyRequest = tenant.request(Action::CreateKey);
+    assert_eq!((request.request_id, request.labels["env"].as_str()), (id(&pending), "prod"));
+    assert_eq!(created.headers["location"], "/console/keys/pay/cards");
+    let cookie = created.headers["set-cookie"].to_str().unwrap().split(';').next().unwrap();
+    let shown = tenant.send(Request::get("/console/keys/pay/cards").header("cookie", cookie), String::new()).await;
+    assert!(shown.html.contains("Created key cards."));
+    assert!(shown.headers["set-cookie"].to_str().unwrap().contains("Max-Age=0"));
+}

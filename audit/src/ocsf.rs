@@ -1,7 +1,7 @@
 //! Maps audit records to events of the Open Cybersecurity Schema Framework (OCSF) 1.8.0.
 //!
-//! Every event has the class API Activity, so that one query finds all calls of a principal. The field mapping is
-//! documented in docs/operate/audit-sinks.md.
+//! A change to a finding has the class Detection Finding. Every other event has the class API Activity, so that one
+//! query finds the calls of a principal. The field mapping is documented in docs/operate/audit-sinks.md.
 
 use std::fmt::Display;
 use std::net::IpAddr;
@@ -10,7 +10,7 @@ use serde::{Serialize, Serializer};
 use types::action::ActionKind;
 use types::{Action, ClusterId, Principal, RequestId, Time};
 
-use crate::{Detail, DetailValue, Gap, Hash, LeafError, LogName, Outcome, Record, leaf_hash};
+use crate::{Detail, DetailValue, Gap, Hash, LeafError, LogName, Outcome, Record, leaf_hash, ocsf_finding};
 
 /// The version of the schema.
 const SCHEMA_VERSION: &str = "1.8.0";
@@ -32,7 +32,7 @@ pub struct OcsfEvent {
     pub json: String,
 }
 
-/// The severity of an event. The discriminant is OCSF's `severity_id`.
+/// The severity of an event. The discriminant is OCSF's `severity_id`. A finding has its own, from `Low` to `Critical`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Severity {
     /// A call succeeded.
@@ -43,6 +43,20 @@ pub enum Severity {
     Medium = 3,
     /// Records could not be delivered.
     High = 4,
+    /// A finding is almost certainly an attack.
+    Critical = 5,
+}
+
+impl Severity {
+    pub(crate) const fn caption(self) -> &'static str {
+        match self {
+            Self::Informational => "Informational",
+            Self::Low => "Low",
+            Self::Medium => "Medium",
+            Self::High => "High",
+            Self::Critical => "Critical",
+        }
+    }
 }
 
 /// An error from converting a leaf.
@@ -95,6 +109,9 @@ impl OcsfEvent {
                 detail: &event.detail,
             },
         };
+        if let Some((severity, json)) = ocsf_finding::encode(cluster, &event, &activity.metadata, &activity.unmapped) {
+            return Ok(Self { log, at: event.at, severity, json: json.to_string() });
+        }
         Ok(Self { log, at: event.at, severity, json: serde_json::to_string(&activity)? })
     }
 
@@ -211,12 +228,7 @@ impl Classification {
             activity_name,
             type_uid: CLASS_UID * 100 + activity_id,
             severity_id: severity as u8,
-            severity: match severity {
-                Severity::Informational => "Informational",
-                Severity::Low => "Low",
-                Severity::Medium => "Medium",
-                Severity::High => "High",
-            },
+            severity: severity.caption(),
             status_id,
             status,
         }

@@ -136,6 +136,19 @@ pub(crate) fn operator(name: &str) -> Result<OperatorName, Refusal> {
     OperatorName::parse(id).map_err(invalid_name)
 }
 
+/// Parses `{collection}/{id}`, the name of a resource outside any namespace.
+///
+/// # Errors
+/// Returns `InvalidArgument` if the name is malformed.
+pub(crate) fn cluster_scoped<N>(
+    name: &str,
+    collection: &str,
+    parse: fn(&str) -> Result<N, NameError>,
+) -> Result<N, Refusal> {
+    let id = name.strip_prefix(collection).and_then(|rest| rest.strip_prefix('/'));
+    parse(id.ok_or_else(|| malformed(name, &format!("{collection}/{{name}}")))?).map_err(invalid_name)
+}
+
 fn parse_child<'a>(name: &'a str, kind: &str, shape: &str) -> Result<(NamespaceName, &'a str), Refusal> {
     let mut parts = name.split('/');
     match (parts.next(), parts.next(), parts.next(), parts.next(), parts.next()) {

@@ -21,6 +21,10 @@ pub(super) fn refusal(
     let denied = |text: String| Refusal::new(Reason::PermissionDenied, text);
     let Request { principal, action, .. } = request;
     let (action, name) = (*action, policy::canonical_action(*action).name());
+    // The target is the finding's namespace if it has one, so any other wording would reveal that it exists.
+    if action == Action::GetFinding {
+        return denied(format!("the finding does not exist, or no role or policy allows you to read it; {ADVICE}"));
+    }
     let bindings = state.active_bindings(principal, &request.groups, request.context.now);
     // Every authenticated caller knows that the cluster exists, so "not found" would hide nothing.
     let is_cluster_wide = matches!(target, Target::Cluster | Target::Named(_) | Target::Issuer(_));
@@ -110,6 +114,7 @@ fn scope_to_report(action: Action, target: &Target) -> Option<String> {
         | A::GrantRole
         | A::RevokeRole
         | A::ListBindings
+        | A::ListFindings
         | A::ListRevocations => target.namespace().ok().map(|namespace| format!("namespace `{namespace}`")),
         _ => None,
     }

@@ -1,11 +1,13 @@
 //! The `[[audit.sinks]]` settings: where the leader delivers audit records (docs/operate/audit-sinks.md).
 
+use std::net::IpAddr;
 use std::path::PathBuf;
 
 use bytesize::ByteSize;
 use chancery_client::Address;
 use reqwest::Url;
 use serde::Deserialize;
+use types::detection::Severity;
 use types::limits::{AUDIT_SINK_NAME_BYTES_MAX, AUDIT_SINKS_MAX};
 
 use super::ConfigError;
@@ -36,10 +38,14 @@ pub struct SinkSettings {
     pub keep: Option<u32>,
     /// The syslog receiver, as `host:port`.
     pub address: Option<String>,
-    /// The URL of the OTLP receiver.
+    /// The URL of the OTLP or webhook receiver.
     pub endpoint: Option<String>,
     /// A file of HTTP headers for the OTLP receiver, one `Name: value` per line.
     pub headers_file: Option<PathBuf>,
+    /// A file with the secret that signs a webhook's requests.
+    pub secret_file: Option<PathBuf>,
+    /// The lowest severity of the findings that a webhook gets.
+    pub min_severity: Option<Severity>,
     /// The CAs that authenticate the receiver. Defaults to the system's roots.
     pub ca_file: Option<PathBuf>,
     /// The client certificate chain, for mutual TLS.
@@ -58,6 +64,8 @@ pub enum SinkKind {
     Syslog,
     /// OTLP over HTTP.
     Otlp,
+    /// Signed HTTP requests for findings and responses only.
+    Webhook,
 }
 
 /// The resolved settings of one sink.
@@ -94,6 +102,17 @@ pub enum SinkTarget {
         url: Url,
         /// A file of HTTP headers.
         headers_file: Option<PathBuf>,
+        /// The TLS files, or `None` for an `http://` URL.
+        tls: Option<SinkTls>,
+    },
+    /// Signed HTTP requests for findings and responses only.
+    Webhook {
+        /// The URL to post to.
+        url: Url,
+        /// A file with the signing secret.
+        secret_file: PathBuf,
+        /// The lowest severity that is delivered.
+        min_severity: Severity,
         /// The TLS files, or `None` for an `http://` URL.
         tls: Option<SinkTls>,
     },
@@ -161,22 +180,38 @@ impl SinkSettings {
                 Ok(SinkTarget::Syslog { address, tls: self.tls()? })
             }
             SinkKind::Otlp => {
-                let url = Url::parse(self.endpoint.as_deref().ok_or("`endpoint` is required")?).ok();
-                let url = url.filter(|url| matches!(url.scheme(), "https" | "http"));
-                let mut url = url.ok_or("`endpoint` must be a URL, such as `https://collector.example.org:4318`")?;
-                if !url.username().is_empty() || url.password().is_some() {
-                    return Err("`endpoint` must not contain credentials: put them in `headers_file`".to_owned());
-                }
+                let (mut url, tls) = self.http_endpoint()?;
                 if url.path() == "/" {
                     url.set_path("/v1/logs");
                 }
-                let (tls, is_https) = (self.tls()?, url.scheme() == "https");
-                if !is_https && (tls.ca_file.is_some() || tls.identity.is_some()) {
-                    return Err("`ca_file`, `certificate` and `key` need an `https://` endpoint".to_owned());
+                Ok(SinkTarget::Otlp { url, headers_file: self.headers_file.clone(), tls })
+            }
+            SinkKind::Webhook => {
+                let (url, tls) = self.http_endpoint()?;
+                let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
+                if tls.is_none() && host != "localhost" && !host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback()) {
+                    return Err("`endpoint` must use `https://`, unless it is a loopback address".to_owned());
                 }
-                Ok(SinkTarget::Otlp { url, headers_file: self.headers_file.clone(), tls: is_https.then_some(tls) })
+                let secret_file = self.secret_file.clone().ok_or("`secret_file` is required")?;
+                Ok(SinkTarget::Webhook { url, secret_file, min_severity: self.min_severity.unwrap_or(Severity::Low), tls })
             }
         }
+    }
+
+    /// Returns the URL, and the TLS files if it is an `https://` URL.
+    fn http_endpoint(&self) -> Result<(Url, Option<SinkTls>), String> {
+        let url = Url::parse(self.endpoint.as_deref().ok_or("`endpoint` is required")?).ok();
+        let url = url.filter(|url| matches!(url.scheme(), "https" | "http"));
+        let url = url.ok_or("`endpoint` must be a URL, such as `https://collector.example.org:4318`")?;
+        if !url.username().is_empty() || url.password().is_some() {
+            let advice = if self.kind == SinkKind::Otlp { "put them in `headers_file`" } else { "requests are signed" };
+            return Err(format!("`endpoint` must not contain credentials: {advice}"));
+        }
+        let (tls, is_https) = (self.tls()?, url.scheme() == "https");
+        if !is_https && (tls.ca_file.is_some() || tls.identity.is_some()) {
+            return Err("`ca_file`, `certificate` and `key` need an `https://` endpoint".to_owned());
+        }
+        Ok((url, is_https.then_some(tls)))
     }
 
     fn check_keys_apply(&self) -> Result<(), String> {
@@ -186,8 +221,10 @@ impl SinkSettings {
             ("max_size", self.max_size.is_some(), is_file),
             ("keep", self.keep.is_some(), is_file),
             ("address", self.address.is_some(), self.kind == SinkKind::Syslog),
-            ("endpoint", self.endpoint.is_some(), self.kind == SinkKind::Otlp),
+            ("endpoint", self.endpoint.is_some(), matches!(self.kind, SinkKind::Otlp | SinkKind::Webhook)),
             ("headers_file", self.headers_file.is_some(), self.kind == SinkKind::Otlp),
+            ("secret_file", self.secret_file.is_some(), self.kind == SinkKind::Webhook),
+            ("min_severity", self.min_severity.is_some(), self.kind == SinkKind::Webhook),
             ("ca_file", self.ca_file.is_some(), !is_file),
             ("certificate", self.certificate.is_some(), !is_file),
             ("key", self.key.is_some(), !is_file),
@@ -239,6 +276,9 @@ mod tests {
             ("{name='a', type='otlp', endpoint='host:4318'}", "must be a URL"),
             ("{name='a', type='otlp', endpoint='https://user:secret@host'}", "must not contain credentials"),
             ("{name='a', type='otlp', endpoint='http://host', ca_file='b'}", "need an `https://` endpoint"),
+            ("{name='a', type='otlp', endpoint='http://host', min_severity='high'}", "`min_severity` does not apply"),
+            ("{name='a', type='webhook', endpoint='http://host', secret_file='b'}", "must use `https://`"),
+            ("{name='a', type='webhook', endpoint='http://[::1]:80'}", "`secret_file` is required"),
         ] {
             let error = check(sinks).unwrap_err();
             assert!(error.contains(expected), "{sinks}: {error}");

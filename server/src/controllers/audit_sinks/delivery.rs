@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use audit::ocsf::{OcsfError, OcsfEvent};
+use audit::ocsf::OcsfError;
 use audit::{Gap, GapCause, Head, LogName};
 use state::{AuditCommand, Command, State};
 use tokio::time::Instant;
@@ -11,6 +11,7 @@ use tokio::time::Instant;
 use super::sink::{Encoder, Sink, SinkError};
 use crate::audit_store::ReadError;
 use crate::common::clock;
+use crate::common::config::SinkTarget;
 use crate::common::metrics::SinkMetrics;
 use crate::node::unsealed::UnsealedNode;
 
@@ -37,6 +38,14 @@ pub(super) fn initial_cursors(state: &State, name: &str) -> Cursors {
         return cursors;
     }
     state.audit_heads().iter().map(|head| (head.log, state.audit_log(head.log).pruned.size())).collect()
+}
+
+/// Returns the committed heads of the logs that a sink reads. Findings and responses are only in the cluster log.
+pub(super) fn heads_for(state: &State, target: &SinkTarget) -> Vec<Head> {
+    match target {
+        SinkTarget::Webhook { .. } => vec![state.cluster_audit_head()],
+        SinkTarget::File { .. } | SinkTarget::Syslog { .. } | SinkTarget::Otlp { .. } => state.audit_heads(),
+    }
 }
 
 /// The progress of one sink while this node is the leader.
@@ -101,7 +110,7 @@ impl<'a> Delivery<'a> {
     async fn deliver_round(&mut self, sink: &mut Sink) -> Result<bool, SinkError> {
         let (heads, gaps) = {
             let state = self.unsealed.state();
-            (state.audit_heads(), state.audit_gaps())
+            (heads_for(&state, sink.target()), state.audit_gaps())
         };
         self.cursors.retain(|log, _| heads.iter().any(|head| head.log == *log));
         let deadline = Instant::now() + sink.round_duration();
@@ -135,12 +144,12 @@ impl<'a> Delivery<'a> {
     }
 
     /// Returns the next batch of a log, if there is one. A log that cannot be read does not block the others.
-    async fn next_batch(&mut self, head: &Head, from: u64, gaps: &[Gap], encode: Encoder) -> Option<Batch> {
+    async fn next_batch(&mut self, head: &Head, from: u64, gaps: &[Gap], encoder: Encoder) -> Option<Batch> {
         if self.paused_until.get(&head.log).is_some_and(|until| Instant::now() < *until) {
             return None;
         }
         self.paused_until.remove(&head.log);
-        match read_batch(self.unsealed, head, from, gaps, encode).await {
+        match read_batch(self.unsealed, head, from, gaps, encoder).await {
             Ok(batch) => batch,
             Err(reason) => {
                 self.metrics.failures.inc();
@@ -172,12 +181,12 @@ async fn read_batch(
     head: &Head,
     from: u64,
     gaps: &[Gap],
-    encode: Encoder,
+    encoder: Encoder,
 ) -> Result<Option<Batch>, String> {
     let (cluster, log) = (unsealed.cluster, head.log);
     let skip = |end: u64, cause: GapCause| -> Result<Option<Batch>, String> {
-        let event = OcsfEvent::from_gap(cluster, Gap { log, start: from, end, cause }, clock::now());
-        let message = encode(event.map_err(|error| error.to_string())?);
+        let message = encoder.gap(cluster, Gap { log, start: from, end, cause }, clock::now());
+        let message = message.map_err(|error| error.to_string())?;
         Ok(Some(Batch { messages: vec![message], end, skipped: end.saturating_sub(from) }))
     };
     if let Some(gap) = gaps.iter().find(|gap| gap.log == log && (gap.start..gap.end).contains(&from)) {
@@ -197,7 +206,7 @@ async fn read_batch(
     };
     let end = chunk.end();
     let convert = move || -> Result<Vec<Vec<u8>>, OcsfError> {
-        chunk.leaves.iter().map(|leaf| OcsfEvent::from_leaf(cluster, leaf).map(encode)).collect()
+        chunk.leaves.iter().filter_map(|leaf| encoder.record(cluster, leaf).transpose()).collect()
     };
     let converted = tokio::task::spawn_blocking(convert).await.map_err(|error| error.to_string())?;
     Ok(Some(Batch { messages: converted.map_err(|error| error.to_string())?, end, skipped: 0 }))

@@ -9,11 +9,12 @@ mod file;
 mod otlp;
 mod sink;
 mod syslog;
+mod webhook;
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use self::delivery::{Delivery, initial_cursors};
+use self::delivery::{Delivery, heads_for, initial_cursors};
 use self::sink::Sink;
 use crate::common::config::SinkConfig;
 use crate::common::metrics::SinkMetrics;
@@ -28,17 +29,17 @@ pub(super) async fn run(node: Arc<Node>, unsealed: Arc<UnsealedNode>, config: Si
     let metrics = node.metrics.audit_sink(&config.name);
     tokio::select! {
         () = unsealed.stop.cancelled() => {}
-        () = report_lag(&unsealed, &config.name, &metrics) => {}
+        () = report_lag(&unsealed, &config, &metrics) => {}
         () = deliver_while_leader(&unsealed, &config, &metrics) => {}
     }
 }
 
 /// Publishes the number of committed records beyond the committed cursors. Never returns.
-async fn report_lag(unsealed: &UnsealedNode, name: &str, metrics: &SinkMetrics) {
+async fn report_lag(unsealed: &UnsealedNode, config: &SinkConfig, metrics: &SinkMetrics) {
     loop {
         let lag: u64 = {
             let state = unsealed.state();
-            let (heads, cursors) = (state.audit_heads(), initial_cursors(&state, name));
+            let (heads, cursors) = (heads_for(&state, &config.target), initial_cursors(&state, &config.name));
             heads.iter().map(|head| head.size.saturating_sub(cursors.get(&head.log).copied().unwrap_or(0))).sum()
         };
         metrics.lag.set(i64::try_from(lag).unwrap_or(i64::MAX));

@@ -37,6 +37,7 @@ pub(super) fn encode(event: OcsfEvent) -> Vec<u8> {
         Severity::Low => (10, "INFO2"),
         Severity::Medium => (13, "WARN"),
         Severity::High => (17, "ERROR"),
+        Severity::Critical => (21, "FATAL"),
     };
     let (nanos, body) = (event.at.0.saturating_mul(1_000_000), Value::String(event.json));
     format!(
@@ -54,19 +55,7 @@ pub(super) struct Exporter {
 impl Exporter {
     /// Reads the headers and the TLS files. Blocks.
     pub(super) fn new(url: Url, headers_file: Option<&Path>, tls: Option<&SinkTls>) -> Result<Self, SinkError> {
-        let tls = match tls {
-            Some(files) => load_tls(files)?,
-            // The client needs a TLS configuration even if it never uses it.
-            None => Arc::unwrap_or_clone(https::tls_from_roots(Vec::new()).map_err(SinkError::new)?),
-        };
-        let client = Client::builder()
-            .tls_backend_preconfigured(tls)
-            .no_proxy()
-            .redirect(redirect::Policy::none())
-            .timeout(IO_TIMEOUT)
-            .user_agent(concat!("chancery/", env!("CARGO_PKG_VERSION")))
-            .default_headers(headers_file.map(read_headers).transpose()?.unwrap_or_default());
-        Ok(Self { client: client.build().map_err(request_error)?, url })
+        Ok(Self { client: http_client(headers_file, tls)?, url })
     }
 
     /// Sends log records in order, and returns how many the receiver rejected. OTLP forbids sending those again.
@@ -84,13 +73,35 @@ impl Exporter {
             } else if status == StatusCode::PAYLOAD_TOO_LARGE && part.len() > 1 {
                 limit = part.len() / 2;
             } else {
-                let header = response.headers().get(RETRY_AFTER).and_then(|value| value.to_str().ok());
-                let retry_after = header.and_then(|text| parse_retry_after(text, clock::now())).unwrap_or_default();
-                return Err(SinkError { reason: format!("the receiver returned HTTP status {status}"), retry_after });
+                return Err(status_error(&response));
             }
         }
         Ok(rejected)
     }
+}
+
+/// Builds a client that uses no proxy and follows no redirect. Blocks.
+pub(super) fn http_client(headers_file: Option<&Path>, tls: Option<&SinkTls>) -> Result<Client, SinkError> {
+        let tls = match tls {
+            Some(files) => load_tls(files)?,
+            // The client needs a TLS configuration even if it never uses it.
+            None => Arc::unwrap_or_clone(https::tls_from_roots(Vec::new()).map_err(SinkError::new)?),
+        };
+        let client = Client::builder()
+            .tls_backend_preconfigured(tls)
+            .no_proxy()
+            .redirect(redirect::Policy::none())
+            .timeout(IO_TIMEOUT)
+            .user_agent(concat!("chancery/", env!("CARGO_PKG_VERSION")))
+            .default_headers(headers_file.map(read_headers).transpose()?.unwrap_or_default());
+        client.build().map_err(request_error)
+}
+
+/// Returns the error for a response whose status is not a success.
+pub(super) fn status_error(response: &Response) -> SinkError {
+    let header = response.headers().get(RETRY_AFTER).and_then(|value| value.to_str().ok());
+    let retry_after = header.and_then(|text| parse_retry_after(text, clock::now())).unwrap_or_default();
+    SinkError { reason: format!("the receiver returned HTTP status {}", response.status()), retry_after }
 }
 
 /// Reads one `Name: value` per line. Errors never quote the file, which holds secrets.
@@ -145,7 +156,7 @@ fn parse_retry_after(text: &str, now: Time) -> Option<Duration> {
 }
 
 /// Describes an error with its causes, but without the URL, whose query may hold a token.
-fn request_error(error: reqwest::Error) -> SinkError {
+pub(super) fn request_error(error: reqwest::Error) -> SinkError {
     let error = error.without_url();
     let causes = std::iter::successors(error.source(), |&source| source.source());
     SinkError::new(causes.fold(error.to_string(), |text, cause| format!("{text}: {cause}")))

@@ -1,22 +1,50 @@
-//! The interface of the three types of sink, and the timeouts and TLS setup that they share.
+//! The interface of the four types of sink, and the timeouts and TLS setup that they share.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use audit::ocsf::OcsfEvent;
+use audit::Gap;
+use audit::ocsf::{OcsfError, OcsfEvent};
 use chancery_client::{https, pki_file};
 use rustls::ClientConfig;
 use rustls::sign::SingleCertAndKey;
 use tokio::sync::Semaphore;
+use types::detection::Severity;
+use types::{ClusterId, Time};
 
-use super::{file, otlp, syslog};
+use super::{file, otlp, syslog, webhook};
 use crate::common::config::{SinkTarget, SinkTls};
 
 /// Timeout for one operation: a connection attempt, a write, an HTTP request or a close.
 pub(super) const IO_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Turns an event into a sink's message.
-pub(super) type Encoder = fn(OcsfEvent) -> Vec<u8>;
+/// Turns records into a sink's messages.
+#[derive(Clone, Copy)]
+pub(super) enum Encoder {
+    /// Every record becomes an OCSF event, which the function frames.
+    Ocsf(fn(OcsfEvent) -> Vec<u8>),
+    /// Only findings of at least this severity, and responses, become messages.
+    Webhook(Severity),
+}
+
+impl Encoder {
+    /// Returns the message for a record, or `None` if the sink does not want it.
+    pub(super) fn record(self, cluster: ClusterId, leaf: &[u8]) -> Result<Option<Vec<u8>>, OcsfError> {
+        match self {
+            Self::Ocsf(frame) => OcsfEvent::from_leaf(cluster, leaf).map(frame).map(Some),
+            Self::Webhook(min_severity) => Ok(webhook::encode(cluster, leaf, min_severity)?),
+        }
+    }
+
+    /// Returns the message that stands for records which cannot be delivered.
+    pub(super) fn gap(self, cluster: ClusterId, gap: Gap, at: Time) -> Result<Vec<u8>, OcsfError> {
+        match self {
+            Self::Ocsf(frame) => OcsfEvent::from_gap(cluster, gap, at).map(frame),
+            Self::Webhook(_) => Ok(webhook::encode_gap(cluster, gap, at)),
+        }
+    }
+}
 
 /// A failure to deliver. The unconfirmed records are sent again.
 #[derive(Debug)]
@@ -38,18 +66,27 @@ pub(super) struct Sink {
     files: FileAccess,
     syslog: Option<syslog::Connection>,
     otlp: Option<otlp::Exporter>,
+    webhook: Option<webhook::Sender>,
+    /// The IDs of the messages of the current batch that the webhook's receiver has accepted.
+    accepted: BTreeSet<String>,
 }
 
 impl Sink {
     pub(super) fn new(target: SinkTarget) -> Self {
-        Self { target, files: FileAccess(Arc::new(Semaphore::new(1))), syslog: None, otlp: None }
+        let files = FileAccess(Arc::new(Semaphore::new(1)));
+        Self { target, files, syslog: None, otlp: None, webhook: None, accepted: BTreeSet::new() }
+    }
+
+    pub(super) const fn target(&self) -> &SinkTarget {
+        &self.target
     }
 
     pub(super) fn encoder(&self) -> Encoder {
         match self.target {
-            SinkTarget::File { .. } => file::encode,
-            SinkTarget::Syslog { .. } => syslog::encode,
-            SinkTarget::Otlp { .. } => otlp::encode,
+            SinkTarget::File { .. } => Encoder::Ocsf(file::encode),
+            SinkTarget::Syslog { .. } => Encoder::Ocsf(syslog::encode),
+            SinkTarget::Otlp { .. } => Encoder::Ocsf(otlp::encode),
+            SinkTarget::Webhook { min_severity, .. } => Encoder::Webhook(min_severity),
         }
     }
 
@@ -97,6 +134,15 @@ impl Sink {
                 self.otlp = Some(exporter);
                 Ok(rejected)
             }
+            SinkTarget::Webhook { url, secret_file, tls, .. } => {
+                let sender = match self.webhook.take() {
+                    Some(sender) => sender,
+                    None => self.files.run(move || webhook::Sender::new(url, &secret_file, tls.as_ref())).await?,
+                };
+                sender.send(messages, &mut self.accepted).await?;
+                self.webhook = Some(sender);
+                Ok(0)
+            }
         }
     }
 
@@ -112,6 +158,7 @@ impl Sink {
     pub(super) fn disconnect(&mut self) {
         self.syslog = None;
         self.otlp = None;
+        self.webhook = None;
     }
 }
 

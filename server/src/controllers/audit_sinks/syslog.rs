@@ -30,6 +30,7 @@ pub(super) fn encode(event: OcsfEvent) -> Vec<u8> {
         Severity::Low => 5,
         Severity::Medium => 4,
         Severity::High => 3,
+        Severity::Critical => 2,
     };
     let time = match at.to_rfc3339().strip_suffix('Z') {
         Some(seconds) => format!("{seconds}.{:03}Z", at.0 % 1_000),

@@ -4,5 +4,6 @@ mod detection;
 mod findings;
 mod graph;
 pub(crate) mod responses;
+mod rules;
 mod settings;
 mod status;

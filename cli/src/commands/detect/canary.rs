@@ -1,0 +1,107 @@
+//! `chancery detect canary`: manages canary keys, which no legitimate caller uses.
+
+use chancery_client::proto::kms::v1::CreateKeyRequest;
+use chancery_client::proto::security::v1::{Canary, CreateCanaryRequest, DeleteCanaryRequest, ListCanariesRequest};
+use clap::{Args, Subcommand};
+use serde::Serialize;
+use serde_json::json;
+use types::Reason;
+
+use crate::context::Context;
+use crate::failure::Failure;
+use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
+use crate::input::values::short_name;
+use crate::output::fields::{or_dash, rfc3339};
+use crate::output::{List, Row, Table};
+
+/// Subcommands of `detect canary`.
+#[derive(Subcommand, Debug)]
+pub(crate) enum CanaryCommand {
+    /// List the canary keys; with --namespace, only those in it
+    List(FilterArgs),
+    /// Make a key a canary, and create it first if it does not exist
+    ///
+    /// The key looks like any other to the readers of its namespace. Choose a name that an attacker would try.
+    Create(KeyArgs),
+    /// Stop treating a key as a canary; the key is not affected
+    Delete(KeyArgs),
+}
+
+/// Arguments of the commands that take a key.
+#[derive(Args, Debug)]
+pub(crate) struct KeyArgs {
+    /// Short name, or namespaces/NAMESPACE/keys/NAME
+    key: String,
+}
+
+/// Runs a `detect canary` subcommand.
+pub(super) async fn run(command: CanaryCommand, context: &Context) -> Result<(), Failure> {
+    match command {
+        CanaryCommand::List(args) => list(&args.filter, context).await,
+        CanaryCommand::Create(args) => create(context.key_name(&args.key)?, context).await,
+        CanaryCommand::Delete(args) => delete(context.key_name(&args.key)?, context)
+            .await
+            .map_err(|failure| failure.hint_for(Reason::NotFound, "chancery detect canary list")),
+    }
+}
+
+async fn list(filter: &str, context: &Context) -> Result<(), Failure> {
+    let detection = context.client().await?.detection();
+    let fetch = async |page_token| {
+        let request = ListCanariesRequest { page_size: PAGE_SIZE, page_token, filter: filter.to_owned() };
+        detection.list_canaries(request).await.map(|page| (page.canaries, page.next_page_token))
+    };
+    let prefix = context.explicit_namespace().map(|name| format!("namespaces/{name}/")).unwrap_or_default();
+    let canaries = fetch_all_pages(fetch).await?.into_iter().filter(|canary| canary.key.starts_with(&prefix));
+    context.print(&List(canaries.map(CanaryView::from).collect()))
+}
+
+async fn create(key: String, context: &Context) -> Result<(), Failure> {
+    let (client, validate_only) = (context.client().await?, context.dry_run());
+    let request = CreateCanaryRequest { key: key.clone(), validate_only, ..CreateCanaryRequest::default() };
+    // Marking first proves that the caller may manage canaries, so that a refusal leaves no key behind.
+    let (canary, text) = match client.detection().create_canary(request.clone()).await {
+        Err(error) if error.reason() == Some(Reason::NotFound) => {
+            let parent = key.rsplit_once("/keys/").map_or("", |(parent, _)| parent).to_owned();
+            let key_id = short_name(&key).to_owned();
+            client.keys().create(CreateKeyRequest { parent, key_id, validate_only, ..Default::default() }).await?;
+            let canary = match validate_only {
+                true => Canary { key: key.clone(), ..Canary::default() },
+                false => client.detection().create_canary(request).await?,
+            };
+            (canary, format!("created {key} as a canary"))
+        }
+        result => (result?, format!("marked {key} as a canary: any use of it is now a finding")),
+    };
+    context.print_as(&CanaryView::from(canary), &text)
+}
+
+async fn delete(key: String, context: &Context) -> Result<(), Failure> {
+    let request = DeleteCanaryRequest { key: key.clone(), validate_only: context.dry_run(), ..Default::default() };
+    context.client().await?.detection().delete_canary(request).await?;
+    context.print_as(&json!({"key": key}), &format!("{key} is no longer a canary"))
+}
+
+/// Output form of a `Canary`.
+#[derive(Serialize, Debug)]
+struct CanaryView {
+    key: String,
+    updated_by: String,
+    update_time: Option<String>,
+}
+
+impl From<Canary> for CanaryView {
+    fn from(Canary { key, updated_by, update_time }: Canary) -> Self {
+        Self { key, updated_by, update_time: rfc3339(update_time.as_ref()) }
+    }
+}
+
+impl Row for CanaryView {
+    fn table() -> Table {
+        Table::new(["KEY", "SINCE", "BY"])
+    }
+
+    fn add_to(&self, table: &mut Table) {
+        table.row([self.key.clone(), or_dash(self.update_time.as_deref().unwrap_or_default()), self.updated_by.clone()]);
+    }
+}

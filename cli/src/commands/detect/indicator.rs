@@ -1,0 +1,134 @@
+//! `chancery detect indicator`: manages lists of known-bad addresses and certificates.
+
+use std::path::PathBuf;
+
+use chancery_client::proto::security::v1::{
+    DeleteIndicatorListRequest, IndicatorList, ListIndicatorListsRequest, SetIndicatorListRequest,
+};
+use clap::{Args, Subcommand};
+use serde::Serialize;
+use types::{IndicatorListName, Reason};
+
+use super::{print_deleted, read_text};
+use crate::context::Context;
+use crate::exit::Exit;
+use crate::failure::Failure;
+use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
+use crate::input::values::{parse_cluster_scoped_name, short_name};
+use crate::output::fields::{or_dash, rfc3339};
+use crate::output::{List, Row, Table, counted};
+
+const LIST_HINT: &str = "chancery detect indicator list";
+
+/// Subcommands of `detect indicator`.
+#[derive(Subcommand, Debug)]
+pub(crate) enum IndicatorCommand {
+    /// List the indicator lists
+    List(FilterArgs),
+    /// Print the indicators of a list, one per line
+    Describe(ListNameArgs),
+    /// Create or replace a list
+    Apply(ApplyArgs),
+    /// Delete a list
+    Delete(ListNameArgs),
+}
+
+/// Arguments of the commands that take only a list's name.
+#[derive(Args, Debug)]
+pub(crate) struct ListNameArgs {
+    /// Name of the list
+    #[arg(value_parser = parse_list_name)]
+    name: String,
+}
+
+/// Arguments of `detect indicator apply`.
+#[derive(Args, Debug)]
+pub(crate) struct ApplyArgs {
+    /// Name of the list: lowercase letters, digits and hyphens
+    #[arg(value_parser = parse_list_name)]
+    name: String,
+    /// One IP address, CIDR range or SHA-256 of a certificate per line; `#` and `;` start a comment
+    file: PathBuf,
+}
+
+/// Runs a `detect indicator` subcommand.
+pub(super) async fn run(command: IndicatorCommand, context: &Context) -> Result<(), Failure> {
+    let result = match command {
+        IndicatorCommand::List(args) => list(&args.filter, context).await.and_then(|all| context.print(&List(all))),
+        IndicatorCommand::Describe(args) => describe(&args.name, context).await,
+        IndicatorCommand::Apply(args) => apply(args, context).await,
+        IndicatorCommand::Delete(args) => delete(args.name, context).await,
+    };
+    result.map_err(|failure| failure.hint_for(Reason::NotFound, LIST_HINT))
+}
+
+async fn list(filter: &str, context: &Context) -> Result<Vec<IndicatorListView>, Failure> {
+    let detection = context.client().await?.detection();
+    let fetch = async |page_token| {
+        let request = ListIndicatorListsRequest { page_size: PAGE_SIZE, page_token, filter: filter.to_owned() };
+        detection.list_indicator_lists(request).await.map(|page| (page.indicator_lists, page.next_page_token))
+    };
+    Ok(fetch_all_pages(fetch).await?.into_iter().map(IndicatorListView::from).collect())
+}
+
+async fn describe(name: &str, context: &Context) -> Result<(), Failure> {
+    let missing =
+        || Failure::new(Exit::NotFound, format!("indicator list `{}` not found", short_name(name))).hint(LIST_HINT);
+    let view = list(&format!("name = \"{name}\""), context).await?.pop().ok_or_else(missing)?;
+    context.print_as(&view, &view.indicators.join("\n"))
+}
+
+async fn apply(args: ApplyArgs, context: &Context) -> Result<(), Failure> {
+    let request = SetIndicatorListRequest {
+        name: args.name,
+        text: read_text(&args.file)?,
+        validate_only: context.dry_run(),
+        ..SetIndicatorListRequest::default()
+    };
+    let view = IndicatorListView::from(context.client().await?.detection().set_indicator_list(request).await?);
+    let text = format!("applied {} with {}", view.name, counted(view.indicators.len() as u64, "indicator"));
+    context.print_as(&view, &text)
+}
+
+async fn delete(name: String, context: &Context) -> Result<(), Failure> {
+    let request =
+        DeleteIndicatorListRequest { name: name.clone(), validate_only: context.dry_run(), ..Default::default() };
+    context.client().await?.detection().delete_indicator_list(request).await?;
+    print_deleted(context, &name)
+}
+
+fn parse_list_name(text: &str) -> Result<String, String> {
+    parse_cluster_scoped_name(text, "indicatorLists", IndicatorListName::parse)
+}
+
+/// Output form of an `IndicatorList`.
+#[derive(Serialize, Debug)]
+struct IndicatorListView {
+    name: String,
+    indicators: Vec<String>,
+    updated_by: String,
+    update_time: Option<String>,
+    etag: String,
+}
+
+impl From<IndicatorList> for IndicatorListView {
+    fn from(wire: IndicatorList) -> Self {
+        let IndicatorList { name, indicators, updated_by, update_time, etag } = wire;
+        Self { name, indicators, updated_by, update_time: rfc3339(update_time.as_ref()), etag }
+    }
+}
+
+impl Row for IndicatorListView {
+    fn table() -> Table {
+        Table::new(["LIST", "INDICATORS", "UPDATED", "BY"])
+    }
+
+    fn add_to(&self, table: &mut Table) {
+        table.row([
+            short_name(&self.name).to_owned(),
+            self.indicators.len().to_string(),
+            or_dash(self.update_time.as_deref().unwrap_or_default()),
+            self.updated_by.clone(),
+        ]);
+    }
+}

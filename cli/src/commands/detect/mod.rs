@@ -1,0 +1,105 @@
+//! `chancery detect`: configures what the detectors look for, and runs them offline.
+
+mod canary;
+mod indicator;
+mod replay;
+mod rule;
+mod validate;
+mod window;
+
+use std::path::Path;
+
+use chancery_client::proto::security::v1::{GetSecuritySettingsRequest, UpdateSecuritySettingsRequest};
+use clap::{Args, Subcommand};
+use serde_json::json;
+use types::{Millis, RuleName};
+
+use crate::context::Context;
+use crate::exit::Exit;
+use crate::failure::Failure;
+use crate::input::values::{parse_cluster_scoped_name, parse_duration, short_name, to_wire_duration};
+use crate::output::fields::{format_fields, json_duration, or_dash, table_duration};
+
+/// Subcommands of `detect`.
+#[derive(Subcommand, Debug)]
+pub(crate) enum DetectCommand {
+    /// Manage Sigma rules, and turn shipped rules on and off
+    #[command(subcommand)]
+    Rule(rule::RuleCommand),
+    /// Manage lists of known-bad addresses and certificates
+    #[command(subcommand)]
+    Indicator(indicator::IndicatorCommand),
+    /// Manage canary keys, whose use is always a finding
+    #[command(subcommand)]
+    Canary(canary::CanaryCommand),
+    /// Manage maintenance windows and drills
+    #[command(subcommand)]
+    Window(window::WindowCommand),
+    /// Show or change the settings of detection
+    Settings(SettingsArgs),
+    /// Run the detectors over a file of OCSF events, without a cluster
+    Replay(replay::ReplayArgs),
+}
+
+/// Arguments of `detect settings`.
+#[derive(Args, Debug)]
+pub(crate) struct SettingsArgs {
+    /// How long to observe a new identity before reporting deviations from its baseline, from 1m to 30d
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    learning_period: Option<Millis>,
+}
+
+/// Runs a `detect` subcommand.
+pub(crate) async fn run(command: DetectCommand, context: &Context) -> Result<(), Failure> {
+    match command {
+        DetectCommand::Rule(command) => rule::run(command, context).await,
+        DetectCommand::Indicator(command) => indicator::run(command, context).await,
+        DetectCommand::Canary(command) => canary::run(command, context).await,
+        DetectCommand::Window(command) => window::run(command, context).await,
+        DetectCommand::Settings(args) => settings(args, context).await,
+        DetectCommand::Replay(args) => replay::run(&args, context),
+    }
+}
+
+async fn settings(args: SettingsArgs, context: &Context) -> Result<(), Failure> {
+    let security = context.client().await?.security();
+    let settings = match args.learning_period {
+        None => security.settings(GetSecuritySettingsRequest {}).await?,
+        Some(period) => {
+            let request = UpdateSecuritySettingsRequest {
+                learning_period: Some(to_wire_duration(period)),
+                validate_only: context.dry_run(),
+                ..UpdateSecuritySettingsRequest::default()
+            };
+            security.update_settings(request).await?
+        }
+    };
+    let view = json!({
+        "learning_period": json_duration(settings.learning_period.as_ref()),
+        "disabled_rules": settings.disabled_rules,
+        "etag": settings.etag,
+    });
+    let text = format_fields(&[
+        ("learning period", table_duration(settings.learning_period.as_ref())),
+        ("disabled rules", or_dash(&short_names(&settings.disabled_rules))),
+    ]);
+    context.print_as(&view, &text)
+}
+
+/// Parses the short or full name of a rule, and returns the full name.
+fn parse_rule_name(text: &str) -> Result<String, String> {
+    parse_cluster_scoped_name(text, "rules", RuleName::parse)
+}
+
+fn short_names(names: &[String]) -> String {
+    names.iter().map(|name| short_name(name)).collect::<Vec<_>>().join(",")
+}
+
+fn read_text(path: &Path) -> Result<String, Failure> {
+    std::fs::read_to_string(path)
+        .map_err(|error| Failure::new(Exit::Failed, format!("cannot read `{}`: {error}", path.display())))
+}
+
+fn print_deleted(context: &Context, name: &str) -> Result<(), Failure> {
+    context.print_as(&json!({"name": name}), &format!("deleted {name}"))
+}

@@ -1,0 +1,218 @@
+//! `chancery detect rule`: manages Sigma rules, and turns rules on and off.
+
+use std::path::{Path, PathBuf};
+
+use chancery_client::proto::security::v1::{
+    DeleteRuleRequest, ListRulesRequest, Rule, SetRuleRequest, UpdateSecuritySettingsRequest,
+};
+use clap::{Args, Subcommand};
+use serde::Serialize;
+use serde_json::json;
+use types::Reason;
+
+use super::{parse_rule_name, print_deleted, read_text, validate};
+use crate::context::Context;
+use crate::exit::Exit;
+use crate::failure::Failure;
+use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
+use crate::input::values::short_name;
+use crate::output::fields::{format_fields, or_dash, rfc3339};
+use crate::output::{List, Row, Show, Table, printable};
+
+const LIST_HINT: &str = "chancery detect rule list";
+
+/// Subcommands of `detect rule`.
+#[derive(Subcommand, Debug)]
+pub(crate) enum RuleCommand {
+    /// List the shipped and user-written rules
+    List(FilterArgs),
+    /// Show a rule, with its Sigma YAML
+    Describe(RuleNameArgs),
+    /// Create or replace Sigma rules; nothing is changed if any file is invalid
+    Apply(ApplyArgs),
+    /// Delete a user-written rule
+    Delete(RuleNameArgs),
+    /// Turn a rule on again
+    Enable(RuleNameArgs),
+    /// Turn a shipped or user-written rule off
+    Disable(RuleNameArgs),
+    /// Check Sigma files without a cluster
+    Validate(validate::ValidateArgs),
+}
+
+/// Arguments of the commands that take only a rule's name.
+#[derive(Args, Debug)]
+pub(crate) struct RuleNameArgs {
+    /// Name of the rule
+    #[arg(value_parser = parse_rule_name)]
+    name: String,
+}
+
+/// Arguments of `detect rule apply`.
+#[derive(Args, Debug)]
+pub(crate) struct ApplyArgs {
+    /// Sigma files; a rule is named after its file, without the extension
+    #[arg(value_name = "FILE", required = true)]
+    files: Vec<PathBuf>,
+}
+
+/// Runs a `detect rule` subcommand.
+pub(super) async fn run(command: RuleCommand, context: &Context) -> Result<(), Failure> {
+    let result = match command {
+        RuleCommand::List(args) => list(&args.filter, context).await.and_then(|rules| context.print(&List(rules))),
+        RuleCommand::Describe(args) => describe(&args.name, context).await,
+        RuleCommand::Apply(args) => apply(&args.files, context).await,
+        RuleCommand::Delete(args) => delete(args.name, context).await,
+        RuleCommand::Enable(args) => set_disabled(args.name, false, context).await,
+        RuleCommand::Disable(args) => set_disabled(args.name, true, context).await,
+        RuleCommand::Validate(args) => validate::run(&args, context),
+    };
+    result.map_err(|failure| failure.hint_for(Reason::NotFound, LIST_HINT))
+}
+
+async fn list(filter: &str, context: &Context) -> Result<Vec<RuleView>, Failure> {
+    let detection = context.client().await?.detection();
+    let fetch = async |page_token| {
+        let request = ListRulesRequest { page_size: PAGE_SIZE, page_token, filter: filter.to_owned() };
+        detection.list_rules(request).await.map(|page| (page.rules, page.next_page_token))
+    };
+    Ok(fetch_all_pages(fetch).await?.into_iter().map(RuleView::from).collect())
+}
+
+async fn describe(name: &str, context: &Context) -> Result<(), Failure> {
+    let missing = || Failure::new(Exit::NotFound, format!("rule `{}` not found", short_name(name))).hint(LIST_HINT);
+    context.print(&list(&format!("name = \"{name}\""), context).await?.pop().ok_or_else(missing)?)
+}
+
+async fn apply(files: &[PathBuf], context: &Context) -> Result<(), Failure> {
+    let mut requests: Vec<SetRuleRequest> = Vec::new();
+    for path in files {
+        let name = name_of(path)?;
+        if requests.iter().any(|other| other.name == name) {
+            return Err(Failure::new(Exit::Usage, format!("two files would both become `{name}`: rename one")));
+        }
+        requests.push(SetRuleRequest { name, text: read_text(path)?, ..SetRuleRequest::default() });
+    }
+    let detection = context.client().await?.detection();
+    let passes: &[bool] = match (context.dry_run(), files) {
+        (true, _) => &[true],
+        (false, [_]) => &[false],
+        (false, _) => &[true, false],
+    };
+    let mut rules = Vec::new();
+    for &validate_only in passes {
+        rules.clear();
+        for (path, request) in files.iter().zip(&requests) {
+            let rule = detection.set_rule(SetRuleRequest { validate_only, ..request.clone() }).await;
+            let rule = rule.map_err(|error| Failure::from(error).with_prefix(&path.display().to_string()))?;
+            rules.push(RuleView::from(rule));
+        }
+    }
+    let line = |rule: &RuleView| format!("applied {}{}", rule.name, if rule.disabled { " (disabled)" } else { "" });
+    context.print_as(&rules, &rules.iter().map(line).collect::<Vec<_>>().join("\n"))
+}
+
+fn name_of(path: &Path) -> Result<String, Failure> {
+    parse_rule_name(&path.file_stem().unwrap_or_default().to_string_lossy())
+        .map_err(|error| Failure::new(Exit::Invalid, format!("rename `{}`: {error}", path.display())))
+}
+
+async fn delete(name: String, context: &Context) -> Result<(), Failure> {
+    let request = DeleteRuleRequest { name: name.clone(), validate_only: context.dry_run(), ..Default::default() };
+    context.client().await?.detection().delete_rule(request).await?;
+    print_deleted(context, &name)
+}
+
+async fn set_disabled(name: String, disabled: bool, context: &Context) -> Result<(), Failure> {
+    let mut request = UpdateSecuritySettingsRequest { validate_only: context.dry_run(), ..Default::default() };
+    let (rules, verb) =
+        if disabled { (&mut request.disable_rules, "disabled") } else { (&mut request.enable_rules, "enabled") };
+    rules.push(name.clone());
+    context.client().await?.security().update_settings(request).await?;
+    context.print_as(&json!({"name": name, "disabled": disabled}), &format!("{verb} {name}"))
+}
+
+/// Output form of a `Rule`.
+#[derive(Serialize, Debug)]
+struct RuleView {
+    name: String,
+    title: String,
+    description: String,
+    severity: String,
+    technique: String,
+    steps: Vec<String>,
+    shipped: bool,
+    disabled: bool,
+    text: String,
+    error: String,
+    updated_by: String,
+    update_time: Option<String>,
+    etag: String,
+}
+
+impl From<Rule> for RuleView {
+    fn from(wire: Rule) -> Self {
+        Self {
+            update_time: rfc3339(wire.update_time.as_ref()),
+            name: wire.name,
+            title: wire.title,
+            description: wire.description,
+            severity: wire.severity,
+            technique: wire.technique,
+            steps: wire.steps,
+            shipped: wire.shipped,
+            disabled: wire.disabled,
+            text: wire.text,
+            error: wire.error,
+            updated_by: wire.updated_by,
+            etag: wire.etag,
+        }
+    }
+}
+
+impl RuleView {
+    fn status(&self) -> String {
+        match (self.error.as_str(), self.disabled) {
+            ("", false) => "enabled".to_owned(),
+            ("", true) => "disabled".to_owned(),
+            (error, _) => format!("invalid ({error})"),
+        }
+    }
+
+    fn origin(&self) -> String {
+        if self.shipped { "shipped".to_owned() } else { self.updated_by.clone() }
+    }
+}
+
+impl Row for RuleView {
+    fn table() -> Table {
+        Table::new(["RULE", "SEVERITY", "ATT&CK", "TITLE", "FROM", "STATUS"])
+    }
+
+    fn add_to(&self, table: &mut Table) {
+        table.row([
+            short_name(&self.name).to_owned(),
+            or_dash(&self.severity),
+            or_dash(&self.technique),
+            or_dash(&self.title),
+            self.origin(),
+            self.status(),
+        ]);
+    }
+}
+
+impl Show for RuleView {
+    fn text(&self) -> String {
+        let fields = format_fields(&[
+            ("name", self.name.clone()),
+            ("title", or_dash(&self.title)),
+            ("description", or_dash(&self.description.split_whitespace().collect::<Vec<_>>().join(" "))),
+            ("severity", or_dash(&self.severity)),
+            ("ATT&CK", or_dash(&self.technique)),
+            ("response", or_dash(&self.steps.join(", "))),
+            ("from", self.origin()),
+            ("status", self.status()),
+        ]);
+        format!("{fields}\n\n{}", self.text.lines().map(printable).collect::<Vec<_>>().join("\n"))
+    }
+}

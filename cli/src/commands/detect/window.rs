@@ -1,0 +1,155 @@
+//! `chancery detect window`: manages maintenance windows and drills.
+
+use chancery_client::proto::security::v1::{CreateWindowRequest, DeleteWindowRequest, ListWindowsRequest, Window};
+use clap::{Args, Subcommand};
+use serde::Serialize;
+use types::detection::WindowKind;
+use types::{Millis, Reason, Time, WindowName};
+
+use super::{parse_rule_name, print_deleted, short_names};
+use crate::context::Context;
+use crate::failure::Failure;
+use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
+use crate::input::values::{
+    parse_cluster_scoped_name, parse_duration, parse_future_time, short_name, to_wire_duration, to_wire_time,
+};
+use crate::output::fields::{or_dash, rfc3339};
+use crate::output::{List, Row, Table};
+
+/// Subcommands of `detect window`.
+#[derive(Subcommand, Debug)]
+pub(crate) enum WindowCommand {
+    /// List the maintenance windows and drills, including those that ended recently
+    List(FilterArgs),
+    /// Announce planned work, whose alerts are dropped, or a drill, whose findings are counted separately
+    Create(CreateArgs),
+    /// Delete a window, which ends it at once
+    Delete(DeleteArgs),
+}
+
+/// Arguments of `detect window create`.
+#[derive(Args, Debug)]
+pub(crate) struct CreateArgs {
+    /// Name of the window: lowercase letters, digits and hyphens
+    #[arg(value_parser = parse_window_name)]
+    name: String,
+    /// The principal that it covers, or a prefix followed by `*`
+    #[arg(long, value_name = "PRINCIPAL")]
+    subject: String,
+    /// How long it lasts, at most 7d
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    duration: Millis,
+    /// Only cover this rule; can be repeated
+    #[arg(long = "rule", value_name = "RULE", value_parser = parse_rule_name)]
+    rules: Vec<String>,
+    /// When it starts: an RFC 3339 time, or a duration from now [default: now]
+    #[arg(long, value_name = "TIME", value_parser = parse_future_time)]
+    start: Option<Time>,
+    /// Label the findings as a drill and respond as usual, instead of dropping the alerts
+    #[arg(long)]
+    drill: bool,
+    /// An explanation for the audit log
+    #[arg(long, value_name = "TEXT")]
+    reason: Option<String>,
+}
+
+/// Arguments of `detect window delete`.
+#[derive(Args, Debug)]
+pub(crate) struct DeleteArgs {
+    /// Name of the window
+    #[arg(value_parser = parse_window_name)]
+    name: String,
+}
+
+/// Runs a `detect window` subcommand.
+pub(super) async fn run(command: WindowCommand, context: &Context) -> Result<(), Failure> {
+    let result = match command {
+        WindowCommand::List(args) => list(&args.filter, context).await,
+        WindowCommand::Create(args) => create(args, context).await,
+        WindowCommand::Delete(args) => delete(args.name, context).await,
+    };
+    result.map_err(|failure| {
+        failure.hint_for(Reason::NotFound, "chancery detect window list").hint_if_mentions(
+            Reason::NotFound,
+            "rule `",
+            "chancery detect rule list",
+        )
+    })
+}
+
+async fn list(filter: &str, context: &Context) -> Result<(), Failure> {
+    let detection = context.client().await?.detection();
+    let fetch = async |page_token| {
+        let request = ListWindowsRequest { page_size: PAGE_SIZE, page_token, filter: filter.to_owned() };
+        detection.list_windows(request).await.map(|page| (page.windows, page.next_page_token))
+    };
+    context.print(&List(fetch_all_pages(fetch).await?.into_iter().map(WindowView::from).collect()))
+}
+
+async fn create(args: CreateArgs, context: &Context) -> Result<(), Failure> {
+    let kind = if args.drill { WindowKind::Drill } else { WindowKind::Maintenance };
+    let request = CreateWindowRequest {
+        name: args.name,
+        kind: kind.to_string(),
+        subject: args.subject,
+        rules: args.rules,
+        start_time: args.start.map(to_wire_time),
+        duration: Some(to_wire_duration(args.duration)),
+        reason: args.reason.unwrap_or_default(),
+        validate_only: context.dry_run(),
+        ..CreateWindowRequest::default()
+    };
+    let view = WindowView::from(context.client().await?.detection().create_window(request).await?);
+    let text = format!("created {} ({kind}), which ends at {}", view.name, view.end_time.as_deref().unwrap_or("-"));
+    context.print_as(&view, &text)
+}
+
+async fn delete(name: String, context: &Context) -> Result<(), Failure> {
+    let request = DeleteWindowRequest { name: name.clone(), validate_only: context.dry_run(), ..Default::default() };
+    context.client().await?.detection().delete_window(request).await?;
+    print_deleted(context, &name)
+}
+
+fn parse_window_name(text: &str) -> Result<String, String> {
+    parse_cluster_scoped_name(text, "windows", WindowName::parse)
+}
+
+/// Output form of a `Window`.
+#[derive(Serialize, Debug)]
+struct WindowView {
+    name: String,
+    kind: String,
+    subject: String,
+    rules: Vec<String>,
+    start_time: Option<String>,
+    end_time: Option<String>,
+    reason: String,
+    updated_by: String,
+    update_time: Option<String>,
+}
+
+impl From<Window> for WindowView {
+    fn from(wire: Window) -> Self {
+        let Window { name, kind, subject, rules, start_time, end_time, reason, updated_by, update_time } = wire;
+        let [start_time, end_time, update_time] = [start_time, end_time, update_time].map(|at| rfc3339(at.as_ref()));
+        Self { name, kind, subject, rules, start_time, end_time, reason, updated_by, update_time }
+    }
+}
+
+impl Row for WindowView {
+    fn table() -> Table {
+        Table::new(["WINDOW", "KIND", "SUBJECT", "RULES", "START", "END", "REASON"])
+    }
+
+    fn add_to(&self, table: &mut Table) {
+        table.row([
+            short_name(&self.name).to_owned(),
+            self.kind.clone(),
+            self.subject.clone(),
+            if self.rules.is_empty() { "all".to_owned() } else { short_names(&self.rules) },
+            or_dash(self.start_time.as_deref().unwrap_or_default()),
+            or_dash(self.end_time.as_deref().unwrap_or_default()),
+            or_dash(&self.reason),
+        ]);
+    }
+}

@@ -1,0 +1,335 @@
+//! `chancery finding`: lists, describes and resolves what the detectors found.
+
+use chancery_client::proto::security::v1::{
+    Finding, GetFindingRequest, ListFindingsRequest, ResolveFindingRequest, Response,
+};
+use clap::builder::PossibleValuesParser;
+use clap::{Args, Subcommand};
+use serde::Serialize;
+use types::detection::{Severity, Verdict};
+use types::{Millis, Reason};
+
+use super::response::{ResponseView, steps_text};
+use crate::context::Context;
+use crate::failure::Failure;
+use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
+use crate::input::values::{from_wire_time, now, short_name};
+use crate::output::fields::{format_fields, or_dash, rfc3339};
+use crate::output::{List, Row, Show, Table, counted, printable};
+
+/// Subcommands of `finding`.
+#[derive(Subcommand, Debug)]
+pub(crate) enum FindingCommand {
+    /// List the open findings, newest first; with --namespace, only those about its workloads
+    List(ListArgs),
+    /// Show what happened, the evidence and the response
+    Describe(DescribeArgs),
+    /// Close a finding, or correct its verdict
+    ///
+    /// The verdict `benign` also undoes the response, and keeps the same alert from opening a new finding for an hour.
+    /// With the other verdicts, the response stays until it expires.
+    Resolve(ResolveArgs),
+}
+
+/// Arguments of `finding list`.
+#[derive(Args, Debug)]
+pub(crate) struct ListArgs {
+    /// Include resolved findings
+    #[arg(long)]
+    all: bool,
+    /// Only list findings of this severity or higher
+    #[arg(long, value_parser = PossibleValuesParser::new(Severity::ALL.iter().map(|value| value.as_str())))]
+    severity: Option<String>,
+    /// Only list findings about this principal; `*` matches any text
+    #[arg(long, value_name = "PRINCIPAL")]
+    subject: Option<String>,
+    #[command(flatten)]
+    filter: FilterArgs,
+}
+
+/// Arguments of `finding describe`.
+#[derive(Args, Debug)]
+pub(crate) struct DescribeArgs {
+    /// The number from `finding list`, or findings/ID
+    #[arg(value_parser = parse_id)]
+    id: u64,
+}
+
+/// Arguments of `finding resolve`.
+#[derive(Args, Debug)]
+pub(crate) struct ResolveArgs {
+    /// The number from `finding list`, or findings/ID
+    #[arg(value_parser = parse_id)]
+    id: u64,
+    /// What it was: an attack, a false positive or an exercise
+    #[arg(long, value_parser = PossibleValuesParser::new(Verdict::ALL.iter().map(|value| value.as_str())))]
+    verdict: String,
+    /// An explanation for the audit log
+    #[arg(long, value_name = "TEXT")]
+    comment: Option<String>,
+}
+
+/// Runs a `finding` subcommand.
+pub(crate) async fn run(command: FindingCommand, context: &Context) -> Result<(), Failure> {
+    let result = match command {
+        FindingCommand::List(args) => list(args, context).await,
+        FindingCommand::Describe(args) => describe(args.id, context).await,
+        FindingCommand::Resolve(args) => resolve(args, context).await,
+    };
+    result.map_err(|failure| failure.hint_for(Reason::NotFound, "chancery finding list --all"))
+}
+
+async fn list(args: ListArgs, context: &Context) -> Result<(), Failure> {
+    let findings = context.client().await?.findings();
+    let parent = context.explicit_namespace().map(|name| format!("namespaces/{name}")).unwrap_or_default();
+    let filter = args.to_filter();
+    let fetch = async |page_token| {
+        let request =
+            ListFindingsRequest { parent: parent.clone(), page_size: PAGE_SIZE, page_token, filter: filter.clone() };
+        findings.list(request).await.map(|page| (page.findings, page.next_page_token))
+    };
+    let found = fetch_all_pages(fetch).await.map_err(|error| match parent.is_empty() {
+        true => Failure::from(error).hint_for(Reason::PermissionDenied, "chancery finding list --namespace NAME"),
+        false => Failure::from(error),
+    })?;
+    context.print(&List(found.into_iter().map(FindingView::from).collect()))
+}
+
+async fn describe(id: u64, context: &Context) -> Result<(), Failure> {
+    let request = GetFindingRequest { name: format!("findings/{id}") };
+    context.print(&FindingView::from(context.client().await?.findings().get(request).await?))
+}
+
+async fn resolve(args: ResolveArgs, context: &Context) -> Result<(), Failure> {
+    let request = ResolveFindingRequest {
+        name: format!("findings/{}", args.id),
+        verdict: args.verdict,
+        comment: args.comment.unwrap_or_default(),
+        validate_only: context.dry_run(),
+        ..ResolveFindingRequest::default()
+    };
+    let finding = context.client().await?.findings().resolve(request).await?;
+    let mut text = format!("resolved {} as {}", finding.name, finding.verdict);
+    if let Some(response) = &finding.response {
+        text += &format!("\nresponse: {}", response_text(response));
+    }
+    context.print_as(&FindingView::from(finding), &text)
+}
+
+fn parse_id(text: &str) -> Result<u64, String> {
+    let number = text.strip_prefix("findings/").unwrap_or(text).parse();
+    number.map_err(|_| "expected a number from `chancery finding list`".to_owned())
+}
+
+impl ListArgs {
+    fn to_filter(&self) -> String {
+        let mut terms = Vec::new();
+        if !self.all {
+            terms.push("state = open".to_owned());
+        }
+        if let Some(min) = self.severity.as_deref().and_then(Severity::parse) {
+            terms.extend(Severity::ALL.iter().filter(|other| **other < min).map(|lower| format!("severity != {lower}")));
+        }
+        if let Some(subject) = &self.subject {
+            terms.push(format!("subject = \"{}\"", subject.replace('\\', "\\\\").replace('"', "\\\"")));
+        }
+        if !self.filter.filter.trim().is_empty() {
+            terms.push(format!("({})", self.filter.filter));
+        }
+        terms.join(" AND ")
+    }
+}
+
+/// Output form of a `Finding`.
+#[derive(Serialize, Debug)]
+struct FindingView {
+    name: String,
+    rule: String,
+    title: String,
+    summary: String,
+    severity: String,
+    technique: String,
+    subject: String,
+    namespace: String,
+    state: String,
+    sources: Vec<String>,
+    evidence: Vec<EvidenceView>,
+    alert_count: u64,
+    first_event_time: Option<String>,
+    last_event_time: Option<String>,
+    create_time: Option<String>,
+    drill: bool,
+    verdict: String,
+    comment: String,
+    resolved_by: String,
+    resolve_time: Option<String>,
+    response: Option<ResponseView>,
+    #[serde(skip)]
+    age: Millis,
+    #[serde(skip)]
+    wire_response: Option<Response>,
+}
+
+/// Output form of an `Evidence`.
+#[derive(Serialize, Debug)]
+struct EvidenceView {
+    record: String,
+    event_time: Option<String>,
+    description: String,
+}
+
+impl From<Finding> for FindingView {
+    fn from(wire: Finding) -> Self {
+        let evidence = wire.evidence.into_iter().map(|item| EvidenceView {
+            event_time: rfc3339(item.event_time.as_ref()),
+            record: item.record,
+            description: item.description,
+        });
+        Self {
+            name: wire.name,
+            rule: wire.rule,
+            title: wire.title,
+            summary: wire.summary,
+            severity: wire.severity,
+            technique: wire.technique,
+            subject: wire.subject,
+            namespace: wire.namespace,
+            state: wire.state,
+            sources: wire.sources,
+            evidence: evidence.collect(),
+            alert_count: wire.alert_count,
+            first_event_time: rfc3339(wire.first_event_time.as_ref()),
+            last_event_time: rfc3339(wire.last_event_time.as_ref()),
+            create_time: rfc3339(wire.create_time.as_ref()),
+            drill: wire.drill,
+            verdict: wire.verdict,
+            comment: wire.comment,
+            resolved_by: wire.resolved_by,
+            resolve_time: rfc3339(wire.resolve_time.as_ref()),
+            response: wire.response.clone().map(ResponseView::from),
+            age: wire.create_time.as_ref().map_or(Millis::ZERO, |created| now().since(from_wire_time(created))),
+            wire_response: wire.response,
+        }
+    }
+}
+
+impl Row for FindingView {
+    fn table() -> Table {
+        Table::new(["ID", "AGE", "SEVERITY", "TITLE", "SUBJECT", "RESPONSE", "STATE"])
+    }
+
+    fn add_to(&self, table: &mut Table) {
+        table.row([
+            short_name(&self.name).to_owned(),
+            age_text(self.age),
+            self.severity.clone(),
+            self.labeled_title(),
+            self.subject.clone(),
+            or_dash(self.wire_response.as_ref().map_or("", |response| response.state.as_str())),
+            if self.verdict.is_empty() { self.state.clone() } else { self.verdict.clone() },
+        ]);
+    }
+}
+
+impl Show for FindingView {
+    fn text(&self) -> String {
+        let time = |time: &Option<String>| or_dash(time.as_deref().unwrap_or_default());
+        let state = match self.verdict.as_str() {
+            "" => self.state.clone(),
+            verdict => format!("resolved as {verdict} by {} at {}", self.resolved_by, time(&self.resolve_time)),
+        };
+        let mut fields = vec![
+            ("name", self.name.clone()),
+            ("severity", self.severity.clone()),
+            ("subject", self.subject.clone()),
+            ("rule", short_name(&self.rule).to_owned()),
+            ("ATT&CK", or_dash(&self.technique)),
+            ("events", format!("{} to {}", time(&self.first_event_time), time(&self.last_event_time))),
+            ("detected", format!("{} ({} ago)", time(&self.create_time), age_text(self.age))),
+            ("reported", format!("{} from {}", counted(self.alert_count, "alert"), self.sources.join(", "))),
+            ("response", self.wire_response.as_ref().map_or_else(|| "none".to_owned(), response_text)),
+            ("state", state),
+        ];
+        if !self.comment.is_empty() {
+            fields.push(("comment", self.comment.clone()));
+        }
+        let mut evidence = Table::new(["TIME", "RECORD", "EVENT"]);
+        for item in &self.evidence {
+            evidence.row([time(&item.event_time), item.record.clone(), item.description.clone()]);
+        }
+        format!(
+            "{}\n{}\n\n{}\n\nEvidence:\n{}\n\nNext:\n  {}",
+            printable(&self.labeled_title()),
+            printable(&self.summary),
+            format_fields(&fields),
+            evidence.text(),
+            self.next_commands().join("\n  ")
+        )
+    }
+}
+
+impl FindingView {
+    fn labeled_title(&self) -> String {
+        if self.drill { format!("{} (drill)", self.title) } else { self.title.clone() }
+    }
+
+    fn next_commands(&self) -> Vec<String> {
+        let id = short_name(&self.name);
+        // An attacker may have chosen the subject, and the line is meant to be pasted into a shell.
+        let subject = printable(&self.subject).replace('\'', r"'\''");
+        let mut commands = vec![format!("chancery audit search --principal '{subject}'")];
+        if self.wire_response.as_ref().is_some_and(|response| response.state == "active") {
+            commands.push(format!("chancery response undo {id}"));
+        }
+        if self.verdict.is_empty() {
+            commands.push(format!("chancery finding resolve {id} --verdict malicious"));
+            commands.push(format!("chancery finding resolve {id} --verdict benign"));
+        }
+        commands
+    }
+}
+
+fn response_text(response: &Response) -> String {
+    let until = rfc3339(response.expire_time.as_ref()).filter(|_| response.state == "active");
+    let until = until.map(|time| format!(" until {time}")).unwrap_or_default();
+    let reason = if response.reason.is_empty() { String::new() } else { format!(" ({})", response.reason) };
+    printable(&format!("{}{until}: {}{reason}", response.state, steps_text(response)))
+}
+
+/// Formats an age in one unit, such as `45s` or `3h`.
+fn age_text(age: Millis) -> String {
+    match age.0 / 1_000 {
+        seconds @ ..120 => format!("{seconds}s"),
+        seconds @ 120..7_200 => format!("{}m", seconds / 60),
+        seconds @ 7_200..172_800 => format!("{}h", seconds / 3_600),
+        seconds => format!("{}d", seconds / 86_400),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::commands::tests::assert_fields_filterable;
+
+    #[test]
+    fn output_fields_are_filterable() {
+        assert_fields_filterable("chancery.security.v1.Finding", &FindingView::from(Finding::default()));
+    }
+
+    #[test]
+    fn flags_narrow_the_filter() {
+        let (severity, subject) = (Some("high".to_owned()), Some("users/corp/\"a".to_owned()));
+        let args = ListArgs { all: false, severity, subject, filter: FilterArgs { filter: "a = 1 OR b = 2".into() } };
+        assert_eq!(
+            args.to_filter(),
+            r#"state = open AND severity != low AND severity != medium AND subject = "users/corp/\"a" AND (a = 1 OR b = 2)"#
+        );
+    }
+
+    #[test]
+    fn hostile_text_cannot_reach_the_terminal_or_the_shell() {
+        let (subject, summary) = ("users/ci/a'; reboot".to_owned(), "\u{1b}[2J".to_owned());
+        let text = FindingView::from(Finding { subject, summary, ..Finding::default() }).text();
+        assert!(text.contains(r"--principal 'users/ci/a'\''; reboot'") && !text.contains('\u{1b}'), "{text}");
+    }
+}

@@ -776,8 +776,6 @@ pub const FINDING_QUIET_PERIOD: Millis = Millis::from_hours(24);
 pub const BENIGN_QUIET_PERIOD: Millis = Millis::from_hours(1);
 /// How often one source's alerts update a finding, unless they add steps or raise its severity.
 pub const ALERT_MERGE_INTERVAL: Millis = Millis::from_secs(60);
-/// How long before a finding's latest event a source's report can be and still count toward a response.
-pub const SOURCE_STEPS_TTL: Millis = Millis::from_secs(15 * 60);
 /// Maximum number of indicators in one list.
 pub const INDICATORS_PER_LIST_MAX: usize = 10_000;
 /// Maximum number of indicator lists.

@@ -130,6 +130,22 @@ const RULES: &[(&[&str], &[Flags])] = &[
     (&["risk list", "user"], &[CONNECT, OUTPUT, READ]),
     (&["response"], &[CONNECT, OUTPUT, CHANGE]),
     (&["response list"], &[CONNECT, OUTPUT, NAMESPACE, READ]),
+    (&["detect", "detect settings --learning-period", "finding resolve"], &[CONNECT, OUTPUT, CHANGE]),
+    (&["detect canary"], &[CONNECT, OUTPUT, NAMESPACE, CHANGE]),
+    (&["detect canary list", "finding list"], &[CONNECT, OUTPUT, NAMESPACE, READ]),
+    (
+        &[
+            "detect rule list",
+            "detect rule describe",
+            "detect indicator list",
+            "detect indicator describe",
+            "detect window list",
+            "detect settings",
+            "finding describe",
+        ],
+        &[CONNECT, OUTPUT, READ],
+    ),
+    (&["detect replay", "detect rule validate"], &[OUTPUT]),
     (&["federation bundle"], &[CONNECT, OUTPUT, READ]),
     (
         &[

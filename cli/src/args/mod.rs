@@ -124,6 +124,12 @@ pub(crate) enum Command {
     /// Show the security metrics and the service graph
     #[command(subcommand)]
     Security(crate::commands::security::SecurityCommand),
+    /// Manage detection rules, indicator lists, canary keys and maintenance windows
+    #[command(subcommand)]
+    Detect(crate::commands::detect::DetectCommand),
+    /// List, describe and resolve what the detectors found
+    #[command(subcommand)]
+    Finding(crate::commands::finding::FindingCommand),
     /// Back up and restore the cluster
     #[command(subcommand)]
     Backup(backup::BackupCommand),

@@ -297,7 +297,7 @@ fn path_parameter(name: &str) -> &'static str {
         "agent" => "edge",
         "issuer" => "corp",
         "relationship" => "other.example",
-        "node" | "slot" | "approval" | "response" => "99",
+        "node" | "finding" | "slot" | "approval" | "response" => "99",
         _ => "spare",
     }
 }

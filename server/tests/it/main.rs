@@ -18,6 +18,7 @@ mod detector;
 mod disk_full;
 mod dry_run_paging_etags;
 mod federation;
+mod findings;
 mod http_api;
 mod key_algorithms;
 mod key_aliases;

@@ -32,7 +32,8 @@ impl Query for wire::ListFindingsRequest {
     }
 
     async fn execute(self, context: &QueryContext<'_>) -> Result<(Self::Output, Detail), Refusal> {
-        let (state, namespace): (&State, _) = (&context.state, context.target.containing_namespace());
+        let state: &State = &context.state;
+        let namespace = context.target.containing_namespace();
         if let Some(name) = namespace {
             state.namespace(name).ok_or_else(|| Refusal::not_found("namespace", name))?;
         }

@@ -7,11 +7,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use types::detection::{Alert, Evidence, EvidenceSource, Verdict, WindowKind};
 use types::limits::{
     ALERT_MERGE_INTERVAL, ALERT_TEXT_BYTES_MAX, BENIGN_QUIET_PERIOD, EVIDENCE_MAX, EVIDENCE_TEXT_BYTES_MAX,
-    FINDING_QUIET_PERIOD, FINDING_SOURCES_MAX, SOURCE_STEPS_TTL,
+    FINDING_QUIET_PERIOD, FINDING_SOURCES_MAX,
 };
 use types::{NamespaceName, Principal, Time, WindowName};
 
-use crate::model::{Finding, FindingId, ResponseState, SourceReport};
+use crate::model::{Finding, FindingId, Response, ResponseState, SourceReport};
 use crate::store::State;
 use crate::subjects::checks::CLOCK_SLACK;
 
@@ -96,15 +96,16 @@ fn drill_of(state: &State, alert: &Alert) -> Option<WindowName> {
 
 /// Returns whether a finding takes no more alerts, and the time of the last event that belongs to it.
 fn end_of(state: &State, id: FindingId, row: &Finding) -> (bool, Time) {
-    let resolved = row.resolution.as_ref().map(|resolution| resolution.at);
-    let expired = state.response_table().get(&id).and_then(|response| match response.state {
-        ResponseState::Expired { at } => Some(at),
-        _ => None,
-    });
-    let quiet = row.last_event.after(FINDING_QUIET_PERIOD);
+    let mut closed = row.resolution.as_ref().map(|resolution| resolution.at);
+    let mut end = row.last_event.after(FINDING_QUIET_PERIOD);
+    match state.response(id) {
+        Some(Response { state: ResponseState::Expired { at }, .. }) => closed = Some(closed.unwrap_or(*at).min(*at)),
+        // A finding has only one response, so an undo would otherwise exempt its subject for as long as it alerts.
+        Some(Response { state: ResponseState::Undone { .. }, expires, .. }) => end = end.min(*expires),
+        _ => {}
+    }
     // A node whose clock is ahead can report an event that is later than the resolution.
-    let closed = resolved.into_iter().chain(expired).min().map(|at| at.max(row.last_event));
-    (closed.is_some(), closed.map_or(quiet, |at| at.min(quiet)))
+    (closed.is_some(), closed.map_or(end, |at| at.min(end)).max(row.last_event))
 }
 
 /// Returns whether a person has just resolved the same alert as benign.
@@ -158,11 +159,10 @@ fn merge(old: &Finding, alert: &Alert, now: Time) -> Option<Finding> {
     let steps = match previous {
         None if !is_node && old.sources.len() >= FINDING_SOURCES_MAX => return None,
         None => alert.steps.clone(),
-        // A source's steps are those of its latest alerts, so that harmless ones do not keep old steps fresh.
+        // Only recent reports lead to a response, so later alerts without steps must not keep old steps fresh.
         Some(report) if alert.last_event.since(report.last_event) >= ALERT_MERGE_INTERVAL => alert.steps.clone(),
         Some(report) => {
-            let is_current = report.last_event.since(alert.last_event) < ALERT_MERGE_INTERVAL
-                && old.last_event.since(report.last_event.max(alert.last_event)) <= SOURCE_STEPS_TTL;
+            let is_current = report.last_event.since(alert.last_event) < ALERT_MERGE_INTERVAL;
             let adds_steps = is_current && !alert.steps.is_subset(&report.steps);
             if !adds_steps && alert.severity <= old.severity {
                 return None;
@@ -202,11 +202,6 @@ fn merge(old: &Finding, alert: &Alert, now: Time) -> Option<Finding> {
     row.first_event = row.first_event.min(alert.first_event);
     row.last_event = row.last_event.max(last_event);
     row.sources.insert(alert.source.clone(), SourceReport { steps, last_event });
-    // An old report must not combine with a fresh one into the two sources that a wide response needs.
-    let latest = row.last_event;
-    for report in row.sources.values_mut().filter(|report| latest.since(report.last_event) > SOURCE_STEPS_TTL) {
-        report.steps.clear();
-    }
     Some(row)
 }
 

@@ -182,6 +182,9 @@ fn end(ctx: &mut ApplyContext<'_>, id: FindingId, row: Response, state: Response
 
 fn audit_response(ctx: &mut ApplyContext<'_>, id: FindingId, row: &Response) {
     ctx.audit_text("finding", &format!("findings/{id}"));
+    if let Some(severity) = ctx.state.finding(id).map(|finding| finding.severity) {
+        ctx.audit_text("severity", severity.as_str());
+    }
     ctx.audit_text("subject", &row.subject.to_string());
     ctx.audit_text("steps", &row.steps.iter().map(|step| step.as_str()).collect::<Vec<_>>().join(" "));
     ctx.audit_text("state", row.state.as_str());

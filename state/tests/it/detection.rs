@@ -1,0 +1,214 @@
+//! Tests of the stored configuration of detection: its limits, its audit details and its cleanup.
+#![expect(clippy::expect_used, reason = "tests should panic if setup fails")]
+
+use std::collections::BTreeSet;
+
+use audit::{DetailValue, Event, Record};
+use state::rows::SecuritySettings;
+use state::{Command, DetectionCommand, FindingCommand, KeyCommand, NamespaceCommand, Outcome, Proposal};
+use types::detection::{ResponseMode, Window, WindowKind};
+use types::limits::{INDICATORS_MAX, INDICATORS_PER_LIST_MAX, RULE_BYTES_MAX, RULES_BYTES_MAX, RULES_MAX};
+use types::{
+    IndicatorListName, KeyId, KeyName, Millis, NamespaceName, NodeId, Principal, Reason, RuleName, Time, WindowName,
+};
+
+use crate::common::{Cluster, INIT_TIME, proposal, root};
+
+/// Returns the audit record of an outcome.
+pub(crate) fn record(outcome: Outcome) -> Event {
+    Record::from_leaf(&outcome.record.expect("has a record").bytes).expect("valid leaf").event
+}
+
+pub(crate) fn detail<'a>(event: &'a Event, name: &str) -> Option<&'a str> {
+    match event.detail.get(name)? {
+        DetailValue::Text(text) => Some(text.as_str()),
+        _ => None,
+    }
+}
+
+/// Returns the command that creates a window for all subjects and rules.
+pub(crate) fn window(name: &str, kind: WindowKind, start: Time, duration: Millis) -> DetectionCommand {
+    let (subject, end) = ("*".to_owned(), start.after(duration));
+    let window = Window { kind, subject, rules: BTreeSet::new(), start, end, reason: String::new() };
+    DetectionCommand::CreateWindow { name: WindowName::parse(name).expect("valid name"), window }
+}
+
+/// Advances cluster time, and prunes if that is due. Returns whether it was.
+pub(crate) fn prune_at(cluster: &mut Cluster, time: Time) -> bool {
+    while cluster.state.time() < time {
+        cluster.advance_to(cluster.state.time().after(Millis::from_hours(1)).min(time));
+    }
+    let is_due = cluster.state.findings_prune_due();
+    let reply = cluster.propose(proposal(Principal::Node(NodeId(1)), FindingCommand::Prune.into())).reply;
+    assert_eq!(reply.is_ok(), is_due);
+    is_due
+}
+
+fn audited(cluster: &mut Cluster, command: DetectionCommand) -> Event {
+    let command = Command::from(command);
+    let preconditions = Some(cluster.state.preconditions(&command, Time::NEVER));
+    let outcome = cluster.propose(Proposal { preconditions, ..proposal(root(), command) });
+    assert!(outcome.reply.is_ok(), "{:?}", outcome.reply);
+    record(outcome)
+}
+
+fn refusal(cluster: &mut Cluster, command: DetectionCommand) -> Option<Reason> {
+    cluster.execute(command).err().map(|refusal| refusal.reason)
+}
+
+fn rule(name: &str) -> RuleName {
+    RuleName::parse(name).expect("valid name")
+}
+
+fn set_rule(name: &str, text: &str) -> DetectionCommand {
+    DetectionCommand::SetRule { name: rule(name), text: text.to_owned() }
+}
+
+fn set_list(name: &str, numbers: std::ops::Range<usize>) -> DetectionCommand {
+    let indicators = numbers.map(|number| format!("10.0.{}.{}", number / 256, number % 256)).collect();
+    DetectionCommand::SetIndicatorList { name: IndicatorListName::parse(name).expect("valid name"), indicators }
+}
+
+fn settings(change: impl FnOnce(&mut SecuritySettings)) -> DetectionCommand {
+    let mut settings = SecuritySettings::default();
+    change(&mut settings);
+    DetectionCommand::SetSettings(settings)
+}
+
+#[test]
+fn only_weakening_changes_are_marked() {
+    let mut cluster = Cluster::initialized();
+    for (command, weakened) in [
+        (set_rule("a", "one"), None),
+        (set_rule("a", "one"), None),
+        (set_rule("a", "two"), Some("rule")),
+        (DetectionCommand::DeleteRule(rule("a")), Some("rule")),
+        (set_list("a", 0..2), None),
+        (set_list("a", 0..3), None),
+        (set_list("a", 1..9), Some("indicators")),
+        (settings(|settings| settings.mode = ResponseMode::Enforce), None),
+        (settings(|settings| settings.contained_max = 0), Some("mode max_contained")),
+        (settings(|settings| settings.disabled_rules = [rule("probing")].into()), Some("disabled_rules")),
+        (settings(|settings| settings.learning_period = Millis::from_days(30)), Some("learning_period")),
+        (settings(|settings| settings.response_duration = Millis::from_secs(10)), Some("response_duration")),
+        (settings(|_| ()), None),
+    ] {
+        let description = format!("{command:?}");
+        assert_eq!(detail(&audited(&mut cluster, command), "weakened"), weakened, "{description}");
+    }
+}
+
+#[test]
+fn settings_out_of_bounds_are_refused() {
+    let mut cluster = Cluster::initialized();
+    for command in [
+        settings(|settings| settings.contained_max = 1_001),
+        settings(|settings| settings.response_duration = Millis::from_secs(9)),
+        settings(|settings| settings.response_duration = Millis::from_days(8)),
+        settings(|settings| settings.learning_period = Millis::from_secs(59)),
+        settings(|settings| settings.learning_period = Millis::from_days(31)),
+    ] {
+        assert_eq!(refusal(&mut cluster, command), Some(Reason::InvalidArgument));
+    }
+    assert_eq!(cluster.state.security_settings(), SecuritySettings::default());
+}
+
+#[test]
+fn concurrent_settings_update_conflicts() {
+    let mut cluster = Cluster::initialized();
+    let late = Command::from(settings(|settings| settings.contained_max = 3));
+    let preconditions = Some(cluster.state.preconditions(&late, Time::NEVER));
+    audited(&mut cluster, settings(|settings| settings.mode = ResponseMode::Off));
+    let reply = cluster.propose(Proposal { preconditions, ..proposal(root(), late) }).reply;
+    assert_eq!(reply.map_err(|refusal| refusal.reason), Err(Reason::Conflict));
+    assert_eq!(cluster.state.security_settings().mode, ResponseMode::Off);
+}
+
+#[test]
+fn deleting_a_rule_changes_the_revision_and_forgets_that_it_was_disabled() {
+    let mut cluster = Cluster::initialized();
+    audited(&mut cluster, set_rule("a", "one"));
+    audited(&mut cluster, settings(|settings| settings.disabled_rules = [rule("a")].into()));
+    let before = cluster.state.detection_revision();
+    audited(&mut cluster, DetectionCommand::DeleteRule(rule("a")));
+    assert_ne!(cluster.state.detection_revision(), before);
+    assert!(cluster.state.security_settings().disabled_rules.is_empty());
+}
+
+#[test]
+fn rules_and_indicators_are_limited_in_total() {
+    let (mut cluster, full) = (Cluster::initialized(), Some(Reason::LimitExceeded));
+    let (largest, count) = ("x".repeat(RULE_BYTES_MAX), RULES_BYTES_MAX / RULE_BYTES_MAX);
+    assert_eq!(refusal(&mut cluster, set_rule("a", &format!("{largest}x"))), full);
+    for number in 0..count {
+        assert_eq!(refusal(&mut cluster, set_rule(&format!("r{number}"), &largest)), None);
+    }
+    assert_eq!(refusal(&mut cluster, set_rule("a", "x")), full);
+    for number in 0..RULES_MAX {
+        assert_eq!(refusal(&mut cluster, set_rule(&format!("r{number}"), "x")), None);
+    }
+    assert_eq!(refusal(&mut cluster, set_rule("a", "x")), full);
+
+    assert_eq!(refusal(&mut cluster, set_list("a", 0..INDICATORS_PER_LIST_MAX + 1)), full);
+    for number in 0..INDICATORS_MAX / INDICATORS_PER_LIST_MAX {
+        assert_eq!(refusal(&mut cluster, set_list(&format!("l{number}"), 0..INDICATORS_PER_LIST_MAX)), None);
+    }
+    assert_eq!(refusal(&mut cluster, set_list("a", 0..1)), full);
+    assert_eq!(refusal(&mut cluster, set_list("l0", 0..1)), None);
+}
+
+#[test]
+fn windows_are_bounded_in_time_and_pruned() {
+    let mut cluster = Cluster::initialized();
+    let (hour, days) = (Millis::from_hours(1), |days| INIT_TIME.after(Millis::from_days(days)));
+    for (start, duration) in
+        [(INIT_TIME.before(hour), Millis::from_hours(2)), (INIT_TIME, Millis::ZERO), (INIT_TIME, Millis::from_days(8))]
+    {
+        let command = window("a", WindowKind::Maintenance, start, duration);
+        assert_eq!(refusal(&mut cluster, command), Some(Reason::InvalidArgument), "{start} {duration}");
+    }
+    audited(&mut cluster, window("deploy", WindowKind::Maintenance, INIT_TIME, hour));
+    audited(&mut cluster, window("drill", WindowKind::Drill, INIT_TIME, hour));
+    let again = |name, start| window(name, WindowKind::Maintenance, start, hour);
+    assert_eq!(refusal(&mut cluster, again("deploy", INIT_TIME)), Some(Reason::AlreadyExists));
+
+    assert!(!prune_at(&mut cluster, days(1)));
+    assert_eq!(refusal(&mut cluster, again("drill", days(1))), Some(Reason::AlreadyExists));
+    assert_eq!(detail(&audited(&mut cluster, again("deploy", days(1))), "new_kind"), Some("maintenance"));
+    assert!(prune_at(&mut cluster, days(30)));
+    assert_eq!(cluster.state.windows().map(|(name, _)| name.as_str()).collect::<Vec<_>>(), ["drill"]);
+    assert!(prune_at(&mut cluster, days(31)));
+    assert_eq!(cluster.state.windows().count(), 0);
+}
+
+#[test]
+fn canary_is_recorded_outside_its_namespace_and_goes_with_it() {
+    let mut cluster = Cluster::initialized();
+    let (namespace, name) = (NamespaceName::parse("pay").expect("valid name"), KeyName::parse("bait").expect("valid"));
+    let create = DetectionCommand::CreateCanary(namespace.clone(), name.clone());
+    assert_eq!(refusal(&mut cluster, create.clone()), Some(Reason::NotFound));
+    let (id, settings, kek_wrapped) = (KeyId([9; 16]), state::NamespaceSettings::default(), vec![6; 64]);
+    let settings = state::NamespaceSettings { min_waiting_period: Millis::ZERO, ..settings };
+    cluster.execute(NamespaceCommand::Create { name: namespace.clone(), id, settings, kek_wrapped }).expect("creates");
+    let key = KeyCommand::Create {
+        namespace: namespace.clone(),
+        name,
+        id: KeyId([1; 16]),
+        algorithm: kms::Algorithm::Aes256Gcm,
+        settings: kms::KeySettings::default(),
+        material: kms::WrappedMaterial::symmetric(vec![1; 81]),
+    };
+    cluster.execute(key).expect("creates");
+    let event = audited(&mut cluster, create.clone());
+    assert_eq!((event.resource.as_str(), detail(&event, "new_canary")), ("canaries", Some("namespaces/pay/keys/bait")));
+    assert_eq!(refusal(&mut cluster, create), Some(Reason::AlreadyExists));
+
+    let (waiting_period, due) = (Some(Millis::from_days(1)), INIT_TIME.after(Millis::from_days(2)));
+    let destroy = NamespaceCommand::Destroy { name: namespace.clone(), waiting_period, urgent: false, force: true };
+    cluster.execute(destroy).expect("schedules");
+    assert!(!prune_at(&mut cluster, due));
+    let execute = NamespaceCommand::ExecuteDestruction { name: namespace };
+    cluster.propose(proposal(Principal::Node(NodeId(1)), execute.into())).reply.expect("destroys");
+    assert!(prune_at(&mut cluster, due.after(Millis::from_days(2))));
+    assert_eq!(cluster.state.canaries().count(), 0);
+}

@@ -128,7 +128,8 @@ impl ListArgs {
             terms.push("state = open".to_owned());
         }
         if let Some(min) = self.severity.as_deref().and_then(Severity::parse) {
-            terms.extend(Severity::ALL.iter().filter(|other| **other < min).map(|lower| format!("severity != {lower}")));
+            terms
+                .extend(Severity::ALL.iter().filter(|other| **other < min).map(|lower| format!("severity != {lower}")));
         }
         if let Some(subject) = &self.subject {
             terms.push(format!("subject = \"{}\"", subject.replace('\\', "\\\\").replace('"', "\\\"")));

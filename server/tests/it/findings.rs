@@ -109,8 +109,9 @@ async fn findings_reach_their_readers_and_the_sinks() {
     // The tenant sees its workload's other finding, and cannot tell the canary's from one that does not exist.
     let visible = list(&tenant, json!({"parent": NAMESPACE, "filter": both["filter"]})).await;
     assert_eq!(visible.iter().map(|finding| text(&finding["rule"])).collect::<Vec<_>>(), ["rules/random"]);
-    let get =
-        async |client: &JsonClient, name: &Value| client.call("FindingService.GetFinding", &json!({"name": name})).await;
+    let get = async |client: &JsonClient, name: &Value| {
+        client.call("FindingService.GetFinding", &json!({"name": name})).await
+    };
     assert!(get(&tenant, &visible[0]["name"]).await.expect("reads")["evidence"][0]["record"].is_string());
     let missing = get(&tenant, &json!("findings/1")).await.expect_err("is refused");
     assert_eq!(get(&tenant, &canary).await, Err(missing.clone()));

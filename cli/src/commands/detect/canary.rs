@@ -102,6 +102,10 @@ impl Row for CanaryView {
     }
 
     fn add_to(&self, table: &mut Table) {
-        table.row([self.key.clone(), or_dash(self.update_time.as_deref().unwrap_or_default()), self.updated_by.clone()]);
+        table.row([
+            self.key.clone(),
+            or_dash(self.update_time.as_deref().unwrap_or_default()),
+            self.updated_by.clone(),
+        ]);
     }
 }

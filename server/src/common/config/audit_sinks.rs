@@ -193,7 +193,12 @@ impl SinkSettings {
                     return Err("`endpoint` must use `https://`, unless it is a loopback address".to_owned());
                 }
                 let secret_file = self.secret_file.clone().ok_or("`secret_file` is required")?;
-                Ok(SinkTarget::Webhook { url, secret_file, min_severity: self.min_severity.unwrap_or(Severity::Low), tls })
+                Ok(SinkTarget::Webhook {
+                    url,
+                    secret_file,
+                    min_severity: self.min_severity.unwrap_or(Severity::Low),
+                    tls,
+                })
             }
         }
     }

@@ -82,19 +82,19 @@ impl Exporter {
 
 /// Builds a client that uses no proxy and follows no redirect. Blocks.
 pub(super) fn http_client(headers_file: Option<&Path>, tls: Option<&SinkTls>) -> Result<Client, SinkError> {
-        let tls = match tls {
-            Some(files) => load_tls(files)?,
-            // The client needs a TLS configuration even if it never uses it.
-            None => Arc::unwrap_or_clone(https::tls_from_roots(Vec::new()).map_err(SinkError::new)?),
-        };
-        let client = Client::builder()
-            .tls_backend_preconfigured(tls)
-            .no_proxy()
-            .redirect(redirect::Policy::none())
-            .timeout(IO_TIMEOUT)
-            .user_agent(concat!("chancery/", env!("CARGO_PKG_VERSION")))
-            .default_headers(headers_file.map(read_headers).transpose()?.unwrap_or_default());
-        client.build().map_err(request_error)
+    let tls = match tls {
+        Some(files) => load_tls(files)?,
+        // The client needs a TLS configuration even if it never uses it.
+        None => Arc::unwrap_or_clone(https::tls_from_roots(Vec::new()).map_err(SinkError::new)?),
+    };
+    let client = Client::builder()
+        .tls_backend_preconfigured(tls)
+        .no_proxy()
+        .redirect(redirect::Policy::none())
+        .timeout(IO_TIMEOUT)
+        .user_agent(concat!("chancery/", env!("CARGO_PKG_VERSION")))
+        .default_headers(headers_file.map(read_headers).transpose()?.unwrap_or_default());
+    client.build().map_err(request_error)
 }
 
 /// Returns the error for a response whose status is not a success.

@@ -60,9 +60,10 @@ impl Query for wire::GetFindingRequest {
     fn target(&self, state: &StateView, caller: &Caller) -> Result<Target, Refusal> {
         let id = finding_id(&self.name)?;
         let groups = state.groups_of(&caller.principal, &caller.authentication.external_groups);
-        let has_cluster_role = state.active_bindings(&caller.principal, &groups, effective_time(state)).iter().any(
-            |binding| binding.scope == Scope::Cluster && policy::roles::actions(binding.role).contains(&Self::ACTION),
-        );
+        let has_cluster_role =
+            state.active_bindings(&caller.principal, &groups, effective_time(state)).iter().any(|binding| {
+                binding.scope == Scope::Cluster && policy::roles::actions(binding.role).contains(&Self::ACTION)
+            });
         Ok(match state.finding(id).and_then(|row| row.namespace.clone()) {
             Some(namespace) if !has_cluster_role => Target::Namespace(namespace),
             _ => Target::Named(format!("findings/{id}")),

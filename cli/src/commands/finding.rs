@@ -319,11 +319,11 @@ mod tests {
 
     #[test]
     fn flags_narrow_the_filter() {
-        let (severity, subject) = (Some("high".to_owned()), Some("users/corp/\"a".to_owned()));
+        let (severity, subject) = (Some("high".to_owned()), Some("a\"b".to_owned()));
         let args = ListArgs { all: false, severity, subject, filter: FilterArgs { filter: "a = 1 OR b = 2".into() } };
         assert_eq!(
             args.to_filter(),
-            r#"state = open AND severity != low AND severity != medium AND subject = "users/corp/\"a" AND (a = 1 OR b = 2)"#
+            r#"state = open AND severity != low AND severity != medium AND subject = "a\"b" AND (a = 1 OR b = 2)"#
         );
     }
 

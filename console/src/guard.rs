@@ -17,10 +17,8 @@ use types::{Reason, Refusal};
 use url::Url;
 
 use crate::cookie::Cookie;
-use crate::login::{LINK_PATH, LOGIN_PATH};
-use crate::pages::login::MessagePage;
-use crate::session::csrf_token;
-use crate::{ClusterInfo, Console, HOME, Listener, is_loopback};
+use crate::public::MessagePage;
+use crate::{ClusterInfo, Console, HOME, LINK_PATH, LOGIN_PATH, Listener, is_loopback};
 
 /// The header in which a browser says which site caused a request. Pages cannot set it.
 pub(crate) const FETCH_SITE: &str = "sec-fetch-site";
@@ -117,6 +115,11 @@ pub(crate) fn message(status: StatusCode, title: &str, text: &str) -> Response {
 /// Returns the first field with this name in a query or form.
 pub(crate) fn field(encoded: &[u8], name: &str) -> Option<String> {
     form_urlencoded::parse(encoded).find(|(key, _)| key == name).map(|(_, value)| value.into_owned())
+}
+
+/// Derives a session's CSRF token. Every node computes the same one, and it does not reveal the bearer token.
+pub(crate) fn csrf_token(session_token: &str) -> String {
+    hex::encode(crypto::mac::hmac_sha256(session_token.as_bytes(), &[b"chancery console csrf"]))
 }
 
 async fn check_and_run(console: Console, mut request: Request, next: Next) -> Response {

@@ -4,13 +4,14 @@
 //! built from API calls with that token, which a node makes through [`Backend`].
 //!
 //! Every request passes `guard`, which checks its origin and sets the security headers. `login` starts and ends
-//! sessions, `session` identifies the user, and `pages` renders.
+//! sessions, `session` identifies the user, and `pages` renders. `public` has what is served without a session.
 
 mod backend;
 mod cookie;
 mod guard;
 mod login;
 mod pages;
+mod public;
 mod session;
 #[cfg(test)]
 mod tests;
@@ -26,6 +27,10 @@ use self::login::DiscoveryCache;
 
 /// The path of the console's first page.
 const HOME: &str = "/console/";
+/// The path of the login page.
+const LOGIN_PATH: &str = "/console/login";
+/// The path of a one-time link. The code is in the fragment, which browsers do not send.
+const LINK_PATH: &str = "/console/link";
 
 /// The state that all of the console's routes share. Clones are cheap.
 #[derive(Clone)]

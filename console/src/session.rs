@@ -11,9 +11,8 @@ use proto::cluster::v1::{WhoAmIRequest, WhoAmIResponse};
 use types::{Action, Reason, Refusal, Time};
 use zeroize::Zeroizing;
 
-use crate::guard::{RequestInfo, unavailable};
-use crate::login::LOGIN_PATH;
-use crate::{Backend, Console, HOME, backend};
+use crate::guard::{RequestInfo, csrf_token, unavailable};
+use crate::{Backend, Console, HOME, LOGIN_PATH, backend};
 
 /// The logged-in user. As an extractor, it redirects to the login page if the request has no valid session.
 #[derive(Clone)]
@@ -72,11 +71,6 @@ impl FromRequestParts<Console> for Session {
             Err(refusal) => Err(unavailable(&refusal)),
         }
     }
-}
-
-/// Derives a session's CSRF token. Every node computes the same one, and it does not reveal the bearer token.
-pub(crate) fn csrf_token(session_token: &str) -> String {
-    hex::encode(crypto::mac::hmac_sha256(session_token.as_bytes(), &[b"chancery console csrf"]))
 }
 
 /// Redirects to the login page, which returns to the requested page afterward.

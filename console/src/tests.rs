@@ -20,8 +20,7 @@ use types::limits::CONSOLE_FORM_BYTES_MAX;
 use types::{Action, Reason, Refusal, SpkiHash, Time};
 use url::Url;
 
-use crate::guard::field;
-use crate::session::csrf_token;
+use crate::guard::{csrf_token, field};
 use crate::{Backend, Call, ClusterInfo, Console, IssuerRequest, Listener};
 
 const ORIGIN: &str = "https://node:7443";

@@ -16,13 +16,8 @@ use types::{Action, Millis, Reason, Refusal};
 
 pub(crate) use self::oidc::DiscoveryCache;
 use crate::guard::{FETCH_SITE, RequestInfo, field, message, sentence, status_of};
-use crate::pages::login::{LinkPage, LoginPage};
-use crate::{Console, HOME, backend};
-
-/// The path of the login page.
-pub(crate) const LOGIN_PATH: &str = "/console/login";
-/// The path of a one-time link. The code is in the fragment, which browsers do not send.
-pub(crate) const LINK_PATH: &str = "/console/link";
+use crate::public::{LinkPage, LoginPage};
+use crate::{Console, HOME, LINK_PATH, LOGIN_PATH, backend};
 
 const CALLBACK_PATH: &str = "/console/callback";
 /// Maximum length of the path to return to after a login. Encoded, it must fit in a cookie of 4 KiB.

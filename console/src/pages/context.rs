@@ -14,11 +14,11 @@ use types::{Action, KeyName, Millis, NamespaceName, RequestId};
 
 use super::access::Access;
 use super::failure::Failure;
-use super::login::not_found;
 use super::view::Form;
 use crate::Console;
 use crate::cookie::Cookie;
 use crate::guard::RequestInfo;
+use crate::public::not_found;
 use crate::session::Session;
 
 /// How long the result of a change waits for the next page.

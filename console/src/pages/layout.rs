@@ -6,9 +6,9 @@ use http::StatusCode;
 
 use super::context::Context;
 use super::failure::Failure;
-use super::login::render;
 use super::navigation::{Area, Group, sidebar};
 use super::view::{Control, Form, Kind, Link, Part, Section};
+use crate::public::render;
 
 /// The content of a page.
 pub(crate) struct Page {

@@ -1,11 +1,8 @@
 //! The console's pages. A handler calls the API as the user and arranges the results as [`view`] values, which the
 //! templates escape and render.
 
-pub(crate) mod login;
-
 mod access;
 mod approvals;
-mod assets;
 mod audit;
 mod context;
 mod failure;
@@ -26,6 +23,7 @@ use axum::Router;
 use axum::routing::get;
 
 use crate::Console;
+use crate::public::{assets, not_found};
 
 /// Returns the routes of all pages and assets. A page with a form also handles its submission.
 pub(crate) fn routes() -> Router<Console> {
@@ -53,7 +51,7 @@ pub(crate) fn routes() -> Router<Console> {
         .route("/console/responses/{id}/undo", get(responses::undo).post(responses::undo))
         .route("/console/rules", get(rules::list))
         .route("/console/assets/{name}", get(assets::serve))
-        .route("/console/{*rest}", get(|| async { login::not_found() }))
+        .route("/console/{*rest}", get(|| async { not_found() }))
 }
 
 #[cfg(test)]

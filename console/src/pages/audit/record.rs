@@ -10,9 +10,9 @@ use types::{Action, Reason, Refusal};
 use crate::pages::context::Context;
 use crate::pages::failure::Failure;
 use crate::pages::layout::Page;
-use crate::pages::login::not_found;
 use crate::pages::navigation::AUDIT;
 use crate::pages::view::{Cell, Part, Section, Tone, grouped};
+use crate::public::not_found;
 
 pub(crate) async fn show(context: Context) -> Response {
     let (Some(log), Ok(index)) = (LogName::parse(context.param("log")), context.param("id").parse::<u64>()) else {
@@ -100,7 +100,10 @@ mod tests {
     fn only_a_matching_proof_is_shown_as_verified() {
         let (first, second) = (leaf_hash(b"first"), leaf_hash(b"second"));
         let head = Head { log: LogName::Cluster, size: 2, root: Hash::node(first, second) };
-        let is_verified = |leaf: &[u8], index: u64, hashes: &[Vec<u8>]| matches!(&verify(leaf, index, &head, hashes)[0], Part::Notice(notice) if notice.title == "Verified");
+        let is_verified = |leaf: &[u8], index: u64, hashes: &[Vec<u8>]| {
+            let parts = verify(leaf, index, &head, hashes);
+            matches!(&parts[0], Part::Notice(notice) if notice.title == "Verified")
+        };
         assert!(is_verified(b"second", 1, &[first.0.to_vec()]));
         assert!(!is_verified(b"forged", 1, &[first.0.to_vec()]));
         assert!(!is_verified(b"second", 0, &[first.0.to_vec()]));

@@ -8,9 +8,9 @@ use super::{algorithm_name, href, requested_name};
 use crate::pages::context::Context;
 use crate::pages::failure::Failure;
 use crate::pages::layout::Page;
-use crate::pages::login::not_found;
 use crate::pages::navigation::{KEYS, parent};
 use crate::pages::view::{Field, Part, Tone, short_name};
+use crate::public::not_found;
 
 pub(crate) async fn create(context: Context) -> Response {
     let namespace = KEYS.namespace(&context);

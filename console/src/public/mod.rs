@@ -1,4 +1,6 @@
-//! The pages that are shown without a session: login, link login and messages.
+//! What the console serves without a session: the login pages, messages and assets.
+
+pub(crate) mod assets;
 
 use askama::Template;
 use axum::response::{Html, IntoResponse, Response};

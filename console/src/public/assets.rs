@@ -25,7 +25,7 @@ pub(crate) fn version() -> &'static str {
 /// Serves one asset. It needs no session, because the login page uses it too.
 pub(crate) async fn serve(Path(name): Path<String>, RawQuery(query): RawQuery) -> Response {
     let Some((_, media_type, content)) = ASSETS.into_iter().find(|(known, _, _)| *known == name) else {
-        return super::login::not_found();
+        return super::not_found();
     };
     // During an upgrade, a page from one node can request its assets from a node that runs another build.
     let is_current = query.as_deref().and_then(|query| query.strip_prefix("v=")) == Some(version());

@@ -1,6 +1,8 @@
 //! The running development cluster: its directory, its processes, and clients for the operator and the agent.
 
 use std::ffi::OsString;
+use std::io;
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -9,7 +11,7 @@ use chancery_client::tls::Identity;
 use chancery_client::{Address, Client, Config, SpkiHash, private_file};
 
 use super::layout::{Layout, SavedState};
-use super::ports::Ports;
+use super::ports::{Ports, console_addresses};
 use super::process::Process;
 use super::sample::Sample;
 use super::step_error::StepError;
@@ -25,6 +27,8 @@ pub(crate) struct DevCluster {
     pub(crate) saved_state: SavedState,
     pub(crate) nodes: Vec<Node>,
     pub(crate) agent: Option<Process>,
+    /// The workloads that run after the tour. The cluster keeps running if they exit.
+    pub(crate) traffic: Vec<Process>,
     /// The encrypted sample, once the `encrypt` step has run.
     pub(crate) sample: Option<Sample>,
     program: PathBuf,
@@ -37,6 +41,8 @@ pub(crate) struct Node {
     /// A name such as `node-1`, also used for the node's directory and log file.
     pub(crate) name: String,
     pub(crate) ports: Ports,
+    /// The loopback address that serves the console without TLS.
+    console: SocketAddr,
     pub(crate) process: Option<Process>,
 }
 
@@ -48,10 +54,13 @@ pub(crate) enum DevPrincipal {
 }
 
 impl DevCluster {
-    pub(crate) fn new(layout: Layout, saved_state: SavedState, program: PathBuf) -> Self {
-        let node = |(n, ports): (usize, &Ports)| Node { name: format!("node-{}", n + 1), ports: *ports, process: None };
-        let nodes = saved_state.ports.iter().enumerate().map(node).collect();
-        Self { layout, saved_state, nodes, agent: None, sample: None, program, client: None }
+    /// Describes a cluster without starting it. Fails if there are no free ports for the console.
+    pub(crate) fn new(layout: Layout, saved_state: SavedState, program: PathBuf) -> io::Result<Self> {
+        let addresses = saved_state.ports.iter().copied().zip(console_addresses(&saved_state.ports)?).enumerate();
+        let nodes = addresses
+            .map(|(n, (ports, console))| Node { name: format!("node-{}", n + 1), ports, console, process: None })
+            .collect();
+        Ok(Self { layout, saved_state, nodes, agent: None, traffic: Vec::new(), sample: None, program, client: None })
     }
 
     /// Returns the path of the current executable, which every child process runs.
@@ -150,6 +159,8 @@ impl DevCluster {
             node.ports.peer.to_string().into(),
             "--health-listen".into(),
             node.ports.health.to_string().into(),
+            "--console-listen".into(),
+            node.console.to_string().into(),
         ];
         if let (Some(web), Some(issuer)) = (node.ports.web, issuer) {
             let web = web.to_string();
@@ -195,8 +206,9 @@ impl DevCluster {
         nodes.chain(self.agent.as_mut()).try_for_each(Process::check_running)
     }
 
-    /// Stops every process. The agent stops first, because it depends on the nodes.
+    /// Stops every process. The workloads depend on the agent and the agent on the nodes, so they stop in that order.
     pub(crate) async fn stop(&mut self) {
+        futures::future::join_all(self.traffic.drain(..).map(Process::stop)).await;
         if let Some(agent) = self.agent.take() {
             agent.stop().await;
         }

@@ -3,7 +3,7 @@
 //! ```text
 //! dev.json            ports and key ID, saved for the next run
 //! node-1/ …           node data directories            admin/    operator credentials
-//! agent/ agent.sock   agent data and socket            bin/      the two workloads
+//! agent/ agent.sock   agent data and socket            bin/      the workloads
 //! work/               files that the tour encrypted    logs/     process output
 //! ```
 

@@ -3,6 +3,7 @@
 //! The command starts this binary as nodes, an agent and workloads, and uses the same APIs as any other client. It is
 //! for development only, because it uses unencrypted keys and the file seal.
 
+mod console;
 mod dev_cluster;
 mod instructions;
 mod layout;
@@ -15,6 +16,8 @@ mod status;
 mod step_error;
 mod steps;
 mod tour;
+mod traffic;
+mod traffic_workload;
 mod wait;
 pub(crate) mod workload;
 mod workload_process;
@@ -129,7 +132,8 @@ fn open_cluster(args: &DevArgs) -> Result<DevCluster, Failure> {
     };
     let program = std::env::current_exe()
         .map_err(|error| Failure::new(Exit::Failed, format!("cannot locate the current executable: {error}")))?;
-    Ok(DevCluster::new(layout, saved_state, program))
+    DevCluster::new(layout, saved_state, program)
+        .map_err(|error| Failure::new(Exit::Failed, format!("cannot find free ports: {error}")))
 }
 
 fn check_node_count(saved_state: SavedState, requested: Option<u8>) -> Result<SavedState, Failure> {
@@ -169,13 +173,18 @@ fn check_tour(tour: &TourReport, cluster: &DevCluster) -> Result<(), Failure> {
     Err(Failure::new(Exit::Failed, message).hint(hint))
 }
 
-/// Keeps the cluster running until a signal arrives or a child process exits unexpectedly.
+/// Keeps the cluster and its traffic running until a signal arrives or a child process exits unexpectedly.
 async fn run_until_shutdown(
     cluster: &mut DevCluster,
     report_format: ReportFormat,
     shutdown: &mut (impl Future<Output = ()> + Unpin),
 ) -> Result<(), Failure> {
-    let text = instructions::prepare(cluster).await.map_err(|error| Failure::new(Exit::Failed, error.to_string()))?;
+    let commands =
+        instructions::prepare(cluster).await.map_err(|error| Failure::new(Exit::Failed, error.to_string()))?;
+    if let Err(error) = traffic::start(cluster).await {
+        note(&format!("warning: cannot start the background traffic: {error}"));
+    }
+    let text = format!("\n{}\n\n{commands}", console::invitation(cluster).await);
     match report_format {
         ReportFormat::Lines => print_line(&text),
         ReportFormat::Json => note(&text), // keep stdout for the JSON document

@@ -5,9 +5,11 @@ use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 
 use serde::{Deserialize, Serialize};
 
-/// API port of the first node. Its peer, health and web ports follow, and each further node's ports are ten higher.
+/// API port of the first node. Its peer, health, web and console ports follow, and each further node's
+/// ports are ten higher.
 const FIRST_PORT: u16 = 7443;
 const PORT_STRIDE: u16 = 10;
+const CONSOLE_OFFSET: u16 = 4;
 
 /// The listen addresses of one node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -38,11 +40,39 @@ impl Ports {
 
     /// Returns the first of these addresses that is already in use, if any.
     pub(crate) fn first_in_use(&self) -> Option<SocketAddr> {
-        [self.api, self.peer, self.health]
-            .into_iter()
-            .chain(self.web)
-            .find(|address| TcpListener::bind(address).is_err())
+        self.addresses().find(|address| TcpListener::bind(address).is_err())
     }
+
+    fn addresses(self) -> impl Iterator<Item = SocketAddr> {
+        [self.api, self.peer, self.health].into_iter().chain(self.web)
+    }
+}
+
+/// Chooses an address for each node's console listener. These are not saved, because no other node needs to know them.
+pub(crate) fn console_addresses(nodes: &[Ports]) -> io::Result<Vec<SocketAddr>> {
+    let saved: Vec<SocketAddr> = nodes.iter().copied().flat_map(Ports::addresses).collect();
+    let preferred = |index: usize| nodes.get(index)?.api.port().checked_add(CONSOLE_OFFSET);
+    free_addresses(nodes.len(), preferred, &saved)
+}
+
+/// Returns `count` different free loopback addresses that are not in `excluded`, with the preferred ports if possible.
+pub(crate) fn free_addresses(
+    count: usize,
+    preferred: impl Fn(usize) -> Option<u16>,
+    excluded: &[SocketAddr],
+) -> io::Result<Vec<SocketAddr>> {
+    let bind = |port: u16| TcpListener::bind((Ipv4Addr::LOCALHOST, port));
+    // Every listener stays open until the end, so that no port is tried twice.
+    let (mut listeners, mut addresses) = (Vec::new(), Vec::new());
+    while addresses.len() < count {
+        let listener = bind(preferred(addresses.len()).unwrap_or(0)).or_else(|_| bind(0))?;
+        let address = listener.local_addr()?;
+        listeners.push(listener);
+        if !excluded.contains(&address) {
+            addresses.push(address);
+        }
+    }
+    Ok(addresses)
 }
 
 impl Reservation {
@@ -76,6 +106,16 @@ mod tests {
             ports.iter().flat_map(|ports| [ports.api, ports.peer, ports.health].into_iter().chain(ports.web)).collect();
         assert_eq!(all.len(), 20);
         assert!(!all.contains(&address));
+    }
+
+    #[test]
+    fn console_avoids_the_saved_ports() {
+        let mut nodes = Ports::choose(3).expect("chooses");
+        let preferred = nodes[0].api.port() + CONSOLE_OFFSET;
+        nodes[1].peer.set_port(preferred);
+        let consoles: BTreeSet<_> = console_addresses(&nodes).expect("chooses").into_iter().collect();
+        assert_eq!(consoles.len(), 3);
+        assert!(nodes.into_iter().flat_map(Ports::addresses).all(|address| !consoles.contains(&address)));
     }
 
     #[test]

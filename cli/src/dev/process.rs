@@ -1,4 +1,4 @@
-//! Child processes of a development cluster: the servers and the agent, all running this binary.
+//! Child processes of a development cluster: the servers, the agent and the workloads of the background traffic.
 //!
 //! A child exits when its stdin closes, so none outlives `dev`, even if `dev` is killed. Each child has its own process
 //! group, so Ctrl-C reaches only `dev`, which then stops the children in order.

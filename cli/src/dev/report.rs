@@ -6,6 +6,9 @@ use std::time::{Duration, Instant};
 
 use serde::Serialize;
 
+/// Width of the lines below a step's first line.
+const DETAIL_WIDTH: usize = 70;
+
 /// The result of one tour step.
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct StepReport {
@@ -111,6 +114,18 @@ pub(crate) fn print_line(text: &str) {
     let _ = writeln!(out, "{text}").and_then(|()| out.flush());
 }
 
+/// Breaks a long sentence of a step's detail into lines.
+pub(crate) fn wrap(text: &str) -> String {
+    let mut lines: Vec<String> = Vec::new();
+    for word in text.split_whitespace() {
+        match lines.last_mut() {
+            Some(line) if line.len() + word.len() < DETAIL_WIDTH => line.extend([" ", word]),
+            _ => lines.push(word.to_owned()),
+        }
+    }
+    lines.join("\n")
+}
+
 fn format_step(number: usize, step: &StepReport, elapsed: Duration) -> String {
     let prefix = match step.ok {
         Some(true) => "",
@@ -127,7 +142,8 @@ fn format_step(number: usize, step: &StepReport, elapsed: Duration) -> String {
     text
 }
 
-fn format_elapsed(elapsed: Duration) -> String {
+/// Formats a short duration: `40 ms` or `1.2 s`.
+pub(crate) fn format_elapsed(elapsed: Duration) -> String {
     match elapsed.as_millis() {
         ms @ 0..100 => format!("{ms} ms"),
         _ => format!("{:.1} s", elapsed.as_secs_f64()),
@@ -159,6 +175,12 @@ mod tests {
         let failed = async { Err::<StepOutcome, _>("refused".to_owned()) };
         assert!(!reporter.step("rotate", failed).await);
         assert!(!reporter.finish().ok);
+    }
+
+    #[test]
+    fn wrapping_never_splits_a_word() {
+        let (fitting, long) = ("x".repeat(DETAIL_WIDTH - 2), "y".repeat(DETAIL_WIDTH + 1));
+        assert_eq!(wrap(&format!("{fitting} a b {long} c")), format!("{fitting} a\nb\n{long}\nc"));
     }
 
     #[test]

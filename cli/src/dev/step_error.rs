@@ -2,6 +2,8 @@
 
 use std::path::Path;
 
+use types::Reason;
+
 /// The reason a step failed, as a message for the text and JSON reports.
 #[derive(Debug)]
 pub(crate) struct StepError(String);
@@ -19,6 +21,14 @@ impl StepError {
     /// Returns an error with the given message if `condition` is false.
     pub(crate) fn ensure(condition: bool, message: impl FnOnce() -> String) -> Result<(), Self> {
         if condition { Ok(()) } else { Err(Self(message())) }
+    }
+}
+
+/// Accepts the result of a call that creates something, even if an earlier run has created it already.
+pub(crate) fn allow_existing<T>(result: Result<T, chancery_client::Error>) -> Result<(), StepError> {
+    match result {
+        Err(error) if error.reason() != Some(Reason::AlreadyExists) => Err(error.into()),
+        _ => Ok(()),
     }
 }
 

@@ -5,8 +5,8 @@ use std::path::Path;
 use super::dev_cluster::DevCluster;
 use super::report::Reporter;
 use super::steps::{
-    audit, cluster, create, decrypt, encrypt, failover, grant, mesh, mtls, refuse, register, rewrap, rotate, schedule,
-    unseal,
+    audit, cluster, create, decrypt, drill, encrypt, failover, grant, mesh, mtls, refuse, register, rewrap, rotate,
+    schedule, unseal,
 };
 
 /// Runs every step. Stops early if one of the first four fails, because the others depend on them. A later failure does
@@ -27,6 +27,7 @@ pub(crate) async fn run(cluster: &mut DevCluster, reporter: &mut Reporter, file:
     reporter.step("refuse", refuse::run(cluster)).await;
     reporter.step("grant", grant::run(cluster)).await;
     reporter.step("mesh", mesh::run(cluster)).await;
+    reporter.step("drill", drill::run(cluster)).await;
     reporter.step("schedule", schedule::run(cluster)).await;
     reporter.step("failover", failover::run(cluster)).await;
     reporter.step("audit", audit::run(cluster)).await;

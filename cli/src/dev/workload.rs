@@ -1,6 +1,6 @@
 //! `dev-workload`: the internal command that the tour's workloads run. It reports events as JSON lines on stdout.
 //!
-//! A workload knows only the agent's socket and its peer. It learns its own identity from the agent.
+//! A workload knows only the agent's socket and its peer. It gets its SVID from the agent.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use chancery_client::mtls::{self, MtlsConnection};
 use chancery_client::proto::envoy_auth::{self, authorization_client::AuthorizationClient};
-use chancery_client::proto::kms::v1::DecryptRequest;
+use chancery_client::proto::kms::v1::{DecryptRequest, EncryptRequest};
 use chancery_client::tls::Identity;
 use chancery_client::workload::{WorkloadError, X509Svid, watch_x509};
-use chancery_client::{Address, Client, Config, SpkiHash};
+use chancery_client::{Address, Client, Config, Error, SpkiHash};
 use clap::{Args, Subcommand};
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
@@ -20,6 +20,8 @@ use types::{Reason, SpiffeId};
 
 use super::report::print_line;
 use super::step_error::StepError;
+use super::steps::PARENT;
+use super::traffic_workload::{self, TrafficArgs};
 use super::wait::{PollResult, poll_until};
 use crate::exit::Exit;
 use crate::failure::Failure;
@@ -27,6 +29,8 @@ use crate::process::stdin_closed;
 
 /// Maximum wait for the first SVID. A new registration entry normally reaches the agent within milliseconds.
 const SVID_TIMEOUT: Duration = Duration::from_secs(10);
+/// Pause between the calls of a hostile workload that is not contained yet.
+const ATTACK_PAUSE: Duration = Duration::from_millis(200);
 /// Maximum size of the peer's message.
 const MESSAGE_BYTES_MAX: u64 = 4_096;
 
@@ -36,6 +40,9 @@ pub(crate) struct WorkloadArgs {
     /// Path of the agent's socket
     #[arg(long, value_name = "PATH")]
     socket: PathBuf,
+    /// SPIFFE ID to use if several entries match [default: the first]
+    #[arg(long, value_name = "SPIFFE_ID", value_parser = SpiffeId::parse)]
+    id: Option<SpiffeId>,
     #[command(subcommand)]
     part: WorkloadCommand,
 }
@@ -62,6 +69,10 @@ enum WorkloadCommand {
         peer: SpiffeId,
         address: SocketAddr,
     },
+    /// Decrypt a hexadecimal ciphertext, try to use another key, and keep decrypting until the cluster refuses
+    Attack { address: Address, cluster_key_hash: String, ciphertext: String, key: String },
+    /// Keep using keys and calling a peer
+    Traffic(TrafficArgs),
 }
 
 /// An event that the workload prints to stdout, one per line.
@@ -74,11 +85,11 @@ pub(crate) enum WorkloadEvent {
     Listening { address: SocketAddr },
     /// The workload connected with `peer` and received `message`.
     Exchanged { peer: String, message: String },
-    /// The agent refused to issue an SVID.
+    /// The agent refused to issue an SVID, or a node rejected it.
     Refused { reason: String },
-    /// Policy allowed a decryption or a connection.
+    /// Policy allowed a key operation or a connection.
     Allowed,
-    /// Policy denied a decryption or a connection.
+    /// Policy denied a key operation or a connection.
     Denied { reason: String },
 }
 
@@ -91,8 +102,9 @@ pub(crate) async fn run(args: WorkloadArgs) -> Result<(), Failure> {
 }
 
 async fn execute(args: WorkloadArgs) -> Result<(), StepError> {
+    let id = args.id.as_ref();
     match args.part {
-        WorkloadCommand::Fetch => match fetch(&args.socket).await {
+        WorkloadCommand::Fetch => match fetch(&args.socket, id).await {
             Ok(svid) => emit(&WorkloadEvent::Identity { spiffe_id: svid.spiffe_id }),
             Err(WorkloadError::Refused(error)) => {
                 let reason = error.reason().unwrap_or(Reason::Internal);
@@ -101,14 +113,14 @@ async fn execute(args: WorkloadArgs) -> Result<(), StepError> {
             Err(error) => Err(error.into()),
         },
         WorkloadCommand::Serve { peer } => {
-            let svid = wait_for_svid(&args.socket).await?;
+            let svid = wait_for_svid(&args.socket, id).await?;
             let listener = TcpListener::bind("127.0.0.1:0").await?;
             emit(&WorkloadEvent::Listening { address: listener.local_addr()? })?;
             let (tcp, _) = listener.accept().await?;
             exchange_messages(mtls::accept(&svid, &peer, tcp).await?, &svid.spiffe_id).await
         }
         WorkloadCommand::Authorize { peer } => {
-            let svid = wait_for_svid(&args.socket).await?;
+            let svid = wait_for_svid(&args.socket, id).await?;
             let listener = TcpListener::bind("127.0.0.1:0").await?;
             emit(&WorkloadEvent::Listening { address: listener.local_addr()? })?;
             let connection = mtls::accept(&svid, &peer, listener.accept().await?.0).await?;
@@ -116,35 +128,71 @@ async fn execute(args: WorkloadArgs) -> Result<(), StepError> {
             emit(&ask_agent(&args.socket, leaf.ok_or_else(|| StepError::new("the peer sent no certificate"))?).await?)
         }
         WorkloadCommand::Decrypt { address, cluster_key_hash, ciphertexts } => {
-            wait_for_svid(&args.socket).await?;
-            let hash =
-                SpkiHash::from_hex(&cluster_key_hash).ok_or_else(|| StepError::new("invalid cluster key hash"))?;
-            let identity = Identity::from_workload_api(&args.socket, None).await?;
-            let client = Client::connect(Config::new(vec![address], identity, hash)).await?;
+            wait_for_svid(&args.socket, id).await?;
+            let client = connect(&args.socket, id, vec![address], &cluster_key_hash).await?;
             for ciphertext in ciphertexts {
-                let ciphertext = hex::decode(ciphertext).map_err(|error| StepError::new(error.to_string()))?;
-                let request =
-                    DecryptRequest { parent: "namespaces/default".to_owned(), ciphertext, ..Default::default() };
-                match client.crypto().decrypt(request).await {
-                    Ok(_) => emit(&WorkloadEvent::Allowed)?,
-                    Err(error) if error.reason() == Some(Reason::PermissionDenied) => {
-                        emit(&WorkloadEvent::Denied { reason: error.to_string() })?
-                    }
-                    Err(error) => return Err(error.into()),
-                }
+                emit_decision(client.crypto().decrypt(decrypt_request(&ciphertext)?).await)?;
             }
             Ok(())
         }
+        WorkloadCommand::Attack { address, cluster_key_hash, ciphertext, key } => {
+            wait_for_svid(&args.socket, id).await?;
+            let client = connect(&args.socket, id, vec![address], &cluster_key_hash).await?;
+            attack(&client, decrypt_request(&ciphertext)?, key).await
+        }
+        WorkloadCommand::Traffic(traffic) => traffic_workload::run(&args.socket, id, &traffic).await,
         WorkloadCommand::Call { peer, address } => {
-            let svid = wait_for_svid(&args.socket).await?;
+            let svid = wait_for_svid(&args.socket, id).await?;
             let tcp = TcpStream::connect(address).await?;
             exchange_messages(mtls::connect(&svid, &peer, tcp).await?, &svid.spiffe_id).await
         }
     }
 }
 
+/// Returns a client that authenticates with this workload's SVID.
+pub(super) async fn connect(
+    socket: &Path,
+    id: Option<&SpiffeId>,
+    nodes: Vec<Address>,
+    cluster_key_hash: &str,
+) -> Result<Client, StepError> {
+    let hash = SpkiHash::from_hex(cluster_key_hash).ok_or_else(|| StepError::new("invalid cluster key hash"))?;
+    let identity = Identity::from_workload_api(socket, id).await?;
+    Ok(Client::connect(Config::new(nodes, identity, hash)).await?)
+}
+
+fn decrypt_request(ciphertext: &str) -> Result<DecryptRequest, StepError> {
+    let ciphertext = hex::decode(ciphertext).map_err(|error| StepError::new(error.to_string()))?;
+    Ok(DecryptRequest { parent: PARENT.to_owned(), ciphertext, ..DecryptRequest::default() })
+}
+
+/// Reports whether policy allowed a key operation. Fails for any other error.
+fn emit_decision<T>(result: Result<T, Error>) -> Result<(), StepError> {
+    match result {
+        Ok(_) => emit(&WorkloadEvent::Allowed),
+        // A caller that may not see a key is told that it does not exist.
+        Err(error) if matches!(error.reason(), Some(Reason::PermissionDenied | Reason::NotFound)) => {
+            emit(&WorkloadEvent::Denied { reason: error.to_string() })
+        }
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// Makes its usual call, tries to use `key`, and then repeats the usual call until its SVID is rejected.
+async fn attack(client: &Client, usual: DecryptRequest, key: String) -> Result<(), StepError> {
+    let crypto = client.crypto();
+    emit_decision(crypto.decrypt(usual.clone()).await)?;
+    let request = EncryptRequest { name: key, plaintext: b"probe".to_vec(), ..EncryptRequest::default() };
+    emit_decision(crypto.encrypt(request).await)?;
+    // Other errors are retried, because the response may begin in the middle of a call.
+    while !crypto.decrypt(usual.clone()).await.is_err_and(|error| error.reason() == Some(Reason::CredentialRejected)) {
+        tokio::time::sleep(ATTACK_PAUSE).await;
+    }
+    emit(&WorkloadEvent::Refused { reason: Reason::CredentialRejected.as_str().to_owned() })
+}
+
 /// Asks the agent about a connection with the client certificate `leaf`, as Envoy's `ext_authz` filter does.
-async fn ask_agent(socket: &Path, leaf: &[u8]) -> Result<WorkloadEvent, StepError> {
+pub(super) async fn ask_agent(socket: &Path, leaf: &[u8]) -> Result<WorkloadEvent, StepError> {
     let certificate = url::form_urlencoded::byte_serialize(pem::encode(&pem::Pem::new("CERTIFICATE", leaf)).as_bytes())
         .collect::<String>()
         .replace('+', "%20");
@@ -160,18 +208,20 @@ async fn ask_agent(socket: &Path, leaf: &[u8]) -> Result<WorkloadEvent, StepErro
     })
 }
 
-/// Fetches the first SVID from the agent, without retrying.
-async fn fetch(socket: &Path) -> Result<X509Svid, WorkloadError> {
-    let svids = watch_x509(socket).await?.next().await?;
-    let first = svids.and_then(|svids| svids.into_iter().next());
-    first.ok_or_else(|| WorkloadError::Malformed("the agent returned no SVID".to_owned()))
+/// Fetches the SVID for `id`, or else the first one, without retrying.
+pub(super) async fn fetch(socket: &Path, id: Option<&SpiffeId>) -> Result<X509Svid, WorkloadError> {
+    let (svids, id) = (watch_x509(socket).await?.next().await?.unwrap_or_default(), id.map(ToString::to_string));
+    let svid = svids.into_iter().find(|svid| id.as_ref().is_none_or(|id| *id == svid.spiffe_id));
+    svid.ok_or_else(|| WorkloadError::SvidNotFound(id.unwrap_or_else(|| "any ID".to_owned())))
 }
 
 /// Retries until the registration has reached the agent, then reports and returns the SVID.
-async fn wait_for_svid(socket: &Path) -> Result<X509Svid, StepError> {
-    let svid = poll_until(SVID_TIMEOUT, async || match fetch(socket).await {
+async fn wait_for_svid(socket: &Path, id: Option<&SpiffeId>) -> Result<X509Svid, StepError> {
+    let svid = poll_until(SVID_TIMEOUT, async || match fetch(socket, id).await {
         Ok(svid) => Ok(PollResult::Ready(svid)),
-        Err(error @ WorkloadError::Refused(_)) => Ok(PollResult::Pending(error.to_string())),
+        Err(error @ (WorkloadError::Refused(_) | WorkloadError::SvidNotFound(_))) => {
+            Ok(PollResult::Pending(error.to_string()))
+        }
         Err(error) => Err(error.into()),
     });
     let svid = svid.await?;

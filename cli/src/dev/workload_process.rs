@@ -28,7 +28,7 @@ pub(crate) struct Workload {
 }
 
 impl Workload {
-    /// Starts `program` as `dev-workload` with the given subcommand and its arguments.
+    /// Starts `program` as `dev-workload` with the given flags, subcommand and arguments.
     pub(crate) fn start(program: &Path, socket: &Path, subcommand: &[&str]) -> Result<Self, StepError> {
         let mut arguments: Vec<OsString> = vec!["dev-workload".into(), "--socket".into(), socket.into()];
         arguments.extend(subcommand.iter().map(Into::into));

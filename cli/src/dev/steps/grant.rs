@@ -1,8 +1,7 @@
 //! Step 11: lets `backend` only decrypt, and only with one key. Checks that it is denied another key.
 
 use chancery_client::proto::cluster::v1::{Binding, GrantRoleRequest};
-use chancery_client::proto::kms::v1::{CreateKeyRequest, EncryptRequest, GetKeyRequest};
-use types::Reason;
+use chancery_client::proto::kms::v1::{EncryptRequest, GetKeyRequest};
 
 use super::super::dev_cluster::DevCluster;
 use super::super::report::StepOutcome;
@@ -10,26 +9,19 @@ use super::super::step_error::StepError;
 use super::super::workload::WorkloadEvent;
 use super::super::workload_process::Workload;
 use super::register::{WORKLOADS, program, spiffe_id};
-use super::{KEY, PARENT};
+use super::{KEY, ensure_key};
 
 const OTHER_KEY_ID: &str = "payroll";
 const GRANT_TTL_SECS: i64 = 8 * 3_600;
 
 pub(crate) async fn run(cluster: &mut DevCluster) -> Result<StepOutcome, StepError> {
-    let ([_, backend], client) = (WORKLOADS, cluster.client()?);
-    let request = CreateKeyRequest { parent: PARENT.to_owned(), key_id: OTHER_KEY_ID.to_owned(), ..Default::default() };
-    match client.keys().create(request).await {
-        Err(error) if error.reason() != Some(Reason::AlreadyExists) => return Err(error.into()),
-        _ => {}
-    }
-    let (role, scope) = ("key-decrypter".to_owned(), KEY.to_owned());
-    let binding = Some(Binding { principal: spiffe_id(backend), role, scope, ..Binding::default() });
-    let ttl = Some(prost_types::Duration { seconds: GRANT_TTL_SECS, nanos: 0 });
-    client.operators().grant_role(GrantRoleRequest { binding, ttl, ..GrantRoleRequest::default() }).await?;
+    let [_, backend] = WORKLOADS;
+    let other_key = ensure_key(cluster, OTHER_KEY_ID).await?;
+    grant_decrypter(cluster, backend).await?;
 
     let mut arguments =
         vec!["decrypt".to_owned(), cluster.first_node_address()?.to_string(), cluster.cluster_key_hash()?.to_hex()];
-    for name in [KEY.to_owned(), format!("{PARENT}/keys/{OTHER_KEY_ID}")] {
+    for name in [KEY.to_owned(), other_key] {
         let request = EncryptRequest { name, plaintext: b"4111".to_vec(), ..EncryptRequest::default() };
         // This linearizable read waits until the node that the workload uses has the grant.
         let node = cluster.first_node_client()?;
@@ -48,4 +40,13 @@ pub(crate) async fn run(cluster: &mut DevCluster) -> Result<StepOutcome, StepErr
         }
         events => Err(StepError::new(format!("expected one allowed and one denied decryption, got {events:?}"))),
     }
+}
+
+/// Lets a workload decrypt with the tour's key for some hours.
+pub(super) async fn grant_decrypter(cluster: &DevCluster, workload: &str) -> Result<(), StepError> {
+    let (role, scope) = ("key-decrypter".to_owned(), KEY.to_owned());
+    let binding = Some(Binding { principal: spiffe_id(workload), role, scope, ..Binding::default() });
+    let ttl = Some(prost_types::Duration { seconds: GRANT_TTL_SECS, nanos: 0 });
+    cluster.client()?.operators().grant_role(GrantRoleRequest { binding, ttl, ..GrantRoleRequest::default() }).await?;
+    Ok(())
 }

@@ -4,6 +4,7 @@ pub(crate) mod audit;
 pub(crate) mod cluster;
 pub(crate) mod create;
 pub(crate) mod decrypt;
+pub(crate) mod drill;
 pub(crate) mod encrypt;
 pub(crate) mod failover;
 pub(crate) mod grant;
@@ -17,16 +18,24 @@ pub(crate) mod rotate;
 pub(crate) mod schedule;
 pub(crate) mod unseal;
 
-use chancery_client::proto::kms::v1::{GetKeyRequest, Key};
+use chancery_client::proto::kms::v1::{CreateKeyRequest, GetKeyRequest, Key};
 
 use super::dev_cluster::DevCluster;
-use super::step_error::StepError;
+use super::step_error::{StepError, allow_existing};
 
 /// The key that the tour uses.
 pub(crate) const KEY: &str = "namespaces/default/keys/orders";
-const PARENT: &str = "namespaces/default";
+/// The namespace that the tour uses.
+pub(crate) const PARENT: &str = "namespaces/default";
 /// Rotation period in seconds, short enough that the tour sees a scheduled rotation.
 const ROTATION_PERIOD_SECS: i64 = 5;
+
+/// Creates an encryption key unless it exists, and returns its resource name.
+pub(crate) async fn ensure_key(cluster: &DevCluster, key_id: &str) -> Result<String, StepError> {
+    let request = CreateKeyRequest { parent: PARENT.to_owned(), key_id: key_id.to_owned(), ..Default::default() };
+    allow_existing(cluster.client()?.keys().create(request).await)?;
+    Ok(format!("{PARENT}/keys/{key_id}"))
+}
 
 async fn get_key(cluster: &DevCluster) -> Result<Key, StepError> {
     Ok(cluster.client()?.keys().get(GetKeyRequest { name: KEY.to_owned() }).await?)

@@ -32,7 +32,7 @@ pub(crate) async fn run(cluster: &mut DevCluster) -> Result<StepOutcome, StepErr
             format!("unix:sha256:{}", hex::encode(sha256)),
             format!("unix:path:{}", program.display()),
         ];
-        changed += usize::from(register(cluster, name, selectors).await?);
+        changed += usize::from(register(cluster, name, name, selectors).await?);
     }
     let suffix = if changed == 0 { ", already registered" } else { "" };
     let names = WORKLOADS.join(", ");
@@ -68,10 +68,15 @@ fn copy_with_name(binary: &Path, copy: &Path, name: &str) -> Result<[u8; 32], St
     file_sha256(copy)
 }
 
-/// Creates the workload's registration entry, or updates one left by an older build. Returns true if anything changed.
-async fn register(cluster: &DevCluster, name: &str, selectors: Vec<String>) -> Result<bool, StepError> {
+/// Creates an entry for the workload `name`, or updates one left by an earlier run. Returns true if anything changed.
+pub(super) async fn register(
+    cluster: &DevCluster,
+    entry_id: &str,
+    name: &str,
+    selectors: Vec<String>,
+) -> Result<bool, StepError> {
     let entries = cluster.client()?.entries();
-    let full_name = format!("{PARENT}/entries/{name}");
+    let full_name = format!("{PARENT}/entries/{entry_id}");
     let desired = Entry {
         parent_agent: format!("agents/{AGENT}"),
         path: format!("/ns/default/{name}"),
@@ -91,7 +96,7 @@ async fn register(cluster: &DevCluster, name: &str, selectors: Vec<String>) -> R
         Err(error) if error.reason() == Some(Reason::NotFound) => {
             let request = CreateEntryRequest {
                 parent: PARENT.to_owned(),
-                entry_id: name.to_owned(),
+                entry_id: entry_id.to_owned(),
                 entry: Some(desired),
                 ..CreateEntryRequest::default()
             };

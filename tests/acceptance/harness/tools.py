@@ -1,6 +1,7 @@
 """Finds or installs third-party software. Everything installed goes under target/acceptance."""
 
 import functools
+import importlib
 import os
 import platform
 import re
@@ -26,6 +27,8 @@ KEYCLOAK_VERSION = "26.7.3"
 KEYCLOAK_JDK_VERSION = "25"
 SCIM2_CLI_VERSION = "0.6.0"
 SCIM2_TESTER_VERSION = "0.6.5"
+PLAYWRIGHT_VERSION = "1.66.1"
+AXE_CORE_VERSION = "4.14.1"
 INSTALL_TIMEOUT = 1800
 
 
@@ -194,6 +197,46 @@ def scim2():
         run(sys.executable, "-m", "venv", directory)
         run(directory / "bin/pip", "install", *packages, timeout=INSTALL_TIMEOUT)
     return directory / "bin/scim2"
+
+
+@functools.cache
+def playwright():
+    """Playwright's `sync_api` module. It is installed without its browsers."""
+    directory = TARGET / f"playwright-{PLAYWRIGHT_VERSION}-{sys.implementation.cache_tag}"
+    if not (directory / "installed").exists():
+        run(sys.executable, "-m", "venv", directory)
+        package = f"playwright=={PLAYWRIGHT_VERSION}"
+        run(directory / "bin/python", "-m", "pip", "install", package, timeout=INSTALL_TIMEOUT)
+        (directory / "installed").touch()
+    sys.path.append(str(next(directory.glob("lib/python*/site-packages"))))
+    return importlib.import_module("playwright.sync_api")
+
+
+@functools.cache
+def axe_core():
+    """The script of the accessibility checker."""
+    directory = TARGET / f"axe-core-{AXE_CORE_VERSION}"
+    script = directory / "node_modules/axe-core/axe.min.js"
+    if not script.exists():
+        options = ["--prefix", directory, "--no-save", "--ignore-scripts", "--no-audit"]
+        run(require("npm"), "install", *options, f"axe-core@{AXE_CORE_VERSION}", timeout=INSTALL_TIMEOUT)
+    return script.read_text()
+
+
+@functools.cache
+def chromium():
+    """The program in CHROMIUM_BIN or on the PATH, or else Debian's, and the environment that it needs."""
+    if "CHROMIUM_BIN" in os.environ:
+        return require(os.environ["CHROMIUM_BIN"]), {}
+    if installed := shutil.which("chromium") or shutil.which("chromium-browser"):
+        return Path(installed), {}
+    root = _unpack_debian("chromium", ["chromium", "chromium-common", "fonts-dejavu-core"])
+    libraries = [*root.glob("lib/*-linux-gnu"), *root.glob("usr/lib/*-linux-gnu")]
+    libraries += root.glob("usr/lib/*-linux-gnu/pulseaudio")
+    fonts = f"<dir>/usr/share/fonts</dir><dir>{root}/usr/share/fonts</dir><cachedir>{root}/font-cache</cachedir>"
+    (root / "fonts.conf").write_text(f"<fontconfig>{fonts}</fontconfig>")
+    env = {"LD_LIBRARY_PATH": ":".join(map(str, libraries)), "FONTCONFIG_FILE": root / "fonts.conf"}
+    return root / "usr/lib/chromium/chromium", env
 
 
 @functools.cache

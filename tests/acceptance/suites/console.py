@@ -1,0 +1,677 @@
+"""Every page and action of the web console in Chromium, on a cluster with a history and real traffic.
+
+The tests share one cluster. Every test also fails on a script error, a CSP violation or a request to another origin.
+"""
+
+import contextlib
+import http.server
+import os
+import statistics
+import threading
+import time
+import unittest
+from urllib.parse import quote
+
+from harness import tools
+from harness.browser import DESKTOP, PHONE, SCREENSHOTS, Tab, chromium
+from harness.cluster import Cluster
+from harness.keycloak import LOGIN_CLIENT, PASSWORD, Keycloak
+from harness.mesh import shop_id
+from harness.process import CommandFailed, free_port, step, wait_for
+from harness.shop import CANARY, Shop
+
+KEY_COUNT = int(os.environ.get("CONSOLE_KEYS", 3000))
+PAGE_SIZE = 50
+CSP = (
+    "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; "
+    "form-action 'self'; base-uri 'none'; frame-ancestors 'none'"
+)
+# Leaves an attribute or a text area, and adds an element. It has no spaces, so that it also fits in a path.
+HOSTILE = "\"'></textarea><svg/onload=alert(1)><hostile-element>"
+HOSTILE_RULE = f"""
+title: |-
+  Title {HOSTILE}
+description: |-
+  Description {HOSTILE}
+logsource: {{product: chancery}}
+detection:
+  selection: {{method: CreateKey, target|contains: /bait-}}
+  condition: selection
+level: low
+chancery.summary: |-
+  Summary {HOSTILE}
+"""
+
+# Set by `setUpModule`. `incident` is the ID of an open finding with an active response, and `approval` is pending.
+browser = cluster = shop = incident = approval = None
+
+
+def setUpModule():
+    global browser, cluster, shop, incident, approval
+    step("install the tools")
+    for install in (tools.axe_core, tools.envoy, tools.nginx):
+        install()
+    resources = contextlib.ExitStack()
+    unittest.addModuleCleanup(resources.close)
+    browser = resources.enter_context(chromium())
+
+    step("form the cluster")
+    cluster = Cluster().__enter__()
+    resources.callback(lambda: cluster.__exit__(None, ConsoleTest.failure, None))
+    ConsoleTest.failure = "the setup failed"
+    shop = resources.enter_context(Shop(cluster, cluster.init()["cluster_key_hash"]))
+    cluster.add_node()
+    cluster.add_node()
+    cluster.add_history()
+
+    step("start the services and make traffic")
+    shop.start()
+    shop.make_traffic()
+    approval = shop.request_approval("key", "destroy", "exports", "--namespace", "shop")
+    incident, _ = shop.add_incident("image-resizer")
+    ConsoleTest.failure = None
+    step(f"screenshots will be in {SCREENSHOTS}")
+
+
+class ConsoleTest(unittest.TestCase):
+    # Makes the cluster keep its logs.
+    failure = None
+    maxDiff = None
+
+    def run(self, result):
+        super().run(result)
+        if not result.wasSuccessful():
+            ConsoleTest.failure = "a test failed"
+
+    def new_tab(self, identity="root", node=None, **options):
+        """Opens a tab on `node` or a follower, and logs in unless `identity` is None."""
+        leader = cluster.leader()
+        tab = Tab(browser, cluster, node or next(each for each in cluster.nodes if each is not leader), **options)
+        self.addCleanup(lambda: self.assertEqual(tab.problems, []))
+        self.addCleanup(tab.context.close)
+        if identity:
+            tab.log_in(identity)
+        return tab
+
+    def add_operator(self, name, namespace, *roles):
+        name = shop.unique(name)
+        cluster.add_operator(name, roles[0], namespace)
+        for role in roles[1:]:
+            shop.cli("role", "grant", f"operators/{name}", role, namespace=namespace)
+        return name
+
+    def add_key(self, name):
+        name = shop.unique(name)
+        cluster.cli("key", "create", name)
+        return name
+
+    def check_page(self, tab, name):
+        """Checks the open page in both themes and on a phone, and saves a screenshot of each."""
+        variants = (("dark", "dark", DESKTOP), ("phone", "light", PHONE), ("light", "light", DESKTOP))
+        for variant, scheme, size in variants:
+            tab.page.emulate_media(color_scheme=scheme)
+            tab.page.set_viewport_size(size)
+            tab.screenshot(f"{name}-{variant}")
+            with self.subTest(page=name, variant=variant):
+                self.assertEqual(tab.accessibility_violations(), [])
+                width = tab.page.evaluate("document.documentElement.scrollWidth")
+                self.assertLessEqual(width, size["width"], "the page scrolls sideways")
+
+    def assert_shows(self, tab, *texts):
+        shown = tab.text()
+        for text in texts:
+            self.assertIn(text, shown)
+
+    def assert_audited(self, principal, action, resource=None):
+        """Waits for the record of an allowed call that came through the console."""
+
+        def is_recorded():
+            filters = ["--principal", principal, "--action", action, *(["--resource", resource] if resource else [])]
+            records = cluster.json("audit", "search", *filters)["records"]
+            return any(each["outcome"] == "allow" and each["front_end"] == "console" for each in records)
+
+        wait_for(f"a record of {action} by {principal} through the console", is_recorded)
+
+
+class AllPages(ConsoleTest):
+    def test_pages_of_an_admin(self):
+        explain = f"principal={shop_id('reports')}&action=Decrypt&resource=namespaces/shop/keys/cards"
+        record = cluster.json("finding", "describe", incident)["evidence"][0]["record"]
+        # The name, the path, and text that the page shows only if it has loaded the cluster's data.
+        pages = [
+            ("overview", "", "All nodes are healthy"),
+            ("findings", "findings", "image-resizer"),
+            ("finding", f"findings/{incident}", CANARY),
+            ("responses", "responses", "quarantine"),
+            ("response-undo", f"responses/{incident}/undo", "regains its access"),
+            ("response-mode", "responses/mode", "Leaving enforce mode"),
+            ("graph", "graph", "shop/inventory"),
+            ("rules", "rules", "T1486"),
+            ("keys", "keys?ns=shop", "data=pci"),
+            ("keys-empty", "keys?ns=shop&q=nothing", "No matches"),
+            ("key", "keys/shop/cards", "5 encrypted"),
+            ("key-create", "keys/new?ns=shop", "Rotation period"),
+            ("key-rotate", "keys/shop/cards/rotate", "A new version"),
+            ("key-disable", "keys/shop/cards/disable", "will fail"),
+            ("key-enable", "keys/default/retired/enable", "again"),
+            ("identities", "identities?ns=shop", "unix:uid:"),
+            ("agents", "agents", "inventory"),
+            ("policies", "policies?ns=shop", "only-orders"),
+            ("policies-empty", "policies?ns=default", "No policies here"),
+            ("explain", f"policies/explain?{explain}", "only-orders"),
+            ("approvals", "approvals", "namespaces/shop/keys/exports"),
+            ("approval", f"approvals/{approval}", f"chancery approval approve {approval}"),
+            ("approval-delete", f"approvals/{approval}/delete", "discarded"),
+            ("audit", "audit?ns=shop", "Allowed"),
+            ("audit-record", f"audit/{record}", "Verified"),
+        ]
+        tab = self.new_tab()
+        for name, path, text in pages:
+            with self.subTest(page=name):
+                response = tab.open(path)
+                self.assertEqual(response.status, 200)
+                self.assertEqual(response.headers["content-security-policy"], CSP)
+                self.assertEqual(response.headers["cache-control"], "no-store")
+                if text not in tab.text():
+                    tab.reload_until(text)
+                self.assertEqual(tab.page.get_by_role("alert").all_inner_texts(), [])
+                self.check_page(tab, name)
+
+    def test_login_and_error_pages(self):
+        visitor, admin = self.new_tab(None), self.new_tab()
+        for tab, name, path, status in (
+            (visitor, "login", "login", 200),
+            (visitor, "link", "link", 200),
+            (admin, "missing-page", "nothing", 404),
+            (admin, "missing-key", "keys/shop/nothing", 404),
+        ):
+            response = tab.open(path)
+            self.assertEqual((response.status, response.headers["content-security-policy"]), (status, CSP))
+            self.check_page(tab, name)
+
+    def test_graph_and_metrics_show_real_events(self):
+        tab = self.new_tab()
+        tab.open("graph?ns=shop")
+        edge = '.edge%s[data-caller="%s"][data-target="%s"]'
+        for kind, caller, target in (
+            (":not(.denied)", "gateway", shop_id("orders")),
+            (":not(.denied)", "orders", "namespaces/shop/keys/cards"),
+            (".denied", "frontend", shop_id("orders")),
+        ):
+            tab.page.locator(edge % (kind, shop_id(caller), target)).wait_for(state="attached")
+        tab.page.locator(f'.node.contained[data-name="{shop_id("image-resizer")}"]').wait_for()
+        tab.open("")
+        metrics = tab.page.locator(".metrics > div")
+        self.assertEqual(metrics.count(), 7)
+        for label in ("Time to detect", "Time to respond", "Events monitored", "Coverage", "Access violations"):
+            self.assertRegex(metrics.filter(has_text=label).locator(".value").inner_text(), r"^\d", label)
+
+    def test_checks_notice_planted_faults(self):
+        tab = self.new_tab()
+        planted = "<button></button><img alt='' src='https://127.0.0.1:9/' onerror='alert(1)'>"
+        tab.page.evaluate("html => document.querySelector('main').insertAdjacentHTML('afterbegin', html)", planted)
+        tab.page.evaluate("setTimeout(() => { throw new Error('planted'); })")
+        self.assertRegex(tab.accessibility_violations()[0], "^button-name")
+        for problem in ("CSP violation: img-src", "CSP violation: script-src", "script error: planted"):
+            wait_for(problem, lambda: tab.text() and problem in str(tab.problems))
+        tab.page.close()
+        tab.problems.clear()
+
+
+class Changes(ConsoleTest):
+    def test_create_rotate_disable_and_enable_a_key(self):
+        user, name = self.add_operator("carol", "default", "key-admin"), shop.unique("invoices")
+        describe = lambda: cluster.json("key", "describe", name)
+        tab = self.new_tab(user)
+        tab.click("Keys")
+        tab.click("Create key")
+        response = tab.submit("Create key", {"Name": name, "Rotation period": "soon", "Labels": "env=prod"})
+        self.assertEqual(response.status, 422)
+        self.check_page(tab, "key-create-error")
+        # The form keeps the other values.
+        tab.submit("Create key", {"Rotation period": "90d"})
+        self.assert_shows(tab, f"Created key {name}.", "90d")
+        self.assertEqual(describe()["labels"], {"env": "prod"})
+        for change, field, value in (
+            ("Rotate", "primary_version", 2),
+            ("Disable", "enabled", False),
+            ("Enable", "enabled", True),
+        ):
+            before = describe()[field]
+            tab.click(change)
+            self.assertEqual(describe()[field], before, "the change did not wait for its confirmation")
+            tab.submit(f"{change} key")
+            self.assert_shows(tab, f"{change}d key {name}.")
+            self.assertEqual(describe()[field], value)
+        for action in ("CreateKey", "RotateKey", "DisableKey", "EnableKey"):
+            self.assert_audited(f"operators/{user}", action, f"keys/{name}")
+
+    def test_explain_allowed_and_denied_requests(self):
+        tab = self.new_tab()
+        tab.click("Policies")
+        tab.click("Explain a decision")
+        request = {"Principal": shop_id("orders"), "Action": "Decrypt", "Resource": "namespaces/shop/keys/cards"}
+        tab.submit("Explain", request)
+        self.assert_shows(tab, "Allowed", "key-user")
+        tab.submit("Explain", {"Principal": "operators/root"})
+        self.assert_shows(tab, "Denied", "cards#only-orders")
+
+    def test_follow_and_delete_an_approval(self):
+        name = self.add_key("doomed")
+        request = shop.request_approval("key", "destroy", name)
+        tab = self.new_tab()
+        tab.click("Approvals")
+        tab.click(f"Request {request}")
+        self.assert_shows(tab, name, "0 of 1")
+        shop.approve(request)
+        tab.reload_until("1 of 1")
+        self.assert_shows(tab, "operators/bob")
+        tab.click("Delete request")
+        tab.submit("Delete request")
+        self.assert_shows(tab, f"Deleted request {request}.")
+        self.assertNotIn(f"approvals/{request}", [each["name"] for each in cluster.json("approval", "list")])
+        self.assert_audited("operators/root", "DeleteApproval")
+
+    def test_search_the_audit_log_and_prove_a_record(self):
+        resource = f"namespaces/default/keys/{self.add_key('audited')}"
+        tab = self.new_tab()
+        tab.click("Audit log")
+        tab.submit("Search", {"Action": "CreateKey", "Resource": resource, "Outcome": "deny"})
+        self.assert_shows(tab, "No matches")
+        tab.submit("Search", {"Outcome": "allow"})
+        tab.reload_until(resource)
+        (record,) = tab.column("Audit records")
+        tab.click(record)
+        self.assert_shows(tab, "Verified", "operators/root", resource, f"chancery audit prove {record}")
+        self.assertIn(resource, cluster.cli("audit", "prove", record, "-o", "json"))
+
+    def test_undo_a_response_and_resolve_its_finding(self):
+        name = shop.unique("importer")
+        finding, agent_socket = shop.add_incident(name)
+        with self.assertRaises(CommandFailed):
+            shop.encrypt(agent_socket, "sessions")
+        tab = self.new_tab("bob")
+        tab.click("Findings")
+        tab.submit("Apply", {"Subject": name})
+        tab.click(shop.findings(shop_id(name))[0]["title"])
+        tab.click("Undo response")
+        tab.submit("Undo response", {"Reason": "a migration"})
+        self.assert_shows(tab, f"Undid response {finding}.", "operators/bob")
+        wait_for("the workload's release", lambda: shop.encrypt(agent_socket, "sessions"))
+        tab.submit("Resolve finding", {"Verdict": "benign", "Comment": "It encrypts with every key."})
+        self.check_page(tab, "finding-resolved")
+        resolved = cluster.json("finding", "describe", finding)
+        self.assertEqual((resolved["verdict"], resolved["resolved_by"]), ("benign", "operators/bob"))
+        self.assertEqual(resolved["response"]["state"], "undone")
+        self.assert_audited("operators/bob", "UndoResponse")
+        self.assert_audited("operators/bob", "ResolveFinding")
+
+    def test_switch_the_response_mode(self):
+        self.addCleanup(cluster.cli, "response", "mode", "enforce")
+        tab = self.new_tab("bob")
+        tab.click("Responses")
+        for mode in ("monitor", "off", "enforce"):
+            tab.click("Change mode")
+            tab.submit("Change mode", {"Mode": mode})
+            self.assert_shows(tab, f"The response mode is now {mode}.")
+            self.assertEqual(cluster.json("response", "mode")["mode"], mode)
+        self.assert_audited("operators/bob", "UpdateSecuritySettings")
+
+
+class CrossSiteRequests(ConsoleTest):
+    def setUp(self):
+        self.key, self.tab = self.add_key("target"), self.new_tab()
+        self.tab.open(f"keys/default/{self.key}/disable")
+        self.url, self.token = self.tab.page.url, csrf_token(self.tab)
+
+    def is_enabled(self):
+        return cluster.json("key", "describe", self.key)["enabled"]
+
+    def test_post_needs_the_token_and_the_origin(self):
+        def post(token, origin):
+            form, headers = {"csrf": token} if token else {}, {"Origin": origin} if origin else {}
+            return self.tab.context.request.post(self.url, form=form, headers=headers, max_redirects=0).status
+
+        own = self.tab.origin
+        for token in (None, "wrong", csrf_token(self.new_tab())):
+            self.assertEqual(post(token, own), 403, token)
+        for origin in (None, "null", "https://evil.example", "https://127.0.0.1:1"):
+            self.assertEqual(post(self.token, origin), 403, origin)
+        self.tab.page.goto(f"{self.url}?csrf={self.token}")
+        self.assertTrue(self.is_enabled())
+        self.assertEqual(post(self.token, own), 303)
+        self.assertFalse(self.is_enabled())
+
+    def test_another_site_cannot_submit_frame_or_log_in(self):
+        # Even with the right token, the form must be refused.
+        form = f'<form method=post action="{self.url}"><button name=csrf value="{self.token}">Post</button></form>'
+        page = f'{form}<a href="{self.tab.create_link("bob")}">Log in</a><iframe src="{self.url}"></iframe>'
+        port = self.serve(page)
+        # Another port of the console's host is a different origin that shares its cookies.
+        for site in (f"http://localhost:{port}", f"http://127.0.0.1:{port}"):
+            self.tab.other_origins.add(site)
+            for control, refusal in (("Post", "Request refused"), ("Log in", "Open the link directly")):
+                self.tab.page.goto(site)
+                self.assertEqual(self.tab.page.frames[1].url, "chrome-error://chromewebdata/")
+                self.assertEqual(self.tab.click(control).status, 403)
+                self.assert_shows(self.tab, refusal)
+        self.assertTrue(self.is_enabled())
+        self.tab.open("")
+        self.assertIn("operators/root", self.tab.page.get_by_role("banner").inner_text())
+
+    def serve(self, page):
+        class Handler(http.server.BaseHTTPRequestHandler):
+            def do_GET(self):
+                self.send_response(200)
+                self.send_header("Content-Type", "text/html")
+                self.end_headers()
+                self.wfile.write(page.encode())
+
+            def log_message(self, *_):
+                pass
+
+        server = http.server.ThreadingHTTPServer(("127.0.0.1", free_port()), Handler)
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        self.addCleanup(server.server_close)
+        self.addCleanup(server.shutdown)
+        return server.server_address[1]
+
+
+class HostileText(ConsoleTest):
+    def assert_is_text(self, tab, path, *prefixes):
+        """The page shows HOSTILE after each prefix, and has not turned it into elements."""
+        if path:
+            tab.open(path)
+        for prefix in prefixes:
+            if prefix + HOSTILE not in tab.text():
+                tab.reload_until(prefix + HOSTILE)
+        self.assertEqual(tab.page.locator("hostile-element, [onload]").count(), 0)
+
+    def test_input_is_echoed_as_text(self):
+        tab = self.new_tab()
+        # Labels cannot contain markup, so a hostile one appears only in the error and in the form.
+        tab.open("keys/new")
+        tab.submit("Create key", {"Name": "labeled", "Labels": f"a={HOSTILE}"})
+        self.assert_shows(tab, "<hostile-element>")
+        self.assertEqual(tab.page.get_by_label("Labels").input_value(), f"a={HOSTILE}")
+        self.assert_is_text(tab, None)
+        for path in ("keys?q=", "graph?q=", "findings?subject=", "audit?principal=", "policies/explain?principal="):
+            self.assert_is_text(tab, path + quote(HOSTILE))
+            self.assertEqual(tab.page.locator("main input").first.input_value(), HOSTILE)
+        for path in ("keys/shop/", "keys?ns=", "findings/", "audit/cluster/", "login?next=", "login/oidc/"):
+            self.assert_is_text(tab, path + quote(HOSTILE, safe=""))
+
+    def test_entries_policies_and_traffic(self):
+        name = shop.unique("hostile")
+        selector = ["--selector", f"unix:path:/{HOSTILE}", "--hint", f"Hint {HOSTILE}"]
+        shop.cli("entry", "create", name, "--parent", "agents/frontend", *selector)
+        shop.cli("identity", "quarantine", name, "--reason", f"Reason {HOSTILE}")
+        policy = f'// {HOSTILE}\nforbid (principal, action == Action::"Sign", resource == Key::"shop/{name}");'
+        shop.cli("policy", "apply", cluster.write(f"{name}.cedar", policy))
+        self.assertEqual(shop.call("reports", f"/{HOSTILE}"), 403)
+        tab = self.new_tab()
+        self.assert_is_text(tab, "identities?ns=shop", "unix:path:/", "Hint ", "Reason ")
+        self.assert_is_text(tab, "policies?ns=shop", "// ")
+        tab.open("audit?resource=namespaces/shop/services/reports&outcome=deny")
+        tab.reload_until("HttpRequest")
+        tab.click(tab.column("Audit records")[0])
+        self.assert_is_text(tab, None, "/")
+
+    def test_rules_findings_and_comments(self):
+        tab, rule = self.new_tab(), shop.unique("hostile")
+        cluster.cli("detect", "rule", "apply", cluster.write(f"{rule}.yml", HOSTILE_RULE))
+        self.assert_is_text(tab, "rules", "Title ", "Description ")
+        tab.open("findings")
+        # The finding arrives through a live update, which parses HTML in the script.
+        self.add_key("bait")
+        tab.wait_for_text(f"Title {HOSTILE}")
+        self.assert_is_text(tab, None, "Title ", "Summary ")
+        tab.click(f"Title {HOSTILE}")
+        self.assertIn(HOSTILE, tab.page.title())
+        tab.submit("Resolve finding", {"Verdict": "drill", "Comment": f"Comment {HOSTILE}"})
+        self.assert_is_text(tab, None, "Title ", "Summary ", "Comment ")
+        self.check_page(tab, "finding-hostile")
+
+
+class Interaction(ConsoleTest):
+    def test_live_update_keeps_focus_and_input(self):
+        tab = self.new_tab()
+        tab.open("keys")
+        search = tab.page.get_by_role("searchbox")
+        search.press_sequentially("unfinished")
+        tab.wait_for_text(self.add_key("arrives"))
+        self.assertEqual((focused(tab), search.input_value()), ("Search", "unfinished"))
+        # The focused link is inside the table that the update replaces.
+        tab_to(tab, "retired")
+        tab.wait_for_text(self.add_key("arrives"))
+        self.assertEqual(focused(tab), "retired")
+
+    def test_keyboard_alone_rotates_a_key(self):
+        name, tab = self.add_key("typed"), self.new_tab()
+        keyboard = tab.page.keyboard
+
+        def navigate(*keys):
+            with tab.page.expect_navigation():
+                for key in keys:
+                    keyboard.press(key)
+
+        keyboard.press("Tab")
+        self.assertEqual(focused(tab), "Skip to content")
+        keyboard.press("?")
+        tab.page.get_by_role("dialog").wait_for()
+        self.check_page(tab, "shortcuts")
+        keyboard.press("Escape")
+        navigate("g", "k")
+        keyboard.type(f"/{name}")
+        navigate("Enter")
+        self.assertEqual(tab.column("Keys"), [name])
+        for control in (name, "Rotate", "Rotate key"):
+            tab_to(tab, control)
+            self.assertNotEqual(tab.page.evaluate("getComputedStyle(document.activeElement).outlineStyle"), "none")
+            navigate("Enter")
+        self.assertEqual(cluster.json("key", "describe", name)["primary_version"], 2)
+
+    def test_theme_choice_outlasts_the_page(self):
+        tab = self.new_tab(color_scheme="light")
+        background = lambda: tab.page.evaluate("getComputedStyle(document.body).backgroundColor")
+        light = background()
+        tab.page.get_by_role("button", name="Dark theme").click()
+        tab.click("Keys")
+        self.assertNotEqual(background(), light)
+
+    def test_forms_work_without_the_script(self):
+        name, tab = shop.unique("plain"), self.new_tab(None, java_script_enabled=False)
+        tab.open("link")
+        tab.submit("Log in", {"Login code": tab.create_link("root").partition("#")[2]})
+        tab.open("keys/new")
+        tab.submit("Create key", {"Name": name})
+        self.assert_shows(tab, f"Created key {name}.")
+
+
+class Login(ConsoleTest):
+    def test_link_works_once(self):
+        first, second = self.new_tab(None), self.new_tab(None)
+        link = first.create_link("root")
+        first.page.goto(link, wait_until="commit")
+        first.page.wait_for_url("**/console/")
+        (cookie,) = first.context.cookies()
+        self.assertTrue(cookie["name"].startswith("__Host-") and cookie["secure"] and cookie["httpOnly"], cookie)
+        second.page.goto(link, wait_until="commit")
+        second.page.get_by_role("alert").wait_for()
+        second.page.wait_for_load_state()
+        self.check_page(second, "login-error")
+        second.open("keys")
+        self.assertEqual(second.path, "login")
+
+    def test_logout_revokes_the_session(self):
+        tab, thief = self.new_tab(), self.new_tab(None)
+        thief.context.add_cookies(tab.context.cookies())
+        thief.open("keys")
+        self.assert_shows(thief, "retired")
+        tab.click("Log out")
+        self.assertEqual((tab.path, tab.context.cookies()), ("login", []))
+        thief.wait_for_text("Session ended.")
+        thief.click("Log in again")
+        self.assertEqual(thief.path, "login")
+
+
+class ManyKeys(ConsoleTest):
+    def test_paging_and_search(self):
+        namespace, names = shop.unique("bulk"), [f"key-{number:06}" for number in range(KEY_COUNT)]
+        cluster.cli("namespace", "create", namespace)
+        step(f"create {KEY_COUNT:,} keys")
+        shop.create_keys(namespace, names)
+        tab, times = self.new_tab(), {}
+
+        def timed(kind, navigate, *arguments):
+            start = time.monotonic()
+            self.assertEqual(navigate(*arguments).status, 200)
+            response = tab.page.evaluate("performance.getEntriesByType('navigation')[0].responseEnd")
+            times.setdefault(kind, []).append((response, (time.monotonic() - start) * 1000))
+
+        pages = [names[start : start + PAGE_SIZE] for start in range(0, KEY_COUNT, PAGE_SIZE)][:20]
+        timed("first page", tab.open, f"keys?ns={namespace}")
+        self.check_page(tab, "keys-many")
+        for page in pages[1:]:
+            timed("next page", tab.click, "Next")
+            self.assertEqual(tab.column("Keys"), page)
+        for control, page in (("Previous", pages[-2]), ("Previous", pages[-3]), ("First", pages[0])):
+            tab.click(control)
+            self.assertEqual(tab.column("Keys"), page)
+        timed("search for the last key", tab.submit, "Apply", {"Search": names[-1]})
+        # One request searches only a part of a large namespace.
+        while not tab.column("Keys"):
+            timed("continued search", tab.click, "Next")
+        self.assertEqual(tab.column("Keys"), names[-1:])
+        timed("key", tab.click, names[-1])
+        timed("overview", tab.open, "")
+        for kind, samples in times.items():
+            response, total = (statistics.median(values) for values in zip(*samples))
+            step(f"{kind}: response in {response:.0f} ms, loaded in {total:.0f} ms (median of {len(samples)})")
+
+
+class NodeLoss(ConsoleTest):
+    def test_session_survives_the_loss_of_its_node(self):
+        leader, name = cluster.leader(), self.add_key("durable")
+        tab, other = self.new_tab(node=leader), self.new_tab(None)
+        # Cookies do not depend on the port, so this is what a load balancer would do.
+        other.context.add_cookies(tab.context.cookies())
+        other.open(f"keys/default/{name}/rotate")
+        leader.process.kill()
+        try:
+            tab.wait_for_text("Connection lost")
+            cluster.leader()
+            other.submit("Rotate key")
+            self.assert_shows(other, "primary version is now 2")
+            other.open("")
+            other.wait_for_text("Degraded")
+            self.check_page(other, "overview-degraded")
+        finally:
+            leader.start()
+            leader.wait_until_ready()
+        wait_for("live updates to resume", lambda: "Connection lost" not in tab.text())
+        other.wait_for_text("All nodes are healthy")
+
+
+class SingleSignOn(ConsoleTest):
+    def test_login_returns_to_the_requested_page(self):
+        keycloak = Keycloak(cluster)
+        keycloak.wait_until_ready()
+        realm, tab = keycloak.add_realm(shop.unique("corp")), self.new_tab(None)
+        tab.other_origins.add(keycloak.url)
+        (client,) = realm.admin("GET", f"/clients?clientId={LOGIN_CLIENT}")
+        realm.admin("PUT", f"/clients/{client['id']}", client | {"redirectUris": [f"{tab.origin}/console/callback"]})
+        realm.add_user("alice")
+        create = ["issuer", "create", realm.name, "--url", realm.url, "--ca-file", keycloak.ca_file]
+        create += ["--client-id", LOGIN_CLIENT, "--username-claim", "preferred_username"]
+        shop.approve(shop.request_approval(*create))
+        cluster.cli(*create)
+        wait_for("the issuer's keys", lambda: cluster.json("issuer", "describe", realm.name)["status"] == "ready")
+        principal, name = f"users/{realm.name}/alice", self.add_key("shared")
+        cluster.cli("role", "grant", principal, "key-admin", "--namespace", "default")
+
+        tab.open(f"keys/default/{name}/rotate")
+        self.check_page(tab, "login-sso")
+        tab.click(f"Log in with {realm.name}")
+        tab.submit("Sign In", {"Username or email": "alice", "Password": PASSWORD})
+        self.assertEqual(tab.path, f"keys/default/{name}/rotate")
+        tab.submit("Rotate key")
+        self.assert_audited(principal, "RotateKey", f"keys/{name}")
+        cookies = tab.context.cookies()
+        tab.click("Log out")
+        tab.context.add_cookies(cookies)
+        tab.open("keys")
+        self.assertEqual(tab.path, "login")
+
+
+class Tenant(ConsoleTest):
+    # Text that only the pages of the namespace `shop` have.
+    FOREIGN = "customer-data|image-resizer|only-orders|data=pci|/ns/shop/(frontend|gateway)|node-1|127.0.0.1:"
+
+    @classmethod
+    def setUpClass(cls):
+        cls.namespace = shop.unique("pay")
+        cluster.cli("namespace", "create", cls.namespace)
+        shop.cli("key", "create", "ledger", namespace=cls.namespace)
+        shop.cli("detect", "canary", "create", CANARY, namespace=cls.namespace)
+        cls.finding, _ = shop.add_incident(shop.unique("billing"), cls.namespace)
+
+    def test_links_lead_only_to_its_namespace_and_cause_no_denial(self):
+        user = self.add_operator("dana", self.namespace, "key-admin", "entry-admin", "auditor")
+        tab = self.new_tab(user)
+        self.check_page(tab, "overview-tenant")
+        seen, pending = {""}, [""]
+        while pending:
+            path = pending.pop()
+            with self.subTest(path=path):
+                self.assertEqual(tab.open(path).status, 200)
+                self.assertEqual(tab.page.get_by_role("alert").all_inner_texts(), [])
+                self.assertNotRegex(tab.page.content(), f"{self.FOREIGN}|shop")
+            links = tab.page.eval_on_selector_all("a[href^='/']:not([rel])", "all => all.map((link) => link.href)")
+            paths = {link.partition("/console/")[2] for link in links}
+            pending += paths - seen
+            seen |= paths
+        self.assertLessEqual({f"keys/{self.namespace}/ledger", f"findings/{self.finding}", "graph", "audit"}, seen)
+        # The detector has read the tenant's records once it reports a later event from the same node's log.
+        node = next(node for node in cluster.nodes if tab.origin.endswith(node.address))
+        witness = self.add_operator("witness", "shop", "key-user")
+        shop.cli("encrypt", CANARY, "--out", cluster.directory / f"{witness}.enc", identity=witness, node=node)
+        wait_for("the later finding", lambda: shop.findings(f"operators/{witness}"))
+        self.assertEqual(shop.findings(f"operators/{user}"), [])
+        denials = cluster.json("audit", "search", "--principal", f"operators/{user}", "--outcome", "deny")
+        self.assertEqual(denials["records"], [])
+
+    def test_typed_urls_reveal_and_change_nothing(self):
+        tab = self.new_tab(self.add_operator("mallory", self.namespace, "key-admin", "entry-admin", "auditor"))
+        record = cluster.json("finding", "describe", incident)["evidence"][0]["record"]
+        lists = [f"{area}?ns=shop" for area in "keys identities policies graph findings responses audit".split()]
+        for path in (*lists, "agents", "approvals", f"approvals/{approval}", f"findings/{incident}", f"audit/{record}"):
+            with self.subTest(path=path):
+                tab.open(path)
+                self.assertRegex(tab.page.get_by_role("alert").first.inner_text(), "^(Permission denied|Not found)")
+                self.assertNotRegex(tab.page.content(), self.FOREIGN)
+        # An existing key cannot be told from a missing one.
+        pages = [(tab.open(f"keys/shop/{key}").status, tab.text().replace(key, "")) for key in ("cards", "absent")]
+        self.assertEqual(pages[0], pages[1])
+        self.check_page(tab, "denied")
+        for path, button in (("keys/shop/cards/disable", "Disable key"), (f"responses/{incident}/undo", "Undo response")):
+            tab.open(path)
+            self.assertIn(tab.submit(button).status, (403, 404))
+        self.assertTrue(shop.cli("key", "describe", "cards")["enabled"])
+
+
+def csrf_token(tab):
+    return tab.page.locator("[name=csrf]").first.input_value()
+
+
+def focused(tab):
+    """The label or the text of the element that has the focus."""
+    return tab.page.evaluate("(document.activeElement.labels?.[0] ?? document.activeElement).textContent.trim()")
+
+
+def tab_to(tab, name):
+    for _ in range(100):
+        tab.page.keyboard.press("Tab")
+        if focused(tab) == name:
+            return
+    raise AssertionError(f"the Tab key does not reach `{name}`")

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 use types::detection::Window;
 use types::limits::LEARNING_PERIOD_DEFAULT;
-use types::{IndicatorListName, Millis, RuleName};
+use types::{IndicatorListName, Millis, RuleName, Time};
 
 /// The configuration of a [`crate::Detector`]. The default runs all shipped rules.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -16,6 +16,8 @@ pub struct Config {
     pub disabled_rules: BTreeSet<RuleName>,
     /// The resource names of the canary keys, such as `namespaces/pay/keys/backup`.
     pub canaries: BTreeSet<String>,
+    /// For some canaries, the time before which a use does not count, because the key was not a canary yet.
+    pub canary_since: BTreeMap<String, Time>,
     /// Known-bad IP addresses, CIDR ranges and SHA-256 hashes of certificates, by list.
     pub indicators: BTreeMap<IndicatorListName, Vec<String>>,
     /// Maintenance windows. Windows of other kinds are ignored.
@@ -32,6 +34,7 @@ impl Default for Config {
             rules: BTreeMap::new(),
             disabled_rules: BTreeSet::new(),
             canaries: BTreeSet::new(),
+            canary_since: BTreeMap::new(),
             indicators: BTreeMap::new(),
             windows: Vec::new(),
             learning_period: LEARNING_PERIOD_DEFAULT,

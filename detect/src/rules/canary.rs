@@ -1,13 +1,12 @@
 //! The rule `canary-key`, which reports any attempt to use a key that no legitimate caller uses.
 
-use std::collections::BTreeSet;
 use std::sync::LazyLock;
 
 use types::detection::{Alert, ResponseStep, Severity};
 use types::{Action, Reason, RuleName};
 
 use super::{RuleInfo, subject};
-use crate::{Event, Outcome};
+use crate::{Config, Event, Outcome};
 
 /// How other key management services start the names of the operations that use a key.
 const FOREIGN_VERBS: &[&str] = &["Encrypt", "Decrypt", "ReEncrypt", "Sign", "Verify", "Generate"];
@@ -24,9 +23,9 @@ pub(super) static RULE: LazyLock<Option<RuleInfo>> = LazyLock::new(|| {
     })
 });
 
-/// Returns an alert if the event is an attempt to use one of `canaries`.
-pub(super) fn check(event: &Event, canaries: &BTreeSet<String>) -> Option<Alert> {
-    if canaries.is_empty() {
+/// Returns an alert if the event is an attempt to use a canary.
+pub(super) fn check(event: &Event, config: &Config) -> Option<Alert> {
+    if config.canaries.is_empty() {
         return None;
     }
     let is_use = event.operation.starts_with("CryptoService.")
@@ -35,7 +34,8 @@ pub(super) fn check(event: &Event, canaries: &BTreeSet<String>) -> Option<Alert>
     // A re-encryption names its destination in `to`, or in `denied_resource` if the caller may not use it.
     let used = [Some(event.resource.as_str()), event.text("to"), event.text("denied_resource")];
     let keys = used.into_iter().filter(|_| is_use).chain([event.text("wrapping_key")]).flatten();
-    let key = keys.map(without_version).find(|key| canaries.contains(*key))?;
+    let is_armed = |key: &str| config.canary_since.get(key).is_none_or(|since| event.at >= *since);
+    let key = keys.map(without_version).find(|key| config.canaries.contains(*key) && is_armed(key))?;
     let result = match event.outcome {
         Outcome::Allow => "was allowed",
         Outcome::Deny => "was denied",

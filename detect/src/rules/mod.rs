@@ -115,7 +115,7 @@ impl Rules {
             let is_planned = || is_suppressed(config, name, &subject::name(event), event.at);
             file.observe(event, is_planned, &mut self.correlations, &mut matches);
         }
-        matches.extend(canary::check(event, &config.canaries));
+        matches.extend(canary::check(event, config));
         matches.extend(self.indicators.observe(event));
         // Dropped alerts must not use up the rate limit.
         matches.retain(|alert| {

@@ -64,7 +64,7 @@ messages! {
         GetRootKeyRequest DestroyNamespaceRequest RestoreNamespaceRequest GetNamespaceRequest ListNamespacesRequest;
     member: ListMembersRequest FindAgentRequest ListMeshAgentsRequest FlushActivityRequest CommitAuditHeadRequest;
     ca: GetApiTlsRequest PrepareApiRootRequest ActivateApiRootRequest SetApiNamesRequest;
-    member: SignNodeSvidRequest RefreshIssuerKeysRequest;
+    member: SignNodeSvidRequest RefreshIssuerKeysRequest FetchDetectorCheckpointRequest;
     access: ApplyPoliciesRequest ListPoliciesRequest CreateGroupRequest UpdateGroupRequest DeleteGroupRequest GetGroupRequest
         ListGroupsRequest EvaluatePoliciesRequest SetIssuerRequest DeleteIssuerRequest ListIssuersRequest CreateScimTokenRequest
         GetLoginOptionsRequest LoginRequest LogoutRequest CreateAccessTokenRequest ListAccessTokensRequest RevokeAccessTokensRequest

@@ -76,15 +76,16 @@ async fn findings_and_counts_survive_the_loss_of_the_leader() {
     let mut request = entry("default", "api", vec!["unix:uid:1000".to_owned()]);
     request.entry = request.entry.map(|entry| ca::Entry { mesh: ca::MeshMode::Enforce.into(), ..entry });
     let destination = admin.entries().create(request).await.expect("registers").spiffe_id;
-    for _ in 0..5 {
-        assert!(encrypt(&admin, "orders").await);
-    }
 
-    // A canary counts from the moment that it is created until the moment that it is deleted.
+    // Deleting a canary right after it was used does not avoid the finding.
     let key = format!("{NAMESPACE}/keys/backup");
     let create = wire::CreateCanaryRequest { key: key.clone(), ..Default::default() };
     admin.detection().create_canary(create.clone()).await.expect("creates");
     wait_for("the detector to start", async || status(&admin).await.events_monitored.is_some()).await;
+    for _ in 0..5 {
+        assert!(encrypt(&admin, "orders").await);
+    }
+    wait_for("the key uses", async || calls(&admin, NAMESPACE, "operators/root").await == (5, 0)).await;
     assert!(!encrypt(&eve, "backup").await);
     admin.detection().delete_canary(wire::DeleteCanaryRequest { key, ..Default::default() }).await.expect("deletes");
     wait_for("the canary finding", async || subjects(&admin, "canary-key").await == ["operators/eve"]).await;

@@ -153,9 +153,12 @@ async fn svids_name_the_agent_whose_posture_is_listed() {
     let leaf = issue().await.expect("issues");
     assert_eq!(::ca::delivering_agent(&leaf).map(String::from).as_deref(), Some("edge"));
     let search = SearchRequest { action: "SvidService.IssueX509Svid".to_owned(), ..Default::default() };
-    let records = client.audit().search(search).await.expect("searches").records;
     let hash = format!("sha256:{}", hex::encode(crypto::hash::sha256(&leaf)));
-    assert!(records.iter().any(|record| record.detail.get("certificate") == Some(&hash)), "{records:?}");
+    wait_until("a record with the certificate's hash", WAIT_TIMEOUT, async || {
+        let records = client.audit().search(search.clone()).await.expect("searches").records;
+        records.iter().any(|record| record.detail.get("certificate") == Some(&hash))
+    })
+    .await;
     nodes.stop_all().await;
 }
 

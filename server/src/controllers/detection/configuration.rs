@@ -3,6 +3,8 @@
 //! A call is evaluated about a second after it was made. So that an admin cannot escape by deleting a canary or a rule
 //! right after misbehaving, additions take effect at once, but removals only after all earlier calls were evaluated.
 
+use std::collections::BTreeMap;
+
 use detect::Config;
 use state::State;
 use types::{Millis, Time};
@@ -11,6 +13,8 @@ use types::{Millis, Time};
 const SILENT_NODE_WAIT: Millis = Millis::from_secs(3);
 /// Longest delay of a removal. The removed rule may be the reason why the detector lags.
 const DELAY_MAX: Millis = Millis::from_secs(5 * 60);
+/// A use of a canary this long before it was created still counts, in case the serving node's clock is behind.
+const CANARY_SKEW: Millis = Millis::from_secs(1);
 
 /// The configuration in effect, and the one that is waiting to replace it.
 #[derive(Debug)]
@@ -60,20 +64,20 @@ impl Configuration {
 /// Returns the configuration in `state`.
 pub(super) fn from_state(state: &State) -> Config {
     let settings = state.security_settings();
+    let canaries = state.canaries().map(|((namespace, key), row)| {
+        (format!("namespaces/{namespace}/keys/{key}"), row.updated.before(CANARY_SKEW))
+    });
+    let canary_since: BTreeMap<String, Time> = canaries.collect();
     Config {
         rules: state.rules().map(|(name, row)| (name.clone(), row.value.clone())).collect(),
         disabled_rules: settings.disabled_rules,
-        canaries: canaries(state).map(|(key, _)| key).collect(),
+        canaries: canary_since.keys().cloned().collect(),
+ canary_since,
         indicators: state.indicator_lists().map(|(name, row)| (name.clone(), row.value.clone())).collect(),
         windows: state.windows().map(|(_, row)| row.value.clone()).collect(),
         learning_period: settings.learning_period,
         trust_domain: state.trust_domain().map(|domain| domain.as_str().to_owned()),
     }
-}
-
-/// Returns the resource name of each canary key, and when it became one.
-pub(super) fn canaries(state: &State) -> impl Iterator<Item = (String, Time)> {
-    state.canaries().map(|((namespace, key), row)| (format!("namespaces/{namespace}/keys/{key}"), row.updated))
 }
 
 /// Returns `new` with everything that it removes from `old`. A changed rule keeps its old text.
@@ -82,6 +86,7 @@ fn union(old: &Config, new: &Config) -> Config {
     union.rules.extend(old.rules.clone());
     union.disabled_rules.retain(|rule| old.disabled_rules.contains(rule));
     union.canaries.extend(old.canaries.iter().cloned());
+    union.canary_since.extend(old.canary_since.clone());
     union.windows.extend(old.windows.iter().filter(|window| !new.windows.contains(window)).cloned());
     for (name, indicators) in old.indicators.iter().filter(|(name, list)| new.indicators.get(*name) != Some(*list)) {
         let merged = union.indicators.entry(name.clone()).or_default();

@@ -19,8 +19,6 @@ const STACK_BYTES: usize = 8 << 20;
 /// How far an event may be ahead of the leader's clock. A later time is replaced, so that one wrong clock cannot expire
 /// everything that was learned.
 const FUTURE_MAX: Millis = Millis::from_secs(5);
-/// A use of a canary this long before it was created still counts, in case the serving node's clock is behind.
-const CANARY_SKEW: Millis = Millis::from_secs(1);
 
 type Job = Box<dyn FnOnce(&mut Engine) + Send>;
 
@@ -32,8 +30,6 @@ pub(super) struct Worker(mpsc::Sender<Job>);
 #[derive(Debug, Default)]
 pub(super) struct Engine {
     pub(super) detector: Detector,
-    /// When each canary key became one.
-    canaries: BTreeMap<String, Time>,
     /// The latest times that were passed to `note_gap` and `advance`.
     gap_end: Time,
     complete_until: Time,
@@ -90,8 +86,7 @@ impl Worker {
 
 impl Engine {
     /// Replaces the configuration, and returns a warning for each rule that cannot run.
-    pub(super) fn configure(&mut self, config: Config, canaries: BTreeMap<String, Time>) -> Vec<String> {
-        self.canaries = canaries;
+    pub(super) fn configure(&mut self, config: Config) -> Vec<String> {
         let without_rules = Config { rules: BTreeMap::new(), ..config.clone() };
         let Some(invalid) = contain(|| self.detector.configure(config)) else {
             self.detector.configure(without_rules);
@@ -128,13 +123,7 @@ impl Engine {
         {
             self.note_gap(event.at);
         }
-        let mut new = Vec::new();
-        self.detector.observe(event, &mut new);
-        // The configuration is ahead of the events, so the key may not have been a canary yet.
-        if self.canaries.get(&event.resource).is_some_and(|since| event.at.after(CANARY_SKEW) < *since) {
-            new.retain(|alert| alert.rule.as_str() != "canary-key");
-        }
-        alerts.append(&mut new);
+        self.detector.observe(event, alerts);
     }
 
     fn note_gap(&mut self, end: Time) {
@@ -174,8 +163,8 @@ mod tests {
         let leaves = vec![decrypt("operators/early", 1_000), b"{".to_vec(), decrypt("operators/eve", 9_500)];
         let batch = Batch { leaves, gap_end: Time::EPOCH, complete_until: Time(10_000), now: Time(10_000) };
         let evaluate = move |engine: &mut Engine| {
-            let config = Config { canaries: [KEY.to_owned()].into(), ..Config::default() };
-            assert!(engine.configure(config, [(KEY.to_owned(), Time(10_000))].into()).is_empty());
+            let (canaries, canary_since) = ([KEY.to_owned()].into(), [(KEY.to_owned(), Time(9_500))].into());
+            assert!(engine.configure(Config { canaries, canary_since, ..Config::default() }).is_empty());
             engine.evaluate(&batch)
         };
         let result = worker.run(evaluate).await.expect("evaluates");

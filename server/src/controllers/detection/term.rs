@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use state::State;
 use types::detection::Alert;
 use types::{Millis, Time};
 
@@ -111,6 +110,11 @@ impl<'a> Term<'a> {
                 term.configuration = Configuration::new(position.config);
                 term.report_from = position.report_from.min(now);
                 term.enqueue(position.alerts);
+                let lost = term.worker.run(|engine| engine.detector.lost_parts().join(" and ")).await?;
+                if !lost.is_empty() {
+                    term.merger.gap_end = now;
+                    term.warn("restore", format!("this build cannot read the {lost} in the detector's checkpoint"));
+                }
             }
             Ok(None) => {}
             Err(error) => {
@@ -145,7 +149,7 @@ impl<'a> Term<'a> {
         if self.revision != Some(state.detection_revision()) {
             self.revision = Some(state.detection_revision());
             self.configuration.update(configuration::from_state(&state), now);
-            self.configure(&state).await?;
+            self.configure().await?;
         }
         self.merger.fill(&self.unsealed.audit, &state, now).await;
         let leaves = self.merger.take(self.configuration.limit());
@@ -163,17 +167,16 @@ impl<'a> Term<'a> {
             );
         }
         if self.configuration.settle(count == 0, complete_until, now) {
-            self.configure(&state).await?;
+            self.configure().await?;
         }
         self.refresh_snapshot().await?;
         self.unsealed.detection.publish(Arc::clone(&self.snapshot), self.warnings(now));
         Ok(count == 0)
     }
 
-    async fn configure(&mut self, state: &State) -> io::Result<()> {
+    async fn configure(&mut self) -> io::Result<()> {
         let config = self.configuration.active.clone();
-        let canaries: BTreeMap<String, Time> = configuration::canaries(state).collect();
-        self.rule_warnings = self.worker.run(move |engine| engine.configure(config, canaries)).await?;
+        self.rule_warnings = self.worker.run(move |engine| engine.configure(config)).await?;
         // The next leader should not replay much under another configuration than the one that applied.
         self.next_save = self.next_save.min(Instant::now() + SAVE_SOON);
         self.unsaved_events = self.unsaved_events.max(1);

@@ -101,7 +101,10 @@ fn status_json(status: &wire::SecurityStatus) -> Value {
         let (median, max) = (json_duration(latency.median.as_ref()), json_duration(latency.max.as_ref()));
         json!({ "count": latency.count, "median": median, "max": max })
     };
-    let proportion = |wire::Proportion { count, total, lower_bound, upper_bound }| json!({ "count": count, "total": total, "lower_bound": lower_bound, "upper_bound": upper_bound });
+    let proportion = |share: wire::Proportion| {
+        let wire::Proportion { count, total, lower_bound, upper_bound } = share;
+        json!({ "count": count, "total": total, "lower_bound": lower_bound, "upper_bound": upper_bound })
+    };
     let incidents = |metrics: wire::IncidentMetrics| {
         json!({
             "time_to_detect": metrics.time_to_detect.map(latency),
@@ -125,7 +128,8 @@ fn status_json(status: &wire::SecurityStatus) -> Value {
     let coverage = status.coverage.as_ref().map(|coverage| {
         let uncovered = coverage.uncovered.iter().map(|item| json!({ "service": item.service, "reason": item.reason }));
         let uncovered: Vec<Value> = uncovered.collect();
-        json!({ "covered_count": coverage.covered_count, "observed_count": coverage.observed_count, "uncovered": uncovered })
+        let wire::Coverage { covered_count, observed_count, .. } = coverage;
+        json!({ "covered_count": covered_count, "observed_count": observed_count, "uncovered": uncovered })
     });
     json!({
         "mode": status.mode,

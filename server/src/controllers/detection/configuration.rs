@@ -64,15 +64,15 @@ impl Configuration {
 /// Returns the configuration in `state`.
 pub(super) fn from_state(state: &State) -> Config {
     let settings = state.security_settings();
-    let canaries = state.canaries().map(|((namespace, key), row)| {
-        (format!("namespaces/{namespace}/keys/{key}"), row.updated.before(CANARY_SKEW))
-    });
+    let canaries = state
+        .canaries()
+        .map(|((namespace, key), row)| (format!("namespaces/{namespace}/keys/{key}"), row.updated.before(CANARY_SKEW)));
     let canary_since: BTreeMap<String, Time> = canaries.collect();
     Config {
         rules: state.rules().map(|(name, row)| (name.clone(), row.value.clone())).collect(),
         disabled_rules: settings.disabled_rules,
         canaries: canary_since.keys().cloned().collect(),
- canary_since,
+        canary_since,
         indicators: state.indicator_lists().map(|(name, row)| (name.clone(), row.value.clone())).collect(),
         windows: state.windows().map(|(_, row)| row.value.clone()).collect(),
         learning_period: settings.learning_period,

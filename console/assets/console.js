@@ -149,6 +149,11 @@ function isSelected(element) {
   return !selection.isCollapsed && selection.containsNode(element, true);
 }
 
+// Returns whether two focusable elements are versions of the same link, button, table or node of the graph.
+function isSame(first, second) {
+  return ["class", "href", "data-name"].every((name) => first.getAttribute(name) === second.getAttribute(name));
+}
+
 // Fetches the page again and replaces the `data-live` sections that changed. These sections contain no forms.
 function setUpLiveUpdates() {
   const status = document.querySelector("[data-live-status]");
@@ -179,12 +184,17 @@ function setUpLiveUpdates() {
   };
 
   const replace = (section, fresh) => {
-    const isInUse = isSelected(section) || section.querySelector(":focus-visible, .node:hover, a:active");
+    const isInUse = isSelected(section) || section.querySelector(".node:hover, a:active");
     if (!fresh || isInUse || shown.get(section.dataset.live) === fresh.innerHTML) return;
+    const focused = section.contains(document.activeElement) ? document.activeElement : null;
+    const successor = focused && [...fresh.querySelectorAll(focused.localName)].find((other) => isSame(other, focused));
+    // The update waits until the user leaves an element that it would remove.
+    if (focused && !successor) return;
     shown.set(section.dataset.live, fresh.innerHTML);
     const offsets = [...section.querySelectorAll(".scroll")].map((element) => element.scrollLeft);
     section.replaceChildren(...fresh.childNodes);
     section.querySelectorAll(".scroll").forEach((element, index) => (element.scrollLeft = offsets[index] ?? 0));
+    successor?.focus({ preventScroll: true });
     showRelativeTimes(section);
   };
 

@@ -53,9 +53,9 @@ fn parts(mut graph: ServiceGraph, search: &str) -> (Vec<Part>, Vec<Part>) {
     }
     let diagram = Diagram::new(&graph.edges);
     let omitted = graph.edges.len() - diagram.edges.len();
-    let mut drawing = vec![Part::Diagram(diagram)];
+    let mut drawing: Vec<Part> = (!diagram.edges.is_empty()).then_some(Part::Diagram(diagram)).into_iter().collect();
     if omitted > 0 {
-        drawing.push(Part::Text(format!("Connections that are only in the table: {omitted}. Search to draw them.")));
+        drawing.push(Part::Text(format!("Connections that are only in the table: {omitted}.")));
     }
     let headers = ["Caller", "Target", "Status", "Allowed", "Denied", "Last seen"];
     table.push(Part::table("Connections", headers, graph.edges.iter().map(row)));

@@ -36,10 +36,11 @@ pub(crate) async fn show(context: Context) -> Response {
     };
     Page::main(OVERVIEW, &description)
         .sections(status.as_ref().map(health))
-        .sections(security.summary)
-        .sections(status.is_none().then(|| roles(&context)))
-        .sections(findings)
         .sections(security.details)
+        .sections(findings)
+        .sections(status.is_none().then(|| roles(&context)))
+        .sections(status.as_ref().map(nodes))
+        .sections(security.summary)
         .sections(expiring.map(|expiring| expiring.section(cluster)))
         .render(&context)
 }
@@ -54,8 +55,7 @@ async fn cluster_status(context: &Context) -> Option<Result<ClusterStatus, Failu
 fn health(status: &Result<ClusterStatus, Failure>) -> Section {
     let parts = match status {
         Ok(status) => {
-            let nodes = Part::table("Nodes", ["Node", "State", "Role", "Lag"], status.nodes.iter().map(node_row));
-            let mut parts = vec![health_notice(status), nodes];
+            let mut parts = vec![health_notice(status)];
             if status.unconfirmed_clock_jump.is_some() {
                 let text = "Scheduled destructions are paused. Run `chancery cluster status` for the next steps.";
                 parts.push(Part::notice(Tone::Warning, "Cluster time has jumped", text));
@@ -68,7 +68,15 @@ fn health(status: &Result<ClusterStatus, Failure>) -> Section {
         }
         Err(failure) => failure.parts(),
     };
-    Section::new("Cluster health", parts).half().live()
+    Section { id: "health".to_owned(), ..Section::plain(parts) }.live()
+}
+
+fn nodes(status: &Result<ClusterStatus, Failure>) -> Section {
+    let part = match status {
+        Ok(status) => Part::table("Nodes", ["Node", "State", "Role", "Lag"], status.nodes.iter().map(node_row)),
+        Err(_) => Part::Text("The nodes cannot be loaded.".to_owned()),
+    };
+    Section::new("Nodes", vec![part]).half().live()
 }
 
 fn health_notice(status: &ClusterStatus) -> Part {

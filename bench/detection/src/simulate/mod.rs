@@ -183,9 +183,12 @@ mod tests {
     }
 
     #[test]
-    fn a_short_run_reaches_the_detector() {
+    fn a_quiet_run_alerts_only_on_a_canary_key() {
         let mut leader = Leader::new().unwrap();
         generate(&kinds::TUNING, 0, 10 * MINUTE, |arrival, record| leader.receive(arrival, record)).unwrap();
-        assert!(leader.detector.baseline_counts().0 >= fleet::SERVICES);
+        let at = MONDAY + 10 * MINUTE;
+        let record = crate::records::Caller::agent(0).call(at, types::Action::Decrypt, attacks::CANARIES[0]);
+        leader.receive(at, record.0).unwrap();
+        assert_eq!(leader.alerts.iter().map(|alert| &alert.rule).collect::<Vec<_>>(), ["canary-key"]);
     }
 }

@@ -66,7 +66,7 @@ correlation:
   type: value_count
   rules: [denied_read]
   group-by: [subject]
-  timespan: 10m
+  timespan: 6h
   condition:
     field: target
     gte: 15

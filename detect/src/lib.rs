@@ -10,6 +10,7 @@ pub mod baselines;
 mod config;
 mod detector;
 mod event;
+mod replay;
 mod rule_info;
 pub mod rules;
 #[cfg(test)]
@@ -18,3 +19,4 @@ mod testing;
 pub use config::Config;
 pub use detector::{CheckpointError, Detector};
 pub use event::{AuditFields, Event, EventError, EventKind, Outcome};
+pub use replay::{LineCounts, Replay};

@@ -19,6 +19,7 @@ use types::{Millis, RuleName, Time};
 use self::indicators::Indicators;
 pub use self::indicators::parse_indicators;
 use self::rate_limit::RateLimit;
+pub(crate) use self::rate_limit::merge_alerts;
 use self::sigma::{Correlations, SigmaFile};
 pub use crate::rule_info::{RuleError, RuleInfo};
 use crate::{Config, Event, baselines};

@@ -38,7 +38,7 @@ impl RateLimit {
         let recent = previous.filter(|sent| sent.at.0.abs_diff(now.0) < INTERVAL.0);
         let is_repeat = recent.as_ref().is_some_and(|sent| sent.covers(&alert));
         let alert = match delayed {
-            Some(delayed) => merge(*delayed, alert),
+            Some(delayed) => merge_alerts(*delayed, alert),
             None => alert,
         };
         let mut sent =
@@ -89,8 +89,8 @@ pub(super) fn evidence_bytes(sample: &[Evidence]) -> usize {
     sample.iter().map(|item| 2 * size_of::<Evidence>() + item.record.len() + item.description.len()).sum()
 }
 
-/// Keeps the text of the more severe alert, or else of the later one.
-fn merge(earlier: Alert, later: Alert) -> Alert {
+/// Merges two alerts. It keeps the text of the more severe one, or else of the later one.
+pub(crate) fn merge_alerts(earlier: Alert, later: Alert) -> Alert {
     let (mut kept, other) = if earlier.severity > later.severity { (earlier, later) } else { (later, earlier) };
     kept.first_event = kept.first_event.min(other.first_event);
     kept.last_event = kept.last_event.max(other.last_event);

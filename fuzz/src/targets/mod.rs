@@ -11,6 +11,7 @@ mod ca;
 mod cli;
 mod client;
 mod crypto;
+mod detect;
 mod kms;
 mod policy;
 mod policy_context;
@@ -66,6 +67,10 @@ pub const ALL: &[Target] = &[
     audit::JOURNAL,
     audit::ARCHIVE,
     policy::DOCUMENT,
+    detect::EVENT,
+    detect::RULE,
+    detect::INDICATORS,
+    detect::CHECKPOINT,
     state::PROPOSAL,
     state::SNAPSHOT,
     client::TOKEN,

@@ -1,0 +1,125 @@
+//! `chancery detect rule validate`, and reading the Sigma files that `detect replay` takes.
+
+use std::collections::BTreeSet;
+use std::io::Read as _;
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+use detect::rules::RuleInfo;
+use serde::Serialize;
+use types::RuleName;
+use types::detection::{ResponseStep, Severity};
+use types::limits::RULE_BYTES_MAX;
+
+use crate::context::Context;
+use crate::exit::Exit;
+use crate::failure::Failure;
+use crate::output::{Table, printable};
+
+/// Arguments of `detect rule validate`.
+#[derive(Args, Debug)]
+pub(crate) struct ValidateArgs {
+    /// Sigma files (NAME.yml), or directories that contain them
+    #[arg(value_name = "PATH", required = true)]
+    paths: Vec<PathBuf>,
+}
+
+#[derive(Serialize)]
+struct RuleView {
+    name: String,
+    title: String,
+    severity: Severity,
+    technique: String,
+    steps: BTreeSet<ResponseStep>,
+}
+
+pub(super) fn run(args: &ValidateArgs, context: &Context) -> Result<(), Failure> {
+    let (mut table, mut views) = (Table::new(["VALID RULE", "SEVERITY", "STEPS", "TITLE"]), Vec::new());
+    for RuleInfo { name, title, severity, technique, steps, .. } in read_rules(&args.paths)? {
+        let step_names = steps.iter().map(|step| step.as_str()).collect::<Vec<_>>().join(",");
+        let step_names = if steps.is_empty() { "-".to_owned() } else { step_names };
+        table.row([name.to_string(), severity.to_string(), step_names, title.clone()]);
+        views.push(RuleView { name: format!("rules/{name}"), title, severity, technique, steps });
+    }
+    context.print_as(&views, &table.text())
+}
+
+/// Reads the given files, and the Sigma files directly in the given directories. Fails with one line for each invalid
+/// file.
+pub(super) fn read_rules(paths: &[PathBuf]) -> Result<Vec<RuleInfo>, Failure> {
+    let (mut rules, mut errors) = (Vec::<RuleInfo>::new(), Vec::new());
+    for path in paths {
+        for file in list_files(path)? {
+            match read_rule(&file) {
+                Ok(rule) if rules.iter().any(|other| other.name == rule.name) => {
+                    errors.push(printable(&format!("{}: another file is also named `{}`", file.display(), rule.name)));
+                }
+                Ok(rule) => rules.push(rule),
+                Err(error) => errors.push(printable(&error)),
+            }
+        }
+    }
+    if errors.is_empty() {
+        return Ok(rules);
+    }
+    Err(Failure::new(Exit::Invalid, format!("the rules are invalid\n{}", errors.join("\n"))))
+}
+
+pub(super) fn unreadable(path: &Path, error: &std::io::Error) -> Failure {
+    Failure::new(Exit::Failed, format!("cannot read `{}`: {error}", path.display()))
+}
+
+fn list_files(path: &Path) -> Result<BTreeSet<PathBuf>, Failure> {
+    if !path.metadata().map_err(|error| unreadable(path, &error))?.is_dir() {
+        return Ok(BTreeSet::from([path.to_owned()]));
+    }
+    let mut files = BTreeSet::new();
+    for entry in std::fs::read_dir(path).map_err(|error| unreadable(path, &error))? {
+        let file = entry.map_err(|error| unreadable(path, &error))?.path();
+        if file.extension().is_some_and(|extension| extension == "yml" || extension == "yaml") {
+            files.insert(file);
+        }
+    }
+    if files.is_empty() {
+        return Err(Failure::new(Exit::Invalid, format!("`{}` has no .yml or .yaml file", path.display()))
+            .hint("name the files or their directory; subdirectories are not searched"));
+    }
+    Ok(files)
+}
+
+fn read_rule(path: &Path) -> Result<RuleInfo, String> {
+    let file = path.display();
+    let name = RuleName::parse(&path.file_stem().unwrap_or_default().to_string_lossy())
+        .map_err(|error| format!("{file}: {error}; rename the file"))?;
+    let mut text = String::new();
+    // Reading more than the limit lets validation report the size.
+    let limit = 2 * RULE_BYTES_MAX as u64;
+    std::fs::File::open(path)
+        .and_then(|opened| opened.take(limit).read_to_string(&mut text))
+        .map_err(|error| format!("{file}: {error}"))?;
+    detect::rules::validate(&name, &text).map_err(|error| format!("{file}:{}: {}", error.line, error.message))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_invalid_file_is_named_with_its_line() {
+        let dir = tempfile::tempdir().unwrap();
+        let write = |name: &str, condition: &str| {
+            let text = format!("title: T\ndetection:\n  a: {{method: Sign}}\n  condition: {condition}\n");
+            std::fs::write(dir.path().join(name), text).unwrap();
+        };
+        write("good.yml", "a");
+        write("notes.txt", "b");
+        assert_eq!(read_rules(&[dir.path().to_owned()]).unwrap().len(), 1);
+
+        write("bad.yml", "b");
+        write("good.yaml", "a");
+        let failure = read_rules(&[dir.path().to_owned()]).unwrap_err();
+        for expected in ["bad.yml:4: no selection matches `b`", "good.yml: another file is also named `good`"] {
+            assert!(failure.message().contains(expected), "{failure}");
+        }
+    }
+}

@@ -149,8 +149,8 @@ mod tests {
         let mut replay = Replay::new(detector);
         let call = |second| {
             let (actor, api) = (json!({"user": {"uid": "eve"}}), json!({"operation": "Decrypt"}));
-            json!({"class_uid": 6003, "time": at(second).0, "actor": actor, "api": api, "resources": [{"uid": "arn:key"}]})
-                .to_string()
+            let key = json!([{"uid": "arn:key"}]);
+            json!({"class_uid": 6003, "time": at(second).0, "actor": actor, "api": api, "resources": key}).to_string()
         };
         let lines = [call(130), call(100), String::new(), "{".into(), r#"{"class_uid":1}"#.into(), call(400), call(5)];
         let errors: Vec<u64> =

@@ -2,7 +2,6 @@
 //!
 //! Times are Unix milliseconds. Certificates and encryption contexts are numbers, from which their hashes are derived.
 
-use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::rc::Rc;
 
@@ -85,6 +84,14 @@ impl Caller {
     }
 
     pub(crate) fn call(&self, at: u64, action: Action, resource: &str) -> Record {
+        // The state records what these changes removed.
+        let removed = match action {
+            Action::SetApprovalRules => Some(("old_rules", "destroy=1")),
+            Action::DeleteRule => Some(("weakened", "rule")),
+            Action::DeleteIndicatorList => Some(("weakened", "indicators")),
+            Action::DeleteCanary => Some(("weakened", "canary")),
+            _ => None,
+        };
         Record(AuditFields {
             id: String::new(),
             at: Time(at),
@@ -95,7 +102,7 @@ impl Caller {
             reason: String::new(),
             address: self.address,
             credential: self.credential.clone(),
-            details: BTreeMap::new(),
+            details: removed.into_iter().map(|(name, text)| (name.to_owned(), text.into())).collect(),
         })
     }
 

@@ -146,6 +146,7 @@ const RULES: &[(&[&str], &[Flags])] = &[
         &[CONNECT, OUTPUT, READ],
     ),
     (&["detect replay", "detect rule validate"], &[OUTPUT]),
+    (&["detect replay --canary"], &[OUTPUT, NAMESPACE]),
     (&["federation bundle"], &[CONNECT, OUTPUT, READ]),
     (
         &[

@@ -28,7 +28,7 @@ use self::report::Reporter;
 use self::rogue_certificate::Certificates;
 use self::silent_source::Sources;
 use self::traffic::Traffic;
-use crate::rules::RuleInfo;
+use crate::rule_info::RuleInfo;
 use crate::{Config, Event, EventKind};
 
 const MINUTE: Millis = Millis::from_secs(60);

@@ -9,7 +9,7 @@ use types::{Millis, RuleName, Time};
 
 use super::table::hash;
 use super::{Context, DAY};
-use crate::rules::RuleInfo;
+use crate::rule_info::RuleInfo;
 
 /// The number of (rule, subject, source) whose last alert is remembered.
 const RECENT_MAX: usize = 50_000;

@@ -11,7 +11,8 @@ use crate::Target;
 const EVENTS: &[&str] = &[
     r#"{"class_uid":6003,"time":1800000000000,"status_code":"NOT_FOUND","metadata":{"product":{"name":"Chancery"}},
 "actor":{"user":{"uid":"operators/a"}},"api":{"operation":"CryptoService.BatchDecrypt"},
-"resources":[{"uid":"namespaces/a/keys/b"}],"unmapped":{"outcome":"deny","detail":{"items":2,"contexts":"0123456789"}}}"#,
+"resources":[{"uid":"namespaces/a/keys/b"}],
+"unmapped":{"outcome":"deny","detail":{"items":2,"contexts":"0123456789"}}}"#,
     r#"{"class_uid":6003,"time":1800000000000,"metadata":{"product":{"name":"Chancery"}},
 "actor":{"user":{"uid":"agents/a"}},"api":{"operation":"MeshService.HttpRequest"},"resources":[{"uid":"s"}],
 "unmapped":{"outcome":"deny","detail":{"peer":"spiffe://a/ns/b/c","count":3,"reason":"no_permit","path":"/a/b"}}}"#,

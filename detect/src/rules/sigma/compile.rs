@@ -118,6 +118,9 @@ fn check_node(node: &Node, total_cost: &mut u64) -> Result<(), RuleError> {
         (["correlation", "condition", key], _) if !matches!(*key, "gt" | "gte" | "field") => {
             format!("`{key}` is not supported in a correlation's condition: use gt or gte")
         }
+        (["correlation", "condition", key @ ("gt" | "gte")], Some(count)) if count.parse::<u64>().is_err() => {
+            format!("`{key}` must be a whole number")
+        }
         (["correlation", key], _) if !CORRELATION_KEYS.contains(key) => {
             format!("`{key}` is not supported in a correlation: use {}", CORRELATION_KEYS.join(", "))
         }

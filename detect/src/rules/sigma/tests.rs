@@ -50,7 +50,8 @@ fn run(text: &str, calls: &[(u64, &str)]) -> Vec<Alert> {
 fn bad_rules_are_rejected_with_their_line() {
     let rule = |fields: &str, condition: &str| {
         format!(
-            "title: T\nlogsource: {{product: chancery}}\ndetection:\n  a:\n    kind: api\n    {fields}\n  condition: {condition}\n"
+            "title: T\nlogsource: {{product: chancery}}\ndetection:\n  a:\n    kind: api\n    {fields}\n  \
+             condition: {condition}\n"
         )
     };
     let count = |rest: &str| correlation("event_count", "sign", "subject", rest);
@@ -120,7 +121,7 @@ fn bad_rules_are_rejected_with_their_line() {
         line 8: unknown attribute `chancery.respond`: use chancery.response or chancery.summary
         line 8: unknown placeholder `{total}`: use a field name, or total or elapsed in a correlation
         line 20: `lt` is not supported in a correlation's condition: use gt or gte
-        line 20: invalid correlation rule: correlation condition operator 'gte' requires a numeric value, got: String("many")
+        line 20: `gte` must be a whole number
         line 19: the timespan must be between 1s and 7d
         line 19: invalid timespan 'soon'
         line 17: no document in this file has the name or ID `sing`
@@ -129,7 +130,8 @@ fn bad_rules_are_rejected_with_their_line() {
         line 20: the threshold must be between 1 and 1000
         line 21: a response needs `subject` in `group-by`, also in nested correlations
         line 1: `probing` is the name of a shipped rule: choose another name
-    "#]].assert_eq(&(errors.join("\n") + "\n"));
+    "#]]
+    .assert_eq(&(errors.join("\n") + "\n"));
 }
 
 #[test]
@@ -177,7 +179,8 @@ level: informational
     let event = |region: &str| {
         let line = json!({
             "class_uid": 6003, "time": at(0).0, "api": {"operation": "StopLogging"}, "cloud": {"region": region},
-            "actor": {"user": {"uid": region}}, "src_endpoint": {"ip": "192.0.2.4"}, "resources": [{"uid": "production"}],
+            "actor": {"user": {"uid": region}}, "src_endpoint": {"ip": "192.0.2.4"},
+            "resources": [{"uid": "production"}],
         });
         Event::from_ocsf(&line.to_string(), 1).unwrap().unwrap()
     };

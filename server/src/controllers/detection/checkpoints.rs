@@ -141,6 +141,9 @@ async fn load(worker: &Worker, origin: Origin, file: io::Result<Vec<u8>>) -> io:
         let mut parts = payload.splitn(2, |byte| *byte == b'\n');
         let position = serde_json::from_slice(parts.next().unwrap_or_default())?;
         engine.detector = Detector::load(parts.next().unwrap_or_default()).map_err(io::Error::other)?;
+        for part in engine.detector.lost_parts() {
+            tracing::warn!(part, "cannot decode a part of the detector checkpoint; it starts empty");
+        }
         Ok(position)
     });
     loaded.await?

@@ -113,7 +113,8 @@ async fn post_needs_our_origin_and_the_csrf_token_of_its_session() {
     let (router, node) = console();
     let (valid, foreign) = (format!("csrf={}", csrf_token(TOKEN)), format!("csrf={}", csrf_token("chy_03_04")));
     let oversized = format!("{valid}&a={}", "a".repeat(CONSOLE_FORM_BYTES_MAX));
-    let cases: [(&[(&str, &str)], &str, u16); 9] = [
+    type Headers<'a> = &'a [(&'a str, &'a str)];
+    let cases: [(Headers<'_>, &str, u16); 9] = [
         (&[("origin", ORIGIN)], "", 403),
         (&[("origin", ORIGIN)], foreign.as_str(), 403),
         (&[], valid.as_str(), 403),

@@ -132,7 +132,7 @@ fn assign_layers<'a>(edges: &[&'a ServiceEdge]) -> BTreeMap<&'a str, usize> {
     // A node has more ancestors than any of its ancestors, so this order is topological.
     let mut ordered: Vec<_> = ancestors.into_iter().collect();
     ordered.sort_by_key(|(_, own)| own.len());
-    let mut layers = BTreeMap::new();
+    let mut layers = BTreeMap::<&str, usize>::new();
     for (name, own) in ordered {
         let layer = own.iter().filter_map(|ancestor| layers.get(ancestor)).max().map_or(0, |layer| layer + 1);
         layers.insert(name, layer);

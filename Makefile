@@ -1,5 +1,5 @@
 # Target names are a stable interface. Do not rename them.
-.PHONY: verify test-slow deny fix proto programs interop acceptance baseline bench bench-detection chaos power-cut sim sim-build sim-plants fuzz fuzz-build
+.PHONY: verify test-slow deny fix proto programs interop acceptance baseline bench bench-detection bench-nab chaos power-cut sim sim-build sim-plants fuzz fuzz-build
 
 # Binaries use the release profile by default. PROFILE=dev reuses the `cargo test` build: it also selects a test target,
 # so that libraries get the same features as in that build.
@@ -102,6 +102,11 @@ DETECTION_ARGS ?= --set held-out --runs 10
 bench-detection:
 	cargo run --release --locked --package bench-detection -- simulate $(DETECTION_ARGS)
 	cargo run --release --locked --package bench-detection -- capacity
+
+# Scores the rate detector on a directory in the format of the Numenta Anomaly Benchmark: make bench-nab NAB=DIR.
+bench-nab:
+	$(if $(NAB),,$(error set NAB to a directory with data/ and labels/combined_windows.json))
+	cargo run --release --locked --package bench-detection -- nab "$(NAB)"
 
 # Injects faults into real processes (docs/RELIABILITY.md). The default run takes under five minutes. ROUNDS=n runs n
 # times as many rounds and adds the long scenarios. Scenarios that this machine cannot run are reported as skipped.

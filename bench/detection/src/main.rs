@@ -2,6 +2,7 @@
 #![expect(clippy::print_stdout, clippy::print_stderr, reason = "a command-line tool")]
 
 mod capacity;
+mod nab;
 mod random;
 mod records;
 mod simulate;
@@ -21,12 +22,15 @@ enum Command {
     Simulate(simulate::SimulateArgs),
     /// Measures throughput, memory and checkpoint size with many identities.
     Capacity(capacity::CapacityArgs),
+    /// Scores the rate detector on a directory in the format of the Numenta Anomaly Benchmark.
+    Nab(nab::NabArgs),
 }
 
 fn main() -> ExitCode {
     let result = match Command::parse() {
         Command::Simulate(args) => simulate::run(&args),
         Command::Capacity(args) => capacity::run(&args),
+        Command::Nab(args) => nab::run(&args),
     };
     match result {
         Ok(()) => ExitCode::SUCCESS,

@@ -4,7 +4,6 @@
 //! profile. The detector sees each value once, in order, and never the labels.
 
 use std::collections::BTreeMap;
-use std::io::Write;
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 
@@ -48,8 +47,7 @@ pub(crate) fn run(args: &NabArgs) -> Result<(), String> {
     if windows == 0 {
         return Err(format!("{} has no labeled windows, so there is nothing to score", args.directory.display()));
     }
-    let print = |line: String| writeln!(std::io::stdout(), "{line}").map_err(|error| error.to_string());
-    print(format!("NAB standard profile: {} series, {windows} windows", corpus.len()))?;
+    println!("NAB standard profile: {} series, {windows} windows", corpus.len());
     let mut results = Vec::new();
     for seed in 0..args.seeds {
         let detect = |series: &Series| {
@@ -58,15 +56,16 @@ pub(crate) fn run(args: &NabArgs) -> Result<(), String> {
         };
         let Score { normalized, threshold, detected, false_positives } = optimize(&corpus, detect);
         let shipped = if seed == 0 { " (shipped)" } else { "" };
-        print(format!(
+        println!(
             "seed {seed}: {normalized:.1} at threshold {threshold:.2}, {detected} windows detected, \
              {false_positives} false positives{shipped}"
-        ))?;
+        );
         results.push(normalized);
     }
     let mean = results.iter().sum::<f64>() / results.len() as f64;
     let (low, high) = results.iter().fold((f64::MAX, f64::MIN), |(low, high), score| (score.min(low), score.max(high)));
-    print(format!("mean {mean:.1}, from {low:.1} to {high:.1}"))
+    println!("mean {mean:.1}, from {low:.1} to {high:.1}");
+    Ok(())
 }
 
 /// Finds the one threshold that scores best over the whole corpus.

@@ -52,7 +52,12 @@ pub(crate) fn run(args: &NabArgs) -> Result<(), String> {
     for seed in 0..args.seeds {
         let detect = |series: &Series| {
             let mut detector = RateDetector::with_seed(seed);
-            series.values.iter().map(|value| detector.observe(*value)).collect()
+            let step = |value: &f64| {
+                let score = detector.score(*value);
+                detector.learn(*value);
+                score
+            };
+            series.values.iter().map(step).collect()
         };
         let Score { normalized, threshold, detected, false_positives } = optimize(&corpus, detect);
         let shipped = if seed == 0 { " (shipped)" } else { "" };

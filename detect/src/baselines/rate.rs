@@ -104,7 +104,7 @@ impl Rate {
             if let Some(ForestSlot { forests, key, owner }) = slot.filter(|_| self.active_minutes >= FOREST_MINUTES_MIN)
                 && let Some(forest) = forests.0.get_or_add(*key, *owner, FOREST_LIMITS, context.now, Default::default)
             {
-                forest.observe(self.value as f64);
+                forest.learn(self.value as f64);
             }
         }
         if at.0.abs_diff(self.decayed.0) >= DECAY_INTERVAL.0 {
@@ -216,9 +216,12 @@ impl Excess {
 }
 
 impl Forests {
-    /// Frees the forests of series that have been idle for a day.
+    /// Shrinks all forests to their inputs, and removes those of series that have been idle for a day.
     pub(super) fn expire(&mut self, now: Millis) {
-        self.0.retain(FOREST_LIMITS, now, |_, idle, _| idle < DAY);
+        self.0.retain(FOREST_LIMITS, now, |forest, idle, _| {
+            forest.shrink();
+            idle < DAY
+        });
     }
 }
 

@@ -18,14 +18,19 @@ const VALUE_MAX: f64 = 1e30;
 /// Detection on Streams", 2016).
 ///
 /// The same seed and values give the same scores. Serialization keeps only the latest values, and the forest is
-/// rebuilt from them on its next use.
+/// rebuilt from them when a score is next needed.
 #[derive(Default, Serialize, Deserialize)]
 pub struct RateDetector {
     seed: u64,
     inputs: VecDeque<f32>,
-    scores: VecDeque<f32>,
     #[serde(skip)]
-    forest: Option<Box<dyn RCF + Send + Sync>>,
+    model: Option<Model>,
+}
+
+struct Model {
+    forest: Box<dyn RCF + Send + Sync>,
+    /// The latest scores, before suppression.
+    scores: VecDeque<f32>,
 }
 
 impl RateDetector {
@@ -35,43 +40,48 @@ impl RateDetector {
         Self { seed, ..Self::default() }
     }
 
-    /// Returns the score of `value`, and then learns it.
-    pub fn observe(&mut self, value: f64) -> f64 {
-        let point = to_point(value);
-        let score = self.raw_score(point);
-        let suppressed = self.suppress(score);
-        if self.forest().is_some_and(|forest| forest.update(&[point], 0).is_err()) {
-            self.forest = None;
-        }
-        push(&mut self.inputs, point, INPUTS_KEPT);
-        push(&mut self.scores, score, SUPPRESSION_WINDOW);
-        suppressed
-    }
-
     /// Returns the score of `value` without learning it. An ordinary value scores about 1 or less, and an outlier up
     /// to 8. The score is 0 if a recent value scored as high, or if too few values have been learned.
     pub fn score(&mut self, value: f64) -> f64 {
-        let score = self.raw_score(to_point(value));
-        self.suppress(score)
-    }
-
-    fn raw_score(&mut self, point: f32) -> f32 {
-        self.forest().and_then(|forest| forest.score(&[point]).ok()).unwrap_or_default() as f32
-    }
-
-    fn suppress(&self, score: f32) -> f64 {
-        if self.scores.iter().all(|earlier| score > *earlier) { f64::from(score) } else { 0.0 }
-    }
-
-    fn forest(&mut self) -> Option<&mut Box<dyn RCF + Send + Sync>> {
-        if self.forest.is_none() {
-            let mut builder = RCFBuilder::new(1, 1);
-            builder.number_of_trees(TREES).tree_capacity(TREE_SIZE).random_seed(self.seed).parallel_enabled(false);
-            let mut forest = builder.build_default().ok()?;
-            self.inputs.iter().try_for_each(|point| forest.update(&[*point], 0)).ok()?;
-            self.forest = Some(forest);
+        if self.model.is_none() {
+            self.model = self.build();
         }
-        self.forest.as_mut()
+        let Some(model) = &self.model else { return 0.0 };
+        let score = model.score(to_point(value));
+        if model.scores.iter().all(|earlier| score > *earlier) { f64::from(score) } else { 0.0 }
+    }
+
+    /// Learns the next value of the series. This is cheap while no score has been needed.
+    pub fn learn(&mut self, value: f64) {
+        let point = to_point(value);
+        push(&mut self.inputs, point, INPUTS_KEPT);
+        self.model = self.model.take().and_then(|model| model.learn(point));
+    }
+
+    /// Frees the forest until a score is next needed.
+    pub(super) fn shrink(&mut self) {
+        self.model = None;
+    }
+
+    fn build(&self) -> Option<Model> {
+        let mut builder = RCFBuilder::new(1, 1);
+        builder.number_of_trees(TREES).tree_capacity(TREE_SIZE).random_seed(self.seed).parallel_enabled(false);
+        let mut forest = builder.build_default().ok()?;
+        let unscored = self.inputs.len().saturating_sub(SUPPRESSION_WINDOW);
+        self.inputs.iter().take(unscored).try_for_each(|point| forest.update(&[*point], 0)).ok()?;
+        self.inputs.iter().skip(unscored).copied().try_fold(Model { forest, scores: VecDeque::new() }, Model::learn)
+    }
+}
+
+impl Model {
+    fn score(&self, point: f32) -> f32 {
+        self.forest.score(&[point]).unwrap_or_default() as f32
+    }
+
+    fn learn(mut self, point: f32) -> Option<Self> {
+        let score = self.score(point);
+        push(&mut self.scores, score, SUPPRESSION_WINDOW);
+        self.forest.update(&[point], 0).ok().map(|()| self)
     }
 }
 
@@ -99,7 +109,7 @@ mod tests {
     fn trained() -> RateDetector {
         let mut detector = RateDetector::default();
         for step in 0..300 {
-            detector.observe(f64::from(100 + step * 7 % 23));
+            detector.learn(f64::from(100 + step * 7 % 23));
         }
         detector
     }
@@ -108,13 +118,16 @@ mod tests {
     fn outlier_scores_once() {
         let mut detector = trained();
         assert_eq!(detector.score(110.0), 0.0);
-        assert!(detector.observe(400.0) > 3.0);
-        assert_eq!(detector.observe(400.0), 0.0);
+        assert!(detector.score(400.0) > 3.0);
+        detector.learn(400.0);
+        assert_eq!(detector.score(400.0), 0.0);
     }
 
     #[test]
     fn forest_is_rebuilt_after_loading() {
         let mut detector = trained();
+        detector.score(100.0);
+        detector.learn(105.0);
         let mut loaded: RateDetector = rmp_serde::from_slice(&rmp_serde::to_vec(&detector).unwrap()).unwrap();
         assert_eq!(loaded.score(400.0), detector.score(400.0));
     }
@@ -123,7 +136,8 @@ mod tests {
     fn extreme_values_have_finite_scores() {
         let mut detector = trained();
         for value in [f64::NAN, f64::INFINITY, f64::MIN, 0.0] {
-            assert!(detector.observe(value).is_finite());
+            assert!(detector.score(value).is_finite());
+            detector.learn(value);
         }
     }
 }

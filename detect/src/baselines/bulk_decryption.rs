@@ -14,7 +14,7 @@ use crate::{Event, Outcome};
 pub(super) const RULE: Rule = Rule {
     name: "bulk-decryption",
     title: "Bulk decryption",
-    description: "An identity decrypts far more items or distinct encryption contexts in a minute than it usually does.",
+    description: "An identity decrypts far more items or distinct encryption contexts in a minute than usual.",
     technique: "T1530",
     severity: Severity::High,
     steps: &[RaiseRisk, Throttle, EndLogins, Quarantine],

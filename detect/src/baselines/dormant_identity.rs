@@ -20,6 +20,8 @@ pub(super) const RULE: Rule = Rule {
 
 /// This is longer than the pause of a weekly job.
 const PAUSE_MIN: Millis = Millis::from_days(8);
+/// Days without any events count toward a pause only if others were active for this long, which excludes an outage.
+const OBSERVED_PAUSE_MIN: Millis = Millis::from_days(3);
 
 /// When an identity was last used.
 #[derive(Debug, Serialize, Deserialize)]
@@ -41,7 +43,9 @@ impl LastUse {
 
     /// Evaluates a call. The identity may have been used at any time before the observed time `gap`.
     pub(super) fn observe(&mut self, event: &Event, gap: Millis, is_learning: bool, context: &mut Context<'_>) {
-        let pause = event.at.since(self.at).min(Millis(context.now.0.saturating_sub(self.observed.max(gap).0)));
+        let observed = Millis(context.now.0.saturating_sub(self.observed.max(gap).0));
+        let is_whole = gap <= self.observed && observed > OBSERVED_PAUSE_MIN;
+        let pause = if is_whole { event.at.since(self.at) } else { event.at.since(self.at).min(observed) };
         if !is_learning && pause > PAUSE_MIN && pause.0 / 2 > self.longest_pause.0 {
             let observation = Observation {
                 subject: &event.subject,

@@ -12,7 +12,7 @@ use crate::Event;
 pub(super) const RULE: Rule = Rule {
     name: "slow-exfiltration",
     title: "Slow exfiltration",
-    description: "Over up to seven days, an identity decrypts far more distinct encryption contexts than it usually does.",
+    description: "Over up to seven days, an identity decrypts far more distinct encryption contexts than usual.",
     technique: "T1530",
     severity: Severity::Medium,
     steps: &[ResponseStep::RaiseRisk],

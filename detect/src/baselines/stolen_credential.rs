@@ -24,6 +24,8 @@ pub(super) const RULE: Rule = Rule {
 
 const NETWORKS_MAX: usize = 32;
 const NETWORK_RETENTION: Millis = Millis::from_days(60);
+/// A person who has used one network for this long, and no other, is not expected to roam.
+const SETTLED_AFTER: Millis = Millis::from_days(14);
 const CREDENTIALS_MAX: usize = 32;
 const CREDENTIAL_RETENTION: Millis = Millis::from_hours(2);
 /// A return to the previous network means two places at once if it comes within this time of the use elsewhere.
@@ -87,6 +89,8 @@ impl Places {
         let is_workload = event.subject.starts_with("spiffe://");
         let peers = || self.networks.iter().filter(|known| known.network.0.is_ipv4() == network.0.is_ipv4());
         let (known_count, is_near) = (peers().count(), peers().any(|known| known.network.is_near(network)));
+        let is_settled =
+            known_count == 1 && peers().all(|known| known.last.0.saturating_sub(known.first.0) > SETTLED_AFTER.0);
         let is_new = self.note_network(network, is_learning, context.now) && known_count > 0;
         let movement = self.note_credential(event, network, context.now);
         if is_learning {
@@ -128,7 +132,7 @@ impl Places {
                 });
             }
             // Deployments move between private networks, and an identity that has used several may roam.
-            _ if is_new && !is_near && network.is_public() && (known_count == 1 || is_workload) => {
+            _ if is_new && !is_near && network.is_public() && (is_settled || is_workload) => {
                 report(Severity::Medium, &[], event.at, &|| {
                     format!("called from the public network {network}, far from the {known_count} that it has used")
                 });

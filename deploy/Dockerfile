@@ -2,7 +2,7 @@
 #
 #   docker build -f deploy/Dockerfile -t registry.example.org/chancery:0.1.0 .
 
-FROM rust:1.90-slim-trixie AS build
+FROM rust:1.95-slim-trixie AS build
 WORKDIR /chancery
 COPY . .
 RUN cargo build --profile dist --locked --package cli

@@ -78,7 +78,7 @@ pub(crate) async fn run(cluster: &mut DevCluster) -> Result<StepOutcome, StepErr
     bystander.wait().await?;
 
     Ok(StepOutcome::Passed(format!(
-        "{name} turned hostile: {}, {}, labeled as a drill\n{}\n{};\n\
+        "{name} turned hostile: {}, {} (drill)\n{}\n{};\n\
          decrypting with orders: {name} gets {refusal}, {backend} succeeds",
         finding.name,
         finding.severity,

@@ -24,7 +24,7 @@ pub trait Backend: Send + Sync {
     /// Sends an HTTPS request to an issuer, and returns the body of a successful response.
     ///
     /// Unauthenticated clients cause these requests and see their errors. The implementation must therefore limit their
-    /// rate and their targets, and keep the details of a failure to itself.
+    /// rate and their targets, and must not return the details of a failure.
     fn call_issuer<'a>(&'a self, request: IssuerRequest<'a>) -> BoxFuture<'a, Result<Vec<u8>, Refusal>>;
 }
 

@@ -15,6 +15,8 @@ pub(crate) struct Cookie {
 }
 
 impl Cookie {
+    /// Names the cookie for one purpose.
+    ///
     /// Browsers share cookies between the ports of a host, so the name identifies the cluster. Safari rejects `Secure`
     /// cookies over plain HTTP even on loopback, and the `__Host-` prefix requires that attribute.
     pub(crate) fn new(purpose: &str, cluster_key: SpkiHash, listener: &Listener) -> Self {

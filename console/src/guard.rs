@@ -38,7 +38,7 @@ const SECURITY_HEADERS: [(&str, &str); 5] = [
     ("cross-origin-resource-policy", "same-origin"),
 ];
 
-/// What the guard has learned about a request. Handlers find it in the extension `Arc<RequestInfo>`.
+/// The checked properties of a request. Handlers find it in the extension `Arc<RequestInfo>`.
 pub(crate) struct RequestInfo {
     pub(crate) cluster: ClusterInfo,
     /// `scheme://host[:port]` at which browsers reach the console.

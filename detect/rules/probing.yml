@@ -86,11 +86,11 @@ detection:
     kind: api
   filter_rejected_credential:
     status_code: [CREDENTIAL_REJECTED, TOKEN_REJECTED]
-  # The console asks for everything that a page can show. These reads are counted by resource, below.
+  # A person who browses can be denied many kinds of reads. These reads are counted by resource, below.
   filter_browsing:
     subject|startswith: [operators/, users/]
     method|startswith: [List, Get, Search]
-  # A permitted check of whether something exists, as `chancery apply` makes before it creates a key.
+  # A permitted check of whether something exists, as `chancery key apply` makes before it creates a key.
   filter_missing:
     status_code: NOT_FOUND
     method|startswith: Get

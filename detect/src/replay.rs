@@ -29,7 +29,7 @@ pub struct Replay {
     counts: LineCounts,
 }
 
-/// What became of the lines of a file. Empty lines are not counted.
+/// The number of lines in a file, by result. Empty lines are not counted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize)]
 pub struct LineCounts {
     /// The events that were evaluated.
@@ -69,7 +69,7 @@ impl Replay {
             self.counts.skipped += 1;
             return Ok(());
         };
-        // This is not based on the newest time in the file, which one wrong timestamp would spoil for good.
+        // Use this event's time, not the file's maximum, so that one wrong timestamp cannot stop the reordering.
         let ready = event.at.before(REORDER_DELAY).max(self.newest);
         self.waiting_bytes += line.len();
         self.waiting.insert((event.at, line_number), (event, line.len()));

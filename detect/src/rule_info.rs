@@ -18,7 +18,7 @@ pub struct RuleInfo {
     pub severity: Severity,
     /// The MITRE ATT&CK technique. May be empty.
     pub technique: String,
-    /// The most that its alerts can ask for.
+    /// All response steps that its alerts can have.
     pub steps: BTreeSet<ResponseStep>,
     /// The Sigma YAML. Empty for a detector that is built in.
     pub text: String,

@@ -494,7 +494,7 @@ actions! {
     StartResponse = "ResponseService"."StartResponse", Mutate, since 2;
     /// Record that every connected node and agent enforces a response. Called by the leader.
     ConfirmResponse = "ResponseService"."ConfirmResponse", Mutate, since 2;
-    /// End a response whose time is up. Called by the leader.
+    /// End a response that has reached its expiry time. Called by the leader.
     ExpireResponse = "ResponseService"."ExpireResponse", Mutate, since 2;
     /// End a response early.
     UndoResponse = "ResponseService"."UndoResponse", Mutate, since 2;

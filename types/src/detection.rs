@@ -1,4 +1,4 @@
-//! The vocabulary that the detectors, the replicated state and the API share (docs/spec/detection.md).
+//! The types that the detector, the replicated state and the API share (docs/spec/detection.md).
 //!
 //! These types are stored in the log, so read `docs/spec/compatibility.md` before changing one.
 
@@ -57,7 +57,7 @@ pub struct Alert {
     pub technique: String,
     /// The identity whose behavior is reported. For Chancery's own events, this is a principal in its `Display` form.
     pub subject: String,
-    /// Who vouches for the evidence. One alert never mixes the evidence of two sources.
+    /// The source of the evidence. One alert never mixes the evidence of two sources.
     pub source: EvidenceSource,
     /// The response that the evidence justifies. Empty if it justifies only a finding.
     pub steps: BTreeSet<ResponseStep>,
@@ -80,7 +80,7 @@ pub struct Evidence {
     pub description: String,
 }
 
-/// Who vouches that an event's subject caused it. This limits the response.
+/// Who observed that an event's subject caused it. This limits the response.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub enum EvidenceSource {
     /// A node authenticated the subject.
@@ -104,7 +104,7 @@ impl std::fmt::Display for EvidenceSource {
 named_enum! {
     /// How urgent a finding is.
     Severity {
-        /// Worth a look during routine review.
+        /// It can wait for a routine review.
         Low = "low",
         /// Unusual, but it may have a harmless cause.
         Medium = "medium",

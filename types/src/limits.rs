@@ -764,9 +764,9 @@ pub const LEARNING_PERIOD_MIN: Millis = Millis::from_secs(60);
 pub const LEARNING_PERIOD_MAX: Millis = Millis::from_days(30);
 /// Maximum number of findings.
 pub const FINDINGS_MAX: usize = 5_000;
-/// The quota of findings of one namespace, one issuer's users, or one agent's uncorroborated reports.
+/// Maximum number of findings about one namespace or one issuer's users, or from one agent alone.
 pub const FINDINGS_PER_OWNER_MAX: usize = 500;
-/// Maximum number of sources of one finding. The nodes are admitted beyond it.
+/// Maximum number of sources of one finding. The nodes can still be added at this limit.
 pub const FINDING_SOURCES_MAX: usize = 100;
 /// How long a finding is kept after its latest event.
 pub const FINDING_RETENTION: Millis = Millis::from_days(90);

@@ -23,7 +23,7 @@ pub struct MeshUpdate {
     pub trust_domain: TrustDomain,
     /// What differs from the previous update.
     pub changes: Vec<MeshChange>,
-    /// Whether the cluster is waiting to hear that the agent enforces this update.
+    /// Whether the agent must acknowledge this update once it enforces it.
     pub acknowledge: bool,
 }
 

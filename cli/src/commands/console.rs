@@ -51,7 +51,7 @@ pub(crate) async fn run(args: ConsoleArgs, context: &Context) -> Result<(), Fail
 }
 
 /// Builds the URL of a login link for a client that reaches the cluster at `addresses`.
-pub(crate) fn link_url(link: &CreateLoginLinkResponse, addresses: &[&str]) -> Result<Url, Failure> {
+fn link_url(link: &CreateLoginLinkResponse, addresses: &[&str]) -> Result<Url, Failure> {
     let console_url = if link.console_url.is_empty() {
         // Prefer the node that has just responded, unless this client reaches it at another address.
         let responder = link.api_address.as_str();

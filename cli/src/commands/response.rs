@@ -9,6 +9,7 @@ use serde::Serialize;
 use types::{Millis, Time};
 
 use crate::context::Context;
+use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
 use crate::input::values::{from_wire_time, now, parse_duration, short_name, to_wire_duration};
@@ -28,8 +29,8 @@ pub(crate) enum ResponseCommand {
     List(ListArgs),
     /// End an active response now
     ///
-    /// Logins and tokens that it revoked stay revoked. Its finding gets no other response, so resolve the finding if
-    /// further alerts should start a new one.
+    /// Logins and tokens that it revoked stay revoked. Further alerts start a new response only after you resolve
+    /// the finding, or after this response would have expired.
     Undo(UndoArgs),
     /// Show or set whether responses take effect, how many identities they can contain, and for how long
     ///
@@ -125,6 +126,10 @@ pub(crate) async fn run(command: ResponseCommand, context: &Context) -> Result<(
             context.print(&ResponseView::from(client.responses().undo(request).await?))
         }
         ResponseCommand::Mode(ModeArgs { mode: None, max_contained: None, duration: None }) => {
+            if validate_only {
+                let failure = Failure::new(Exit::Usage, "`--dry-run` needs a change to validate");
+                return Err(failure.hint("pass a mode, `--max-contained` or `--duration`"));
+            }
             context.print(&ModeView::from(client.security().settings(GetSecuritySettingsRequest::default()).await?))
         }
         ResponseCommand::Mode(ModeArgs { mode, max_contained, duration }) => {

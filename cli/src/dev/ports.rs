@@ -5,8 +5,8 @@ use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 
 use serde::{Deserialize, Serialize};
 
-/// API port of the first node. Its peer, health, web and console ports follow, and each further node's
-/// ports are ten higher.
+/// API port of the first node. Its peer, health, web and console ports follow, and each further node's ports are
+/// ten higher.
 const FIRST_PORT: u16 = 7443;
 const PORT_STRIDE: u16 = 10;
 const CONSOLE_OFFSET: u16 = 4;

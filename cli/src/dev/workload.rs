@@ -178,7 +178,7 @@ fn emit_decision<T>(result: Result<T, Error>) -> Result<(), StepError> {
     }
 }
 
-/// Makes its usual call, tries to use `key`, and then repeats the usual call until its SVID is rejected.
+/// Makes the `usual` call, tries to use `key`, and then repeats the usual call until its SVID is rejected.
 async fn attack(client: &Client, usual: DecryptRequest, key: String) -> Result<(), StepError> {
     let crypto = client.crypto();
     emit_decision(crypto.decrypt(usual.clone()).await)?;

@@ -120,7 +120,7 @@ fn decision_parts(evaluation: Evaluation) -> Vec<Part> {
             ("Roles", Cell::tags(&evaluation.roles)),
             ("Groups", Cell::tags(&evaluation.groups)),
             ("Bindings", Cell::tags(&bindings)),
-            ("Policies read", Cell::tags(&evaluation.context_read)),
+            ("Context used", Cell::tags(&evaluation.context_read)),
             ("Assumed", Cell::labels(evaluation.context.iter().map(|attribute| (&attribute.name, &attribute.value)))),
         ]),
     ];

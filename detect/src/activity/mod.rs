@@ -90,7 +90,7 @@ impl Activity {
         }
     }
 
-    /// Removes what is too old to matter in `hour`.
+    /// Removes the counts that are outside the windows that end with `hour`.
     fn sweep(&mut self, hour: u64) {
         (self.swept_hour, self.events_since_sweep) = (hour, 0);
         self.hours = self.hours.split_off(window(hour, MONTH_HOURS).start());

@@ -25,7 +25,7 @@ pub struct Event {
     pub kind: EventKind,
     /// The identity that acted. For traffic, this is the calling peer and not the agent. Empty if it is unknown.
     pub subject: String,
-    /// Who vouches that `subject` acted.
+    /// Who observed that `subject` acted.
     pub source: EvidenceSource,
     /// The operation, such as `CryptoService.Decrypt` or `MeshService.HttpRequest`.
     pub operation: String,

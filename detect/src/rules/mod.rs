@@ -35,7 +35,7 @@ const SHIPPED_FILES: &[(&str, &str)] = &[
 /// How often expired state is removed and delayed alerts are sent.
 const SWEEP_INTERVAL: Millis = Millis::from_secs(5);
 
-/// A test checks that every shipped file compiles.
+/// The compiled [`SHIPPED_FILES`]. A test checks that all of them compile.
 static SHIPPED: LazyLock<Vec<Arc<SigmaFile>>> = LazyLock::new(|| {
     let compile = |(name, text): &(&str, &str)| SigmaFile::compile(&RuleName::parse(name).ok()?, text).ok();
     SHIPPED_FILES.iter().filter_map(compile).map(Arc::new).collect()

@@ -22,7 +22,7 @@ pub(super) fn is_accountable(event: &Event) -> bool {
     has_identity(event) && event.source != EvidenceSource::Unverified
 }
 
-/// Returns the party that can make up subjects like this one: the reporting agent, a namespace or an issuer.
+/// Returns the party that can create subjects like this one: the reporting agent, a namespace or an issuer.
 pub(super) fn owner(source: &EvidenceSource, subject: &str) -> String {
     let segments = match source {
         EvidenceSource::Agent(_) | EvidenceSource::Unverified => return source.to_string(),
@@ -51,7 +51,7 @@ pub(super) fn alert(rule: &RuleInfo, event: &Event, summary: String) -> Alert {
     }
 }
 
-/// All callers without a credential share one principal, and so do all holders of a join token.
+/// Returns whether the subject names one caller. Callers without a credential, or with a join token, share a principal.
 fn has_identity(event: &Event) -> bool {
     !matches!(event.subject.as_str(), "" | "unauthenticated" | "join-token")
 }

@@ -2455,7 +2455,7 @@ pub struct ReportTrafficRequest {
     /// The number of decisions for which the agent had no room.
     #[prost(uint64, tag = "3")]
     pub dropped_count: u64,
-    /// The sequence of an update that asked for an acknowledgment, and that the agent now enforces. Otherwise zero.
+    /// The sequence of the update that this report acknowledges (`WatchMeshResponse.acknowledge`), or zero.
     #[prost(uint64, tag = "4")]
     pub acknowledged_sequence: u64,
 }

@@ -17,7 +17,7 @@ pub struct Rule {
     /// The MITRE ATT&CK technique, such as `T1530`. May be empty.
     #[prost(string, tag = "5")]
     pub technique: ::prost::alloc::string::String,
-    /// The most that its response can do. Each is `raise-risk`, `throttle`, `end-logins`, `quarantine` or `isolate`.
+    /// The steps that its response can have: `raise-risk`, `throttle`, `end-logins`, `quarantine` or `isolate`.
     #[prost(string, repeated, tag = "6")]
     pub steps: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// True if the rule is part of Chancery.
@@ -114,7 +114,7 @@ pub struct SetRuleRequest {
     /// Required. The Sigma YAML: one rule, or a correlation with the rules that it refers to.
     #[prost(string, tag = "2")]
     pub text: ::prost::alloc::string::String,
-    /// Optional. If set, the call fails with CONFLICT unless the resource still has this etag.
+    /// If set, the call fails with PRECONDITION_FAILED unless this matches the resource's current etag (AIP-154).
     #[prost(string, tag = "3")]
     pub etag: ::prost::alloc::string::String,
     /// Optional idempotency key, a UUIDv7 (AIP-155). A retry with the same ID does not repeat the change.
@@ -130,7 +130,7 @@ pub struct DeleteRuleRequest {
     /// Required. `rules/{rule}`.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// Optional. If set, the call fails with CONFLICT unless the resource still has this etag.
+    /// If set, the call fails with PRECONDITION_FAILED unless this matches the resource's current etag (AIP-154).
     #[prost(string, tag = "2")]
     pub etag: ::prost::alloc::string::String,
     /// Optional idempotency key, a UUIDv7 (AIP-155). A retry with the same ID does not repeat the change.
@@ -175,7 +175,7 @@ pub struct SetIndicatorListRequest {
     /// Required. One IP address, CIDR range or SHA-256 of a certificate per line. `#` and `;` start a comment.
     #[prost(string, tag = "2")]
     pub text: ::prost::alloc::string::String,
-    /// Optional. If set, the call fails with CONFLICT unless the resource still has this etag.
+    /// If set, the call fails with PRECONDITION_FAILED unless this matches the resource's current etag (AIP-154).
     #[prost(string, tag = "3")]
     pub etag: ::prost::alloc::string::String,
     /// Optional idempotency key, a UUIDv7 (AIP-155). A retry with the same ID does not repeat the change.
@@ -191,7 +191,7 @@ pub struct DeleteIndicatorListRequest {
     /// Required. `indicatorLists/{list}`.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// Optional. If set, the call fails with CONFLICT unless the resource still has this etag.
+    /// If set, the call fails with PRECONDITION_FAILED unless this matches the resource's current etag (AIP-154).
     #[prost(string, tag = "2")]
     pub etag: ::prost::alloc::string::String,
     /// Optional idempotency key, a UUIDv7 (AIP-155). A retry with the same ID does not repeat the change.
@@ -1584,7 +1584,7 @@ pub struct Response {
     /// When every connected node and agent first enforced it.
     #[prost(message, optional, tag = "9")]
     pub effective_time: ::core::option::Option<::prost_types::Timestamp>,
-    /// When it ends by itself.
+    /// When it expires.
     #[prost(message, optional, tag = "10")]
     pub expire_time: ::core::option::Option<::prost_types::Timestamp>,
     /// When it expired or was undone.
@@ -2058,7 +2058,7 @@ pub struct Finding {
     /// `open` or `resolved`.
     #[prost(string, tag = "9")]
     pub state: ::prost::alloc::string::String,
-    /// Who vouches for the evidence: `nodes`, `agents/{agent}` or `unverified`.
+    /// The sources of the evidence: `nodes`, `agents/{agent}` or `unverified`.
     #[prost(string, repeated, tag = "10")]
     pub sources: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// A sample of the events, oldest first.
@@ -2844,7 +2844,7 @@ pub struct UpdateSecuritySettingsRequest {
     /// Rules to turn on again.
     #[prost(string, repeated, tag = "6")]
     pub enable_rules: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Optional. If set, the call fails with CONFLICT unless the resource still has this etag.
+    /// If set, the call fails with PRECONDITION_FAILED unless this matches the resource's current etag (AIP-154).
     #[prost(string, tag = "7")]
     pub etag: ::prost::alloc::string::String,
     /// Optional idempotency key, a UUIDv7 (AIP-155). A retry with the same ID does not repeat the change.

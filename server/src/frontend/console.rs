@@ -69,7 +69,7 @@ fn router(node: &Arc<Node>, listener: Listener) -> Router {
     Console::new(Arc::new(backend), listener).into_router()
 }
 
-/// Passes a request to the console if it is for one of its paths. Of the connection, the console gets only the address.
+/// Routes requests for the console's paths to the console. It gets the client's address, but not its certificate.
 async fn divert(State((console, budget)): State<(Router, MemoryBudget)>, mut request: Request, next: Next) -> Response {
     if !::console::serves(request.uri().path()) {
         return next.run(request).await;

@@ -193,7 +193,7 @@ fn check_all(
 }
 
 /// Returns whether a denied request would be allowed if no automated response had raised its principal's risk level.
-/// The detectors must not take such a denial for a further attack.
+/// The detectors must not count such a denial as a new attack.
 fn is_denied_by_raised_risk(authorizer: &Authorizer, state: &State, request: &Request) -> bool {
     if state.response_with_step(&request.principal, ResponseStep::RaiseRisk).is_none() {
         return false;

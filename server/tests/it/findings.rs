@@ -115,7 +115,7 @@ async fn findings_reach_their_readers_and_the_sinks() {
     assert!(get(&tenant, &visible[0]["name"]).await.expect("reads")["evidence"][0]["record"].is_string());
     let missing = get(&tenant, &json!("findings/1")).await.expect_err("is refused");
     assert_eq!(get(&tenant, &canary).await, Err(missing.clone()));
-    assert_eq!(get(&admin.enroll_operator("stranger").await, &visible[0]["name"]).await, Err(missing));
+    assert_eq!(get(&admin.enroll_operator("no-role").await, &visible[0]["name"]).await, Err(missing));
     let records = tenant.must("AuditService.Search", &json!({"namespace": "default"})).await;
     assert!(!records.to_string().to_lowercase().contains("canary"), "{records}");
 

@@ -15,7 +15,7 @@ pub enum ResponseCommand {
     Start(FindingId),
     /// Records that every connected node and agent enforces the response.
     Confirm(FindingId),
-    /// Ends a response whose time is up.
+    /// Ends a response that has reached its expiry time.
     Expire(FindingId),
     /// Ends a response early.
     Undo {
@@ -39,7 +39,7 @@ pub struct Response {
     pub state: ResponseState,
     /// The leader's time when it started.
     pub created: Time,
-    /// When it ends by itself.
+    /// When it expires.
     pub expires: Time,
     /// When every connected node and agent first enforced it.
     pub effective: Option<Time>,
@@ -59,7 +59,7 @@ pub enum ResponseState {
         /// The safeguard, as a sentence.
         reason: String,
     },
-    /// Its time was up.
+    /// It reached its expiry time.
     Expired {
         /// When it ended.
         at: Time,

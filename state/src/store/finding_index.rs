@@ -14,7 +14,7 @@ pub(crate) struct FindingIndex {
     pub(crate) by_owner: OrdMap<FindingOwner, OrdSet<FindingId>>,
 }
 
-/// The party whose quota a finding counts against: the one that could cause any number of findings like it.
+/// The party whose quota a finding counts against. It is the party that could create many such findings.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum FindingOwner {
     /// The only agent that reported it.

@@ -50,7 +50,7 @@ fn quarantine_lasts_until_the_last_response_ends() {
     assert_eq!((cluster.state.svid_rejection(&api(), None), cluster.state.contained_count()), (Some("revoked"), 1));
     assert!(cluster.state.is_quarantined(&api()));
     assert_eq!(cluster.state.response_quarantines_for_agent(&agent("a")).len(), 1);
-    assert!(cluster.state.response_quarantines_for_agent(&agent("stranger")).is_empty());
+    assert!(cluster.state.response_quarantines_for_agent(&agent("unknown")).is_empty());
     assert_eq!(cluster.state.check(), Ok(()), "the index can be rebuilt from a snapshot");
 
     let during = cluster.state.delivery_snapshot(&agent("a"));

@@ -249,7 +249,7 @@ fn lying_agent_fills_only_its_own_cap_and_causes_no_conflicts() {
     assert_eq!(state_after(&mut cluster, &workload("pay/4"), NODES), "active");
     assert!(cluster.state.global_revision() > revision);
 
-    // The cap also prevents widening, but each witness still protects its own workloads.
+    // The cap also prevents widening, but each reporting agent still protects its own workloads.
     let id = alert(&mut cluster, 1, &workload("pay/1"), "c", "quarantine");
     assert_eq!(summary(&cluster, id), "active isolate @a @c");
 }

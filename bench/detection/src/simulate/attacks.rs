@@ -38,7 +38,7 @@ pub(super) struct Attacks {
 
 struct Attack {
     incident: Incident,
-    /// Selects among the ways to carry out this kind of attack.
+    /// Selects the variant of this kind of attack.
     variant: u64,
     /// `None` until the attack starts.
     victim: Option<Victim>,

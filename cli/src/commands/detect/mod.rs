@@ -96,8 +96,11 @@ fn short_names(names: &[String]) -> String {
 }
 
 fn read_text(path: &Path) -> Result<String, Failure> {
-    std::fs::read_to_string(path)
-        .map_err(|error| Failure::new(Exit::Failed, format!("cannot read `{}`: {error}", path.display())))
+    std::fs::read_to_string(path).map_err(|error| unreadable(path, &error))
+}
+
+fn unreadable(path: &Path, error: &std::io::Error) -> Failure {
+    Failure::new(Exit::Failed, format!("cannot read `{}`: {error}", path.display()))
 }
 
 fn print_deleted(context: &Context, name: &str) -> Result<(), Failure> {

@@ -11,7 +11,8 @@ use types::detection::{Alert, ResponseStep, Severity};
 use types::limits::LEARNING_PERIOD_DEFAULT;
 use types::{IndicatorListName, Millis, TrustDomain};
 
-use super::validate::{read_rules, unreadable};
+use super::validate::read_rules;
+use super::{read_text, unreadable};
 use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
@@ -140,10 +141,10 @@ fn read_config(args: &ReplayArgs, context: &Context) -> Result<Config, Failure> 
     })
 }
 
-/// The list is named after the file, if that gives a valid name.
+/// Reads an indicator list. It is named after the file, if that gives a valid name.
 fn read_list(path: &Path) -> Result<(IndicatorListName, Vec<String>), Failure> {
     let invalid = |message: String| Failure::new(Exit::Invalid, printable(&format!("{}:{message}", path.display())));
-    let text = std::fs::read_to_string(path).map_err(|error| unreadable(path, &error))?;
+    let text = read_text(path)?;
     let list = detect::rules::parse_indicators(&text)
         .map_err(|error| invalid(format!("{}: {}", error.line, error.message)))?;
     let name = IndicatorListName::parse(&path.file_stem().unwrap_or_default().to_string_lossy())

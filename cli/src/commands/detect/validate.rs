@@ -11,6 +11,7 @@ use types::RuleName;
 use types::detection::{ResponseStep, Severity};
 use types::limits::RULE_BYTES_MAX;
 
+use super::unreadable;
 use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
@@ -63,10 +64,6 @@ pub(super) fn read_rules(paths: &[PathBuf]) -> Result<Vec<RuleInfo>, Failure> {
         return Ok(rules);
     }
     Err(Failure::new(Exit::Invalid, format!("the rules are invalid\n{}", errors.join("\n"))))
-}
-
-pub(super) fn unreadable(path: &Path, error: &std::io::Error) -> Failure {
-    Failure::new(Exit::Failed, format!("cannot read `{}`: {error}", path.display()))
 }
 
 fn list_files(path: &Path) -> Result<BTreeSet<PathBuf>, Failure> {

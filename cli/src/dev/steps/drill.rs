@@ -107,7 +107,7 @@ async fn end_earlier_drills(cluster: &DevCluster) -> Result<(), StepError> {
         if let Some(response) = finding.response.filter(|response| response.state == "active") {
             let request = UndoResponseRequest { name: response.name, reason: comment.to_owned(), ..Default::default() };
             match client.responses().undo(request).await {
-                // With this reason, it has just expired.
+                // `PreconditionFailed` means that the response has just expired.
                 Err(error) if error.reason() != Some(Reason::PreconditionFailed) => return Err(error.into()),
                 _ => {}
             }
@@ -118,7 +118,7 @@ async fn end_earlier_drills(cluster: &DevCluster) -> Result<(), StepError> {
 
 /// Registers the hostile workload under a new identity that may decrypt with the tour's key, and returns its name.
 ///
-/// The detector reports the same behavior of one identity only once a minute, so a second run cannot reuse the last.
+/// The detector reports the same behavior of one identity only once a minute, so each run needs a new one.
 async fn register_hostile(cluster: &DevCluster) -> Result<String, StepError> {
     let request = GetEntryRequest { name: format!("{PARENT}/entries/{HOSTILE}") };
     let name = match cluster.client()?.entries().get(request).await {

@@ -25,7 +25,7 @@ pub(super) async fn sections(context: &Context) -> Sections {
         Ok(status) => (summary(&status), details(&status)),
         Err(failure) => (failure.parts(), vec![Part::Text("The metrics cannot be loaded.".to_owned())]),
     };
-    let description = "Real incidents in the last 30 days. Drills are counted apart.";
+    let description = "Real incidents in the last 30 days. Drills are counted separately.";
     Sections {
         summary: Some(Section::new("Detection and response", summary).half().live()),
         details: Some(Section::new("Security metrics", details).description(description).live()),
@@ -107,7 +107,7 @@ fn drills(drills: &IncidentMetrics) -> Option<Part> {
     let [detect, respond, automated] =
         readings.map(|reading| reading.map_or(Cell::text("No data"), |(value, note)| Cell::text(value).note(note)));
     let row = [Cell::badge(Tone::Info, "drills"), detect, respond, automated, Cell::number(drills.missed_count)];
-    Some(Part::table("Drills", ["Counted apart", "Time to detect", "Time to respond", "Automated", "Missed"], [row]))
+    Some(Part::table("Drills", ["Kind", "Time to detect", "Time to respond", "Automated", "Missed"], [row]))
 }
 
 /// Adds the median of each kind of detection, because their targets differ.

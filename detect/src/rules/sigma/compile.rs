@@ -1,4 +1,4 @@
-//! Compiles a Sigma file, and rejects with its line whatever would not run as written.
+//! Compiles a Sigma file, and reports the line of anything that is invalid or not supported.
 
 use rsigma_eval::compiler::compile_detection;
 use rsigma_eval::{CompiledRule, EvalError, compile_rule};
@@ -217,7 +217,7 @@ fn check_field_names(document: &Parsed) -> Result<(), RuleError> {
     Ok(())
 }
 
-/// `earlier` has the compiled form of the documents in `all` that precede this one.
+/// Compiles one document. `earlier` has the compiled form of the documents in `all` that precede this one.
 fn compile_document(
     name: &RuleName,
     document: &Parsed,

@@ -231,7 +231,7 @@ impl Group {
     }
 }
 
-/// The hash is part of checkpoints, so its key is fixed.
+/// Hashes with a fixed key, because checkpoints store the result.
 fn hash(text: &str) -> u64 {
     SipHasher13::new().hash(text.as_bytes())
 }

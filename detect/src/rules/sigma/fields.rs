@@ -142,7 +142,7 @@ impl rsigma_eval::Event for Fields<'_> {
     }
 }
 
-/// Empty text is an absent field.
+/// Converts text to a field value. Empty text counts as an absent field.
 fn text<'a>(text: impl Into<Cow<'a, str>>) -> Option<EventValue<'a>> {
     Some(text.into()).filter(|text| !text.is_empty()).map(EventValue::Str)
 }
@@ -170,7 +170,7 @@ fn attempt(event: &Event) -> String {
     format!("{target}:{} /{segment}", event.number("port").unwrap_or_default())
 }
 
-/// Names what a change made weaker. The records of changes to detection say so themselves.
+/// Names what a change made weaker. Changes to detection have this in their `weakened` detail.
 fn weakened(event: &Event) -> Option<&str> {
     if !event.is_one_of(&[Action::SetApprovalRules]) {
         return event.text("weakened");

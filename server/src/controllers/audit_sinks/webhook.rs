@@ -77,7 +77,7 @@ impl Sender {
     }
 
     /// Posts the bodies in order. `accepted` holds the IDs that the receiver took before a failure. They are not sent
-    /// again, or a receiver with a rate limit would never get to the end of a large batch.
+    /// again, so that a large batch completes even if the receiver has a rate limit.
     pub(super) async fn send(&self, bodies: Vec<Vec<u8>>, accepted: &mut BTreeSet<String>) -> Result<(), SinkError> {
         for body in bodies {
             let fields: Value = serde_json::from_slice(&body).map_err(SinkError::new)?;

@@ -1,5 +1,5 @@
-//! Queues the detector's alerts, and commits them at a limited rate. Sources take turns, so a noisy one delays only its
-//! own alerts.
+//! Queues the detector's alerts, and commits them at a limited rate. Each [`owner`] has its own queue, and the queues
+//! are served in turn, so a noisy owner delays only its own alerts.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound;
@@ -121,8 +121,8 @@ async fn propose(unsealed: &UnsealedNode, metrics: &SecurityMetrics, alert: &Ale
     true
 }
 
-/// Returns who can cause any number of alerts like this one. A tenant can create identities, and an agent or an
-/// unauthenticated client can invent them.
+/// Returns the name of the alert's queue. Subjects share a queue if one party controls them: a tenant can create
+/// identities, and an agent or an unauthenticated client can invent them.
 fn owner(alert: &Alert) -> String {
     if alert.source != EvidenceSource::Node {
         return alert.source.to_string();

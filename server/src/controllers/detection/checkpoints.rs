@@ -23,7 +23,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// Delay after a follower failed to copy one.
 const RETRY_DELAY: Duration = Duration::from_secs(15);
 
-/// What a checkpoint holds in addition to the detector. The payload is this as one line of JSON, then the detector.
+/// What a checkpoint holds in addition to the detector. It is stored as one line of JSON before the detector's state.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Position {
     /// The index of the next record to evaluate, per log.

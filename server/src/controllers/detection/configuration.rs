@@ -1,7 +1,7 @@
 //! Decides when a change to the detection configuration takes effect.
 //!
-//! A call is evaluated about a second after it was made. So that an admin cannot escape by deleting a canary or a rule
-//! right after misbehaving, additions take effect at once, but removals only after all earlier calls were evaluated.
+//! A call is evaluated about a second after it was made. Additions take effect at once, but removals only after all
+//! earlier calls were evaluated. An admin therefore cannot avoid a finding by deleting a canary right after using it.
 
 use std::collections::BTreeMap;
 
@@ -36,7 +36,7 @@ impl Configuration {
         Self { active, pending: None }
     }
 
-    /// Adds what `latest` adds to the active configuration, and schedules the rest.
+    /// Applies the additions in `latest` now, and schedules its removals.
     pub(super) fn update(&mut self, latest: Config, now: Time) {
         self.active = union(&self.active, &latest);
         let deadline = self.pending.as_ref().map_or(now.after(DELAY_MAX), |pending| pending.deadline);
@@ -80,7 +80,7 @@ pub(super) fn from_state(state: &State) -> Config {
     }
 }
 
-/// Returns `new` with everything that it removes from `old`. A changed rule keeps its old text.
+/// Returns `new`, plus the items of `old` that it removes. A changed rule keeps its old text.
 fn union(old: &Config, new: &Config) -> Config {
     let mut union = new.clone();
     union.rules.extend(old.rules.clone());

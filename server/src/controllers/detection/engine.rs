@@ -1,4 +1,4 @@
-//! Runs the detector on one thread with a low priority, so that requests get the CPU first, and contains its panics.
+//! Runs the detector on one thread with a low priority, so that requests get the CPU first, and catches its panics.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -26,7 +26,7 @@ type Job = Box<dyn FnOnce(&mut Engine) + Send>;
 #[derive(Debug)]
 pub(super) struct Worker(mpsc::Sender<Job>);
 
-/// The detector, with what its thread needs to feed it.
+/// The detector, and how far its input is known to be complete.
 #[derive(Debug, Default)]
 pub(super) struct Engine {
     pub(super) detector: Detector,
@@ -52,7 +52,7 @@ pub(super) struct Evaluation {
     pub(super) alerts: Vec<Alert>,
     /// The number of records that were malformed or caused a panic.
     pub(super) failed_records: u64,
-    /// Whether that happened, or the periodic checks panicked.
+    /// Whether a record failed, or the periodic checks panicked.
     pub(super) has_failed: bool,
 }
 
@@ -66,7 +66,7 @@ impl Worker {
             }
             let mut engine = Engine::default();
             for job in jobs {
-                contain(|| job(&mut engine));
+                catch_panic(|| job(&mut engine));
             }
         })?;
         Ok(Self(sender))
@@ -88,7 +88,7 @@ impl Engine {
     /// Replaces the configuration, and returns a warning for each rule that cannot run.
     pub(super) fn configure(&mut self, config: Config) -> Vec<String> {
         let without_rules = Config { rules: BTreeMap::new(), ..config.clone() };
-        let Some(invalid) = contain(|| self.detector.configure(config)) else {
+        let Some(invalid) = catch_panic(|| self.detector.configure(config)) else {
             self.detector.configure(without_rules);
             return vec!["no user-written rule runs, because loading them panicked: delete the newest rule".to_owned()];
         };
@@ -101,7 +101,7 @@ impl Engine {
         for leaf in &batch.leaves {
             let observed = leaf::to_event(leaf).and_then(|mut event| {
                 event.at = event.at.min(batch.now.after(FUTURE_MAX));
-                contain(|| self.observe(&event, &mut result.alerts))
+                catch_panic(|| self.observe(&event, &mut result.alerts))
             });
             if observed.is_none() {
                 result.failed_records += 1;
@@ -110,7 +110,8 @@ impl Engine {
         }
         if self.complete_until < batch.complete_until {
             self.complete_until = batch.complete_until;
-            result.has_failed |= contain(|| self.detector.advance(batch.complete_until, &mut result.alerts)).is_none();
+            result.has_failed |=
+                catch_panic(|| self.detector.advance(batch.complete_until, &mut result.alerts)).is_none();
         }
         result
     }
@@ -137,7 +138,7 @@ impl Engine {
 /// Runs code that calls third-party detector libraries. Returns `None` if it panics.
 ///
 /// The next leader would evaluate the same event, so a panic that stopped the node would stop every node in turn.
-fn contain<T>(work: impl FnOnce() -> T) -> Option<T> {
+fn catch_panic<T>(work: impl FnOnce() -> T) -> Option<T> {
     catch_unwind(AssertUnwindSafe(work)).ok()
 }
 

@@ -1,4 +1,4 @@
-//! Reads the committed records of all audit logs, orders them by time, and tracks up to when none is missing.
+//! Reads the committed records of all audit logs, orders them by time, and tracks how far they are complete.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -15,7 +15,7 @@ use crate::audit_store::{AuditStore, ReadError};
 const READ_BYTES: usize = 256 * 1_024;
 /// How many records of each log a detector without a checkpoint evaluates.
 const HISTORY_RECORDS: u64 = 100_000;
-/// How long a silent node or an unreadable log holds back the time up to which the logs are complete.
+/// How long to wait for a silent node or an unreadable log before its records count as a gap.
 const HOLD_MAX: Millis = Millis::from_secs(15);
 /// Delay before a failed read is repeated.
 const RETRY_DELAY: Millis = Millis::from_secs(1);
@@ -56,7 +56,7 @@ struct Log {
 #[derive(Clone, Copy, Debug, Default)]
 struct Committed {
     size: u64,
-    /// The time up to which the committed records are all there are.
+    /// All of the log's records before this time are committed.
     until: Time,
     /// When its node last reported.
     last_seen: Time,
@@ -145,7 +145,7 @@ impl Merger {
         complete
     }
 
-    /// Returns about how old the oldest record is that could be evaluated now.
+    /// Returns the approximate time of the oldest record that is waiting to be evaluated.
     pub(super) fn oldest_waiting(&self) -> Option<Time> {
         let oldest = |log: &Log| log.buffer.front().map(|(at, _)| *at).or(log.has_more.then_some(log.complete));
         self.logs.values().filter_map(oldest).min()

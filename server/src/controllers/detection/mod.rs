@@ -56,7 +56,7 @@ fn is_leading(unsealed: &UnsealedNode) -> bool {
     unsealed.is_leader() && !unsealed.stop.is_cancelled()
 }
 
-/// Returns when the detector should have stopped a while ago.
+/// Waits until [`SAVE_TIMEOUT`] after this node has stopped leading.
 async fn wait_until_overdue(unsealed: &UnsealedNode) {
     while is_leading(unsealed) {
         sleep(TICK_INTERVAL).await;

@@ -37,7 +37,7 @@ pub(crate) fn samples(unsealed: &UnsealedNode) -> Vec<Sample> {
 
 fn detector_status(state: &State, progress: Option<&Progress>) -> wire::DetectorStatus {
     let Some(Progress { heartbeat, snapshot, warnings, .. }) = progress else {
-        let warning = "the detector has not started yet: if this lasts, see the leader's log".to_owned();
+        let warning = "the detector has not started yet: if this persists, see the leader's log".to_owned();
         return wire::DetectorStatus { warnings: vec![warning], ..Default::default() };
     };
     let mut warnings = warnings.clone();

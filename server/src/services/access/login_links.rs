@@ -23,7 +23,7 @@ use crate::pipeline::target::Target;
 use crate::services::macros::request_fields;
 use crate::services::wire::time;
 
-/// The leader creates the link, and the receiving node adds where its console is.
+/// The leader creates the link, and the receiving node adds the URL of its console.
 impl CustomRequest for wire::CreateLoginLinkRequest {
     const NAME: &'static str = Action::CreateLoginLink.as_str();
     type Output = wire::CreateLoginLinkResponse;

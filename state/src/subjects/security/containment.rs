@@ -1,4 +1,4 @@
-//! What active responses mean for the places that enforce them (`docs/spec/detection.md` §5).
+//! The queries with which nodes and agents enforce active responses (`docs/spec/detection.md` §5).
 //!
 //! A response changes no other row. Enforcement points consult these queries in addition to the signals and
 //! revocations, so ending a response restores exactly what was there. Without active responses, each query costs one

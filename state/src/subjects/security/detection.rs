@@ -113,7 +113,7 @@ impl State {
         self.indicator_list_table().iter()
     }
 
-    /// Returns who made a key a canary, if it is one.
+    /// Returns the canary mark of a key, if it has one.
     #[must_use]
     pub fn canary(&self, namespace: &NamespaceName, key: &KeyName) -> Option<&Authored<()>> {
         self.canary_table().get(&(namespace.clone(), key.clone()))
@@ -167,7 +167,7 @@ fn set_rule(ctx: &mut ApplyContext<'_>, name: &RuleName, text: &str) -> Result<(
         return refuse(Reason::LimitExceeded, message);
     }
     ctx.audit_changes(&rule_values(old.as_deref().unwrap_or_default()), &rule_values(text));
-    // Whether the new text still matches everything that the old one did cannot be decided.
+    // The new text may match less than the old one, so every replacement counts as weakening.
     if old.is_some() {
         ctx.audit_text("weakened", "rule");
     }

@@ -1,4 +1,4 @@
-//! Decides whether an alert creates a finding, changes one, or only repeats what is known (docs/spec/detection.md).
+//! Decides whether an alert creates a finding, changes one, or is a repeat (docs/spec/detection.md).
 //!
 //! A new leader replays alerts, so the decision depends on the times of their events, never on when they arrive.
 
@@ -94,7 +94,7 @@ fn drill_of(state: &State, alert: &Alert) -> Option<WindowName> {
     drills.max_by_key(|(_, row)| row.value.start).map(|(name, _)| name.clone())
 }
 
-/// Returns whether a finding takes no more alerts, and the time of the last event that belongs to it.
+/// Returns whether a finding is closed to further alerts, and the latest event time that it covers.
 fn end_of(state: &State, id: FindingId, row: &Finding) -> (bool, Time) {
     let mut closed = row.resolution.as_ref().map(|resolution| resolution.at);
     let mut end = row.last_event.after(FINDING_QUIET_PERIOD);
@@ -152,7 +152,7 @@ fn namespace_of(state: &State, subject: &str) -> Option<NamespaceName> {
     id.namespace().filter(|name| state.trust_domain() == Some(id.trust_domain()) && state.namespace(name).is_some())
 }
 
-/// Returns the finding with the alert merged into it, or `None` if that is not worth a log entry.
+/// Returns the finding with the alert merged into it, or `None` if the alert is a repeat.
 fn merge(old: &Finding, alert: &Alert, now: Time) -> Option<Finding> {
     let previous = old.sources.get(&alert.source);
     let is_node = alert.source == EvidenceSource::Node;

@@ -44,7 +44,7 @@ impl<'a> Planner<'a> {
 
     /// Returns the row that `Start` writes, except for its revision. Returns `None` if `Start` has nothing to change.
     pub(super) fn next(&self, id: FindingId, finding: &Finding) -> Option<Response> {
-        let unhindered = match self.settings.mode {
+        let state_if_allowed = match self.settings.mode {
             ResponseMode::Off => return None,
             ResponseMode::Monitor => ResponseState::Monitored,
             ResponseMode::Enforce => ResponseState::Active,
@@ -57,8 +57,8 @@ impl<'a> Planner<'a> {
         }
         let old = self.state.response(id);
         let running = match old {
-            Some(row) if row.state == unhindered && self.now < row.expires => Some(row),
-            Some(row) if row.state == unhindered => return None,
+            Some(row) if row.state == state_if_allowed && self.now < row.expires => Some(row),
+            Some(row) if row.state == state_if_allowed => return None,
             Some(Response { state: ResponseState::Monitored | ResponseState::Skipped { .. }, .. }) | None => None,
             Some(_) => return None,
         };
@@ -79,7 +79,7 @@ impl<'a> Planner<'a> {
                     ..row.clone()
                 });
             }
-            (Ok(plan), None) => (plan, unhindered),
+            (Ok(plan), None) => (plan, state_if_allowed),
             (Err(_), Some(_)) => return None,
             (Err(_), None) if old.is_some_and(|row| matches!(row.state, ResponseState::Skipped { .. })) => return None,
             (Err(reason), None) => (justified, ResponseState::Skipped { reason }),
@@ -88,7 +88,8 @@ impl<'a> Planner<'a> {
         Some(Response { subject, steps, agents, state, created, expires, effective: None, revision })
     }
 
-    /// A time far in the future comes from a wrong clock, and would otherwise stay recent until it has passed.
+    /// Returns whether an event is recent enough for a response. A time far in the future is from a wrong clock, and
+    /// does not count.
     fn is_recent(&self, event: Time) -> bool {
         self.now.since(event).max(event.since(self.now)) <= RESPONSE_EVIDENCE_AGE_MAX
     }
@@ -96,13 +97,13 @@ impl<'a> Planner<'a> {
     /// Returns what the recent evidence justifies. A step applies everywhere if the nodes or two agents justify it.
     fn justified(&self, finding: &Finding, subject: &Principal) -> Plan {
         let is_workload = matches!(subject, Principal::Workload(_));
-        let (mut plan, mut by_an_agent) = (Plan::default(), BTreeSet::new());
+        let (mut plan, mut agent_steps) = (Plan::default(), BTreeSet::new());
         for (source, report) in finding.sources.iter().filter(|(_, report)| self.is_recent(report.last_event)) {
             match source {
                 EvidenceSource::Node => plan.everywhere.extend(&report.steps),
-                // An agent authenticates only workloads. A banned or evicted agent is no longer a witness.
+                // An agent authenticates only workloads. A banned or evicted agent no longer counts as a source.
                 EvidenceSource::Agent(name) if is_workload && self.is_enrolled(name) => {
-                    plan.everywhere.extend(report.steps.iter().filter(|step| !by_an_agent.insert(**step)));
+                    plan.everywhere.extend(report.steps.iter().filter(|step| !agent_steps.insert(**step)));
                     if report.steps.contains(&ResponseStep::Isolate) || report.steps.contains(&ResponseStep::Quarantine)
                     {
                         plan.agents.insert(name.clone());

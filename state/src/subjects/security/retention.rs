@@ -4,14 +4,14 @@ use types::detection::WindowKind;
 use types::limits::{DRILL_RETENTION, FINDING_RETENTION, FINDINGS_MAX, FINDINGS_PER_OWNER_MAX};
 use types::{KeyName, Millis, NamespaceName, Reason, Refusal, WindowName};
 
-use crate::model::{Finding, FindingId, NamespaceLifecycle, Reply, ResponseState};
+use crate::model::{Finding, FindingId, NamespaceLifecycle, Reply, Response};
 use crate::store::State;
 use crate::store::finding_index::FindingOwner;
 use crate::subjects::context::{ApplyContext, HandlerResult, refuse};
 
 /// How long an ended maintenance window and a destroyed canary stay, because the detector may still replay their time.
 const REPLAY_GRACE: Millis = Millis::from_days(1);
-/// How long an open finding is safe from its owner's findings of the same severity. This limits how fast an owner at
+/// For this long, an open finding is evicted only by a more severe one of its owner. This limits how fast an owner at
 /// its quota can add to the cluster's audit log.
 const EVICTION_GRACE: Millis = Millis::from_hours(1);
 /// Maximum number of findings that one log entry removes.
@@ -77,7 +77,7 @@ pub(super) fn prune(ctx: &mut ApplyContext<'_>) -> HandlerResult {
 }
 
 fn has_active_response(state: &State, id: FindingId) -> bool {
-    state.response_table().get(&id).is_some_and(|response| response.state == ResponseState::Active)
+    state.response(id).is_some_and(Response::is_active)
 }
 
 fn old_findings(state: &State) -> impl Iterator<Item = FindingId> {

@@ -20,7 +20,7 @@ pub(super) const RULE: Rule = Rule {
 
 /// This is longer than the pause of a weekly job.
 const PAUSE_MIN: Millis = Millis::from_days(8);
-/// Days without any events count toward a pause only if others were active for this long, which excludes an outage.
+/// A pause counts in full only if this much of it is observed time, so that an outage does not look like a pause.
 const OBSERVED_PAUSE_MIN: Millis = Millis::from_days(3);
 
 /// When an identity was last used.

@@ -47,8 +47,8 @@ pub struct Baselines {
     reporter: Reporter,
     /// The time of the latest event.
     latest: Time,
-    /// For how long events have been observed. Idle state expires by this clock, so neither an outage nor a wrong
-    /// timestamp can erase it.
+    /// The *observed time*: a clock that each event advances by at most [`CLOCK_STEP_MAX`]. Idle state expires by this
+    /// clock, so neither an outage nor a wrong timestamp can erase it.
     observed: Millis,
     /// The observed time at the last gap.
     gap: Millis,

@@ -26,16 +26,17 @@ const WINDOW: Millis = Millis::from_days(1);
 const NEW_SERVICES_MIN: usize = 3;
 /// An alert has steps only if its own agent saw this many, so that no other agent can contribute to a response.
 const NEW_SERVICES_FOR_STEPS: usize = 5;
-/// An edge is expected if this many other agents know it, as when a caller reaches another replica. One could be lying.
-const WITNESSES_MIN: usize = 2;
+/// An edge is expected if this many other agents have reported it, as when a caller reaches another replica. One is not
+/// enough, because it may be compromised.
+const CONFIRMING_AGENTS_MIN: usize = 2;
 
 /// Evaluates the first report of an edge to a service that the agent has served for the whole learning period.
 pub(super) fn observe(edges: &mut Table<EdgeKey, Edge>, key: EdgeKey, event: &Event, context: &mut Context<'_>) {
     let of_caller = EdgeKey { service: 0, agent: 0, ..key }..=EdgeKey { service: u64::MAX, agent: u64::MAX, ..key };
     let is_old = |edge: &Edge| event.at.since(edge.first_seen) >= context.config.learning_period;
     let old_edges = || edges.range(of_caller.clone()).filter(|(_, edge)| is_old(edge));
-    let witnesses = old_edges().filter(|(other, _)| other.service == key.service).take(WITNESSES_MIN);
-    if old_edges().next().is_none() || witnesses.count() >= WITNESSES_MIN {
+    let confirming = old_edges().filter(|(other, _)| other.service == key.service).take(CONFIRMING_AGENTS_MIN);
+    if old_edges().next().is_none() || confirming.count() >= CONFIRMING_AGENTS_MIN {
         return;
     }
     if let Some(edge) = edges.get_mut(&key) {

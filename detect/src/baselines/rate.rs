@@ -68,7 +68,7 @@ pub(super) struct Excess {
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Forests(Table<u64, RateDetector>);
 
-/// The place of one series in [`Forests`].
+/// The key and owner of one series in [`Forests`].
 pub(super) struct ForestSlot<'a> {
     pub(super) forests: &'a mut Forests,
     pub(super) key: u64,
@@ -145,7 +145,7 @@ impl Rate {
         }
         let overall = to_value(self.peaks.iter().copied().max().unwrap_or_default());
         let nearby = [23, 0, 1].iter().filter_map(|offset| self.peaks.get((hour(self.opened) + offset) % 24));
-        // A new series has not seen every time of day. The overall peak stands in for two days.
+        // A new series has not seen every time of day. It uses the overall peak for its first two days.
         let is_mature = self.opened.since(self.started) >= Millis::from_days(2);
         let nearby = if is_mature { to_value(nearby.copied().max().unwrap_or_default()) } else { overall };
         let is_extreme = value > overall.saturating_mul(EXTREME_FACTOR).max(floors.extreme);
@@ -168,7 +168,7 @@ impl Rate {
         self.episode.is_some_and(|episode| episode.days < LASTING_DAYS && at.0.abs_diff(episode.last.0) < COOLDOWN.0)
     }
 
-    /// Asks the forest, at most once for each 25% that the minute grows.
+    /// Returns whether the forest scores the minute as an outlier. It scores again only after the value grows by 25%.
     fn is_outlier(&mut self, slot: Option<&mut ForestSlot<'_>>) -> bool {
         if self.value < self.scored.saturating_add(self.scored / 4) {
             return false;
@@ -180,7 +180,7 @@ impl Rate {
 
     fn extend_episode(&mut self) -> Episode {
         let at = self.opened;
-        // Once a change has been accepted, it has a day to show its shape. A later excess is a new matter.
+        // After an excess is accepted as lasting, further ones are learned for a day. A later one starts a new episode.
         let is_current = |episode: &Episode| {
             at.0.abs_diff(episode.counted.0) < if episode.days >= LASTING_DAYS { DAY.0 } else { RECURRENCE_MAX.0 }
         };

@@ -22,13 +22,13 @@ pub(super) struct Rule {
     pub(super) technique: &'static str,
     /// The highest severity of its alerts.
     pub(super) severity: Severity,
-    /// The most that its alerts ask for.
+    /// All response steps that its alerts can have.
     pub(super) steps: &'static [ResponseStep],
     /// The least time between two alerts about one subject from one source, unless the second has more steps.
     pub(super) interval: Millis,
 }
 
-/// What a rule has noticed.
+/// A match of a rule, before it becomes an alert.
 pub(super) struct Observation<'a> {
     pub(super) subject: &'a str,
     pub(super) source: &'a EvidenceSource,

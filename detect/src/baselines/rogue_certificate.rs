@@ -1,6 +1,6 @@
 //! The `rogue-certificate` rule: an X.509-SVID of our trust domain is in use, but no node has recorded its issuance.
 //!
-//! Its alerts have no steps. They would contain the genuine holder of the ID, and the forger could choose any ID.
+//! Its alerts have no steps, because a response would block the genuine holder of whichever ID the forger chose.
 
 use std::collections::BTreeMap;
 
@@ -103,7 +103,7 @@ impl Certificates {
                     || (!is_node && at < self.hashes_unknown_until)
                     || self.overflowed.contains_key(&tenant(&subject))
                 {
-                    // Its connection may outlast the doubt. It is accepted from this agent for as long as it is used.
+                    // Its connection may outlast the gap, so accept it from this agent for as long as it is in use.
                     if let Some(agent) = reporter(source) {
                         self.issued.get_or_add(key ^ agent, agent, UNDECIDABLE_LIMITS, context.now, || 0);
                     }

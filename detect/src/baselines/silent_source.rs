@@ -34,7 +34,7 @@ const CHECK_INTERVAL_MAX: Millis = Millis::from_secs(10 * 60);
 pub(super) struct Sources {
     rows: Table<u64, Source>,
     checked: Time,
-    /// Silence before this time does not count, because it may have been ours.
+    /// Silence before this time does not count, because the detector may have missed events.
     excused_until: Time,
 }
 

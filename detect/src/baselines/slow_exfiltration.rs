@@ -94,7 +94,7 @@ impl ContextHistory {
     }
 
     fn start_day(&mut self, day: u64, was_learning: bool) {
-        // On the first day with decryptions, all contexts are new, which says nothing.
+        // On the first day with decryptions, all contexts are new, so the growth is not learned.
         let growth = self.week.estimate().saturating_sub(self.week_before_today);
         let ended = Volume { all: self.today.estimate(), new: if self.week_before_today > 0 { growth } else { 0 } };
         self.pending = self.pending.max(ended);
@@ -102,7 +102,7 @@ impl ContextHistory {
             self.usual = self.usual.max(ended);
         }
         if day / 7 != self.day / 7 {
-            // A change that is reported for a second week is taken to be lasting.
+            // A change that is reported for a second week becomes the new baseline.
             if !self.is_week_reported || self.is_last_week_reported {
                 let Volume { all, new } = self.usual;
                 self.usual = self.pending.max(Volume { all: all - all / 8, new: new - new / 8 });

@@ -28,7 +28,7 @@ const NETWORK_RETENTION: Millis = Millis::from_days(60);
 const SETTLED_AFTER: Millis = Millis::from_days(14);
 const CREDENTIALS_MAX: usize = 32;
 const CREDENTIAL_RETENTION: Millis = Millis::from_hours(2);
-/// A return to the previous network means two places at once if it comes within this time of the use elsewhere.
+/// A return to the previous network within this time counts as use from both networks at once.
 const OVERLAP_WINDOW: Millis = Millis::from_secs(10 * 60);
 /// Calls that were in flight during a move, and differences between the nodes' clocks, stay within this time.
 const REORDERING_MAX: Millis = Millis::from_secs(5);
@@ -116,12 +116,12 @@ impl Places {
                     true => RULE.steps,
                     false => &[RaiseRisk, EndLogins],
                 };
-                let stranger = if here { from.network } else { network };
+                let unfamiliar = if here { from.network } else { network };
                 let severity = if steps.is_empty() { Severity::Medium } else { Severity::High };
                 report(severity, steps, from.first, &|| {
                     let other = from.network;
                     format!(
-                        "used one credential from {network} and {other} at once; it does not usually use {stranger}"
+                        "used one credential from {network} and {other} at once; it does not usually use {unfamiliar}"
                     )
                 });
             }
@@ -181,7 +181,7 @@ impl Places {
         }
         (credential.current, credential.previous) = (stay, Some(from));
         if is_return && event.at.since(from.last) <= OVERLAP_WINDOW {
-            // Two long stays in a row are a commute, and not an overlap.
+            // A return after a long stay is a move back, not concurrent use.
             let is_quick = event.at.since(from.first) <= OVERLAP_WINDOW;
             credential.returns = if is_quick { credential.returns.saturating_add(1) } else { 0 };
             return Movement::Returned { from, times: credential.returns };

@@ -48,7 +48,7 @@ class Mesh(contextlib.ExitStack):
         self.ports = {name: free_port() for name in PORTS}
         self.sockets = {}
         self.forward_auth_socket = cluster.directory / "forward-auth.sock"
-        backends = {"orders": _HttpBackend, "reports": _HttpBackend, "inventory": _TcpBackend}
+        backends = {"orders": HttpBackend, "reports": HttpBackend, "inventory": _TcpBackend}
         ports = {PORTS[name]: port for name, port in self.ports.items()}
         ports |= {BACKEND_PORTS[name]: self._start_backend(handler) for name, handler in backends.items()}
         # The closing delimiter keeps a port from matching the start of one that has been substituted.
@@ -232,7 +232,7 @@ class CheckClient(contextlib.ExitStack):
                 return body[5:].startswith(_field(1)) if body else None
 
 
-class _HttpBackend(http.server.BaseHTTPRequestHandler):
+class HttpBackend(http.server.BaseHTTPRequestHandler):
     """Responds with the path and the identity headers that it received."""
 
     def respond(self):

@@ -1,166 +1,190 @@
-"""Fills a cluster with what a small company has: keys, services, traffic, policies, approvals and incidents."""
+"""A deployment to attack: a cluster in `enforce` mode, services behind Envoy, and clients with steady traffic."""
 
 import contextlib
 import http.client
-import itertools
+import http.server
 import json
 import os
-import socket
 import ssl
-from concurrent.futures import ThreadPoolExecutor
+import threading
+import time
+from base64 import b64encode
+from collections import namedtuple
 
 from . import tools
-from .cluster import TRUST_DOMAIN
-from .mesh import EXAMPLE, GREETING, NAMESPACE, Issuer, Mesh, send, shop_id
-from .process import TIMEOUT, CommandFailed, run, wait_for
+from .cluster import Cluster
+from .mesh import EXAMPLE, NAMESPACE, HttpBackend, send, shop_id
+from .process import TIMEOUT, free_port, run, step, wait_for
+from .sinks import Sink, WebhookReceiver
 
-CANARY = "master-backup"
-KEYS = """
-owner: team-shop
-keys:
-  cards: {rotation_period: 30d, labels: {env: prod, data: pci}, deletion_protection: true}
-  customer-data: {rotation_period: 90d, labels: {env: prod}}
-  exports: {rotation_period: 60d, labels: {env: staging}}
-  receipts: {algorithm: ed25519, labels: {env: prod}}
-  sessions: {rotation_period: 7d, labels: {env: prod}}
+# The host of each service. Another host, `clients`, has the SVIDs of all callers.
+SERVICES = {"orders": "east", "billing": "east", "ledger": "east", "search": "west", "ads": "edge"}
+KEYS = f"namespaces/{NAMESPACE}/keys"
+KEY = "cards"
+CANARY = "cards-backup"
+PLAINTEXT = b64encode(b"4111 1111 1111 1111").decode()
+LEARNING_SECONDS = 60
+REFUSALS = (401, 403, 429)
+POLICY = """
+@id("public-pages")
+permit (principal is Workload, action == Action::"HttpRequest", resource) when { context.path like "/public/*" };
 """
-CARDS_POLICY = f"""// Only the orders service may read card numbers.
-@id("only-orders")
-forbid (principal, action == Action::"Decrypt", resource == Key::"{NAMESPACE}/cards")
-unless {{ principal == Workload::"{shop_id("orders")}" }};
-"""
+
+Reply = namedtuple("Reply", "status body")
 
 
 class Shop(contextlib.ExitStack):
-    """The services of deploy/mesh in the namespace `shop`, with keys that they use, and the admins `root` and `bob`."""
-
-    def __init__(self, cluster, cluster_key):
-        super().__init__()
-        self.cluster = cluster
-        self.mesh = self.enter_context(Mesh(cluster))
-        self._cluster_key = cluster_key
-        self._numbers = itertools.count(1)
-
-    def cli(self, *arguments, namespace=NAMESPACE, **options):
-        """Runs a command in a namespace and returns its parsed output."""
-        return self.cluster.json(*arguments, "--namespace", namespace, **options)
-
-    def unique(self, name):
-        """`name` with a number that no other call returns."""
-        return f"{name}-{next(self._numbers)}"
+    """Call `start` inside the context. The logs are kept if the context ends with an error."""
 
     def start(self):
-        cluster = self.cluster
+        step("start the cluster")
+        self.cluster = cluster = self.enter_context(Cluster())
+        self.file_sink, self.webhook = Sink(cluster), WebhookReceiver(cluster)
+        self.webhook.start()
+        cluster.config = self.file_sink.config() + self.webhook.config()
+        cluster.form()
+        cluster.add_history()
+        self.ca_file = cluster.write("ca.pem", cluster.cli("ca", "root"))
+        self.admin = self.key_client("operators/root", cluster.directory / "root")
         cluster.cli("namespace", "create", NAMESPACE)
-        self.cli("key", "apply", "--file", cluster.write("keys.yaml", KEYS))
+        self.cli("key", "create", KEY)
         self.cli("detect", "canary", "create", CANARY)
-        cluster.cli("response", "mode", "enforce", "--max-contained", "50")
-        self._issuer = Issuer(cluster, "customers")
-        trust = ["--url", Issuer.URL, "--jwks", self._issuer.jwks, "--mesh-audience", NAMESPACE]
-        cluster.cli("issuer", "create", "customers", *trust)
-        self.cli("policy", "apply", EXAMPLE / "policies")
-        self.cli("policy", "apply", cluster.write("cards.cedar", CARDS_POLICY))
-        self.mesh.start_agents()
-        self.mesh.create_entries()
-        self.mesh.start_proxies()
-        for service, key in (("orders", "cards"), ("orders", "customer-data"), ("gateway", "sessions")):
-            self.cli("role", "grant", shop_id(service), "key-user", "--key", key)
-        self.cli("role", "grant", shop_id("reports"), "key-user", "--key", "customer-data")
-        cluster.add_operator("bob", "auditor")
-        cluster.cli("role", "grant", "operators/bob", "admin", "--cluster-wide")
-        cluster.cli("approval", "set-rules", "--all", "1")
+        self.cli("policy", "apply", cluster.write("traffic.cedar", POLICY))
+        cluster.cli("detect", "settings", "--learning-period", f"{LEARNING_SECONDS}s")
+        cluster.cli("response", "mode", "enforce")
 
-    def make_traffic(self):
-        """Calls every service and uses the keys. The frontend also tries to bypass the gateway, which is denied."""
-        for path in ("/orders/1", "/reports/1"):
-            wait_for(path, lambda: self.call("gateway", path) == 200, retry_on=(OSError, http.client.HTTPException))
-        for number in range(20):
-            self.call("gateway", f"/orders/{number}")
-        wait_for("the inventory", self._reaches_inventory)
-        assert self.call("orders", "/orders/1") == 403
-        for service, key in (("orders", "customer-data"), ("reports", "customer-data"), ("gateway", "sessions")):
-            self.encrypt(self.mesh.sockets[service], key)
-        for count in (5, 3):
-            self.cli("key", "rotate", "cards")
-            for _ in range(count):
-                ciphertext = self.encrypt(self.mesh.sockets["orders"], "cards")
-            self.as_workload(self.mesh.sockets["orders"], "decrypt", "--in", ciphertext, "--namespace", NAMESPACE)
+        step("start the agents and the proxies")
+        self.socket = f"unix://{cluster.add_agent('clients', namespace=NAMESPACE)}"
+        self._start_services()
+        self.bystander = self.workload("bystander")
+        for service in SERVICES:
+            wait_for(service, lambda: self.bystander.get(service) == 200, retry_on=(OSError, http.client.HTTPException))
+        # Every refusal of the bystander since the start.
+        self.bystander_refusals = []
+        self._stopped = threading.Event()
+        self._threads = []
+        self.callback(self._stop_traffic)
+        self.keep_calling(self._watch_bystander)
 
-    def call(self, service, path):
-        """Sends a request as the frontend, and returns its status."""
-        svid = self.cluster.directory / "frontend-svid"
-        if not svid.exists():
-            self.mesh.fetch_svid("frontend")
-        with contextlib.closing(self.mesh.connect(service, svid)) as connection:
-            return send(connection, "GET", path, self._issuer.token()).status
+    def cli(self, *arguments, **options):
+        """Runs `chancery` in the shop's namespace."""
+        return self.cluster.cli(*arguments, "--namespace", NAMESPACE, **options)
 
-    def encrypt(self, agent_socket, key, namespace=NAMESPACE):
-        """Encrypts as an agent's workload, and returns the file with the ciphertext."""
-        path = self.cluster.directory / self.unique("ciphertext")
-        self.as_workload(agent_socket, "encrypt", key, "--namespace", namespace, "--out", path, input="order 42")
-        return path
+    def workload(self, name):
+        """Registers a workload that may use `KEY` and the services' public pages, and returns its client."""
+        self._create_entry(name, "clients", "--hint", name)
+        self.cli("role", "grant", shop_id(name), "key-user", "--key", KEY)
+        directory = self.cluster.directory / f"{name}-svid"
+        command = [tools.chancery(), "svid", "fetch", "--socket", self.socket, "--hint", name, "--out", directory]
+        wait_for(f"the SVID of {name}", lambda: run(*command) or True)
+        return Client(self, shop_id(name), directory / "svid.pem", directory / "key.pem", directory / "bundle.pem")
 
-    def as_workload(self, agent_socket, *arguments, **options):
-        env = {
-            "SPIFFE_ENDPOINT_SOCKET": f"unix://{agent_socket}",
-            "CHANCERY_ADDR": ",".join(node.address for node in self.cluster.nodes),
-            "CHANCERY_CLUSTER_KEY": self._cluster_key,
-        }
-        return run(tools.chancery(), "--svid", *arguments, env=env, **options)
+    def key_client(self, principal, directory):
+        """Returns a client with the enrolled key in an operator's or agent's directory."""
+        key, certificate = directory / "operator.key", self.cluster.directory / f"{directory.name}.pem"
+        run("openssl", "req", "-x509", "-key", key, "-subj", "/CN=client", "-out", certificate)
+        return Client(self, principal, certificate, key)
 
-    def add_incident(self, name, namespace=NAMESPACE):
-        """Starts a workload that uses the namespace's canary key, and waits until it is contained.
+    def keep_calling(self, call):
+        """Calls a function about once a second until the end. It may fail to connect, as during a failover."""
 
-        Returns the ID of the finding, which is also that of the response, and the socket of the workload's agent.
-        """
-        subject = f"spiffe://{TRUST_DOMAIN}/ns/{namespace}/{name}"
-        agent_socket = self.cluster.add_agent(name, namespace=namespace)
-        attestation = ["--parent", f"agents/{name}", "--selector", f"unix:uid:{os.getuid()}"]
-        self.cli("entry", "create", name, *attestation, namespace=namespace)
-        self.cli("role", "grant", subject, "key-user", namespace=namespace)
-        wait_for(f"the SVID of {name}", lambda: self.as_workload(agent_socket, "whoami"))
-        self.encrypt(agent_socket, CANARY, namespace)
+        def repeat():
+            while not self._stopped.wait(1):
+                with contextlib.suppress(OSError, http.client.HTTPException):
+                    call()
 
-        def contained():
-            responses = [finding["response"] for finding in self.findings(subject) if finding["response"]]
-            return next((each for each in responses if each["state"] == "active" and each["effective_time"]), None)
+        self._threads.append(threading.Thread(target=repeat))
+        self._threads[-1].start()
 
-        return wait_for(f"the containment of {name}", contained)["name"].removeprefix("responses/"), agent_socket
+    def findings(self, subject=None):
+        """All findings, or those about one subject, as the API lists them."""
+        reply = self.admin.call("findings?pageSize=1000")
+        if reply.status != 200:
+            raise ConnectionError(f"cannot list the findings: {reply}")
+        return [each for each in reply.body.get("findings", []) if subject in (None, each["subject"])]
 
-    def findings(self, subject):
-        return self.cluster.json("finding", "list", "--all", "--subject", subject)
+    def follower(self):
+        leader, members = self.cluster.leader(), wait_for("every node to be healthy", self.cluster.members)
+        return next(node for node in self.cluster.nodes if node is not leader and members[node.id]["voting"])
 
-    def request_approval(self, *arguments):
-        """Runs a command that needs approval, and returns the ID of its request."""
-        try:
-            self.cluster.cli(*arguments)
-        except CommandFailed as failure:
-            _, found, rest = str(failure).partition("chancery approval approve ")
-            assert found, failure
-            return "".join(itertools.takewhile(str.isdigit, rest))
-        raise AssertionError(f"{arguments} needed no approval")
+    def running_node(self):
+        return next(node for node in self.cluster.nodes if node.process.child.poll() is None)
 
-    def approve(self, request):
-        change = self.cluster.json("approval", "describe", request)["change_sha256"]
-        self.cluster.cli("approval", "approve", request, "--change", change, identity="bob")
+    def _start_services(self):
+        backend = self.enter_context(http.server.ThreadingHTTPServer(("127.0.0.1", free_port()), HttpBackend))
+        threading.Thread(target=backend.serve_forever, daemon=True).start()
+        self.callback(backend.shutdown)
+        config, hosts = (EXAMPLE / "agent.toml").read_text(), sorted(set(SERVICES.values()))
+        sockets = {host: self.cluster.add_agent(host, namespace=NAMESPACE, config=config) for host in hosts}
+        self.ports = {service: free_port() for service in SERVICES}
+        for service, host in SERVICES.items():
+            self._create_entry(service, host, "--mesh", "enforce")
+            text = (EXAMPLE / "orders.yaml").read_text()
+            for old, new in {
+                shop_id("orders"): shop_id(service),
+                "/run/chancery/agent.sock": sockets[host],
+                "0.0.0.0": "127.0.0.1",
+                "inventory.example.org": "127.0.0.1",
+                " 8444 }": f" {self.ports[service]} }}",
+                " 8080 }": f" {backend.server_address[1]} }}",
+                " 9000 }": f" {free_port()} }}",
+            }.items():
+                text = text.replace(old, str(new))
+            flags = ["--disable-hot-restart", "--concurrency", "1", "--log-level", "warning"]
+            command = [tools.envoy(), *flags, "-c", self.cluster.write(f"{service}.yaml", text)]
+            self.cluster.spawn(f"envoy-{service}", command)
 
-    def create_keys(self, namespace, names):
-        """Creates many keys over the JSON API, which is much faster than running the command line for each."""
-        token = self.cluster.cli("token", "create", "--ttl", "12h").strip()
-        headers = {"Authorization": f"Bearer {token}", "Content-Type": "application/json"}
-        tls, address = ssl.create_default_context(cadata=self.cluster.cli("ca", "root")), self.cluster.leader().address
+    def _create_entry(self, name, host, *flags):
+        self.cli("entry", "create", name, "--parent", f"agents/{host}", "--selector", f"unix:uid:{os.getuid()}", *flags)
 
-        def create(share):
-            with contextlib.closing(http.client.HTTPSConnection(address, context=tls, timeout=TIMEOUT)) as connection:
-                for name in share:
-                    connection.request("POST", f"/v1/namespaces/{namespace}/keys", json.dumps({"keyId": name}), headers)
-                    response = connection.getresponse()
-                    body = response.read()
-                    assert response.status == 200, body
+    def _watch_bystander(self):
+        statuses = self.bystander.statuses()
+        if any(status in REFUSALS for status in statuses.values()):
+            self.bystander_refusals.append((time.strftime("%H:%M:%S"), statuses))
 
-        with ThreadPoolExecutor(32) as pool:
-            list(pool.map(create, (names[start::32] for start in range(32))))
+    def _stop_traffic(self):
+        self._stopped.set()
+        for thread in self._threads:
+            thread.join()
 
-    def _reaches_inventory(self):
-        with socket.create_connection(("127.0.0.1", self.mesh.ports["orders-outbound"]), TIMEOUT) as connection:
-            return connection.recv(100) == GREETING
+
+class Client:
+    """Calls the JSON API and the services with one certificate, on a new connection each time."""
+
+    def __init__(self, shop, principal, certificate, key, bundle=None):
+        self.principal = principal
+        self.certificate = certificate
+        self._shop = shop
+        self._api_tls = ssl.create_default_context(cafile=shop.ca_file)
+        self._api_tls.load_cert_chain(certificate, key)
+        if bundle:
+            self._mesh_tls = ssl.create_default_context(cafile=bundle)
+            self._mesh_tls.check_hostname = False
+            self._mesh_tls.load_cert_chain(certificate, key)
+
+    def call(self, path, body=None, node=None, source="127.0.0.1"):
+        """Sends a GET, or a POST if there is a body, from the address `source`."""
+        address = (node or self._shop.running_node()).address
+        options = {"context": self._api_tls, "timeout": TIMEOUT, "source_address": (source, 0)}
+        with contextlib.closing(http.client.HTTPSConnection(address, **options)) as connection:
+            method, text = ("GET", None) if body is None else ("POST", json.dumps(body))
+            connection.request(method, f"/v1/{path}", text, {"Content-Type": "application/json"} if text else {})
+            response = connection.getresponse()
+            return Reply(response.status, json.load(response))
+
+    def encrypt(self, key=KEY, **options):
+        """Returns the HTTP status of an encryption."""
+        return self.call(f"{KEYS}/{key}:encrypt", {"plaintext": PLAINTEXT}, **options).status
+
+    def connect(self, service):
+        port = self._shop.ports[service]
+        return http.client.HTTPSConnection("127.0.0.1", port, context=self._mesh_tls, timeout=TIMEOUT)
+
+    def get(self, service, path="/public/"):
+        """Returns the HTTP status of a request through the service's Envoy."""
+        with contextlib.closing(self.connect(service)) as connection:
+            return send(connection, "GET", path).status
+
+    def statuses(self):
+        """The HTTP status of a permitted call to the API, and to one service on each host."""
+        return {"api": self.encrypt()} | {SERVICES[name]: self.get(name) for name in ("orders", "search", "ads")}

@@ -1,7 +1,9 @@
 """Receivers for audit sinks. Each one appends the events that it receives to a file, one per line."""
 
 import json
+import os
 import socket
+from base64 import b64encode
 
 from . import tools
 from .process import free_port, run, wait_for
@@ -97,6 +99,23 @@ class Rsyslog(NetworkSink):
 
     def _settings(self):
         return {"address": f"127.0.0.1:{self._port}", "ca_file": self._directory / "ca.pem"}
+
+
+class WebhookReceiver(NetworkSink):
+    """The Standard Webhooks library. Its events also have the fields `verifies` and `altered_verifies`."""
+
+    name = "webhook"
+
+    def __init__(self, cluster):
+        super().__init__(cluster)
+        self._secret = cluster.write("webhook-secret", f"whsec_{b64encode(os.urandom(32)).decode()}\n")
+        self._secret.chmod(0o600)
+
+    def start(self):
+        self._start([*tools.detection_client("webhook"), self._port, self._secret, self.output])
+
+    def _settings(self):
+        return {"endpoint": f"http://127.0.0.1:{self._port}/", "secret_file": self._secret}
 
 
 def _parse(line):

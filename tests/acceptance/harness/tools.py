@@ -29,6 +29,8 @@ SCIM2_CLI_VERSION = "0.6.0"
 SCIM2_TESTER_VERSION = "0.6.5"
 PLAYWRIGHT_VERSION = "1.66.1"
 AXE_CORE_VERSION = "4.14.1"
+PYSIGMA_VERSION = "2.0.1"
+STANDARDWEBHOOKS_VERSION = "1.4.2"
 INSTALL_TIMEOUT = 1800
 
 
@@ -141,6 +143,18 @@ def ocsf_validator():
         run(directory / "bin/python", "-m", "pip", "install", *packages, timeout=INSTALL_TIMEOUT)
         (directory / "installed").touch()
     return [directory / "bin/python", WORKLOADS / "audit/validate_ocsf.py"]
+
+
+@functools.cache
+def detection_client(name):
+    """The command that runs a program in workloads/detection: `parse_sigma` or `webhook`."""
+    directory = TARGET / f"pysigma-{PYSIGMA_VERSION}-standardwebhooks-{STANDARDWEBHOOKS_VERSION}"
+    if not (directory / "installed").exists():
+        packages = [f"pySigma=={PYSIGMA_VERSION}", f"standardwebhooks=={STANDARDWEBHOOKS_VERSION}"]
+        run(sys.executable, "-m", "venv", directory)
+        run(directory / "bin/python", "-m", "pip", "install", *packages, timeout=INSTALL_TIMEOUT)
+        (directory / "installed").touch()
+    return [directory / "bin/python", WORKLOADS / f"detection/{name}.py"]
 
 
 @functools.cache

@@ -51,8 +51,9 @@ async fn start_and_expire(node: &Node, unsealed: &UnsealedNode) {
         wait_for_change(unsealed, &state).await;
         let previous = std::mem::replace(&mut state, unsealed.state());
         for row in state.response_transitions(&previous) {
-            tracing::info!(subject = %row.subject, steps = ?row.steps, state = row.state.as_str(), "automated response");
-            node.metrics.record_response(row.state.as_str());
+            let reached = row.state.as_str();
+            tracing::info!(subject = %row.subject, steps = ?row.steps, state = reached, "automated response");
+            node.metrics.record_response(reached);
         }
     }
 }

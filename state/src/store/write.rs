@@ -688,7 +688,8 @@ pub(crate) fn write_rows<E>(state: &State, sink: &mut impl FnMut(&[u8]) -> Resul
         horizons version settings quarantines destructions erasures removed_nodes root_keys journal_rows generation_history recoveries
         peer_unseal aliases usages activities activity_cursors activity_coverage approvals approval_rules attestors revocations
         federations last_uses api_tls audit_logs audit_sinks policy_sets groups issuers access_tokens
-        scim_users scim_groups signals postures rules indicator_lists canaries windows security_settings findings responses
+        scim_users scim_groups signals postures
+        rules indicator_lists canaries windows security_settings findings responses
     }
     Ok(())
 }

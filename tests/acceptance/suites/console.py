@@ -654,7 +654,10 @@ class Tenant(ConsoleTest):
         pages = [(tab.open(f"keys/shop/{key}").status, tab.text().replace(key, "")) for key in ("cards", "absent")]
         self.assertEqual(pages[0], pages[1])
         self.check_page(tab, "denied")
-        for path, button in (("keys/shop/cards/disable", "Disable key"), (f"responses/{incident}/undo", "Undo response")):
+        for path, button in (
+            ("keys/shop/cards/disable", "Disable key"),
+            (f"responses/{incident}/undo", "Undo response"),
+        ):
             tab.open(path)
             self.assertIn(tab.submit(button).status, (403, 404))
         self.assertTrue(shop.cli("key", "describe", "cards")["enabled"])

@@ -276,9 +276,13 @@ impl FindingView {
 
     fn next_commands(&self) -> Vec<String> {
         let id = short_name(&self.name);
+        // The principal of a traffic record is the agent that reported it.
+        let is_traffic = self.sources.iter().all(|source| source.starts_with("agents/"));
+        let principal = self.sources.first().filter(|_| is_traffic).unwrap_or(&self.subject);
         // An attacker may have chosen the subject, and the line is meant to be pasted into a shell.
-        let subject = printable(&self.subject).replace('\'', r"'\''");
-        let mut commands = vec![format!("chancery audit search --principal '{subject}'")];
+        let principal = printable(principal).replace('\'', r"'\''");
+        let since = self.first_event_time.as_ref().map(|time| format!(" --since {time}")).unwrap_or_default();
+        let mut commands = vec![format!("chancery audit search --principal '{principal}'{since}")];
         if self.wire_response.as_ref().is_some_and(|response| response.state == "active") {
             commands.push(format!("chancery response undo {id}"));
         }
@@ -325,6 +329,13 @@ mod tests {
             args.to_filter(),
             r#"state = open AND severity != low AND severity != medium AND subject = "a\"b" AND (a = 1 OR b = 2)"#
         );
+    }
+
+    #[test]
+    fn traffic_is_searched_under_its_agent() {
+        let (subject, sources) = ("spiffe://td/ns/a/web".to_owned(), vec!["agents/edge".to_owned()]);
+        let text = FindingView::from(Finding { subject, sources, ..Finding::default() }).text();
+        assert!(text.contains("audit search --principal 'agents/edge'"), "{text}");
     }
 
     #[test]

@@ -10,12 +10,14 @@ use parking_lot::Mutex;
 use proto::member::v1::{ListMeshAgentsRequest, MeshAgentStatus};
 use state::State;
 use types::limits::TRAFFIC_GRACE_PERIOD;
-use types::{AgentName, NamespaceName, Scope};
+use types::{AgentName, NamespaceName, NodeId, Scope};
 
 use crate::node::unsealed::UnsealedNode;
 
 /// Timeout for asking another node about its agents.
 const PEER_TIMEOUT: Duration = Duration::from_millis(500);
+/// How long a node's last response stands in for a missing one.
+const PEER_RESPONSE_RETENTION: Duration = Duration::from_secs(15);
 /// Maximum number of removed entries that are remembered for each agent.
 const REMOVED_ENTRIES_MAX: usize = 256;
 
@@ -55,20 +57,22 @@ struct Rows {
     agents: BTreeMap<AgentName, MeshAgent>,
     /// When there are more rows than this, those of removed agents are dropped.
     prune_at: usize,
+    /// The last response of each other node, and when it arrived.
+    peers: BTreeMap<NodeId, (Instant, Vec<MeshAgentStatus>)>,
 }
 
-/// Returns the status of every enrolled agent that delivers mesh entries. A node that does not respond, or whose build
-/// lacks the call, counts as having no agents.
+/// Returns the status of every enrolled agent that delivers mesh entries. A node that has not responded recently, or
+/// whose build lacks the call, counts as having no agents.
 pub(crate) async fn cluster_status(unsealed: &UnsealedNode) -> BTreeMap<AgentName, AgentEnforcement> {
     let peers: Vec<_> = unsealed.state().nodes().map(|(node, _)| node).filter(|node| *node != unsealed.node).collect();
     let responses = join_all(peers.into_iter().map(|node| async move {
         let mut peer = unsealed.peer_client(node).ok()?;
         let call = peer.list_mesh_agents(ListMeshAgentsRequest {});
-        Some(tokio::time::timeout(PEER_TIMEOUT, call).await.ok()?.ok()?.into_inner().agents)
+        Some((node, tokio::time::timeout(PEER_TIMEOUT, call).await.ok()?.ok()?.into_inner().agents))
     }))
     .await;
     let mut agents = unsealed.mesh_agents.status(&unsealed.state());
-    for reported in responses.into_iter().flatten().flatten() {
+    for reported in unsealed.mesh_agents.with_recent_responses(responses.into_iter().flatten(), Instant::now()) {
         let Some(merged) = AgentName::parse(&reported.name).ok().and_then(|name| agents.get_mut(&name)) else {
             continue;
         };
@@ -104,6 +108,19 @@ impl MeshAgents {
         access(row)
     }
 
+    /// Stores the responses of other nodes, and returns their agents with those of the nodes that responded recently.
+    /// Otherwise one slow response would lower the coverage, and confirm a response that agents do not enforce yet.
+    fn with_recent_responses(
+        &self,
+        responses: impl IntoIterator<Item = (NodeId, Vec<MeshAgentStatus>)>,
+        now: Instant,
+    ) -> Vec<MeshAgentStatus> {
+        let peers = &mut self.0.lock().peers;
+        peers.extend(responses.into_iter().map(|(node, agents)| (node, (now, agents))));
+        peers.retain(|_, (at, _)| now.saturating_duration_since(*at) < PEER_RESPONSE_RETENTION);
+        peers.values().flat_map(|(_, agents)| agents.iter().cloned()).collect()
+    }
+
     fn status(&self, state: &State) -> BTreeMap<AgentName, AgentEnforcement> {
         let agents = state.mesh_agents(None, usize::MAX).items.into_iter().map(|(name, namespaces)| {
             let status = self.with(state, &name, |row| AgentEnforcement {
@@ -135,5 +152,19 @@ impl MeshAgent {
     /// Returns the entries that were removed within the grace period.
     pub(crate) fn removed(&self) -> Vec<MeshEntry> {
         self.removed.iter().map(|(_, entry)| entry.clone()).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn slow_node_keeps_its_agents_for_a_while() {
+        let (agents, start) = (MeshAgents::default(), Instant::now());
+        let edge = vec![MeshAgentStatus { name: "edge".to_owned(), connected: true, ..MeshAgentStatus::default() }];
+        assert_eq!(agents.with_recent_responses([(NodeId(2), edge.clone())], start), edge);
+        assert_eq!(agents.with_recent_responses([], start + PEER_TIMEOUT), edge);
+        assert_eq!(agents.with_recent_responses([], start + PEER_RESPONSE_RETENTION), []);
     }
 }

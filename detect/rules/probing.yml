@@ -87,9 +87,10 @@ detection:
   filter_rejected_credential:
     status_code: [CREDENTIAL_REJECTED, TOKEN_REJECTED]
   # A person who browses can be denied many kinds of reads. These reads are counted by resource, below.
+  # They lead to no response, because any web page can link to a page of the console.
   filter_browsing:
     subject|startswith: [operators/, users/]
-    method|startswith: [List, Get, Search]
+    method|startswith: [List, Get, Search, Evaluate]
   # A permitted check of whether something exists, as `chancery key apply` makes before it creates a key.
   filter_missing:
     status_code: NOT_FOUND
@@ -114,7 +115,7 @@ detection:
     outcome: deny
     status_code: [PERMISSION_DENIED, NOT_FOUND]
     subject|startswith: [operators/, users/]
-    method|startswith: [List, Get, Search]
+    method|startswith: [List, Get, Search, Evaluate]
   filter_missing:
     status_code: NOT_FOUND
     unmapped.detail.policy|exists: true

@@ -78,6 +78,9 @@ fn probing_reports_distinct_denials_and_escalates() {
     assert_eq!((slow.len(), slow[0].severity, slow[0].steps.len()), (1, Severity::Medium, 0));
     let reads = run((0..15).map(|n| record(n, ADMIN, "KeyService.GetKey", &key(n), "NOT_FOUND", json!({}))));
     assert_eq!(reads.len(), 1);
+    let explained =
+        run((0..60).map(|n| record(n, ADMIN, "EvaluationService.EvaluatePolicies", &key(n), DENIED, json!({}))));
+    assert!(!explained.is_empty() && explained.iter().all(|alert| alert.steps.is_empty()));
 }
 
 #[test]

@@ -107,8 +107,11 @@ fn check_node(node: &Node, total_cost: &mut u64) -> Result<(), RuleError> {
         },
         (["detection", _, field @ ..], Some(value)) => {
             let spec = field.first().and_then(|field| parse_field_spec(field).ok());
-            *total_cost =
-                total_cost.saturating_add(cost::of_value(value, &spec.map_or(Vec::new(), |spec| spec.modifiers)));
+            let Some(cost) = cost::of_value(value, &spec.map_or(Vec::new(), |spec| spec.modifiers)) else {
+                let message = "the `x` flag and `[` inside a class are not supported: remove the flag, or write `\\[`";
+                return Err(RuleError::new(node.line, message));
+            };
+            *total_cost = total_cost.saturating_add(cost);
             if *total_cost <= cost::FILE_COST_MAX {
                 return Ok(());
             }

@@ -2,6 +2,8 @@
 //!
 //! The regex library limits each pattern to 10 MB, but a file can hold thousands of patterns.
 
+use std::str::Chars;
+
 use rsigma_parser::Modifier;
 
 /// Maximum total cost of one file. A plain character in a pattern costs 1.
@@ -12,33 +14,41 @@ const PATTERN_COST: u64 = 50;
 const UNICODE_CLASS_COST: u64 = 150;
 const CLASS_COST: u64 = 10;
 
-/// Returns the cost of one value of a field. Plain text is free.
-pub(super) fn of_value(value: &str, modifiers: &[Modifier]) -> u64 {
+/// Returns the cost of one value of a field. Plain text is free. Returns `None` for a regular expression with syntax that
+/// could hide its size.
+pub(super) fn of_value(value: &str, modifiers: &[Modifier]) -> Option<u64> {
     if modifiers.contains(&Modifier::Re) {
-        return of_regex(value).saturating_add(PATTERN_COST);
+        return Some(of_regex(value)?.saturating_add(PATTERN_COST));
     }
     let length = value.len() as u64;
     let pattern = if value.contains(['*', '?']) { PATTERN_COST + length } else { 0 };
     if !modifiers.contains(&Modifier::WindAsh) {
-        return pattern;
+        return Some(pattern);
     }
     // Each dash is replaced in five ways.
     let variants = value.matches('-').fold(1, |variants: u64, _| variants.saturating_mul(5));
-    variants.saturating_mul(1 + length / 8).saturating_add(pattern)
+    Some(variants.saturating_mul(1 + length / 8).saturating_add(pattern))
 }
 
 /// Multiplies the cost of each item by its counted repetitions.
-fn of_regex(pattern: &str) -> u64 {
-    // `enclosing` has the cost so far of each open group or class. `last` is that of the item that `{n}` would repeat.
+fn of_regex(pattern: &str) -> Option<u64> {
+    // `enclosing` has the cost so far of each open group. `last` is that of the item that `{n}` would repeat.
     let (mut enclosing, mut total, mut last) = (Vec::new(), 0_u64, 0_u64);
     let mut chars = pattern.chars();
     while let Some(c) = chars.next() {
         last = match c {
-            '(' | '[' => {
+            '(' => {
+                if let Some(rest) = chars.as_str().strip_prefix('?') {
+                    // A group's name can contain `[`, and the `x` flag hides spaces and comments.
+                    let header = rest.split([':', ')', '>']).next().unwrap_or_default();
+                    if header.contains('[') || (header.contains('x') && !header.contains('<')) {
+                        return None;
+                    }
+                }
                 enclosing.push(std::mem::take(&mut total));
                 0
             }
-            ')' | ']' if !enclosing.is_empty() => {
+            ')' if !enclosing.is_empty() => {
                 std::mem::replace(&mut total, enclosing.pop().unwrap_or_default()).saturating_add(1)
             }
             '{' => {
@@ -47,17 +57,56 @@ fn of_regex(pattern: &str) -> u64 {
                 total = total.saturating_sub(last);
                 last.saturating_mul(count.unwrap_or(1).max(1))
             }
-            '\\' => match chars.next() {
-                Some('w' | 'W' | 'p' | 'P') => UNICODE_CLASS_COST,
-                Some('d' | 'D' | 's' | 'S') => CLASS_COST,
-                _ => 1,
-            },
+            // A repetition can itself be repeated.
+            '?' | '*' | '+' => {
+                total = total.saturating_sub(last);
+                last.saturating_add(1)
+            }
+            '[' => of_class(&mut chars)?,
+            '\\' => of_escape(&mut chars),
             '.' | '^' => CLASS_COST,
             _ => 1,
         };
         total = total.saturating_add(last);
     }
-    enclosing.into_iter().fold(total, u64::saturating_add)
+    Some(enclosing.into_iter().fold(total, u64::saturating_add))
+}
+
+/// Consumes a class after its `[`. Returns `None` if it contains another `[`, which may or may not open a class.
+fn of_class(chars: &mut Chars<'_>) -> Option<u64> {
+    let mut cost = 1;
+    // A `]` at the start, even after `^`, is a member.
+    for (special, its_cost) in [('^', CLASS_COST), (']', 1)] {
+        if let Some(rest) = chars.as_str().strip_prefix(special) {
+            *chars = rest.chars();
+            cost += its_cost;
+        }
+    }
+    while let Some(c) = chars.next() {
+        // Wide ranges are large, and slow to make case-insensitive.
+        let is_wide_escape = ["x{", "u", "U", "D", "S"].iter().any(|start| chars.as_str().starts_with(start));
+        cost += match c {
+            ']' => break,
+            '[' => return None,
+            '\\' => of_escape(chars).max(if is_wide_escape { UNICODE_CLASS_COST } else { 0 }),
+            _ if c.is_ascii() => 1,
+            _ => UNICODE_CLASS_COST,
+        };
+    }
+    Some(cost)
+}
+
+/// Consumes an escape after its backslash, except for a part in braces.
+fn of_escape(chars: &mut Chars<'_>) -> u64 {
+    match chars.next() {
+        Some('p' | 'P') if !chars.as_str().starts_with('{') => {
+            chars.next();
+            UNICODE_CLASS_COST
+        }
+        Some('w' | 'W' | 'p' | 'P') => UNICODE_CLASS_COST,
+        Some('d' | 'D' | 's' | 'S') => CLASS_COST,
+        _ => 1,
+    }
 }
 
 #[cfg(test)]
@@ -66,9 +115,20 @@ mod tests {
 
     #[test]
     fn nested_repetitions_multiply() {
-        assert_eq!(of_regex("ab{3}"), 4);
-        assert_eq!(of_regex("x(a{10}){2,10}"), 111);
-        assert_eq!(of_regex(r"\p{Greek}{10}"), 1_500);
-        assert!(of_regex("^[0-9a-f]{8}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{12}$") < 300);
+        assert_eq!(of_regex("ab{3}"), Some(4));
+        assert_eq!(of_regex("x(a{10}){2,10}"), Some(111));
+        assert_eq!(of_regex(r"\p{Greek}{10}"), Some(1_500));
+        assert!(of_regex("^[0-9a-f]{8}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{12}$").unwrap() < 300);
+    }
+
+    #[test]
+    fn repetition_cannot_be_hidden() {
+        for pattern in [r"\w?{200}", r"\pL{200}", r"(\w[)]){200}", r"(\w[^])]){200}", r"[ -\x{10FFFF}]{200}"] {
+            assert!(of_regex(pattern).unwrap() > FILE_COST_MAX, "{pattern}");
+        }
+        for pattern in [r"(?ix)\w {200}", r"(?P<a[>\w){200}", r"[A-[]\w{200}"] {
+            assert_eq!(of_regex(pattern), None, "{pattern}");
+        }
+        assert!(of_regex(r"(?i)(?P<prefix>x)(?:x|[\[\]])+").is_some());
     }
 }

@@ -27,10 +27,12 @@ impl Cookie {
 
     /// Returns the cookie's value in a request. HTTP/2 clients send several `Cookie` headers, and the cookies of other
     /// programs on the host need not be ASCII.
+    ///
+    /// Only ASCII spaces are trimmed. A sibling domain can set a name in which another space precedes `__Host-`.
     pub(crate) fn read<'a>(&self, headers: &'a HeaderMap) -> Option<&'a str> {
         let pairs = headers.get_all(COOKIE).into_iter().flat_map(|value| value.as_bytes().split(|byte| *byte == b';'));
         pairs
-            .filter_map(|pair| str::from_utf8(pair).ok()?.trim().split_once('='))
+            .filter_map(|pair| str::from_utf8(pair).ok()?.trim_ascii().split_once('='))
             .find_map(|(name, value)| (name == self.name).then_some(value))
     }
 

@@ -21,8 +21,7 @@ use crate::public::MessagePage;
 use crate::{ClusterInfo, Console, HOME, LINK_PATH, LOGIN_PATH, Listener, is_loopback};
 
 /// The header in which a browser says which site caused a request. Pages cannot set it.
-pub(crate) const FETCH_SITE: &str = "sec-fetch-site";
-
+const FETCH_SITE: &str = "sec-fetch-site";
 const ASSETS_PATH: &str = "/console/assets/";
 const TIMEOUT: Duration = Duration::from_secs(30);
 const SECURITY_HEADERS: [(&str, &str); 5] = [
@@ -53,8 +52,15 @@ pub(crate) struct RequestInfo {
 impl RequestInfo {
     /// Returns the bearer token in the session cookie. It has not been verified.
     pub(crate) fn token<'a>(&self, headers: &'a HeaderMap) -> Option<&'a str> {
-        let is_token_byte = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'_';
-        self.session_cookie.read(headers).filter(|token| token.starts_with("chy_") && token.bytes().all(is_token_byte))
+        token_in(&self.session_cookie, headers)
+    }
+}
+
+impl Console {
+    /// Returns the bearer token in a request's session cookie. It has not been verified.
+    #[must_use]
+    pub fn session_token<'a>(&self, headers: &'a HeaderMap) -> Option<&'a str> {
+        token_in(&Cookie::new("session", self.backend.cluster().ok()?.key_hash, &self.listener), headers)
     }
 }
 
@@ -112,6 +118,11 @@ pub(crate) fn message(status: StatusCode, title: &str, text: &str) -> Response {
     MessagePage { status, title: title.to_owned(), message: text.to_owned() }.into_response()
 }
 
+/// Returns whether the browser says that a page of another origin caused the request.
+pub(crate) fn is_foreign(headers: &HeaderMap) -> bool {
+    headers.get(FETCH_SITE).is_some_and(|site| site != "none" && site != "same-origin")
+}
+
 /// Returns the first field with this name in a query or form.
 pub(crate) fn field(encoded: &[u8], name: &str) -> Option<String> {
     form_urlencoded::parse(encoded).find(|(key, _)| key == name).map(|(_, value)| value.into_owned())
@@ -127,6 +138,9 @@ async fn check_and_run(console: Console, mut request: Request, next: Next) -> Re
         let text = "Open the console at its own address. Without TLS, that is 127.0.0.1 or localhost.";
         return message(StatusCode::MISDIRECTED_REQUEST, "Unknown host name", text);
     };
+    if is_foreign_subrequest(request.headers()) {
+        return message(StatusCode::FORBIDDEN, "Request refused", "Another web page tried to load the console.");
+    }
     if matches!(request.uri().path(), "/" | "/console") {
         return Redirect::to(HOME).into_response();
     }
@@ -173,6 +187,11 @@ async fn check_and_run(console: Console, mut request: Request, next: Next) -> Re
     next.run(Request::from_parts(head, Body::from(form))).await
 }
 
+fn token_in<'a>(cookie: &Cookie, headers: &'a HeaderMap) -> Option<&'a str> {
+    let is_token_byte = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'_';
+    cookie.read(headers).filter(|token| token.starts_with("chy_") && token.bytes().all(is_token_byte))
+}
+
 /// Returns the origin that a request names. Without TLS it must be on loopback, because a web page could otherwise
 /// reach the listener under its own name (DNS rebinding).
 fn request_origin(listener: &Listener, request: &Request) -> Option<String> {
@@ -185,6 +204,14 @@ fn request_origin(listener: &Listener, request: &Request) -> Option<String> {
         Listener::Loopback => Url::parse(&format!("http://{authority}")).ok().filter(is_loopback)?,
     };
     Some(url.origin().ascii_serialization())
+}
+
+/// Returns whether another origin's page caused a request that the user does not see, such as for an image or a
+/// prefetch. Browsers send the session cookie with it if that page is on a sibling domain or on another port.
+fn is_foreign_subrequest(headers: &HeaderMap) -> bool {
+    let is_visible = headers.get("sec-fetch-dest").is_some_and(|target| target == "document")
+        && !headers.contains_key("sec-purpose");
+    is_foreign(headers) && !is_visible
 }
 
 /// Returns whether one of the console's own pages sent a form. Browsers send `Origin` with every POST.

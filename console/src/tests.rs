@@ -152,6 +152,8 @@ async fn only_a_valid_cookie_is_a_session() {
     assert_eq!(header(&send(&router, get("/console"), "").await, "location"), "/console/");
     let request = get("/console/?a=b").header("authorization", format!("Bearer {TOKEN}"));
     assert_eq!(header(&send(&router, request, "").await, "location"), "/console/login?next=%2Fconsole%2F%3Fa%3Db");
+    let request = get("/console/").header("cookie", format!("\u{2000}{SESSION}").into_bytes());
+    assert_eq!(header(&send(&router, request, "").await, "location"), "/console/login");
     assert!(node.calls.lock().is_empty());
 
     let response = send(&router, get("/console/").header("cookie", format!("{SESSION}0")), "").await;
@@ -162,11 +164,37 @@ async fn only_a_valid_cookie_is_a_session() {
     assert_eq!(send(&router, request, "").await.status(), StatusCode::OK);
 }
 
+#[test]
+fn node_can_read_the_session_token() {
+    let console = Console::new(Arc::new(FakeNode::default()), Listener::Tls { public_origin: None });
+    for (cookie, expected) in [(SESSION, Some(TOKEN)), ("other=chy_01_02", None)] {
+        let request = get("/console/").header("cookie", cookie).body(()).expect("valid request");
+        assert_eq!(console.session_token(request.headers()), expected);
+    }
+}
+
+#[tokio::test]
+async fn another_origin_can_link_to_a_page_but_not_load_it() {
+    let (router, node) = console();
+    let request = |site: &str, target: &str| {
+        get("/console/").header("cookie", SESSION).header("sec-fetch-site", site).header("sec-fetch-dest", target)
+    };
+    let prefetch = request("same-site", "document").header("sec-purpose", "prefetch");
+    for hidden in [request("same-site", "image"), request("cross-site", "iframe"), prefetch] {
+        assert_eq!(send(&router, hidden, "").await.status(), StatusCode::FORBIDDEN);
+    }
+    assert!(node.calls.lock().is_empty());
+    for allowed in [request("cross-site", "document"), request("same-origin", "empty")] {
+        assert_eq!(send(&router, allowed, "").await.status(), StatusCode::OK);
+    }
+}
+
 #[tokio::test]
 async fn link_sets_the_cookie_unless_another_site_sent_it() {
     let (router, _) = console();
     for (site, status) in [("none", StatusCode::OK), ("cross-site", StatusCode::FORBIDDEN)] {
-        assert_eq!(send(&router, get("/console/link").header("sec-fetch-site", site), "").await.status(), status);
+        let request = get("/console/link").header("sec-fetch-site", site).header("sec-fetch-dest", "document");
+        assert_eq!(send(&router, request, "").await.status(), status);
     }
     let cookie = format!("{SESSION}; Max-Age=60; Path=/; HttpOnly; SameSite=Lax; Secure");
     for (origin, form, expected) in
@@ -215,14 +243,15 @@ async fn single_sign_on_finishes_on_another_node_only_with_its_state_and_nonce()
     let url = Url::parse(header(&started, "location")).expect("redirects to the issuer");
     let parameter = |name: &str| field(url.query().expect("has a query").as_bytes(), name).expect("has the parameter");
     let (state, nonce) = (parameter("state"), parameter("nonce"));
-    assert_eq!(parameter("redirect_uri"), "https://lb/console/callback");
+    assert_eq!(parameter("redirect_uri"), "https://lb/console/callback/corp");
     assert!(nonce.starts_with(&CLUSTER_KEY.login_nonce_prefix()));
     let cookie = header(&started, "set-cookie").split(';').next().expect("sets a cookie");
-    let callback = |query: &str, cookie: &str| get(&format!("/console/callback?{query}")).header("cookie", cookie);
+    let callback = |query: &str, cookie: &str| get(&format!("/console/callback/corp?{query}")).header("cookie", cookie);
 
     let valid = format!("state={state}&code={nonce}");
     for request in [
         callback(&valid, "a=b"),
+        get(&format!("/console/callback/other?{valid}")).header("cookie", cookie),
         callback(&format!("state=forged&code={nonce}"), cookie),
         callback(&format!("{valid}&iss=https://other"), cookie),
         callback(&format!("{valid}&error=access_denied"), cookie),

@@ -15,7 +15,7 @@ use proto::access::v1::{LoginOption, LogoutRequest, LogoutResponse, RedeemLoginL
 use types::{Action, Millis, Reason, Refusal};
 
 pub(crate) use self::oidc::DiscoveryCache;
-use crate::guard::{FETCH_SITE, RequestInfo, field, message, sentence, status_of};
+use crate::guard::{RequestInfo, field, is_foreign, message, sentence, status_of};
 use crate::public::{LinkPage, LoginPage};
 use crate::{Console, HOME, LINK_PATH, LOGIN_PATH, backend};
 
@@ -28,7 +28,7 @@ pub(crate) fn routes() -> Router<Console> {
     Router::new()
         .route(LOGIN_PATH, get(show_login))
         .route("/console/login/oidc/{issuer}", get(oidc::start))
-        .route(CALLBACK_PATH, get(oidc::finish))
+        .route("/console/callback/{issuer}", get(oidc::finish))
         .route(LINK_PATH, get(show_link).post(redeem_link))
         .route("/console/logout", post(log_out))
 }
@@ -40,7 +40,7 @@ async fn show_login(Extension(info): Extension<Arc<RequestInfo>>, RawQuery(query
 /// Shows the page that submits a link's code. If another site could open it, that site could log the user in to an
 /// attacker's account (login CSRF).
 async fn show_link(headers: HeaderMap) -> Response {
-    if headers.get(FETCH_SITE).is_some_and(|site| site != "none" && site != "same-origin") {
+    if is_foreign(&headers) {
         let text =
             "Another web page opened this login link. If you created the link yourself, paste it into a new tab.";
         return message(StatusCode::FORBIDDEN, "Open the link directly", text);

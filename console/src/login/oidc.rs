@@ -68,12 +68,13 @@ pub(super) async fn start(
 pub(super) async fn finish(
     State(console): State<Console>,
     Extension(info): Extension<Arc<RequestInfo>>,
+    Path(issuer): Path<String>,
     RawQuery(query): RawQuery,
     headers: HeaderMap,
 ) -> Response {
     let query = query.unwrap_or_default();
     let state = field(query.as_bytes(), "state").unwrap_or_default();
-    let attempt = info.login_cookie.read(&headers).and_then(Attempt::decode);
+    let attempt = info.login_cookie.read(&headers).and_then(Attempt::decode).filter(|attempt| attempt.issuer == issuer);
     let attempt = attempt.filter(|attempt| crypto::constant_time::eq(attempt.state().as_bytes(), state.as_bytes()));
     // Any web page can cause a request without our state, so it must neither complete nor cancel the login.
     let Some(attempt) = attempt else {
@@ -95,7 +96,7 @@ async fn authorization_url(console: &Console, info: &RequestInfo, attempt: &Atte
     url.query_pairs_mut()
         .append_pair("response_type", "code")
         .append_pair("client_id", &issuer.client_id)
-        .append_pair("redirect_uri", &redirect_uri(info))
+        .append_pair("redirect_uri", &redirect_uri(info, issuer))
         .append_pair("scope", &issuer.scopes.join(" "))
         .append_pair("state", &attempt.state())
         .append_pair("nonce", &attempt.nonce(info))
@@ -117,7 +118,7 @@ async fn log_in(
     let form = form_urlencoded::Serializer::new(String::new())
         .append_pair("grant_type", "authorization_code")
         .append_pair("code", &code)
-        .append_pair("redirect_uri", &redirect_uri(info))
+        .append_pair("redirect_uri", &redirect_uri(info, issuer))
         .append_pair("client_id", &issuer.client_id)
         .append_pair("code_verifier", &attempt.verifier())
         .finish();
@@ -226,8 +227,10 @@ fn find_issuer<'a>(info: &'a RequestInfo, name: &str) -> Result<&'a LoginOption,
     issuer.ok_or_else(|| Refusal::new(Reason::NotFound, "no issuer of that name allows logins"))
 }
 
-fn redirect_uri(info: &RequestInfo) -> String {
-    format!("{}{CALLBACK_PATH}", info.origin)
+/// Each issuer has its own, because many do not name themselves in their response. A hostile issuer could otherwise
+/// pass the user on to an honest one, and receive that issuer's code (RFC 9700 §4.4.2.2).
+fn redirect_uri(info: &RequestInfo, issuer: &LoginOption) -> String {
+    format!("{}{CALLBACK_PATH}/{}", info.origin, issuer_name(issuer))
 }
 
 /// Returns a string field of a JSON object.

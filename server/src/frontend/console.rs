@@ -32,6 +32,7 @@ use crate::controllers::https_fetch::IssuerFetcher;
 use crate::node::Node;
 use crate::node::lease::ClockReading;
 use crate::pipeline::authn::Credentials;
+use crate::pipeline::bearer::Bearer;
 use crate::pipeline::context::RequestContext;
 use crate::services::access::tokens::login_options;
 use crate::services::registry;
@@ -49,8 +50,9 @@ pub(super) fn mount(node: &Arc<Node>, json_api: Router, budget: MemoryBudget) ->
         return json_api;
     }
     let public_origin = node.config.console.origin.clone().filter(|origin| origin.starts_with("https://"));
-    let console = router(node, Listener::Tls { public_origin });
-    json_api.layer(from_fn_with_state((console, budget), divert))
+    let console = new_console(node, Listener::Tls { public_origin });
+    let mounted = Mounted { node: Arc::clone(node), router: console.clone().into_router(), console, budget };
+    json_api.layer(from_fn_with_state(mounted, divert))
 }
 
 /// Serves only the console, without TLS, until the node stops. Its connections count toward the API port's limit.
@@ -60,29 +62,48 @@ pub(super) fn mount(node: &Arc<Node>, json_api: Router, budget: MemoryBudget) ->
 pub(crate) async fn serve_loopback(listener: TcpListener, node: &Arc<Node>) -> io::Result<()> {
     // axum provides `ConnectInfo` for a custom listener only through `tap_io`.
     let listener = LimitedListener { listener, limiter: node.limiters.api.clone() }.tap_io(|_| {});
-    let service = router(node, Listener::Loopback).into_make_service_with_connect_info::<SocketAddr>();
+    let service =
+        new_console(node, Listener::Loopback).into_router().into_make_service_with_connect_info::<SocketAddr>();
     axum::serve(listener, service).with_graceful_shutdown(node.stop.clone().cancelled_owned()).await
 }
 
-fn router(node: &Arc<Node>, listener: Listener) -> Router {
+fn new_console(node: &Arc<Node>, listener: Listener) -> Console {
     let backend = NodeBackend { node: Arc::clone(node), issuer_requests: IssuerLimiter::new() };
-    Console::new(Arc::new(backend), listener).into_router()
+    Console::new(Arc::new(backend), listener)
+}
+
+/// The console on the API port.
+#[derive(Clone)]
+struct Mounted {
+    node: Arc<Node>,
+    console: Console,
+    router: Router,
+    budget: MemoryBudget,
 }
 
 /// Routes requests for the console's paths to the console. It gets the client's address, but not its certificate.
-async fn divert(State((console, budget)): State<(Router, MemoryBudget)>, mut request: Request, next: Next) -> Response {
+async fn divert(State(mounted): State<Mounted>, mut request: Request, next: Next) -> Response {
     if !::console::serves(request.uri().path()) {
         return next.run(request).await;
     }
     let body_bytes = if request.method().is_safe() { 0 } else { CONSOLE_FORM_BYTES_MAX };
-    let _reservation = match budget.reserve(CALL_OVERHEAD_BYTES + body_bytes, || false) {
+    let reservation = {
+        // A valid session gets the priority of a known client, so that anonymous clients cannot crowd it out.
+        let is_known = || {
+            let bearer = mounted.console.session_token(request.headers()).map(|token| Arc::new(Bearer::new(token)));
+            Credentials { bearer, ..Credentials::anonymous(FrontEnd::Console) }.is_known(&mounted.node)
+        };
+        ApiConnection::protect_if(request.extensions(), is_known);
+        mounted.budget.reserve(CALL_OVERHEAD_BYTES + body_bytes, is_known)
+    };
+    let _reservation = match reservation {
         Ok(reservation) => reservation,
         Err(status) => return (StatusCode::SERVICE_UNAVAILABLE, status.message().to_owned()).into_response(),
     };
     if let Some(connection) = request.extensions_mut().remove::<ApiConnection>() {
         request.extensions_mut().insert(ConnectInfo(connection.source));
     }
-    console.oneshot(request).await.into_response()
+    mounted.router.oneshot(request).await.into_response()
 }
 
 struct NodeBackend {

@@ -113,7 +113,7 @@ impl BearerCache {
 }
 
 impl Bearer {
-    pub(super) fn new(text: &str) -> Self {
+    pub(crate) fn new(text: &str) -> Self {
         let form = match text.strip_prefix(TOKEN_PREFIX) {
             Some(rest) => parse_token(rest),
             None => UnverifiedJwt::parse(text).map(Form::Jwt),

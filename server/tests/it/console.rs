@@ -81,6 +81,15 @@ async fn login_link_starts_one_audited_session_on_every_node() {
     let ended = send(&cluster, leader, "GET /console/", cookie, "").await;
     assert_eq!(between(&ended, "location: ", '\r'), "/console/login");
 
+    // The audit log shows the request ID, so repeating it must not be enough to use a code again.
+    for (retry_secret, may_retry) in [("", false), ("AAAAAAAAAAAAAAAAAAAAAA==", true)] {
+        let created = admin.must("TokenService.CreateLoginLink", &json!({})).await;
+        let request_id = uuid::Uuid::now_v7().to_string();
+        let redeem = json!({"code": created.get("code"), "requestId": request_id, "retrySecret": retry_secret});
+        admin.must("TokenService.RedeemLoginLink", &redeem).await;
+        assert_eq!(admin.call("TokenService.RedeemLoginLink", &redeem).await.is_ok(), may_retry);
+    }
+
     // The follower has forwarded the first and the last of these calls.
     let credential = link.name.replace("accessTokens/", "token:");
     for action in ["TokenService.RedeemLoginLink", "ClusterService.WhoAmI", "TokenService.Logout"] {

@@ -580,7 +580,8 @@ class SingleSignOn(ConsoleTest):
         realm, tab = keycloak.add_realm(shop.unique("corp")), self.new_tab(None)
         tab.other_origins.add(keycloak.url)
         (client,) = realm.admin("GET", f"/clients?clientId={LOGIN_CLIENT}")
-        realm.admin("PUT", f"/clients/{client['id']}", client | {"redirectUris": [f"{tab.origin}/console/callback"]})
+        redirect_uri = f"{tab.origin}/console/callback/{realm.name}"
+        realm.admin("PUT", f"/clients/{client['id']}", client | {"redirectUris": [redirect_uri]})
         realm.add_user("alice")
         create = ["issuer", "create", realm.name, "--url", realm.url, "--ca-file", keycloak.ca_file]
         create += ["--client-id", LOGIN_CLIENT, "--username-claim", "preferred_username"]

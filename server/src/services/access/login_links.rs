@@ -23,6 +23,9 @@ use crate::pipeline::target::Target;
 use crate::services::macros::request_fields;
 use crate::services::wire::time;
 
+/// The shortest `retry_secret` with which a used code is accepted again.
+const RETRY_SECRET_BYTES_MIN: usize = 16;
+
 /// The leader creates the link, and the receiving node adds the URL of its console.
 impl CustomRequest for wire::CreateLoginLinkRequest {
     const NAME: &'static str = Action::CreateLoginLink.as_str();
@@ -97,8 +100,9 @@ impl Mutation for wire::RedeemLoginLinkRequest {
     fn caller(&self, state: &StateView, credentials: &Credentials) -> Result<Caller, Refusal> {
         let (id, code_hash) = parse_link_code(&self.code).ok_or_else(rejected)?;
         let row = state.linked_access_token(&id, &code_hash, effective_time(state)).ok_or_else(rejected)?;
-        let is_retry = RequestId::parse(&self.request_id)
-            .is_some_and(|request_id| state.idempotency_record(&row.grant.principal, request_id).is_some());
+        let is_retry = self.retry_secret.len() >= RETRY_SECRET_BYTES_MIN
+            && RequestId::parse(&self.request_id)
+                .is_some_and(|request_id| state.idempotency_record(&row.grant.principal, request_id).is_some());
         if row.unredeemed_link().is_none() && !is_retry {
             return Err(rejected());
         }

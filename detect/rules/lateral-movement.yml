@@ -1,4 +1,5 @@
-# Each agent's reports are counted separately.
+# Each agent's reports are counted separately. Denials by services that used to accept the peer count as one toward a
+# response, because their owners, or the clients of a gateway, can cause any number of them.
 title: Lateral movement
 id: c47a2f90-8e15-4b63-b7d2-5f1e3a9c8b01
 description: A peer is denied by several services, or on many routes.
@@ -10,7 +11,7 @@ correlation:
   group-by: [subject]
   timespan: 10m
   condition:
-    field: target
+    field: own_target
     gte: 3
 falsepositives:
   - A service with several dependencies is deployed before its policy.
@@ -31,7 +32,7 @@ correlation:
   group-by: [subject]
   timespan: 10m
   condition:
-    field: attempt
+    field: own_attempt
     gte: 10
 level: high
 chancery.response: [raise-risk, isolate]
@@ -57,6 +58,24 @@ level: medium
 chancery.summary: >-
   {subject} called {total} different services against policy in {elapsed}, most recently {target}, whereas a missing
   policy usually affects one.
+---
+title: Lateral movement
+id: c47a2f90-8e15-4b63-b7d2-5f1e3a9c8b06
+description: A peer is denied on many ports or routes of services that otherwise accept it.
+status: stable
+tags: [attack.lateral-movement, attack.t1021]
+correlation:
+  type: value_count
+  rules: [denied_traffic]
+  group-by: [subject, induced]
+  timespan: 10m
+  condition:
+    field: attempt
+    gte: 10
+level: medium
+chancery.summary: >-
+  {subject} was denied on {total} different ports or routes in {elapsed}, most recently {attempt}, although its own
+  clients or a change of policy may be the cause.
 ---
 title: Denied traffic
 id: c47a2f90-8e15-4b63-b7d2-5f1e3a9c8b04

@@ -1,4 +1,5 @@
-# Distinct attempts are counted, so a misconfigured service that retries a few denied calls does not match.
+# Distinct attempts are counted, so a misconfigured service that retries a few denied calls does not match. The
+# denials that someone else may have induced count as one toward a response, so that nobody can frame the caller.
 title: Probing
 id: 6f0d8c1e-3b52-4c7a-9a41-2e7d5b8f1c01
 description: An identity is denied many different operations or resources.
@@ -10,10 +11,10 @@ correlation:
   group-by: [subject]
   timespan: 10m
   condition:
-    field: attempt
+    field: own_attempt
     gte: 10
 falsepositives:
-  - A service that uses ten or more keys loses its role.
+  - A service that uses ten or more keys is deployed before its role.
 level: high
 chancery.response: [raise-risk, throttle]
 chancery.summary: >-
@@ -31,7 +32,7 @@ correlation:
   group-by: [subject]
   timespan: 10m
   condition:
-    field: attempt
+    field: own_attempt
     gte: 50
 level: high
 chancery.response: [raise-risk, throttle, end-logins, quarantine, isolate]
@@ -74,6 +75,24 @@ level: medium
 chancery.summary: >-
   {subject} was denied reading {total} different resources in {elapsed}, most recently {target}, which is more than
   browsing explains.
+---
+title: Probing
+id: 6f0d8c1e-3b52-4c7a-9a41-2e7d5b8f1c07
+description: An identity is denied many keys that it used before, or that ciphertexts or aliases named.
+status: stable
+tags: [attack.discovery, attack.t1526]
+correlation:
+  type: value_count
+  rules: [denied_call]
+  group-by: [subject, induced]
+  timespan: 10m
+  condition:
+    field: attempt
+    gte: 10
+level: medium
+chancery.summary: >-
+  {subject} was denied {total} different calls in {elapsed}, most recently {attempt}, although its input or a change of
+  its permissions may be the cause.
 ---
 title: Denied call
 id: 6f0d8c1e-3b52-4c7a-9a41-2e7d5b8f1c05

@@ -9,7 +9,7 @@ use types::{RuleName, Time};
 use crate::activity::Activity;
 use crate::baselines::Baselines;
 use crate::rules::{RuleError, Rules, is_enabled, is_suppressed};
-use crate::{Config, Event};
+use crate::{Config, Event, Outcome};
 
 /// The start of a checkpoint. Its last byte is the format version (docs/spec/detection.md §1).
 const CHECKPOINT_MAGIC: &[u8] = b"CHYDET01";
@@ -43,12 +43,14 @@ impl Detector {
         if event.is_gap() {
             return self.note_gap(event.at);
         }
+        let was_allowed = event.outcome == Outcome::Deny && self.activity.was_allowed(event);
         self.activity.observe(event);
         if event.is_caused_by_containment() || event.is_detector_output() {
             return;
         }
         let mut found = Vec::new();
-        self.rules.observe(event, &self.config, &mut found);
+        let marked = was_allowed.then(|| event.marked_as_previously_allowed());
+        self.rules.observe(marked.as_ref().unwrap_or(event), &self.config, &mut found);
         self.baselines.observe(event, &self.config, &mut found);
         self.report(found, alerts);
     }
@@ -72,6 +74,12 @@ impl Detector {
     /// Tells the detector that some events before `at` were pruned or lost, so that their absence proves nothing.
     pub fn note_gap(&mut self, at: Time) {
         self.baselines.note_gap(at);
+    }
+
+    /// Tells the detector whether [`Self::advance`] leaves out a log that may still arrive. Until it has arrived, or
+    /// [`Self::note_gap`] gives it up, no certificate is judged.
+    pub const fn set_awaiting_log(&mut self, is_awaiting: bool) {
+        self.baselines.is_awaiting_log = is_awaiting;
     }
 
     /// Returns the service graph and the event counters.

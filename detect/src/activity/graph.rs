@@ -71,6 +71,8 @@ struct Calls {
     has_invalid_svid: bool,
     /// The agent that first reported the edge. `None` for API calls.
     agent: Option<String>,
+    /// Whether any call got through. Unlike `hours`, this lasts for as long as the edge is in use.
+    was_allowed: bool,
 }
 
 /// The bytes that are charged to each budget.
@@ -108,10 +110,16 @@ impl Graph {
         if !self.usage.try_charge(caller, target, agent.as_deref()) {
             return false;
         }
-        let mut calls = Calls { hours: Vec::new(), last_seen: event.at, has_invalid_svid: false, agent };
+        let mut calls =
+            Calls { hours: Vec::new(), last_seen: event.at, has_invalid_svid: false, agent, was_allowed: false };
         calls.add(event, hour);
         self.edges.entry(target.to_owned()).or_default().insert(caller.clone(), calls);
         true
+    }
+
+    pub(super) fn was_allowed(&self, event: &Event) -> bool {
+        let callers = target_of(event).filter(|target| !target.is_empty()).and_then(|target| self.edges.get(target));
+        callers.and_then(|callers| callers.get(&event.subject)).is_some_and(|calls| calls.was_allowed)
     }
 
     /// Removes the calls before `first_hour`, and frees the budgets of edges that have none left.
@@ -161,6 +169,7 @@ impl Graph {
 impl Calls {
     fn add(&mut self, event: &Event, hour: u64) {
         let (allowed, denied) = if event.outcome == Outcome::Deny { (0, event.count) } else { (event.count, 0) };
+        self.was_allowed |= event.outcome == Outcome::Allow || event.details.contains_key("would_deny");
         let position = self.hours.partition_point(|(other, ..)| *other < hour);
         match self.hours.get_mut(position) {
             Some(counts) if counts.0 == hour => {

@@ -74,6 +74,11 @@ impl Activity {
         }
     }
 
+    /// Returns whether the event's key or service has accepted its subject since their edge was added to the graph.
+    pub(crate) fn was_allowed(&self, event: &Event) -> bool {
+        self.graph.was_allowed(event)
+    }
+
     pub(crate) fn observe(&mut self, event: &Event) {
         let hour = hour_of(event.at);
         self.events_since_sweep += 1;

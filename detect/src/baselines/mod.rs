@@ -52,6 +52,9 @@ pub struct Baselines {
     observed: Millis,
     /// The observed time at the last gap.
     gap: Millis,
+    /// Whether a log that may hold issuances is late.
+    #[serde(skip)]
+    pub(crate) is_awaiting_log: bool,
 }
 
 /// What each detector needs besides its own state.
@@ -99,7 +102,9 @@ impl Baselines {
 
     pub(crate) fn advance(&mut self, complete_until: Time, config: &Config, alerts: &mut Vec<Alert>) {
         let context = &mut Context { config, now: self.observed, reporter: &mut self.reporter, alerts };
-        self.certificates.advance(complete_until, context);
+        if !self.is_awaiting_log {
+            self.certificates.advance(complete_until, context);
+        }
         self.sources.advance(complete_until, context);
     }
 

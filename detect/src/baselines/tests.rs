@@ -274,6 +274,16 @@ fn rogue_certificate_is_reported_once_the_logs_are_complete() {
 }
 
 #[test]
+fn certificates_are_judged_when_a_late_log_has_arrived() {
+    let mut harness = Harness::new(H);
+    harness.baselines.is_awaiting_log = true;
+    assert_eq!(harness.feed([sighting(5, "aa")]).advance(5 * M).take(), NONE);
+    harness.baselines.is_awaiting_log = false;
+    assert_eq!(harness.feed([issuance(4, Some("aa"))]).advance(6 * M).take(), NONE);
+    assert_eq!(harness.feed([sighting(6 * M, "bb")]).advance(7 * M).take(), ["rogue-certificate"]);
+}
+
+#[test]
 fn missing_records_prove_no_forgery() {
     assert_eq!(Harness::new(H).feed([issuance(0, None), sighting(5, "aa")]).advance(M).take(), NONE);
     let mut harness = Harness::new(H);

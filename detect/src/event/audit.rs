@@ -11,6 +11,8 @@ use super::{Event, EventKind, Outcome};
 
 /// Number of hex digits that a batch record keeps of each context's HMAC.
 const CONTEXT_DIGITS: usize = 10;
+/// The detail that the detector adds to a denial by a key or service that used to accept the subject.
+const WAS_ALLOWED: &str = "was_allowed";
 
 /// The fields of an audit record (docs/spec/audit.md §2).
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -87,6 +89,28 @@ impl Event {
             }
             (EventKind::Api, Outcome::Fail) => self.text("limit") == Some("throttled"),
         }
+    }
+
+    /// Returns why someone other than the subject may have caused this call to be refused, or to name its key. Such an
+    /// event must not lead to a response, or that party could have the subject contained.
+    pub(crate) fn induced_by(&self) -> Option<&'static str> {
+        let has = |detail: &str| self.details.contains_key(detail);
+        if self.outcome != Outcome::Allow
+            && self.is_one_of(&[Action::Decrypt, Action::DecryptStream, Action::ReEncrypt])
+        {
+            Some("ciphertext")
+        } else if (has("alias") || has("to_alias")) && self.resource.contains("/keys/") {
+            Some("alias")
+        } else {
+            has(WAS_ALLOWED).then_some(WAS_ALLOWED)
+        }
+    }
+
+    /// Returns a copy for which [`Self::induced_by`] says that the subject used to be allowed.
+    pub(crate) fn marked_as_previously_allowed(&self) -> Self {
+        let mut event = self.clone();
+        event.details.insert(WAS_ALLOWED.to_owned(), Value::from(1));
+        event
     }
 
     /// Returns whether the event is the leader's own record of an alert or a response.

@@ -46,8 +46,10 @@ pub(super) fn check(event: &Event, config: &Config) -> Option<Alert> {
         "{subject} called {method} on the canary key {key}, which has no legitimate use, and the call {result}."
     );
     let mut alert = subject::alert(RULE.as_ref()?, event, summary);
-    // Anyone can forge a ciphertext that names the key, and send it to a service that decrypts its input.
-    if event.reason == Reason::InvalidCiphertext.as_str() {
+    // Anyone can forge a ciphertext that names the key, and send it to a service that decrypts its input. A key admin
+    // can point an alias that others use at it.
+    if event.reason == Reason::InvalidCiphertext.as_str() || matches!(event.induced_by(), Some("ciphertext" | "alias"))
+    {
         alert.steps.clear();
     }
     Some(alert)

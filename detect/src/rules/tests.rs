@@ -6,8 +6,8 @@ use serde_json::{Value, json};
 use types::detection::{ResponseStep, Severity, Window};
 
 use super::*;
-use crate::Detector;
 use crate::testing::{WEB, alerts, at, record};
+use crate::{Detector, Outcome};
 
 const ADMIN: &str = "operators/eve";
 const CANARY: &str = "namespaces/pay/keys/backup";
@@ -30,7 +30,7 @@ fn canary_use(second: u64) -> Event {
 }
 
 fn probe(n: u64) -> Event {
-    record(n, WEB, "CryptoService.Decrypt", &key(n), "NOT_FOUND", json!({}))
+    record(n, WEB, "CryptoService.Encrypt", &key(n), "NOT_FOUND", json!({}))
 }
 
 /// Traffic from `WEB` that no policy permits, with `changes` to its details.
@@ -65,7 +65,7 @@ fn probing_reports_distinct_denials_and_escalates() {
     assert_eq!(
         found[0].summary,
         format!(
-            "{WEB} was denied 10 different calls in 9s, most recently Decrypt {}, whereas a misconfigured client \
+            "{WEB} was denied 10 different calls in 9s, most recently Encrypt {}, whereas a misconfigured client \
              repeats the same few.",
             key(9)
         )
@@ -149,6 +149,34 @@ fn lateral_movement_ignores_outages_and_never_adds_up_agents() {
 }
 
 #[test]
+fn denials_that_others_can_induce_are_reported_without_steps() {
+    let encrypt = |second, n, reason, details| record(second, WEB, "CryptoService.Encrypt", &key(n), reason, details);
+    let request = |second, service: u64, path: u64, outcome| {
+        let destination = format!("spiffe://example.org/ns/pay/s{service}");
+        let details = json!({"destination": destination, "path": format!("/p{path}")});
+        Event { outcome, ..traffic(second, "agents/a", service, details) }
+    };
+    let allowed = |service| request(0, service, 0, Outcome::Allow);
+    let forged = (0..60).map(|n| record(n, WEB, "CryptoService.Decrypt", &key(n), DENIED, json!({})));
+    let repointed = (0..60).map(|n| encrypt(n, n, DENIED, json!({"alias": "current"})));
+    let revoked = (0..120).map(|n| encrypt(n, n % 60, if n < 60 { "" } else { DENIED }, json!({})));
+    let forwarded = [allowed(0)].into_iter().chain((1..60).map(|n| request(n, 0, n, Outcome::Deny)));
+    // The policy stays in place for longer than the graph counts the allowed requests.
+    let forbidden = (0..5).map(allowed).chain((0..1_000).map(|n| request(n * 100, n % 5, 0, Outcome::Deny)));
+    let cases: [Vec<Event>; 5] =
+        [forged.collect(), repointed.collect(), revoked.collect(), forwarded.collect(), forbidden.collect()];
+    for mut events in cases {
+        // One denial of its own does not make the others count.
+        let last = events.last().unwrap().at;
+        events.extend([probe(999), request(0, 9, 0, Outcome::Deny)].map(|event| Event { at: last, ..event }));
+        let found = run(events);
+        assert!(!found.is_empty() && found.iter().all(|alert| alert.steps.is_empty()), "{found:?}");
+    }
+    let scan = run([allowed(0)].into_iter().chain((0..3).map(|n| request(n, n, 1, Outcome::Deny))));
+    assert!(scan[0].steps.contains(&ResponseStep::Isolate));
+}
+
+#[test]
 fn tampering_reports_only_successful_weakening() {
     let approvals = |old: &str, new: &str| json!({"old_rules": old, "new_rules": new});
     let window = |kind: &str| json!({"new_kind": kind, "new_subject": "*"});
@@ -202,7 +230,12 @@ fn canary_reports_any_use_but_no_description() {
         ("CryptoService.BatchDecrypt", CANARY, "NOT_FOUND", json!({}), Some(5)),
         ("KeyService.ExportKeyVersion", &version, DENIED, json!({}), Some(5)),
         ("CryptoService.ReEncrypt", &other, "", json!({"to": CANARY}), Some(5)),
-        ("CryptoService.ReEncrypt", &other, DENIED, json!({"denied_resource": CANARY}), Some(5)),
+        ("CryptoService.Decrypt", CANARY, "", json!({}), Some(5)),
+        ("CryptoService.Encrypt", CANARY, DENIED, json!({}), Some(5)),
+        ("CryptoService.Encrypt", CANARY, "", json!({"alias": "current"}), Some(0)),
+        ("CryptoService.ReEncrypt", &other, DENIED, json!({"denied_resource": CANARY}), Some(0)),
+        ("CryptoService.Decrypt", CANARY, DENIED, json!({}), Some(0)),
+        ("CryptoService.DecryptStream", CANARY, "KEY_DISABLED", json!({}), Some(0)),
         ("CryptoService.Decrypt", CANARY, "INVALID_CIPHERTEXT", json!({}), Some(0)),
         ("KeyService.GetKey", CANARY, "", json!({}), None),
         ("KeyService.RotateKey", CANARY, "", json!({}), None),

@@ -54,6 +54,17 @@ async fn calls(client: &Client, parent: &str, caller: &str) -> (u64, u64) {
     own.fold((0, 0), |(allowed, denied), edge| (allowed + edge.allowed_count, denied + edge.denied_count))
 }
 
+/// Returns the number of events that the nodes other than `except` have evaluated.
+async fn evaluated(cluster: &Cluster, except: usize) -> u64 {
+    let mut total = 0;
+    for node in (0..3).filter(|node| *node != except) {
+        let metrics = cluster.metrics(node).await;
+        let count = metrics.lines().find_map(|line| line.strip_prefix("chancery_detector_events_total "));
+        total += count.and_then(|count| count.parse::<u64>().ok()).expect("has the metric");
+    }
+    total
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn findings_and_counts_survive_the_loss_of_the_leader() {
     let mut cluster = Cluster::form(3).await;
@@ -111,6 +122,7 @@ async fn findings_and_counts_survive_the_loss_of_the_leader() {
     probe(&mallory, 0..40).await;
     wait_for("the probing finding", async || !subjects(&admin, "probing").await.is_empty()).await;
     let baselines = status(&admin).await.detector.expect("has a detector").baseline_count;
+    let evaluated_before = evaluated(&cluster, leader).await;
     probe(&mallory, 40..45).await;
     cluster.kill(leader).await;
     probe(&mallory, 45..80).await;
@@ -126,6 +138,12 @@ async fn findings_and_counts_survive_the_loss_of_the_leader() {
     assert_eq!(calls(&admin, NAMESPACE, "operators/root").await, (5, 0));
     assert_eq!(calls(&admin, NAMESPACE, "192.0.2.7").await, (0, 3));
     assert_eq!(calls(&admin, "namespaces/other", "operators/root").await, (0, 0));
+    // Without the checkpoint, the new leader would have evaluated every event that it counts.
+    wait_for("events that only the checkpoint has", async || {
+        let counted = status(&admin).await.events_monitored;
+        counted > Some(evaluated(&cluster, leader).await - evaluated_before)
+    })
+    .await;
     let after = status(&admin).await;
     assert!(baselines > 0 && after.detector.expect("has a detector").baseline_count >= baselines);
     assert!(after.access_violations >= Some(3) && after.false_positives.is_none() && after.drills.is_none());

@@ -180,6 +180,15 @@ fn benign_verdict_undoes_the_response_and_mutes_the_same_alert_for_an_hour() {
 }
 
 #[test]
+fn benign_verdict_does_not_mute_tampering() {
+    let tampering = |seconds| Alert { rule: RuleName::parse("tampering").expect("valid name"), ..alert(seconds) };
+    let (mut cluster, id) = started(tampering(0));
+    resolve(&mut cluster, id, 10, Verdict::Benign);
+    assert_eq!(report(&mut cluster, tampering(5)), None, "a replay does not reopen it");
+    assert!(report(&mut cluster, tampering(20)).is_some_and(|new| new > id));
+}
+
+#[test]
 fn drills_and_real_findings_stay_apart() {
     let (mut cluster, real) = started(alert(0));
     as_admin(&mut cluster, 0, window("red", WindowKind::Drill, at(100), Millis::from_secs(200)));

@@ -255,6 +255,14 @@ fn lying_agent_fills_only_its_own_cap_and_causes_no_conflicts() {
 }
 
 #[test]
+fn one_namespace_cannot_fill_the_cap_of_an_agent() {
+    let mut cluster = enforcing();
+    configure(&mut cluster, ResponseMode::Enforce, 2);
+    let states = ["pay/1", "pay/2", "web/1", "ads/1"].map(|path| state_after(&mut cluster, &workload(path), "a"));
+    assert_eq!(states, ["active", "skipped", "active", "skipped"]);
+}
+
+#[test]
 fn only_an_ongoing_attack_is_contained_when_room_frees_up() {
     let mut cluster = enforcing();
     configure(&mut cluster, ResponseMode::Enforce, 1);

@@ -443,7 +443,7 @@ class Safeguards(DetectionTest):
             return len(findings) == len(invented) and findings
 
         forged = wait_for("a decision about each invented identity", decided)
-        self.assertEqual(sum(each["response"]["state"] == "active" for each in forged), CAP - 2)
+        self.assertEqual(sum(each["response"]["state"] == "active" for each in forged), CAP // 2 - 2)
         for client in (victim, framed):
             self.assertEqual(client.statuses(), SERVED | {"edge": 403})
 

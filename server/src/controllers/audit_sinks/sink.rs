@@ -139,9 +139,9 @@ impl Sink {
                     Some(sender) => sender,
                     None => self.files.run(move || webhook::Sender::new(url, &secret_file, tls.as_ref())).await?,
                 };
-                sender.send(messages, &mut self.accepted).await?;
+                let rejected = sender.send(messages, &mut self.accepted).await?;
                 self.webhook = Some(sender);
-                Ok(0)
+                Ok(rejected)
             }
         }
     }

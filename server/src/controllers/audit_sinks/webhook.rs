@@ -9,7 +9,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use chancery_client::private_file;
 use reqwest::header::CONTENT_TYPE;
-use reqwest::{Client, Url};
+use reqwest::{Client, Response, StatusCode, Url};
 use serde_json::{Map, Value, json};
 use types::detection::Severity;
 use types::{Action, ClusterId, Time};
@@ -78,30 +78,60 @@ impl Sender {
 
     /// Posts the bodies in order. `accepted` holds the IDs that the receiver took before a failure. They are not sent
     /// again, so that a large batch completes even if the receiver has a rate limit.
-    pub(super) async fn send(&self, bodies: Vec<Vec<u8>>, accepted: &mut BTreeSet<String>) -> Result<(), SinkError> {
+    ///
+    /// Returns how many bodies were replaced with a notice. An attacker chooses some of a finding's text, and could
+    /// otherwise stop all later events with one that the receiver's firewall refuses.
+    pub(super) async fn send(&self, bodies: Vec<Vec<u8>>, accepted: &mut BTreeSet<String>) -> Result<u64, SinkError> {
+        let mut replaced = 0;
         for body in bodies {
             let fields: Value = serde_json::from_slice(&body).map_err(SinkError::new)?;
             let id = fields.get("id").and_then(Value::as_str).unwrap_or_default();
             if accepted.contains(id) {
                 continue;
             }
-            let timestamp = clock::now().as_unix_seconds().to_string();
-            let request = self
-                .client
-                .post(self.url.clone())
-                .header(CONTENT_TYPE, "application/json")
-                .header("webhook-id", id)
-                .header("webhook-timestamp", timestamp.as_str())
-                .header("webhook-signature", sign(&self.secret, id, &timestamp, &body));
-            let response = request.body(body).send().await.map_err(request_error)?;
+            let response = self.post(id, body).await?;
             if !response.status().is_success() {
-                return Err(status_error(&response));
+                // A receiver that also refuses the notice is misconfigured, and must not lose events.
+                let notice_id = format!("{id}_rejected");
+                if !is_refusal(response.status())
+                    || !self.post(&notice_id, rejection_notice(&notice_id, &fields)).await?.status().is_success()
+                {
+                    return Err(status_error(&response));
+                }
+                replaced += 1;
             }
             accepted.insert(id.to_owned());
         }
         accepted.clear();
-        Ok(())
+        Ok(replaced)
     }
+
+    async fn post(&self, id: &str, body: Vec<u8>) -> Result<Response, SinkError> {
+        let timestamp = clock::now().as_unix_seconds().to_string();
+        let request = self
+            .client
+            .post(self.url.clone())
+            .header(CONTENT_TYPE, "application/json")
+            .header("webhook-id", id)
+            .header("webhook-timestamp", timestamp.as_str())
+            .header("webhook-signature", sign(&self.secret, id, &timestamp, &body));
+        request.body(body).send().await.map_err(request_error)
+    }
+}
+
+/// Returns whether the status can mean that the receiver will never accept this body.
+fn is_refusal(status: StatusCode) -> bool {
+    matches!(status.as_u16(), 400 | 403 | 406 | 413 | 422)
+}
+
+/// Returns the body that names a refused event. It has no text that an attacker can choose.
+fn rejection_notice(id: &str, event: &Value) -> Vec<u8> {
+    let field = |path: &str| event.pointer(path).cloned().unwrap_or_default();
+    let data = json!({"type": field("/type"), "name": field("/data/name"), "record": field("/data/record")});
+    let (timestamp, cluster) = (field("/timestamp"), field("/cluster"));
+    json!({"id": id, "type": "event.rejected", "timestamp": timestamp, "cluster": cluster, "data": data})
+        .to_string()
+        .into_bytes()
 }
 
 fn event_type(event: &Event) -> Option<&'static str> {
@@ -172,6 +202,32 @@ mod tests {
         let secret = parse_secret(b"whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw\n").unwrap();
         let signature = sign(&secret, "msg_p5jXN8AQM9LWM0D4loKWxJek", "1614265330", br#"{"test": 2432232314}"#);
         assert_eq!(signature, "v1,g0hM9SsE+OTPJTGt/tmIKtSyZlE3uFJELVlNIOLJ1OE=");
+    }
+
+    #[tokio::test]
+    async fn refused_event_is_replaced_unless_the_receiver_refuses_everything() {
+        let (received, mut bodies) = tokio::sync::mpsc::unbounded_channel::<String>();
+        let firewall = move |body: String| {
+            let is_accepted = !body.contains("<script>") && received.send(body).is_ok();
+            std::future::ready(if is_accepted { StatusCode::NO_CONTENT } else { StatusCode::FORBIDDEN })
+        };
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("http://{}/", listener.local_addr().unwrap()).parse().unwrap();
+        let router: axum::Router = axum::Router::new().route("/", axum::routing::post(firewall));
+        tokio::spawn(async move { axum::serve(listener, router).await });
+        let sender = Sender { client: http_client(None, None).unwrap(), url, secret: Zeroizing::new(vec![7; 24]) };
+        let event = |summary: &str| {
+            let data = [("name".to_owned(), json!("findings/7")), ("summary".to_owned(), json!(summary))];
+            body(ClusterId([1; 16]), summary.as_bytes(), "finding.created", Time(1_000), Map::from_iter(data))
+        };
+
+        assert_eq!(sender.send(vec![event("<script>"), event("later")], &mut BTreeSet::new()).await.unwrap(), 1);
+        let notice = bodies.try_recv().unwrap();
+        assert!(notice.contains("event.rejected") && notice.contains("findings/7"), "{notice}");
+        assert!(bodies.try_recv().unwrap().contains("later"));
+
+        bodies.close();
+        assert!(sender.send(vec![event("harmless")], &mut BTreeSet::new()).await.is_err());
     }
 
     #[test]

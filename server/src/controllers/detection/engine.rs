@@ -43,6 +43,8 @@ pub(super) struct Batch {
     pub(super) gap_end: Time,
     /// Every other event before this time is in this batch or an earlier one.
     pub(super) complete_until: Time,
+    /// Whether a silent node's last records are an exception to that.
+    pub(super) is_awaiting_log: bool,
     pub(super) now: Time,
 }
 
@@ -98,6 +100,7 @@ impl Engine {
     pub(super) fn evaluate(&mut self, batch: &Batch) -> Evaluation {
         let mut result = Evaluation::default();
         self.note_gap(batch.gap_end);
+        self.detector.set_awaiting_log(batch.is_awaiting_log);
         for leaf in &batch.leaves {
             let observed = leaf::to_event(leaf).and_then(|mut event| {
                 event.at = event.at.min(batch.now.after(FUTURE_MAX));
@@ -162,7 +165,8 @@ mod tests {
         let worker = Worker::start().expect("starts");
         assert!(worker.run::<()>(|_| panic!("a bug in a library")).await.is_err());
         let leaves = vec![decrypt("operators/early", 1_000), b"{".to_vec(), decrypt("operators/eve", 9_500)];
-        let batch = Batch { leaves, gap_end: Time::EPOCH, complete_until: Time(10_000), now: Time(10_000) };
+        let now = Time(10_000);
+        let batch = Batch { leaves, gap_end: Time::EPOCH, complete_until: now, is_awaiting_log: false, now };
         let evaluate = move |engine: &mut Engine| {
             let (canaries, canary_since) = ([KEY.to_owned()].into(), [(KEY.to_owned(), Time(9_500))].into());
             assert!(engine.configure(Config { canaries, canary_since, ..Config::default() }).is_empty());

@@ -17,6 +17,8 @@ const READ_BYTES: usize = 256 * 1_024;
 const HISTORY_RECORDS: u64 = 100_000;
 /// How long to wait for a silent node or an unreadable log before its records count as a gap.
 const HOLD_MAX: Millis = Millis::from_secs(15);
+/// How long a silent node's last records are awaited before they count as lost.
+const RETURN_WAIT: Millis = Millis::from_hours(1);
 /// Delay before a failed read is repeated.
 const RETRY_DELAY: Millis = Millis::from_secs(1);
 /// How long damaged or missing records are awaited before they are skipped. Another node may still supply them.
@@ -34,6 +36,8 @@ pub(super) struct Merger {
     pub(super) skipped: u64,
     /// Events before this time may be missing.
     pub(super) gap_end: Time,
+    /// Whether [`Self::complete_until`] left out a silent node that may still return with its records.
+    pub(super) is_awaiting_log: bool,
 }
 
 /// The position in one log.
@@ -62,13 +66,15 @@ struct Committed {
     last_seen: Time,
     /// When that node's lease ends at the latest. It can use no key and issue nothing afterward.
     lease_end: Time,
+    /// Whether the log gets no more records.
+    is_closed: bool,
 }
 
 impl Merger {
     /// Continues at `cursors`. A log without a cursor is new, and starts at 0.
     pub(super) fn resume(cursors: impl IntoIterator<Item = (LogName, u64)>, now: Time) -> Self {
         let logs = cursors.into_iter().map(|(name, next)| (name, Log { next, ..Log::default() })).collect();
-        Self { logs, started: now, skipped: 0, gap_end: Time::EPOCH }
+        Self { logs, started: now, skipped: 0, gap_end: Time::EPOCH, is_awaiting_log: false }
     }
 
     /// Starts with the recent records of each log.
@@ -126,17 +132,20 @@ impl Merger {
     }
 
     /// Returns the time up to which [`Self::take`] has returned every record. A log that holds this back for too long
-    /// is left out, and extends `gap_end` instead.
+    /// is left out, and sets `is_awaiting_log` or extends `gap_end` instead.
     pub(super) fn complete_until(&mut self, now: Time) -> Time {
         let mut complete = now;
+        self.is_awaiting_log = false;
         for log in self.logs.values_mut() {
-            let Committed { size, until, last_seen, lease_end } = log.committed;
+            let Committed { size, until, last_seen, lease_end, is_closed } = log.committed;
             let is_read = log.next >= size;
             let reached =
                 if is_read { until } else { log.buffer.front().map_or(Time::EPOCH, |(at, _)| until.min(*at)) };
             log.complete = log.complete.max(reached);
             let is_silent = is_read && now.since(self.started.max(last_seen)) > HOLD_MAX;
-            if is_silent || log.is_unreadable(now) {
+            if is_silent && !is_closed && now.since(last_seen) < RETURN_WAIT {
+                self.is_awaiting_log = true;
+            } else if is_silent || log.is_unreadable(now) {
                 self.gap_end = self.gap_end.max(now.min(lease_end));
             } else {
                 complete = complete.min(log.complete);
@@ -221,7 +230,8 @@ impl Committed {
             (None, _) => (now, now),
         };
         let until = clock.min(last_seen).max(last_seen.before(SKEW_MAX));
-        Self { size, until, last_seen, lease_end: last_seen.after(state.longest_lease()) }
+        let is_closed = state.audit_log(log).closed.is_some();
+        Self { size, until, last_seen, lease_end: last_seen.after(state.longest_lease()), is_closed }
     }
 }
 
@@ -242,6 +252,7 @@ mod tests {
                 until: reported,
                 last_seen: reported,
                 lease_end: reported.after(Millis(30_000)),
+                is_closed: false,
             },
             ..Log::default()
         }
@@ -264,14 +275,17 @@ mod tests {
     }
 
     #[test]
-    fn silent_node_holds_back_completeness_and_then_leaves_a_gap() {
-        let check = |now| {
-            let mut merger = merger([log(&[], now - 500, false), log(&[], 1_000, false)]);
-            (merger.complete_until(Time(now)).0, merger.gap_end.0)
+    fn silent_node_leaves_a_gap_only_if_it_does_not_return() {
+        let check = |now, is_closed| {
+            let mut silent = log(&[], 1_000, false);
+            silent.committed.is_closed = is_closed;
+            let mut merger = merger([log(&[], now - 500, false), silent]);
+            (merger.complete_until(Time(now)).0, merger.is_awaiting_log, merger.gap_end.0)
         };
-        assert_eq!(check(16_000), (1_000, 0));
-        assert_eq!(check(17_000), (16_500, 17_000));
-        assert_eq!(check(900_000), (899_500, 31_000), "the gap ends with the node's lease");
+        assert_eq!(check(16_000, false), (1_000, false, 0));
+        assert_eq!(check(17_000, false), (16_500, true, 0));
+        assert_eq!(check(17_000, true), (16_500, false, 17_000));
+        assert_eq!(check(3_601_000, false), (3_600_500, false, 31_000), "the gap ends with the node's lease");
     }
 
     #[test]

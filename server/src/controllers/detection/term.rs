@@ -154,7 +154,8 @@ impl<'a> Term<'a> {
         self.merger.fill(&self.unsealed.audit, &state, now).await;
         let leaves = self.merger.take(self.configuration.limit());
         let (count, complete_until) = (leaves.len() as u64, self.merger.complete_until(now));
-        let batch = Batch { leaves, gap_end: self.merger.gap_end, complete_until, now };
+        let (gap_end, is_awaiting_log) = (self.merger.gap_end, self.merger.is_awaiting_log);
+        let batch = Batch { leaves, gap_end, complete_until, is_awaiting_log, now };
         let result = self.worker.run(move |engine| engine.evaluate(&batch)).await?;
         self.enqueue(result.alerts);
         self.node.metrics.security.events.inc_by(count.saturating_sub(result.failed_records));

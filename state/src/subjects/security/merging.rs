@@ -108,12 +108,14 @@ fn end_of(state: &State, id: FindingId, row: &Finding) -> (bool, Time) {
     (closed.is_some(), closed.map_or(end, |at| at.min(end)).max(row.last_event))
 }
 
-/// Returns whether a person has just resolved the same alert as benign.
+/// Returns whether a person has just resolved the same alert as benign. That never mutes `tampering`, because an admin
+/// could resolve the finding about one harmless change, and then make any others unnoticed.
 fn repeats_false_positive(row: &Finding, alert: &Alert) -> bool {
     let is_recent = row.resolution.as_ref().is_some_and(|resolution| {
         resolution.verdict == Verdict::Benign && alert.last_event <= resolution.at.after(BENIGN_QUIET_PERIOD)
     });
-    is_recent && alert.severity <= row.severity && row.sources.contains_key(&alert.source)
+    let is_same = alert.severity <= row.severity && row.sources.contains_key(&alert.source);
+    is_recent && is_same && alert.rule.as_str() != "tampering"
 }
 
 fn create(state: &State, alert: &Alert, drill: Option<WindowName>, now: Time) -> Finding {

@@ -156,9 +156,8 @@ impl<'a> Planner<'a> {
     fn within_caps(&self, subject: &Principal, plan: &Plan) -> Result<Plan, String> {
         let occupancy = self.occupancy.get_or_init(|| self.count_occupancy());
         let (subject, max) = (subject.lowercase(), self.settings.contained_max as usize);
-        let (mut plan, mut reason) = (plan.clone(), None);
+        let (mut plan, mut reason, share) = (plan.clone(), None, max.div_ceil(2));
         if !plan.everywhere.is_empty() && !occupancy.everywhere.contains(&subject) {
-            let share = max.div_ceil(2);
             let is_full = |name: &String| occupancy.by_tenant.get(name).is_some_and(|count| *count >= share);
             reason = if occupancy.everywhere.len() >= max {
                 Some(format!("The limit of {max} contained identities is reached."))
@@ -170,12 +169,19 @@ impl<'a> Planner<'a> {
                 plan.everywhere.clear();
             }
         }
+        // Tenants share hosts, so one of them must not use up an agent's cap either.
+        let own_tenant = tenant(&subject);
         plan.agents.retain(|agent| match occupancy.by_agent.get(agent) {
-            Some(isolated) => isolated.len() < max || isolated.contains(&subject),
+            Some(isolated) => {
+                let own = isolated.iter().filter(|other| tenant(other) == own_tenant).count();
+                (isolated.len() < max && own < share) || isolated.contains(&subject)
+            }
             None => max > 0,
         });
         if plan.is_empty() {
-            return Err(reason.unwrap_or_else(|| format!("The limit of {max} isolated peers per agent is reached.")));
+            let at_agent =
+                || format!("The limit of {max} isolated peers per agent, or {share} per namespace, is reached.");
+            return Err(reason.unwrap_or_else(at_agent));
         }
         Ok(plan)
     }

@@ -115,7 +115,11 @@ impl Event {
     /// Describes the event as evidence for an alert.
     #[must_use]
     pub fn to_evidence(&self) -> Evidence {
-        let times = if self.count > 1 { format!("{} x ", self.count) } else { String::new() };
+        let calls = match (self.method(), self.count) {
+            (method, ..=1) => method.to_owned(),
+            (method, items) if self.number("items").is_some() => format!("{method} ({items} items)"),
+            (method, count) => format!("{count} x {method}"),
+        };
         let resource = if self.resource.is_empty() { String::new() } else { format!(" {}", self.resource) };
         let from = self.address.map(|address| format!(" from {address}")).unwrap_or_default();
         let outcome = match self.outcome {
@@ -123,7 +127,7 @@ impl Event {
             Outcome::Deny => "denied",
             Outcome::Fail => "failed",
         };
-        let mut description = format!("{times}{}{resource}{from}: {outcome}", self.method());
+        let mut description = format!("{calls}{resource}{from}: {outcome}");
         description.truncate(description.floor_char_boundary(EVIDENCE_TEXT_BYTES_MAX));
         Evidence { at: self.at, record: self.id.clone(), description }
     }

@@ -39,7 +39,7 @@ class Attack:
         while (status := call()) != refusal:
             assert time.monotonic() < deadline, f"{self.name}: got {status}, {self._shop.findings(self.subject)}"
             time.sleep(pause)
-        self.refused = time.monotonic() - self._started
+        self.refused = self.refused or time.monotonic() - self._started
 
     def _watch(self):
         while not self._abandoned.wait(POLL_SECONDS):

@@ -14,6 +14,7 @@ import ssl
 import time
 import unittest
 from base64 import b64encode
+from concurrent.futures import ThreadPoolExecutor
 
 from harness import audit, tools
 from harness.attack import Attack, format_times
@@ -28,6 +29,8 @@ SERVED = {"api": 200, "east": 200, "west": 200, "edge": 200}
 CONTAINED = {"api": 401, "east": 403, "west": 403, "edge": 403}
 # The default of `--max-contained`.
 CAP = 10
+# Each sends at most 10 requests a second.
+FLOOD_CONNECTIONS = 16
 RANDOM_RULE = """\
 title: Random bytes, then encryption
 tags: [attack.t1027]
@@ -140,8 +143,13 @@ class DetectionTest(unittest.TestCase):
 
     def spike(self, name, client):
         """Floods the orders service until Envoy refuses the client."""
-        with self.attack(name, client.principal) as attack, contextlib.closing(client.connect("orders")) as connection:
-            attack.repeat_until(403, lambda: send(connection, "GET", "/public/").status, pause=0.01)
+
+        def flood(_):
+            with contextlib.closing(client.connect("orders")) as connection:
+                attack.repeat_until(403, lambda: send(connection, "GET", "/public/").status)
+
+        with self.attack(name, client.principal) as attack, ThreadPoolExecutor(FLOOD_CONNECTIONS) as pool:
+            list(pool.map(flood, range(FLOOD_CONNECTIONS)))
         return self.assert_finding(client.principal, "traffic-spike", "T1499", "services/orders", ["agents/east"])
 
     def probe(self, client, numbers, **options):

@@ -138,7 +138,7 @@ function showRelativeTimes(container) {
   for (const element of container.querySelectorAll("time")) {
     const seconds = (Date.parse(element.dateTime) - Date.now() - clockOffset) / 1_000;
     if (Number.isNaN(seconds) || isSelected(element)) continue;
-    const [unit, length] = units.find(([, length]) => Math.abs(seconds) >= 2 * length) ?? [];
+    const [unit, length] = units.find(([, length]) => Math.abs(seconds) >= (length > 60 ? 2 * length : Math.max(length, 5))) ?? [];
     const text = unit ? format.format(Math.round(seconds / length), unit) : "just now";
     if (element.textContent !== text) element.textContent = text;
   }

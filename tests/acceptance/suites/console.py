@@ -15,10 +15,10 @@ from urllib.parse import quote
 from harness import tools
 from harness.browser import DESKTOP, PHONE, SCREENSHOTS, Tab, chromium
 from harness.cluster import Cluster
+from harness.company import CANARY, Company
 from harness.keycloak import LOGIN_CLIENT, PASSWORD, Keycloak
 from harness.mesh import shop_id
 from harness.process import CommandFailed, free_port, step, wait_for
-from harness.shop import CANARY, Shop
 
 KEY_COUNT = int(os.environ.get("CONSOLE_KEYS", 3000))
 PAGE_SIZE = 50
@@ -59,7 +59,7 @@ def setUpModule():
     cluster = Cluster().__enter__()
     resources.callback(lambda: cluster.__exit__(None, ConsoleTest.failure, None))
     ConsoleTest.failure = "the setup failed"
-    shop = resources.enter_context(Shop(cluster, cluster.init()["cluster_key_hash"]))
+    shop = resources.enter_context(Company(cluster, cluster.init()["cluster_key_hash"]))
     cluster.add_node()
     cluster.add_node()
     cluster.add_history()
@@ -67,6 +67,7 @@ def setUpModule():
     step("start the services and make traffic")
     shop.start()
     shop.make_traffic()
+    shop.cli("key", "disable", "exports")
     approval = shop.request_approval("key", "destroy", "exports", "--namespace", "shop")
     incident, _ = shop.add_incident("image-resizer")
     ConsoleTest.failure = None
@@ -258,6 +259,7 @@ class Changes(ConsoleTest):
 
     def test_follow_and_delete_an_approval(self):
         name = self.add_key("doomed")
+        cluster.cli("key", "disable", name)
         request = shop.request_approval("key", "destroy", name)
         tab = self.new_tab()
         tab.click("Approvals")
@@ -280,7 +282,7 @@ class Changes(ConsoleTest):
         self.assert_shows(tab, "No matches")
         tab.submit("Search", {"Outcome": "allow"})
         tab.reload_until(resource)
-        (record,) = tab.column("Audit records")
+        record = tab.column("Audit records")[-1]
         tab.click(record)
         self.assert_shows(tab, "Verified", "operators/root", resource, f"chancery audit prove {record}")
         self.assertIn(resource, cluster.cli("audit", "prove", record, "-o", "json"))
@@ -627,7 +629,7 @@ class Tenant(ConsoleTest):
             with self.subTest(path=path):
                 self.assertEqual(tab.open(path).status, 200)
                 self.assertEqual(tab.page.get_by_role("alert").all_inner_texts(), [])
-                self.assertNotRegex(tab.page.content(), f"{self.FOREIGN}|shop")
+                self.assertNotRegex(source(tab), f"{self.FOREIGN}|shop")
             links = tab.page.eval_on_selector_all("a[href^='/']:not([rel])", "all => all.map((link) => link.href)")
             paths = {link.partition("/console/")[2] for link in links}
             pending += paths - seen
@@ -650,7 +652,7 @@ class Tenant(ConsoleTest):
             with self.subTest(path=path):
                 tab.open(path)
                 self.assertRegex(tab.page.get_by_role("alert").first.inner_text(), "^(Permission denied|Not found)")
-                self.assertNotRegex(tab.page.content(), self.FOREIGN)
+                self.assertNotRegex(source(tab), self.FOREIGN)
         # An existing key cannot be told from a missing one.
         pages = [(tab.open(f"keys/shop/{key}").status, tab.text().replace(key, "")) for key in ("cards", "absent")]
         self.assertEqual(pages[0], pages[1])
@@ -666,6 +668,11 @@ class Tenant(ConsoleTest):
 
 def csrf_token(tab):
     return tab.page.locator("[name=csrf]").first.input_value()
+
+
+def source(tab):
+    """The page's HTML, without the line break hints inside names."""
+    return tab.page.content().replace("<wbr>", "")
 
 
 def focused(tab):

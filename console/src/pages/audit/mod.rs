@@ -68,9 +68,14 @@ async fn results(context: &Context) -> Result<Vec<Part>, Failure> {
     }
     if !response.gaps.is_empty() {
         let gaps = response.gaps.iter().take(GAPS_SHOWN);
-        let gaps = gaps.map(|gap| format!("{} from {} to {} ({})", gap.log, gap.start_index, gap.end_index, gap.cause));
+        let gaps = gaps.map(|gap| match gap.cause.as_str() {
+            "unknown_tail" => {
+                format!("any records of {} from {} on (the log's end is unknown)", gap.log, gap.start_index)
+            }
+            cause => format!("{} from {} to {} ({})", gap.log, gap.start_index, gap.end_index, cause.replace('_', " ")),
+        });
         let more = if response.gaps.len() > GAPS_SHOWN { ", and more" } else { "" };
-        let text = format!("{}{more}.", gaps.collect::<Vec<_>>().join(", "));
+        let text = format!("Not searched: {}{more}.", gaps.collect::<Vec<_>>().join(", "));
         parts.push(Part::notice(Tone::Info, "Some records could not be searched", text));
     }
     let listing = Listing { items: response.records, next: response.next_page_token };

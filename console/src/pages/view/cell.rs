@@ -76,6 +76,11 @@ impl Cell {
         Self { note: note.into(), ..self }
     }
 
+    /// Splits the text after each slash, where a long name may wrap.
+    pub(crate) fn segments(&self) -> Vec<&str> {
+        self.text.split_inclusive('/').collect()
+    }
+
     pub(crate) fn is_number(&self) -> bool {
         matches!(self.kind, Kind::Number)
     }

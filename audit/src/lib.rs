@@ -18,7 +18,6 @@ pub mod leaf;
 pub mod manifest;
 pub mod note;
 pub mod ocsf;
-mod ocsf_finding;
 pub mod proof;
 pub mod record;
 pub mod tenant;

@@ -130,7 +130,7 @@ const RULES: &[(&[&str], &[Flags])] = &[
     (&["risk list", "user"], &[CONNECT, OUTPUT, READ]),
     (&["response"], &[CONNECT, OUTPUT, CHANGE]),
     (&["response list"], &[CONNECT, OUTPUT, NAMESPACE, READ]),
-    (&["detect", "detect settings --learning-period", "finding resolve"], &[CONNECT, OUTPUT, CHANGE]),
+    (&["detect", "detect settings --learning-period", "finding"], &[CONNECT, OUTPUT, CHANGE]),
     (&["detect canary"], &[CONNECT, OUTPUT, NAMESPACE, CHANGE]),
     (&["detect canary list", "finding list"], &[CONNECT, OUTPUT, NAMESPACE, READ]),
     (

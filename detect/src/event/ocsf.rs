@@ -179,7 +179,7 @@ mod tests {
     /// The `audit` crate's tests check that the sinks produce these lines.
     #[test]
     fn sink_events_equal_their_audit_records() {
-        let lines: Vec<&str> = include_str!("../../../audit/src/ocsf_samples.jsonl").lines().collect();
+        let lines: Vec<&str> = include_str!("../../../audit/src/ocsf/samples.jsonl").lines().collect();
         for pair in lines.chunks(2) {
             let leaf: Value = serde_json::from_str(pair[0]).unwrap();
             let field = |name: &str| leaf[name].as_str().unwrap_or_default().to_owned();

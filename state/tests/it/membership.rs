@@ -204,7 +204,7 @@ fn node_can_only_remove_replaced_node() {
 
 #[test]
 fn raising_version_needs_support_from_all_nodes() {
-    let mut cluster = Cluster::initialized();
+    let mut cluster = Cluster::at_version(1);
     let two = join(&mut cluster, 2, false);
     let raise = |version| Command::Cluster(ClusterCommand::RaiseVersion { version });
     assert_eq!((cluster.state.version(), cluster.state.max_supported_version()), (1, None));

@@ -10,7 +10,7 @@ use state::{
 use types::{AgentName, EntryName, KeyId, KeyName, Millis, NamespaceName, NodeId, Principal, SpkiHash, TokenId};
 
 fn sample_state() -> State {
-    let mut cluster = Cluster::initialized();
+    let mut cluster = Cluster::at_version(state::VERSION_FIRST);
     let command = Command::Key(KeyCommand::Create {
         namespace: NamespaceName::default_namespace(),
         name: KeyName::parse("orders").expect("valid name"),

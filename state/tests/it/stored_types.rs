@@ -65,6 +65,16 @@ fn collect(package: &'static str, dir: &Path, definitions: &mut Definitions) {
                     definitions.insert((package, "Command".to_owned()), names.map(|name| name.to_string()).collect());
                     continue;
                 }
+                Item::Macro(item) if item.mac.path.is_ident("named_enum") => {
+                    let name = item.mac.tokens.clone().into_iter().find_map(|token| match token {
+                        proc_macro2::TokenTree::Ident(name) => Some(name.to_string()),
+                        _ => None,
+                    });
+                    let text = item.mac.span().source_text().unwrap_or_default();
+                    let variants = text.lines().map(str::trim).filter(|line| line.ends_with("\","));
+                    definitions.insert((package, name.expect("has a name")), variants.map(str::to_owned).collect());
+                    continue;
+                }
                 _ => continue,
             };
             let derives = attributes(attrs, "derive");

@@ -201,7 +201,7 @@ mod tests {
     /// This is what lets a rule run unchanged in a SIEM.
     #[test]
     fn ocsf_fields_equal_those_of_the_sinks() {
-        for line in include_str!("../../../../audit/src/ocsf_samples.jsonl").lines().skip(1).step_by(2) {
+        for line in include_str!("../../../../audit/src/ocsf/samples.jsonl").lines().skip(1).step_by(2) {
             let event = Event::from_ocsf(line, 1).unwrap().unwrap();
             let (fields, json) = (Fields::new(&event), JsonEvent::owned(serde_json::from_str(line).unwrap()));
             let paths = NAMES.iter().skip_while(|name| **name != "class_uid");

@@ -21,8 +21,14 @@ pub(crate) struct Cluster {
 
 impl Cluster {
     pub(crate) fn initialized() -> Self {
+        Self::at_version(state::VERSION_NEWEST)
+    }
+
+    pub(crate) fn at_version(version: u32) -> Self {
         let mut cluster = Self { state: State::new(), index: 0 };
-        let reply = cluster.propose(proposal(Principal::LocalAdmin, init())).reply;
+        let Command::Cluster(ClusterCommand::Init(new)) = init() else { unreachable!() };
+        let command = Command::Cluster(ClusterCommand::Init(NewCluster { version, ..new }));
+        let reply = cluster.propose(proposal(Principal::LocalAdmin, command)).reply;
         assert_eq!(reply, Ok(Reply::Node(NodeId(1))));
         cluster
     }

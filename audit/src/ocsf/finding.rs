@@ -4,7 +4,7 @@ use serde::Serialize;
 use serde_json::{Value, json};
 use types::{Action, ClusterId, detection};
 
-use crate::ocsf::Severity;
+use super::Severity;
 use crate::{DetailValue, Event, Outcome};
 
 /// The class Detection Finding.
@@ -141,7 +141,7 @@ mod tests {
         let detail = finding("resolved").text("verdict", "benign").text("comment", "a test");
         let mut event = convert(Action::ResolveFinding, detail);
         assert_eq!(event.as_object_mut().unwrap().remove("unmapped").unwrap()["detail"]["rule"], "canary-key");
-        let sample = include_str!("ocsf_finding_sample.json").replace("CLUSTER", &CLUSTER.to_string());
+        let sample = include_str!("finding_sample.json").replace("CLUSTER", &CLUSTER.to_string());
         assert_eq!(event, serde_json::from_str::<Value>(&sample).unwrap());
     }
 

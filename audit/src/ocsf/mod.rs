@@ -3,6 +3,8 @@
 //! A change to a finding has the class Detection Finding. Every other event has the class API Activity, so that one
 //! query finds the calls of a principal. The field mapping is documented in docs/operate/audit-sinks.md.
 
+mod finding;
+
 use std::fmt::Display;
 use std::net::IpAddr;
 
@@ -10,7 +12,7 @@ use serde::{Serialize, Serializer};
 use types::action::ActionKind;
 use types::{Action, ClusterId, Principal, RequestId, Time};
 
-use crate::{Detail, DetailValue, Gap, Hash, LeafError, LogName, Outcome, Record, leaf_hash, ocsf_finding};
+use crate::{Detail, DetailValue, Gap, Hash, LeafError, LogName, Outcome, Record, leaf_hash};
 
 /// The version of the schema.
 const SCHEMA_VERSION: &str = "1.8.0";
@@ -109,7 +111,7 @@ impl OcsfEvent {
                 detail: &event.detail,
             },
         };
-        if let Some((severity, json)) = ocsf_finding::encode(cluster, &event, &activity.metadata, &activity.unmapped) {
+        if let Some((severity, json)) = finding::encode(cluster, &event, &activity.metadata, &activity.unmapped) {
             return Ok(Self { log, at: event.at, severity, json: json.to_string() });
         }
         Ok(Self { log, at: event.at, severity, json: serde_json::to_string(&activity)? })
@@ -381,7 +383,7 @@ mod tests {
     /// The file has pairs of lines: a leaf, and its event. The events pass the OCSF 1.8.0 JSON schema.
     #[test]
     fn leaves_map_to_reviewed_events() {
-        let lines: Vec<&str> = include_str!("ocsf_samples.jsonl").lines().collect();
+        let lines: Vec<&str> = include_str!("samples.jsonl").lines().collect();
         assert_eq!(lines.len(), 8);
         for pair in lines.chunks(2) {
             let event = OcsfEvent::from_leaf(CLUSTER, pair[0].as_bytes()).unwrap();

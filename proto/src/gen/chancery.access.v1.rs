@@ -4741,8 +4741,8 @@ pub struct RedeemLoginLinkRequest {
     /// Required. The code of a login link.
     #[prost(string, tag = "1")]
     pub code: ::prost::alloc::string::String,
-    /// Optional. At least 16 random bytes that a retry must repeat. Without them a retry fails, because the request ID is
-    /// in the audit log and so proves nothing.
+    /// Optional. At least 16 random bytes that a retry must repeat. Without them a retry fails, because the request ID
+    /// is in the audit log and so proves nothing.
     #[prost(bytes = "vec", tag = "2")]
     pub retry_secret: ::prost::alloc::vec::Vec<u8>,
     /// Optional idempotency key, a UUIDv7 (AIP-155). A retry with the same ID returns the same token.

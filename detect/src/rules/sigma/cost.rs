@@ -14,8 +14,8 @@ const PATTERN_COST: u64 = 50;
 const UNICODE_CLASS_COST: u64 = 150;
 const CLASS_COST: u64 = 10;
 
-/// Returns the cost of one value of a field. Plain text is free. Returns `None` for a regular expression with syntax that
-/// could hide its size.
+/// Returns the cost of one value of a field. Plain text is free. Returns `None` for a regular expression with syntax
+/// that could hide its size.
 pub(super) fn of_value(value: &str, modifiers: &[Modifier]) -> Option<u64> {
     if modifiers.contains(&Modifier::Re) {
         return Some(of_regex(value)?.saturating_add(PATTERN_COST));

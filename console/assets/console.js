@@ -23,6 +23,7 @@ document.addEventListener("DOMContentLoaded", () => {
   const main = document.getElementById("main");
   if (!main) return;
   clockOffset = Number(main.dataset.now) - Date.now();
+  showCurrentArea();
   setUpThemeToggle();
   setUpShortcuts();
   setUpGraphHighlight();
@@ -76,6 +77,12 @@ function setUpCopyButtons() {
     }
     setTimeout(() => (button.textContent = "Copy"), 2_000);
   });
+}
+
+// On a narrow screen, the navigation scrolls sideways.
+function showCurrentArea() {
+  const link = document.querySelector("nav [aria-current]");
+  link?.closest("nav").scrollBy(link.getBoundingClientRect().left - (innerWidth - link.offsetWidth) / 2, 0);
 }
 
 function setUpThemeToggle() {

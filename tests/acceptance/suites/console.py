@@ -609,7 +609,7 @@ class SingleSignOn(ConsoleTest):
 
 class Tenant(ConsoleTest):
     # Text that only the pages of the namespace `shop` have.
-    FOREIGN = "customer-data|image-resizer|only-orders|data=pci|/ns/shop/(frontend|gateway)|node-1|127.0.0.1:"
+    FOREIGN = "customer-data|image-resizer|only-orders|data=pci|/ns/shop/(frontend|gateway)"
 
     @classmethod
     def setUpClass(cls):

@@ -84,6 +84,7 @@ logsource:
   product: chancery
 detection:
   denied:
+    outcome: deny
     kind: traffic
     unmapped.outcome: deny
   # Other reasons, such as an expired SVID or a stale policy, are outages that every call of the peer runs into.
@@ -100,6 +101,7 @@ logsource:
   product: chancery
 detection:
   monitored:
+    outcome: deny
     unmapped.detail.would_deny|exists: true
     kind: traffic
   condition: monitored

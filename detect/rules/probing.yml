@@ -60,12 +60,12 @@ chancery.summary: >-
 ---
 title: Probing
 id: 6f0d8c1e-3b52-4c7a-9a41-2e7d5b8f1c04
-description: A person is denied reads of many different resources.
+description: An identity is denied many different resources, including those that a person only tried to read.
 status: stable
 tags: [attack.discovery, attack.t1526]
 correlation:
   type: value_count
-  rules: [denied_read]
+  rules: [denied_call, denied_read]
   group-by: [subject]
   timespan: 6h
   condition:
@@ -73,7 +73,7 @@ correlation:
     gte: 15
 level: medium
 chancery.summary: >-
-  {subject} was denied reading {total} different resources in {elapsed}, most recently {target}, which is more than
+  {subject} was denied access to {total} different resources in {elapsed}, most recently {target}, which is more than
   browsing explains.
 ---
 title: Probing
@@ -93,6 +93,25 @@ level: medium
 chancery.summary: >-
   {subject} was denied {total} different calls in {elapsed}, most recently {attempt}, although its input or a change of
   its permissions may be the cause.
+---
+title: Probing
+id: 6f0d8c1e-3b52-4c7a-9a41-2e7d5b8f1c08
+description: An identity is denied many different operations or resources, at the pace of a person.
+status: stable
+tags: [attack.discovery, attack.t1526]
+correlation:
+  type: value_count
+  rules: [denied_call]
+  group-by: [subject]
+  timespan: 1h
+  condition:
+    field: own_attempt
+    gte: 15
+level: medium
+chancery.response: [raise-risk]
+chancery.summary: >-
+  {subject} was denied {total} different calls in {elapsed}, most recently {attempt}, whereas a misconfigured client
+  repeats the same few.
 ---
 title: Denied call
 id: 6f0d8c1e-3b52-4c7a-9a41-2e7d5b8f1c05

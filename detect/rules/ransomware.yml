@@ -31,8 +31,27 @@ correlation:
   timespan: 24h
   condition:
     field: target
-    gte: 15
+    gte: 10
 level: high
+chancery.summary: >-
+  {subject} disabled, destroyed or re-imported {total} different keys in {elapsed}, most recently {target}, which can
+  make their data unreadable.
+---
+title: Ransomware
+id: 0b9e47a3-6c1d-4f28-8d35-7a4c9e2b6d06
+description: An identity disables, destroys or replaces the material of many keys, at the pace of a person.
+status: stable
+tags: [attack.impact, attack.t1486]
+correlation:
+  type: value_count
+  rules: [key_locked]
+  group-by: [subject]
+  timespan: 1h
+  condition:
+    field: target
+    gte: 10
+level: high
+chancery.response: [raise-risk, throttle]
 chancery.summary: >-
   {subject} disabled, destroyed or re-imported {total} different keys in {elapsed}, most recently {target}, which can
   make their data unreadable.

@@ -1,14 +1,14 @@
 //! The `bulk-decryption` rule: far more decryptions or distinct contexts in a minute than the identity usually has.
 
 use serde::{Deserialize, Serialize};
-use types::Time;
 use types::detection::ResponseStep::{EndLogins, Quarantine, RaiseRisk, Throttle};
 use types::detection::Severity;
+use types::{Millis, Time};
 
 use super::rate::{Floors, ForestSlot, Rate};
 use super::report::{Observation, Rule};
 use super::sketch::Sketch;
-use super::{Context, MINUTE};
+use super::{Context, DAY, MINUTE};
 use crate::{Event, Outcome};
 
 pub(super) const RULE: Rule = Rule {
@@ -22,10 +22,12 @@ pub(super) const RULE: Rule = Rule {
 };
 
 /// These are high because many replicas that start together read the same few secrets.
-const ITEM_FLOORS: Floors = Floors { unusual: 1_000, extreme: 2_000 };
-const CONTEXT_FLOORS: Floors = Floors { unusual: 100, extreme: 200 };
+const ITEM_FLOORS: Floors = Floors { sustained: 1_000, unusual: 1_000, extreme: 2_000 };
+const CONTEXT_FLOORS: Floors = Floors { sustained: 50, unusual: 100, extreme: 200 };
 /// A new identity has no baseline, and is reported above this many distinct contexts in a minute.
 const NEWCOMER_CONTEXTS_MAX: u64 = 1_000;
+/// A workload that has been observed for less than this may have a weekly job that has not run yet.
+const WEEKLY_JOBS_KNOWN: Millis = Millis::from_days(8);
 
 /// One identity's decryptions per minute.
 #[derive(Debug, Serialize, Deserialize)]
@@ -92,10 +94,18 @@ impl DecryptionRates {
         }
         let by_items = self.items.check(items, ITEM_FLOORS, Some(&mut slot));
         let by_contexts = self.contexts.check(contexts, CONTEXT_FLOORS, None);
+        // A learning period of less than a day declares that there are no cycles to wait for.
+        let may_be_job = event.subject.starts_with("spiffe://")
+            && context.config.learning_period >= DAY
+            && event.at.since(self.contexts.started()) < WEEKLY_JOBS_KNOWN;
         let (excess, unit, severity, steps): (_, _, _, &[_]) = match (by_contexts, by_items) {
-            (Some(excess), _) if excess.is_extreme => (excess, "contexts", Severity::High, RULE.steps),
+            (Some(excess), _) if excess.is_extreme => {
+                (excess, "contexts", Severity::High, if may_be_job { &[RaiseRisk, Throttle] } else { RULE.steps })
+            }
             // Reading the same data again may be a retry loop, which throttling is enough to stop.
             (_, Some(excess)) if excess.is_extreme => (excess, "items", Severity::High, &[RaiseRisk, Throttle]),
+            // This is the step of `slow-exfiltration`, which ignores what this rule reports.
+            (Some(excess), _) if excess.is_sustained => (excess, "contexts", Severity::Medium, &[RaiseRisk]),
             (Some(excess), _) => (excess, "contexts", Severity::Medium, &[]),
             (_, Some(excess)) => (excess, "items", Severity::Medium, &[]),
             (None, None) => return,

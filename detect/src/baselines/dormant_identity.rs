@@ -1,7 +1,7 @@
 //! The `dormant-identity` rule: an identity calls the API after a much longer pause than it has ever made.
 
 use serde::{Deserialize, Serialize};
-use types::detection::Severity;
+use types::detection::{ResponseStep, Severity};
 use types::{Millis, Time};
 
 use super::report::{Observation, Rule};
@@ -14,12 +14,14 @@ pub(super) const RULE: Rule = Rule {
     description: "An identity calls the API after more than eight days, and more than twice its longest earlier pause.",
     technique: "T1078",
     severity: Severity::Medium,
-    steps: &[],
+    steps: &[ResponseStep::RaiseRisk],
     interval: HOUR,
 };
 
 /// This is longer than the pause of a weekly job.
 const PAUSE_MIN: Millis = Millis::from_days(8);
+/// Only a longer pause has a step. The CIS Controls (5.3) would have disabled the account by then.
+const ABANDONED_AFTER: Millis = Millis::from_days(45);
 /// A pause counts in full only if this much of it is observed time, so that an outage does not look like a pause.
 const OBSERVED_PAUSE_MIN: Millis = Millis::from_days(3);
 
@@ -51,7 +53,7 @@ impl LastUse {
                 subject: &event.subject,
                 source: &event.source,
                 severity: RULE.severity,
-                steps: RULE.steps,
+                steps: if pause > ABANDONED_AFTER { RULE.steps } else { &[] },
                 first_event: event.at,
                 last_event: event.at,
             };

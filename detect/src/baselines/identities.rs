@@ -36,8 +36,9 @@ struct Identity {
 }
 
 impl Identities {
-    /// Evaluates an API call. `gap` is the observed time at which events were last lost.
-    pub(super) fn observe(&mut self, event: &Event, gap: Millis, context: &mut Context<'_>) {
+    /// Evaluates an API call. `gap` is the observed time at which events were last lost. `is_away` says that its
+    /// SVID has left its host.
+    pub(super) fn observe(&mut self, event: &Event, gap: Millis, is_away: bool, context: &mut Context<'_>) {
         // These principals are the cluster itself, or are shared by unrelated callers.
         let subject = event.subject.as_str();
         if subject.starts_with("nodes/") || ["local-admin", "join-token", "seal", "unauthenticated"].contains(&subject)
@@ -59,7 +60,7 @@ impl Identities {
         let first_seen = identity.first_seen;
         let is_learning = event.at.since(first_seen) < period;
         identity.last_use.observe(event, gap, is_learning, context);
-        identity.places.observe(event, is_learning, context);
+        identity.places.observe(event, is_learning, is_away, context);
         if bulk_decryption::is_decryption(event) {
             let create = || Box::new((DecryptionRates::new(first_seen), ContextHistory::default()));
             let (rates, history) = &mut **identity.decryptions.get_or_insert_with(create);

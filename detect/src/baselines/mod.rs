@@ -2,6 +2,7 @@
 
 mod bulk_decryption;
 mod dormant_identity;
+mod hosts;
 mod identities;
 mod new_service_edges;
 mod rate;
@@ -22,6 +23,7 @@ use serde::{Deserialize, Serialize};
 use types::detection::{Alert, EvidenceSource};
 use types::{Millis, Time};
 
+use self::hosts::Hosts;
 use self::identities::Identities;
 pub use self::rate_detector::RateDetector;
 use self::report::Reporter;
@@ -41,6 +43,7 @@ const CLOCK_STEP_MAX: Millis = Millis::from_hours(6);
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Baselines {
     identities: Identities,
+    hosts: Hosts,
     traffic: Traffic,
     certificates: Certificates,
     sources: Sources,
@@ -88,13 +91,14 @@ impl Baselines {
         }
         self.tick(event.at);
         let context = &mut Context { config, now: self.observed, reporter: &mut self.reporter, alerts };
-        self.sources.observe(event, context);
-        self.certificates.observe(event, context);
+        let holder = self.certificates.observe(event, context);
+        self.sources.observe(event, holder, context);
         match (&event.source, event.kind) {
             _ if event.subject.is_empty() => {}
             (EvidenceSource::Agent(agent), EventKind::Traffic) => self.traffic.observe(agent, event, context),
             (EvidenceSource::Node, EventKind::Api | EventKind::Authentication) => {
-                self.identities.observe(event, self.gap, context);
+                let is_away = self.hosts.observe(event, holder, context);
+                self.identities.observe(event, self.gap, is_away, context);
             }
             _ => {}
         }
@@ -131,6 +135,7 @@ impl Baselines {
         self.latest = later(self.latest, at);
         if before.0 / HOUR.0 != self.observed.0 / HOUR.0 {
             self.identities.expire(self.observed);
+            self.hosts.expire(self.observed);
             self.traffic.expire(self.observed);
             self.certificates.expire(self.observed);
             self.sources.expire(self.observed);

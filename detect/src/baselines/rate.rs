@@ -11,7 +11,9 @@ use super::{Context, DAY, HOUR, MINUTE};
 const EXTREME_FACTOR: u64 = 5;
 /// A minute is unusual above this multiple of the busiest minute at this time of day.
 const UNUSUAL_FACTOR: u64 = 4;
-/// The same multiple for a series whose forest also scores the minute at least [`FOREST_SCORE_MIN`].
+/// Three minutes in a row are sustained above this multiple of the highest plateau at this time of day.
+const SUSTAINED_FACTOR: u64 = 4;
+/// The multiple of the busiest minute for a series whose forest also scores the minute at least [`FOREST_SCORE_MIN`].
 const FOREST_FACTOR: u64 = 2;
 const FOREST_SCORE_MIN: f64 = 3.0;
 /// A series gets a forest, if one is free, once it has been active in this many minutes.
@@ -23,6 +25,7 @@ const COOLDOWN: Millis = Millis::from_secs(10 * 60);
 const LASTING_DAYS: u8 = 3;
 /// Days with an excess count together if they are at most this far apart, which includes monthly jobs.
 const RECURRENCE_MAX: Millis = Millis::from_days(35);
+const WEEK: Millis = Millis::from_days(7);
 /// Peaks are stored as logarithms, with this many levels for each doubling.
 const LEVELS_PER_DOUBLING: f64 = 8.0;
 /// Peaks fall by one level in this time, so they halve in 24 days.
@@ -35,10 +38,12 @@ pub(super) struct Rate {
     /// The first event of the minute in progress.
     opened: Time,
     value: u64,
-    /// The level of the busiest minute for each hour of the day (UTC).
-    peaks: [u8; 24],
-    /// Peaks that do not count yet, so that a gradual attack cannot raise its own threshold.
-    pending: [u8; 24],
+    /// The values of the two minutes before it.
+    previous: [u64; 2],
+    /// The busiest minutes.
+    peaks: Peaks,
+    /// The highest values that held for three minutes in a row. A short burst of retries does not raise them.
+    plateaus: Peaks,
     merged: Time,
     decayed: Time,
     active_minutes: u8,
@@ -50,6 +55,7 @@ pub(super) struct Rate {
 /// The values that a minute must exceed, however quiet its history is.
 #[derive(Clone, Copy)]
 pub(super) struct Floors {
+    pub(super) sustained: u64,
     pub(super) unusual: u64,
     pub(super) extreme: u64,
 }
@@ -57,8 +63,10 @@ pub(super) struct Floors {
 /// A minute that is above its baseline.
 #[derive(Clone, Copy)]
 pub(super) struct Excess {
-    /// Whether it is far above every earlier minute. Only then may an alert have steps.
+    /// Whether it is far above every earlier minute. Only then may an alert contain its subject.
     pub(super) is_extreme: bool,
+    /// Whether the two minutes before it were far above the baseline too.
+    pub(super) is_sustained: bool,
     /// The peak that it was compared with.
     pub(super) usual: u64,
     pub(super) since: Time,
@@ -75,19 +83,31 @@ pub(super) struct ForestSlot<'a> {
     pub(super) owner: u64,
 }
 
+/// The level of the highest value for each hour of the day (UTC).
+#[derive(Debug, Default, Serialize, Deserialize)]
+struct Peaks {
+    settled: [u8; 24],
+    /// Levels that do not count yet, so that a gradual attack cannot raise its own threshold.
+    pending: [u8; 24],
+}
+
 /// The recent excesses of a series.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 struct Episode {
     /// The start of the latest uninterrupted excess.
     since: Time,
     last: Time,
+    /// Its busiest minute.
+    peak: u64,
+    /// The latest minute of that excess, or of a weekly repetition of it.
+    repeated: Time,
     days: u8,
     /// When `days` last increased.
     counted: Time,
 }
 
 impl Rate {
-    /// Creates the history of a quantity that has been observed since `started`.
+    /// Creates the history of a quantity that has been observed since `started`. An earlier event moves that time.
     pub(super) fn new(started: Time) -> Self {
         Self { started, ..Self::default() }
     }
@@ -95,11 +115,14 @@ impl Rate {
     /// Ends the minute in progress if `at` belongs to another one, and returns whether it did. An event from the
     /// preceding minute counts toward the one in progress, because logs are a few seconds out of order.
     pub(super) fn roll(&mut self, at: Time, context: &Context<'_>, slot: Option<&mut ForestSlot<'_>>) -> bool {
+        self.started = self.started.min(at);
         if matches!((self.opened.0 / MINUTE.0).checked_sub(at.0 / MINUTE.0), Some(0 | 1)) {
             return false;
         }
         if self.value > 0 && !self.is_in_excess(self.opened) {
-            raise(&mut self.pending, self.opened, self.value);
+            let plateau = self.plateau();
+            raise(&mut self.peaks.pending, self.opened, self.value);
+            raise(&mut self.plateaus.pending, self.opened, plateau);
             self.active_minutes = self.active_minutes.saturating_add(1);
             if let Some(ForestSlot { forests, key, owner }) = slot.filter(|_| self.active_minutes >= FOREST_MINUTES_MIN)
                 && let Some(forest) = forests.0.get_or_add(*key, *owner, FOREST_LIMITS, context.now, Default::default)
@@ -108,15 +131,17 @@ impl Rate {
             }
         }
         if at.0.abs_diff(self.decayed.0) >= DECAY_INTERVAL.0 {
-            self.peaks = self.peaks.map(|level| level.saturating_sub(1));
+            self.peaks.decay();
+            self.plateaus.decay();
             self.decayed = at;
         }
         if at.0.abs_diff(self.merged.0) >= context.config.learning_period.min(DAY).0 {
-            for (peak, pending) in self.peaks.iter_mut().zip(std::mem::take(&mut self.pending)) {
-                *peak = pending.max(*peak);
-            }
+            self.peaks.settle();
+            self.plateaus.settle();
             self.merged = at;
         }
+        let ([last, _], is_next) = (self.previous, at.0 / MINUTE.0 == self.opened.0 / MINUTE.0 + 1);
+        self.previous = if is_next { [self.value, last] } else { [0, 0] };
         (self.opened, self.value, self.scored) = (at, 0, 0);
         true
     }
@@ -124,6 +149,10 @@ impl Rate {
     /// Returns the value of the minute in progress.
     pub(super) const fn value(&self) -> u64 {
         self.value
+    }
+
+    pub(super) const fn started(&self) -> Time {
+        self.started
     }
 
     /// Returns the time of the first event of the minute in progress.
@@ -134,25 +163,36 @@ impl Rate {
     /// Sets the value of the minute in progress, and accepts it as normal.
     pub(super) fn learn(&mut self, value: u64) {
         self.value = value;
-        raise(&mut self.peaks, self.opened, value);
+        let plateau = self.plateau();
+        raise(&mut self.peaks.settled, self.opened, value);
+        raise(&mut self.plateaus.settled, self.opened, plateau);
     }
 
     /// Sets the value of the minute in progress, and compares it with the baseline.
     pub(super) fn check(&mut self, value: u64, floors: Floors, slot: Option<&mut ForestSlot<'_>>) -> Option<Excess> {
         self.value = value;
-        if value <= floors.unusual {
+        let plateau = self.plateau();
+        if value <= floors.unusual && plateau <= floors.sustained {
             return None;
         }
-        let overall = to_value(self.peaks.iter().copied().max().unwrap_or_default());
-        let nearby = [23, 0, 1].iter().filter_map(|offset| self.peaks.get((hour(self.opened) + offset) % 24));
         // A new series has not seen every time of day. It uses the overall peak for its first two days.
         let is_mature = self.opened.since(self.started) >= Millis::from_days(2);
-        let nearby = if is_mature { to_value(nearby.copied().max().unwrap_or_default()) } else { overall };
+        let overall = self.peaks.overall();
+        let nearby = if is_mature { self.peaks.nearby(self.opened) } else { overall };
         let is_extreme = value > overall.saturating_mul(EXTREME_FACTOR).max(floors.extreme);
-        let is_excess = is_extreme
-            || value > nearby.saturating_mul(UNUSUAL_FACTOR)
-            || (value > nearby.saturating_mul(FOREST_FACTOR) && self.is_outlier(slot));
-        if !is_excess {
+        let is_sustained = is_mature
+            && plateau > nearby.max(floors.sustained)
+            && plateau > self.plateaus.nearby(self.opened).saturating_mul(SUSTAINED_FACTOR);
+        let exceeds = |factor| value > nearby.saturating_mul(factor).max(floors.unusual);
+        if !(is_extreme || is_sustained || exceeds(UNUSUAL_FACTOR) || (exceeds(FOREST_FACTOR) && self.is_outlier(slot)))
+        {
+            return None;
+        }
+        // A repetition is not learned, so that the threshold stays low for the rest of the week.
+        if let Some(episode) = self.episode.as_mut().filter(|episode| episode.days < LASTING_DAYS)
+            && episode.is_repeated_by(self.opened, value)
+        {
+            episode.repeated = self.opened;
             return None;
         }
         let episode = self.extend_episode();
@@ -160,12 +200,19 @@ impl Rate {
             self.learn(value);
             return None;
         }
-        Some(Excess { is_extreme, usual: if is_extreme { overall } else { nearby }, since: episode.since })
+        let usual = if is_extreme { overall } else { nearby };
+        Some(Excess { is_extreme, is_sustained, usual, since: episode.since })
     }
 
     /// Returns whether there was an excess shortly before or after `at`.
     pub(super) fn is_in_excess(&self, at: Time) -> bool {
-        self.episode.is_some_and(|episode| episode.days < LASTING_DAYS && at.0.abs_diff(episode.last.0) < COOLDOWN.0)
+        self.episode
+            .is_some_and(|episode| episode.days < LASTING_DAYS && at.0.abs_diff(episode.repeated.0) < COOLDOWN.0)
+    }
+
+    /// Returns the lowest value of the minute in progress and the two before it.
+    fn plateau(&self) -> u64 {
+        self.previous.into_iter().fold(self.value, u64::min)
     }
 
     /// Returns whether the forest scores the minute as an outlier. It scores again only after the value grows by 25%.
@@ -184,23 +231,63 @@ impl Rate {
         let is_current = |episode: &Episode| {
             at.0.abs_diff(episode.counted.0) < if episode.days >= LASTING_DAYS { DAY.0 } else { RECURRENCE_MAX.0 }
         };
-        let mut episode =
-            self.episode.filter(is_current).unwrap_or(Episode { since: at, last: at, days: 1, counted: at });
+        let first = Episode { since: at, last: at, peak: 0, repeated: at, days: 1, counted: at };
+        let mut episode = self.episode.filter(is_current).unwrap_or(first);
         if at.since(episode.counted) >= Millis::from_hours(23) && episode.days < LASTING_DAYS {
             (episode.days, episode.counted) = (episode.days + 1, at);
         }
         if at.0.abs_diff(episode.last.0) >= COOLDOWN.0 {
-            episode.since = at;
+            (episode.since, episode.peak) = (at, 0);
         }
-        episode.last = at;
+        (episode.last, episode.repeated, episode.peak) = (at, at, episode.peak.max(self.value));
         self.episode = Some(episode);
         // The attack may have started below the threshold.
+        self.peaks.forget_pending(at);
+        self.plateaus.forget_pending(at);
+        episode
+    }
+}
+
+impl Peaks {
+    fn overall(&self) -> u64 {
+        to_value(self.settled.iter().copied().max().unwrap_or_default())
+    }
+
+    /// Returns the highest value in the hour of `at` and its neighbors.
+    fn nearby(&self, at: Time) -> u64 {
+        let levels = [23, 0, 1].iter().filter_map(|offset| self.settled.get((hour(at) + offset) % 24));
+        to_value(levels.copied().max().unwrap_or_default())
+    }
+
+    fn decay(&mut self) {
+        self.settled = self.settled.map(|level| level.saturating_sub(1));
+    }
+
+    fn settle(&mut self) {
+        for (level, pending) in self.settled.iter_mut().zip(std::mem::take(&mut self.pending)) {
+            *level = pending.max(*level);
+        }
+    }
+
+    fn forget_pending(&mut self, at: Time) {
         for offset in [23, 0] {
             if let Some(level) = self.pending.get_mut((hour(at) + offset) % 24) {
                 *level = 0;
             }
         }
-        episode
+    }
+}
+
+impl Episode {
+    /// Returns whether a minute repeats this excess as a weekly job does: within an hour of the same time of the week,
+    /// at no more than twice the rate, and without having skipped a week.
+    fn is_repeated_by(&self, at: Time, value: u64) -> bool {
+        let (elapsed, length) = (at.after(HOUR).since(self.since), self.last.since(self.since));
+        elapsed >= WEEK
+            && length < DAY
+            && elapsed.0 % WEEK.0 <= length.0 + 2 * HOUR.0
+            && at.since(self.repeated).0 < WEEK.0 + DAY.0
+            && value / 2 <= self.peak
     }
 }
 
@@ -208,9 +295,10 @@ impl Excess {
     /// Describes the baseline, as the end of a sentence.
     pub(super) fn describe_usual(&self, unit: &str) -> String {
         let when = if self.is_extreme { "" } else { " at this time of day" };
+        let lasting = if self.is_sustained { "this has lasted for minutes, and " } else { "" };
         match self.usual {
-            0 => format!("it usually has no {unit}{when}"),
-            usual => format!("its busiest minute{when} usually has about {usual} {unit}"),
+            0 => format!("{lasting}it usually has no {unit}{when}"),
+            usual => format!("{lasting}its busiest minute{when} usually has about {usual} {unit}"),
         }
     }
 }
@@ -230,7 +318,7 @@ const fn hour(at: Time) -> usize {
 }
 
 fn raise(levels: &mut [u8; 24], at: Time, value: u64) {
-    if let Some(level) = levels.get_mut(hour(at)) {
+    if let Some(level) = levels.get_mut(hour(at)).filter(|_| value > 0) {
         *level = (*level).max(((value as f64 + 1.0).log2() * LEVELS_PER_DOUBLING).round() as u8);
     }
 }

@@ -10,7 +10,7 @@ use types::limits::{ALERT_TEXT_BYTES_MAX, CLOCK_SKEW_MAX, SVID_TTL_MAX};
 use types::{Millis, Time};
 
 use super::report::{Observation, Rule, shorten};
-use super::table::{Limits, Table, hash, tenant};
+use super::table::{Limits, Table, agent_key, hash, tenant};
 use super::{Context, HOUR, MINUTE, later};
 use crate::{Event, EventKind, Outcome};
 
@@ -37,8 +37,9 @@ const PENDING_SOURCES_MAX: usize = 1_000;
 /// The certificates that were issued, and those that are in use without a known issuance.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Certificates {
-    /// The lifetime in seconds, by a hash of the SPIFFE ID with the serial number or certificate hash.
-    issued: Table<u64, u64>,
+    /// The lifetime in seconds and the agent that obtained it, by a hash of the SPIFFE ID with the serial number or
+    /// certificate hash.
+    issued: Table<u64, (u64, Option<u64>)>,
     pending: BTreeMap<EvidenceSource, Vec<Sighting>>,
     /// Each agent's last report, and the end of its last long pause.
     agents: Table<u64, (Time, Time)>,
@@ -59,7 +60,8 @@ struct Sighting {
 }
 
 impl Certificates {
-    pub(super) fn observe(&mut self, event: &Event, context: &Context<'_>) {
+    /// Evaluates an event. Returns the key of the agent that obtained the subject's SVID, if that is known.
+    pub(super) fn observe(&mut self, event: &Event, context: &Context<'_>) -> Option<u64> {
         let name = match (&event.source, event.kind) {
             (EvidenceSource::Agent(agent), EventKind::Traffic) => {
                 let is_backlog = self.is_backlog(agent.as_str(), event.at, context.now);
@@ -73,23 +75,26 @@ impl Certificates {
             }
             _ => None,
         };
-        let (Some(name), Some(domain)) = (name, &context.config.trust_domain) else { return };
+        let (name, domain) = (name?, context.config.trust_domain.as_ref()?);
         let path = event.subject.strip_prefix("spiffe://").and_then(|rest| rest.strip_prefix(domain.as_str()));
         if !path.is_some_and(|path| path.starts_with('/')) {
-            return;
+            return None;
         }
         let key = hash(&[&event.subject, name]);
-        if self.issued.touch(&key, context.now)
-            || reporter(&event.source).is_some_and(|agent| self.issued.touch(&(key ^ agent), context.now))
+        if let Some((_, holder)) = self.issued.touch(&key, context.now) {
+            return *holder;
+        }
+        if reporter(&event.source).is_some_and(|agent| self.issued.touch(&(key ^ agent), context.now).is_some())
             || (self.pending.len() >= PENDING_SOURCES_MAX && !self.pending.contains_key(&event.source))
         {
-            return;
+            return None;
         }
         let pending = self.pending.entry(event.source.clone()).or_default();
         if pending.len() < PENDING_PER_SOURCE_MAX && pending.iter().all(|sighting| sighting.key != key) {
             let (subject, name) = (shorten(&event.subject, ALERT_TEXT_BYTES_MAX).into(), shorten(name, 64).into());
             pending.push(Sighting { key, subject, name, evidence: event.to_evidence() });
         }
+        None
     }
 
     pub(super) fn advance(&mut self, complete_until: Time, context: &mut Context<'_>) {
@@ -105,7 +110,7 @@ impl Certificates {
                 {
                     // Its connection may outlast the gap, so accept it from this agent for as long as it is in use.
                     if let Some(agent) = reporter(source) {
-                        self.issued.get_or_add(key ^ agent, agent, UNDECIDABLE_LIMITS, context.now, || 0);
+                        self.issued.get_or_add(key ^ agent, agent, UNDECIDABLE_LIMITS, context.now, || (0, None));
                     }
                     continue;
                 }
@@ -129,7 +134,7 @@ impl Certificates {
     }
 
     pub(super) fn expire(&mut self, now: Millis) {
-        self.issued.retain(ISSUED_LIMITS, now, |lifetime, idle, _| idle.0 / 1_000 < *lifetime + GRACE.0 / 1_000);
+        self.issued.retain(ISSUED_LIMITS, now, |(lifetime, _), idle, _| idle.0 / 1_000 < *lifetime + GRACE.0 / 1_000);
         self.agents.retain(AGENT_LIMITS, now, |_, idle, _| idle < Millis::from_days(30));
         self.overflowed.retain(|_, until| now < *until);
     }
@@ -146,9 +151,9 @@ impl Certificates {
         if certificate.is_none() {
             self.hashes_unknown_until = self.hashes_unknown_until.max(forgotten);
         }
-        let owner = tenant(id);
+        let (owner, row) = (tenant(id), (lifetime.0 / 1_000, event.subject.strip_prefix("agents/").map(agent_key)));
         for name in [serial].into_iter().chain(certificate) {
-            if self.issued.get_or_add(hash(&[id, name]), owner, ISSUED_LIMITS, now, || lifetime.0 / 1_000).is_none() {
+            if self.issued.get_or_add(hash(&[id, name]), owner, ISSUED_LIMITS, now, || row).is_none() {
                 self.overflowed.insert(owner, Millis(now.0.saturating_add(SVID_TTL_MAX.0 + GRACE.0)));
             }
         }
@@ -167,5 +172,5 @@ impl Certificates {
 }
 
 fn reporter(source: &EvidenceSource) -> Option<u64> {
-    if let EvidenceSource::Agent(name) = source { Some(hash(&["agents", name.as_str()])) } else { None }
+    if let EvidenceSource::Agent(name) = source { Some(agent_key(name.as_str())) } else { None }
 }

@@ -24,12 +24,19 @@ const LEARNING_DAYS_MIN: u64 = 2;
 const FACTOR: u64 = 3;
 /// The count must also exceed the expected one by this much.
 const MARGIN: u64 = 200;
+/// The same two limits for a day on which the contexts have also grown faster than the items. With more demand, an
+/// identity repeats its contexts more often, whereas a thief reads each only once.
+const SCAN_FACTOR: u64 = 2;
+const SCAN_MARGIN: u64 = 100;
+/// How much faster the contexts must have grown.
+const SCAN_GROWTH: f64 = 1.25;
 
 /// One identity's distinct contexts. Days and weeks are counted from its first event.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct ContextHistory {
     day: u64,
     today: Sketch,
+    items_today: u64,
     week: Sketch,
     /// The estimate of `week` when today began.
     week_before_today: u64,
@@ -42,12 +49,13 @@ pub(super) struct ContextHistory {
     is_last_week_reported: bool,
 }
 
-/// The most distinct contexts in a day.
+/// The most distinct contexts and items in a day.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 struct Volume {
     all: u64,
     /// Only those that no earlier day of the same week had.
     new: u64,
+    items: u64,
 }
 
 impl ContextHistory {
@@ -61,6 +69,7 @@ impl ContextHistory {
             self.week_opened = event.at;
         }
         self.today.extend(&event.contexts);
+        self.items_today = self.items_today.saturating_add(event.count);
         self.week.extend(&event.contexts);
         if self.day < learning_days {
             return;
@@ -68,7 +77,7 @@ impl ContextHistory {
         let earlier_days = self.day % 7;
         let usual_week = self.usual.all.saturating_add(self.usual.new.saturating_mul(earlier_days));
         let exceeds = |count: u64, usual: u64| count > usual.saturating_mul(FACTOR).max(usual.saturating_add(MARGIN));
-        let (count, usual, days) = if exceeds(self.today.estimate(), self.usual.all) {
+        let (count, usual, days) = if exceeds(self.today.estimate(), self.usual.all) || self.is_scanning() {
             (self.today.estimate(), self.usual.all, 1)
         } else if exceeds(self.week.estimate(), usual_week) {
             (self.week.estimate(), usual_week, earlier_days + 1)
@@ -93,10 +102,19 @@ impl ContextHistory {
         });
     }
 
+    fn is_scanning(&self) -> bool {
+        let (count, usual) = (self.today.estimate(), self.usual);
+        // This says something only about an identity that usually repeats its contexts.
+        usual.items / 2 >= usual.all
+            && count > usual.all.saturating_mul(SCAN_FACTOR).max(usual.all.saturating_add(SCAN_MARGIN))
+            && count as f64 * usual.items as f64 > SCAN_GROWTH * usual.all as f64 * self.items_today as f64
+    }
+
     fn start_day(&mut self, day: u64, was_learning: bool) {
         // On the first day with decryptions, all contexts are new, so the growth is not learned.
         let growth = self.week.estimate().saturating_sub(self.week_before_today);
-        let ended = Volume { all: self.today.estimate(), new: if self.week_before_today > 0 { growth } else { 0 } };
+        let new = if self.week_before_today > 0 { growth } else { 0 };
+        let ended = Volume { all: self.today.estimate(), new, items: std::mem::take(&mut self.items_today) };
         self.pending = self.pending.max(ended);
         if was_learning {
             self.usual = self.usual.max(ended);
@@ -104,8 +122,9 @@ impl ContextHistory {
         if day / 7 != self.day / 7 {
             // A change that is reported for a second week becomes the new baseline.
             if !self.is_week_reported || self.is_last_week_reported {
-                let Volume { all, new } = self.usual;
-                self.usual = self.pending.max(Volume { all: all - all / 8, new: new - new / 8 });
+                let Volume { all, new, items } = self.usual;
+                self.usual =
+                    self.pending.max(Volume { all: all - all / 8, new: new - new / 8, items: items - items / 8 });
             }
             self.is_last_week_reported = std::mem::take(&mut self.is_week_reported);
             (self.week, self.pending) = Default::default();
@@ -116,6 +135,6 @@ impl ContextHistory {
 
 impl Volume {
     fn max(self, other: Self) -> Self {
-        Self { all: self.all.max(other.all), new: self.new.max(other.new) }
+        Self { all: self.all.max(other.all), new: self.new.max(other.new), items: self.items.max(other.items) }
     }
 }

@@ -44,7 +44,7 @@ pub(super) struct Places {
 
 /// An IPv4 /24 or an IPv6 /48, as its first address.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-struct Network(IpAddr);
+pub(super) struct Network(IpAddr);
 
 #[derive(Debug, Serialize, Deserialize)]
 struct KnownNetwork {
@@ -84,24 +84,31 @@ enum Movement {
 }
 
 impl Places {
-    pub(super) fn observe(&mut self, event: &Event, is_learning: bool, context: &mut Context<'_>) {
+    pub(super) fn observe(&mut self, event: &Event, is_learning: bool, is_away: bool, context: &mut Context<'_>) {
         let Some(network) = event.address.map(Network::of) else { return };
         let is_workload = event.subject.starts_with("spiffe://");
-        let peers = || self.networks.iter().filter(|known| known.network.0.is_ipv4() == network.0.is_ipv4());
+        let peers = || self.networks.iter().filter(|known| known.network.is_same_version(network));
         let (known_count, is_near) = (peers().count(), peers().any(|known| known.network.is_near(network)));
         let is_settled =
             known_count == 1 && peers().all(|known| known.last.0.saturating_sub(known.first.0) > SETTLED_AFTER.0);
         let is_new = self.note_network(network, is_learning, context.now) && known_count > 0;
         let movement = self.note_credential(event, network, context.now);
-        if is_learning {
-            self.is_multihomed |= matches!(movement, Movement::Returned { .. });
-            return;
-        }
         let mut report = |severity, steps: &'static [ResponseStep], first_event, text: &dyn Fn() -> String| {
             let (subject, source, last_event) = (event.subject.as_str(), &event.source, event.at);
             let observation = Observation { subject, source, severity, steps, first_event, last_event };
             RULE.report(context, observation, || (text(), vec![event.to_evidence()]));
         };
+        if is_away {
+            // The second signal is that the SVID was just used elsewhere, or that the identity has never been nearby.
+            let is_confirmed = !matches!(movement, Movement::None) || (is_new && !is_near);
+            report(Severity::Medium, if is_confirmed { &[RaiseRisk] } else { &[] }, event.at, &|| {
+                format!("used an SVID from {network}, outside the network of the host that it was issued to")
+            });
+        }
+        if is_learning {
+            self.is_multihomed |= matches!(movement, Movement::Returned { .. });
+            return;
+        }
         match movement {
             // A person's laptop can lose its network once and come back.
             Movement::Returned { from, times } if is_workload || times >= 2 => {
@@ -192,11 +199,15 @@ impl Places {
 }
 
 impl Network {
-    fn of(address: IpAddr) -> Self {
+    pub(super) fn of(address: IpAddr) -> Self {
         Self(match address.to_canonical() {
             IpAddr::V4(address) => Ipv4Addr::from_bits(address.to_bits() & !0xff).into(),
             IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 80 << 80).into(),
         })
+    }
+
+    pub(super) const fn is_same_version(self, other: Self) -> bool {
+        self.0.is_ipv4() == other.0.is_ipv4()
     }
 
     /// Returns whether both are in one IPv4 /16 or IPv6 /32.

@@ -57,9 +57,11 @@ impl<K: Ord, V> Table<K, V> {
         Some(&mut row.value)
     }
 
-    /// Marks a row as used, and returns whether it exists.
-    pub(super) fn touch(&mut self, key: &K, now: Millis) -> bool {
-        self.rows.get_mut(key).map(|row| row.used = now.0 / 1_000).is_some()
+    /// Marks a row as used, and returns it if it exists.
+    pub(super) fn touch(&mut self, key: &K, now: Millis) -> Option<&mut V> {
+        let row = self.rows.get_mut(key)?;
+        row.used = now.0 / 1_000;
+        Some(&mut row.value)
     }
 
     pub(super) fn get(&self, key: &K) -> Option<&V> {
@@ -112,6 +114,11 @@ pub(super) fn hash(names: &[&str]) -> u64 {
         hasher.write(&[0xff]);
     }
     hasher.finish()
+}
+
+/// Returns the key of an agent.
+pub(super) fn agent_key(name: &str) -> u64 {
+    hash(&["agents", name])
 }
 
 /// Returns the owner of an identity's rows: its namespace, its issuer, or else its kind, such as `operators`.

@@ -78,6 +78,10 @@ fn traffic(seconds: u64, agent: &str, service: &str, count: u64) -> Event {
     }
 }
 
+fn denied(seconds: u64, agent: &str, service: &str) -> Event {
+    with(Event { outcome: Outcome::Deny, ..traffic(seconds, agent, service, 1) }, json!({"reason": "no_permit"}))
+}
+
 fn with(mut event: Event, details: serde_json::Value) -> Event {
     event.details = serde_json::from_value(details).unwrap();
     event
@@ -107,6 +111,44 @@ fn nightly_job_is_normal_only_at_night() {
     let job = |at| decrypt(at, 0..if at % D == 2 * H { 1_000 } else { 5 });
     assert_eq!(harness.feed(every(H, 0..4 * D + 12 * H).map(job)).take(), NONE);
     assert_eq!(harness.feed([decrypt(4 * D + 12 * H, 0..1_000)]).take(), ["bulk-decryption"]);
+}
+
+#[test]
+fn weekly_job_is_throttled_once_and_then_expected() {
+    let mut harness = Harness::new(2 * D);
+    let mut until = 0;
+    let mut burst = |at, contexts| {
+        let routine = every(H, std::mem::replace(&mut until, at)..at).map(|at| decrypt(at, 0..5));
+        harness.feed(routine).feed([decrypt(at, 1_000..1_000 + contexts)]).take()
+    };
+    assert_eq!(burst(3 * D, 900), ["bulk-decryption raise-risk throttle"]);
+    assert_eq!([burst(10 * D + 20 * M, 1_000), burst(17 * D - 20 * M, 800)], [NONE; 2]);
+    assert_eq!(burst(18 * D, 900), ["bulk-decryption raise-risk throttle end-logins quarantine"]);
+}
+
+#[test]
+fn sustained_rate_is_reported_below_the_usual_bursts() {
+    let run = |minutes: u64| {
+        // One minute in each hour is a burst of retries.
+        let usual = every(M, 0..2 * D + H).map(|at| decrypt(at, 0..if at % H == 30 * M { 60 } else { 15 }));
+        let raised = (0..minutes).map(|minute| decrypt(2 * D + H + minute * M, 0..95));
+        Harness::new(2 * D).feed(usual).feed(raised).take()
+    };
+    assert_eq!(run(3), ["bulk-decryption raise-risk"]);
+    assert_eq!(run(2), NONE);
+}
+
+#[test]
+fn twice_the_contexts_are_reported_unless_the_demand_has_grown() {
+    let run = |repeats: u64| {
+        let hourly = |hour: u64| {
+            let (first, items) = if hour < 48 { (hour % 8 * 25, 100) } else { (hour % 20 * 25, 25 * repeats) };
+            Event { count: items, ..decrypt(hour * H, first..first + 25) }
+        };
+        Harness::new(2 * D).feed((0..72).map(hourly)).take()
+    };
+    assert_eq!(run(5), ["slow-exfiltration raise-risk"]);
+    assert_eq!(run(14), NONE);
 }
 
 #[test]
@@ -150,6 +192,17 @@ fn credential_in_two_places_is_reported() {
 }
 
 #[test]
+fn svid_outside_its_host_is_reported_unless_that_is_usual() {
+    let run = |usual, later| {
+        let issued = Event { address: "10.0.0.1".parse().ok(), ..issuance(0, Some("aa")) };
+        Harness::new(M).feed([issued, from(1, WEB, "svid:01", usual), from(5 * M, WEB, "svid:01", later)]).take()
+    };
+    assert_eq!(run("10.0.0.7", "10.0.5.7"), ["stolen-credential raise-risk"]);
+    // Another address on the host, and workloads that have networks of their own.
+    assert_eq!([run("10.0.0.7", "10.0.0.8"), run("10.0.4.7", "10.0.5.7")], [NONE; 2]);
+}
+
+#[test]
 fn reordered_calls_during_a_move_are_not_two_places() {
     let uses = [(0, "10.0.0.1"), (H, "10.9.0.1"), (H - 1, "10.0.0.1"), (H + 1, "10.9.0.1"), (H + 2, "10.0.0.1")];
     let uses = uses.into_iter().chain([(H + 9, "10.9.0.1")]).map(|(at, address)| from(at, ANN, "login:1", address));
@@ -164,8 +217,25 @@ fn traffic_spike_is_reported_but_a_backlog_is_not() {
     assert_eq!(harness.feed([traffic(H + 11, "a", "api", 20)]).take(), NONE);
     // Another agent's reports about the same edge do not raise the threshold.
     harness.feed([traffic(H + 12, "liar", "api", 1_000_000), traffic(H + 21, "a", "api", 1_000)]);
-    assert_eq!(harness.alerts[0].source.to_string(), "agents/a");
-    assert_eq!(harness.take(), ["traffic-spike isolate"]);
+    assert_eq!(
+        Vec::from_iter(harness.alerts.iter().map(|alert| alert.source.to_string())),
+        ["agents/liar", "agents/a"]
+    );
+    assert_eq!(harness.take(), ["traffic-spike", "traffic-spike isolate"]);
+}
+
+#[test]
+fn spike_is_reported_after_the_service_has_moved() {
+    let mut harness = Harness::new(H);
+    let usual = every(M, 0..2 * H).map(|at| traffic(at, if at < 90 * M { "a" } else { "b" }, "api", 400));
+    assert_eq!(harness.feed(usual).take(), NONE);
+    assert_eq!(harness.feed([traffic(2 * H, "b", "api", 5_000)]).take(), ["traffic-spike"]);
+}
+
+#[test]
+fn traffic_that_was_denied_before_gets_a_learning_period() {
+    let mut harness = Harness::new(H);
+    assert_eq!(harness.feed([denied(0, "a", "api"), traffic(2 * H, "a", "api", 5_000)]).take(), NONE);
 }
 
 #[test]
@@ -201,11 +271,29 @@ fn several_new_edges_are_reported() {
         let edges = edges.map(|event| Event { subject: subject.to_owned(), ..event });
         harness.feed([traffic(0, "a", "api", 1)]).feed(edges).take()
     };
-    assert_eq!(run(WEB, &["a"; 5]), ["new-service-edges", "new-service-edges isolate"]);
+    assert_eq!(run(WEB, &["a"; 5]), ["new-service-edges", "new-service-edges raise-risk isolate"]);
     assert_eq!(run(WEB, &["a", "b", "b", "b", "b"]), ["new-service-edges"]);
     // A release that adds two dependencies, and a new workload.
     assert_eq!(run(WEB, &["a"; 2]), NONE);
     assert_eq!(run("spiffe://td/ns/shop/new", &["a"; 5]), NONE);
+}
+
+#[test]
+fn denials_at_several_agents_add_up_but_one_agent_cannot_cause_steps() {
+    let run = |agents: &[&str]| {
+        let attempts = (0..).zip(agents).map(|(n, agent)| denied(2 * H + n * M, agent, &format!("s{n}")));
+        Harness::new(H).feed([traffic(0, "a", "api", 1)]).feed(attempts).take().pop()
+    };
+    assert_eq!(run(&["a", "b"]), None);
+    assert_eq!(run(&["a", "b", "c"]).unwrap(), "new-service-edges raise-risk");
+    assert_eq!(run(&["a", "b", "c", "d", "e", "f"]).unwrap(), "new-service-edges raise-risk isolate");
+    assert_eq!(run(&["liar", "liar", "liar", "liar", "liar", "liar", "a"]).unwrap(), "new-service-edges");
+}
+
+#[test]
+fn services_that_join_the_mesh_are_not_new_edges() {
+    let joined = (0..9).map(|n| traffic(2 * H, "a", &format!("s{n}"), 1));
+    assert_eq!(Harness::new(H).feed([traffic(0, "a", "api", 1)]).feed(joined).take(), NONE);
 }
 
 #[test]
@@ -219,6 +307,7 @@ fn dormant_identity_is_reported_unless_we_were_not_looking() {
         harness.feed([call(days * D, ANN)]).take()
     };
     assert_eq!(run(10, 4 * H, false), ["dormant-identity"]);
+    assert_eq!(run(50, 4 * H, false), ["dormant-identity raise-risk"]);
     assert_eq!([run(7, 4 * H, false), run(10, 4 * H, true), run(10, 10 * D, false)], [NONE; 3]);
 }
 
@@ -226,7 +315,7 @@ fn dormant_identity_is_reported_unless_we_were_not_looking() {
 fn silent_source_is_reported_unless_removed_or_all_are_silent() {
     let run = |remaining: &[&str], removal: Option<&str>| {
         let mut harness = Harness::new(H);
-        for at in every(M, 0..3 * H) {
+        for at in every(M, 0..4 * H) {
             for agent in if at < 2 * H { &["a", "b", "c"] } else { remaining } {
                 harness.feed([traffic(at, agent, "api", 1)]);
             }
@@ -237,6 +326,23 @@ fn silent_source_is_reported_unless_removed_or_all_are_silent() {
     };
     assert_eq!(run(&["a", "b"], None), ["silent-source"]);
     assert_eq!([run(&["a", "b"], Some("agents/c")), run(&["a"], None), run(&[], None)], [NONE; 3]);
+}
+
+#[test]
+fn silent_agent_is_reported_early_only_if_its_workload_still_runs() {
+    let run = |workload_stops: u64, end: u64| {
+        let mut harness = Harness::new(H);
+        for at in every(M, 0..end) {
+            for agent in if at < 2 * H { &["a", "b", "c"][..] } else { &["b", "c"] } {
+                harness.feed([with(traffic(at, agent, "api", 1), json!({"destination": WEB}))]);
+            }
+            harness.feed((at % (30 * M) == 0).then(|| issuance(at, Some("aa"))));
+            harness.feed((at < workload_stops).then(|| from(at, WEB, "svid:01", ""))).advance(at);
+        }
+        harness.take()
+    };
+    assert_eq!(run(4 * H, 2 * H + 20 * M), ["silent-source"]);
+    assert_eq!(run(2 * H + 2 * M, 4 * H), NONE);
 }
 
 #[test]

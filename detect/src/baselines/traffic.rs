@@ -1,12 +1,12 @@
 //! Keeps a baseline for each edge between services. Each agent's reports form separate rows with their own limit.
 
 use serde::{Deserialize, Serialize};
-use types::detection::Evidence;
 use types::{AgentName, Millis, Time};
 
+use super::new_service_edges::Novelty;
 use super::rate::{ForestSlot, Forests};
 use super::table::{Limits, Table, hash};
-use super::traffic_spike::RequestRate;
+use super::traffic_spike::{RequestRate, TotalRate};
 use super::{Context, DAY, HOUR, new_service_edges};
 use crate::{Event, Outcome};
 
@@ -15,10 +15,12 @@ const SERVICE_LIMITS: Limits = Limits { per_owner: 2_000, total: 100_000 };
 /// This is longer than the pause of a monthly job.
 const RETENTION: Millis = Millis::from_days(35);
 
-/// The traffic that agents have let through.
+/// The traffic that agents have reported.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Traffic {
     edges: Table<EdgeKey, Edge>,
+    /// By caller and service.
+    totals: Table<u64, TotalRate>,
     /// When each agent first reported each service.
     services: Table<u64, Time>,
     forests: Forests,
@@ -36,15 +38,17 @@ pub(super) struct EdgeKey {
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Edge {
     pub(super) first_seen: Time,
-    /// For an edge that was unexpected, its first report and the observed time then. It is kept for a day.
-    pub(super) novelty: Option<Box<(Evidence, Millis)>>,
-    rate: RequestRate,
+    /// Set for a day if the edge was unexpected.
+    pub(super) novelty: Option<Box<Novelty>>,
+    /// `None` while all of its requests have been denied.
+    rate: Option<RequestRate>,
 }
 
 impl Traffic {
     pub(super) fn observe(&mut self, agent: &AgentName, event: &Event, context: &mut Context<'_>) {
-        // Denied requests never reach the service, and the `lateral-movement` rule reports them.
-        if event.outcome != Outcome::Allow && event.number("would_deny").is_none() {
+        let is_denied = event.outcome != Outcome::Allow && event.number("would_deny").is_none();
+        // Other denials, such as for an expired SVID, say nothing about what the caller may do.
+        if is_denied && event.text("policy").is_none() && event.text("reason") != Some("no_permit") {
             return;
         }
         let (caller, service, agent) = (event.subject.as_str(), event.resource.as_str(), agent.as_str());
@@ -58,23 +62,35 @@ impl Traffic {
         let mut is_added = false;
         let create = || {
             is_added = true;
-            Edge { first_seen: event.at, novelty: None, rate: RequestRate::new(event.at) }
+            Edge { first_seen: event.at, novelty: None, rate: None }
         };
         let Some(edge) = self.edges.get_or_add(key, key.agent, EDGE_LIMITS, now, create) else { return };
         edge.first_seen = edge.first_seen.min(event.at);
-        let slot = ForestSlot { forests: &mut self.forests, key: hash(&[caller, service, agent]), owner: key.agent };
-        edge.rate.observe(event, event.at.since(edge.first_seen) < period, slot, context);
-        if is_added && is_service_known {
-            new_service_edges::observe(&mut self.edges, key, event, context);
+        if !is_denied {
+            let rate = edge.rate.get_or_insert_with(|| RequestRate::new(event.at));
+            let (added, pair) = (rate.observe(event, context), key.caller ^ key.service.rotate_left(1));
+            if let Some(total) = self.totals.get_or_add(pair, key.agent, EDGE_LIMITS, now, || TotalRate::new(event.at))
+            {
+                let slot = ForestSlot { forests: &mut self.forests, key: pair, owner: key.agent };
+                total.observe(event, added, rate, slot, context);
+            }
+        }
+        if is_added {
+            let is_unexplained = is_denied || is_service_known;
+            let novelty = Novelty { evidence: event.to_evidence(), observed: now, is_denied, is_unexplained };
+            new_service_edges::observe(&mut self.edges, key, novelty, event, context);
         }
     }
 
     pub(super) fn expire(&mut self, now: Millis) {
         self.forests.expire(now);
         self.services.retain(SERVICE_LIMITS, now, |_, idle, is_full| idle < if is_full { DAY } else { RETENTION });
+        self.totals.retain(EDGE_LIMITS, now, |total, idle, is_full| {
+            idle < if is_full && total.active_for() < DAY { HOUR } else { RETENTION }
+        });
         self.edges.retain(EDGE_LIMITS, now, |edge, idle, is_full| {
-            edge.novelty.take_if(|novelty| now.0.saturating_sub(novelty.1.0) > DAY.0);
-            let is_short_lived = edge.rate.last_report().since(edge.first_seen) < DAY;
+            edge.novelty.take_if(|novelty| now.0.saturating_sub(novelty.observed.0) > DAY.0);
+            let is_short_lived = edge.rate.as_ref().is_none_or(|rate| rate.last_report().since(edge.first_seen) < DAY);
             idle < if is_full && is_short_lived { HOUR } else { RETENTION }
         });
     }

@@ -7,7 +7,7 @@ use serde_json::Value;
 use types::detection::EvidenceSource;
 use types::{Action, AgentName, Reason, Time};
 
-use super::{Event, EventKind, Outcome};
+use super::{Event, EventKind, Outcome, parse_hex};
 
 /// Number of hex digits that a batch record keeps of each context's HMAC.
 const CONTEXT_DIGITS: usize = 10;
@@ -154,7 +154,7 @@ impl Event {
         let mut contexts: Vec<u64> = single
             .chain(batches)
             .flat_map(|digits| digits.as_bytes().chunks_exact(CONTEXT_DIGITS))
-            .filter_map(|digits| u64::from_str_radix(std::str::from_utf8(digits).ok()?, 16).ok())
+            .filter_map(parse_hex)
             .collect();
         contexts.sort_unstable();
         contexts.dedup();

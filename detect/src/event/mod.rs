@@ -97,7 +97,8 @@ impl Event {
     /// Returns the operation without its service, such as `Decrypt`.
     #[must_use]
     pub fn method(&self) -> &str {
-        self.operation.rsplit('.').next().unwrap_or_default()
+        let start = self.operation.bytes().rposition(|byte| byte == b'.').map_or(0, |dot| dot + 1);
+        self.operation.get(start..).unwrap_or_default()
     }
 
     /// Returns a text detail.
@@ -131,4 +132,11 @@ impl Event {
         description.truncate(description.floor_char_boundary(EVIDENCE_TEXT_BYTES_MAX));
         Evidence { at: self.at, record: self.id.clone(), description }
     }
+}
+
+/// Parses up to 16 hex digits. Hashes are random, so this avoids the branch for each digit that `from_str_radix` has.
+pub(crate) fn parse_hex(digits: &[u8]) -> Option<u64> {
+    let is_hex = |byte: u8| (byte.wrapping_sub(b'0') < 10) | ((byte | 0x20).wrapping_sub(b'a') < 6);
+    let value = digits.iter().fold(0, |value, byte| value << 4 | u64::from((byte & 0xf) + 9 * (byte >> 6)));
+    digits.iter().fold(true, |all, byte| all & is_hex(*byte)).then_some(value)
 }

@@ -12,6 +12,7 @@ use types::{Action, IndicatorListName, RuleName, Time};
 
 use super::table::Table;
 use super::{RuleError, RuleInfo, subject};
+use crate::event::parse_hex;
 use crate::{Event, EventKind};
 
 /// The shortest prefixes that a list may hold. A wider range is probably a mistake, and would match most callers.
@@ -176,11 +177,8 @@ struct Sha256([u64; 4]);
 
 impl Sha256 {
     fn parse(text: &str) -> Option<Self> {
-        if text.len() != 64 || !text.bytes().all(|byte| byte.is_ascii_hexdigit()) {
-            return None;
-        }
-        let word = |start: usize| u64::from_str_radix(text.get(start..start + 16)?, 16).ok();
-        Some(Self([word(0)?, word(16)?, word(32)?, word(48)?]))
+        let word = |start: usize| parse_hex(text.as_bytes().get(start..start + 16)?);
+        Some(Self([word(0)?, word(16)?, word(32)?, word(48)?])).filter(|_| text.len() == 64)
     }
 }
 

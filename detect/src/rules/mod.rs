@@ -122,8 +122,11 @@ impl Rules {
         matches.retain(|alert| {
             is_enabled(config, &alert.rule) && !is_suppressed(config, &alert.rule, &alert.subject, alert.last_event)
         });
-        // If several documents of a file match, the most severe one is sent first.
+        // If several documents of a file match, the most severe one is sent first, and those that add nothing are not.
         matches.sort_by_key(|alert| std::cmp::Reverse((alert.severity, alert.steps.len())));
+        matches.dedup_by(|weaker, first| {
+            (&weaker.rule, &weaker.subject) == (&first.rule, &first.subject) && weaker.steps.is_subset(&first.steps)
+        });
         alerts.extend(matches.into_iter().filter_map(|alert| self.rate_limit.admit(alert)));
     }
 

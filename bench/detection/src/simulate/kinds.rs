@@ -104,6 +104,12 @@ impl Kind {
         if matches!(self, Self::SlowExfiltration) { DAY } else { 15 * MINUTE }
     }
 
+    /// Returns whether steps against the subject can be safe. They are not for a forged ID, whose holder is innocent,
+    /// for an agent, or for an admin who changes a control.
+    pub(super) const fn permits_response(self) -> bool {
+        !matches!(self, Self::RogueCertificate | Self::SilentSource | Self::Tampering)
+    }
+
     /// Returns whether the attack takes hours or days to become visible, whatever the detector.
     pub(super) const fn is_slow(self) -> bool {
         matches!(self, Self::SlowExfiltration | Self::SilentSource)

@@ -12,8 +12,11 @@ mod people;
 mod report;
 mod score;
 
+use std::collections::BTreeMap;
+
 use detect::{AuditFields, Config, Detector, Event};
 use types::Time;
+use types::detection::{Alert, EvidenceSource, ResponseStep};
 
 use self::attacks::Attacks;
 use self::company::{Company, DAYS};
@@ -61,6 +64,8 @@ struct Leader {
     detector: Detector,
     config: Config,
     alerts: Vec<Raised>,
+    /// When each agent last asked for steps, by rule and subject.
+    requests: BTreeMap<(String, String), BTreeMap<EvidenceSource, u64>>,
     events: u64,
     advance_at: u64,
     reload_at: u64,
@@ -116,7 +121,15 @@ impl Leader {
             trust_domain: Some(TRUST_DOMAIN.to_owned()),
             ..Config::default()
         };
-        Ok(Self { detector: Detector::default(), config, alerts: Vec::new(), events: 0, advance_at: 0, reload_at: 0 })
+        Ok(Self {
+            detector: Detector::default(),
+            config,
+            alerts: Vec::new(),
+            requests: BTreeMap::new(),
+            events: 0,
+            advance_at: 0,
+            reload_at: 0,
+        })
     }
 
     fn receive(&mut self, now: u64, record: AuditFields) -> Result<(), String> {
@@ -135,14 +148,28 @@ impl Leader {
         }
         self.detector.observe(&Event::from_audit(record), &mut alerts);
         self.events += 1;
-        self.alerts.extend(alerts.into_iter().map(|alert| Raised {
-            at: now,
-            rule: alert.rule.to_string(),
-            asks_for_response: !alert.steps.is_empty(),
-            subject: alert.subject,
-            summary: alert.summary,
-        }));
+        for alert in alerts {
+            let (asks_for_response, rule) = (self.has_effect(&alert, now), alert.rule.to_string());
+            self.alerts.push(Raised {
+                at: now,
+                rule,
+                asks_for_response,
+                subject: alert.subject,
+                summary: alert.summary,
+            });
+        }
         Ok(())
+    }
+
+    /// Returns whether the cluster would take any of the alert's steps (docs/spec/detection.md §5). One agent can only
+    /// isolate. Its other steps need a second agent within five minutes.
+    fn has_effect(&mut self, alert: &Alert, now: u64) -> bool {
+        if alert.steps.is_empty() || alert.source == EvidenceSource::Node {
+            return !alert.steps.is_empty();
+        }
+        let agents = self.requests.entry((alert.rule.to_string(), alert.subject.clone())).or_default();
+        agents.insert(alert.source.clone(), now);
+        alert.steps.contains(&ResponseStep::Isolate) || agents.values().filter(|at| now <= *at + 5 * MINUTE).count() > 1
     }
 }
 

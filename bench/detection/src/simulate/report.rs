@@ -40,6 +40,9 @@ pub(super) fn print(set: &str, runs: &[Run], is_verbose: bool) {
     println!("Target: at most 5% of findings false: {}", verdict(total > 0 && false_count * 20 <= total));
     let responses = detections.iter().filter(|detection| detection.has_response).count();
     println!("Target: a response to at least 90% of attacks: {}", verdict(responses * 10 >= detections.len() * 9));
+    let permitted = detections.iter().filter(|detection| detection.incident.kind.permits_response());
+    let responses = permitted.clone().filter(|detection| detection.has_response).count();
+    println!("  Without rogue-certificate, silent-source and tampering: {}", share(responses, permitted.count()));
     for (name, is_learned, target) in [("rules", false, 5 * SECOND), ("statistics", true, 90 * SECOND)] {
         let fast = detections.iter().filter(|detection| !detection.incident.kind.is_slow());
         let alerts = fast.filter_map(|detection| detection.first_alert.as_ref());

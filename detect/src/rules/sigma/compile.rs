@@ -10,6 +10,7 @@ use types::{Millis, RuleName};
 
 use super::correlation::{Correlation, ITEMS_MAX, Input, Measure};
 use super::outline::{Node, Outline};
+use super::prefilter::Prefilter;
 use super::report::{Metadata, RESPONSE, Report};
 use super::{Document, Matcher, SigmaFile, cost, fields};
 use crate::rules::{RuleError, RuleInfo};
@@ -242,7 +243,10 @@ fn compile_document(
         };
     }
     let (matcher, metadata) = match &document.body {
-        Body::Detection(rule) => (Matcher::Detection(compile_selections(rule, outline)?), metadata!(rule)),
+        Body::Detection(rule) => {
+            let compiled = compile_selections(rule, outline)?;
+            (Matcher::Detection(Prefilter::new(&compiled), compiled), metadata!(rule))
+        }
         Body::Correlation(rule) => {
             (Matcher::Correlation(compile_correlation(rule, outline, all, earlier)?), metadata!(rule))
         }

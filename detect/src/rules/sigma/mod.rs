@@ -8,6 +8,7 @@ mod correlation;
 mod cost;
 mod fields;
 mod outline;
+mod prefilter;
 mod report;
 #[cfg(test)]
 mod tests;
@@ -18,6 +19,7 @@ use types::detection::Alert;
 use self::correlation::Correlation;
 pub(super) use self::correlation::Correlations;
 use self::fields::Fields;
+use self::prefilter::Prefilter;
 use self::report::Report;
 use super::RuleInfo;
 use crate::Event;
@@ -40,7 +42,7 @@ struct Document {
 
 #[derive(Debug)]
 enum Matcher {
-    Detection(CompiledRule),
+    Detection(Prefilter, CompiledRule),
     Correlation(Correlation),
 }
 
@@ -71,9 +73,11 @@ impl SigmaFile {
         let (fields, mut matched) = (Fields::new(event), Positions::default());
         for (position, document) in self.documents.iter().enumerate() {
             let window = match &document.matcher {
-                Matcher::Detection(rule) if evaluate_rule(rule, &fields).is_none() => continue,
-                Matcher::Detection(_) if is_ignored() => return,
-                Matcher::Detection(_) => None,
+                Matcher::Detection(prefilter, _) if !prefilter.admits(&fields) => continue,
+                Matcher::Detection(_, rule) if evaluate_rule(rule, &fields).is_none() => continue,
+                Matcher::Detection(..) if is_ignored() => return,
+                Matcher::Detection(..) => None,
+                Matcher::Correlation(_) if matched.0 == 0 => continue,
                 Matcher::Correlation(correlation) => {
                     let Some(window) = state.observe((&self.info.name, position), correlation, &fields, matched) else {
                         continue;

@@ -150,10 +150,11 @@ impl Detector {
 }
 
 fn write_part(bytes: &mut Vec<u8>, part: &impl Serialize) -> Result<(), CheckpointError> {
-    let encoded = rmp_serde::to_vec(part).map_err(|error| CheckpointError(error.to_string()))?;
-    let length = u32::try_from(encoded.len()).map_err(|error| CheckpointError(error.to_string()))?;
-    bytes.extend(length.to_be_bytes());
-    bytes.extend(encoded);
+    let start = bytes.len();
+    bytes.extend([0; 4]);
+    rmp_serde::encode::write(bytes, part).map_err(|error| CheckpointError(error.to_string()))?;
+    let length = u32::try_from(bytes.len() - start - 4).map_err(|error| CheckpointError(error.to_string()))?;
+    bytes.splice(start..start + 4, length.to_be_bytes());
     Ok(())
 }
 

@@ -55,10 +55,10 @@ pub(super) fn observe(
     let of_caller = EdgeKey { service: 0, agent: 0, ..key }..=EdgeKey { service: u64::MAX, agent: u64::MAX, ..key };
     let is_old = |edge: &Edge| event.at.since(edge.first_seen) >= context.config.learning_period;
     let of_service = edges.range(EdgeKey { agent: 0, ..key }..=EdgeKey { agent: u64::MAX, ..key });
-    let mut confirming = of_service.filter(|(other, edge)| other.agent != key.agent && edge.novelty.is_none());
+    let confirming = of_service.filter(|(other, edge)| other.agent != key.agent && edge.novelty.is_none());
     // One is enough for a denial, or the owner of known services could frame the caller by moving and closing them.
     let needed = if novelty.is_unexplained && !novelty.is_denied { CONFIRMING_AGENTS_MIN } else { 1 };
-    let is_expected = confirming.nth(needed - 1).is_some();
+    let is_expected = confirming.take(needed).count() == needed;
     if is_expected || !edges.range(of_caller.clone()).any(|(_, edge)| is_old(edge)) {
         return;
     }

@@ -14,7 +14,7 @@ const UNUSUAL_FACTOR: u64 = 4;
 /// Three minutes in a row are sustained above this multiple of the highest plateau at this time of day.
 const SUSTAINED_FACTOR: u64 = 4;
 /// The multiple of the busiest minute for a series whose forest also scores the minute at least [`FOREST_SCORE_MIN`].
-const FOREST_FACTOR: u64 = 2;
+const FOREST_FACTOR: u64 = 3;
 const FOREST_SCORE_MIN: f64 = 3.0;
 /// A series gets a forest, if one is free, once it has been active in this many minutes.
 const FOREST_MINUTES_MIN: u8 = 60;

@@ -71,6 +71,8 @@ struct Source {
     excused_until: Time,
     /// An agent's last API call.
     last_call: Time,
+    /// The last use of an SVID that an agent obtained.
+    last_svid_use: Time,
 }
 
 /// A workload that receives traffic at one agent.
@@ -91,6 +93,9 @@ impl Sources {
     pub(super) fn observe(&mut self, event: &Event, holder: Option<u64>, context: &Context<'_>) {
         if let Some(workload) = holder.and_then(|agent| self.workloads.get_mut(&(agent ^ hash(&[&event.subject])))) {
             workload.note_life(event.at);
+        }
+        if let Some(agent) = holder.and_then(|agent| self.rows.get_mut(&agent)) {
+            agent.last_svid_use = later(agent.last_svid_use, event.at);
         }
         if let Some((node, _)) = event.id.strip_prefix("node-").and_then(|rest| rest.split_once('/')) {
             self.note("nodes", shorten(node, 20), event, context.now);
@@ -151,7 +156,7 @@ impl Sources {
                 agent.report(now, &circumstance, workload.longest_pause, context);
             }
         }
-        for source in self.rows.values_mut().filter(|source| is_watched(source)) {
+        for source in self.rows.values_mut().filter(|source| is_watched(source) && !source.is_vacated()) {
             let min = if source.name.starts_with("agents/") { AGENT_SILENCE_MIN } else { SILENCE_MIN };
             if is_too_long(source.last.max(source.last_call), source.longest_pause, min) {
                 source.report(now, "others continue", source.longest_pause, context);
@@ -188,6 +193,7 @@ impl Sources {
             resumed: None,
             excused_until: Time::EPOCH,
             last_call: Time::EPOCH,
+            last_svid_use: Time::EPOCH,
         };
         let source = self.rows.get_or_add(hash(&[kind, name]), hash(&[kind]), LIMITS, now, create)?;
         if source.retired.is_some_and(|retired| event.at.since(retired) < HOUR) {
@@ -223,6 +229,11 @@ impl Sources {
 }
 
 impl Source {
+    /// Returns whether an agent's workloads stopped using their SVIDs when its reports stopped.
+    fn is_vacated(&self) -> bool {
+        self.last.since(self.last_svid_use) < SILENCE_MIN && self.last_svid_use.since(self.last) <= DRAIN_MAX
+    }
+
     /// Reports the present silence, once. `circumstance` is the part of the summary that makes it suspicious.
     fn report(&mut self, now: Time, circumstance: &str, usual: Millis, context: &mut Context<'_>) {
         self.is_explained = true;

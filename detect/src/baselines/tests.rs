@@ -117,7 +117,7 @@ fn nightly_job_is_normal_only_at_night() {
 fn weekly_job_is_throttled_once_and_then_expected() {
     let mut harness = Harness::new(2 * D);
     let mut until = 0;
-    let mut burst = |at, contexts| {
+    let mut burst = |at: u64, contexts: u64| {
         let routine = every(H, std::mem::replace(&mut until, at)..at).map(|at| decrypt(at, 0..5));
         harness.feed(routine).feed([decrypt(at, 1_000..1_000 + contexts)]).take()
     };
@@ -253,7 +253,7 @@ fn spike_is_learned_only_when_it_lasts() {
 fn forest_reports_a_smaller_spike_without_steps() {
     let run = |minutes| {
         let steady = (0..minutes).map(|minute| traffic(minute * M, "a", "api", 500 + minute * 7 % 40));
-        Harness::new(M).feed(steady).feed([traffic(minutes * M, "a", "api", 1_600)]).take()
+        Harness::new(M).feed(steady).feed([traffic(minutes * M, "a", "api", 1_900)]).take()
     };
     assert_eq!(run(300), ["traffic-spike"]);
     assert_eq!(run(30), NONE);
@@ -307,7 +307,10 @@ fn dormant_identity_is_reported_unless_we_were_not_looking() {
         harness.feed([call(days * D, ANN)]).take()
     };
     assert_eq!(run(10, 4 * H, false), ["dormant-identity"]);
-    assert_eq!(run(50, 4 * H, false), ["dormant-identity raise-risk"]);
+    let others = every(4 * H, 2 * D..50 * D).map(|at| call(at, WEB));
+    let abandoned =
+        Harness::new(H).feed([call(0, ANN), call(2 * D, ANN)]).feed(others).feed([call(50 * D, ANN)]).take();
+    assert_eq!(abandoned, ["dormant-identity raise-risk"]);
     assert_eq!([run(7, 4 * H, false), run(10, 4 * H, true), run(10, 10 * D, false)], [NONE; 3]);
 }
 
@@ -336,7 +339,7 @@ fn silent_agent_is_reported_early_only_if_its_workload_still_runs() {
             for agent in if at < 2 * H { &["a", "b", "c"][..] } else { &["b", "c"] } {
                 harness.feed([with(traffic(at, agent, "api", 1), json!({"destination": WEB}))]);
             }
-            harness.feed((at % (30 * M) == 0).then(|| issuance(at, Some("aa"))));
+            harness.feed((at <= 2 * H && at.is_multiple_of(30 * M)).then(|| issuance(at, Some("aa"))));
             harness.feed((at < workload_stops).then(|| from(at, WEB, "svid:01", ""))).advance(at);
         }
         harness.take()

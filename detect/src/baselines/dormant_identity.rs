@@ -20,6 +20,8 @@ pub(super) const RULE: Rule = Rule {
 
 /// This is longer than the pause of a weekly job.
 const PAUSE_MIN: Millis = Millis::from_days(8);
+/// The same for a person: two weeks of vacation, with the weekends.
+const PERSON_PAUSE_MIN: Millis = Millis::from_days(18);
 /// Only a longer pause has a step. The CIS Controls (5.3) would have disabled the account by then.
 const ABANDONED_AFTER: Millis = Millis::from_days(45);
 /// A pause counts in full only if this much of it is observed time, so that an outage does not look like a pause.
@@ -48,7 +50,9 @@ impl LastUse {
         let observed = Millis(context.now.0.saturating_sub(self.observed.max(gap).0));
         let is_whole = gap <= self.observed && observed > OBSERVED_PAUSE_MIN;
         let pause = if is_whole { event.at.since(self.at) } else { event.at.since(self.at).min(observed) };
-        if !is_learning && pause > PAUSE_MIN && pause.0 / 2 > self.longest_pause.0 {
+        let is_person = event.subject.starts_with("users/") || event.subject.starts_with("operators/");
+        let pause_min = if is_person { PERSON_PAUSE_MIN } else { PAUSE_MIN };
+        if !is_learning && pause > pause_min && pause.0 / 2 > self.longest_pause.0 {
             let observation = Observation {
                 subject: &event.subject,
                 source: &event.source,

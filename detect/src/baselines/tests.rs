@@ -306,12 +306,12 @@ fn dormant_identity_is_reported_unless_we_were_not_looking() {
         }
         harness.feed([call(days * D, ANN)]).take()
     };
-    assert_eq!(run(10, 4 * H, false), ["dormant-identity"]);
+    assert_eq!(run(20, 4 * H, false), ["dormant-identity"]);
     let others = every(4 * H, 2 * D..50 * D).map(|at| call(at, WEB));
     let abandoned =
         Harness::new(H).feed([call(0, ANN), call(2 * D, ANN)]).feed(others).feed([call(50 * D, ANN)]).take();
     assert_eq!(abandoned, ["dormant-identity raise-risk"]);
-    assert_eq!([run(7, 4 * H, false), run(10, 4 * H, true), run(10, 10 * D, false)], [NONE; 3]);
+    assert_eq!([run(17, 4 * H, false), run(20, 4 * H, true), run(20, 20 * D, false)], [NONE; 3]);
 }
 
 #[test]

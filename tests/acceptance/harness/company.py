@@ -135,8 +135,8 @@ class Company(contextlib.ExitStack):
         try:
             self.cluster.cli(*arguments)
         except CommandFailed as failure:
-            _, found, rest = str(failure).partition("chancery approval approve ")
-            assert found, failure
+            _, found, rest = str(failure).partition("chancery approval approve approvals/")
+            assert found and rest[0].isdigit(), failure
             return "".join(itertools.takewhile(str.isdigit, rest))
         raise AssertionError(f"{arguments} needed no approval")
 

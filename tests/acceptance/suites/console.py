@@ -41,6 +41,17 @@ level: low
 chancery.summary: |-
   Summary {HOSTILE}
 """
+# A tenant does not see findings about canary keys, so this rule gives it one that it does see.
+TENANT_RULE = """
+title: Call by a tenant's workload
+logsource:
+  product: chancery
+detection:
+  selection:
+    subject|contains: /ns/{namespace}/
+  condition: selection
+level: low
+"""
 
 # Set by `setUpModule`. `incident` is the ID of an open finding with an active response, and `approval` is pending.
 browser = cluster = shop = incident = approval = None
@@ -417,7 +428,9 @@ class HostileText(ConsoleTest):
         tab.open("audit?resource=namespaces/shop/services/reports&outcome=deny")
         tab.reload_until("HttpRequest")
         tab.click(tab.column("Audit records")[0])
-        self.assert_is_text(tab, None, "/")
+        # Envoy normalizes the path, so the record has it percent-encoded.
+        self.assert_shows(tab, quote(f"/{HOSTILE}", safe="/'=()"))
+        self.assert_is_text(tab, None)
 
     def test_rules_findings_and_comments(self):
         tab, rule = self.new_tab(), shop.unique("hostile")
@@ -617,7 +630,12 @@ class Tenant(ConsoleTest):
         cluster.cli("namespace", "create", cls.namespace)
         shop.cli("key", "create", "ledger", namespace=cls.namespace)
         shop.cli("detect", "canary", "create", CANARY, namespace=cls.namespace)
-        cls.finding, _ = shop.add_incident(shop.unique("billing"), cls.namespace)
+        rule = TENANT_RULE.format(namespace=cls.namespace)
+        cluster.cli("detect", "rule", "apply", cluster.write(f"{cls.namespace}.yml", rule))
+        cls.canary_finding, _ = shop.add_incident(shop.unique("billing"), cls.namespace)
+        visible = lambda: shop.cli("finding", "list", namespace=cls.namespace)
+        (finding,) = wait_for("the rule's finding", visible)
+        cls.finding = finding["name"].removeprefix("findings/")
 
     def test_links_lead_only_to_its_namespace_and_cause_no_denial(self):
         user = self.add_operator("dana", self.namespace, "key-admin", "entry-admin", "auditor")
@@ -635,6 +653,7 @@ class Tenant(ConsoleTest):
             pending += paths - seen
             seen |= paths
         self.assertLessEqual({f"keys/{self.namespace}/ledger", f"findings/{self.finding}", "graph", "audit"}, seen)
+        self.assertNotIn(f"findings/{self.canary_finding}", seen)
         # The detector has read the tenant's records once it reports a later event from the same node's log.
         node = next(node for node in cluster.nodes if tab.origin.endswith(node.address))
         witness = self.add_operator("witness", "shop", "key-user")

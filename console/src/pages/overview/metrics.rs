@@ -25,7 +25,8 @@ pub(super) async fn sections(context: &Context) -> Sections {
         Ok(status) => (summary(&status), details(&status)),
         Err(failure) => (failure.parts(), vec![Part::Text("The metrics cannot be loaded.".to_owned())]),
     };
-    let description = "Real incidents in the last 30 days. Drills are counted separately.";
+    let description = "Real incidents in the last 30 days, without drills. Automated responses and false positives \
+                       count only resolved findings.";
     Sections {
         summary: Some(Section::new("Detection and response", summary).half().live()),
         details: Some(Section::new("Security metrics", details).description(description).live()),

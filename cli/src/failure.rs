@@ -282,7 +282,8 @@ impl From<WorkloadError> for Failure {
     fn from(error: WorkloadError) -> Self {
         match error {
             WorkloadError::Refused(error) => {
-                let hint = "compare the selectors in `chancery entry list` with this process; check `chancery identity list` for a quarantine";
+                let hint = "compare the selectors in `chancery entry list` with this process; check `chancery identity \
+                            list` and `chancery response list` for a quarantine";
                 Self::from(error).hint_for(Reason::PermissionDenied, hint)
             }
             error @ WorkloadError::AgentUnreachable { .. } => Self::new(Exit::Unavailable, error.to_string())

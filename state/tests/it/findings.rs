@@ -189,6 +189,15 @@ fn benign_verdict_does_not_mute_tampering() {
 }
 
 #[test]
+fn tampering_records_changes_in_quick_succession() {
+    let tampering = |seconds| Alert { rule: RuleName::parse("tampering").expect("valid name"), ..alert(seconds) };
+    let (mut cluster, id) = started(tampering(0));
+    assert_eq!(report(&mut cluster, tampering(5)), Some(id));
+    assert_eq!(report(&mut cluster, tampering(5)), None, "a replay changes nothing");
+    assert_eq!(finding(&cluster, id).evidence.len(), 2);
+}
+
+#[test]
 fn drills_and_real_findings_stay_apart() {
     let (mut cluster, real) = started(alert(0));
     as_admin(&mut cluster, 0, window("red", WindowKind::Drill, at(100), Millis::from_secs(200)));

@@ -15,6 +15,8 @@ use crate::model::{Finding, FindingId, Response, ResponseState, SourceReport};
 use crate::store::State;
 use crate::subjects::checks::CLOCK_SLACK;
 
+/// The shipped rule that reports weakened controls.
+const TAMPERING: &str = "tampering";
 /// How many evidence items a further agent can replace, to show why it counts as a second source.
 const NEW_SOURCE_EVIDENCE: usize = 2;
 
@@ -115,7 +117,7 @@ fn repeats_false_positive(row: &Finding, alert: &Alert) -> bool {
         resolution.verdict == Verdict::Benign && alert.last_event <= resolution.at.after(BENIGN_QUIET_PERIOD)
     });
     let is_same = alert.severity <= row.severity && row.sources.contains_key(&alert.source);
-    is_recent && is_same && alert.rule.as_str() != "tampering"
+    is_recent && is_same && alert.rule.as_str() != TAMPERING
 }
 
 fn create(state: &State, alert: &Alert, drill: Option<WindowName>, now: Time) -> Finding {
@@ -166,7 +168,9 @@ fn merge(old: &Finding, alert: &Alert, now: Time) -> Option<Finding> {
         Some(report) => {
             let is_current = report.last_event.since(alert.last_event) < ALERT_MERGE_INTERVAL;
             let adds_steps = is_current && !alert.steps.is_subset(&report.steps);
-            if !adds_steps && alert.severity <= old.severity {
+            // Each change to a control is news, or a harmless change could hide the next one.
+            let is_new_change = alert.rule.as_str() == TAMPERING && alert.last_event > report.last_event;
+            if !adds_steps && !is_new_change && alert.severity <= old.severity {
                 return None;
             }
             if adds_steps { &report.steps | &alert.steps } else { report.steps.clone() }

@@ -26,7 +26,7 @@ pub(super) struct Traffic {
     forests: Forests,
 }
 
-/// The hashes of an edge's names. The edges of one caller are adjacent.
+/// Identifies an edge of the service graph by hashed names. Keys sort by caller first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub(super) struct EdgeKey {
     pub(super) caller: u64,

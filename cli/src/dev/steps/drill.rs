@@ -87,7 +87,7 @@ pub(crate) async fn run(cluster: &mut DevCluster) -> Result<StepOutcome, StepErr
     )))
 }
 
-/// Returns the newest findings of the drills' rule about the hostile workload of this or an earlier run.
+/// Returns the findings that this drill and earlier ones caused. Reads only the first page, which has the newest.
 async fn list_findings(cluster: &DevCluster) -> Result<Vec<Finding>, StepError> {
     let mut findings = cluster.client()?.findings().list(ListFindingsRequest::default()).await?.findings;
     let prefix = spiffe_id(&format!("{HOSTILE}-"));

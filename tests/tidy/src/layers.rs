@@ -16,6 +16,7 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
     ("audit", &["crypto", "types"]),
     ("policy", &["types"]),
     ("detect", &["types"]),
+    ("compliance", &["crypto", "types"]),
     ("console", &["proto", "policy", "audit", "crypto", "types"]),
     ("state", &["kms", "ca", "audit", "crypto", "types"]),
     ("proto", &[]),
@@ -27,6 +28,7 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
         &[
             "state",
             "detect",
+            "compliance",
             "console",
             "raft",
             "daemon",
@@ -41,7 +43,7 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
         ],
     ),
     ("agent", &["daemon", "chancery-client", "proto", "policy", "ca", "crypto", "types"]),
-    ("cli", &["server", "agent", "detect", "chancery-client", "policy", "audit", "crypto", "types"]),
+    ("cli", &["server", "agent", "detect", "compliance", "chancery-client", "policy", "audit", "crypto", "types"]),
 ];
 
 /// Additional dependencies allowed in tests.
@@ -52,6 +54,9 @@ const RESTRICTED_CRATES: &[(&str, &str)] = &[
     ("ring", "crypto"),
     ("aws-lc-rs", "crypto"),
     ("argon2", "crypto"),
+    ("aes", "crypto"),
+    ("aes-siv", "crypto"),
+    ("fpe", "crypto"),
     ("age", "crypto"),
     ("blahaj", "crypto"),
     ("cryptoki", "server"),
@@ -66,7 +71,6 @@ const RESTRICTED_CRATES: &[(&str, &str)] = &[
     ("rsigma-eval", "detect"),
     ("rsigma-parser", "detect"),
     ("krcflib", "detect"),
-    ("askama", "console"),
 ];
 
 /// A workspace member and its dependencies.

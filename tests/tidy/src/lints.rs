@@ -6,7 +6,7 @@ use proc_macro2::{TokenStream, TokenTree};
 use crate::files::RustFile;
 
 /// Crates without sockets, files, clock or global state.
-pub const PURE_CRATES: &[&str] = &["types", "crypto", "kms", "ca", "policy", "audit", "detect", "state"];
+pub const PURE_CRATES: &[&str] = &["types", "crypto", "kms", "ca", "policy", "audit", "detect", "compliance", "state"];
 
 /// The attribute required in each pure crate's `lib.rs`.
 const BAN_ATTRIBUTE: &str = "deny(clippy::disallowed_methods, clippy::disallowed_types)";

@@ -1,0 +1,2 @@
+//! Compliance checks.
+#![deny(clippy::disallowed_methods, clippy::disallowed_types)]

@@ -1,2 +1,15 @@
-//! Compliance checks.
+//! Compliance checks, their mappings to frameworks, and report formats.
+//!
+//! A node gathers [`Facts`], and [`assess`] turns them into an [`Assessment`]. This crate performs no I/O and reads no
+//! clock. The checks cover Chancery's technical controls only, and passing them is not a certification.
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
+
+mod assessment;
+mod checks;
+pub mod facts;
+mod framework;
+
+pub use assessment::{Assessment, CheckResult, Exception, Status, VIOLATIONS_LISTED_MAX, Violation, assess};
+pub use checks::Check;
+pub use facts::Facts;
+pub use framework::{Control, Framework};

@@ -5901,6 +5901,1484 @@ pub mod crypto_service_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
+/// A person whose data is encrypted with its own key.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Subject {
+    /// Resource name: `namespaces/{ns}/subjects/{hash}`.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// `active`, `erased`, or `absent` if the subject does not exist.
+    #[prost(string, tag = "2")]
+    pub state: ::prost::alloc::string::String,
+    /// When an active subject's key was created.
+    #[prost(message, optional, tag = "3")]
+    pub create_time: ::core::option::Option<::prost_types::Timestamp>,
+    /// When an erased subject's key was destroyed.
+    #[prost(message, optional, tag = "4")]
+    pub erase_time: ::core::option::Option<::prost_types::Timestamp>,
+    /// Legal holds on the subject or its whole namespace, at most 10: `namespaces/{ns}/holds/{hold}`.
+    #[prost(string, repeated, tag = "5")]
+    pub holds: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+/// A legal hold.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Hold {
+    /// Resource name: `namespaces/{ns}/holds/{hold}`.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// The subject that cannot be erased: `namespaces/{ns}/subjects/{hash}`. Empty for every subject of the namespace.
+    #[prost(string, tag = "2")]
+    pub subject: ::prost::alloc::string::String,
+    /// Why the hold was placed.
+    #[prost(string, tag = "3")]
+    pub reason: ::prost::alloc::string::String,
+    /// When the hold was placed.
+    #[prost(message, optional, tag = "4")]
+    pub create_time: ::core::option::Option<::prost_types::Timestamp>,
+    /// The principal that placed it.
+    #[prost(string, tag = "5")]
+    pub created_by: ::prost::alloc::string::String,
+}
+/// Request for `SubjectService.EncryptForSubject`.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct EncryptForSubjectRequest {
+    /// Resource name of the namespace: `namespaces/{ns}`.
+    #[prost(string, tag = "1")]
+    pub parent: ::prost::alloc::string::String,
+    /// Inputs, at most 200. The encoded request must not exceed 512 KiB.
+    #[prost(message, repeated, tag = "2")]
+    pub items: ::prost::alloc::vec::Vec<SubjectPlaintext>,
+}
+/// One input of EncryptForSubject.
+#[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct SubjectPlaintext {
+    /// Required. Subject ID. IDs are compared byte for byte.
+    #[prost(string, tag = "1")]
+    pub subject_id: ::prost::alloc::string::String,
+    /// Data to encrypt, at most 64 KiB.
+    #[prost(bytes = "vec", tag = "2")]
+    pub plaintext: ::prost::alloc::vec::Vec<u8>,
+    /// Encryption context. See `EncryptRequest.context`. Policies can read it, so it must not contain the subject ID.
+    #[prost(btree_map = "string, string", tag = "3")]
+    pub context: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    /// Data that is authenticated but not encrypted, at most 16 KiB. It must be provided again to decrypt.
+    #[prost(bytes = "vec", tag = "4")]
+    pub additional_authenticated_data: ::prost::alloc::vec::Vec<u8>,
+}
+/// Response for `SubjectService.EncryptForSubject`.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct EncryptForSubjectResponse {
+    /// One result for each item, in request order.
+    #[prost(message, repeated, tag = "1")]
+    pub results: ::prost::alloc::vec::Vec<SubjectEncryptResult>,
+}
+/// The result for one item of EncryptForSubject.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SubjectEncryptResult {
+    /// Encrypted data (docs/spec/ciphertext.md). Empty if the item failed.
+    #[prost(bytes = "vec", tag = "1")]
+    pub ciphertext: ::prost::alloc::vec::Vec<u8>,
+    /// Set if the item failed.
+    #[prost(message, optional, tag = "2")]
+    pub error: ::core::option::Option<ItemError>,
+}
+/// Request for `SubjectService.DecryptForSubject`.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct DecryptForSubjectRequest {
+    /// Resource name of the namespace: `namespaces/{ns}`.
+    #[prost(string, tag = "1")]
+    pub parent: ::prost::alloc::string::String,
+    /// Inputs, at most 200. The encoded request must not exceed 512 KiB.
+    #[prost(message, repeated, tag = "2")]
+    pub items: ::prost::alloc::vec::Vec<SubjectCiphertext>,
+    /// Optional X25519 public key to encrypt the results to. See `DecryptRequest.recipient_public_key`.
+    #[prost(bytes = "vec", tag = "3")]
+    pub recipient_public_key: ::prost::alloc::vec::Vec<u8>,
+}
+/// One input of DecryptForSubject.
+#[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct SubjectCiphertext {
+    /// Required. Subject ID that was used to encrypt.
+    #[prost(string, tag = "1")]
+    pub subject_id: ::prost::alloc::string::String,
+    /// Ciphertext returned by EncryptForSubject.
+    #[prost(bytes = "vec", tag = "2")]
+    pub ciphertext: ::prost::alloc::vec::Vec<u8>,
+    /// Encryption context that was used to encrypt.
+    #[prost(btree_map = "string, string", tag = "3")]
+    pub context: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    /// Additional authenticated data that was used to encrypt.
+    #[prost(bytes = "vec", tag = "4")]
+    pub additional_authenticated_data: ::prost::alloc::vec::Vec<u8>,
+}
+/// Response for `SubjectService.DecryptForSubject`.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct DecryptForSubjectResponse {
+    /// One result for each item, in request order.
+    #[prost(message, repeated, tag = "1")]
+    pub results: ::prost::alloc::vec::Vec<SubjectDecryptResult>,
+}
+/// The result for one item of DecryptForSubject.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct SubjectDecryptResult {
+    /// Decrypted data. Empty if the item failed, or if the request has a recipient.
+    #[prost(bytes = "vec", tag = "1")]
+    pub plaintext: ::prost::alloc::vec::Vec<u8>,
+    /// Set if the item failed.
+    #[prost(message, optional, tag = "2")]
+    pub error: ::core::option::Option<ItemError>,
+    /// The decrypted data, encrypted to `recipient_public_key`.
+    #[prost(bytes = "vec", tag = "3")]
+    pub ciphertext_for_recipient: ::prost::alloc::vec::Vec<u8>,
+}
+/// Request for `SubjectService.LookupSubjects`.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct LookupSubjectsRequest {
+    /// Resource name of the namespace: `namespaces/{ns}`.
+    #[prost(string, tag = "1")]
+    pub parent: ::prost::alloc::string::String,
+    /// Subject IDs, at most 200.
+    #[prost(string, repeated, tag = "2")]
+    pub subject_ids: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+/// Response for `SubjectService.LookupSubjects`.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct LookupSubjectsResponse {
+    /// One subject for each ID, in request order.
+    #[prost(message, repeated, tag = "1")]
+    pub subjects: ::prost::alloc::vec::Vec<Subject>,
+}
+/// Request for `SubjectService.ListSubjects`.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListSubjectsRequest {
+    /// Resource name of the namespace: `namespaces/{ns}`.
+    #[prost(string, tag = "1")]
+    pub parent: ::prost::alloc::string::String,
+    /// Maximum number of results. Defaults to 100. Values above 1,000 are reduced to 1,000.
+    #[prost(int32, tag = "2")]
+    pub page_size: i32,
+    /// `next_page_token` from the previous response. Empty for the first page.
+    #[prost(string, tag = "3")]
+    pub page_token: ::prost::alloc::string::String,
+    /// Optional filter on the fields of the results, in a subset of AIP-160 syntax (docs/spec/filter.md).
+    #[prost(string, tag = "4")]
+    pub filter: ::prost::alloc::string::String,
+}
+/// Response for `SubjectService.ListSubjects`.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListSubjectsResponse {
+    /// One page of subjects.
+    #[prost(message, repeated, tag = "1")]
+    pub subjects: ::prost::alloc::vec::Vec<Subject>,
+    /// Token for the next page. Empty on the last page. A page can be short or empty without being the last.
+    #[prost(string, tag = "2")]
+    pub next_page_token: ::prost::alloc::string::String,
+    /// Number of active subjects in the namespace, regardless of the filter.
+    #[prost(uint64, tag = "3")]
+    pub active_count: u64,
+    /// Number of erased subjects whose tombstones have not been purged, regardless of the filter.
+    #[prost(uint64, tag = "4")]
+    pub erased_count: u64,
+    /// The namespace's quota of subjects.
+    #[prost(uint64, tag = "5")]
+    pub subjects_max: u64,
+}
+/// Request for `SubjectService.CreateSubjects`.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CreateSubjectsRequest {
+    /// Resource name of the namespace: `namespaces/{ns}`.
+    #[prost(string, tag = "1")]
+    pub parent: ::prost::alloc::string::String,
+    /// Resource names from LookupSubjects, at most 200.
+    #[prost(string, repeated, tag = "2")]
+    pub names: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// If true, an erased subject gets a new key, which does not decrypt its earlier data. Otherwise the call fails with
+    /// SUBJECT_ERASED.
+    #[prost(bool, tag = "3")]
+    pub recreate: bool,
+    /// Optional idempotency key, a UUIDv7 (AIP-155). A retry with the same ID does not repeat the change.
+    #[prost(string, tag = "4")]
+    pub request_id: ::prost::alloc::string::String,
+    /// If true, validates the request but changes nothing (AIP-163).
+    #[prost(bool, tag = "5")]
+    pub validate_only: bool,
+}
+/// Response for `SubjectService.CreateSubjects`.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CreateSubjectsResponse {
+    /// One subject for each name, in request order.
+    #[prost(message, repeated, tag = "1")]
+    pub subjects: ::prost::alloc::vec::Vec<Subject>,
+}
+/// Request for `SubjectService.EraseSubjects`.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct EraseSubjectsRequest {
+    /// Resource name of the namespace: `namespaces/{ns}`.
+    #[prost(string, tag = "1")]
+    pub parent: ::prost::alloc::string::String,
+    /// Resource names from LookupSubjects, at most 200.
+    #[prost(string, repeated, tag = "2")]
+    pub names: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// If true, nodes erase the keys from their disks immediately, instead of within 24 hours.
+    #[prost(bool, tag = "3")]
+    pub erase_now: bool,
+    /// Optional idempotency key, a UUIDv7 (AIP-155). A retry with the same ID does not repeat the change.
+    #[prost(string, tag = "4")]
+    pub request_id: ::prost::alloc::string::String,
+    /// If true, validates the request but changes nothing (AIP-163).
+    #[prost(bool, tag = "5")]
+    pub validate_only: bool,
+}
+/// Response for `SubjectService.EraseSubjects`.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct EraseSubjectsResponse {
+    /// One subject for each name, in request order.
+    #[prost(message, repeated, tag = "1")]
+    pub subjects: ::prost::alloc::vec::Vec<Subject>,
+}
+/// Request for `SubjectService.GetErasureReceipt`.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct GetErasureReceiptRequest {
+    /// Resource name of the subject: `namespaces/{ns}/subjects/{hash}`.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// Optional ID of that subject. The receipt then has a salted hash of it, which ties the receipt to the person.
+    #[prost(string, tag = "2")]
+    pub subject_id: ::prost::alloc::string::String,
+}
+/// Response for `SubjectService.GetErasureReceipt`.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct GetErasureReceiptResponse {
+    /// The signed receipt. Empty until the erasure is complete.
+    #[prost(string, tag = "1")]
+    pub receipt: ::prost::alloc::string::String,
+    /// What the receipt is waiting for. Empty if the erasure is complete.
+    #[prost(string, tag = "2")]
+    pub pending: ::prost::alloc::string::String,
+    /// Which nodes have erased the key from their disks.
+    #[prost(message, optional, tag = "3")]
+    pub destruction: ::core::option::Option<DestructionReceipt>,
+}
+/// Request for `SubjectService.PurgeSubjects`.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PurgeSubjectsRequest {
+    /// Resource name of the namespace: `namespaces/{ns}`.
+    #[prost(string, tag = "1")]
+    pub parent: ::prost::alloc::string::String,
+    /// Optional idempotency key, a UUIDv7 (AIP-155). A retry with the same ID does not repeat the change.
+    #[prost(string, tag = "2")]
+    pub request_id: ::prost::alloc::string::String,
+    /// If true, validates the request but changes nothing (AIP-163).
+    #[prost(bool, tag = "3")]
+    pub validate_only: bool,
+}
+/// Response for `SubjectService.PurgeSubjects`.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PurgeSubjectsResponse {
+    /// Number of tombstones that were removed. One call removes a limited number, so repeat it until this is zero.
+    #[prost(uint64, tag = "1")]
+    pub purged_count: u64,
+}
+/// Request for `SubjectService.CreateHold`.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CreateHoldRequest {
+    /// Resource name of the new hold: `namespaces/{ns}/holds/{hold}`. It is stored and audited, so it must not identify
+    /// the person.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// Subject to hold, from LookupSubjects. Empty for every subject of the namespace.
+    #[prost(string, tag = "2")]
+    pub subject: ::prost::alloc::string::String,
+    /// Required. Why the hold is placed, such as a case number. It must not identify the person either.
+    #[prost(string, tag = "3")]
+    pub reason: ::prost::alloc::string::String,
+    /// Optional idempotency key, a UUIDv7 (AIP-155). A retry with the same ID does not repeat the change.
+    #[prost(string, tag = "4")]
+    pub request_id: ::prost::alloc::string::String,
+    /// If true, validates the request but changes nothing (AIP-163).
+    #[prost(bool, tag = "5")]
+    pub validate_only: bool,
+}
+/// Request for `SubjectService.DeleteHold`.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DeleteHoldRequest {
+    /// Resource name of the hold: `namespaces/{ns}/holds/{hold}`.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// Optional idempotency key, a UUIDv7 (AIP-155). A retry with the same ID does not repeat the change.
+    #[prost(string, tag = "2")]
+    pub request_id: ::prost::alloc::string::String,
+    /// If true, validates the request but changes nothing (AIP-163).
+    #[prost(bool, tag = "3")]
+    pub validate_only: bool,
+}
+/// Response for `SubjectService.DeleteHold`.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DeleteHoldResponse {}
+/// Request for `SubjectService.ListHolds`.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListHoldsRequest {
+    /// Resource name of the namespace: `namespaces/{ns}`.
+    #[prost(string, tag = "1")]
+    pub parent: ::prost::alloc::string::String,
+    /// Maximum number of results. Defaults to 100. Values above 1,000 are reduced to 1,000.
+    #[prost(int32, tag = "2")]
+    pub page_size: i32,
+    /// `next_page_token` from the previous response. Empty for the first page.
+    #[prost(string, tag = "3")]
+    pub page_token: ::prost::alloc::string::String,
+    /// Optional filter on the fields of the results, in a subset of AIP-160 syntax (docs/spec/filter.md).
+    #[prost(string, tag = "4")]
+    pub filter: ::prost::alloc::string::String,
+}
+/// Response for `SubjectService.ListHolds`.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListHoldsResponse {
+    /// One page of holds.
+    #[prost(message, repeated, tag = "1")]
+    pub holds: ::prost::alloc::vec::Vec<Hold>,
+    /// Token for the next page. Empty on the last page. A page can be short or empty without being the last.
+    #[prost(string, tag = "2")]
+    pub next_page_token: ::prost::alloc::string::String,
+}
+/// Generated client implementations.
+pub mod subject_service_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// Encrypts each person's data with that person's own key, so that destroying the key erases the data.
+    ///
+    /// A subject ID is the application's identifier for a person. The cluster never stores or logs it. A subject's resource
+    /// name, `namespaces/{ns}/subjects/{hash}`, contains a keyed hash of the ID. Calls that change subjects take these
+    /// names, which LookupSubjects returns.
+    #[derive(Debug, Clone)]
+    pub struct SubjectServiceClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl SubjectServiceClient<tonic::transport::Channel> {
+        /// Attempt to create a new client by connecting to a given endpoint.
+        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
+        where
+            D: TryInto<tonic::transport::Endpoint>,
+            D::Error: Into<StdError>,
+        {
+            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
+            Ok(Self::new(conn))
+        }
+    }
+    impl<T> SubjectServiceClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> SubjectServiceClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            SubjectServiceClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Encrypts data with the keys of subjects, and creates the keys that do not exist yet. Each item succeeds or fails
+        /// separately. An item for an erased subject fails with SUBJECT_ERASED.
+        pub async fn encrypt_for_subject(
+            &mut self,
+            request: impl tonic::IntoRequest<super::EncryptForSubjectRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::EncryptForSubjectResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/chancery.kms.v1.SubjectService/EncryptForSubject",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new(
+                        "chancery.kms.v1.SubjectService",
+                        "EncryptForSubject",
+                    ),
+                );
+            self.inner.unary(req, path, codec).await
+        }
+        /// Decrypts ciphertexts of EncryptForSubject. Each item succeeds or fails separately. An item for an erased subject
+        /// fails with SUBJECT_ERASED.
+        pub async fn decrypt_for_subject(
+            &mut self,
+            request: impl tonic::IntoRequest<super::DecryptForSubjectRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DecryptForSubjectResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/chancery.kms.v1.SubjectService/DecryptForSubject",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new(
+                        "chancery.kms.v1.SubjectService",
+                        "DecryptForSubject",
+                    ),
+                );
+            self.inner.unary(req, path, codec).await
+        }
+        /// Returns the resource name and state for each subject ID, whether or not the subject exists.
+        pub async fn lookup_subjects(
+            &mut self,
+            request: impl tonic::IntoRequest<super::LookupSubjectsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::LookupSubjectsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/chancery.kms.v1.SubjectService/LookupSubjects",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("chancery.kms.v1.SubjectService", "LookupSubjects"),
+                );
+            self.inner.unary(req, path, codec).await
+        }
+        /// Lists the active and erased subjects of a namespace, ordered by name.
+        pub async fn list_subjects(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListSubjectsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListSubjectsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/chancery.kms.v1.SubjectService/ListSubjects",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("chancery.kms.v1.SubjectService", "ListSubjects"),
+                );
+            self.inner.unary(req, path, codec).await
+        }
+        /// Creates the keys of subjects before their first use, or gives erased subjects new keys. Active subjects keep their
+        /// keys.
+        pub async fn create_subjects(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CreateSubjectsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CreateSubjectsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/chancery.kms.v1.SubjectService/CreateSubjects",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("chancery.kms.v1.SubjectService", "CreateSubjects"),
+                );
+            self.inner.unary(req, path, codec).await
+        }
+        /// Destroys the keys of subjects, with no waiting period. Erases none of them if one does not exist or is under a
+        /// legal hold. Subjects that are already erased stay as they are.
+        pub async fn erase_subjects(
+            &mut self,
+            request: impl tonic::IntoRequest<super::EraseSubjectsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::EraseSubjectsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/chancery.kms.v1.SubjectService/EraseSubjects",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("chancery.kms.v1.SubjectService", "EraseSubjects"),
+                );
+            self.inner.unary(req, path, codec).await
+        }
+        /// Returns the progress of a subject's erasure, and a signed receipt once it is complete
+        /// (docs/spec/erasure-receipt.md).
+        pub async fn get_erasure_receipt(
+            &mut self,
+            request: impl tonic::IntoRequest<super::GetErasureReceiptRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetErasureReceiptResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/chancery.kms.v1.SubjectService/GetErasureReceipt",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new(
+                        "chancery.kms.v1.SubjectService",
+                        "GetErasureReceipt",
+                    ),
+                );
+            self.inner.unary(req, path, codec).await
+        }
+        /// Removes the tombstones of subjects that were erased more than 90 days ago. Afterward, no receipt can be issued for
+        /// them, and encrypting for one creates it again.
+        pub async fn purge_subjects(
+            &mut self,
+            request: impl tonic::IntoRequest<super::PurgeSubjectsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::PurgeSubjectsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/chancery.kms.v1.SubjectService/PurgeSubjects",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("chancery.kms.v1.SubjectService", "PurgeSubjects"),
+                );
+            self.inner.unary(req, path, codec).await
+        }
+        /// Places a legal hold, which blocks erasure and the destruction of the namespace.
+        pub async fn create_hold(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CreateHoldRequest>,
+        ) -> std::result::Result<tonic::Response<super::Hold>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/chancery.kms.v1.SubjectService/CreateHold",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("chancery.kms.v1.SubjectService", "CreateHold"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Releases a legal hold.
+        pub async fn delete_hold(
+            &mut self,
+            request: impl tonic::IntoRequest<super::DeleteHoldRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DeleteHoldResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/chancery.kms.v1.SubjectService/DeleteHold",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("chancery.kms.v1.SubjectService", "DeleteHold"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Lists the legal holds of a namespace, ordered by name.
+        pub async fn list_holds(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListHoldsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListHoldsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/chancery.kms.v1.SubjectService/ListHolds",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("chancery.kms.v1.SubjectService", "ListHolds"));
+            self.inner.unary(req, path, codec).await
+        }
+    }
+}
+/// Generated server implementations.
+pub mod subject_service_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with SubjectServiceServer.
+    #[async_trait]
+    pub trait SubjectService: std::marker::Send + std::marker::Sync + 'static {
+        /// Encrypts data with the keys of subjects, and creates the keys that do not exist yet. Each item succeeds or fails
+        /// separately. An item for an erased subject fails with SUBJECT_ERASED.
+        async fn encrypt_for_subject(
+            &self,
+            request: tonic::Request<super::EncryptForSubjectRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::EncryptForSubjectResponse>,
+            tonic::Status,
+        >;
+        /// Decrypts ciphertexts of EncryptForSubject. Each item succeeds or fails separately. An item for an erased subject
+        /// fails with SUBJECT_ERASED.
+        async fn decrypt_for_subject(
+            &self,
+            request: tonic::Request<super::DecryptForSubjectRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DecryptForSubjectResponse>,
+            tonic::Status,
+        >;
+        /// Returns the resource name and state for each subject ID, whether or not the subject exists.
+        async fn lookup_subjects(
+            &self,
+            request: tonic::Request<super::LookupSubjectsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::LookupSubjectsResponse>,
+            tonic::Status,
+        >;
+        /// Lists the active and erased subjects of a namespace, ordered by name.
+        async fn list_subjects(
+            &self,
+            request: tonic::Request<super::ListSubjectsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListSubjectsResponse>,
+            tonic::Status,
+        >;
+        /// Creates the keys of subjects before their first use, or gives erased subjects new keys. Active subjects keep their
+        /// keys.
+        async fn create_subjects(
+            &self,
+            request: tonic::Request<super::CreateSubjectsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CreateSubjectsResponse>,
+            tonic::Status,
+        >;
+        /// Destroys the keys of subjects, with no waiting period. Erases none of them if one does not exist or is under a
+        /// legal hold. Subjects that are already erased stay as they are.
+        async fn erase_subjects(
+            &self,
+            request: tonic::Request<super::EraseSubjectsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::EraseSubjectsResponse>,
+            tonic::Status,
+        >;
+        /// Returns the progress of a subject's erasure, and a signed receipt once it is complete
+        /// (docs/spec/erasure-receipt.md).
+        async fn get_erasure_receipt(
+            &self,
+            request: tonic::Request<super::GetErasureReceiptRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetErasureReceiptResponse>,
+            tonic::Status,
+        >;
+        /// Removes the tombstones of subjects that were erased more than 90 days ago. Afterward, no receipt can be issued for
+        /// them, and encrypting for one creates it again.
+        async fn purge_subjects(
+            &self,
+            request: tonic::Request<super::PurgeSubjectsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::PurgeSubjectsResponse>,
+            tonic::Status,
+        >;
+        /// Places a legal hold, which blocks erasure and the destruction of the namespace.
+        async fn create_hold(
+            &self,
+            request: tonic::Request<super::CreateHoldRequest>,
+        ) -> std::result::Result<tonic::Response<super::Hold>, tonic::Status>;
+        /// Releases a legal hold.
+        async fn delete_hold(
+            &self,
+            request: tonic::Request<super::DeleteHoldRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DeleteHoldResponse>,
+            tonic::Status,
+        >;
+        /// Lists the legal holds of a namespace, ordered by name.
+        async fn list_holds(
+            &self,
+            request: tonic::Request<super::ListHoldsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListHoldsResponse>,
+            tonic::Status,
+        >;
+    }
+    /// Encrypts each person's data with that person's own key, so that destroying the key erases the data.
+    ///
+    /// A subject ID is the application's identifier for a person. The cluster never stores or logs it. A subject's resource
+    /// name, `namespaces/{ns}/subjects/{hash}`, contains a keyed hash of the ID. Calls that change subjects take these
+    /// names, which LookupSubjects returns.
+    #[derive(Debug)]
+    pub struct SubjectServiceServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> SubjectServiceServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for SubjectServiceServer<T>
+    where
+        T: SubjectService,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/chancery.kms.v1.SubjectService/EncryptForSubject" => {
+                    #[allow(non_camel_case_types)]
+                    struct EncryptForSubjectSvc<T: SubjectService>(pub Arc<T>);
+                    impl<
+                        T: SubjectService,
+                    > tonic::server::UnaryService<super::EncryptForSubjectRequest>
+                    for EncryptForSubjectSvc<T> {
+                        type Response = super::EncryptForSubjectResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::EncryptForSubjectRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as SubjectService>::encrypt_for_subject(&inner, request)
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = EncryptForSubjectSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/chancery.kms.v1.SubjectService/DecryptForSubject" => {
+                    #[allow(non_camel_case_types)]
+                    struct DecryptForSubjectSvc<T: SubjectService>(pub Arc<T>);
+                    impl<
+                        T: SubjectService,
+                    > tonic::server::UnaryService<super::DecryptForSubjectRequest>
+                    for DecryptForSubjectSvc<T> {
+                        type Response = super::DecryptForSubjectResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::DecryptForSubjectRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as SubjectService>::decrypt_for_subject(&inner, request)
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = DecryptForSubjectSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/chancery.kms.v1.SubjectService/LookupSubjects" => {
+                    #[allow(non_camel_case_types)]
+                    struct LookupSubjectsSvc<T: SubjectService>(pub Arc<T>);
+                    impl<
+                        T: SubjectService,
+                    > tonic::server::UnaryService<super::LookupSubjectsRequest>
+                    for LookupSubjectsSvc<T> {
+                        type Response = super::LookupSubjectsResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::LookupSubjectsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as SubjectService>::lookup_subjects(&inner, request)
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = LookupSubjectsSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/chancery.kms.v1.SubjectService/ListSubjects" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListSubjectsSvc<T: SubjectService>(pub Arc<T>);
+                    impl<
+                        T: SubjectService,
+                    > tonic::server::UnaryService<super::ListSubjectsRequest>
+                    for ListSubjectsSvc<T> {
+                        type Response = super::ListSubjectsResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ListSubjectsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as SubjectService>::list_subjects(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListSubjectsSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/chancery.kms.v1.SubjectService/CreateSubjects" => {
+                    #[allow(non_camel_case_types)]
+                    struct CreateSubjectsSvc<T: SubjectService>(pub Arc<T>);
+                    impl<
+                        T: SubjectService,
+                    > tonic::server::UnaryService<super::CreateSubjectsRequest>
+                    for CreateSubjectsSvc<T> {
+                        type Response = super::CreateSubjectsResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::CreateSubjectsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as SubjectService>::create_subjects(&inner, request)
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = CreateSubjectsSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/chancery.kms.v1.SubjectService/EraseSubjects" => {
+                    #[allow(non_camel_case_types)]
+                    struct EraseSubjectsSvc<T: SubjectService>(pub Arc<T>);
+                    impl<
+                        T: SubjectService,
+                    > tonic::server::UnaryService<super::EraseSubjectsRequest>
+                    for EraseSubjectsSvc<T> {
+                        type Response = super::EraseSubjectsResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::EraseSubjectsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as SubjectService>::erase_subjects(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = EraseSubjectsSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/chancery.kms.v1.SubjectService/GetErasureReceipt" => {
+                    #[allow(non_camel_case_types)]
+                    struct GetErasureReceiptSvc<T: SubjectService>(pub Arc<T>);
+                    impl<
+                        T: SubjectService,
+                    > tonic::server::UnaryService<super::GetErasureReceiptRequest>
+                    for GetErasureReceiptSvc<T> {
+                        type Response = super::GetErasureReceiptResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::GetErasureReceiptRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as SubjectService>::get_erasure_receipt(&inner, request)
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = GetErasureReceiptSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/chancery.kms.v1.SubjectService/PurgeSubjects" => {
+                    #[allow(non_camel_case_types)]
+                    struct PurgeSubjectsSvc<T: SubjectService>(pub Arc<T>);
+                    impl<
+                        T: SubjectService,
+                    > tonic::server::UnaryService<super::PurgeSubjectsRequest>
+                    for PurgeSubjectsSvc<T> {
+                        type Response = super::PurgeSubjectsResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::PurgeSubjectsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as SubjectService>::purge_subjects(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = PurgeSubjectsSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/chancery.kms.v1.SubjectService/CreateHold" => {
+                    #[allow(non_camel_case_types)]
+                    struct CreateHoldSvc<T: SubjectService>(pub Arc<T>);
+                    impl<
+                        T: SubjectService,
+                    > tonic::server::UnaryService<super::CreateHoldRequest>
+                    for CreateHoldSvc<T> {
+                        type Response = super::Hold;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::CreateHoldRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as SubjectService>::create_hold(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = CreateHoldSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/chancery.kms.v1.SubjectService/DeleteHold" => {
+                    #[allow(non_camel_case_types)]
+                    struct DeleteHoldSvc<T: SubjectService>(pub Arc<T>);
+                    impl<
+                        T: SubjectService,
+                    > tonic::server::UnaryService<super::DeleteHoldRequest>
+                    for DeleteHoldSvc<T> {
+                        type Response = super::DeleteHoldResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::DeleteHoldRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as SubjectService>::delete_hold(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = DeleteHoldSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/chancery.kms.v1.SubjectService/ListHolds" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListHoldsSvc<T: SubjectService>(pub Arc<T>);
+                    impl<
+                        T: SubjectService,
+                    > tonic::server::UnaryService<super::ListHoldsRequest>
+                    for ListHoldsSvc<T> {
+                        type Response = super::ListHoldsResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ListHoldsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as SubjectService>::list_holds(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListHoldsSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for SubjectServiceServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "chancery.kms.v1.SubjectService";
+    impl<T> tonic::server::NamedService for SubjectServiceServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
 /// Redacts fields marked `debug_redact`, showing at most their length.
 impl ::core::fmt::Debug for WrappedKey {
     fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
@@ -6121,6 +7599,56 @@ impl ::core::fmt::Debug for DecryptStreamResponse {
             .field("plaintext_crc32c", &::core::format_args!("<redacted>"))
             .field("key", &self.key)
             .field("version", &self.version)
+            .finish()
+    }
+}
+/// Redacts fields marked `debug_redact`, showing at most their length.
+impl ::core::fmt::Debug for SubjectPlaintext {
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        f.debug_struct("SubjectPlaintext")
+            .field("subject_id", &::core::format_args!("<{} bytes>", self.subject_id.len()))
+            .field("plaintext", &::core::format_args!("<{} bytes>", self.plaintext.len()))
+            .field("context", &self.context)
+            .field("additional_authenticated_data", &self.additional_authenticated_data)
+            .finish()
+    }
+}
+/// Redacts fields marked `debug_redact`, showing at most their length.
+impl ::core::fmt::Debug for SubjectCiphertext {
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        f.debug_struct("SubjectCiphertext")
+            .field("subject_id", &::core::format_args!("<{} bytes>", self.subject_id.len()))
+            .field("ciphertext", &self.ciphertext)
+            .field("context", &self.context)
+            .field("additional_authenticated_data", &self.additional_authenticated_data)
+            .finish()
+    }
+}
+/// Redacts fields marked `debug_redact`, showing at most their length.
+impl ::core::fmt::Debug for SubjectDecryptResult {
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        f.debug_struct("SubjectDecryptResult")
+            .field("plaintext", &::core::format_args!("<{} bytes>", self.plaintext.len()))
+            .field("error", &self.error)
+            .field("ciphertext_for_recipient", &self.ciphertext_for_recipient)
+            .finish()
+    }
+}
+/// Redacts fields marked `debug_redact`, showing at most their length.
+impl ::core::fmt::Debug for LookupSubjectsRequest {
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        f.debug_struct("LookupSubjectsRequest")
+            .field("parent", &self.parent)
+            .field("subject_ids", &::core::format_args!("<redacted>"))
+            .finish()
+    }
+}
+/// Redacts fields marked `debug_redact`, showing at most their length.
+impl ::core::fmt::Debug for GetErasureReceiptRequest {
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        f.debug_struct("GetErasureReceiptRequest")
+            .field("name", &self.name)
+            .field("subject_id", &::core::format_args!("<{} bytes>", self.subject_id.len()))
             .finish()
     }
 }

@@ -47,6 +47,7 @@ pub(crate) async fn dispatch(cli: Cli) -> Result<(), Failure> {
         Command::User(command) => crate::commands::user::run(command, &context).await,
         Command::Risk(command) => crate::commands::risk::run(command, &context).await,
         Command::Response(command) => crate::commands::response::run(command, &context).await,
+        Command::Compliance(command) => crate::commands::compliance::run(command, &context).await,
         Command::Detect(command) => crate::commands::detect::run(command, &context).await,
         Command::Finding(command) => crate::commands::finding::run(command, &context).await,
         Command::Policy(command) => policy::run(command, &context).await,

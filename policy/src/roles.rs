@@ -58,6 +58,8 @@ pub const NODE: &[Action] = &[
     Action::StartResponse,
     Action::ConfirmResponse,
     Action::ExpireResponse,
+    Action::PruneExceptions,
+    Action::RecordCheckStatuses,
 ];
 
 /// Actions that an agent may perform for itself without a role.

@@ -49,6 +49,15 @@ pub mod security {
     }
 }
 
+/// Compliance checks, exceptions and reports: `chancery.compliance.v1`.
+pub mod compliance {
+    /// Version 1 of the API.
+    pub mod v1 {
+        #![allow(missing_docs, unreachable_pub, clippy::all, reason = "generated")]
+        include!("gen/chancery.compliance.v1.rs");
+    }
+}
+
 /// The audit logs: `chancery.audit.v1`.
 pub mod audit {
     /// Version 1 of the API.

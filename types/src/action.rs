@@ -504,6 +504,20 @@ actions! {
     CreateLoginLink = "TokenService"."CreateLoginLink", Mutate, since 2;
     /// Exchange a one-time code for a console session.
     RedeemLoginLink = "TokenService"."RedeemLoginLink", Mutate, since 2;
+    /// Run the compliance checks.
+    GetComplianceStatus = "ComplianceService"."GetComplianceStatus", Read, since 2;
+    /// Run the compliance checks and receive a signed report.
+    GenerateComplianceReport = "ComplianceService"."GenerateComplianceReport", Read, since 2;
+    /// Accept the failure of a compliance check until an expiry time.
+    CreateException = "ComplianceService"."CreateException", Mutate, since 2;
+    /// Delete a compliance exception.
+    DeleteException = "ComplianceService"."DeleteException", Mutate, since 2;
+    /// List the compliance exceptions.
+    ListExceptions = "ComplianceService"."ListExceptions", Read, since 2;
+    /// Remove compliance exceptions that expired long ago. Called by the leader.
+    PruneExceptions = "ComplianceService"."PruneExceptions", Mutate, since 2;
+    /// Record the compliance checks whose status has changed. Called by the leader.
+    RecordCheckStatuses = "ComplianceService"."RecordCheckStatuses", Mutate, since 2;
 }
 
 #[cfg(test)]

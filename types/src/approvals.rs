@@ -86,6 +86,7 @@ impl ApprovalKind {
             Action::ExportKeyVersion => Some(Self::Export),
             Action::UpdateNamespace => Some(Self::Loosen),
             Action::ReleaseNamespace => Some(Self::Release),
+            Action::CreateException => Some(Self::Loosen),
             Action::ResetTime => Some(Self::ResetTime),
             Action::RotateRootKey | Action::ActivateApiRoot => Some(Self::Rekey),
             Action::SetApprovalRules | Action::GrantRole | Action::EnrollOperator | Action::CreateJoinToken => {

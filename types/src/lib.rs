@@ -35,8 +35,8 @@ pub use labels::Labels;
 pub use member::Member;
 pub use mesh_mode::MeshMode;
 pub use name::{
-    AgentName, AliasName, AttestorName, EntryName, GroupName, IndicatorListName, IssuerName, KeyName, NameError,
-    NamespaceName, OperatorName, PolicyName, RuleName, WindowName,
+    AgentName, AliasName, AttestorName, CheckName, EntryName, ExceptionName, GroupName, IndicatorListName, IssuerName,
+    KeyName, NameError, NamespaceName, OperatorName, PolicyName, RuleName, WindowName,
 };
 pub use posture::{Posture, PostureReport, RiskLevel};
 pub use principal::Principal;

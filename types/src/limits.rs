@@ -762,6 +762,12 @@ pub const RESPONSE_DURATION_MAX: Millis = Millis::from_days(7);
 pub const LEARNING_PERIOD_MIN: Millis = Millis::from_secs(60);
 /// The longest setting for the learning period.
 pub const LEARNING_PERIOD_MAX: Millis = Millis::from_days(30);
+/// Maximum number of compliance exceptions, including expired ones.
+pub const EXCEPTIONS_MAX: usize = 1_000;
+/// The longest time for which a compliance exception applies.
+pub const EXCEPTION_DURATION_MAX: Millis = Millis::from_days(365);
+/// How long an expired compliance exception stays listed.
+pub const EXCEPTION_RETENTION: Millis = Millis::from_days(30);
 /// Maximum number of findings.
 pub const FINDINGS_MAX: usize = 5_000;
 /// Maximum number of findings about one namespace or one issuer's users, or from one agent alone.

@@ -177,6 +177,14 @@ name! {
     /// The name in `windows/{name}`: a maintenance window or a drill.
     WindowName, "window"
 }
+name! {
+    /// The ID of a compliance check, as in `checks/{name}`.
+    CheckName, "check"
+}
+name! {
+    /// The name in `exceptions/{name}`: an accepted failure of a compliance check.
+    ExceptionName, "exception"
+}
 
 impl NamespaceName {
     /// Returns the namespace that is created at initialization and used when a command names none.

@@ -127,6 +127,9 @@ pub(crate) enum Command {
     /// Manage detection rules, indicator lists, canary keys and maintenance windows
     #[command(subcommand)]
     Detect(crate::commands::detect::DetectCommand),
+    /// Check the cluster against PCI DSS, HIPAA, GDPR and NIST SP 800-53, and write signed reports
+    #[command(subcommand)]
+    Compliance(crate::commands::compliance::ComplianceCommand),
     /// List, describe and resolve what the detectors found
     #[command(subcommand)]
     Finding(crate::commands::finding::FindingCommand),

@@ -11,6 +11,7 @@ pub(crate) mod browser;
 pub(crate) mod ca;
 pub(crate) mod cluster;
 pub(crate) mod completions;
+pub(crate) mod compliance;
 pub(crate) mod console;
 pub(crate) mod crypto;
 pub(crate) mod detect;

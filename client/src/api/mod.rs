@@ -14,6 +14,7 @@
 mod access;
 mod ca;
 mod cluster;
+mod compliance;
 mod kms;
 mod mesh;
 mod scim;
@@ -23,6 +24,7 @@ mod streams;
 pub use access::{Evaluations, Groups, Issuers, Policies, Tokens};
 pub use ca::{Agents, Authorities, Bundles, Entries, Federations, Identities, Svids};
 pub use cluster::{Approvals, Audit, Backups, Cluster, Namespaces, Operators, Seal};
+pub use compliance::Compliance;
 pub use kms::{Crypto, Keys};
 pub use mesh::Mesh;
 pub use scim::{Scim, Signals};

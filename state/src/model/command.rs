@@ -8,10 +8,10 @@ use types::{AgentName, NodeId, Preconditions, Principal, Revision, Time};
 
 use super::{
     AccessTokenCommand, AgentCommand, AliasCommand, ApiTlsCommand, ApprovalCommand, AttestorCommand, AuditCommand,
-    AuthorityCommand, ClusterCommand, DetectionCommand, EntryCommand, FederationCommand, FindingCommand, GroupCommand,
-    IdempotencyKey, IssuerCommand, JoinTokenCommand, KeyCommand, NamespaceCommand, NodeCommand, OperatorCommand,
-    PeerUnsealCommand, PolicyCommand, PostureCommand, ResponseCommand, RevocationCommand, RoleCommand, RootKeyCommand,
-    ScimCommand, SignalCommand, UsageCommand,
+    AuthorityCommand, ClusterCommand, ComplianceCommand, DetectionCommand, EntryCommand, FederationCommand,
+    FindingCommand, GroupCommand, IdempotencyKey, IssuerCommand, JoinTokenCommand, KeyCommand, NamespaceCommand,
+    NodeCommand, OperatorCommand, PeerUnsealCommand, PolicyCommand, PostureCommand, ResponseCommand, RevocationCommand,
+    RoleCommand, RootKeyCommand, ScimCommand, SignalCommand, UsageCommand,
 };
 
 /// An entry of the replicated log, as passed to `apply`.
@@ -140,6 +140,8 @@ commands! {
     Finding(FindingCommand),
     /// Automated responses.
     Response(ResponseCommand),
+    /// Compliance exceptions and the status of each check.
+    Compliance(ComplianceCommand),
 }
 
 /// The result of an accepted command. Together with the applied state, it is enough to respond to the caller and to

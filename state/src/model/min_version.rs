@@ -55,6 +55,7 @@ impl Command {
             ) => 1,
             Self::Signal(SignalCommand::Receive { .. } | SignalCommand::SetRisk { .. } | SignalCommand::Prune) => 1,
             Self::Posture(PostureCommand::Change { .. } | PostureCommand::Refresh { .. }) => 1,
+            Self::Compliance(_) => 2,
             Self::Detection(_) | Self::Finding(_) | Self::Response(_) => 2,
             // A new command, or a command with a new field set, gets its own arm here with the next version.
             Self::Key(

@@ -69,6 +69,8 @@ impl State {
             (TableId::SecuritySettings, self.security_settings.recompute_sum()),
             (TableId::Findings, self.findings.recompute_sum()),
             (TableId::Responses, self.responses.recompute_sum()),
+            (TableId::Exceptions, self.exceptions.recompute_sum()),
+            (TableId::CheckStatuses, self.check_statuses.recompute_sum()),
         ];
         for (stored, actual) in self.sums().into_iter().zip(recomputed) {
             if stored != actual {

@@ -104,6 +104,8 @@ impl State {
             (self.security_settings.id(), *self.security_settings.sum()),
             (self.findings.id(), *self.findings.sum()),
             (self.responses.id(), *self.responses.sum()),
+            (self.exceptions.id(), *self.exceptions.sum()),
+            (self.check_statuses.id(), *self.check_statuses.sum()),
         ]
     }
 

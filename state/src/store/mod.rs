@@ -19,19 +19,19 @@ use audit::LogName;
 use ca::RevocationTarget;
 use types::detection::Window;
 use types::{
-    AgentName, AliasName, AttestorName, Binding, EntryName, GroupName, IndicatorListName, IssuerName, KeyName,
-    NamespaceName, NodeId, OperatorName, PostureReport, Principal, RequestId, Revision, RuleName, Scope, SpkiHash,
-    TokenId, TrustDomain, WindowName,
+    AgentName, AliasName, AttestorName, Binding, CheckName, EntryName, ExceptionName, GroupName, IndicatorListName,
+    IssuerName, KeyName, NamespaceName, NodeId, OperatorName, PostureReport, Principal, RequestId, Revision, RuleName,
+    Scope, SpkiHash, TokenId, TrustDomain, WindowName,
 };
 
 use self::indexes::Indexes;
 use self::table::{Table, TableId};
 use crate::model::{
     AccessToken, ActivityCoverage, ActivityCursor, Agent, Alias, ApiTls, ApprovalRules, Attestor, AuditLog, AuditSink,
-    Authored, Cluster, Destruction, ErasureReport, Federation, Finding, FindingId, GenerationHistory, Group,
-    IdempotencyRecord, Issuer, JournalRow, LastUse, Namespace, Node, Operator, PeerUnseal, PendingChange, PolicySet,
-    Progress, Quarantine, Recovery, RemovedNode, Report, Response, RoleGrant, RootKeys, ScimGroup, ScimUser,
-    SecuritySettings, Settings, Signals, SvidRevocation, Token, Version, VersionKey,
+    Authored, CheckStatus, Cluster, ComplianceException, Destruction, ErasureReport, Federation, Finding, FindingId,
+    GenerationHistory, Group, IdempotencyRecord, Issuer, JournalRow, LastUse, Namespace, Node, Operator, PeerUnseal,
+    PendingChange, PolicySet, Progress, Quarantine, Recovery, RemovedNode, Report, Response, RoleGrant, RootKeys,
+    ScimGroup, ScimUser, SecuritySettings, Settings, Signals, SvidRevocation, Token, Version, VersionKey,
 };
 
 /// The complete replicated state of the cluster.
@@ -118,6 +118,9 @@ pub struct State {
     security_settings: Table<(), Authored<SecuritySettings>>,
     findings: Table<FindingId, Finding>,
     responses: Table<FindingId, Response>,
+    exceptions: Table<ExceptionName, Authored<ComplianceException>>,
+    /// Empty until the first assessment.
+    check_statuses: Table<CheckName, CheckStatus>,
     indexes: Indexes,
 }
 
@@ -182,6 +185,8 @@ impl State {
             security_settings: Table::new(TableId::SecuritySettings),
             findings: Table::new(TableId::Findings),
             responses: Table::new(TableId::Responses),
+            exceptions: Table::new(TableId::Exceptions),
+            check_statuses: Table::new(TableId::CheckStatuses),
             indexes: Indexes::default(),
         }
     }
@@ -276,4 +281,6 @@ tables! {
     security_settings_table = security_settings: () => Authored<SecuritySettings>;
     finding_table = findings: FindingId => Finding;
     response_table = responses: FindingId => Response;
+    exception_table = exceptions: ExceptionName => Authored<ComplianceException>;
+    check_status_table = check_statuses: CheckName => CheckStatus;
 }

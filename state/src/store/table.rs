@@ -82,6 +82,8 @@ pub(crate) enum TableId {
     SecuritySettings = 54,
     Findings = 55,
     Responses = 56,
+    Exceptions = 59,
+    CheckStatuses = 60,
 }
 
 impl TableId {
@@ -145,6 +147,8 @@ impl TableId {
             T::SecuritySettings,
             T::Findings,
             T::Responses,
+            T::Exceptions,
+            T::CheckStatuses,
         ]
         .into_iter()
         .find(|id| *id as u8 == byte)

@@ -8,9 +8,9 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use types::detection::Window;
 use types::{
-    AgentName, AliasName, AttestorName, Binding, EntryName, GroupName, IndicatorListName, IssuerName, KeyName,
-    NamespaceName, NodeId, OperatorName, PostureReport, Principal, RequestId, Revision, RuleName, Scope, SpkiHash,
-    TokenId, TrustDomain, WindowName,
+    AgentName, AliasName, AttestorName, Binding, CheckName, EntryName, ExceptionName, GroupName, IndicatorListName,
+    IssuerName, KeyName, NamespaceName, NodeId, OperatorName, PostureReport, Principal, RequestId, Revision, RuleName,
+    Scope, SpkiHash, TokenId, TrustDomain, WindowName,
 };
 
 use super::State;
@@ -19,10 +19,10 @@ use super::row_sum::encode_row;
 use super::table::{Table, TableId};
 use crate::model::{
     AccessToken, ActivityCoverage, ActivityCursor, Agent, Alias, ApiTls, ApprovalRules, Attestor, AuditLog, AuditSink,
-    Authored, Cluster, Destruction, ErasureReport, Federation, Finding, FindingId, GenerationHistory, Group,
-    IdempotencyRecord, Issuer, JournalRow, LastUse, Namespace, Node, Operator, PeerUnseal, PendingChange, PolicySet,
-    Progress, Quarantine, Recovery, RemovedNode, Report, Response, RoleGrant, RootKeys, ScimGroup, ScimUser,
-    SecuritySettings, Settings, Signals, SvidRevocation, Token, Version, VersionKey,
+    Authored, CheckStatus, Cluster, ComplianceException, Destruction, ErasureReport, Federation, Finding, FindingId,
+    GenerationHistory, Group, IdempotencyRecord, Issuer, JournalRow, LastUse, Namespace, Node, Operator, PeerUnseal,
+    PendingChange, PolicySet, Progress, Quarantine, Recovery, RemovedNode, Report, Response, RoleGrant, RootKeys,
+    ScimGroup, ScimUser, SecuritySettings, Settings, Signals, SvidRevocation, Token, Version, VersionKey,
 };
 
 impl State {
@@ -481,6 +481,22 @@ impl State {
         self.windows.remove(key);
     }
 
+    pub(crate) fn put_exception(&mut self, key: ExceptionName, row: Authored<ComplianceException>) {
+        self.exceptions.put(key, row);
+    }
+
+    pub(crate) fn remove_exception(&mut self, key: &ExceptionName) {
+        self.exceptions.remove(key);
+    }
+
+    pub(crate) fn put_check_status(&mut self, key: CheckName, row: CheckStatus) {
+        self.check_statuses.put(key, row);
+    }
+
+    pub(crate) fn remove_check_status(&mut self, key: &CheckName) {
+        self.check_statuses.remove(key);
+    }
+
     pub(crate) fn put_security_settings(&mut self, key: (), row: Authored<SecuritySettings>) {
         self.security_settings.put(key, row);
     }
@@ -602,6 +618,8 @@ impl State {
             TableId::SecuritySettings => row(table, bytes).map(|(key, row)| self.put_security_settings(key, row)),
             TableId::Findings => row(table, bytes).map(|(key, row)| self.put_finding(key, row)),
             TableId::Responses => row(table, bytes).map(|(key, row)| self.put_response(key, row)),
+            TableId::Exceptions => row(table, bytes).map(|(key, row)| self.put_exception(key, row)),
+            TableId::CheckStatuses => row(table, bytes).map(|(key, row)| self.put_check_status(key, row)),
         }
     }
 }
@@ -676,6 +694,8 @@ pub(crate) fn write_rows<E>(state: &State, sink: &mut impl FnMut(&[u8]) -> Resul
         security_settings,
         findings,
         responses,
+        exceptions,
+        check_statuses,
         indexes: _,
     } = state;
     macro_rules! tables {
@@ -690,6 +710,7 @@ pub(crate) fn write_rows<E>(state: &State, sink: &mut impl FnMut(&[u8]) -> Resul
         federations last_uses api_tls audit_logs audit_sinks policy_sets groups issuers access_tokens
         scim_users scim_groups signals postures
         rules indicator_lists canaries windows security_settings findings responses
+        exceptions check_statuses
     }
     Ok(())
 }

@@ -29,7 +29,7 @@ use self::description::Description;
 use self::identity::{agents, api_tls, attestors, authorities, entries, federation, revocations};
 use self::keys::{aliases, usage};
 use self::seal::{peer_unseal, root_keys};
-use self::security::{detection, findings, responses};
+use self::security::{compliance, detection, findings, responses};
 use crate::model::Command;
 
 impl Command {
@@ -81,6 +81,7 @@ pub(crate) fn describe(command: &Command) -> Description<'_> {
         Command::Scim(command) => scim::describe(command),
         Command::Signal(command) => signals::describe(command),
         Command::Posture(command) => postures::describe(command),
+        Command::Compliance(command) => compliance::describe(command),
         Command::Detection(command) => detection::describe(command),
         Command::Finding(command) => findings::describe(command),
         Command::Response(command) => responses::describe(command),
@@ -117,6 +118,7 @@ pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &Command) -> HandlerRes
         Command::Scim(command) => scim::apply(ctx, command),
         Command::Signal(command) => signals::apply(ctx, command),
         Command::Posture(command) => postures::apply(ctx, command),
+        Command::Compliance(command) => compliance::apply(ctx, command),
         Command::Detection(command) => detection::apply(ctx, command),
         Command::Finding(command) => findings::apply(ctx, command),
         Command::Response(command) => responses::apply(ctx, command),

@@ -54,17 +54,24 @@ impl State {
 }
 
 fn report(ctx: &mut ApplyContext<'_>, alert: &Alert) -> HandlerResult {
-    let (id, row, change) = match merging::plan(ctx.state, alert, ctx.leader_time) {
-        Some(Change::Create(row)) => {
+    match merging::plan(ctx.state, alert, ctx.leader_time) {
+        Some(change) => store(ctx, change),
+        // A conflict leaves no audit record.
+        None => refuse(Reason::Conflict, "the alert adds nothing to the findings"),
+    }
+}
+
+/// Writes a new or changed finding, and its audit details.
+pub(super) fn store(ctx: &mut ApplyContext<'_>, change: Change) -> HandlerResult {
+    let (id, row, change) = match change {
+        Change::Create(row) => {
             if let Some(evicted) = retention::make_room(ctx.state, &row)? {
                 retention::remove(ctx.state, evicted);
                 ctx.audit_text("evicted", &format!("findings/{evicted}"));
             }
             (ctx.revision.0, row, "created")
         }
-        Some(Change::Update(id, row)) => (id, row, "updated"),
-        // A conflict leaves no audit record.
-        None => return refuse(Reason::Conflict, "the alert adds nothing to the findings"),
+        Change::Update(id, row) => (id, row, "updated"),
     };
     audit(ctx, &row, change);
     ctx.state.put_finding(id, row);

@@ -59,6 +59,20 @@ pub(super) fn plan(state: &State, alert: &Alert, now: Time) -> Option<Change> {
     }
 }
 
+/// Returns the change that a newly failing compliance check makes. It updates the check's open finding, so that a
+/// flapping check has only one, and otherwise creates a finding. Neither windows nor earlier verdicts mute it.
+pub(super) fn plan_failure(state: &State, alert: &Alert, now: Time) -> Change {
+    let new = create(state, &bounded(alert), None, now);
+    let ids = state.indexes().findings.by_subject.get(&(new.rule.clone(), new.subject.clone()));
+    match ids.and_then(|ids| ids.iter().next_back()).and_then(|id| Some((*id, state.finding(*id)?))) {
+        Some((id, old)) if old.resolution.is_none() => {
+            let (alert_count, first_event) = (old.alert_count.saturating_add(1), old.first_event.min(new.first_event));
+            Change::Update(id, Finding { alert_count, first_event, created: old.created, ..new })
+        }
+        _ => Change::Create(new),
+    }
+}
+
 /// Returns the alert within the size limits. Refusing it instead would let an attacker hide behind a long name.
 fn bounded(alert: &Alert) -> Alert {
     let short = |text: &str| truncate(text, EVIDENCE_TEXT_BYTES_MAX);

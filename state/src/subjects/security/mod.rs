@@ -1,5 +1,6 @@
-//! Threat detection and automated response: their configuration, findings and responses.
+//! Threat detection, automated response and compliance: their configuration, findings, responses and exceptions.
 
+pub(crate) mod compliance;
 mod containment;
 pub(crate) mod detection;
 pub(crate) mod findings;

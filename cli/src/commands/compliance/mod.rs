@@ -1,0 +1,27 @@
+//! `chancery compliance`: runs the compliance checks, manages their exceptions, and writes and verifies reports.
+
+mod check;
+mod exception;
+
+use clap::Subcommand;
+
+use crate::context::Context;
+use crate::failure::Failure;
+
+/// Subcommands of `compliance`.
+#[derive(Subcommand, Debug)]
+pub(crate) enum ComplianceCommand {
+    /// Run the checks and show how to fix each failure; exits with 10 if one fails without an exception
+    Check(check::CheckArgs),
+    /// Manage exceptions, which accept a failure until they expire
+    #[command(subcommand)]
+    Exception(exception::ExceptionCommand),
+}
+
+/// Runs a `compliance` subcommand.
+pub(crate) async fn run(command: ComplianceCommand, context: &Context) -> Result<(), Failure> {
+    match command {
+        ComplianceCommand::Check(args) => check::run(args, context).await,
+        ComplianceCommand::Exception(command) => exception::run(command, context).await,
+    }
+}

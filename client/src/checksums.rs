@@ -40,12 +40,16 @@ impl BytesField for Option<Vec<u8>> {
     }
 }
 
-/// Implements [`Checksummed`] for each message from its `data: checksum` field pairs.
+/// Implements [`Checksummed`] for each message from its `data: checksum` field pairs. With `unless field`, the data
+/// gets no checksum while that other field is set.
 macro_rules! checksummed {
-    ($($message:ident { $($data:ident: $sum:ident),* })*) => {$(
+    ($($message:ident { $($data:ident: $sum:ident $(unless $other:ident)?),* })*) => {$(
         impl Checksummed for wire::$message {
             fn add_checksums(&mut self) {
-                $(self.$sum = self.$sum.or_else(|| self.$data.data().map(crc32c::crc32c));)*
+                $(
+                    let data = self.$data.data()$(.filter(|_| self.$other.is_empty()))?;
+                    self.$sum = self.$sum.or_else(|| data.map(crc32c::crc32c));
+                )*
             }
 
             fn verify_checksums(&self) -> Result<(), Refusal> {
@@ -66,10 +70,12 @@ checksummed! {
         ciphertext: ciphertext_crc32c, additional_authenticated_data: additional_authenticated_data_crc32c
     }
     DecryptItem { ciphertext: ciphertext_crc32c, additional_authenticated_data: additional_authenticated_data_crc32c }
-    DecryptResponse { plaintext: plaintext_crc32c }
+    DecryptResponse { plaintext: plaintext_crc32c unless ciphertext_for_recipient }
     GenerateDataKeyRequest { additional_authenticated_data: additional_authenticated_data_crc32c }
     DataKeyItem { additional_authenticated_data: additional_authenticated_data_crc32c }
-    GenerateDataKeyResponse { plaintext: plaintext_crc32c, ciphertext: ciphertext_crc32c }
+    GenerateDataKeyResponse {
+        plaintext: plaintext_crc32c unless ciphertext_for_recipient, ciphertext: ciphertext_crc32c
+    }
     ReEncryptRequest {
         ciphertext: ciphertext_crc32c,
         source_additional_authenticated_data: source_additional_authenticated_data_crc32c,
@@ -95,7 +101,7 @@ checksummed! {
     VerifyMacResponse {}
     AsymmetricDecryptRequest { ciphertext: ciphertext_crc32c }
     AsymmetricDecryptItem { ciphertext: ciphertext_crc32c }
-    AsymmetricDecryptResponse { plaintext: plaintext_crc32c }
+    AsymmetricDecryptResponse { plaintext: plaintext_crc32c unless ciphertext_for_recipient }
     GenerateRandomRequest {}
     GenerateRandomResponse { data: data_crc32c }
     EncryptStreamStart { additional_authenticated_data: additional_authenticated_data_crc32c }

@@ -39,9 +39,22 @@ pub fn public_key(private: &Secret<32>) -> Result<[u8; PUBLIC_KEY_BYTES], Verifi
 /// # Errors
 /// Fails if `recipient` is a small-order point, which would make the shared secret predictable.
 pub fn seal(recipient: &[u8; PUBLIC_KEY_BYTES], aad: &[u8], secret: &[u8]) -> Result<Vec<u8>, VerificationError> {
+    seal_with_info(recipient, INFO, aad, secret)
+}
+
+/// Like [`seal`], with another HPKE `info`, which separates the box from those of other protocols.
+///
+/// # Errors
+/// Fails like [`seal`].
+pub fn seal_with_info(
+    recipient: &[u8; PUBLIC_KEY_BYTES],
+    info: &[u8],
+    aad: &[u8],
+    secret: &[u8],
+) -> Result<Vec<u8>, VerificationError> {
     let ephemeral = PrivateKey::generate(&X25519).map_err(|_| VerificationError)?;
     let enc = public(&ephemeral)?;
-    let (key, nonce) = key_schedule(&shared_secret(&ephemeral, recipient, &enc, recipient)?)?;
+    let (key, nonce) = key_schedule(&shared_secret(&ephemeral, recipient, &enc, recipient)?, info)?;
     let mut sealed = Vec::with_capacity(secret.len().saturating_add(PUBLIC_KEY_BYTES + aead::TAG_BYTES));
     sealed.extend_from_slice(&enc);
     key.seal_into(nonce, aad, secret, &mut sealed).map_err(|_| VerificationError)?;
@@ -53,9 +66,22 @@ pub fn seal(recipient: &[u8; PUBLIC_KEY_BYTES], aad: &[u8], secret: &[u8]) -> Re
 /// # Errors
 /// Fails if authentication fails. A wrong key and a modified box are indistinguishable.
 pub fn open(private: &Secret<32>, aad: &[u8], sealed: &[u8]) -> Result<SecretBytes, VerificationError> {
+    open_with_info(private, INFO, aad, sealed)
+}
+
+/// Like [`open`], for the output of [`seal_with_info`].
+///
+/// # Errors
+/// Fails like [`open`].
+pub fn open_with_info(
+    private: &Secret<32>,
+    info: &[u8],
+    aad: &[u8],
+    sealed: &[u8],
+) -> Result<SecretBytes, VerificationError> {
     let (enc, ciphertext) = sealed.split_first_chunk::<PUBLIC_KEY_BYTES>().ok_or(VerificationError)?;
     let private = PrivateKey::from_private_key(&X25519, private.expose()).map_err(|_| VerificationError)?;
-    let (key, nonce) = key_schedule(&shared_secret(&private, enc, enc, &public(&private)?)?)?;
+    let (key, nonce) = key_schedule(&shared_secret(&private, enc, enc, &public(&private)?)?, info)?;
     // Allocate up front, so that no reallocation leaves a copy of the plaintext behind.
     let mut secret = Vec::with_capacity(ciphertext.len());
     key.open_into(nonce, aad, ciphertext, &mut secret)?;
@@ -82,9 +108,12 @@ fn shared_secret(
 }
 
 /// Derives the key and nonce of the first message in base mode (RFC 9180 §5.1).
-fn key_schedule(shared_secret: &Secret<32>) -> Result<(aead::Key, [u8; aead::NONCE_BYTES]), VerificationError> {
+fn key_schedule(
+    shared_secret: &Secret<32>,
+    info: &[u8],
+) -> Result<(aead::Key, [u8; aead::NONCE_BYTES]), VerificationError> {
     let psk_id_hash = labeled_extract(SUITE_ID, &[], b"psk_id_hash", &[])?;
-    let info_hash = labeled_extract(SUITE_ID, &[], b"info_hash", INFO)?;
+    let info_hash = labeled_extract(SUITE_ID, &[], b"info_hash", info)?;
     let context = [[MODE_BASE].as_slice(), psk_id_hash.expose(), info_hash.expose()].concat();
     let secret = labeled_extract(SUITE_ID, shared_secret.expose(), b"secret", &[])?;
     let key = labeled_expand(SUITE_ID, &secret, b"key", &context)?;

@@ -10,9 +10,11 @@
 //!   [`public_key`].
 //! - Ciphertext v1 (`docs/spec/ciphertext.md`): [`encryption_context`], [`associated_data`], [`header`], [`unary`],
 //!   [`stream`], [`envelope`].
+//! - Responses that are encrypted to a recipient (`docs/spec/data-plane.md`): [`recipient_key`].
 //!
-//! This crate does not authorize callers, store keys or read the clock. Only [`generate`], signing and export use
-//! randomness, and `apply` calls none of them. All other functions take the time, salts and key material as arguments.
+//! This crate does not authorize callers, store keys or read the clock. Only [`generate`], [`recipient_key`],
+//! signing and export use randomness, and `apply` calls none of them. All other functions take the time, salts and key
+//! material as arguments.
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
 pub mod activity;
@@ -28,6 +30,7 @@ pub mod mac;
 pub mod material;
 mod nested_option;
 pub mod public_key;
+pub mod recipient_key;
 pub mod rotation;
 pub mod settings;
 pub mod signature;
@@ -57,6 +60,7 @@ pub use import_export::{KeyFormat, Recipient, unwrap_import, wrap_export};
 pub use key::Key;
 pub use mac::{generate_mac, verify_mac};
 pub use material::KeyMaterial;
+pub use recipient_key::{RecipientKey, RecipientPublicKey};
 pub use refusals::check_message_len;
 pub use rotation::{Rotation, RotationCause};
 pub use settings::{KeyChange, KeySettings, MinPeriods};

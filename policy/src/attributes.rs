@@ -20,6 +20,7 @@ pub(crate) enum Attribute {
     DeviceCompliant,
     Posture,
     EncryptionContext,
+    Recipient,
     Settings,
     Method,
     Path,
@@ -28,7 +29,7 @@ pub(crate) enum Attribute {
 }
 
 /// The name of every attribute.
-const NAMES: [(Attribute, &str); 15] = [
+const NAMES: [(Attribute, &str); 16] = [
     (Attribute::Now, "now"),
     (Attribute::SourceIp, "source_ip"),
     (Attribute::Credential, "credential"),
@@ -39,6 +40,7 @@ const NAMES: [(Attribute, &str); 15] = [
     (Attribute::DeviceCompliant, "device_compliant"),
     (Attribute::Posture, "posture"),
     (Attribute::EncryptionContext, "encryption_context"),
+    (Attribute::Recipient, "recipient"),
     (Attribute::Settings, "settings"),
     (Attribute::Method, "method"),
     (Attribute::Path, "path"),
@@ -48,14 +50,14 @@ const NAMES: [(Attribute, &str); 15] = [
 
 /// A set of attributes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub(crate) struct Attributes(u16);
+pub(crate) struct Attributes(u32);
 
 impl Attributes {
     pub(crate) const NONE: Self = Self(0);
     pub(crate) const ALL: Self = Self((1 << NAMES.len()) - 1);
 
     pub(crate) fn of(attributes: &[Attribute]) -> Self {
-        Self(attributes.iter().fold(0, |bits, attribute| bits | (1 << (*attribute as u16))))
+        Self(attributes.iter().fold(0, |bits, attribute| bits | (1 << (*attribute as u32))))
     }
 
     /// Returns a set that contains only the attribute with this name.
@@ -86,7 +88,7 @@ impl Attributes {
             | Action::Verify
             | Action::GenerateMac
             | Action::VerifyMac
-            | Action::AsymmetricDecrypt => Self::of(&[A::EncryptionContext]),
+            | Action::AsymmetricDecrypt => Self::of(&[A::EncryptionContext, A::Recipient]),
             Action::CreateKey
             | Action::ImportKey
             | Action::UpdateKey
@@ -113,7 +115,7 @@ impl Attributes {
 
     /// Iterates over the attributes and their names.
     pub(crate) fn iter(self) -> impl Iterator<Item = (Attribute, &'static str)> {
-        NAMES.into_iter().filter(move |(attribute, _)| self.0 & (1 << (*attribute as u16)) != 0)
+        NAMES.into_iter().filter(move |(attribute, _)| self.0 & (1 << (*attribute as u32)) != 0)
     }
 
     /// Writes everything that the values of these attributes depend on to a cache key.
@@ -130,6 +132,7 @@ impl Attributes {
                 Attribute::DeviceCompliant => context.device_compliant.hash(key),
                 Attribute::Posture => fresh_posture(context).hash(key),
                 Attribute::EncryptionContext => context.encryption_context.hash(key),
+                Attribute::Recipient => context.recipient.hash(key),
                 Attribute::Settings => context.settings.hash(key),
                 Attribute::Method => context.http.as_ref().map(|http| &http.method).hash(key),
                 Attribute::Path => context.http.as_ref().map(|http| &http.path).hash(key),

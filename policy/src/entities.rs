@@ -145,6 +145,7 @@ impl Builder {
                 let tags = context.encryption_context.iter().map(|(key, value)| (key.clone(), string(value)));
                 Some(self.add_tags(Kind::EncryptionContext, tags.collect())?)
             }
+            Attribute::Recipient => context.recipient.as_deref().map(string),
             Attribute::Settings => Some(self.settings(&context.settings)?),
             Attribute::Method => context.http.as_ref().map(|http| string(&http.method)),
             Attribute::Path => context.http.as_ref().map(|http| string(&http.path)),

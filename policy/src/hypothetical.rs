@@ -19,7 +19,7 @@ use crate::schema::{Kind, Model, canonical_action};
 pub type Attribute = (String, String);
 
 const NAMES: &str = "source_ip, credential, is_token, mfa, login_age, risk, device_compliant, encryption_context.KEY, \
-    posture.{os,os_version,kernel_version,disk_encrypted,secure_boot,age}, \
+    recipient, posture.{os,os_version,kernel_version,disk_encrypted,secure_boot,age}, \
     settings.{labels.KEY,rotation_period,exportable,ttl,role}, method, path, port, \
     user.{id,groups,claims.NAME,mfa,risk,device_compliant}";
 
@@ -186,6 +186,7 @@ pub fn attributes(context: &Context) -> Vec<Attribute> {
     for (key, value) in &context.encryption_context {
         add(&format!("encryption_context.{key}"), Some(value.clone()));
     }
+    add("recipient", context.recipient.clone());
     let settings = &context.settings;
     for (key, value) in settings.labels.iter().flat_map(Labels::iter) {
         add(&format!("settings.labels.{key}"), Some(value.to_owned()));
@@ -214,6 +215,11 @@ pub fn attributes(context: &Context) -> Vec<Attribute> {
     list
 }
 
+/// Returns whether `text` is a SHA-256 digest in lowercase hex, as `context.recipient` is.
+pub(crate) fn is_fingerprint(text: &str) -> bool {
+    text.len() == 64 && text.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
+}
+
 fn set(context: &mut Context, action: Action, name: &str, value: &str) -> Result<(), String> {
     const ONLY_HTTP: &str = "it applies only to HttpRequest";
     let now = context.now;
@@ -230,6 +236,8 @@ fn set(context: &mut Context, action: Action, name: &str, value: &str) -> Result
         ("encryption_context", Some(key)) => {
             context.encryption_context.insert(key.to_owned(), value.to_owned());
         }
+        ("recipient", None) if is_fingerprint(value) => context.recipient = Some(value.to_owned()),
+        ("recipient", None) => return Err("expected the SHA-256 of a DER public key in lowercase hex".to_owned()),
         ("posture", Some(field)) => {
             let report =
                 context.posture.get_or_insert_with(|| PostureReport { posture: Posture::default(), reported_at: now });
@@ -327,6 +335,7 @@ mod tests {
         let text = "source_ip=10.0.0.1 credential=jwt is_token=true mfa=true login_age=5m risk=high \
             device_compliant=false posture.os=debian posture.os_version=12 posture.kernel_version=6.1.0 \
             posture.disk_encrypted=true posture.secure_boot=true posture.age=10m encryption_context.a.b=c \
+            recipient=0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef \
             settings.labels.env=prod settings.labels.team=pay settings.rotation_period=90d settings.exportable=true \
             settings.ttl=1h settings.role=auditor method=POST path=/pay port=8443 \
             user.id=corp/alice user.groups=dev user.groups=sre user.claims.scope=read user.claims.scope=write \
@@ -345,6 +354,7 @@ mod tests {
             (Action::Decrypt, "posture.disk=true", "it is unknown"),
             (Action::Decrypt, "settings.label.env=prod", "it is unknown"),
             (Action::Decrypt, "mfa=1", "true or false"),
+            (Action::Decrypt, "recipient=AB", "lowercase hex"),
             (Action::Decrypt, "method=GET", "only to HttpRequest"),
             (Action::Decrypt, "port=1", "only to TcpConnect"),
             (Action::TcpConnect, "user.id=corp/alice", "only to HttpRequest"),

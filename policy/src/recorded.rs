@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use types::{CredentialKind, GroupName, Principal, RiskLevel, Time};
 
 use crate::Request;
+use crate::hypothetical::is_fingerprint;
 
 /// The value of the audit detail `policy_context`: space-separated fields such as `credential=login mfa groups=a,b`.
 ///
@@ -23,6 +24,8 @@ pub struct RecordedContext {
     pub risk: RiskLevel,
     /// Whether the user's device was compliant.
     pub device_compliant: Option<bool>,
+    /// The fingerprint of the key that the response was to be encrypted to.
+    pub recipient: Option<String>,
     /// A user's groups, which depend on its credential. `None` for other principals.
     pub groups: Option<BTreeSet<GroupName>>,
 }
@@ -40,6 +43,7 @@ impl RecordedContext {
         fields.extend(context.authenticated_at.map(|at| format!("authenticated_at_ms={}", at.0)));
         fields.extend((context.risk != RiskLevel::Low).then(|| format!("risk={}", context.risk.as_str())));
         fields.extend(context.device_compliant.map(|compliant| format!("device_compliant={compliant}")));
+        fields.extend(context.recipient.as_ref().map(|recipient| format!("recipient={recipient}")));
         if matches!(request.principal, Principal::User(_)) {
             // Last, so that truncation of a long list makes the detail unparsable instead of dropping a field.
             let groups: Vec<&str> = request.groups.iter().map(GroupName::as_str).collect();
@@ -60,6 +64,7 @@ impl RecordedContext {
                 ("authenticated_at_ms", millis) => context.authenticated_at = Some(Time(millis.parse().ok()?)),
                 ("risk", level) => context.risk = RiskLevel::parse(level)?,
                 ("device_compliant", compliant) => context.device_compliant = Some(compliant.parse().ok()?),
+                ("recipient", recipient) if is_fingerprint(recipient) => context.recipient = Some(recipient.to_owned()),
                 ("groups", names) => {
                     let groups = names.split_terminator(',').map(|name| GroupName::parse(name).ok());
                     context.groups = Some(groups.collect::<Option<_>>()?);
@@ -107,12 +112,22 @@ mod tests {
     fn login_context_round_trips_unless_truncated() {
         let (credential, authenticated_at, risk) = (CredentialKind::Login, Some(Time(7)), RiskLevel::High);
         let (is_token, mfa, device_compliant) = (true, true, Some(false));
-        let context =
-            Context { credential, is_token, mfa, authenticated_at, risk, device_compliant, ..Context::default() };
+        let recipient = Some("0a".repeat(32));
+        let context = Context {
+            credential,
+            is_token,
+            mfa,
+            authenticated_at,
+            risk,
+            device_compliant,
+            recipient: recipient.clone(),
+            ..Context::default()
+        };
         let request = request("users/corp/alice", context);
         let detail = RecordedContext::encode(&request).expect("not the default");
         let groups = Some(request.groups.clone());
-        let expected = RecordedContext { credential, is_token, mfa, authenticated_at, risk, device_compliant, groups };
+        let expected =
+            RecordedContext { credential, is_token, mfa, authenticated_at, risk, device_compliant, recipient, groups };
         assert_eq!(RecordedContext::parse(&request.principal, Some(&detail)), Some(expected));
         assert_eq!(RecordedContext::parse(&request.principal, Some(&format!("{detail}~"))), None);
     }

@@ -82,6 +82,9 @@ pub struct Context {
     pub posture: Option<PostureReport>,
     /// The encryption context of an encryption or decryption.
     pub encryption_context: BTreeMap<String, String>,
+    /// The fingerprint of the key that the response's plaintext is encrypted to: the SHA-256 of its DER
+    /// SubjectPublicKeyInfo, in lowercase hex.
+    pub recipient: Option<String>,
     /// The settings that the resource would have after the request.
     pub settings: Settings,
     /// The HTTP request that a service received.

@@ -2924,6 +2924,11 @@ pub struct DecryptRequest {
     /// Optional CRC32C checksum of `additional_authenticated_data`.
     #[prost(fixed32, optional, tag = "6")]
     pub additional_authenticated_data_crc32c: ::core::option::Option<u32>,
+    /// Optional X25519 public key, as 32 bytes or a DER SubjectPublicKeyInfo. If set, the response has
+    /// `ciphertext_for_recipient` instead of `plaintext`. Needs cluster version 2. A node of an earlier build ignores this
+    /// field and returns the plaintext, so upgrade the cluster first.
+    #[prost(bytes = "vec", tag = "7")]
+    pub recipient_public_key: ::prost::alloc::vec::Vec<u8>,
 }
 /// Response for `CryptoService.Decrypt`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2941,6 +2946,10 @@ pub struct DecryptResponse {
     /// CRC32C checksum of `plaintext`.
     #[prost(fixed32, optional, tag = "4")]
     pub plaintext_crc32c: ::core::option::Option<u32>,
+    /// The plaintext, encrypted to `recipient_public_key` with HPKE (docs/spec/data-plane.md). If it is set, `plaintext`
+    /// and `plaintext_crc32c` are not.
+    #[prost(bytes = "vec", tag = "5")]
+    pub ciphertext_for_recipient: ::prost::alloc::vec::Vec<u8>,
 }
 /// Request for `CryptoService.GenerateDataKey`.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -2961,18 +2970,21 @@ pub struct GenerateDataKeyRequest {
     /// Length of the data key in bytes, at most 64. Defaults to 32.
     #[prost(uint32, tag = "4")]
     pub length_bytes: u32,
-    /// If true, returns only the encrypted data key.
+    /// If true, returns only the encrypted data key. Not allowed with `recipient_public_key`.
     #[prost(bool, tag = "5")]
     pub without_plaintext: bool,
     /// Optional CRC32C checksum of `additional_authenticated_data`.
     #[prost(fixed32, optional, tag = "6")]
     pub additional_authenticated_data_crc32c: ::core::option::Option<u32>,
+    /// Optional X25519 public key to encrypt the response's plaintext to. See `DecryptRequest.recipient_public_key`.
+    #[prost(bytes = "vec", tag = "7")]
+    pub recipient_public_key: ::prost::alloc::vec::Vec<u8>,
 }
 /// Response for `CryptoService.GenerateDataKey`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct GenerateDataKeyResponse {
-    /// The data key. Empty if `without_plaintext` was set.
+    /// The data key. Empty if `without_plaintext` or `recipient_public_key` was set.
     #[prost(bytes = "vec", tag = "1")]
     pub plaintext: ::prost::alloc::vec::Vec<u8>,
     /// The encrypted data key. Pass it to Decrypt to recover the data key.
@@ -2987,6 +2999,10 @@ pub struct GenerateDataKeyResponse {
     /// CRC32C checksum of `ciphertext`.
     #[prost(fixed32, optional, tag = "5")]
     pub ciphertext_crc32c: ::core::option::Option<u32>,
+    /// The plaintext, encrypted to `recipient_public_key` with HPKE (docs/spec/data-plane.md). If it is set, `plaintext`
+    /// and `plaintext_crc32c` are not.
+    #[prost(bytes = "vec", tag = "6")]
+    pub ciphertext_for_recipient: ::prost::alloc::vec::Vec<u8>,
 }
 /// Request for `CryptoService.ReEncrypt`.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -3065,7 +3081,7 @@ pub struct SignRequest {
     #[prost(bytes = "vec", tag = "3")]
     pub message: ::prost::alloc::vec::Vec<u8>,
     /// Digest of the message, sent instead of `message`. It must be computed with the hash function of the key's
-    /// algorithm. Not supported for Ed25519.
+    /// algorithm. Not supported for Ed25519 and ML-DSA.
     #[prost(bytes = "vec", optional, tag = "4")]
     pub digest: ::core::option::Option<::prost::alloc::vec::Vec<u8>>,
     /// Optional CRC32C checksum of `message`.
@@ -3082,7 +3098,7 @@ pub struct SignRequest {
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SignResponse {
     /// The signature. For Ed25519, `R || S` (RFC 8032). For ECDSA, encoded as `signature_format` specifies. For RSA, as
-    /// long as the modulus (RFC 8017).
+    /// long as the modulus (RFC 8017). For ML-DSA, 2,420, 3,309 or 4,627 bytes (FIPS 204).
     #[prost(bytes = "vec", tag = "1")]
     pub signature: ::prost::alloc::vec::Vec<u8>,
     /// Key version that was used. Store it with the signature, because Verify requires it.
@@ -3113,7 +3129,7 @@ pub struct VerifyRequest {
     #[prost(bytes = "vec", tag = "3")]
     pub message: ::prost::alloc::vec::Vec<u8>,
     /// Digest of the message, sent instead of `message`. It must be computed with the hash function of the key's
-    /// algorithm. Not supported for Ed25519.
+    /// algorithm. Not supported for Ed25519 and ML-DSA.
     #[prost(bytes = "vec", optional, tag = "4")]
     pub digest: ::core::option::Option<::prost::alloc::vec::Vec<u8>>,
     /// Signature to verify.
@@ -3215,6 +3231,9 @@ pub struct AsymmetricDecryptRequest {
     /// Optional CRC32C checksum of `ciphertext`.
     #[prost(fixed32, optional, tag = "4")]
     pub ciphertext_crc32c: ::core::option::Option<u32>,
+    /// Optional X25519 public key to encrypt the response's plaintext to. See `DecryptRequest.recipient_public_key`.
+    #[prost(bytes = "vec", tag = "5")]
+    pub recipient_public_key: ::prost::alloc::vec::Vec<u8>,
 }
 /// Response for `CryptoService.AsymmetricDecrypt`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3226,6 +3245,10 @@ pub struct AsymmetricDecryptResponse {
     /// CRC32C checksum of `plaintext`.
     #[prost(fixed32, optional, tag = "2")]
     pub plaintext_crc32c: ::core::option::Option<u32>,
+    /// The plaintext, encrypted to `recipient_public_key` with HPKE (docs/spec/data-plane.md). If it is set, `plaintext`
+    /// and `plaintext_crc32c` are not.
+    #[prost(bytes = "vec", tag = "3")]
+    pub ciphertext_for_recipient: ::prost::alloc::vec::Vec<u8>,
 }
 /// The error for one item of a batch. It is the error that the equivalent single call would return.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3311,6 +3334,9 @@ pub struct BatchDecryptRequest {
     /// Inputs, at most 200. The encoded request must not exceed 512 KiB.
     #[prost(message, repeated, tag = "2")]
     pub items: ::prost::alloc::vec::Vec<DecryptItem>,
+    /// Optional X25519 public key to encrypt each item's plaintext to. See `DecryptRequest.recipient_public_key`.
+    #[prost(bytes = "vec", tag = "3")]
+    pub recipient_public_key: ::prost::alloc::vec::Vec<u8>,
 }
 /// One input of BatchDecrypt.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -3373,9 +3399,12 @@ pub struct BatchGenerateDataKeysRequest {
     /// Length of each data key in bytes, at most 64. Defaults to 32.
     #[prost(uint32, tag = "3")]
     pub length_bytes: u32,
-    /// If true, returns only the encrypted data keys.
+    /// If true, returns only the encrypted data keys. Not allowed with `recipient_public_key`.
     #[prost(bool, tag = "4")]
     pub without_plaintext: bool,
+    /// Optional X25519 public key to encrypt each item's plaintext to. See `DecryptRequest.recipient_public_key`.
+    #[prost(bytes = "vec", tag = "5")]
+    pub recipient_public_key: ::prost::alloc::vec::Vec<u8>,
 }
 /// One input of BatchGenerateDataKeys.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -3518,7 +3547,7 @@ pub struct SignItem {
     #[prost(bytes = "vec", tag = "1")]
     pub message: ::prost::alloc::vec::Vec<u8>,
     /// Digest of the message, sent instead of `message`. It must be computed with the hash function of the key's
-    /// algorithm. Not supported for Ed25519.
+    /// algorithm. Not supported for Ed25519 and ML-DSA.
     #[prost(bytes = "vec", optional, tag = "2")]
     pub digest: ::core::option::Option<::prost::alloc::vec::Vec<u8>>,
     /// Optional CRC32C checksum of `message`.
@@ -3579,7 +3608,7 @@ pub struct VerifyItem {
     #[prost(bytes = "vec", tag = "2")]
     pub message: ::prost::alloc::vec::Vec<u8>,
     /// Digest of the message, sent instead of `message`. It must be computed with the hash function of the key's
-    /// algorithm. Not supported for Ed25519.
+    /// algorithm. Not supported for Ed25519 and ML-DSA.
     #[prost(bytes = "vec", optional, tag = "3")]
     pub digest: ::core::option::Option<::prost::alloc::vec::Vec<u8>>,
     /// Signature to verify.
@@ -3742,6 +3771,9 @@ pub struct BatchAsymmetricDecryptRequest {
     /// Inputs, at most 200. The encoded request must not exceed 512 KiB.
     #[prost(message, repeated, tag = "2")]
     pub items: ::prost::alloc::vec::Vec<AsymmetricDecryptItem>,
+    /// Optional X25519 public key to encrypt each item's plaintext to. See `DecryptRequest.recipient_public_key`.
+    #[prost(bytes = "vec", tag = "3")]
+    pub recipient_public_key: ::prost::alloc::vec::Vec<u8>,
 }
 /// One input of BatchAsymmetricDecrypt.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3906,11 +3938,11 @@ pub struct DecryptStreamResponse {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum SignatureFormat {
-    /// Defaults to DER for ECDSA, and to RAW for Ed25519 and RSA.
+    /// Defaults to DER for ECDSA, and to RAW for other algorithms.
     Unspecified = 0,
     /// ASN.1 DER (RFC 3279), as used by X.509 and OpenSSL. Valid only for ECDSA.
     Der = 1,
-    /// The encoding used by JWS (RFC 7518), WebCrypto and PKCS#11. For ECDSA, this is `r || s`. Ed25519 and RSA support
+    /// The encoding used by JWS (RFC 7518), WebCrypto and PKCS#11. For ECDSA, this is `r || s`. Other algorithms support
     /// only this encoding.
     Raw = 2,
 }
@@ -3955,8 +3987,8 @@ pub mod crypto_service_client {
     /// usage limit.
     ///
     /// Each `*_crc32c` field holds the CRC32C (Castagnoli, RFC 3720) of the corresponding data field. Checksums are optional
-    /// in requests and always set in responses. If a request checksum does not match, the call has no effect and fails with
-    /// CHECKSUM_MISMATCH.
+    /// in requests, and set in responses unless the data is encrypted to a recipient. If a request checksum does not match,
+    /// the call has no effect and fails with CHECKSUM_MISMATCH.
     #[derive(Debug, Clone)]
     pub struct CryptoServiceClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -4820,8 +4852,8 @@ pub mod crypto_service_server {
     /// usage limit.
     ///
     /// Each `*_crc32c` field holds the CRC32C (Castagnoli, RFC 3720) of the corresponding data field. Checksums are optional
-    /// in requests and always set in responses. If a request checksum does not match, the call has no effect and fails with
-    /// CHECKSUM_MISMATCH.
+    /// in requests, and set in responses unless the data is encrypted to a recipient. If a request checksum does not match,
+    /// the call has no effect and fails with CHECKSUM_MISMATCH.
     #[derive(Debug)]
     pub struct CryptoServiceServer<T> {
         inner: Arc<T>,
@@ -7423,6 +7455,7 @@ impl ::core::fmt::Debug for DecryptResponse {
             .field("key", &self.key)
             .field("version", &self.version)
             .field("plaintext_crc32c", &::core::format_args!("<redacted>"))
+            .field("ciphertext_for_recipient", &self.ciphertext_for_recipient)
             .finish()
     }
 }
@@ -7435,6 +7468,7 @@ impl ::core::fmt::Debug for GenerateDataKeyResponse {
             .field("version", &self.version)
             .field("plaintext_crc32c", &::core::format_args!("<redacted>"))
             .field("ciphertext_crc32c", &self.ciphertext_crc32c)
+            .field("ciphertext_for_recipient", &self.ciphertext_for_recipient)
             .finish()
     }
 }
@@ -7509,6 +7543,7 @@ impl ::core::fmt::Debug for AsymmetricDecryptResponse {
         f.debug_struct("AsymmetricDecryptResponse")
             .field("plaintext", &::core::format_args!("<{} bytes>", self.plaintext.len()))
             .field("plaintext_crc32c", &::core::format_args!("<redacted>"))
+            .field("ciphertext_for_recipient", &self.ciphertext_for_recipient)
             .finish()
     }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use kms::Algorithm;
+use kms::{Algorithm, RecipientPublicKey};
 use policy::{Resource, Settings};
 use state::State;
 use types::limits::{CONTEXT_PAIRS_MAX, CONTEXT_TEXT_BYTES_MAX};
@@ -16,6 +16,8 @@ pub(crate) struct Access {
     pub(crate) action: Action,
     pub(crate) target: Target,
     pub(crate) encryption_context: BTreeMap<String, String>,
+    /// The key that the response's plaintext is encrypted to.
+    pub(crate) recipient: Option<RecipientPublicKey>,
     /// The settings that the request would leave on the target.
     pub(crate) settings: Settings,
     /// The algorithm of a key that the request creates.
@@ -25,7 +27,7 @@ pub(crate) struct Access {
 impl Access {
     pub(crate) fn new(action: Action, target: &Target) -> Self {
         let (encryption_context, settings) = (BTreeMap::new(), Settings::default());
-        Self { action, target: target.clone(), encryption_context, settings, new_algorithm: None }
+        Self { action, target: target.clone(), encryption_context, recipient: None, settings, new_algorithm: None }
     }
 
     /// Adds the encryption context. One that is too large is left out, because the handler rejects it.
@@ -35,6 +37,19 @@ impl Access {
             self.encryption_context = pairs.clone();
         }
         self
+    }
+
+    /// Adds the request's `recipient_public_key`. A malformed one is left out, because the handler rejects it.
+    pub(crate) fn with_recipient(mut self, public_key: &[u8]) -> Self {
+        if !public_key.is_empty() {
+            self.recipient = RecipientPublicKey::parse(public_key).ok();
+        }
+        self
+    }
+
+    /// Like [`Self::with_recipient`], for each access of a batch.
+    pub(crate) fn all_with_recipient(accesses: Vec<Self>, public_key: &[u8]) -> Vec<Self> {
+        accesses.into_iter().map(|access| access.with_recipient(public_key)).collect()
     }
 
     pub(crate) fn with_settings(self, settings: Settings) -> Self {

@@ -147,7 +147,8 @@ fn check_all(
     for access in accesses {
         // Accesses that differ only in their encryption context are decided once, unless a policy reads it.
         if allowed.iter().any(|other| {
-            (other.action, &other.target, &other.settings) == (access.action, &access.target, &access.settings)
+            (other.action, &other.target, &other.settings, other.recipient)
+                == (access.action, &access.target, &access.settings, access.recipient)
         }) {
             continue;
         }
@@ -161,8 +162,9 @@ fn check_all(
         let authorizer = unsealed.policies.authorizer(state, access.target.containing_namespace());
         let reads_context = authorizer.reads("encryption_context");
         let encryption_context = if reads_context { access.encryption_context.clone() } else { Default::default() };
-        let context =
-            Context { now, source_ip, encryption_context, settings: access.settings.clone(), ..Context::default() };
+        let (recipient, settings) =
+            (access.recipient.map(kms::RecipientPublicKey::fingerprint), access.settings.clone());
+        let context = Context { now, source_ip, encryption_context, recipient, settings, ..Context::default() };
         let resource = access.resource(state);
         let request =
             build_request(state, &caller.principal, &caller.authentication, (access.action, resource), context);

@@ -202,6 +202,7 @@ fn api_calls(record: &Record, action: Action) -> Option<Vec<(Call, Option<Time>)
         mfa: recorded.mfa,
         risk: recorded.risk,
         device_compliant: recorded.device_compliant,
+        recipient: recorded.recipient.clone(),
         ..policy::Context::default()
     });
     let call = |action: Action, resource: String| {

@@ -14,6 +14,7 @@ use super::batch_items::{
 };
 use super::key_material::{MaterialCache, invalid_ciphertext, is_key_missing, may_be_lagging, require_version};
 use super::key_usage::{KeyUse, consume_per_item, reauthorize};
+use super::recipient::Recipient;
 use crate::common::resource_name;
 use crate::node::unsealed::StateView;
 use crate::pipeline::access::Access;
@@ -180,10 +181,17 @@ async fn encrypt(
 async fn generate_data_keys(
     context: &QueryContext<'_>,
     action: Action,
-    (length_bytes, without_plaintext): (u32, bool),
+    (length_bytes, without_plaintext, recipient_public_key): (u32, bool, &[u8]),
     items: ItemResults<wire::DataKeyItem>,
 ) -> Result<BatchOutput<wire::GenerateDataKeyResponse>, Refusal> {
     let (ns, key) = context.target.key()?;
+    if without_plaintext && !recipient_public_key.is_empty() {
+        return Err(Refusal::new(
+            Reason::InvalidArgument,
+            "set only one of `without_plaintext` and `recipient_public_key`",
+        ));
+    }
+    let recipient = Recipient::parse(&context.state, recipient_public_key)?;
     let length = match usize::try_from(length_bytes).unwrap_or(usize::MAX) {
         0 => 32,
         length @ 16..=limits::DATA_KEY_BYTES_MAX => length,
@@ -201,16 +209,24 @@ async fn generate_data_keys(
     let items = map_items(items, generate).await;
     let key_use = KeyUse { action, target: context.target, key: (&ns, &key), version: None };
     let (_, encrypted) = encrypt_items(context, key_use, items).await?;
-    let shared_detail = Detail::new().count("length_bytes", length as u64);
-    Ok(to_batch_output(encrypted, shared_detail, |EncryptedItem { plaintext, ciphertext, record }| {
-        wire::GenerateDataKeyResponse {
-            plaintext: if without_plaintext { Vec::new() } else { plaintext.dangerous_into_vec() },
+    let to_output = |EncryptedItem { plaintext, ciphertext, record }: EncryptedItem| {
+        let (plaintext, ciphertext_for_recipient) =
+            if without_plaintext { (Vec::new(), Vec::new()) } else { recipient.deliver(plaintext)? };
+        let response = wire::GenerateDataKeyResponse {
+            plaintext,
             ciphertext,
             version: record.version,
             plaintext_crc32c: None,
             ciphertext_crc32c: None,
-        }
-    }))
+            ciphertext_for_recipient,
+        };
+        Ok(ItemOutput { response, record })
+    };
+    Ok(BatchOutput {
+        items: map_items(encrypted, to_output).await,
+        shared_detail: recipient.add_to_detail(Detail::new().count("length_bytes", length as u64)),
+        pseudonym_fields: PseudonymFields::CONTEXTS,
+    })
 }
 
 /// Decrypts a ciphertext with the key of `materials`, and returns the plaintext and key version. A ciphertext of
@@ -231,6 +247,7 @@ fn decrypt_item(
 async fn decrypt(
     context: &QueryContext<'_>,
     (ns, key): (&NamespaceName, &KeyName),
+    recipient: Recipient,
     items: ItemResults<wire::DecryptItem>,
 ) -> BatchOutput<wire::DecryptResponse> {
     let (mut materials, mut pseudonyms) = (MaterialCache::new(context, (ns, key)), ContextPseudonyms::new(context));
@@ -238,11 +255,13 @@ async fn decrypt(
     let decrypt_one = |item: wire::DecryptItem| {
         let associated_data = AssociatedData::new(ns, item.context, item.additional_authenticated_data)?;
         let (plaintext, version) = decrypt_item(&mut materials, &item.ciphertext, &associated_data)?;
+        let (plaintext, ciphertext_for_recipient) = recipient.deliver(plaintext)?;
         let response = wire::DecryptResponse {
-            plaintext: plaintext.dangerous_into_vec(),
+            plaintext,
             key: name.clone(),
             version,
             plaintext_crc32c: None,
+            ciphertext_for_recipient,
         };
         let pseudonym = pseudonyms.pseudonym(associated_data)?;
         let record = BatchItem { version, source_version: None, pseudonym, source_pseudonym: None };
@@ -250,7 +269,7 @@ async fn decrypt(
     };
     BatchOutput {
         items: map_items(items, decrypt_one).await,
-        shared_detail: Detail::new(),
+        shared_detail: recipient.add_to_detail(Detail::new()),
         pseudonym_fields: PseudonymFields::CONTEXTS,
     }
 }
@@ -421,11 +440,12 @@ impl Query for wire::DecryptRequest {
     }
 
     fn accesses(&self, _state: &StateView, target: &Target) -> Vec<Access> {
-        vec![Access::new(Self::ACTION, target).with_context(&self.context)]
+        vec![Access::new(Self::ACTION, target).with_context(&self.context).with_recipient(&self.recipient_public_key)]
     }
 
     async fn execute(self, context: &QueryContext<'_>) -> Result<(wire::DecryptResponse, Detail), Refusal> {
         self.verify_checksums()?;
+        let recipient = Recipient::parse(&context.state, &self.recipient_public_key)?;
         let ns = resource_name::namespace(&self.parent)?;
         let key = ciphertext_key_name(&context.state, &ns, &self.ciphertext, CiphertextKind::Unary)?;
         let item = wire::DecryptItem {
@@ -434,19 +454,23 @@ impl Query for wire::DecryptRequest {
             additional_authenticated_data: self.additional_authenticated_data,
             ..Default::default()
         };
-        decrypt(context, (&ns, &key), vec![Ok(item)]).await.into_single()
+        decrypt(context, (&ns, &key), recipient, vec![Ok(item)]).await.into_single()
     }
 }
 
 batch! {
     BatchDecrypt(BatchDecryptRequest) -> BatchDecryptResponse,
-    needs |batch, _state, target| Access::for_contexts(Self::ACTION, target, batch.items.iter().map(|item| &item.context)),
+    needs |batch, _state, target| {
+        let accesses = Access::for_contexts(Self::ACTION, target, batch.items.iter().map(|item| &item.context));
+        Access::all_with_recipient(accesses, &batch.recipient_public_key)
+    },
     lacks |batch, state| {
         is_key_missing(state, &batch.name) || batch.items.iter().any(|item| is_version_missing(state, &item.ciphertext))
     },
-    does |_batch, context, items| async {
+    does |batch, context, items| async {
         let (ns, key) = context.target.key()?;
-        Ok::<_, Refusal>(decrypt(context, (&ns, &key), items).await)
+        let recipient = Recipient::parse(&context.state, &batch.recipient_public_key)?;
+        Ok::<_, Refusal>(decrypt(context, (&ns, &key), recipient, items).await)
     }
 }
 
@@ -463,7 +487,7 @@ impl Query for wire::GenerateDataKeyRequest {
     }
 
     fn accesses(&self, _state: &StateView, target: &Target) -> Vec<Access> {
-        vec![Access::new(Self::ACTION, target).with_context(&self.context)]
+        vec![Access::new(Self::ACTION, target).with_context(&self.context).with_recipient(&self.recipient_public_key)]
     }
 
     async fn execute(self, context: &QueryContext<'_>) -> Result<(wire::GenerateDataKeyResponse, Detail), Refusal> {
@@ -471,17 +495,21 @@ impl Query for wire::GenerateDataKeyRequest {
         let (encryption_context, additional_authenticated_data) = (self.context, self.additional_authenticated_data);
         let item =
             wire::DataKeyItem { context: encryption_context, additional_authenticated_data, ..Default::default() };
-        let options = (self.length_bytes, self.without_plaintext);
+        let options = (self.length_bytes, self.without_plaintext, self.recipient_public_key.as_slice());
         generate_data_keys(context, Self::ACTION, options, vec![Ok(item)]).await?.into_single()
     }
 }
 
 batch! {
     BatchGenerateDataKeys(BatchGenerateDataKeysRequest) -> BatchGenerateDataKeysResponse,
-    needs |batch, _state, target| Access::for_contexts(Self::ACTION, target, batch.items.iter().map(|item| &item.context)),
+    needs |batch, _state, target| {
+        let accesses = Access::for_contexts(Self::ACTION, target, batch.items.iter().map(|item| &item.context));
+        Access::all_with_recipient(accesses, &batch.recipient_public_key)
+    },
     lacks |batch, state| is_key_missing(state, &batch.name),
     does |batch, context, items| {
-        generate_data_keys(context, Self::ACTION, (batch.length_bytes, batch.without_plaintext), items)
+        let options = (batch.length_bytes, batch.without_plaintext, batch.recipient_public_key.as_slice());
+        generate_data_keys(context, Self::ACTION, options, items)
     }
 }
 
@@ -495,7 +523,7 @@ fn is_destination_missing(state: &StateView, ns: &str, destination: &str) -> boo
 /// Returns the permissions for re-encrypting items with the given source and destination encryption contexts.
 ///
 /// Moving data to another key or context also needs Decrypt on the source. The caller could otherwise move it to where
-/// it may decrypt.
+/// it may decrypt. That access has no recipient, so a policy that pins the recipient denies it.
 fn re_encrypt_accesses(
     state: &StateView,
     source: &Target,

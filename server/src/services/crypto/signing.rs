@@ -12,8 +12,10 @@ use super::batch_items::{
 };
 use super::key_material::{MaterialCache, denied_version, may_be_lagging, require_version, usable_version};
 use super::key_usage::{KeyUse, consume_per_item, reauthorize};
+use super::recipient::Recipient;
 use crate::node::quota;
 use crate::node::unsealed::StateView;
+use crate::pipeline::access::Access;
 use crate::pipeline::authn::Caller;
 use crate::pipeline::query::{Query, QueryContext};
 use crate::pipeline::target::Target;
@@ -322,8 +324,10 @@ async fn verify_macs(
 async fn asymmetric_decrypt(
     context: &QueryContext<'_>,
     action: Action,
+    recipient_public_key: &[u8],
     items: ItemResults<wire::AsymmetricDecryptItem>,
 ) -> Result<BatchOutput<wire::AsymmetricDecryptResponse>, Refusal> {
+    let recipient = Recipient::parse(&context.state, recipient_public_key)?;
     let (ns, key) = context.target.key()?;
     let check = |item: wire::AsymmetricDecryptItem| {
         Ok((require_explicit_version(context, (&ns, &key), item.version)?, item.ciphertext))
@@ -331,11 +335,13 @@ async fn asymmetric_decrypt(
     let items = map_items(items, check).await;
     let decrypt = |material: &KeyMaterial, ciphertext: Vec<u8>| ::kms::asymmetric_decrypt(material, &ciphertext);
     let plaintexts = run_key_operation(context, action, (&ns, &key), items, decrypt).await?;
-    let to_output = |(version, plaintext): (u32, SecretBytes)| ItemOutput {
-        response: wire::AsymmetricDecryptResponse { plaintext: plaintext.dangerous_into_vec(), plaintext_crc32c: None },
-        record: audit_item(version, None),
+    let to_output = |(version, plaintext): (u32, SecretBytes)| {
+        let (plaintext, ciphertext_for_recipient) = recipient.deliver(plaintext)?;
+        let response = wire::AsymmetricDecryptResponse { plaintext, plaintext_crc32c: None, ciphertext_for_recipient };
+        Ok(ItemOutput { response, record: audit_item(version, None) })
     };
-    Ok(to_batch_output(plaintexts.into_iter().map(|item| item.map(to_output)).collect()))
+    let items = map_items(plaintexts, to_output).await;
+    Ok(BatchOutput { shared_detail: recipient.add_to_detail(Detail::new()), ..to_batch_output(items) })
 }
 
 impl Query for wire::SignRequest {
@@ -454,16 +460,21 @@ impl Query for wire::AsymmetricDecryptRequest {
         Target::resolve_key(state, &self.name)
     }
 
+    fn accesses(&self, _state: &StateView, target: &Target) -> Vec<Access> {
+        vec![Access::new(Self::ACTION, target).with_recipient(&self.recipient_public_key)]
+    }
+
     async fn execute(self, context: &QueryContext<'_>) -> Result<(wire::AsymmetricDecryptResponse, Detail), Refusal> {
         self.verify_checksums()?;
-        let Self { version, ciphertext, .. } = self;
+        let Self { version, ciphertext, recipient_public_key, .. } = self;
         let item = wire::AsymmetricDecryptItem { version, ciphertext, ..Default::default() };
-        asymmetric_decrypt(context, Self::ACTION, vec![Ok(item)]).await?.into_single()
+        asymmetric_decrypt(context, Self::ACTION, &recipient_public_key, vec![Ok(item)]).await?.into_single()
     }
 }
 
 batch! {
     BatchAsymmetricDecrypt(BatchAsymmetricDecryptRequest) -> BatchAsymmetricDecryptResponse,
+    needs |batch, _state, target| vec![Access::new(Self::ACTION, target).with_recipient(&batch.recipient_public_key)],
     lacks |batch, state| is_key_or_version_missing(state, &batch.name, batch.items.iter().map(|item| item.version)),
-    does |_batch, context, items| asymmetric_decrypt(context, Self::ACTION, items)
+    does |batch, context, items| asymmetric_decrypt(context, Self::ACTION, &batch.recipient_public_key, items)
 }

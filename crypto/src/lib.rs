@@ -3,7 +3,8 @@
 //! This crate provides zeroizing secrets, locked memory, random bytes, hashing, HMAC, HKDF, AES-256-GCM and
 //! ChaCha20-Poly1305, key wrapping for storage (`wrap`) and for import and export (`key_wrap`), X25519 sealed boxes,
 //! age encryption to offline recipients, secret sharing, the cluster's own ECDSA P-256 keys (`sign`), application key
-//! pairs (`asymmetric`), Argon2id and the TLS provider. Each module explains why its choices are safe.
+//! pairs (`asymmetric`), Argon2id and the TLS provider. FF1 and AES-SIV serve data masking. Each
+//! module explains why its choices are safe.
 //!
 //! Formats, key lifetimes and policy belong to `kms`, `ca` and `server`. This crate performs no I/O and reads no clock.
 //!
@@ -17,6 +18,7 @@ pub mod asymmetric;
 pub mod constant_time;
 pub mod ed25519;
 pub mod entropy;
+pub mod ff1;
 pub mod hash;
 pub mod jws;
 pub mod kdf;
@@ -30,6 +32,7 @@ pub mod sealed_box;
 pub mod secret;
 pub mod shamir;
 pub mod sign;
+pub mod siv;
 pub mod tls;
 pub mod wrap;
 

@@ -67,6 +67,12 @@ pub enum Primitive {
     /// RSA-OAEP with SHA-256, combined with AES-KWP. Clients wrap keys with the public key. A node unwraps them for
     /// import and never returns the result.
     KeyWrap(KeyType),
+    /// FF1 with AES-256.
+    Ff1,
+    /// AES-SIV with AES-256.
+    Siv,
+    /// HMAC-SHA-256 for one-way tokens. It is separate from `Mac`, so that GenerateMac cannot compute a token.
+    Token,
 }
 
 /// The operations that a key supports. The purpose follows from the algorithm, so it is fixed at creation.
@@ -83,6 +89,12 @@ pub enum Purpose {
     /// ImportKey, ImportKeyVersion. No operation returns the unwrapped data, because a caller who could decrypt with
     /// this key could read every key imported under it.
     Import,
+    /// Mask, Unmask, Remask. A masked value has the format of the original.
+    FormatPreservingEncryption,
+    /// Mask, Unmask, Remask. A masked value is authenticated.
+    DeterministicEncryption,
+    /// Mask.
+    Tokenization,
 }
 
 algorithms! {
@@ -128,6 +140,12 @@ algorithms! {
     RsaPss4096Sha256 = "RSA_PSS_4096_SHA_256", 19, Primitive::Sign(KeyType::Rsa4096, SignatureScheme::RsaPss(HashFunction::Sha256));
     /// RSASSA-PKCS1-v1_5, 4,096 bits, SHA-256.
     RsaPkcs14096Sha256 = "RSA_PKCS1_4096_SHA_256", 20, Primitive::Sign(KeyType::Rsa4096, SignatureScheme::RsaPkcs1(HashFunction::Sha256));
+    /// FF1 format-preserving encryption with AES-256 (NIST SP 800-38G).
+    Ff1Aes256 = "FF1_AES_256", 21, Primitive::Ff1;
+    /// AES-SIV deterministic encryption with two AES-256 keys (RFC 5297).
+    Aes256Siv = "AES_256_SIV", 22, Primitive::Siv;
+    /// One-way tokens with HMAC-SHA-256.
+    HmacSha256Token = "HMAC_SHA_256_TOKEN", 23, Primitive::Token;
 }
 
 impl Algorithm {
@@ -140,6 +158,9 @@ impl Algorithm {
             Primitive::Sign(..) => Purpose::SignVerify,
             Primitive::Oaep(_) => Purpose::AsymmetricDecrypt,
             Primitive::KeyWrap(_) => Purpose::Import,
+            Primitive::Ff1 => Purpose::FormatPreservingEncryption,
+            Primitive::Siv => Purpose::DeterministicEncryption,
+            Primitive::Token => Purpose::Tokenization,
         }
     }
 
@@ -148,7 +169,8 @@ impl Algorithm {
     #[must_use]
     pub const fn secret_bytes(self) -> Option<usize> {
         match self.primitive() {
-            Primitive::Encrypt(_) => Some(32),
+            Primitive::Encrypt(_) | Primitive::Ff1 | Primitive::Token => Some(32),
+            Primitive::Siv => Some(64),
             Primitive::Mac(hash) => Some(hash.output_len()),
             Primitive::Sign(..) | Primitive::Oaep(_) | Primitive::KeyWrap(_) => None,
         }
@@ -168,7 +190,7 @@ impl Algorithm {
     #[must_use]
     pub const fn key_type(self) -> Option<KeyType> {
         match self.primitive() {
-            Primitive::Encrypt(_) | Primitive::Mac(_) => None,
+            Primitive::Encrypt(_) | Primitive::Mac(_) | Primitive::Ff1 | Primitive::Siv | Primitive::Token => None,
             Primitive::Sign(kind, _) | Primitive::Oaep(kind) | Primitive::KeyWrap(kind) => Some(kind),
         }
     }
@@ -227,6 +249,9 @@ impl Algorithm {
             Purpose::SignVerify => "sign or verify",
             Purpose::AsymmetricDecrypt => "perform asymmetric decryption",
             Purpose::Import => "unwrap keys",
+            Purpose::FormatPreservingEncryption | Purpose::DeterministicEncryption | Purpose::Tokenization => {
+                "mask values"
+            }
         };
         let message = format!(
             "the key has purpose {} ({self}) and cannot {operation}: use a key with a different algorithm",
@@ -246,7 +271,16 @@ impl Purpose {
             Self::SignVerify => "SIGN_VERIFY",
             Self::AsymmetricDecrypt => "ASYMMETRIC_DECRYPT",
             Self::Import => "IMPORT",
+            Self::FormatPreservingEncryption => "FORMAT_PRESERVING_ENCRYPTION",
+            Self::DeterministicEncryption => "DETERMINISTIC_ENCRYPTION",
+            Self::Tokenization => "TOKENIZATION",
         }
+    }
+
+    /// Returns whether keys with this purpose mask values. Such keys never rotate automatically.
+    #[must_use]
+    pub const fn is_masking(self) -> bool {
+        matches!(self, Self::FormatPreservingEncryption | Self::DeterministicEncryption | Self::Tokenization)
     }
 }
 
@@ -304,7 +338,10 @@ mod tests {
 17 RSA_AES_KEY_WRAP_3072_SHA_256 IMPORT
 18 RSA_AES_KEY_WRAP_4096_SHA_256 IMPORT
 19 RSA_PSS_4096_SHA_256 SIGN_VERIFY
-20 RSA_PKCS1_4096_SHA_256 SIGN_VERIFY";
+20 RSA_PKCS1_4096_SHA_256 SIGN_VERIFY
+21 FF1_AES_256 FORMAT_PRESERVING_ENCRYPTION
+22 AES_256_SIV DETERMINISTIC_ENCRYPTION
+23 HMAC_SHA_256_TOKEN TOKENIZATION";
         assert_eq!(table.join("\n"), expected);
         for (index, algorithm) in Algorithm::ALL.iter().enumerate() {
             assert_eq!(usize::from(algorithm.number()), index);

@@ -24,6 +24,8 @@ impl CheckValue {
                 Self::from_prefix(&mac::aes_cmac(secret.try_into().ok()?, &[0; 16]).ok()?)
             }
             Primitive::Encrypt(Suite::ChaCha20Poly1305) | Primitive::Mac(_) => Self::from_prefix(&hash::sha256(secret)),
+            // The CMAC of a zero block is a secret intermediate value of AES-SIV, so masking keys use a hash instead.
+            Primitive::Ff1 | Primitive::Siv | Primitive::Token => Self::from_prefix(&hash::sha256(secret)),
             Primitive::Sign(..) | Primitive::Oaep(_) | Primitive::KeyWrap(_) => None,
         }
     }
@@ -58,6 +60,9 @@ mod tests {
         assert_eq!(check_value(Algorithm::Aes256Gcm, &key).as_deref(), Some("1a0b2d"));
         assert_eq!(check_value(Algorithm::ChaCha20Poly1305, &key).as_deref(), Some("b93c72"));
         assert_eq!(check_value(Algorithm::HmacSha256, &key).as_deref(), Some("b93c72"));
+        for algorithm in [Algorithm::Ff1Aes256, Algorithm::Aes256Siv, Algorithm::HmacSha256Token] {
+            assert_eq!(check_value(algorithm, &key).as_deref(), Some("b93c72"), "{algorithm}");
+        }
         assert_eq!(check_value(Algorithm::Aes256Gcm, &key[1..]), None, "invalid key length");
         assert_eq!(check_value(Algorithm::Ed25519, &key), None, "key pairs use the public key's check value");
         assert_eq!(CheckValue::from_public_key(&key).map(CheckValue::to_hex).as_deref(), Some("b93c72"));

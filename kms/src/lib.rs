@@ -8,6 +8,7 @@
 //! - Import and export (`docs/spec/import.md`): [`import_export`], [`check_value`].
 //! - MACs and asymmetric operations (`docs/spec/keys.md`): [`mac`], [`signature`], [`signature_format`],
 //!   [`public_key`].
+//! - Format-preserving encryption, deterministic encryption and tokens (`docs/spec/masking.md`): [`masking`].
 //! - Ciphertext v1 (`docs/spec/ciphertext.md`): [`encryption_context`], [`associated_data`], [`header`], [`unary`],
 //!   [`stream`], [`envelope`].
 //! - Responses that are encrypted to a recipient (`docs/spec/data-plane.md`): [`recipient_key`].
@@ -27,6 +28,7 @@ pub mod header;
 pub mod import_export;
 pub mod key;
 pub mod mac;
+pub mod masking;
 pub mod material;
 mod nested_option;
 pub mod public_key;

@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 use types::{Labels, Millis};
 
+use crate::masking::MaskingSettings;
 use crate::{UsageChange, UsagePolicy};
 
 /// The settings that a key is created with.
@@ -24,6 +25,9 @@ pub struct KeySettings {
     /// Whether versions may be exported in wrapped form. This cannot be changed later, so [`KeyChange`] has no such
     /// field.
     pub exportable: bool,
+    /// How a masking key masks values, or `None` for the defaults. This cannot be changed later either.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub masking: Option<MaskingSettings>,
 }
 
 /// An update to a key's settings. Fields that are `None` are left unchanged.

@@ -55,6 +55,18 @@ pub const HMAC_KEY_BYTES_MIN: usize = 16;
 pub const HMAC_KEY_BYTES_MAX: usize = 1_024;
 /// Maximum size of a wrapped key to import. A 4,096-bit RSA JWK is under 4 KiB.
 pub const WRAPPED_KEY_BYTES_MAX: usize = 16 * 1_024;
+/// Maximum size of a value to mask.
+pub const MASKING_VALUE_BYTES_MAX: usize = 4 * 1_024;
+/// Maximum size of a masking tweak.
+pub const MASKING_TWEAK_BYTES_MAX: usize = 256;
+/// Maximum number of characters in a value for FF1, including separators. FF1 takes quadratic time.
+pub const FF1_VALUE_CHARS_MAX: usize = 128;
+/// Maximum number of characters in a custom FF1 alphabet.
+pub const FF1_ALPHABET_CHARS_MAX: usize = 256;
+/// Maximum number of separators in a custom FF1 template.
+pub const FF1_SEPARATORS_MAX: usize = 32;
+/// Maximum number of characters that a partial view shows at each end of a value.
+pub const REVEAL_CHARS_MAX: u32 = 64;
 
 /// Maximum number of namespaces in a cluster.
 pub const NAMESPACES_MAX: usize = 10_000;

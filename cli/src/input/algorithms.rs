@@ -38,6 +38,9 @@ pub(crate) const fn purpose_description(purpose: kms::Purpose) -> &'static str {
         kms::Purpose::SignVerify => "sign and verify",
         kms::Purpose::AsymmetricDecrypt => "decrypt data encrypted with its public key",
         kms::Purpose::Import => "unwrap imported keys",
+        kms::Purpose::FormatPreservingEncryption => "mask and unmask, keeping the format (not authenticated)",
+        kms::Purpose::DeterministicEncryption => "mask and unmask with deterministic encryption",
+        kms::Purpose::Tokenization => "mask with one-way tokens",
         kms::Purpose::Unspecified => "-",
     }
 }
@@ -49,7 +52,7 @@ mod tests {
     #[test]
     fn every_algorithm_name_round_trips() {
         let all: Vec<_> = (1..).map_while(|number| kms::Algorithm::try_from(number).ok()).collect();
-        assert_eq!(all.len(), 21);
+        assert_eq!(all.len(), 24);
         for algorithm in all {
             let printed = algorithm_name(algorithm).replace('_', "-");
             assert_eq!(parse_algorithm(&printed.to_lowercase()), algorithm);

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use types::limits::{KEY_VERSION_STEP, KEY_VERSIONS_MAX};
 use types::{KeyId, Labels, Millis, Reason, Refusal, Revision, Time};
 
+use crate::masking::MaskingSettings;
 use crate::rotation::PrimaryVersion;
 use crate::{
     Algorithm, KeyChange, KeySettings, KeyVersion, MinPeriods, Purpose, Rotation, RotationCause, ScheduledDestruction,
@@ -57,6 +58,9 @@ pub struct Key {
     pub exportable: bool,
     /// Log index of the entry that last changed the key.
     pub revision: Revision,
+    /// How the key masks values. Set exactly if its purpose is masking, and fixed at creation.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub masking: Option<MaskingSettings>,
 }
 
 /// The cluster time and Raft log index at which a change is applied.
@@ -91,12 +95,15 @@ impl Key {
             rotation_jitter,
             usage,
             exportable,
+            masking,
         } = settings;
         labels.check()?;
         if exportable && algorithm.purpose() == Purpose::Import {
             let message = "a wrapping key cannot be exportable: exporting it would expose every key imported under it";
             return Err(refusals::invalid_argument(message));
         }
+        let masking = MaskingSettings::for_new_key(algorithm, masking)?;
+        check_automatic_rotation(algorithm, rotation_period.is_some() || !usage.rotate_after.is_unlimited())?;
         usage.check(algorithm)?;
         let primary = PrimaryVersion { key: id, version: 1, since: now };
         let rotation = build_schedule(rotation_period, rotation_jitter, min_periods, primary)?;
@@ -121,6 +128,7 @@ impl Key {
             deletion_protection,
             exportable,
             revision,
+            masking,
         };
         Ok((key, KeyVersion::new(RotationCause::Created, material, now, revision)))
     }
@@ -268,6 +276,8 @@ impl Key {
             return Err(refusals::invalid_argument(message));
         }
         let usage = self.usage.with_change(usage, self.algorithm)?;
+        let is_automatic = rotation_period.flatten().is_some() || !usage.rotate_after.is_unlimited();
+        check_automatic_rotation(self.algorithm, is_automatic)?;
         if rotation_period.is_some() || rotation_jitter.is_some() {
             let period = rotation_period.unwrap_or(self.rotation.map(|rotation| rotation.period));
             let current_jitter =
@@ -400,11 +410,11 @@ impl Key {
         !self.usage.usage_limit.is_unlimited() && number <= self.exhausted_through
     }
 
-    /// Returns whether rotation is due because of the primary version's usage.
+    /// Returns whether rotation is due because of the primary version's usage. It never is for a masking key.
     #[must_use]
     pub fn is_usage_rotation_due(&self, used: Option<&VersionUsage>) -> bool {
         let granted = used.map(|used| used.granted).unwrap_or_default();
-        let can_rotate = self.enabled && self.next_version().is_ok();
+        let can_rotate = self.enabled && self.masking.is_none() && self.next_version().is_ok();
         can_rotate && (self.is_exhausted_by_restore(self.primary) || self.usage.is_rotation_due(granted))
     }
 
@@ -444,6 +454,17 @@ impl Key {
     pub fn is_rotation_due(&self, now: Time) -> bool {
         self.enabled && self.rotation.is_some_and(|rotation| rotation.is_due(now))
     }
+}
+
+/// Refuses automatic rotation of a masking key.
+fn check_automatic_rotation(algorithm: Algorithm, is_requested: bool) -> Result<(), Refusal> {
+    if is_requested && algorithm.purpose().is_masking() {
+        return Err(refusals::invalid_argument(format!(
+            "{algorithm} keys cannot rotate automatically, because values masked with different versions do not match: \
+             rotate the key manually, then run `chancery remask`"
+        )));
+    }
+    Ok(())
 }
 
 /// Builds the rotation schedule. A nonzero jitter requires a period.

@@ -85,6 +85,28 @@ pub struct Key {
     /// State of the primary version. That version can be used only if it is ENABLED and `enabled` is true.
     #[prost(enumeration = "VersionState", tag = "26")]
     pub primary_state: i32,
+    /// How the key masks values. Set only for masking keys. Immutable.
+    #[prost(message, optional, tag = "27")]
+    pub masking: ::core::option::Option<MaskingSettings>,
+}
+/// How a key masks values (docs/spec/masking.md).
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct MaskingSettings {
+    /// Format of the values. Required for FF1_AES_256, and not allowed for other algorithms.
+    #[prost(enumeration = "MaskingTemplate", tag = "1")]
+    pub template: i32,
+    /// For the CUSTOM template, the 2 to 256 different characters that are encrypted. Their order affects the result.
+    #[prost(string, tag = "2")]
+    pub alphabet: ::prost::alloc::string::String,
+    /// For the CUSTOM template, up to 32 other characters that stay in place.
+    #[prost(string, tag = "3")]
+    pub separators: ::prost::alloc::string::String,
+    /// Number of leading characters that a partial view shows, at most 64.
+    #[prost(uint32, tag = "4")]
+    pub reveal_first: u32,
+    /// Number of trailing characters that a partial view shows, at most 64. Defaults to 4.
+    #[prost(uint32, optional, tag = "5")]
+    pub reveal_last: ::core::option::Option<u32>,
 }
 /// Limits on how much one key version encrypts, signs or authenticates (docs/spec/usage.md). Decryption and verification
 /// do not count.
@@ -295,6 +317,10 @@ pub struct CreateKeyRequest {
     /// Whether ExportKeyVersion is allowed. Cannot be changed later.
     #[prost(bool, tag = "13")]
     pub exportable: bool,
+    /// How an FF1_AES_256 or AES_256_SIV key masks values. Cannot be changed later. Masking keys cannot have a
+    /// `rotation_period` or `rotate_after`.
+    #[prost(message, optional, tag = "14")]
+    pub masking: ::core::option::Option<MaskingSettings>,
 }
 /// Key material wrapped for import with the PKCS#11 mechanism CKM_RSA_AES_KEY_WRAP (docs/spec/import.md).
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -820,6 +846,13 @@ pub enum Algorithm {
     RsaPss4096Sha256 = 20,
     /// RSASSA-PKCS1-v1_5 signatures with a 4096-bit key and SHA-256.
     RsaPkcs14096Sha256 = 21,
+    /// Format-preserving encryption with FF1 and AES-256 (NIST SP 800-38G). FF1 is not authenticated, so unmasking with
+    /// the wrong version gives a plausible wrong value.
+    Ff1Aes256 = 22,
+    /// Deterministic authenticated encryption with AES-SIV and a 512-bit key (RFC 5297).
+    Aes256Siv = 23,
+    /// One-way tokens with HMAC and SHA-256.
+    HmacSha256Token = 24,
 }
 impl Algorithm {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -850,6 +883,9 @@ impl Algorithm {
             Self::RsaAesKeyWrap4096Sha256 => "ALGORITHM_RSA_AES_KEY_WRAP_4096_SHA_256",
             Self::RsaPss4096Sha256 => "ALGORITHM_RSA_PSS_4096_SHA_256",
             Self::RsaPkcs14096Sha256 => "ALGORITHM_RSA_PKCS1_4096_SHA_256",
+            Self::Ff1Aes256 => "ALGORITHM_FF1_AES_256",
+            Self::Aes256Siv => "ALGORITHM_AES_256_SIV",
+            Self::HmacSha256Token => "ALGORITHM_HMAC_SHA_256_TOKEN",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -881,6 +917,9 @@ impl Algorithm {
             }
             "ALGORITHM_RSA_PSS_4096_SHA_256" => Some(Self::RsaPss4096Sha256),
             "ALGORITHM_RSA_PKCS1_4096_SHA_256" => Some(Self::RsaPkcs14096Sha256),
+            "ALGORITHM_FF1_AES_256" => Some(Self::Ff1Aes256),
+            "ALGORITHM_AES_256_SIV" => Some(Self::Aes256Siv),
+            "ALGORITHM_HMAC_SHA_256_TOKEN" => Some(Self::HmacSha256Token),
             _ => None,
         }
     }
@@ -901,6 +940,12 @@ pub enum Purpose {
     AsymmetricDecrypt = 4,
     /// Unwrapping key material in ImportKey and ImportKeyVersion. Clients wrap locally with the public key.
     Import = 5,
+    /// Mask, Unmask and Remask. A masked value has the format of the original.
+    FormatPreservingEncryption = 6,
+    /// Mask, Unmask and Remask. A masked value is authenticated.
+    DeterministicEncryption = 7,
+    /// Mask.
+    Tokenization = 8,
 }
 impl Purpose {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -915,6 +960,9 @@ impl Purpose {
             Self::SignVerify => "PURPOSE_SIGN_VERIFY",
             Self::AsymmetricDecrypt => "PURPOSE_ASYMMETRIC_DECRYPT",
             Self::Import => "PURPOSE_IMPORT",
+            Self::FormatPreservingEncryption => "PURPOSE_FORMAT_PRESERVING_ENCRYPTION",
+            Self::DeterministicEncryption => "PURPOSE_DETERMINISTIC_ENCRYPTION",
+            Self::Tokenization => "PURPOSE_TOKENIZATION",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -926,6 +974,56 @@ impl Purpose {
             "PURPOSE_SIGN_VERIFY" => Some(Self::SignVerify),
             "PURPOSE_ASYMMETRIC_DECRYPT" => Some(Self::AsymmetricDecrypt),
             "PURPOSE_IMPORT" => Some(Self::Import),
+            "PURPOSE_FORMAT_PRESERVING_ENCRYPTION" => {
+                Some(Self::FormatPreservingEncryption)
+            }
+            "PURPOSE_DETERMINISTIC_ENCRYPTION" => Some(Self::DeterministicEncryption),
+            "PURPOSE_TOKENIZATION" => Some(Self::Tokenization),
+            _ => None,
+        }
+    }
+}
+/// The format of the values that an FF1 key masks (docs/spec/masking.md).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum MaskingTemplate {
+    /// No template.
+    Unspecified = 0,
+    /// 12 to 19 digits that pass the Luhn check. The last four are kept.
+    CardNumber = 1,
+    /// 9 digits.
+    UsSsn = 2,
+    /// Up to 27 digits and letters from A to Z. Digits stay digits, and letters stay letters.
+    NationalId = 3,
+    /// At least 6 digits.
+    PhoneNumber = 4,
+    /// Characters from `MaskingSettings.alphabet`.
+    Custom = 5,
+}
+impl MaskingTemplate {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "MASKING_TEMPLATE_UNSPECIFIED",
+            Self::CardNumber => "MASKING_TEMPLATE_CARD_NUMBER",
+            Self::UsSsn => "MASKING_TEMPLATE_US_SSN",
+            Self::NationalId => "MASKING_TEMPLATE_NATIONAL_ID",
+            Self::PhoneNumber => "MASKING_TEMPLATE_PHONE_NUMBER",
+            Self::Custom => "MASKING_TEMPLATE_CUSTOM",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "MASKING_TEMPLATE_UNSPECIFIED" => Some(Self::Unspecified),
+            "MASKING_TEMPLATE_CARD_NUMBER" => Some(Self::CardNumber),
+            "MASKING_TEMPLATE_US_SSN" => Some(Self::UsSsn),
+            "MASKING_TEMPLATE_NATIONAL_ID" => Some(Self::NationalId),
+            "MASKING_TEMPLATE_PHONE_NUMBER" => Some(Self::PhoneNumber),
+            "MASKING_TEMPLATE_CUSTOM" => Some(Self::Custom),
             _ => None,
         }
     }

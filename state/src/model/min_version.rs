@@ -16,6 +16,7 @@ impl Command {
     #[must_use]
     pub fn min_version(&self) -> u32 {
         match self {
+            Self::Key(KeyCommand::Create { settings, .. }) if settings.masking.is_some() => 2,
             Self::Key(KeyCommand::Create { algorithm, .. }) => algorithm_version(*algorithm),
             Self::Revocation(command) => revocation_action_version(command.action),
             Self::Role(
@@ -189,6 +190,7 @@ const fn algorithm_version(algorithm: Algorithm) -> u32 {
         | Algorithm::RsaAesKeyWrap4096Sha256
         | Algorithm::RsaPss4096Sha256
         | Algorithm::RsaPkcs14096Sha256 => 1,
+        Algorithm::Ff1Aes256 | Algorithm::Aes256Siv | Algorithm::HmacSha256Token => 2,
     }
 }
 

@@ -1,5 +1,6 @@
 //! Converts keys and key versions to and from protobuf messages.
 
+use kms::masking::{MaskingSettings, Template};
 use kms::{
     Algorithm, CheckValue, EncryptionContext, Key, KeyChange, KeyFormat, KeySettings, KeyVersion, LimitsChange, Origin,
     Purpose, RotationCause, UsageLimits, UsagePolicy, VersionActivity, VersionState,
@@ -66,6 +67,7 @@ pub(crate) fn key(state: &State, ns: &NamespaceName, name: &KeyName, key: &Key) 
         usage: usage_to_wire(state, key, key.primary),
         rotation_forecast: forecast(state, ns, key),
         exportable: key.exportable,
+        masking: key.masking.as_ref().map(masking_to_wire),
         check_value: primary.map(check_value).unwrap_or_default(),
         primary_state: primary
             .map_or(wire::VersionState::Destroyed, |row| effective_version_state(state, ns, row))
@@ -82,6 +84,26 @@ fn forecast(state: &State, ns: &NamespaceName, key: &Key) -> Option<wire::Rotati
         estimated: forecast.estimated,
         blocked_reason: forecast.blocked_by.unwrap_or_default(),
     })
+}
+
+fn masking_to_wire(settings: &MaskingSettings) -> wire::MaskingSettings {
+    let (template, alphabet, separators) = match &settings.template {
+        None => (wire::MaskingTemplate::Unspecified, "", ""),
+        Some(Template::CardNumber) => (wire::MaskingTemplate::CardNumber, "", ""),
+        Some(Template::UsSsn) => (wire::MaskingTemplate::UsSsn, "", ""),
+        Some(Template::NationalId) => (wire::MaskingTemplate::NationalId, "", ""),
+        Some(Template::PhoneNumber) => (wire::MaskingTemplate::PhoneNumber, "", ""),
+        Some(Template::Custom { alphabet, separators }) => {
+            (wire::MaskingTemplate::Custom, alphabet.as_str(), separators.as_str())
+        }
+    };
+    wire::MaskingSettings {
+        template: template.into(),
+        alphabet: alphabet.to_owned(),
+        separators: separators.to_owned(),
+        reveal_first: settings.reveal_first,
+        reveal_last: Some(settings.reveal_last),
+    }
 }
 
 fn limits_to_wire(limits: UsageLimits) -> Option<wire::UsageLimits> {
@@ -248,6 +270,9 @@ const fn purpose(purpose: Purpose) -> wire::Purpose {
         Purpose::SignVerify => wire::Purpose::SignVerify,
         Purpose::AsymmetricDecrypt => wire::Purpose::AsymmetricDecrypt,
         Purpose::Import => wire::Purpose::Import,
+        Purpose::FormatPreservingEncryption => wire::Purpose::FormatPreservingEncryption,
+        Purpose::DeterministicEncryption => wire::Purpose::DeterministicEncryption,
+        Purpose::Tokenization => wire::Purpose::Tokenization,
     }
 }
 
@@ -317,6 +342,26 @@ fn parse_waiting_period(wire: Option<&prost_types::Duration>) -> Result<Option<M
     wire.map(|period| parse_duration("waiting_period", period)).transpose()
 }
 
+/// Parses masking settings. `kms` checks them against the algorithm later.
+fn parse_masking(settings: &wire::MaskingSettings) -> Result<MaskingSettings, Refusal> {
+    let wire::MaskingSettings { template, alphabet, separators, reveal_first, reveal_last } = settings.clone();
+    let template = match wire::MaskingTemplate::try_from(template) {
+        Ok(wire::MaskingTemplate::Custom) => Some(Template::Custom { alphabet, separators }),
+        Ok(_) if !alphabet.is_empty() || !separators.is_empty() => {
+            let message = "only the custom template takes an alphabet and separators: omit them, or use that template";
+            return Err(Refusal::new(Reason::InvalidArgument, message));
+        }
+        Ok(wire::MaskingTemplate::Unspecified) => None,
+        Ok(wire::MaskingTemplate::CardNumber) => Some(Template::CardNumber),
+        Ok(wire::MaskingTemplate::UsSsn) => Some(Template::UsSsn),
+        Ok(wire::MaskingTemplate::NationalId) => Some(Template::NationalId),
+        Ok(wire::MaskingTemplate::PhoneNumber) => Some(Template::PhoneNumber),
+        Err(_) => return Err(Refusal::new(Reason::InvalidArgument, format!("unknown masking template {template}"))),
+    };
+    let reveal_last = reveal_last.unwrap_or(MaskingSettings::default().reveal_last);
+    Ok(MaskingSettings { template, reveal_first, reveal_last })
+}
+
 /// Parses the settings of a new key.
 ///
 /// # Errors
@@ -333,6 +378,7 @@ pub(crate) fn parse_key_settings(request: &wire::CreateKeyRequest) -> Result<Key
             usage_limit: parse_usage_limits(request.usage_limit.as_ref()),
         },
         exportable: request.exportable,
+        masking: request.masking.as_ref().map(parse_masking).transpose()?,
     })
 }
 
@@ -436,6 +482,23 @@ mod tests {
         for wrong in ["usage_limit.years", "usage", ""] {
             assert_eq!(parse_with_mask(wrong), Err(Reason::InvalidArgument), "{wrong}");
         }
+    }
+
+    #[test]
+    fn masking_settings_round_trip() {
+        let request = |template: i32, alphabet: &str| wire::MaskingSettings {
+            template,
+            alphabet: alphabet.to_owned(),
+            reveal_first: 2,
+            ..wire::MaskingSettings::default()
+        };
+        for request in
+            [request(0, ""), request(1, ""), request(2, ""), request(3, ""), request(4, ""), request(5, "ab")]
+        {
+            let settings = parse_masking(&request).expect("valid settings");
+            assert_eq!(masking_to_wire(&settings), wire::MaskingSettings { reveal_last: Some(4), ..request });
+        }
+        assert!(parse_masking(&request(1, "ab")).is_err() && parse_masking(&request(6, "")).is_err());
     }
 
     #[test]

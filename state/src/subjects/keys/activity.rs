@@ -186,6 +186,10 @@ fn in_use_message((name, purpose): (&KeyName, Purpose), number: u32, activity: &
         Purpose::Mac => "its MACs could no longer be verified",
         Purpose::SignVerify => "it could no longer sign",
         Purpose::Import => "material wrapped with it could no longer be imported",
+        Purpose::FormatPreservingEncryption | Purpose::DeterministicEncryption => {
+            "values masked with it could no longer be unmasked"
+        }
+        Purpose::Tokenization => "new values could no longer be matched with its tokens",
     };
     format!(
         "version {number} of `{name}` was last used at {} ({protect_count} encrypt or sign, {process_count} decrypt or verify, {rewrapped} rewrap, {refused} refused): {impact}",

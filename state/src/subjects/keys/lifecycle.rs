@@ -276,6 +276,7 @@ fn audit_origin(ctx: &mut ApplyContext<'_>, origin: Origin) {
 /// Returns a key's settings for its audit records.
 fn values(key: &Key) -> Values {
     let UsagePolicy { rotate_after, usage_limit } = key.usage;
+    let masking = key.masking.as_ref();
     Values::new()
         .count("rotation_period_ms", key.rotation.map(|rotation| rotation.period.0))
         .count("rotation_jitter_ms", key.rotation.map(|rotation| rotation.jitter.0))
@@ -287,5 +288,11 @@ fn values(key: &Key) -> Values {
         .count("usage_limit_bytes", usage_limit.bytes)
         .flag("deletion_protection", key.deletion_protection)
         .flag("exportable", key.exportable)
+        .text(
+            "template",
+            masking.and_then(|masking| masking.template.as_ref()).map_or("", |template| template.as_str()),
+        )
+        .count("reveal_first", masking.map(|masking| u64::from(masking.reveal_first)))
+        .count("reveal_last", masking.map(|masking| u64::from(masking.reveal_last)))
         .labels(&key.labels)
 }

@@ -80,6 +80,7 @@ impl State {
         let (now, usage) = (self.time(), self.usage(&key.id, key.primary));
         let rotates_by_usage = !key.usage.rotate_after.is_unlimited() || key.is_exhausted_by_restore(key.primary);
         if key.destroyed.is_some()
+            || key.masking.is_some()
             || self.check_not_destroyed(namespace).is_err()
             || !rotates_by_usage && key.rotation.is_none()
         {

@@ -404,6 +404,7 @@ fn settings(rng: &mut Rng, view: &State, namespace: &NamespaceName, rotation_per
         usage: usage::policy(rng),
         labels: types::Labels::default(),
         exportable: rotation_period.is_some_and(|period| period.0 % 2 == 0),
+        masking: None,
     }
 }
 

@@ -55,6 +55,8 @@ impl Exit {
             | Reason::NamespaceClosed
             | Reason::UsageExhausted
             | Reason::VersionInUse
+            | Reason::SubjectErased
+            | Reason::LegalHold
             | Reason::ApprovalRequired
             | Reason::NotDue
             | Reason::AlreadyInitialized
@@ -144,6 +146,8 @@ mod tests {
             8 CHECKSUM_MISMATCH
             5 APPROVAL_REQUIRED
             8 RATE_LIMITED
+            5 SUBJECT_ERASED
+            5 LEGAL_HOLD
         "#]]
         .assert_eq(&table);
     }

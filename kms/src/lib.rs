@@ -9,6 +9,7 @@
 //! - MACs and asymmetric operations (`docs/spec/keys.md`): [`mac`], [`signature`], [`signature_format`],
 //!   [`public_key`].
 //! - Format-preserving encryption, deterministic encryption and tokens (`docs/spec/masking.md`): [`masking`].
+//! - Keys of data subjects (`docs/spec/subjects.md`): [`subject`].
 //! - Ciphertext v1 (`docs/spec/ciphertext.md`): [`encryption_context`], [`associated_data`], [`header`], [`unary`],
 //!   [`stream`], [`envelope`].
 //! - Responses that are encrypted to a recipient (`docs/spec/data-plane.md`): [`recipient_key`].
@@ -38,6 +39,7 @@ pub mod settings;
 pub mod signature;
 pub mod signature_format;
 pub mod stream;
+pub mod subject;
 pub mod unary;
 pub mod usage;
 pub mod version;

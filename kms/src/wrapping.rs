@@ -120,7 +120,7 @@ fn material_aad(context: MaterialWrapContext<'_>) -> Vec<u8> {
     [KEY_MATERIAL_LABEL, &namespace, &key_id.0, &version.to_be_bytes(), &[algorithm.number()]].concat()
 }
 
-fn length_prefixed(namespace: &NamespaceName) -> Vec<u8> {
+pub(crate) fn length_prefixed(namespace: &NamespaceName) -> Vec<u8> {
     let bytes = namespace.as_str().as_bytes();
     // A namespace name has at most 63 bytes.
     let len = u32::try_from(bytes.len()).unwrap_or(u32::MAX);
@@ -128,7 +128,7 @@ fn length_prefixed(namespace: &NamespaceName) -> Vec<u8> {
 }
 
 #[expect(clippy::expect_used, reason = "wrapping fails only above 64 GiB, and keys are far smaller")]
-fn wrap_secret(kek: &[u8; 32], salt: [u8; 32], aad: &[u8], secret: &[u8]) -> Vec<u8> {
+pub(crate) fn wrap_secret(kek: &[u8; 32], salt: [u8; 32], aad: &[u8], secret: &[u8]) -> Vec<u8> {
     wrap::wrap(kek, salt, aad, secret).expect("a key is shorter than 64 GiB")
 }
 

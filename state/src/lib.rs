@@ -30,6 +30,7 @@ pub use model::{
     UsageCommand, VERSION_FIRST, VERSION_NEWEST,
 };
 pub use model::{DetectionCommand, FindingCommand, FindingId, ResponseCommand};
+pub use model::{HoldCommand, SubjectCommand};
 pub use model::{LoginLink, ScimAttribute, ScimGroupChange, ScimUserChange, SecurityEvent, SignalChange};
 pub use store::snapshot::{SnapshotError, read_snapshot, write_snapshot};
 pub use store::{State, codec};
@@ -57,4 +58,5 @@ pub mod rows {
         UnsealGrant, Version,
     };
     pub use crate::model::{Authored, Finding, Resolution, Response, ResponseState, SecuritySettings, SourceReport};
+    pub use crate::model::{Hold, Subject, SubjectState};
 }

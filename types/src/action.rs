@@ -518,6 +518,28 @@ actions! {
     PruneExceptions = "ComplianceService"."PruneExceptions", Mutate, since 2;
     /// Record the compliance checks whose status has changed. Called by the leader.
     RecordCheckStatuses = "ComplianceService"."RecordCheckStatuses", Mutate, since 2;
+    /// Encrypt a batch of plaintexts, each under the key of its data subject.
+    EncryptForSubject = "SubjectService"."EncryptForSubject", Use, since 2;
+    /// Decrypt a batch of ciphertexts, each with the key of its data subject.
+    DecryptForSubject = "SubjectService"."DecryptForSubject", Use, since 2;
+    /// Find the resource names and states of data subjects by their IDs.
+    LookupSubjects = "SubjectService"."LookupSubjects", Read, since 2;
+    /// List the data subjects of a namespace.
+    ListSubjects = "SubjectService"."ListSubjects", Read, since 2;
+    /// Create keys for data subjects. Nodes also do this on first use.
+    CreateSubjects = "SubjectService"."CreateSubjects", Mutate, since 2;
+    /// Erase the keys of data subjects.
+    EraseSubjects = "SubjectService"."EraseSubjects", Mutate, since 2;
+    /// Sign a receipt for the erasure of a data subject.
+    GetErasureReceipt = "SubjectService"."GetErasureReceipt", Read, since 2;
+    /// Remove old tombstones of data subjects. The leader also removes the subjects of destroyed namespaces.
+    PurgeSubjects = "SubjectService"."PurgeSubjects", Mutate, since 2;
+    /// Place a legal hold on a data subject or a namespace.
+    CreateHold = "SubjectService"."CreateHold", Mutate, since 2;
+    /// Release a legal hold.
+    DeleteHold = "SubjectService"."DeleteHold", Mutate, since 2;
+    /// List the legal holds of a namespace.
+    ListHolds = "SubjectService"."ListHolds", Read, since 2;
 }
 
 #[cfg(test)]

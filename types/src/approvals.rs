@@ -82,9 +82,9 @@ impl ApprovalKind {
     #[must_use]
     pub const fn for_action(action: Action) -> Option<Self> {
         match action {
-            Action::DestroyKey | Action::DestroyNamespace => Some(Self::Destroy),
+            Action::DestroyKey | Action::DestroyNamespace | Action::EraseSubjects => Some(Self::Destroy),
             Action::ExportKeyVersion => Some(Self::Export),
-            Action::UpdateNamespace => Some(Self::Loosen),
+            Action::UpdateNamespace | Action::DeleteHold => Some(Self::Loosen),
             Action::ReleaseNamespace => Some(Self::Release),
             Action::CreateException => Some(Self::Loosen),
             Action::ResetTime => Some(Self::ResetTime),

@@ -123,6 +123,10 @@ byte_id! {
     KeyId, 16
 }
 byte_id! {
+    /// The keyed hash that stands for a data subject's ID, as in `namespaces/{ns}/subjects/{hash}`.
+    SubjectHash, 16
+}
+byte_id! {
     /// The public part of a join token or access token, used to look up its record.
     TokenId, 16
 }

@@ -30,13 +30,13 @@ pub mod user;
 pub use action::Action;
 pub use authentication::{Authentication, CredentialKind};
 pub use front_end::FrontEnd;
-pub use id::{ClusterId, KeyId, NodeId, RequestId, RootId, SpkiHash, TokenId};
+pub use id::{ClusterId, KeyId, NodeId, RequestId, RootId, SpkiHash, SubjectHash, TokenId};
 pub use labels::Labels;
 pub use member::Member;
 pub use mesh_mode::MeshMode;
 pub use name::{
-    AgentName, AliasName, AttestorName, CheckName, EntryName, ExceptionName, GroupName, IndicatorListName, IssuerName,
-    KeyName, NameError, NamespaceName, OperatorName, PolicyName, RuleName, WindowName,
+    AgentName, AliasName, AttestorName, CheckName, EntryName, ExceptionName, GroupName, HoldName, IndicatorListName,
+    IssuerName, KeyName, NameError, NamespaceName, OperatorName, PolicyName, RuleName, WindowName,
 };
 pub use posture::{Posture, PostureReport, RiskLevel};
 pub use principal::Principal;

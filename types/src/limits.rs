@@ -116,6 +116,8 @@ pub const MIN_WAITING_PERIOD_DEFAULT: Millis = Millis::from_hours(24);
 pub const ERASURE_DEADLINE: Millis = Millis::from_hours(24);
 /// How long a node delays erasure to batch destructions: half of [`ERASURE_DEADLINE`].
 pub const ERASURE_DELAY: Millis = Millis::from_hours(12);
+/// A node does not delay erasure while more than this many destructions are waiting for it.
+pub const ERASURE_BACKLOG_MAX: usize = 10_000;
 /// Number of revocations that the state keeps for writing to the revocation journal. The oldest are pruned first. If a
 /// revocation is pruned before it is written, the journal has a gap.
 pub const REVOCATION_HISTORY_MAX: usize = 100_000;
@@ -705,6 +707,23 @@ pub const SECURITY_EVENT_BYTES_MAX: usize = 16 * 1_024;
 pub const SECURITY_EVENT_SUBJECTS_MAX: usize = 16;
 /// How far an event's timestamp may be in the future. A later one is replaced by the time of receipt.
 pub const SECURITY_EVENT_SKEW_MAX: Millis = Millis::from_secs(30);
+
+// Data subjects.
+
+/// Maximum length of a subject ID.
+pub const SUBJECT_ID_BYTES_MAX: usize = 1_024;
+/// Default quota of subjects with a key in one namespace.
+pub const SUBJECTS_QUOTA_DEFAULT: u32 = 1_000_000;
+/// No subject is created once the cluster has this many subjects, tombstones and erasure receipts together.
+pub const SUBJECT_ROWS_MAX: usize = 5_000_000;
+/// Number of subjects after which one log entry stops removing them. A purge still completes its last erasure.
+pub const SUBJECTS_REMOVED_MAX: usize = 10_000;
+/// Maximum number of legal holds.
+pub const HOLDS_MAX: usize = 100_000;
+/// Maximum number of legal holds in one namespace. Each erasure reads them all.
+pub const HOLDS_PER_NAMESPACE_MAX: usize = 1_000;
+/// Maximum length of the reason for a legal hold.
+pub const HOLD_REASON_BYTES_MAX: usize = 512;
 
 // Posture.
 

@@ -153,6 +153,10 @@ name! {
     AliasName, "alias"
 }
 name! {
+    /// The name in `namespaces/{ns}/holds/{hold}`. A legal hold blocks erasure.
+    HoldName, "hold"
+}
+name! {
     /// The name in `groups/{name}`.
     GroupName, "group"
 }

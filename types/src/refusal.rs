@@ -119,6 +119,10 @@ reasons! {
     ApprovalRequired = "APPROVAL_REQUIRED";
     /// The caller or its namespace exceeded a rate limit. The call did not run, and can be retried after a delay.
     RateLimited = "RATE_LIMITED";
+    /// The data subject's key was erased.
+    SubjectErased = "SUBJECT_ERASED";
+    /// A legal hold blocks the erasure or destruction.
+    LegalHold = "LEGAL_HOLD";
 }
 
 impl Reason {

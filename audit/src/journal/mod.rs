@@ -9,8 +9,8 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde::{Deserialize, Serialize};
 use types::{
-    AgentName, Binding, ClusterId, EntryName, Generation, KeyId, KeyName, Labels, NamespaceName, OperatorName,
-    Principal, Profile, Role, Scope, SpkiHash, Time,
+    AgentName, Binding, ClusterId, EntryName, Generation, HoldName, KeyId, KeyName, Labels, NamespaceName,
+    OperatorName, Principal, Profile, Revision, Role, Scope, SpkiHash, SubjectHash, Time,
 };
 
 mod access;
@@ -166,8 +166,39 @@ pub enum JournalEvent {
     },
     /// A change to users, groups, issuers or policies.
     Access(AccessEvent),
+    /// A data subject's key was erased.
+    SubjectErased(ErasedSubject),
+    /// A legal hold was placed.
+    HoldPlaced {
+        /// The namespace's name.
+        namespace: NamespaceName,
+        /// The namespace's ID.
+        namespace_id: KeyId,
+        /// The hold's name.
+        hold: HoldName,
+        /// The subject, or `None` for every subject of the namespace.
+        subject: Option<SubjectHash>,
+    },
     /// Marks the journal as complete up to this line's Raft log index.
     Mark,
+}
+
+/// The erased key of a data subject. It is identified by its creation, because its ID would link the subject to its
+/// ciphertexts.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub struct ErasedSubject {
+    /// The namespace's name.
+    pub namespace: NamespaceName,
+    /// The namespace's ID.
+    pub namespace_id: KeyId,
+    /// The keyed hash of the subject's ID.
+    pub subject: SubjectHash,
+    /// Cluster time at which the key was created.
+    pub created: Time,
+    /// The generation in which the key was created.
+    pub generation: Generation,
+    /// The log entry of that generation that created the key.
+    pub revision: Revision,
 }
 
 /// One line of the journal.
@@ -352,6 +383,20 @@ enum WireEvent {
         upto: Option<u64>,
     },
     Access(AccessEvent),
+    SubjectErased {
+        namespace: NamespaceName,
+        namespace_id: String,
+        subject: String,
+        created_ms: u64,
+        created_generation: Generation,
+        created_index: u64,
+    },
+    HoldPlaced {
+        namespace: NamespaceName,
+        namespace_id: String,
+        hold: HoldName,
+        subject: Option<String>,
+    },
     Mark {},
 }
 
@@ -569,6 +614,28 @@ fn parse_body(text: &str) -> Option<JournalLine> {
         }
         WireEvent::Distrusted { namespace, svids, upto } => JournalEvent::SvidsRevoked { namespace, svids, upto },
         WireEvent::Access(event) => JournalEvent::Access(event),
+        WireEvent::SubjectErased {
+            namespace,
+            namespace_id,
+            subject,
+            created_ms,
+            created_generation,
+            created_index,
+        } => JournalEvent::SubjectErased(ErasedSubject {
+            namespace,
+            namespace_id: KeyId::from_hex(&namespace_id)?,
+            subject: SubjectHash::from_hex(&subject)?,
+            created: Time(created_ms),
+            generation: created_generation,
+            revision: Revision(created_index),
+        }),
+        WireEvent::HoldPlaced { namespace, namespace_id, hold, subject } => {
+            let subject = match subject {
+                Some(subject) => Some(SubjectHash::from_hex(&subject)?),
+                None => None,
+            };
+            JournalEvent::HoldPlaced { namespace, namespace_id: KeyId::from_hex(&namespace_id)?, hold, subject }
+        }
         WireEvent::Mark {} => JournalEvent::Mark,
     };
     let line = JournalLine {
@@ -623,6 +690,20 @@ fn to_wire_event(event: &JournalEvent) -> WireEvent {
         F::ProfileDenied { namespace, profile } => WireEvent::ProfileDenied { namespace, profile: profile.to_string() },
         F::SvidsRevoked { namespace, svids, upto } => WireEvent::Distrusted { namespace, svids, upto },
         F::Access(event) => WireEvent::Access(event),
+        F::SubjectErased(event) => WireEvent::SubjectErased {
+            namespace: event.namespace,
+            namespace_id: event.namespace_id.to_hex(),
+            subject: event.subject.to_hex(),
+            created_ms: event.created.0,
+            created_generation: event.generation,
+            created_index: event.revision.0,
+        },
+        F::HoldPlaced { namespace, namespace_id, hold, subject } => WireEvent::HoldPlaced {
+            namespace,
+            namespace_id: namespace_id.to_hex(),
+            hold,
+            subject: subject.map(SubjectHash::to_hex),
+        },
         F::Mark => WireEvent::Mark {},
     }
 }

@@ -51,6 +51,8 @@ pub(crate) const fn code(reason: Reason) -> Code {
         | Reason::NamespaceClosed
         | Reason::NotDue
         | Reason::VersionInUse
+        | Reason::SubjectErased
+        | Reason::LegalHold
         | Reason::ApprovalRequired
         | Reason::AlreadyInitialized => Code::FailedPrecondition,
         Reason::LimitExceeded | Reason::UsageExhausted | Reason::RateLimited => Code::ResourceExhausted,

@@ -9,9 +9,9 @@ use types::{AgentName, NodeId, Preconditions, Principal, Revision, Time};
 use super::{
     AccessTokenCommand, AgentCommand, AliasCommand, ApiTlsCommand, ApprovalCommand, AttestorCommand, AuditCommand,
     AuthorityCommand, ClusterCommand, ComplianceCommand, DetectionCommand, EntryCommand, FederationCommand,
-    FindingCommand, GroupCommand, IdempotencyKey, IssuerCommand, JoinTokenCommand, KeyCommand, NamespaceCommand,
-    NodeCommand, OperatorCommand, PeerUnsealCommand, PolicyCommand, PostureCommand, ResponseCommand, RevocationCommand,
-    RoleCommand, RootKeyCommand, ScimCommand, SignalCommand, UsageCommand,
+    FindingCommand, GroupCommand, HoldCommand, IdempotencyKey, IssuerCommand, JoinTokenCommand, KeyCommand,
+    NamespaceCommand, NodeCommand, OperatorCommand, PeerUnsealCommand, PolicyCommand, PostureCommand, ResponseCommand,
+    RevocationCommand, RoleCommand, RootKeyCommand, ScimCommand, SignalCommand, SubjectCommand, UsageCommand,
 };
 
 /// An entry of the replicated log, as passed to `apply`.
@@ -140,6 +140,10 @@ commands! {
     Finding(FindingCommand),
     /// Automated responses.
     Response(ResponseCommand),
+    /// The keys of data subjects.
+    Subject(SubjectCommand),
+    /// Legal holds.
+    Hold(HoldCommand),
     /// Compliance exceptions and the status of each check.
     Compliance(ComplianceCommand),
 }

@@ -1,10 +1,10 @@
 //! Rows from which the revocation journal is derived.
 
-use audit::AccessEvent;
+use audit::{AccessEvent, ErasedSubject};
 use serde::{Deserialize, Serialize};
 use types::{
-    AgentName, Binding, EntryName, Generation, KeyId, KeyName, NamespaceName, OperatorName, Profile, Revision,
-    SpkiHash, Time,
+    AgentName, Binding, EntryName, Generation, HoldName, KeyId, KeyName, NamespaceName, OperatorName, Profile,
+    Revision, SpkiHash, SubjectHash, Time,
 };
 
 /// A change that must be written to the revocation journal.
@@ -85,6 +85,19 @@ pub enum RevokedItem {
     ProfileDenied(NamespaceName, Profile),
     /// A change to users, groups, issuers or policies.
     Access(AccessEvent),
+    /// A data subject's key was erased.
+    SubjectErased(ErasedSubject),
+    /// A legal hold was placed.
+    HoldPlaced {
+        /// Namespace name.
+        namespace: NamespaceName,
+        /// Namespace ID.
+        namespace_id: KeyId,
+        /// Hold name.
+        hold: HoldName,
+        /// The subject, or `None` for every subject of the namespace.
+        subject: Option<SubjectHash>,
+    },
 }
 
 impl From<AccessEvent> for RevokedItem {

@@ -113,9 +113,9 @@ pub enum KeyCommand {
 /// removed together with the key's tombstone.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Destruction {
-    /// ID of the key or namespace.
+    /// ID of the key or namespace. For erased data subjects, the ID of their namespace.
     pub key: KeyId,
-    /// The destroyed key versions. Empty for a namespace.
+    /// The destroyed key versions. Empty for a namespace and for data subjects.
     pub versions: Vec<u32>,
     /// Cluster time of the destruction.
     pub at: Time,

@@ -58,6 +58,12 @@ impl Command {
             Self::Posture(PostureCommand::Change { .. } | PostureCommand::Refresh { .. }) => 1,
             Self::Compliance(_) => 2,
             Self::Detection(_) | Self::Finding(_) | Self::Response(_) => 2,
+            Self::Subject(_) | Self::Hold(_) => 2,
+            Self::Namespace(NamespaceCommand::Create { settings, .. } | NamespaceCommand::Update { settings, .. })
+                if settings.subjects_max.is_some() =>
+            {
+                2
+            }
             // A new command, or a command with a new field set, gets its own arm here with the next version.
             Self::Key(
                 KeyCommand::Update { .. }

@@ -119,6 +119,9 @@ pub struct NamespaceSettings {
     pub versions_max: Option<u32>,
     /// Rate limits that override those in the nodes' configuration. Zero means unlimited.
     pub limits: BTreeMap<Limit, u64>,
+    /// Maximum number of data subjects, excluding erased ones. Defaults to [`types::limits::SUBJECTS_QUOTA_DEFAULT`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub subjects_max: Option<u32>,
 }
 
 impl Default for NamespaceSettings {
@@ -133,6 +136,7 @@ impl Default for NamespaceSettings {
             denied_profiles: BTreeSet::new(),
             versions_max: None,
             limits: BTreeMap::new(),
+            subjects_max: None,
         }
     }
 }

@@ -69,6 +69,8 @@ impl State {
             (TableId::SecuritySettings, self.security_settings.recompute_sum()),
             (TableId::Findings, self.findings.recompute_sum()),
             (TableId::Responses, self.responses.recompute_sum()),
+            (TableId::Subjects, self.subjects.recompute_sum()),
+            (TableId::Holds, self.holds.recompute_sum()),
             (TableId::Exceptions, self.exceptions.recompute_sum()),
             (TableId::CheckStatuses, self.check_statuses.recompute_sum()),
         ];
@@ -122,6 +124,7 @@ impl State {
             request_shares,
             horizons,
             active_responses,
+            subjects,
         } = &self.indexes;
         let expected = &rebuilt.indexes;
         let comparisons = [
@@ -156,6 +159,7 @@ impl State {
             ("shares", *request_shares == expected.request_shares),
             ("horizons", *horizons == expected.horizons),
             ("active_responses", *active_responses == expected.active_responses),
+            ("subjects", *subjects == expected.subjects),
         ];
         match comparisons.iter().find(|(_, same)| !same) {
             Some((name, _)) => Err(format!("index {name} does not match its table")),

@@ -47,7 +47,7 @@ impl State {
     }
 
     /// Returns the incrementally maintained sum of each table.
-    pub(super) fn sums(&self) -> [(TableId, RowSum); 55] {
+    pub(super) fn sums(&self) -> [(TableId, RowSum); 57] {
         [
             (self.cluster.id(), *self.cluster.sum()),
             (self.namespaces.id(), *self.namespaces.sum()),
@@ -104,6 +104,8 @@ impl State {
             (self.security_settings.id(), *self.security_settings.sum()),
             (self.findings.id(), *self.findings.sum()),
             (self.responses.id(), *self.responses.sum()),
+            (self.subjects.id(), *self.subjects.sum()),
+            (self.holds.id(), *self.holds.sum()),
             (self.exceptions.id(), *self.exceptions.sum()),
             (self.check_statuses.id(), *self.check_statuses.sum()),
         ]
@@ -111,7 +113,7 @@ impl State {
 
     /// Adds up the table sums and the progress row. That row changes with every entry, so it is hashed on demand
     /// instead of on every write.
-    pub(super) fn total_sum(&self, sums: [(TableId, RowSum); 55]) -> RowSum {
+    pub(super) fn total_sum(&self, sums: [(TableId, RowSum); 57]) -> RowSum {
         let mut total = RowSum::default();
         for (_, sum) in sums {
             total.merge(&sum);

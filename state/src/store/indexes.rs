@@ -12,6 +12,7 @@ use types::{
 use super::finding_index::FindingIndex;
 use super::request_shares::RequestShares;
 use super::scim_index::ScimIndex;
+use super::subject_index::SubjectIndex;
 use crate::model::{Agent, FindingId, Group, NamespaceLifecycle, Response, RoleGrant};
 
 /// All secondary indexes.
@@ -39,7 +40,7 @@ pub(crate) struct Indexes {
     /// Key versions other than version 1 that are not destroyed. Most keys have only one version, and so take no space
     /// here.
     pub(crate) later_versions: OrdSet<(KeyId, u32)>,
-    /// For each key, the log entries that destroyed any of its material.
+    /// For each key or namespace, the log entries that destroyed any of its material or erased its data subjects.
     pub(crate) receipts: OrdSet<(KeyId, Revision)>,
     /// Namespaces scheduled for destruction, ordered by due time.
     pub(crate) namespace_destructions: OrdSet<(Time, NamespaceName)>,
@@ -82,6 +83,8 @@ pub(crate) struct Indexes {
     pub(crate) horizons: OrdSet<(RequestId, Principal)>,
     /// The active responses of each subject, with users in lowercase.
     pub(crate) active_responses: OrdMap<Principal, OrdSet<FindingId>>,
+    /// The counts and tombstones of data subjects.
+    pub(crate) subjects: SubjectIndex,
 }
 
 /// Counts of a namespace's keys that are not destroyed.

@@ -12,6 +12,7 @@ mod request_shares;
 mod row_sum;
 pub(crate) mod scim_index;
 pub(crate) mod snapshot;
+mod subject_index;
 pub(crate) mod table;
 mod write;
 
@@ -19,9 +20,9 @@ use audit::LogName;
 use ca::RevocationTarget;
 use types::detection::Window;
 use types::{
-    AgentName, AliasName, AttestorName, Binding, CheckName, EntryName, ExceptionName, GroupName, IndicatorListName,
-    IssuerName, KeyName, NamespaceName, NodeId, OperatorName, PostureReport, Principal, RequestId, Revision, RuleName,
-    Scope, SpkiHash, TokenId, TrustDomain, WindowName,
+    AgentName, AliasName, AttestorName, Binding, CheckName, EntryName, ExceptionName, GroupName, HoldName,
+    IndicatorListName, IssuerName, KeyId, KeyName, NamespaceName, NodeId, OperatorName, PostureReport, Principal,
+    RequestId, Revision, RuleName, Scope, SpkiHash, SubjectHash, TokenId, TrustDomain, WindowName,
 };
 
 use self::indexes::Indexes;
@@ -29,9 +30,10 @@ use self::table::{Table, TableId};
 use crate::model::{
     AccessToken, ActivityCoverage, ActivityCursor, Agent, Alias, ApiTls, ApprovalRules, Attestor, AuditLog, AuditSink,
     Authored, CheckStatus, Cluster, ComplianceException, Destruction, ErasureReport, Federation, Finding, FindingId,
-    GenerationHistory, Group, IdempotencyRecord, Issuer, JournalRow, LastUse, Namespace, Node, Operator, PeerUnseal,
-    PendingChange, PolicySet, Progress, Quarantine, Recovery, RemovedNode, Report, Response, RoleGrant, RootKeys,
-    ScimGroup, ScimUser, SecuritySettings, Settings, Signals, SvidRevocation, Token, Version, VersionKey,
+    GenerationHistory, Group, Hold, IdempotencyRecord, Issuer, JournalRow, LastUse, Namespace, Node, Operator,
+    PeerUnseal, PendingChange, PolicySet, Progress, Quarantine, Recovery, RemovedNode, Report, Response, RoleGrant,
+    RootKeys, ScimGroup, ScimUser, SecuritySettings, Settings, Signals, Subject, SvidRevocation, Token, Version,
+    VersionKey,
 };
 
 /// The complete replicated state of the cluster.
@@ -118,6 +120,9 @@ pub struct State {
     security_settings: Table<(), Authored<SecuritySettings>>,
     findings: Table<FindingId, Finding>,
     responses: Table<FindingId, Response>,
+    /// Data subjects, keyed by the ID of their namespace.
+    subjects: Table<(KeyId, SubjectHash), Subject>,
+    holds: Table<(NamespaceName, HoldName), Hold>,
     exceptions: Table<ExceptionName, Authored<ComplianceException>>,
     /// Empty until the first assessment.
     check_statuses: Table<CheckName, CheckStatus>,
@@ -185,6 +190,8 @@ impl State {
             security_settings: Table::new(TableId::SecuritySettings),
             findings: Table::new(TableId::Findings),
             responses: Table::new(TableId::Responses),
+            subjects: Table::new(TableId::Subjects),
+            holds: Table::new(TableId::Holds),
             exceptions: Table::new(TableId::Exceptions),
             check_statuses: Table::new(TableId::CheckStatuses),
             indexes: Indexes::default(),
@@ -281,6 +288,8 @@ tables! {
     security_settings_table = security_settings: () => Authored<SecuritySettings>;
     finding_table = findings: FindingId => Finding;
     response_table = responses: FindingId => Response;
+    subject_table = subjects: (KeyId, SubjectHash) => Subject;
+    hold_table = holds: (NamespaceName, HoldName) => Hold;
     exception_table = exceptions: ExceptionName => Authored<ComplianceException>;
     check_status_table = check_statuses: CheckName => CheckStatus;
 }

@@ -82,6 +82,8 @@ pub(crate) enum TableId {
     SecuritySettings = 54,
     Findings = 55,
     Responses = 56,
+    Subjects = 57,
+    Holds = 58,
     Exceptions = 59,
     CheckStatuses = 60,
 }
@@ -147,6 +149,8 @@ impl TableId {
             T::SecuritySettings,
             T::Findings,
             T::Responses,
+            T::Subjects,
+            T::Holds,
             T::Exceptions,
             T::CheckStatuses,
         ]
@@ -266,10 +270,10 @@ mod tests {
 
     #[test]
     fn table_numbers_round_trip() {
-        for byte in 1..=56 {
+        for byte in 1..=58 {
             assert_eq!(TableId::from_byte(byte).map(|id| id as u8), Some(byte));
         }
         assert_eq!(TableId::from_byte(0), None);
-        assert_eq!(TableId::from_byte(57), None);
+        assert_eq!(TableId::from_byte(59), None);
     }
 }

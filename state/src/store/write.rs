@@ -8,9 +8,9 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use types::detection::Window;
 use types::{
-    AgentName, AliasName, AttestorName, Binding, CheckName, EntryName, ExceptionName, GroupName, IndicatorListName,
-    IssuerName, KeyName, NamespaceName, NodeId, OperatorName, PostureReport, Principal, RequestId, Revision, RuleName,
-    Scope, SpkiHash, TokenId, TrustDomain, WindowName,
+    AgentName, AliasName, AttestorName, Binding, CheckName, EntryName, ExceptionName, GroupName, HoldName,
+    IndicatorListName, IssuerName, KeyId, KeyName, NamespaceName, NodeId, OperatorName, PostureReport, Principal,
+    RequestId, Revision, RuleName, Scope, SpkiHash, SubjectHash, TokenId, TrustDomain, WindowName,
 };
 
 use super::State;
@@ -20,9 +20,10 @@ use super::table::{Table, TableId};
 use crate::model::{
     AccessToken, ActivityCoverage, ActivityCursor, Agent, Alias, ApiTls, ApprovalRules, Attestor, AuditLog, AuditSink,
     Authored, CheckStatus, Cluster, ComplianceException, Destruction, ErasureReport, Federation, Finding, FindingId,
-    GenerationHistory, Group, IdempotencyRecord, Issuer, JournalRow, LastUse, Namespace, Node, Operator, PeerUnseal,
-    PendingChange, PolicySet, Progress, Quarantine, Recovery, RemovedNode, Report, Response, RoleGrant, RootKeys,
-    ScimGroup, ScimUser, SecuritySettings, Settings, Signals, SvidRevocation, Token, Version, VersionKey,
+    GenerationHistory, Group, Hold, IdempotencyRecord, Issuer, JournalRow, LastUse, Namespace, Node, Operator,
+    PeerUnseal, PendingChange, PolicySet, Progress, Quarantine, Recovery, RemovedNode, Report, Response, RoleGrant,
+    RootKeys, ScimGroup, ScimUser, SecuritySettings, Settings, Signals, Subject, SvidRevocation, Token, Version,
+    VersionKey,
 };
 
 impl State {
@@ -525,6 +526,28 @@ impl State {
         }
     }
 
+    pub(crate) fn put_subject(&mut self, key: (KeyId, SubjectHash), row: Subject) {
+        if let Some(old) = self.subjects.get(&key) {
+            self.indexes.subjects.set(key, old, false);
+        }
+        self.indexes.subjects.set(key, &row, true);
+        self.subjects.put(key, row);
+    }
+
+    pub(crate) fn remove_subject(&mut self, key: &(KeyId, SubjectHash)) {
+        if let Some(old) = self.subjects.remove(key) {
+            self.indexes.subjects.set(*key, &old, false);
+        }
+    }
+
+    pub(crate) fn put_hold(&mut self, key: (NamespaceName, HoldName), row: Hold) {
+        self.holds.put(key, row);
+    }
+
+    pub(crate) fn remove_hold(&mut self, key: &(NamespaceName, HoldName)) {
+        self.holds.remove(key);
+    }
+
     pub(crate) fn put_generation_history(&mut self, row: GenerationHistory) {
         self.generation_history.put((), row);
     }
@@ -618,6 +641,8 @@ impl State {
             TableId::SecuritySettings => row(table, bytes).map(|(key, row)| self.put_security_settings(key, row)),
             TableId::Findings => row(table, bytes).map(|(key, row)| self.put_finding(key, row)),
             TableId::Responses => row(table, bytes).map(|(key, row)| self.put_response(key, row)),
+            TableId::Subjects => row(table, bytes).map(|(key, row)| self.put_subject(key, row)),
+            TableId::Holds => row(table, bytes).map(|(key, row)| self.put_hold(key, row)),
             TableId::Exceptions => row(table, bytes).map(|(key, row)| self.put_exception(key, row)),
             TableId::CheckStatuses => row(table, bytes).map(|(key, row)| self.put_check_status(key, row)),
         }
@@ -694,6 +719,8 @@ pub(crate) fn write_rows<E>(state: &State, sink: &mut impl FnMut(&[u8]) -> Resul
         security_settings,
         findings,
         responses,
+        subjects,
+        holds,
         exceptions,
         check_statuses,
         indexes: _,
@@ -709,7 +736,7 @@ pub(crate) fn write_rows<E>(state: &State, sink: &mut impl FnMut(&[u8]) -> Resul
         peer_unseal aliases usages activities activity_cursors activity_coverage approvals approval_rules attestors revocations
         federations last_uses api_tls audit_logs audit_sinks policy_sets groups issuers access_tokens
         scim_users scim_groups signals postures
-        rules indicator_lists canaries windows security_settings findings responses
+        rules indicator_lists canaries windows security_settings findings responses subjects holds
         exceptions check_statuses
     }
     Ok(())

@@ -13,6 +13,7 @@ pub(crate) mod backup;
 mod checks;
 pub(crate) mod cluster;
 pub(crate) mod context;
+mod data_subjects;
 pub(crate) mod description;
 pub(crate) mod identity;
 pub(crate) mod keys;
@@ -25,6 +26,7 @@ mod values;
 use self::access::{access_tokens, approvals, groups, issuers, operators, policies, postures, roles, scim, signals};
 use self::cluster::{audit_logs, join_tokens, nodes};
 use self::context::{ApplyContext, HandlerResult};
+use self::data_subjects::holds;
 use self::description::Description;
 use self::identity::{agents, api_tls, attestors, authorities, entries, federation, revocations};
 use self::keys::{aliases, usage};
@@ -85,6 +87,8 @@ pub(crate) fn describe(command: &Command) -> Description<'_> {
         Command::Detection(command) => detection::describe(command),
         Command::Finding(command) => findings::describe(command),
         Command::Response(command) => responses::describe(command),
+        Command::Subject(command) => data_subjects::describe(command),
+        Command::Hold(command) => holds::describe(command),
     }
 }
 
@@ -122,6 +126,8 @@ pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &Command) -> HandlerRes
         Command::Detection(command) => detection::apply(ctx, command),
         Command::Finding(command) => findings::apply(ctx, command),
         Command::Response(command) => responses::apply(ctx, command),
+        Command::Subject(command) => data_subjects::apply(ctx, command),
+        Command::Hold(command) => holds::apply(ctx, command),
     }
 }
 

@@ -68,6 +68,12 @@ impl State {
         self.generation_history_table().get(&()).cloned().unwrap_or_default()
     }
 
+    /// Returns the generation that one of this state's log entries belongs to.
+    #[must_use]
+    pub fn generation_of(&self, revision: Revision) -> Generation {
+        self.generation_history().generation_of(revision).unwrap_or(self.generation())
+    }
+
     /// Returns the index of this state's last log entry that a journal covers, given the generation and log index at
     /// which the journal ends.
     fn journaled_through(&self, (generation, index): (Generation, u64)) -> Revision {
@@ -128,6 +134,10 @@ impl State {
             }
             RevokedItem::ProfileDenied(namespace, profile) => JournalEvent::ProfileDenied { namespace, profile },
             RevokedItem::Access(event) => JournalEvent::Access(event),
+            RevokedItem::SubjectErased(event) => JournalEvent::SubjectErased(event),
+            RevokedItem::HoldPlaced { namespace, namespace_id, hold, subject } => {
+                JournalEvent::HoldPlaced { namespace, namespace_id, hold, subject }
+            }
         };
         Some(fact)
     }

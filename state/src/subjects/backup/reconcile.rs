@@ -1,7 +1,9 @@
 //! Reconciles a backup with revocation journals (docs/spec/revocation-journal.md §4). This runs during a restore,
 //! before the new generation starts. Every change it makes gets a log index of the new generation.
 
-use audit::{JournalError, JournalEvent, JournalLine, VerifiedJournal};
+use std::collections::BTreeSet;
+
+use audit::{ErasedSubject, JournalError, JournalEvent, JournalLine, VerifiedJournal};
 use ca::{Authority, AuthorityState, RevocationTarget};
 use kms::key::ChangeStamp;
 use kms::{ScheduledDestruction, VersionState};
@@ -48,7 +50,8 @@ impl State {
             return Err(Refusal::new(Reason::PreconditionFailed, message));
         }
         let backup_end = (self.generation(), self.index());
-        let mut reconciler = Reconciler { state: self.clone(), backup_end, replayed_count: 0 };
+        let mut reconciler =
+            Reconciler { state: self.clone(), backup_end, replayed_count: 0, erasures: BTreeSet::new() };
         reconciler.state.record_generation_end(backup_end.0, Revision(backup_end.1));
         let (mut latest_generation, mut time) = (backup_end.0, self.time());
         for line in lines() {
@@ -86,6 +89,8 @@ struct Reconciler {
     /// Generation and log index of the last entry in the backup.
     backup_end: (Generation, u64),
     replayed_count: u64,
+    /// The erasures of data subjects that were replayed. Several journals and generations may record the same one.
+    erasures: BTreeSet<ErasedSubject>,
 }
 
 impl Reconciler {
@@ -109,6 +114,8 @@ impl Reconciler {
             JournalEvent::NamespaceClosed { namespace, namespace_id, destroyed: true } => {
                 state.replay_namespace_destruction(namespace, namespace_id, at)
             }
+            JournalEvent::SubjectErased(event) if self.erasures.contains(event) => None,
+            JournalEvent::SubjectErased(event) => state.replay_subject_erasure(event, is_after_backup, at),
             JournalEvent::Disabled { .. }
             | JournalEvent::MinVersionRaised { .. }
             | JournalEvent::NamespaceClosed { .. }
@@ -121,6 +128,7 @@ impl Reconciler {
             | JournalEvent::ProfileDenied { .. }
             | JournalEvent::SvidsRevoked { .. }
             | JournalEvent::Access(_)
+            | JournalEvent::HoldPlaced { .. }
                 if !is_after_backup =>
             {
                 None
@@ -151,8 +159,14 @@ impl Reconciler {
                 state.replay_svid_revocation(namespace, svids, *max_sequence, at)
             }
             JournalEvent::Access(event) => state.replay_access_event(event, at),
+            JournalEvent::HoldPlaced { namespace, namespace_id, hold, subject } => {
+                state.replay_hold((namespace, *namespace_id), hold, *subject, at)
+            }
         };
         if let Some(event) = change {
+            if let RevokedItem::SubjectErased(erasure) = &event {
+                self.erasures.insert(erasure.clone());
+            }
             self.state.add_journal_row(at.revision, at.now, event);
             self.state.progress_mut().index = at.revision.0;
             self.replayed_count = self.replayed_count.saturating_add(1);
@@ -249,6 +263,7 @@ impl State {
         let row = self.undestroyed_namespaces().find(|(other, row)| *other == name && row.id == *id)?.1.clone();
         let lifecycle = NamespaceLifecycle::Destroyed { at: at.now, revision: at.revision };
         self.cancel_scheduled_destructions(name, at);
+        self.remove_holds(name);
         self.remove_policy_set(&Scope::Namespace(name.clone()));
         self.put_namespace(
             name.clone(),

@@ -145,9 +145,9 @@ impl State {
         let namespaces =
             indexes.namespace_destructions.iter().take_while(move |(due, _)| time_is_reliable && *due <= now);
         let namespaces = namespaces.map(|(_, name)| name).filter(|name| {
-            // A restore quarantine, or deletion protection on any one key, blocks the destruction of the whole
-            // namespace.
-            indexes.key_count(name).protected == 0 && self.quarantine(name).is_none()
+            // A restore quarantine, a legal hold, or deletion protection on any one key blocks the destruction of the
+            // whole namespace.
+            indexes.key_count(name).protected == 0 && self.quarantine(name).is_none() && !self.has_holds(name)
         });
         keys.chain(namespaces.map(DestructionDue::Namespace))
     }

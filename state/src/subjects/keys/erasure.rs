@@ -2,7 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use types::limits::{DESTROYED_KEY_RETENTION, ERASURE_DEADLINE, ERASURE_DELAY, ERASURE_HISTORY_MAX};
+use types::limits::{
+    DESTROYED_KEY_RETENTION, ERASURE_BACKLOG_MAX, ERASURE_DEADLINE, ERASURE_DELAY, ERASURE_HISTORY_MAX,
+};
 use types::{KeyId, NamespaceName, NodeId, Reason, Refusal, Revision, Time};
 
 use crate::model::{Destruction, ErasureReport, Reply};
@@ -85,18 +87,19 @@ impl State {
     }
 
     /// Returns the log index up to which a node must erase its disk now, if any. Erasure is due once a destruction that
-    /// the node has not erased is urgent or older than `ERASURE_DELAY`. The index is then that of the newest
-    /// destruction.
+    /// the node has not erased is urgent or older than `ERASURE_DELAY`, or more than `ERASURE_BACKLOG_MAX` are waiting,
+    /// which bounds the cost of this call. The index is then that of the newest destruction.
     #[must_use]
     pub fn erasure_due(&self, node: NodeId, now: Time) -> Option<Revision> {
         let from = Revision(self.erased_through(node).map_or(0, |through| through.0.saturating_add(1)));
         // Ignore destruction rows above the last applied index. No such log entries exist, so there is nothing to
         // erase.
         let last = Revision(self.index());
-        let mut pending = self.destruction_table().range(from..).filter(|(revision, _)| **revision <= last);
+        let pending = self.destruction_table().range(from..).filter(|(revision, _)| **revision <= last);
         let due = |destruction: &Destruction| destruction.urgent || now >= destruction.at.after(ERASURE_DELAY);
         let newest = pending.clone().next_back().map(|(revision, _)| *revision);
-        pending.any(|(_, destruction)| due(destruction)).then_some(newest).flatten()
+        let is_due = pending.enumerate().any(|(older, (_, row))| older >= ERASURE_BACKLOG_MAX || due(row));
+        newest.filter(|_| is_due)
     }
 
     /// Returns the time and the entry at which a key was destroyed, on its own or with its namespace.
@@ -176,5 +179,17 @@ mod tests {
         state.put_destruction(Revision(9), row(false));
         assert_eq!(state.erasure_due(NodeId(1), Time(0)), None, "an urgent row beyond the applied index is ignored");
         assert_eq!(state.erasure_due(NodeId(1), Time::NEVER), Some(Revision(9)));
+    }
+
+    #[test]
+    fn long_backlog_is_erased_without_delay() {
+        let (mut state, max) = (State::new(), ERASURE_BACKLOG_MAX as u64);
+        let (key, versions, nodes) = (KeyId([1; 16]), Vec::new(), Vec::new());
+        let row = Destruction { key, versions, at: Time(0), urgent: false, nodes, root_epoch: 1 };
+        state.progress_mut().index = max + 1;
+        (1..=max).for_each(|index| state.put_destruction(Revision(index), row.clone()));
+        assert_eq!(state.erasure_due(NodeId(1), Time(0)), None);
+        state.put_destruction(Revision(max + 1), row);
+        assert_eq!(state.erasure_due(NodeId(1), Time(0)), Some(Revision(max + 1)));
     }
 }

@@ -11,6 +11,7 @@ use crate::model::{Effect, LastUse, Namespace, NamespaceLifecycle, Reply, Revoke
 use crate::store::State;
 use crate::subjects::checks;
 use crate::subjects::context::{ApplyContext, HandlerResult, refuse};
+use crate::subjects::data_subjects::holds;
 use crate::subjects::keys::erasure;
 use crate::subjects::keys::lifecycle::at;
 
@@ -138,7 +139,9 @@ fn find_namespace(ctx: &ApplyContext<'_>, name: &NamespaceName) -> Result<Namesp
     ctx.state.namespace(name).cloned().ok_or_else(|| Refusal::not_found("namespace", name))
 }
 
+/// Checks that the namespace has no legal hold and no key with deletion protection.
 fn check_not_protected(ctx: &ApplyContext<'_>, name: &NamespaceName) -> Result<(), Refusal> {
+    holds::check_not_held(ctx.state, name, |_| true)?;
     let keys = ctx.state.indexes().key_count(name);
     if keys.protected == 0 {
         return Ok(());
@@ -172,6 +175,11 @@ fn check_not_in_use(
 ///
 /// Only the namespace's most recent use is looked up, because scanning millions of key versions would block `apply`.
 fn in_use_reason(state: &State, name: &NamespaceName, created: Time) -> Option<String> {
+    if let (subjects @ 1.., _) = state.subject_counts(name) {
+        return Some(format!(
+            "`{name}` may be in use: it has keys of data subjects ({subjects}), whose use is not tracked"
+        ));
+    }
     let keys = state.indexes().key_count(name).all;
     let (through, lagging_node) = state.uses_counted_through().filter(|_| keys > 0)?;
     let is_recent = |at: Time| state.time().since(at) < IDLE_PERIOD;

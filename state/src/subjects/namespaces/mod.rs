@@ -314,6 +314,7 @@ fn values(settings: &NamespaceSettings) -> Values {
         denied_profiles,
         versions_max,
         limits,
+        subjects_max,
     } = settings;
     Values::new()
         .count("min_rotation_period_ms", min_rotation_period.0)
@@ -321,6 +322,7 @@ fn values(settings: &NamespaceSettings) -> Values {
         .count("keys_max", keys_max.map(u64::from))
         .count("entries_max", entries_max.map(u64::from))
         .count("versions_max", versions_max.map(u64::from))
+        .count("subjects_max", subjects_max.map(u64::from))
         .list("limits", limits.iter().map(|(limit, value)| format!("{limit}={value}")))
         .list("dns_suffixes", dns_suffixes)
         .list("selectors", selectors)

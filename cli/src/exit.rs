@@ -29,6 +29,8 @@ pub(crate) enum Exit {
     Unavailable = 8,
     /// The cluster is not the one that the credentials belong to.
     Untrusted = 9,
+    /// A compliance check failed without an exception or, with `--strict`, could not be assessed.
+    Noncompliant = 10,
     /// The reader closed the output pipe. Shells report this code for a program killed by SIGPIPE.
     BrokenPipe = 141,
 }

@@ -70,3 +70,21 @@ detection:
   condition: window
 level: low
 chancery.summary: '{subject} created {target}, which suppresses alerts about {unmapped.detail.new_subject}.'
+---
+title: Tampering with controls
+id: 92d51b7c-4a08-4e96-a3f7-1c6b0d8e4f05
+description: A compliance exception is created, or a legal hold is released.
+status: stable
+tags: [attack.defense-evasion, attack.t1562]
+logsource:
+  product: chancery
+detection:
+  change:
+    api.operation: [ComplianceService.CreateException, SubjectService.DeleteHold]
+    outcome: allow
+  filter_no_change:
+    - unmapped.detail.validate_only|exists: true
+    - unmapped.detail.repeats_entry|exists: true
+  condition: change and not filter_no_change
+level: low
+chancery.summary: '{subject} called {method} on {target}, which lifts a compliance control.'

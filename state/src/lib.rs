@@ -29,7 +29,7 @@ pub use model::{
     RoleCommand, RootKeyCommand, ScimCommand, SealKind, SealProof, SignalCommand, StateHash, TokenGrant, TokenOrigin,
     UsageCommand, VERSION_FIRST, VERSION_NEWEST,
 };
-pub use model::{DetectionCommand, FindingCommand, FindingId, ResponseCommand};
+pub use model::{ComplianceCommand, DetectionCommand, FindingCommand, FindingId, ResponseCommand};
 pub use model::{HoldCommand, SubjectCommand};
 pub use model::{LoginLink, ScimAttribute, ScimGroupChange, ScimUserChange, SecurityEvent, SignalChange};
 pub use store::snapshot::{SnapshotError, read_snapshot, write_snapshot};
@@ -58,5 +58,6 @@ pub mod rows {
         UnsealGrant, Version,
     };
     pub use crate::model::{Authored, Finding, Resolution, Response, ResponseState, SecuritySettings, SourceReport};
+    pub use crate::model::{CheckStatus, ComplianceException};
     pub use crate::model::{Hold, Subject, SubjectState};
 }

@@ -42,6 +42,9 @@ macro_rules! named_enum {
     };
 }
 
+/// The rule of the findings about failed compliance checks. Their subject is `checks/{id}`.
+pub const COMPLIANCE_RULE: &str = "compliance";
+
 /// One report from a detector. The state merges the alerts of one rule about one subject into a finding.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Alert {

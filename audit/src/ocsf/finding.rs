@@ -65,7 +65,9 @@ pub(crate) fn encode(
         "data_sources": sources,
         "related_events": related,
     }));
-    let evidences = text("subject").map(|subject| json!([{"actor": {"user": {"uid": subject, "name": subject}}}]));
+    // The subject of a compliance finding is a check, not an actor.
+    let actor = text("subject").filter(|_| text("rule") != Some(detection::COMPLIANCE_RULE));
+    let evidences = actor.map(|subject| json!([{"actor": {"user": {"uid": subject, "name": subject}}}]));
     let finding = without_nulls(json!({
         "category_uid": 2,
         "category_name": "Findings",

@@ -145,6 +145,8 @@ const RULES: &[(&[&str], &[Flags])] = &[
         ],
         &[CONNECT, OUTPUT, READ],
     ),
+    (&["compliance check", "compliance exception list"], &[CONNECT, OUTPUT, READ]),
+    (&["compliance exception"], &[CONNECT, OUTPUT, CHANGE]),
     (&["detect replay", "detect rule validate"], &[OUTPUT]),
     (&["detect replay --canary"], &[OUTPUT, NAMESPACE]),
     (&["federation bundle"], &[CONNECT, OUTPUT, READ]),

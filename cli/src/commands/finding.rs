@@ -258,12 +258,13 @@ impl Show for FindingView {
         for item in &self.evidence {
             evidence.row([time(&item.event_time), item.record.clone(), item.description.clone()]);
         }
+        let evidence =
+            if self.evidence.is_empty() { String::new() } else { format!("\n\nEvidence:\n{}", evidence.text()) };
         format!(
-            "{}\n{}\n\n{}\n\nEvidence:\n{}\n\nNext:\n  {}",
+            "{}\n{}\n\n{}{evidence}\n\nNext:\n  {}",
             printable(&self.labeled_title()),
             printable(&self.summary),
             format_fields(&fields),
-            evidence.text(),
             self.next_commands().join("\n  ")
         )
     }
@@ -276,6 +277,11 @@ impl FindingView {
 
     fn next_commands(&self) -> Vec<String> {
         let id = short_name(&self.name);
+        if short_name(&self.rule) == types::detection::COMPLIANCE_RULE {
+            let check = format!("chancery compliance check --check {}", printable(short_name(&self.subject)));
+            let resolve = self.verdict.is_empty().then(|| format!("chancery finding resolve {id} --verdict benign"));
+            return [check].into_iter().chain(resolve).collect();
+        }
         // The principal of a traffic record is the agent that reported it.
         let is_traffic = self.sources.iter().all(|source| source.starts_with("agents/"));
         let principal = self.sources.first().filter(|_| is_traffic).unwrap_or(&self.subject);

@@ -9,11 +9,11 @@ mod table;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, LazyLock};
 
 use serde::{Deserialize, Serialize};
-use types::detection::{Alert, WindowKind};
+use types::detection::{Alert, COMPLIANCE_RULE, Severity, WindowKind};
 use types::{Millis, RuleName, Time};
 
 use self::indicators::Indicators;
@@ -47,6 +47,7 @@ pub fn catalog() -> Vec<RuleInfo> {
     let mut rules: Vec<RuleInfo> = SHIPPED.iter().map(|file| file.info.clone()).collect();
     rules.extend(canary::RULE.clone());
     rules.extend(indicators::RULE.clone());
+    rules.extend(compliance_rule());
     rules.extend(baselines::catalog());
     rules.sort_by(|a, b| a.name.cmp(&b.name));
     rules
@@ -63,7 +64,7 @@ pub fn validate(name: &RuleName, text: &str) -> Result<RuleInfo, RuleError> {
 /// Returns whether the rule can be neither disabled nor suppressed by a maintenance window.
 #[must_use]
 pub fn is_mandatory(name: &RuleName) -> bool {
-    name.as_str() == "tampering"
+    name.as_str() == "tampering" || name.as_str() == COMPLIANCE_RULE
 }
 
 pub(crate) fn is_enabled(config: &Config, rule: &RuleName) -> bool {
@@ -74,6 +75,19 @@ pub(crate) fn is_enabled(config: &Config, rule: &RuleName) -> bool {
 pub(crate) fn is_suppressed(config: &Config, rule: &RuleName, subject: &str, at: Time) -> bool {
     let mut windows = config.windows.iter().filter(|window| window.kind == WindowKind::Maintenance);
     !is_mandatory(rule) && windows.any(|window| window.applies_to(rule, subject, at))
+}
+
+/// Describes the rule of the findings that the leader's compliance checks raise. The detector never matches it.
+fn compliance_rule() -> Option<RuleInfo> {
+    Some(RuleInfo {
+        name: RuleName::parse(COMPLIANCE_RULE).ok()?,
+        title: "Compliance check failed".to_owned(),
+        description: "A compliance check starts failing, and no exception covers the failure.".to_owned(),
+        severity: Severity::Medium,
+        technique: String::new(),
+        steps: BTreeSet::new(),
+        text: String::new(),
+    })
 }
 
 /// The running rules and their state.

@@ -198,6 +198,10 @@ fn tampering_reports_only_successful_weakening() {
         ("DetectionService.SetRule", "", json!({}), None),
         ("DetectionService.CreateWindow", "", window("maintenance"), Some(Severity::Low)),
         ("DetectionService.CreateWindow", "", window("drill"), None),
+        ("ComplianceService.CreateException", "", json!({}), Some(Severity::Low)),
+        ("ComplianceService.CreateException", "", json!({"validate_only": 1}), None),
+        ("ComplianceService.DeleteException", "", json!({}), None),
+        ("SubjectService.DeleteHold", "", json!({}), Some(Severity::Low)),
     ] {
         let config = Config {
             disabled_rules: ["tampering".parse().unwrap()].into(),

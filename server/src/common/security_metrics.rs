@@ -1,4 +1,4 @@
-//! The Prometheus metrics of detection. Unlike other gauges, these disappear while they have no data.
+//! The Prometheus metrics of detection and compliance. The sampled gauges disappear while they have no data.
 
 use std::sync::Arc;
 
@@ -7,6 +7,7 @@ use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
 use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 
 /// The detector's counters and the security gauges.
@@ -18,6 +19,8 @@ pub(crate) struct SecurityMetrics {
     pub(crate) findings: Counter,
     /// Alerts that did not fit in the queue.
     pub(crate) dropped_alerts: Counter,
+    /// Unix time of the last compliance assessment that this node recorded as the leader.
+    pub(crate) last_assessment: Gauge,
     gauges: Arc<Gauges>,
 }
 
@@ -43,6 +46,8 @@ impl SecurityMetrics {
         registry.register("detector_findings", "Findings that this node has created", metrics.findings.clone());
         let help = "Alerts that were dropped because too many were waiting";
         registry.register("detector_dropped_alerts", help, metrics.dropped_alerts.clone());
+        let help = "Unix time of the last compliance assessment that this node recorded as the leader";
+        registry.register("compliance_last_assessment_timestamp_seconds", help, metrics.last_assessment.clone());
         registry.register_collector(Box::new(Arc::clone(&metrics.gauges)));
         metrics
     }

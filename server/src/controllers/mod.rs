@@ -14,6 +14,7 @@ mod authn_failures;
 mod authority;
 mod backup_schedule;
 mod clock_skew;
+mod compliance;
 mod destruction;
 mod detection;
 mod erasure;
@@ -92,6 +93,7 @@ pub(crate) fn start(
     tasks.spawn("responses", responses::run(node(), unsealed()));
     tasks.spawn("signal pruning", signal_pruning::run(unsealed()));
     tasks.spawn("finding pruning", finding_pruning::run(unsealed()));
+    tasks.spawn("compliance", compliance::run(node(), unsealed()));
     for stream in streams {
         tasks.spawn("signal poll", signal_poll::run(node(), unsealed(), stream));
     }

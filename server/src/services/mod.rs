@@ -4,6 +4,7 @@
 pub(crate) mod access;
 mod audit;
 mod cluster;
+mod compliance;
 mod crypto;
 pub(crate) mod filter;
 pub(crate) mod identity;

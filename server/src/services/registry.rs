@@ -4,6 +4,7 @@ use proto::access::v1 as access;
 use proto::audit::v1 as audit;
 use proto::ca::v1 as ca;
 use proto::cluster::v1 as cluster;
+use proto::compliance::v1 as compliance;
 use proto::kms::v1 as kms;
 use proto::security::v1 as security;
 
@@ -214,6 +215,10 @@ pub(crate) static OPERATIONS: &[Operation] = &[
     mutation::<security::UpdateSecuritySettingsRequest>().http("PATCH /v1/security/settings"),
     relayed::<security::GetSecurityStatusRequest>().http("GET /v1/security/status"),
     relayed::<security::GetServiceGraphRequest>().http("GET /v1/security/serviceGraph"),
+    query::<compliance::GetComplianceStatusRequest>().http("GET /v1/compliance/status"),
+    mutation::<compliance::CreateExceptionRequest>().http("POST /v1/{name=exceptions/*}"),
+    mutation::<compliance::DeleteExceptionRequest>().http("DELETE /v1/{name=exceptions/*}"),
+    query::<compliance::ListExceptionsRequest>().http("GET /v1/exceptions"),
     // Audit logs
     query::<audit::ListRecordsRequest>().http("GET /v1/audit/records"),
     query::<audit::SearchRequest>().http("GET /v1/audit/records:search"),

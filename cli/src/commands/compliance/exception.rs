@@ -1,1 +1,143 @@
-//! `chancery compliance exception`.
+//! `chancery compliance exception`: manages accepted failures of compliance checks.
+
+use chancery_client::proto::compliance::v1::{
+    CreateExceptionRequest, DeleteExceptionRequest, Exception, ListExceptionsRequest,
+};
+use clap::{Args, Subcommand};
+use serde::Serialize;
+use serde_json::json;
+use types::{ExceptionName, Millis, Reason};
+
+use crate::context::Context;
+use crate::failure::Failure;
+use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
+use crate::input::values::{parse_cluster_scoped_name, parse_duration, short_name, to_wire_duration};
+use crate::output::fields::{or_dash, rfc3339};
+use crate::output::{List, Row, Table};
+
+/// Subcommands of `compliance exception`.
+#[derive(Subcommand, Debug)]
+pub(crate) enum ExceptionCommand {
+    /// List the exceptions, including those that expired in the last 30 days
+    List(FilterArgs),
+    /// Accept the failure of a check for a limited time, so that it does not fail `compliance check`
+    Create(CreateArgs),
+    /// Delete an exception, which ends it at once
+    Delete(DeleteArgs),
+}
+
+/// Arguments of `compliance exception create`.
+#[derive(Args, Debug)]
+pub(crate) struct CreateArgs {
+    /// Name of the exception: lowercase letters, digits and hyphens
+    #[arg(value_parser = parse_exception_name)]
+    name: String,
+    /// The check whose failure is accepted
+    #[arg(long, value_name = "ID")]
+    check: String,
+    /// Only cover this resource, exactly as `compliance check` prints it [default: all resources]
+    #[arg(long, value_name = "RESOURCE", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    resource: Option<String>,
+    /// The person or team that is accountable for it
+    #[arg(long, value_name = "TEXT")]
+    owner: String,
+    /// Why the failure is accepted
+    #[arg(long, value_name = "TEXT")]
+    reason: String,
+    /// How long it applies, at most 365d
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    duration: Millis,
+}
+
+/// Arguments of `compliance exception delete`.
+#[derive(Args, Debug)]
+pub(crate) struct DeleteArgs {
+    /// Name of the exception
+    #[arg(value_parser = parse_exception_name)]
+    name: String,
+}
+
+/// Runs a `compliance exception` subcommand.
+pub(super) async fn run(command: ExceptionCommand, context: &Context) -> Result<(), Failure> {
+    let result = match command {
+        ExceptionCommand::List(args) => list(&args.filter, context).await,
+        ExceptionCommand::Create(args) => create(args, context).await,
+        ExceptionCommand::Delete(args) => delete(args.name, context).await,
+    };
+    result.map_err(|failure| failure.hint_for(Reason::NotFound, "chancery compliance exception list"))
+}
+
+async fn list(filter: &str, context: &Context) -> Result<(), Failure> {
+    let service = context.client().await?.compliance();
+    let fetch = async |page_token| {
+        let request = ListExceptionsRequest { page_size: PAGE_SIZE, page_token, filter: filter.to_owned() };
+        service.list_exceptions(request).await.map(|page| (page.exceptions, page.next_page_token))
+    };
+    context.print(&List(fetch_all_pages(fetch).await?.into_iter().map(ExceptionView::from).collect()))
+}
+
+async fn create(args: CreateArgs, context: &Context) -> Result<(), Failure> {
+    let request = CreateExceptionRequest {
+        name: args.name,
+        check: args.check,
+        resource: args.resource.unwrap_or_default(),
+        owner: args.owner,
+        reason: args.reason,
+        duration: Some(to_wire_duration(args.duration)),
+        validate_only: context.dry_run(),
+        ..CreateExceptionRequest::default()
+    };
+    let view = ExceptionView::from(context.client().await?.compliance().create_exception(request).await?);
+    let text = format!("created {}, which expires at {}", view.name, view.expire_time.as_deref().unwrap_or("-"));
+    context.print_as(&view, &text)
+}
+
+async fn delete(name: String, context: &Context) -> Result<(), Failure> {
+    let request = DeleteExceptionRequest { name: name.clone(), validate_only: context.dry_run(), ..Default::default() };
+    context.client().await?.compliance().delete_exception(request).await?;
+    context.print_as(&json!({"name": name}), &format!("deleted {name}"))
+}
+
+fn parse_exception_name(text: &str) -> Result<String, String> {
+    parse_cluster_scoped_name(text, "exceptions", ExceptionName::parse)
+}
+
+/// Output form of an `Exception`.
+#[derive(Serialize, Debug)]
+struct ExceptionView {
+    name: String,
+    check: String,
+    resource: String,
+    owner: String,
+    reason: String,
+    expire_time: Option<String>,
+    expired: bool,
+    created_by: String,
+    create_time: Option<String>,
+}
+
+impl From<Exception> for ExceptionView {
+    fn from(wire: Exception) -> Self {
+        let Exception { name, check, resource, owner, reason, expire_time, expired, created_by, create_time } = wire;
+        let [expire_time, create_time] = [expire_time, create_time].map(|at| rfc3339(at.as_ref()));
+        Self { name, check, resource, owner, reason, expire_time, expired, created_by, create_time }
+    }
+}
+
+impl Row for ExceptionView {
+    fn table() -> Table {
+        Table::new(["EXCEPTION", "CHECK", "RESOURCE", "OWNER", "STATE", "EXPIRES", "REASON"])
+    }
+
+    fn add_to(&self, table: &mut Table) {
+        table.row([
+            short_name(&self.name).to_owned(),
+            self.check.clone(),
+            if self.resource.is_empty() { "all".to_owned() } else { self.resource.clone() },
+            self.owner.clone(),
+            if self.expired { "expired" } else { "active" }.to_owned(),
+            or_dash(self.expire_time.as_deref().unwrap_or_default()),
+            self.reason.clone(),
+        ]);
+    }
+}

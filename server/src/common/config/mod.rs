@@ -7,6 +7,7 @@
 mod audit;
 mod audit_archive;
 mod audit_sinks;
+mod compliance;
 mod console;
 mod journal;
 mod limits;
@@ -24,6 +25,7 @@ use serde::Deserialize;
 use types::Millis;
 
 pub use self::audit::{AuditConfig, AuditSettings, WhenFull};
+pub use self::compliance::ComplianceSettings;
 pub use self::console::{ConsoleConfig, ConsoleSettings};
 pub use audit_archive::{ArchiveConfig, ArchiveLocation, ArchiveSettings};
 pub use audit_sinks::{SinkConfig, SinkKind, SinkSettings, SinkTarget, SinkTls};
@@ -72,6 +74,8 @@ pub struct Settings {
     pub journal: JournalSettings,
     /// The Shared Signals receiver.
     pub signals: SignalSettings,
+    /// Continuous compliance.
+    pub compliance: ComplianceSettings,
     /// Rate limits.
     pub limits: LimitSettings,
     /// Diagnostic logging.
@@ -169,6 +173,8 @@ pub struct Config {
     pub journal: Option<PathBuf>,
     /// The streams of security events that the leader polls.
     pub signal_polls: Vec<PollConfig>,
+    /// Interval between the leader's compliance assessments.
+    pub compliance_interval: Duration,
     /// The rate limits that the configuration sets. The others have their default values.
     pub limits: types::LimitValues,
     /// A `tracing` filter.
@@ -258,6 +264,9 @@ pub enum ConfigError {
     /// A stream of security events is misconfigured.
     #[error("invalid `[[signals.poll]]` settings: {0}")]
     Signals(String),
+    /// The compliance settings are invalid.
+    #[error("invalid `[compliance]` settings: {0}")]
+    Compliance(String),
     /// The backup settings are invalid.
     #[error("invalid `[backup]` settings: {0}")]
     Backup(String),
@@ -360,6 +369,7 @@ impl Settings {
             },
             journal: JournalSettings { file: lookup("CHANCERY_JOURNAL_FILE").map(PathBuf::from) },
             signals: SignalSettings::default(),
+            compliance: ComplianceSettings { every: lookup("CHANCERY_COMPLIANCE_EVERY") },
             limits: LimitSettings::default(),
             log: LogSettings {
                 level: lookup("CHANCERY_LOG_LEVEL"),
@@ -371,8 +381,23 @@ impl Settings {
     /// Merges two sources. Fields that are set in `overrides` take precedence.
     #[must_use]
     pub fn overridden_by(self, overrides: Self) -> Self {
-        let Self { data_dir, api, tls, peer, health, web, console, seal, audit, backup, journal, signals, limits, log } =
-            self;
+        let Self {
+            data_dir,
+            api,
+            tls,
+            peer,
+            health,
+            web,
+            console,
+            seal,
+            audit,
+            backup,
+            journal,
+            signals,
+            compliance,
+            limits,
+            log,
+        } = self;
         Self {
             data_dir: overrides.data_dir.or(data_dir),
             api: api.overridden_by(overrides.api),
@@ -395,6 +420,7 @@ impl Settings {
             },
             journal: JournalSettings { file: overrides.journal.file.or(journal.file) },
             signals: signals.overridden_by(overrides.signals),
+            compliance: ComplianceSettings { every: overrides.compliance.every.or(compliance.every) },
             limits: limits.overridden_by(overrides.limits),
             log: LogSettings { level: overrides.log.level.or(log.level), format: overrides.log.format.or(log.format) },
         }
@@ -506,6 +532,7 @@ impl Config {
             backup,
             journal,
             signals,
+            compliance,
             limits,
             log,
         } = settings;
@@ -536,6 +563,7 @@ impl Config {
             hsm,
             backup: backup.resolve()?,
             signal_polls: signals.resolve()?,
+            compliance_interval: compliance.resolve().map_err(ConfigError::Compliance)?,
             limits: limits.resolve()?,
             log_level: log.level.unwrap_or_else(|| LOG_LEVEL_DEFAULT.to_owned()),
             log_format: log.format.unwrap_or_default(),
@@ -600,6 +628,7 @@ mod tests {
             backup,
             journal,
             signals,
+            compliance,
             limits,
             log,
         } = shipped;
@@ -609,6 +638,7 @@ mod tests {
         assert!(console.resolve().is_ok());
         assert!(backup.dir.is_some() && backup.every.is_some() && backup.keep.is_some());
         assert!(backup.clone().resolve().is_ok_and(|backup| !backup.recipients.is_empty()));
+        assert!(compliance.every.is_some() && compliance.resolve().is_ok());
         assert!(signals.resolve().is_ok_and(|streams| !streams.is_empty()));
         assert!(journal.file.is_some() && limits != LimitSettings::default());
         assert!(tls.resolve().is_ok_and(|files| files.is_some()));

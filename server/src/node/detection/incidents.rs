@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use proto::security::v1 as wire;
 use state::State;
 use state::rows::Finding;
-use types::detection::{Verdict, WindowKind};
+use types::detection::{COMPLIANCE_RULE, Verdict, WindowKind};
 use types::{Millis, Principal, Time};
 
 /// How far back the metrics look.
@@ -40,7 +40,8 @@ struct Incident<'a> {
 /// Returns a status that has only `incidents`, `drills` and `false_positives`.
 pub(super) fn metrics(state: &State, now: Time) -> wire::SecurityStatus {
     let since = now.before(PERIOD);
-    let recent = state.findings().filter(|(_, finding)| finding.created >= since);
+    // A failed compliance check is neither an attack nor a false alarm.
+    let recent = state.findings().filter(|(_, row)| row.created >= since && row.rule.as_str() != COMPLIANCE_RULE);
     let incidents = recent.map(|(id, finding)| {
         let acted = finding.resolution.as_ref().map(|resolution| resolution.at);
         let acted = acted.into_iter().chain(manual_containment(state, finding)).min();

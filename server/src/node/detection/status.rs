@@ -2,8 +2,10 @@
 
 use std::time::Duration;
 
+use compliance::Check;
 use proto::security::v1 as wire;
 use state::State;
+use state::rows::CheckStatus;
 
 use super::{Progress, incidents};
 use crate::common::security_metrics::Sample;
@@ -30,9 +32,28 @@ pub(crate) fn build(state: &State, progress: Option<Progress>) -> wire::Security
 /// Returns the gauges to export. Only a leader that runs the detector has any.
 pub(crate) fn samples(unsealed: &UnsealedNode) -> Vec<Sample> {
     match unsealed.detection.progress().filter(|_| unsealed.is_leader()) {
-        Some(progress) => to_samples(&build(&unsealed.state(), Some(progress))),
+        Some(progress) => {
+            let state = unsealed.state();
+            let mut samples = to_samples(&build(&state, Some(progress)));
+            samples.extend(check_samples(&state));
+            samples
+        }
         None => Vec::new(),
     }
+}
+
+/// Returns a gauge for each status of each compliance check that has been assessed.
+fn check_samples(state: &State) -> Vec<Sample> {
+    let known = state.check_statuses().filter_map(|(name, status)| Some((Check::find(name.as_str())?.id, *status)));
+    let samples = known.flat_map(|(check, current)| {
+        CheckStatus::ALL.map(|status| Sample {
+            name: "compliance_check",
+            help: "1 if the check had this status at the leader's last assessment",
+            labels: vec![("check", check), ("status", status.as_str())],
+            value: f64::from(u8::from(status == current)),
+        })
+    });
+    samples.collect()
 }
 
 fn detector_status(state: &State, progress: Option<&Progress>) -> wire::DetectorStatus {

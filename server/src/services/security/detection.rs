@@ -197,7 +197,7 @@ impl Query for wire::ListWindowsRequest {
 
 /// Returns one page of a short list, the token for the next page, and the details for the audit record. `filter` is as
 /// for [`list_page`].
-pub(super) fn page_by_name<M: prost::Message + Clone>(
+pub(crate) fn page_by_name<M: prost::Message + Clone>(
     items: &BTreeMap<String, M>,
     filter: (&str, &str),
     page_size: i32,
@@ -215,7 +215,7 @@ pub(super) fn page_by_name<M: prost::Message + Clone>(
     Ok((result.items, page::token(result.next), detail))
 }
 
-pub(super) fn invalid(message: impl Into<String>) -> Refusal {
+pub(crate) fn invalid(message: impl Into<String>) -> Refusal {
     Refusal::new(Reason::InvalidArgument, message)
 }
 

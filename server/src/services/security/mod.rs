@@ -1,6 +1,6 @@
 //! Threat detection and automated response: their configuration, findings, responses and metrics.
 
-mod detection;
+pub(super) mod detection;
 mod findings;
 mod graph;
 pub(crate) mod responses;

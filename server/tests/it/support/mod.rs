@@ -43,6 +43,7 @@ pub(crate) struct ClusterOptions {
     pub(crate) archive: Option<ArchiveSettings>,
     pub(crate) sinks: Vec<SinkSettings>,
     pub(crate) signals: server::config::SignalSettings,
+    pub(crate) compliance: server::config::ComplianceSettings,
     /// Overrides of the default rate limits.
     pub(crate) limits: LimitValues,
     /// Changes the resolved audit settings, which allows values below the limits of the configuration file.
@@ -61,6 +62,7 @@ impl Default for ClusterOptions {
             archive: None,
             sinks: Vec::new(),
             signals: Default::default(),
+            compliance: Default::default(),
             limits: LimitValues::new(),
             configure_audit: |_| {},
         }
@@ -115,8 +117,19 @@ impl Cluster {
     }
 
     async fn bootstrap(dir: tempfile::TempDir, options: ClusterOptions, journal_dir: Option<&Path>) -> Self {
-        let ClusterOptions { size, seal, backup, trust_domain, web, archive, sinks, signals, limits, configure_audit } =
-            options;
+        let ClusterOptions {
+            size,
+            seal,
+            backup,
+            trust_domain,
+            web,
+            archive,
+            sinks,
+            signals,
+            compliance,
+            limits,
+            configure_audit,
+        } = options;
         let signer = P256Signer::generate();
         let operator = Identity::self_signed(&signer, "operators/root", now()).expect("build client identity");
         let node = |n: usize| {
@@ -128,6 +141,7 @@ impl Cluster {
             node.archive = archive.clone();
             node.sinks = sinks.clone();
             node.signals = signals.clone();
+            node.compliance = compliance.clone();
             node.limits = limits.clone();
             node.configure_audit = configure_audit;
             node.journal = journal_dir.map(|dir| dir.join(format!("{n}.journal")));

@@ -22,6 +22,7 @@ pub(super) struct Node {
     pub(super) archive: Option<ArchiveSettings>,
     pub(super) sinks: Vec<SinkSettings>,
     pub(super) signals: server::config::SignalSettings,
+    pub(super) compliance: server::config::ComplianceSettings,
     pub(super) limits: LimitValues,
     pub(super) configure_audit: fn(&mut AuditConfig),
     /// Whether the node joins as a learner.
@@ -56,6 +57,7 @@ impl Node {
             archive: None,
             sinks: Vec::new(),
             signals: Default::default(),
+            compliance: Default::default(),
             limits: LimitValues::new(),
             configure_audit: |_| {},
             learner: false,
@@ -89,6 +91,7 @@ impl Node {
         settings.audit.archive = self.archive.clone();
         settings.audit.sinks = self.sinks.clone();
         settings.signals = self.signals.clone();
+        settings.compliance = self.compliance.clone();
         settings.backup = self.backup.clone();
         settings.journal.file = self.journal.clone();
         if let Some(web) = &self.web {

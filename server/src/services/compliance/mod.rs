@@ -1,0 +1,4 @@
+//! Compliance: the results of the checks, their exceptions, and signed reports.
+
+mod exceptions;
+mod status;

@@ -10,7 +10,7 @@ use axum::response::{IntoResponse as _, Redirect, Response};
 use http::Method;
 use prost::Message;
 use types::limits::CONSOLE_FORM_BYTES_MAX;
-use types::{Action, KeyName, Millis, NamespaceName, RequestId};
+use types::{Action, CheckName, ExceptionName, KeyName, Millis, NamespaceName, RequestId};
 
 use super::access::Access;
 use super::failure::Failure;
@@ -138,8 +138,11 @@ impl Context {
     /// Checks the parameters that pages put into headings, links and commands to copy.
     fn has_valid_names(&self) -> bool {
         let (namespace, key, id) = (self.param("ns"), self.param("key"), self.param("id"));
+        let (check, exception) = (self.param("check"), self.param("exception"));
         (namespace.is_empty() || NamespaceName::parse(namespace).is_ok())
             && (key.is_empty() || KeyName::parse(key).is_ok())
+            && (check.is_empty() || CheckName::parse(check).is_ok())
+            && (exception.is_empty() || ExceptionName::parse(exception).is_ok())
             && (id.is_empty() || id.parse::<u64>().is_ok())
     }
 }

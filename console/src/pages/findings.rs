@@ -5,6 +5,7 @@ use proto::security::v1::{
     Finding, GetFindingRequest, ListFindingsRequest, ListFindingsResponse, ResolveFindingRequest,
 };
 use types::Action;
+use types::detection::COMPLIANCE_RULE;
 
 use super::audit::record_href;
 use super::context::Context;
@@ -12,8 +13,8 @@ use super::failure::Failure;
 use super::layout::Page;
 use super::navigation::{FINDINGS, parent};
 use super::paging::{Listing, PAGE_SIZE, no_matches, quote};
-use super::responses;
 use super::view::{Cell, Field, Form, Part, Section, Tone, short_name};
+use super::{compliance, responses};
 
 pub(crate) async fn list(context: Context) -> Response {
     let context = &context;
@@ -43,7 +44,7 @@ pub(crate) async fn list(context: Context) -> Response {
         .field(Field::select("state", "State", state, &states))
         .field(Field::select("severity", "Severity", severity, &severities))
         .field(Field::search("subject", "Subject", subject).placeholder("Part of a principal or SPIFFE ID"));
-    Page::main(FINDINGS, "Suspicious behavior that the detectors found.")
+    Page::main(FINDINGS, "Suspicious behavior that the detectors found, and compliance checks that started failing.")
         .filters(form)
         .section(Section::new("Newest first", parts).live())
         .render(context)
@@ -121,6 +122,10 @@ pub(crate) fn severity(severity: &str) -> Cell {
     Cell::badge(tone, severity)
 }
 
+fn is_about_compliance(finding: &Finding) -> bool {
+    short_name(&finding.rule) == COMPLIANCE_RULE
+}
+
 fn state(finding: &Finding) -> Cell {
     let badge = Cell::badge(if finding.state == "open" { Tone::Warning } else { Tone::Good }, &finding.state);
     let is_drill = finding.drill && finding.verdict != "drill";
@@ -128,10 +133,11 @@ fn state(finding: &Finding) -> Cell {
 }
 
 fn facts(finding: &Finding) -> Part {
+    let check = if is_about_compliance(finding) { compliance::href(&finding.subject) } else { String::new() };
     Part::facts([
         ("Severity", severity(&finding.severity)),
         ("State", state(finding)),
-        ("Subject", Cell::name(&finding.subject)),
+        ("Subject", Cell::name(&finding.subject).link(check)),
         ("Rule", Cell::name(short_name(&finding.rule))),
         ("ATT&CK technique", Cell::name(&finding.technique)),
         ("Reported by", Cell::tags(&finding.sources)),
@@ -168,9 +174,14 @@ fn resolve_section(context: &Context, finding: &Finding, failure: Option<&Failur
     };
     let verdicts = [("", "Select a verdict"), ("malicious", "Malicious"), ("benign", "Benign"), ("drill", "Drill")];
     let verdict = Field::select("verdict", "Verdict", verdict, &verdicts).required();
+    let hint = if is_about_compliance(finding) {
+        "Select Benign unless the control was broken on purpose. The security metrics ignore this finding."
+    } else {
+        "Benign also undoes the response, and counts as a false positive."
+    };
     let form = context
         .change_form(submit, failure)
-        .field(verdict.hint("Benign also undoes the response, and counts as a false positive."))
+        .field(verdict.hint(hint))
         .field(Field::text("comment", "Comment", comment));
     let mut parts = failure.map(Failure::parts).unwrap_or_default();
     parts.push(Part::Form(form));

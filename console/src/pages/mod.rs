@@ -4,6 +4,7 @@
 mod access;
 mod approvals;
 mod audit;
+mod compliance;
 mod context;
 mod failure;
 mod findings;
@@ -17,11 +18,13 @@ mod paging;
 mod policies;
 mod responses;
 mod rules;
+mod subjects;
 mod view;
 
 use axum::Router;
 use axum::routing::get;
 
+use self::compliance::exceptions;
 use crate::Console;
 use crate::public::{assets, not_found};
 
@@ -50,6 +53,11 @@ pub(crate) fn routes() -> Router<Console> {
         .route("/console/responses/mode", get(responses::change_mode).post(responses::change_mode))
         .route("/console/responses/{id}/undo", get(responses::undo).post(responses::undo))
         .route("/console/rules", get(rules::list))
+        .route("/console/subjects", get(subjects::list))
+        .route("/console/compliance", get(compliance::list))
+        .route("/console/compliance/checks/{check}", get(compliance::show))
+        .route("/console/compliance/exceptions/new", get(exceptions::create).post(exceptions::create))
+        .route("/console/compliance/exceptions/{exception}/delete", get(exceptions::delete).post(exceptions::delete))
         .route("/console/assets/{name}", get(assets::serve))
         .route("/console/{*rest}", get(|| async { not_found() }))
 }

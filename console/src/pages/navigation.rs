@@ -79,6 +79,14 @@ pub(crate) const KEYS: Area = Area {
     action: Action::ListKeys,
     extent: Extent::Namespace,
 };
+pub(crate) const SUBJECTS: Area = Area {
+    label: "Subjects",
+    path: "/console/subjects",
+    shortcut: 'u',
+    icon: "M16 8a4 4 0 1 1-8 0 4 4 0 0 1 8 0zM4 21c0-4 3.5-6 8-6s8 2 8 6",
+    action: Action::ListSubjects,
+    extent: Extent::Namespace,
+};
 pub(crate) const IDENTITIES: Area = Area {
     label: "Identities",
     path: "/console/identities",
@@ -109,6 +117,14 @@ pub(crate) const APPROVALS: Area = Area {
     shortcut: 'v',
     icon: "M21 12a9 9 0 1 1-18 0 9 9 0 0 1 18 0zM8 12l3 3 5-6",
     action: Action::ListApprovals,
+    extent: Extent::Cluster,
+};
+pub(crate) const COMPLIANCE: Area = Area {
+    label: "Compliance",
+    path: "/console/compliance",
+    shortcut: 'c',
+    icon: "M9 5H5v16h14V5h-4M9 3h6v4H9zM9 14l2 2 4-4",
+    action: Action::GetComplianceStatus,
     extent: Extent::Cluster,
 };
 pub(crate) const AUDIT: Area = Area {
@@ -143,8 +159,8 @@ pub(crate) fn sidebar(context: &Context, current: Area) -> Vec<Group> {
     let groups = [
         group("", &[OVERVIEW]),
         group("Security", &[FINDINGS, RESPONSES, GRAPH, RULES]),
-        group("Resources", &[KEYS, IDENTITIES, AGENTS]),
-        group("Governance", &[POLICIES, APPROVALS, AUDIT]),
+        group("Resources", &[KEYS, SUBJECTS, IDENTITIES, AGENTS]),
+        group("Governance", &[POLICIES, APPROVALS, COMPLIANCE, AUDIT]),
     ];
     groups.into_iter().filter(|group| !group.items.is_empty()).collect()
 }

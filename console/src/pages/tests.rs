@@ -10,7 +10,10 @@ use http::{HeaderMap, Request, StatusCode};
 use parking_lot::Mutex;
 use prost::Message;
 use proto::cluster::v1::{Binding, WhoAmIResponse};
-use proto::kms::v1::{CreateKeyRequest, Key, ListKeysRequest, ListKeysResponse};
+use proto::compliance::v1::{CheckEvidence, CheckResult, ComplianceStatus, CreateExceptionRequest};
+use proto::kms::v1::{
+    CreateKeyRequest, Hold, Key, ListHoldsResponse, ListKeysRequest, ListKeysResponse, ListSubjectsResponse,
+};
 use proto::security::v1::{Evidence, Finding, ListFindingsResponse, ServiceEdge, ServiceGraph};
 use tower::ServiceExt as _;
 use types::{Action, Reason, Refusal, RequestId, SpkiHash, Time};
@@ -126,7 +129,7 @@ async fn every_page_renders_and_get_changes_nothing() {
     let admin = Browser::with_role("admin", "cluster");
     let overview = admin.get("/console/").await;
     assert_eq!(overview.html.matches("No data").count(), 7);
-    assert_eq!(overview.sidebar().len(), 11);
+    assert_eq!(overview.sidebar().len(), 13);
     let others = [
         "/console/keys/new?name=a&algorithm=ed25519",
         "/console/keys/pay/cards",
@@ -137,12 +140,20 @@ async fn every_page_renders_and_get_changes_nothing() {
         "/console/findings/4?verdict=benign",
         "/console/responses/4/undo",
         "/console/responses/mode?mode=off",
+        "/console/compliance/checks/key-rotation",
+        "/console/compliance/exceptions/new?name=a&check_id=key-rotation",
+        "/console/compliance/exceptions/legacy/delete",
     ];
     for path in overview.sidebar().into_iter().chain(others) {
         assert_eq!(admin.get(path).await.status, StatusCode::OK, "{path}");
         assert!(admin.actions().iter().all(|action| action.kind() == types::action::ActionKind::Read), "{path}");
     }
-    for path in ["/console/missing", "/console/keys?ns=a;reboot", "/console/keys/pay/cards/burn"] {
+    for path in [
+        "/console/missing",
+        "/console/keys?ns=a;reboot",
+        "/console/keys/pay/cards/burn",
+        "/console/compliance/checks/a;b",
+    ] {
         assert_eq!(admin.get(path).await.status, StatusCode::NOT_FOUND, "{path}");
     }
 }
@@ -166,6 +177,47 @@ async fn hostile_text_is_escaped() {
         let html = admin.get(&format!("/console/{path}")).await.html;
         assert!(html.contains("alert(1)") && !html.contains("<script>"), "{path}");
     }
+}
+
+#[tokio::test]
+async fn compliance_pages_show_a_failure_and_create_an_exception() {
+    let admin = Browser::with_role("admin", "cluster");
+    let failure = CheckResult {
+        check: "key-rotation".to_owned(),
+        status: "fail".to_owned(),
+        evidence: vec![CheckEvidence { detail: HOSTILE.to_owned(), ..Default::default() }],
+        evidence_count: 3,
+        fix: "chancery key rotate KEY".to_owned(),
+        ..Default::default()
+    };
+    admin.reply(Action::GetComplianceStatus, &ComplianceStatus { results: vec![failure], ..Default::default() });
+    let list = admin.get("/console/compliance").await.html;
+    assert!(list.contains("Not a certification") && !list.contains("data-refresh"));
+    let path = "/console/compliance/checks/key-rotation";
+    let html = admin.get(path).await.html;
+    assert!(["alert(1)", "And 2 more", "key rotate KEY", "Create exception"].iter().all(|text| html.contains(text)));
+    assert!(!html.contains("<script>"));
+    let auditor = Browser::with_role("auditor", "cluster");
+    assert!(!auditor.get("/console/compliance").await.html.contains("Create exception"));
+
+    let path = "/console/compliance/exceptions/new";
+    let form = admin.get(path).await;
+    assert_eq!(admin.submit(path, &form, "name=a&duration=soon").await.status, StatusCode::UNPROCESSABLE_ENTITY);
+    admin.submit(path, &form, "name=a&check_id=key-rotation&owner=pay&reason=r&duration=1d").await;
+    let request: CreateExceptionRequest = admin.request(Action::CreateException);
+    assert_eq!((request.name.as_str(), request.check.as_str()), ("exceptions/a", "key-rotation"));
+    assert_eq!(request.duration.map(|duration| duration.seconds), Some(86_400));
+}
+
+#[tokio::test]
+async fn subjects_page_shows_counts_and_holds() {
+    let admin = Browser::with_role("admin", "cluster");
+    admin.reply(Action::ListSubjects, &ListSubjectsResponse { active_count: 12_345, ..Default::default() });
+    let holds = vec![Hold { reason: HOSTILE.to_owned(), ..Default::default() }];
+    admin.reply(Action::ListHolds, &ListHoldsResponse { holds, ..Default::default() });
+    let html = admin.get("/console/subjects?ns=pay").await.html;
+    assert!(["12,345", "All subjects", "alert(1)", "No erasures"].iter().all(|text| html.contains(text)));
+    assert!(!html.contains("<script>"));
 }
 
 #[tokio::test]

@@ -47,7 +47,7 @@ impl State {
     }
 
     /// Returns the incrementally maintained sum of each table.
-    pub(super) fn sums(&self) -> [(TableId, RowSum); 57] {
+    pub(super) fn sums(&self) -> [(TableId, RowSum); 59] {
         [
             (self.cluster.id(), *self.cluster.sum()),
             (self.namespaces.id(), *self.namespaces.sum()),
@@ -113,7 +113,7 @@ impl State {
 
     /// Adds up the table sums and the progress row. That row changes with every entry, so it is hashed on demand
     /// instead of on every write.
-    pub(super) fn total_sum(&self, sums: [(TableId, RowSum); 57]) -> RowSum {
+    pub(super) fn total_sum(&self, sums: [(TableId, RowSum); 59]) -> RowSum {
         let mut total = RowSum::default();
         for (_, sum) in sums {
             total.merge(&sum);

@@ -7,6 +7,7 @@ mod approvals;
 mod attestors;
 mod audit_logs;
 mod common;
+mod compliance;
 mod containment;
 mod destroy;
 mod detection;

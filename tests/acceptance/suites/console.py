@@ -174,6 +174,12 @@ class AllPages(ConsoleTest):
             ("approvals", "approvals", "namespaces/shop/keys/exports"),
             ("approval", f"approvals/{approval}", f"chancery approval approve {approval}"),
             ("approval-delete", f"approvals/{approval}/delete", "discarded"),
+            ("compliance", "compliance", "Not a certification"),
+            ("compliance-framework", "compliance?framework=pci-dss", "--framework pci-dss"),
+            ("compliance-check", "compliance/checks/key-rotation", "PCI DSS"),
+            ("exception-create", "compliance/exceptions/new", "accepts a risk"),
+            ("exception-delete", "compliance/exceptions/legacy/delete", "counts again"),
+            ("subjects", "subjects?ns=shop", "No legal holds"),
             ("audit", "audit?ns=shop", "Allowed"),
             ("audit-record", f"audit/{record}", "Verified"),
         ]

@@ -4,6 +4,7 @@ pub(crate) mod algorithms;
 pub(crate) mod encryption_context;
 pub(crate) mod jwks_file;
 pub(crate) mod manifest;
+pub(crate) mod masking_settings;
 pub(crate) mod mesh_setting;
 pub(crate) mod pagination;
 pub(crate) mod passphrase;

@@ -55,6 +55,9 @@ const YAML_TOKENS: &[&[u8]] = &[
 
 const KEY_FILE: &str = "owner: team-pay
 keys:
+  codes:
+    algorithm: ff1-aes-256
+    masking: {template: custom, alphabet: abcdef, separators: _, reveal_last: 2}
   cards:
     algorithm: aes-256-gcm
     exportable: true
@@ -118,6 +121,7 @@ fn key_from_request(request: CreateKeyRequest) -> Key {
         labels: request.labels,
         deletion_protection: request.deletion_protection,
         exportable: request.exportable,
+        masking: request.masking,
         waiting_period: request.waiting_period,
         min_version: 1,
         ..Key::default()

@@ -6,6 +6,7 @@ use std::sync::OnceLock;
 use ::crypto::asymmetric::{KeyType, canonical_rsa_spki};
 use ::crypto::{Secret, SecretBytes, key_wrap};
 use ::kms::envelope::{ENVELOPE_HEADER_BYTES, encrypt_file};
+use ::kms::masking::{Masker, MaskingSettings, Template};
 use ::kms::wrapping::{self, MaterialWrapContext, RootWrapContext};
 use ::kms::{
     Algorithm, Binding, Ciphertext, CiphertextKind, EncryptionContext, EnvelopeHeader, HEADER_BYTES, KeyFormat,
@@ -96,6 +97,14 @@ pub(super) const WRAPPED_IMPORT: Target = Target::new("kms-wrapped-import", wrap
     [wrapped[..3_072 / 8].to_vec(), wrapped].into_iter().chain(kwp_parts).collect()
 });
 const WRAPPING_KEY: &[u8] = include_bytes!("../../../kms/testdata/wrapping-key.der");
+
+/// A value to mask or unmask.
+pub(super) const MASKING: Target = Target::new("kms-masking", masking, || {
+    let values = ["4111-1111-1111-1111", "078-05-1120", "QQ 12 34 56 C", "+1 (202) 555-0143", "abcé_abcé_abcé"];
+    let mut seeds = super::text_seeds(&values);
+    seeds.push(masker(None).mask("attack at dawn").unwrap().into_bytes());
+    seeds
+});
 
 /// The public key of an export recipient, in DER or PEM.
 pub(super) const RECIPIENT: Target = Target::new("kms-recipient", recipient, || {
@@ -310,6 +319,29 @@ fn import(input: &[u8]) {
     // Every import format must normalize to the same canonical form.
     let reimported = read(KeyFormat::default_for(algorithm), key.secret.expose()).unwrap();
     assert_eq!((reimported.secret.expose(), reimported.public), (key.secret.expose(), key.public));
+}
+
+/// Returns an FF1 masker for the template, or an AES-SIV masker if there is none.
+fn masker(template: Option<Template>) -> Masker {
+    let algorithm = if template.is_some() { Algorithm::Ff1Aes256 } else { Algorithm::Aes256Siv };
+    let secret = vec![7; algorithm.secret_bytes().unwrap()];
+    let material = KeyMaterial::new(KeyId([1; 16]), 1, algorithm, &secret).unwrap();
+    Masker::new(&material, &MaskingSettings { template, ..MaskingSettings::default() }, "tweak").unwrap()
+}
+
+fn masking(input: &[u8]) {
+    let Some(value) = text(input) else { return };
+    let custom = Template::Custom { alphabet: "abcé".to_owned(), separators: "_".to_owned() };
+    let templates = [Template::CardNumber, Template::UsSsn, Template::NationalId, Template::PhoneNumber, custom];
+    for template in templates.into_iter().map(Some).chain([None]) {
+        let masker = masker(template);
+        if let Ok(masked) = masker.mask(value) {
+            assert_eq!(masker.unmask(&masked).unwrap(), value);
+        }
+        if let Ok(clear) = masker.unmask(value) {
+            assert_eq!(masker.mask(&clear).unwrap(), value);
+        }
+    }
 }
 
 fn wrapped_import(input: &[u8]) {

@@ -46,6 +46,7 @@ pub const ALL: &[Target] = &[
     kms::WRAPPED_IMPORT,
     kms::RECIPIENT,
     kms::PAIRS,
+    kms::MASKING,
     ca::REQUEST,
     ca::CERTIFICATE,
     ca::PEER,

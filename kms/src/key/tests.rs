@@ -372,6 +372,30 @@ fn versions_below_minimum_are_unusable() {
     assert_eq!(key.check_version_usable(1, &one), Ok(()));
 }
 
+#[test]
+fn masking_key_rotates_only_manually() {
+    let create =
+        |settings| Key::create(KeyId([7; 16]), Algorithm::Aes256Siv, settings, MIN_PERIODS, material(1), stamp(0, 1));
+    let limit = UsageLimits { uses: Some(1_000_000), bytes: None };
+    let by_usage = UsagePolicy { rotate_after: limit, ..UsagePolicy::default() };
+    let with_usage = |usage| KeySettings { usage, ..KeySettings::default() };
+    for settings in [KeySettings::with_rotation_period(Some(DAY)), with_usage(by_usage)] {
+        assert!(create(settings).expect_err("refused").message.contains("cannot rotate automatically"));
+    }
+    let limited = with_usage(UsagePolicy { usage_limit: limit, ..UsagePolicy::default() });
+    let (mut key, version) = create(limited).expect("valid key");
+    let usage_change = KeyChange { usage: crate::UsageChange::from_policy(by_usage), ..KeyChange::default() };
+    for change in [KeyChange::with_rotation_period(Some(DAY)), usage_change] {
+        let refusal = key.update(change, MIN_PERIODS, &version, Revision(2)).expect_err("refused");
+        assert!(refusal.message.contains("cannot rotate automatically"), "{refusal}");
+    }
+    // A restore makes other keys with a usage limit rotate.
+    key.skip_lost_versions(1, Revision(3));
+    let last = key.last_version;
+    assert_rotation_refused(&mut key, last, RotationCause::Count, 0, Reason::NotDue);
+    assert!(key.add_version(last, RotationCause::Operator, None, material(2), stamp(0, 4)).is_ok());
+}
+
 fn key_with_policy(usage: UsagePolicy) -> (Key, KeyVersion) {
     let settings = KeySettings { usage, ..KeySettings::default() };
     Key::create(KeyId([7; 16]), Algorithm::Aes256Gcm, settings, MIN_PERIODS, material(1), stamp(1_000, 5))

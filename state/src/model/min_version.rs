@@ -253,6 +253,24 @@ mod tests {
     }
 
     #[test]
+    fn masking_needs_version_2() {
+        let create = |algorithm, masking| {
+            Command::Key(KeyCommand::Create {
+                namespace: types::NamespaceName::default_namespace(),
+                name: types::KeyName::parse("cards").expect("valid name"),
+                id: types::KeyId([1; 16]),
+                algorithm,
+                settings: kms::KeySettings { masking, ..kms::KeySettings::default() },
+                material: kms::WrappedMaterial::symmetric(vec![0]),
+            })
+        };
+        assert_eq!(create(Algorithm::Aes256Gcm, None).min_version(), 1);
+        assert_eq!(create(Algorithm::Aes256Siv, None).min_version(), 2);
+        // `apply` refuses this command, but an older node could not even decode it.
+        assert_eq!(create(Algorithm::Aes256Gcm, Some(kms::masking::MaskingSettings::default())).min_version(), 2);
+    }
+
+    #[test]
     fn every_algorithm_has_a_supported_version() {
         for &algorithm in Algorithm::ALL {
             assert!(algorithm_version(algorithm) <= crate::VERSION_NEWEST, "{algorithm:?}");

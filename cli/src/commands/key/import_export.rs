@@ -30,7 +30,7 @@ use crate::input::values::{parse_version, short_name};
 use crate::output::Show;
 
 /// IDs of the arguments that configure a new key, and so conflict with `--next-version`.
-const NEW_KEY_ARG_IDS: [&str; 11] = [
+const NEW_KEY_ARG_IDS: [&str; 16] = [
     "algorithm",
     "rotation_period",
     "rotation_jitter",
@@ -42,6 +42,11 @@ const NEW_KEY_ARG_IDS: [&str; 11] = [
     "deletion_protection",
     "waiting_period",
     "exportable",
+    "template",
+    "alphabet",
+    "separators",
+    "reveal_first",
+    "reveal_last",
 ];
 
 /// Arguments of `key import`.

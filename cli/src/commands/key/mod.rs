@@ -30,6 +30,7 @@ use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::input::algorithms::{algorithm_parser, is_rsa, parse_algorithm};
 use crate::input::encryption_context::parse_key_value;
+use crate::input::masking_settings::MaskingSettingsArgs;
 use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
 use crate::input::usage_limits::UsageArgs;
 use crate::input::values::{
@@ -99,7 +100,8 @@ pub(crate) enum KeyCommand {
 pub(crate) struct CreateArgs {
     /// Name of the key: lowercase letters, digits and hyphens
     name: KeyName,
-    /// Algorithm, which determines the key's purpose: encryption, MACs, signatures or asymmetric decryption
+    /// Algorithm, which determines the key's purpose: encryption, MACs, signatures, asymmetric decryption or
+    /// masking
     #[arg(long, value_name = "ALGORITHM", default_value = "aes-256-gcm", value_parser = algorithm_parser())]
     algorithm: String,
     /// Rotate automatically at this interval, for example 90d
@@ -123,6 +125,8 @@ pub(crate) struct CreateArgs {
     /// Allow versions to be exported in wrapped form (`key export`); cannot be changed later
     #[arg(long)]
     exportable: bool,
+    #[command(flatten)]
+    masking: MaskingSettingsArgs,
 }
 
 /// Arguments of `key rotate`.
@@ -315,6 +319,7 @@ impl CreateArgs {
             usage_limit: self.usage.usage_limit(),
             waiting_period: self.waiting_period.map(to_wire_duration),
             exportable: self.exportable,
+            masking: self.masking.to_wire(),
             ..CreateKeyRequest::default()
         }
     }

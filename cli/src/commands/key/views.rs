@@ -9,6 +9,7 @@ use types::Time;
 
 use crate::commands::key::receipt::ReceiptView;
 use crate::input::algorithms::{algorithm_name, purpose_description};
+use crate::input::masking_settings::MaskingSettingsArgs;
 use crate::input::values::{format_minute, format_size, from_wire_time, short_name};
 use crate::output::fields::{format_fields, json_duration, or_dash, rfc3339, table_duration, table_time};
 use crate::output::{Row, Show, Table};
@@ -34,6 +35,8 @@ pub(crate) struct KeyView {
     /// Check value of the primary version.
     pub(crate) check_value: String,
     pub(crate) etag: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    masking: Option<MaskingSettingsArgs>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) rotation_jitter: Option<String>,
     #[serde(skip_serializing_if = "LimitsView::is_none")]
@@ -83,6 +86,7 @@ impl From<kms::Key> for KeyView {
             exportable: wire.exportable,
             check_value: wire.check_value.clone(),
             etag: wire.etag.clone(),
+            masking: wire.masking.as_ref().map(MaskingSettingsArgs::from),
             rotation_jitter: json_duration(wire.rotation_jitter.as_ref()),
             rotate_after: wire.rotate_after.into(),
             usage_limit: wire.usage_limit.into(),
@@ -125,11 +129,14 @@ impl Row for KeyView {
 
 impl Show for KeyView {
     fn text(&self) -> String {
-        let text = format_fields(&[
+        let mut fields = vec![
             ("name", self.name.clone()),
             ("state", self.state()),
             ("algorithm", self.algorithm.replace('_', "-")),
             ("purpose", purpose_description(self.wire.purpose()).to_owned()),
+        ];
+        fields.extend(self.masking.iter().flat_map(MaskingSettingsArgs::fields));
+        fields.extend([
             ("primary", format!("v{}", self.primary_version)),
             ("rotation policy", self.rotation_policy()),
             ("next rotation", self.next_rotation()),
@@ -146,6 +153,7 @@ impl Show for KeyView {
             ("key id", self.key_id.clone()),
             ("etag", self.etag.clone()),
         ]);
+        let text = format_fields(&fields);
         std::iter::once(text.as_str()).chain(self.receipts.iter().map(ReceiptView::text)).collect::<Vec<_>>().join("\n")
     }
 }

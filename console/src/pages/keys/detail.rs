@@ -1,7 +1,9 @@
 //! The page of one key: its settings, usage and versions.
 
 use axum::response::Response;
-use proto::kms::v1::{GetKeyRequest, Key, KeyVersion, ListKeyVersionsRequest, ListKeyVersionsResponse, VersionState};
+use proto::kms::v1::{
+    GetKeyRequest, Key, KeyVersion, ListKeyVersionsRequest, ListKeyVersionsResponse, MaskingTemplate, VersionState,
+};
 use types::Action;
 
 use super::{algorithm_name, href, requested_name, state};
@@ -49,9 +51,22 @@ fn details(key: &Key) -> Vec<Part> {
     let reserved = grouped(key.usage.as_ref().map_or(0, |usage| usage.uses));
     let limit = limit.map(|limit| format!("{reserved} of {} operations reserved", grouped(limit)));
     let yes_or_no = |value: bool| Cell::text(if value { "Yes" } else { "No" });
+    let masking = key.masking.clone().unwrap_or_default();
+    let template = match masking.template() {
+        MaskingTemplate::Unspecified => String::new(),
+        template => enum_name(template.as_str_name(), "MASKING_TEMPLATE_"),
+    };
+    let partial_view = match (masking.reveal_first, masking.reveal_last()) {
+        (0, 0) => String::new(),
+        (first, last) => format!("First {first} and last {last} characters"),
+    };
     let mut parts = vec![Part::facts([
         ("State", state(key)),
         ("Algorithm", Cell::name(algorithm_name(key.algorithm()))),
+        ("Template", Cell::name(template)),
+        ("Alphabet", Cell::name(masking.alphabet)),
+        ("Separators", Cell::name(masking.separators)),
+        ("Partial view", Cell::text(partial_view)),
         ("Primary version", Cell::number(u64::from(key.primary_version))),
         ("Rotation period", Cell::text(if period.is_empty() { "None" } else { period.as_str() })),
         ("Next rotation", Cell::time(forecast.time).note(if forecast.estimated { "Estimated from usage" } else { "" })),

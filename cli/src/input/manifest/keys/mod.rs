@@ -10,6 +10,7 @@ use types::{KeyName, Millis};
 
 use super::{Change, Changes, DeclaredDuration, check_owner, desired_labels, is_owned_by};
 use crate::input::algorithms::{algorithm_name, parse_algorithm};
+use crate::input::masking_settings::MaskingSettingsArgs;
 use crate::input::usage_limits;
 use crate::input::values::{from_wire_duration, short_name, to_wire_duration};
 
@@ -38,6 +39,7 @@ pub(crate) struct DeclaredKey {
     waiting_period: Option<DeclaredDuration>,
     min_version: Option<u32>,
     exportable: Option<bool>,
+    masking: MaskingSettingsArgs,
 }
 
 /// Usage limits for each key version. The value `none` removes a limit.
@@ -166,6 +168,7 @@ impl DeclaredKey {
             deletion_protection: self.deletion_protection.unwrap_or_default(),
             waiting_period: self.waiting_period.map(|DeclaredDuration(duration)| to_wire_duration(duration)),
             exportable: self.exportable.unwrap_or_default(),
+            masking: self.masking.to_wire(),
             ..CreateKeyRequest::default()
         })))
     }
@@ -191,6 +194,9 @@ impl DeclaredKey {
             return Err(format!(
                 "the key was created as {actual}, which cannot be changed: declare a new key with another name"
             ));
+        }
+        if !self.masking.matches(current.masking.as_ref()) {
+            return Err("the masking settings cannot be changed: declare a new key with another name".to_owned());
         }
         check_owner(&current.labels, owner)?;
         let mut changes = Changes::default();

@@ -21,6 +21,7 @@ fn created_key(request: &CreateKeyRequest) -> Key {
         labels: request.labels.clone(),
         deletion_protection: request.deletion_protection,
         exportable: request.exportable,
+        masking: request.masking.clone(),
         waiting_period: request.waiting_period.or(Some(to_wire_duration(Millis::from_days(30)))),
         etag: "r1".into(),
         ..Key::default()
@@ -138,6 +139,23 @@ fn all_invalid_keys_are_reported_together() {
         "new: unknown algorithm `rot13`",
     ] {
         assert!(errors.contains(part), "{part}: {errors}");
+    }
+}
+
+#[test]
+fn masking_settings_are_fixed_at_creation() {
+    let file = |masking: &str| read(&format!("keys: {{ids: {{algorithm: ff1-aes-256, masking: {{{masking}}}}}}}"));
+    let declared = "template: custom, alphabet: abcdef, reveal_first: 2";
+    let steps = plan(&file(declared), PARENT, Vec::new(), false).expect("valid manifest");
+    let [Step::Create(request)] = steps.as_slice() else { panic!("{steps:?}") };
+    let masking = request.masking.as_ref().expect("masking settings");
+    assert_eq!(masking.template().as_str_name(), "MASKING_TEMPLATE_CUSTOM");
+    assert_eq!((masking.alphabet.as_str(), masking.reveal_first, masking.reveal_last), ("abcdef", 2, None));
+    let replan =
+        |masking: &str| plan(&file(masking), PARENT, vec![created_key(request)], false).map(|steps| steps.len());
+    assert_eq!([declared, "template: custom", ""].map(replan), [Ok(0), Ok(0), Ok(0)]);
+    for changed in ["template: us-ssn", "alphabet: fedcba", "reveal_first: 0"] {
+        assert!(replan(changed).expect_err(changed)[0].contains("cannot be changed"));
     }
 }
 

@@ -1,0 +1,113 @@
+//! The masking settings of a key, as flags of `key create`, fields of a manifest and output of `key describe`.
+
+use chancery_client::proto::kms::v1::{MaskingSettings, MaskingTemplate};
+use clap::{Args, ValueEnum};
+use serde::{Deserialize, Serialize};
+
+/// Masking settings. The cluster checks them against the algorithm and applies the defaults.
+#[derive(Args, Serialize, Deserialize, Clone, PartialEq, Eq, Debug, Default)]
+#[serde(deny_unknown_fields, default)]
+pub(crate) struct MaskingSettingsArgs {
+    /// With ff1-aes-256: the format of the values; cannot be changed later. FF1 is not authenticated, so unmasking with
+    /// the wrong version gives a plausible wrong value
+    #[arg(long, value_enum)]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    template: Option<Template>,
+    /// With --template custom: every character that is encrypted, for example 0123456789abcdef
+    #[arg(long, value_name = "CHARACTERS", allow_hyphen_values = true, required_if_eq("template", "custom"))]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    alphabet: Option<String>,
+    /// With --template custom: the characters that stay in place
+    #[arg(long, value_name = "CHARACTERS", allow_hyphen_values = true, requires = "alphabet")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    separators: Option<String>,
+    /// With ff1-aes-256 or aes-256-siv: leading characters that a partial view shows; cannot be changed later
+    /// [default: 0]
+    #[arg(long, value_name = "N")]
+    reveal_first: Option<u32>,
+    /// With ff1-aes-256 or aes-256-siv: trailing characters that a partial view shows; cannot be changed later
+    /// [default: 4]
+    #[arg(long, value_name = "N")]
+    reveal_last: Option<u32>,
+}
+
+#[derive(ValueEnum, Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug)]
+#[serde(rename_all = "kebab-case")]
+enum Template {
+    /// 12 to 19 digits that pass the Luhn check; the last four are kept
+    CardNumber,
+    /// 9 digits
+    UsSsn,
+    /// Digits and the letters A to Z; digits stay digits, and letters stay letters
+    NationalId,
+    /// At least 6 digits; a + is kept
+    PhoneNumber,
+    /// Characters from --alphabet
+    Custom,
+}
+
+impl MaskingSettingsArgs {
+    /// Returns the settings for a new key, or `None` if none were given.
+    pub(crate) fn to_wire(&self) -> Option<MaskingSettings> {
+        (*self != Self::default()).then(|| self.merged_with(MaskingSettings::default()))
+    }
+
+    /// Returns whether every given setting equals that of an existing key.
+    pub(crate) fn matches(&self, current: Option<&MaskingSettings>) -> bool {
+        match current {
+            Some(current) => self.merged_with(current.clone()) == *current,
+            None => *self == Self::default(),
+        }
+    }
+
+    /// Returns the rows that `key describe` shows.
+    pub(crate) fn fields(&self) -> Vec<(&'static str, String)> {
+        let template = self.template.and_then(|template| template.to_possible_value());
+        let partial_view = match (self.reveal_first.unwrap_or(0), self.reveal_last.unwrap_or(0)) {
+            (0, 0) => "no characters".to_owned(),
+            (first, last) => format!("first {first} and last {last} characters"),
+        };
+        let rows = [
+            ("template", template.map(|value| value.get_name().to_owned())),
+            ("alphabet", self.alphabet.as_ref().map(|text| format!("`{text}`"))),
+            ("separators", self.separators.as_ref().map(|text| format!("`{text}`"))),
+            ("partial view", Some(partial_view)),
+        ];
+        rows.into_iter().filter_map(|(name, value)| Some((name, value?))).collect()
+    }
+
+    fn merged_with(&self, base: MaskingSettings) -> MaskingSettings {
+        MaskingSettings {
+            template: self.template.map_or(base.template, |template| template.to_wire().into()),
+            alphabet: self.alphabet.clone().unwrap_or(base.alphabet),
+            separators: self.separators.clone().unwrap_or(base.separators),
+            reveal_first: self.reveal_first.unwrap_or(base.reveal_first),
+            reveal_last: self.reveal_last.or(base.reveal_last),
+        }
+    }
+}
+
+impl From<&MaskingSettings> for MaskingSettingsArgs {
+    fn from(wire: &MaskingSettings) -> Self {
+        let non_empty = |text: &str| (!text.is_empty()).then(|| text.to_owned());
+        Self {
+            template: Template::value_variants().iter().copied().find(|template| template.to_wire() == wire.template()),
+            alphabet: non_empty(&wire.alphabet),
+            separators: non_empty(&wire.separators),
+            reveal_first: Some(wire.reveal_first),
+            reveal_last: wire.reveal_last,
+        }
+    }
+}
+
+impl Template {
+    const fn to_wire(self) -> MaskingTemplate {
+        match self {
+            Self::CardNumber => MaskingTemplate::CardNumber,
+            Self::UsSsn => MaskingTemplate::UsSsn,
+            Self::NationalId => MaskingTemplate::NationalId,
+            Self::PhoneNumber => MaskingTemplate::PhoneNumber,
+            Self::Custom => MaskingTemplate::Custom,
+        }
+    }
+}

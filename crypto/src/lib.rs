@@ -3,8 +3,8 @@
 //! This crate provides zeroizing secrets, locked memory, random bytes, hashing, HMAC, HKDF, AES-256-GCM and
 //! ChaCha20-Poly1305, key wrapping for storage (`wrap`) and for import and export (`key_wrap`), X25519 sealed boxes,
 //! age encryption to offline recipients, secret sharing, the cluster's own ECDSA P-256 keys (`sign`), application key
-//! pairs (`asymmetric`), Argon2id and the TLS provider. FF1 and AES-SIV serve data masking. Each
-//! module explains why its choices are safe.
+//! pairs (`asymmetric`), Argon2id and the TLS provider. FF1 and AES-SIV serve data masking. Each module explains why
+//! its choices are safe.
 //!
 //! Formats, key lifetimes and policy belong to `kms`, `ca` and `server`. This crate performs no I/O and reads no clock.
 //!

@@ -1,6 +1,6 @@
 //! Applies FF1 to the values of a template (`docs/spec/masking.md` §2).
 //!
-//! Each template is a permutation of its valid values, so masking and unmasking both return a valid value under any key.
+//! Each template is a permutation of its valid values, so masking and unmasking return a valid value under any key.
 
 use crypto::ff1::{Direction, Ff1};
 use types::Refusal;

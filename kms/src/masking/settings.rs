@@ -7,7 +7,7 @@ use types::limits::REVEAL_CHARS_MAX;
 use super::Template;
 use crate::{Algorithm, Primitive, refusals};
 
-/// How a key masks values. The settings are fixed at creation, so that a caller cannot choose what a partial view shows.
+/// How a key masks values. This is fixed at creation, so that a caller cannot choose what a partial view shows.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct MaskingSettings {
     /// The format of the values. Set exactly for FF1 keys.

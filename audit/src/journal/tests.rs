@@ -212,3 +212,23 @@ fn access_events_match_the_vectors_in_the_spec() {
     let member = types::Member::parse("users/corp/alice").expect("valid member");
     assert!(spec.contains(&AccessEvent::member_hash(&member)));
 }
+
+#[test]
+fn subject_events_match_the_vectors_in_the_spec() {
+    let spec = include_str!("../../../docs/spec/revocation-journal.md");
+    let (mark, _) = line(JournalPosition::START, 1, JournalEvent::Mark).to_body();
+    let vectors = spec.lines().filter(|text| text.starts_with(r#"{"subject_"#) || text.starts_with(r#"{"hold_"#));
+    let events: Vec<_> =
+        vectors.map(|vector| parse_body(&mark.replace(r#"{"mark":{}}"#, vector)).expect(vector).event).collect();
+    let (namespace, namespace_id, subject) =
+        (NamespaceName::parse("pay").expect("valid name"), KeyId([1; 16]), SubjectHash([2; 16]));
+    let hold = |subject| JournalEvent::HoldPlaced {
+        namespace: namespace.clone(),
+        namespace_id,
+        hold: HoldName::parse("case").expect("valid name"),
+        subject,
+    };
+    let (created, generation, revision) = (Time(1_795_305_600_000), Generation::FIRST, Revision(42));
+    let erased = ErasedSubject { namespace: namespace.clone(), namespace_id, subject, created, generation, revision };
+    assert_eq!(events, [JournalEvent::SubjectErased(erased), hold(Some(subject)), hold(None)]);
+}

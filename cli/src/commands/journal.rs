@@ -53,6 +53,8 @@ struct JournalView {
     denied_profiles: usize,
     raised_min_versions: usize,
     closed_namespaces: usize,
+    erased_subjects: usize,
+    placed_holds: usize,
     deactivated_users: usize,
     revoked_sessions: usize,
     changed_policies: usize,
@@ -68,6 +70,7 @@ impl Show for JournalView {
              destroyed: {}, {}; disabled: {}; revoked: {}, {}, {}; \
              entries removed: {}; DNS suffixes removed: {}; minimum versions raised: {}; \
              namespaces restricted: {}, closed or destroyed: {}\n\
+             data subjects erased: {}; legal holds placed: {}\n\
              access changes: {}, including user names deactivated: {}, sessions revoked: {}, policies changed: {}, \
              issuers changed: {}\n\
              last line: sha256 {}",
@@ -86,6 +89,8 @@ impl Show for JournalView {
             self.raised_min_versions,
             self.required_selectors.saturating_add(self.denied_profiles),
             self.closed_namespaces,
+            self.erased_subjects,
+            self.placed_holds,
             self.access_changes,
             self.deactivated_users,
             self.revoked_sessions,
@@ -153,6 +158,8 @@ fn summarize(journal: &VerifiedJournal) -> JournalView {
         removed_entries: count(|fact| matches!(fact, JournalEvent::EntryWithdrawn { .. })),
         raised_min_versions: count(|fact| matches!(fact, JournalEvent::MinVersionRaised { .. })),
         closed_namespaces: count(|fact| matches!(fact, JournalEvent::NamespaceClosed { .. })),
+        erased_subjects: count(|fact| matches!(fact, JournalEvent::SubjectErased(_))),
+        placed_holds: count(|fact| matches!(fact, JournalEvent::HoldPlaced { .. })),
         removed_dns_suffixes: count(|fact| matches!(fact, JournalEvent::SuffixWithdrawn { .. })),
         required_selectors: count(|fact| matches!(fact, JournalEvent::SelectorRequired { .. })),
         denied_profiles: count(|fact| matches!(fact, JournalEvent::ProfileDenied { .. })),

@@ -6311,6 +6311,12 @@ pub struct Namespace {
         ::prost::alloc::string::String,
         u64,
     >,
+    /// Maximum number of data subjects, not counting erased ones. Defaults to 1,000,000. Needs cluster version 2.
+    #[prost(uint32, optional, tag = "20")]
+    pub max_subjects: ::core::option::Option<u32>,
+    /// Output only. Current number of data subjects, counted like `max_subjects`.
+    #[prost(uint64, tag = "21")]
+    pub subject_count: u64,
 }
 /// The quarantine of a namespace after a restore.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -6412,7 +6418,7 @@ pub struct UpdateNamespaceRequest {
     #[prost(bool, tag = "3")]
     pub validate_only: bool,
     /// Required. Fields to update (AIP-134): one or more of `min_rotation_period`, `dns_suffixes`, `min_waiting_period`,
-    /// `max_keys`, `max_entries`, `max_versions`, `limits`, `selectors` and `denied_profiles`.
+    /// `max_keys`, `max_entries`, `max_versions`, `max_subjects`, `limits`, `selectors` and `denied_profiles`.
     #[prost(message, optional, tag = "4")]
     pub update_mask: ::core::option::Option<::prost_types::FieldMask>,
 }

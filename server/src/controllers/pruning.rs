@@ -1,6 +1,6 @@
 //! Removes expired objects from the state. Runs on the leader.
 
-use state::{AgentCommand, Command, EntryCommand, KeyCommand, RoleCommand, State};
+use state::{AgentCommand, Command, EntryCommand, KeyCommand, RoleCommand, State, SubjectCommand};
 
 use crate::node::unsealed::UnsealedNode;
 
@@ -8,7 +8,7 @@ use crate::node::unsealed::UnsealedNode;
 const PRUNED_PER_TICK: usize = 64;
 
 /// Removes registration entries that expired a while ago, agents that have been inactive for months, expired role
-/// bindings, and the tombstones of keys that were destroyed long ago.
+/// bindings, the tombstones of keys that were destroyed long ago, and the data subjects of destroyed namespaces.
 pub(super) async fn prune(unsealed: &UnsealedNode, state: &State) {
     let entries = state.entries_due(state.time()).take(PRUNED_PER_TICK);
     let entries = entries.map(|(namespace, name)| {
@@ -22,7 +22,10 @@ pub(super) async fn prune(unsealed: &UnsealedNode, state: &State) {
     });
     let bindings = state.bindings_due(state.time()).take(PRUNED_PER_TICK);
     let bindings = bindings.map(|binding| Command::Role(RoleCommand::Prune(binding.clone())));
-    let due: Vec<Command> = entries.chain(agents).chain(bindings).chain(keys).collect();
+    // Each of these entries removes thousands of rows, so propose only one per tick.
+    let subjects = state.subject_prunes_due().next();
+    let subjects = subjects.map(|namespace| Command::Subject(SubjectCommand::Prune { namespace: namespace.clone() }));
+    let due: Vec<Command> = entries.chain(agents).chain(bindings).chain(keys).chain(subjects).collect();
     for command in due {
         let description = format!("{command:?}");
         match unsealed.propose_as_leader(command).await {

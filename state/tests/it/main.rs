@@ -9,6 +9,7 @@ mod audit_logs;
 mod common;
 mod compliance;
 mod containment;
+mod data_subjects;
 mod destroy;
 mod detection;
 mod divergence;

@@ -80,7 +80,7 @@ fn lost_access(old: &State, new: &State) -> Option<String> {
 }
 
 /// Returns `backup` after replaying the journal lines that `after` has added.
-fn replay(backup: &State, after: &State) -> Result<State, String> {
+pub(crate) fn replay(backup: &State, after: &State) -> Result<State, String> {
     let cluster = after.cluster().ok_or("the cluster is not initialized")?.id;
     let line = |PendingJournalRecord { generation, index, at, fact }| JournalLine {
         number: 0,

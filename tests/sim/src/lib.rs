@@ -21,6 +21,7 @@ mod activity;
 mod aliases;
 mod audit_logs;
 pub mod certificates;
+mod data_subjects;
 mod keys;
 pub mod model;
 pub mod propose;

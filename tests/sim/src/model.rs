@@ -19,6 +19,7 @@ use types::{
 use crate::access;
 use crate::activity::ActivityModel;
 use crate::aliases::AliasModel;
+use crate::data_subjects;
 use crate::keys::{CheckContext, KeysModel};
 use crate::responses;
 use crate::revocations::check_svids_still_trusted;
@@ -86,6 +87,7 @@ impl Model {
         self.check_audit_record(before, entry, outcome, after)?;
         if outcome.reply.is_ok() && !is_repeat {
             self.check_preconditions(before, entry)?;
+            data_subjects::check(&entry.proposal.command, before, after)?;
             if access::is_access_command(&entry.proposal.command) {
                 access::check(&entry.proposal.command, before, after)?;
                 // Whether these commands change a revision depends on rows that the model does not track.
@@ -94,7 +96,7 @@ impl Model {
             } else if responses::is_security_command(&entry.proposal.command) {
                 responses::check(&entry.proposal.command, before, after)?;
                 self.global_revision = after.global_revision().0;
-            } else {
+            } else if !matches!(entry.proposal.command, Command::Subject(_) | Command::Hold(_)) {
                 self.apply(before, entry, outcome, after)?;
             }
             self.activity.apply(&entry.proposal.command, before, after)?;

@@ -176,6 +176,9 @@ pub(crate) struct NamespaceChangeArgs {
     /// Maximum number of key versions, excluding first and destroyed ones; `none` restores the default of 1000000
     #[arg(long, value_name = "N", value_parser = parse_limit)]
     max_versions: Option<OptionalLimit>,
+    /// Maximum number of data subjects, excluding erased ones; `none` restores the default of 1000000
+    #[arg(long, value_name = "N", value_parser = parse_limit)]
+    max_subjects: Option<OptionalLimit>,
     /// Override a rate limit of the nodes, for example namespace_calls_per_second=500; the value may be `unlimited`, or
     /// `default` to remove the override; may be repeated
     #[arg(long = "limit", value_name = "NAME=VALUE", value_parser = parse_override)]
@@ -221,7 +224,8 @@ impl NamespaceChangeArgs {
     /// Builds the update request from the `current` namespace. It contains only the changed fields, because other
     /// admins may have to approve it.
     fn into_request(self, current: Namespace) -> Result<UpdateNamespaceRequest, Failure> {
-        let Self { min_rotation_period, min_waiting_period, max_keys, max_entries, max_versions, .. } = self;
+        let Self { min_rotation_period, min_waiting_period, max_keys, max_entries, max_versions, max_subjects, .. } =
+            self;
         let mut limits = current.limits;
         if self.limits.is_empty() {
             limits.clear();
@@ -243,6 +247,7 @@ impl NamespaceChangeArgs {
             ("max_keys", max_keys.is_some()),
             ("max_entries", max_entries.is_some()),
             ("max_versions", max_versions.is_some()),
+            ("max_subjects", max_subjects.is_some()),
             ("limits", !self.limits.is_empty()),
             ("selectors", selectors.is_some()),
             ("denied_profiles", denied_profiles.is_some()),
@@ -259,6 +264,7 @@ impl NamespaceChangeArgs {
             max_keys: max_keys.and_then(|OptionalLimit(limit)| limit),
             max_entries: max_entries.and_then(|OptionalLimit(limit)| limit),
             max_versions: max_versions.and_then(|OptionalLimit(limit)| limit),
+            max_subjects: max_subjects.and_then(|OptionalLimit(limit)| limit),
             limits,
             ..Namespace::default()
         };

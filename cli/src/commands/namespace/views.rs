@@ -32,6 +32,9 @@ pub(crate) struct NamespaceView {
     pub(crate) version_count: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) max_versions: Option<u32>,
+    pub(crate) subject_count: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) max_subjects: Option<u32>,
     pub(crate) limits: BTreeMap<String, u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) scheduled_destroy_time: Option<String>,
@@ -71,6 +74,8 @@ impl From<cluster::Namespace> for NamespaceView {
             max_entries: wire.max_entries,
             version_count: wire.version_count,
             max_versions: wire.max_versions,
+            subject_count: wire.subject_count,
+            max_subjects: wire.max_subjects,
             limits: wire.limits.clone(),
             scheduled_destroy_time: rfc3339(wire.scheduled_destroy_time.as_ref()),
             destroy_time: rfc3339(wire.destroy_time.as_ref()),
@@ -112,6 +117,7 @@ impl Show for NamespaceView {
             ("keys", format_quota(self.key_count, self.max_keys)),
             ("entries", format_quota(self.entry_count, self.max_entries)),
             ("rotated versions", format_quota(self.version_count, self.max_versions)),
+            ("data subjects", format_quota(self.subject_count, self.max_subjects)),
             ("limit overrides", or_dash(&limits.join(", "))),
             ("min rotation period", table_duration(self.wire.min_rotation_period.as_ref())),
             ("min waiting period", table_duration(self.wire.min_waiting_period.as_ref())),

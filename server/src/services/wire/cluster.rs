@@ -33,6 +33,8 @@ pub(crate) fn namespace(state: &State, name: &NamespaceName, row: &rows::Namespa
         max_keys: row.settings.keys_max,
         max_entries: row.settings.entries_max,
         max_versions: row.settings.versions_max,
+        max_subjects: row.settings.subjects_max,
+        subject_count: state.subject_counts(name).0,
         limits: row.settings.limits.iter().map(|(limit, value)| (limit.to_string(), *value)).collect(),
         version_count: state.version_count(name),
         key_count: keys,
@@ -61,6 +63,7 @@ pub(crate) fn parse_namespace_settings(wire: &wire::Namespace) -> Result<Namespa
         keys_max: wire.max_keys,
         entries_max: wire.max_entries,
         versions_max: wire.max_versions,
+        subjects_max: wire.max_subjects,
         limits: wire
             .limits
             .iter()
@@ -101,6 +104,7 @@ pub(crate) fn apply_settings_update(
             "max_keys" => updated.keys_max = requested.keys_max,
             "max_entries" => updated.entries_max = requested.entries_max,
             "max_versions" => updated.versions_max = requested.versions_max,
+            "max_subjects" => updated.subjects_max = requested.subjects_max,
             "limits" => updated.limits.clone_from(&requested.limits),
             "selectors" => updated.selectors.clone_from(&requested.selectors),
             "denied_profiles" => updated.denied_profiles.clone_from(&requested.denied_profiles),
@@ -115,7 +119,7 @@ pub(crate) fn apply_settings_update(
 }
 
 const UPDATABLE_FIELDS: &str = "`min_rotation_period`, `dns_suffixes`, `min_waiting_period`, `max_keys`, `max_entries`, \
-                          `max_versions`, `limits`, `selectors` and `denied_profiles`";
+                          `max_versions`, `max_subjects`, `limits`, `selectors` and `denied_profiles`";
 
 /// Converts an operator to wire form.
 #[must_use]
@@ -215,6 +219,7 @@ mod tests {
             selectors: vec!["unix:uid:7".to_owned()],
             denied_profiles: BTreeSet::from([Profile::JwtSvid]),
             versions_max: Some(7),
+            subjects_max: Some(3),
             limits: [(Limit::NamespaceCalls, 8)].into(),
         };
         let change = |paths: &[&str]| {
@@ -224,6 +229,7 @@ mod tests {
             apply_settings_update(&request, &current).map_err(|refusal| refusal.reason)
         };
         assert_eq!(change(&["max_keys"]), Ok(NamespaceSettings { keys_max: Some(9), ..current.clone() }));
+        assert_eq!(change(&["max_subjects"]), Ok(NamespaceSettings { subjects_max: None, ..current.clone() }));
         let cleared =
             NamespaceSettings { dns_suffixes: Vec::new(), entries_max: None, selectors: Vec::new(), ..current.clone() };
         assert_eq!(change(&["dns_suffixes", "max_entries", "selectors"]), Ok(cleared));

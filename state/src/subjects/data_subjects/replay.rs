@@ -27,7 +27,7 @@ impl State {
             Some(row) if row.key().is_some() && row.sequence() <= erased.sequence() => {
                 Some(Subject { created: row.created, generation: row.generation, revision: row.revision, ..erased })
             }
-            Some(row) if row.sequence() < erased.sequence() => Some(erased),
+            Some(row) if is_after_backup && row.sequence() < erased.sequence() => Some(erased),
             // If the erasure precedes the backup, the tombstone was purged.
             None if is_after_backup && self.has_undestroyed(&event.namespace, namespace_id) => Some(erased),
             Some(_) | None => None,

@@ -6,7 +6,7 @@ use state::{
     AgentCommand, AliasCommand, AttestorCommand, AuthorityCommand, AuthorityStep, ClusterCommand, Command,
     DestructionDue, EntryCommand, FederationCommand, IdempotencyKey, JoinTokenCommand, KeyCommand, KeyTransfer,
     NamespaceCommand, NamespaceSettings, NewCluster, NodeCommand, NodeInfo, NodeReport, OperatorCommand,
-    PeerUnsealCommand, Proposal, RoleCommand, RootKeyCommand, SealProof, State, UsageCommand,
+    PeerUnsealCommand, Proposal, RoleCommand, RootKeyCommand, SealProof, State, SubjectCommand, UsageCommand,
 };
 use types::{
     AgentName, AliasName, AttestorName, Binding, ClusterId, EntryName, GroupName, IssuerName, KeyId, KeyName, Millis,
@@ -20,6 +20,7 @@ mod registrations;
 use crate::activity;
 use crate::audit_logs;
 use crate::certificates::{AUTHORITIES, TRUST_DOMAIN, expires_at, generated_at, jwt_public_key};
+use crate::data_subjects;
 use crate::responses;
 use crate::rng::Rng;
 use crate::root_keys::wrapped_under;
@@ -177,6 +178,7 @@ fn actor(rng: &mut Rng, view: &State, command: &Command) -> Principal {
         | Command::RootKey(RootKeyCommand::Confirm { node, .. }) => Principal::Node(*node),
         Command::Authority(AuthorityCommand::Advance { .. })
         | Command::Audit(_)
+        | Command::Subject(SubjectCommand::CreateOnFirstUse { .. } | SubjectCommand::Prune { .. })
         | Command::Cluster(ClusterCommand::SettleLease { .. })
         | Command::Node(NodeCommand::SettleDeparture { .. })
         | Command::RootKey(RootKeyCommand::Stage { .. })
@@ -225,6 +227,10 @@ fn command(world: &mut World, view: &State) -> Command {
     if world.rng.chance(5) {
         let clock = world.clock(1);
         return responses::command(&mut world.rng, view, clock);
+    }
+    if world.rng.chance(5) {
+        let namespace = namespace(&mut world.rng);
+        return data_subjects::command(&mut world.rng, namespace);
     }
     match world.rng.below(100) {
         0..=8 => report(world, view),

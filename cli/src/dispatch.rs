@@ -27,6 +27,7 @@ pub(crate) async fn dispatch(cli: Cli) -> Result<(), Failure> {
         Command::Alias(command) => alias::run(command, &context).await,
         Command::Encrypt(args) => crypto::encrypt::run(args, &context).await,
         Command::Decrypt(args) => crypto::decrypt::run(args, &context).await,
+        Command::DecryptResponse(args) => crypto::recipient::run(args, &context).await,
         Command::Rewrap(args) => crypto::rewrap::run(args, &context).await,
         Command::DataKey(args) => crypto::data_key::run(args, &context).await,
         Command::Random(args) => crypto::random::run(&args, &context).await,

@@ -14,6 +14,7 @@ pub mod https;
 pub mod mtls;
 pub mod pki_file;
 pub mod private_file;
+pub mod recipient;
 pub mod signing;
 pub mod tls;
 pub mod trust;

@@ -1,8 +1,8 @@
 //! Runs the Project Wycheproof test vectors, which target known bugs in cryptographic libraries, against this crate.
 #![expect(clippy::expect_used, reason = "test helpers may panic")]
 
-use crypto::asymmetric::{self, SignatureInput, SignatureScheme};
 use crypto::ff1::{Direction, Ff1};
+use crypto::asymmetric::{self, KeyType, MlDsaParameters, PrivateKeyComponents, SignatureInput, SignatureScheme};
 use crypto::hash::HashFunction;
 use crypto::mac;
 use crypto::{Secret, aead, kdf, key_wrap, sign, siv};
@@ -205,6 +205,53 @@ fn ed25519() {
     let tests = set.test_groups.iter().flat_map(|group| group.tests.iter().map(|test| (&group.der, test)));
     let tests = tests.map(|(key, test)| (key.as_ref(), test.msg.as_ref(), test.sig.as_ref(), test.result, test.tc_id));
     assert_min_counts(check_signatures(SignatureScheme::Ed25519, tests), (80, 50));
+}
+
+/// The API has no context string, so the vectors that use one are skipped.
+#[test]
+fn ml_dsa_verification() {
+    use wycheproof::mldsa_verify::{TestName, TestSet};
+    for (name, parameters, counts) in [
+        (TestName::MlDsa44Verify, MlDsaParameters::MlDsa44, (75, 98)),
+        (TestName::MlDsa65Verify, MlDsaParameters::MlDsa65, (77, 126)),
+        (TestName::MlDsa87Verify, MlDsaParameters::MlDsa87, (69, 165)),
+    ] {
+        let set = TestSet::load(name).expect("loads");
+        let tests = set.test_groups.iter().flat_map(|group| group.tests.iter().map(|test| (&group.der, test)));
+        let tests = tests.filter(|(_, test)| test.ctx.as_ref().is_none_or(|context| context.is_empty()));
+        let tests =
+            tests.map(|(key, test)| (key.as_ref(), test.msg.as_ref(), test.sig.as_ref(), test.result, test.tc_id));
+        assert_min_counts(check_signatures(SignatureScheme::MlDsa(parameters), tests), counts);
+    }
+}
+
+/// Signing is hedged, so this checks key derivation and encoding against the vectors, and verifies a new signature.
+#[test]
+fn ml_dsa_keys() {
+    use wycheproof::mldsa_sign::{TestName, TestSet};
+    for (name, parameters, counts) in [
+        (TestName::MlDsa44SignSeed, MlDsaParameters::MlDsa44, (25, 3)),
+        (TestName::MlDsa65SignSeed, MlDsaParameters::MlDsa65, (39, 3)),
+        (TestName::MlDsa87SignSeed, MlDsaParameters::MlDsa87, (39, 3)),
+    ] {
+        let (kind, scheme) = (KeyType::MlDsa(parameters), SignatureScheme::MlDsa(parameters));
+        let (mut valid, mut invalid) = (0, 0);
+        for group in TestSet::load(name).expect("loads").test_groups {
+            let [seed, public] =
+                [group.privseed, group.pubkey].map(|bytes| bytes.map(|bytes| bytes.to_vec()).unwrap_or_default());
+            let imported = kind.import_components(PrivateKeyComponents::MlDsa { seed: &seed, public: &public });
+            assert_eq!(imported.is_ok(), group.tests.iter().any(|test| test.result == TestResult::Valid));
+            let Ok(pair) = imported else {
+                invalid += 1;
+                continue;
+            };
+            valid += 1;
+            assert!(group.privkey_pkcs8.is_none_or(|pkcs8| pkcs8.to_vec() == pair.private.expose()));
+            let signature = scheme.sign(pair.private.expose(), SignatureInput::Message(b"m")).expect("signs");
+            assert_eq!(scheme.verify(&pair.public, SignatureInput::Message(b"m"), &signature), Ok(()));
+        }
+        assert_min_counts((valid, invalid), counts);
+    }
 }
 
 #[test]

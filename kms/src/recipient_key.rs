@@ -112,3 +112,47 @@ impl RecipientKey {
         Ok(Self { private, public: RecipientPublicKey(public) })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns a value of the example in the specification, which Python's `cryptography` 48 generated.
+    fn example(name: &str) -> Vec<u8> {
+        let mut lines = include_str!("../../docs/spec/data-plane.md").lines();
+        let value = lines.find_map(|line| line.strip_prefix(name)?.strip_prefix("  ")).expect("it is in the example");
+        hex::decode(value.trim()).expect("hex")
+    }
+
+    #[test]
+    fn matches_spec_example() {
+        let key = RecipientKey::from_pkcs8(&example("private")).expect("valid key");
+        let der = example("public");
+        assert_eq!(key.public_key().to_der(), der);
+        assert_eq!(key.public_key().fingerprint(), hex::encode(example("fingerprint")));
+        assert_eq!(key.decrypt(&example("response")).expect("decrypts").expose(), b"secret");
+        for encoding in [der.as_slice(), &der[SPKI_PREFIX.len()..]] {
+            assert_eq!(RecipientPublicKey::parse(encoding), Ok(key.public_key()));
+        }
+    }
+
+    #[test]
+    fn other_keys_are_refused() {
+        let der = example("public");
+        let ed25519 = crypto::asymmetric::KeyType::Ed25519.generate().expect("generates");
+        for input in [Vec::new(), der[1..].to_vec(), [der, vec![0]].concat(), ed25519.public, example("private")] {
+            assert_eq!(RecipientPublicKey::parse(&input).expect_err("invalid").reason, Reason::InvalidArgument);
+        }
+        assert!(RecipientKey::from_pkcs8(ed25519.private.expose()).is_err());
+        assert!(RecipientPublicKey([0; 32]).encrypt(b"secret").is_err(), "a small-order point");
+    }
+
+    #[test]
+    fn only_the_recipient_decrypts_and_only_as_a_response() {
+        let [key, other] = [(); 2].map(|()| RecipientKey::generate().expect("generates"));
+        let response = key.public_key().encrypt(b"").expect("encrypts");
+        assert!(key.decrypt(&response).expect("decrypts").is_empty());
+        assert_eq!(other.decrypt(&response).expect_err("another key").reason, Reason::InvalidCiphertext);
+        assert!(sealed_box::open(&key.private, &[], &response).is_err());
+    }
+}

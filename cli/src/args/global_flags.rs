@@ -29,7 +29,7 @@ const READ: Flags = &["stale", "after", "show-index"];
 /// is given.
 const RULES: &[(&[&str], &[Flags])] = &[
     (&["server", "dev-workload", "completions", "man", "svid"], &[]),
-    (&["dev", "version"], &[OUTPUT]),
+    (&["dev", "version", "decrypt-response"], &[OUTPUT]),
     (&["agent run"], &[&["addr", "cluster-key"]]),
     (&["agent health"], &[OUTPUT, &["timeout"]]),
     (&["svid fetch"], &[OUTPUT, &["timeout"]]),

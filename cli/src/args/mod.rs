@@ -5,7 +5,7 @@ pub(crate) mod global_flags;
 
 use clap::{Parser, Subcommand};
 
-use crate::commands::crypto::{data_key, decrypt, encrypt, mac, random, rewrap, sign};
+use crate::commands::crypto::{data_key, decrypt, encrypt, mac, random, recipient, rewrap, sign};
 use crate::commands::{
     agent, alias, approval, attestor, audit, backup, ca, cluster, completions, entry, federation, group, identity,
     init, issuer, journal, key, login, man, namespace, operator, policy, role, seal, server, svid, token,
@@ -57,6 +57,8 @@ pub(crate) enum Command {
     Encrypt(encrypt::EncryptArgs),
     /// Decrypt a file or stdin
     Decrypt(decrypt::DecryptArgs),
+    /// Decrypt a plaintext or data key that was returned encrypted to a recipient; works offline
+    DecryptResponse(recipient::DecryptResponseArgs),
     /// Re-encrypt a ciphertext under the primary version of a key
     Rewrap(rewrap::RewrapArgs),
     /// Generate a data key

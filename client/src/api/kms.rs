@@ -75,9 +75,9 @@ service! {
     /// Encrypts up to 64 KiB with the key's primary version.
     checksummed encrypt(EncryptRequest) -> EncryptResponse = encrypt;
     /// Decrypts a ciphertext produced by `encrypt`.
-    checksummed decrypt(DecryptRequest) -> DecryptResponse = decrypt;
+    plaintext decrypt(DecryptRequest) -> DecryptResponse = decrypt;
     /// Generates a data key.
-    checksummed generate_data_key(GenerateDataKeyRequest) -> GenerateDataKeyResponse = generate_data_key;
+    plaintext generate_data_key(GenerateDataKeyRequest) -> GenerateDataKeyResponse = generate_data_key;
     /// Re-encrypts a ciphertext with a newer key version. The plaintext never leaves the node.
     checksummed re_encrypt(ReEncryptRequest) -> ReEncryptResponse = re_encrypt;
     /// Signs a digest or a message of up to 64 KiB. Use [`crate::signing`] for longer messages.
@@ -89,13 +89,13 @@ service! {
     /// Verifies a MAC. An invalid MAC is reported as an error.
     checksummed verify_mac(VerifyMacRequest) -> VerifyMacResponse = verify_mac;
     /// Decrypts data that was encrypted with a key version's public key.
-    checksummed asymmetric_decrypt(AsymmetricDecryptRequest) -> AsymmetricDecryptResponse = asymmetric_decrypt;
+    plaintext asymmetric_decrypt(AsymmetricDecryptRequest) -> AsymmetricDecryptResponse = asymmetric_decrypt;
     /// Encrypts multiple items with the key's primary version.
     batch batch_encrypt(BatchEncryptRequest) -> BatchEncryptResponse = batch_encrypt;
     /// Decrypts multiple ciphertexts of one key.
-    batch batch_decrypt(BatchDecryptRequest) -> BatchDecryptResponse = batch_decrypt;
+    plaintext_batch batch_decrypt(BatchDecryptRequest) -> BatchDecryptResponse = batch_decrypt;
     /// Generates multiple data keys.
-    batch batch_generate_data_keys(BatchGenerateDataKeysRequest) -> BatchGenerateDataKeysResponse
+    plaintext_batch batch_generate_data_keys(BatchGenerateDataKeysRequest) -> BatchGenerateDataKeysResponse
         = batch_generate_data_keys;
     /// Re-encrypts multiple ciphertexts of one key.
     batch batch_re_encrypt(BatchReEncryptRequest) -> BatchReEncryptResponse = batch_re_encrypt;
@@ -109,7 +109,7 @@ service! {
     batch batch_verify_macs(BatchVerifyMacsRequest) -> BatchVerifyMacsResponse = batch_verify_macs;
     /// Decrypts multiple ciphertexts of one key. Each may have been encrypted with the public key of a different
     /// version.
-    batch batch_asymmetric_decrypt(BatchAsymmetricDecryptRequest) -> BatchAsymmetricDecryptResponse
+    plaintext_batch batch_asymmetric_decrypt(BatchAsymmetricDecryptRequest) -> BatchAsymmetricDecryptResponse
         = batch_asymmetric_decrypt;
     /// Generates up to 1,024 random bytes.
     checksummed generate_random(GenerateRandomRequest) -> GenerateRandomResponse = generate_random;

@@ -6,6 +6,8 @@
 //! - `read`: hedged to a second node if the first is slow.
 //! - `checksummed`: a `read` with checksums on the request and the response (see [`crate::checksums`]).
 //! - `batch`: like `checksummed`, but hedged later, because its latency depends on its size.
+//! - `plaintext` and `plaintext_batch`: like `checksummed` and `batch`, for a request that can have a recipient. If it
+//!   has one, a response with plaintext is an error (see [`crate::recipient`]).
 //! - `mutate`: gets a request ID (UUIDv7) before the first attempt if it has none, which makes retries idempotent.
 //!   Hedged after one second without a response.
 //! - `local`: applies to the node that responds, so it is never hedged.
@@ -74,6 +76,31 @@ macro_rules! service {
     };
     (@batch $($rest:tt)*) => {
         service!(@with_checksums Batch $($rest)*);
+    };
+    (@plaintext $($rest:tt)*) => {
+        service!(@with_recipient Read $($rest)*);
+    };
+    (@plaintext_batch $($rest:tt)*) => {
+        service!(@with_recipient Batch $($rest)*);
+    };
+    (@with_recipient $hedging:ident $(#[$doc:meta])* $client:ident $method:ident($request:ty) -> $response:ty = $rpc:ident) => {
+        $(#[$doc])*
+        ///
+        /// # Errors
+        /// Returns a [`crate::Error`] if the request is refused, no node responds, or a node ignores the recipient.
+        pub fn $method(&self, mut request: $request) -> crate::ResponseFuture<'_, $response> {
+            crate::checksums::Checksummed::add_checksums(&mut request);
+            let has_recipient = !request.recipient_public_key.is_empty();
+            let hedging = crate::client::Hedging::$hedging;
+            let send = |channel, request| async move {
+                crate::checksums::verify_response($client::new(channel).$rpc(request).await?)
+            };
+            let check = move |result: Result<$response, crate::Error>| match result {
+                Ok(response) if has_recipient => crate::recipient::check_encrypted(&response).map(|()| response),
+                other => other,
+            };
+            Box::pin(futures::FutureExt::map(self.0.call(hedging, request, send), check))
+        }
     };
     (@with_checksums $hedging:ident $(#[$doc:meta])* $client:ident $method:ident($request:ty) -> $response:ty = $rpc:ident) => {
         $(#[$doc])*

@@ -1,6 +1,7 @@
 //! The key provider that calls a Chancery cluster.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use crypto::{Secret, SecretBytes};
 use kms::envelope::DATA_KEY_BYTES;
@@ -8,6 +9,7 @@ use proto::kms::v1::{DecryptRequest, EncryptRequest, GenerateDataKeyRequest};
 use types::{Reason, Refusal};
 
 use super::{AssociatedData, DataKey, DecryptOutput, EnvelopeError, KeyProvider, UsageMeter};
+use crate::recipient::RecipientKey;
 use crate::{Client, Error};
 
 /// A [`KeyProvider`] that calls the cluster for every operation.
@@ -16,6 +18,7 @@ pub struct KmsKeyProvider {
     client: Client,
     /// `namespaces/{ns}/keys/{key}` or an alias. Not needed for decryption.
     key: String,
+    recipient_key: Option<Arc<RecipientKey>>,
 }
 
 impl KmsKeyProvider {
@@ -23,13 +26,34 @@ impl KmsKeyProvider {
     /// `namespaces/{ns}/aliases/{alias}`.
     #[must_use]
     pub fn new(client: Client, key: String) -> Self {
-        Self { client, key }
+        Self { client, key, recipient_key: None }
     }
 
     /// Creates a provider that can only decrypt. It needs no key name, because each ciphertext identifies its key.
     #[must_use]
     pub fn decrypt_only(client: Client) -> Self {
-        Self { client, key: String::new() }
+        Self::new(client, String::new())
+    }
+
+    /// Has nodes encrypt the data keys and plaintexts that they return to `key`, so that a proxy cannot read them.
+    ///
+    /// Requests are not protected. Encryption sends data of up to 64 KiB to the node, unless the provider is wrapped in
+    /// a [`CachingKeyProvider`](super::CachingKeyProvider).
+    #[must_use]
+    pub fn with_recipient_key(self, key: RecipientKey) -> Self {
+        Self { recipient_key: Some(Arc::new(key)), ..self }
+    }
+
+    fn recipient_public_key(&self) -> Vec<u8> {
+        self.recipient_key.as_ref().map(|key| key.public_key().to_der()).unwrap_or_default()
+    }
+
+    /// Returns the plaintext of a response, given its fields `plaintext` and `ciphertext_for_recipient`.
+    fn plaintext(&self, plaintext: Vec<u8>, encrypted: &[u8]) -> Result<SecretBytes, Refusal> {
+        match &self.recipient_key {
+            Some(key) => key.decrypt(encrypted),
+            None => Ok(SecretBytes::from_vec(plaintext)),
+        }
     }
 
     /// Returns the key name after checking that the key is in the same namespace as `associated_data`. The node binds
@@ -63,11 +87,11 @@ impl KeyProvider for KmsKeyProvider {
             context: context_map(associated_data),
             additional_authenticated_data: associated_data.aad.clone(),
             length_bytes: u32::try_from(DATA_KEY_BYTES).unwrap_or_default(),
-            without_plaintext: false,
+            recipient_public_key: self.recipient_public_key(),
             ..Default::default()
         };
         let response = self.client.crypto().generate_data_key(request).await?;
-        let plaintext = SecretBytes::from_vec(response.plaintext);
+        let plaintext = self.plaintext(response.plaintext, &response.ciphertext_for_recipient)?;
         let plaintext = Secret::from_slice(plaintext.expose())
             .ok_or_else(|| Error::Setup("the service returned a data key of the wrong length".to_owned()))?;
         Ok(DataKey { plaintext, wrapped: response.ciphertext, version: response.version, meter: UsageMeter::default() })
@@ -83,10 +107,11 @@ impl KeyProvider for KmsKeyProvider {
             ciphertext: ciphertext.to_vec(),
             context: context_map(associated_data),
             additional_authenticated_data: associated_data.aad.clone(),
+            recipient_public_key: self.recipient_public_key(),
             ..Default::default()
         };
         let response = self.client.crypto().decrypt(request).await?;
-        let plaintext = SecretBytes::from_vec(response.plaintext);
+        let plaintext = self.plaintext(response.plaintext, &response.ciphertext_for_recipient)?;
         Ok(DecryptOutput { plaintext, key: response.key, version: response.version })
     }
 }

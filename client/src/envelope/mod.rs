@@ -28,7 +28,7 @@ use kms::Binding;
 use parking_lot::Mutex;
 use types::{NamespaceName, Reason, Refusal};
 
-pub use kms::{EncryptionContext, HEADER_BYTES, Header, Suite};
+pub use kms::{CiphertextKind, EncryptionContext, HEADER_BYTES, Header, Suite};
 
 pub use blocking::{DecryptingReader, EncryptingWriter};
 pub use cache::{CacheLimits, CachingKeyProvider};

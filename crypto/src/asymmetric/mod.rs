@@ -9,6 +9,7 @@
 
 mod ecdsa;
 mod ed25519;
+mod ml_dsa;
 mod rsa;
 
 use aws_lc_rs::rsa::KeySize;
@@ -32,6 +33,8 @@ pub enum KeyType {
     Rsa3072,
     /// RSA with a 4,096-bit modulus and exponent 65,537.
     Rsa4096,
+    /// ML-DSA (FIPS 204).
+    MlDsa(MlDsaParameters),
 }
 
 /// A signature algorithm and its encoding.
@@ -47,6 +50,8 @@ pub enum SignatureScheme {
     RsaPss(HashFunction),
     /// RSASSA-PKCS1-v1_5 (RFC 8017 §8.2).
     RsaPkcs1(HashFunction),
+    /// Pure ML-DSA with an empty context string. It cannot sign a digest.
+    MlDsa(MlDsaParameters),
 }
 
 /// The input to signing or verification.
@@ -78,6 +83,13 @@ pub enum PrivateKeyComponents<'a> {
     },
     /// A two-prime RSA key (RFC 7518 §6.3): n, e, d, p, q, d mod (p − 1), d mod (q − 1), 1/q mod p.
     Rsa([&'a [u8]; 8]),
+    /// An ML-DSA key.
+    MlDsa {
+        /// The 32-byte seed.
+        seed: &'a [u8],
+        /// The public key as encoded inside a SubjectPublicKeyInfo.
+        public: &'a [u8],
+    },
 }
 
 impl KeyType {
@@ -93,6 +105,7 @@ impl KeyType {
             Self::Rsa2048 => rsa::generate(KeySize::Rsa2048),
             Self::Rsa3072 => rsa::generate(KeySize::Rsa3072),
             Self::Rsa4096 => rsa::generate(KeySize::Rsa4096),
+            Self::MlDsa(parameters) => parameters.generate(),
         }
     }
 
@@ -113,6 +126,7 @@ impl KeyType {
             Self::Rsa2048 => rsa::import(KeySize::Rsa2048, private),
             Self::Rsa3072 => rsa::import(KeySize::Rsa3072, private),
             Self::Rsa4096 => rsa::import(KeySize::Rsa4096, private),
+            Self::MlDsa(parameters) => parameters.import(private),
         }
     }
 
@@ -140,6 +154,9 @@ impl KeyType {
             (Self::Rsa4096, PrivateKeyComponents::Rsa(components)) => {
                 rsa::import_components(KeySize::Rsa4096, components)
             }
+            (Self::MlDsa(parameters), PrivateKeyComponents::MlDsa { seed, public }) => {
+                parameters.import_components(seed, public)
+            }
             _ => Err(VerificationError),
         }
     }
@@ -156,6 +173,7 @@ impl KeyType {
             Self::Rsa2048 => rsa::public_key(KeySize::Rsa2048, private),
             Self::Rsa3072 => rsa::public_key(KeySize::Rsa3072, private),
             Self::Rsa4096 => rsa::public_key(KeySize::Rsa4096, private),
+            Self::MlDsa(parameters) => parameters.public_key(private),
         }
     }
 }
@@ -187,14 +205,14 @@ impl SignatureScheme {
     #[must_use]
     pub const fn hash(self) -> Option<HashFunction> {
         match self {
-            Self::Ed25519 => None,
+            Self::Ed25519 | Self::MlDsa(_) => None,
             Self::EcdsaP256 => Some(HashFunction::Sha256),
             Self::EcdsaP384 => Some(HashFunction::Sha384),
             Self::RsaPss(hash) | Self::RsaPkcs1(hash) => Some(hash),
         }
     }
 
-    /// Signs with a PKCS#8 private key. ECDSA and PSS signatures are randomized.
+    /// Signs with a PKCS#8 private key. ECDSA, PSS and ML-DSA signatures are randomized.
     ///
     /// # Errors
     /// Fails if the key does not match the scheme, or the digest length does not match the scheme's hash.
@@ -205,6 +223,7 @@ impl SignatureScheme {
             Self::EcdsaP384 => ecdsa::P384.sign(private, input),
             Self::RsaPss(hash) => rsa::sign((rsa::pss(hash).0, hash), private, input),
             Self::RsaPkcs1(hash) => rsa::sign((rsa::pkcs1(hash).0, hash), private, input),
+            Self::MlDsa(parameters) => parameters.sign(private, input),
         }
     }
 
@@ -257,10 +276,12 @@ impl SignatureScheme {
             Self::EcdsaP384 => ecdsa::P384.verification,
             Self::RsaPss(hash) => rsa::pss(hash).1,
             Self::RsaPkcs1(hash) => rsa::pkcs1(hash).1,
+            Self::MlDsa(parameters) => parameters.verification(),
         }
     }
 }
 
+pub use ml_dsa::MlDsaParameters;
 pub(crate) use rsa::oaep_decrypt_prefix;
 pub use rsa::{canonical_rsa_spki, oaep_decrypt, oaep_encrypt, rsa_components};
 
@@ -309,12 +330,13 @@ impl std::fmt::Debug for EncodedKeyPair {
 mod tests {
     use super::*;
 
-    const SCHEMES: [(KeyType, SignatureScheme); 5] = [
+    const SCHEMES: [(KeyType, SignatureScheme); 6] = [
         (KeyType::Ed25519, SignatureScheme::Ed25519),
         (KeyType::P256, SignatureScheme::EcdsaP256),
         (KeyType::P384, SignatureScheme::EcdsaP384),
         (KeyType::Rsa2048, SignatureScheme::RsaPss(HashFunction::Sha256)),
         (KeyType::Rsa2048, SignatureScheme::RsaPkcs1(HashFunction::Sha512)),
+        (KeyType::MlDsa(MlDsaParameters::MlDsa44), SignatureScheme::MlDsa(MlDsaParameters::MlDsa44)),
     ];
 
     #[test]

@@ -51,7 +51,7 @@ async fn encrypt(client: &Client, name: &str, items: Vec<kms::EncryptItem>) -> R
 }
 
 async fn decrypt(client: &Client, name: &str, items: Vec<kms::DecryptItem>) -> Result<Vec<kms::DecryptResult>, Error> {
-    let batch = kms::BatchDecryptRequest { name: name.into(), items };
+    let batch = kms::BatchDecryptRequest { name: name.into(), items, ..Default::default() };
     client.crypto().batch_decrypt(batch).await.map(|response| response.results)
 }
 
@@ -200,9 +200,19 @@ async fn every_key_operation_has_batch_form() {
         ciphertext: oaep_encrypt(&public, &[], message).expect("encrypts"),
         ..Default::default()
     });
-    let batch = kms::BatchAsymmetricDecryptRequest { name, items: items.collect() };
-    let decrypted = unwrap_all(crypto.batch_asymmetric_decrypt(batch).await.expect("should respond").results);
+    let batch = kms::BatchAsymmetricDecryptRequest { name, items: items.collect(), ..Default::default() };
+    let decrypted = unwrap_all(crypto.batch_asymmetric_decrypt(batch.clone()).await.expect("should respond").results);
     assert!(decrypted.iter().map(|response| &response.plaintext).eq(&messages));
+    let recipient = chancery_client::recipient::RecipientKey::generate().expect("generates");
+    let batch = kms::BatchAsymmetricDecryptRequest { recipient_public_key: recipient.public_key().to_der(), ..batch };
+    let encrypted = unwrap_all(crypto.batch_asymmetric_decrypt(batch).await.expect("should respond").results);
+    for (response, message) in encrypted.iter().zip(&messages) {
+        assert_eq!(
+            recipient.decrypt(&response.ciphertext_for_recipient).expect("decrypts").expose(),
+            message.as_slice()
+        );
+        assert_eq!(response.plaintext_crc32c, None);
+    }
     cluster.stop_all().await;
 }
 
@@ -215,8 +225,7 @@ async fn data_keys_are_generated_and_rewrapped_in_batches() {
         create_key(&client, "new", Algorithm::Chacha20Poly1305, 0).await,
     );
     let items = ["a", "b"].map(|name| kms::DataKeyItem { context: tenant(name), ..Default::default() }).to_vec();
-    let batch =
-        kms::BatchGenerateDataKeysRequest { name: old.clone(), items, length_bytes: 16, without_plaintext: false };
+    let batch = kms::BatchGenerateDataKeysRequest { name: old.clone(), items, length_bytes: 16, ..Default::default() };
     let data_keys = unwrap_all(client.crypto().batch_generate_data_keys(batch).await.expect("should respond").results);
     assert!(data_keys[0].plaintext.len() == 16 && data_keys[0].plaintext != data_keys[1].plaintext);
 

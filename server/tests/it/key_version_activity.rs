@@ -66,7 +66,7 @@ async fn uses_are_counted_once_despite_node_crash() {
     let error = client.crypto().decrypt(first.clone()).await.expect_err("key is disabled");
     assert_eq!(error.reason(), Some(Reason::KeyDisabled));
     let item = kms::DecryptItem { ciphertext: first.ciphertext, ..Default::default() };
-    let batch = kms::BatchDecryptRequest { name: name.clone(), items: vec![item; 2] };
+    let batch = kms::BatchDecryptRequest { name: name.clone(), items: vec![item; 2], ..Default::default() };
     client.crypto().batch_decrypt(batch).await.expect("a disabled version should fail only the items, not the batch");
     // A destroy request collects all outstanding counts before it checks them.
     let destroy = kms::DestroyKeyRequest { name: name.clone(), version: 1, ..Default::default() };
@@ -206,7 +206,7 @@ async fn refused_batch_counts_against_every_version() {
     client.keys().rotate(kms::RotateKeyRequest { name: name.clone(), ..Default::default() }).await.expect("rotates");
     items.extend(vec![item(encrypt(&client, &name).await.ciphertext); 2]);
     disable(&client, &name, 0).await;
-    let batch = kms::BatchDecryptRequest { name: name.clone(), items };
+    let batch = kms::BatchDecryptRequest { name: name.clone(), items, ..Default::default() };
     let error = client.crypto().batch_decrypt(batch).await.expect_err("key is disabled");
     assert_eq!(error.reason(), Some(Reason::KeyDisabled));
     wait_for_refusals(&client, &name, 1, 1).await;

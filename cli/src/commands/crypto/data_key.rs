@@ -6,6 +6,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use chancery_client::private_file;
 use chancery_client::proto::kms::v1::GenerateDataKeyRequest;
+use chancery_client::recipient::load_public_key;
 use clap::Args;
 use crypto::SecretBytes;
 use serde::Serialize;
@@ -33,6 +34,12 @@ pub(crate) struct DataKeyArgs {
     /// Write the wrapped data key to this file instead of printing it in base64
     #[arg(long, value_name = "FILE")]
     wrapped_out: Option<PathBuf>,
+    /// Also return the data key encrypted to this X25519 public key, for `decrypt-response`
+    #[arg(long, value_name = "FILE", conflicts_with = "plaintext_out")]
+    recipient: Option<PathBuf>,
+    /// Write the recipient's copy to this file instead of printing it in base64 on the last line
+    #[arg(long, value_name = "FILE", requires = "recipient", conflicts_with = "plaintext_out")]
+    recipient_out: Option<PathBuf>,
 }
 
 #[derive(Serialize)]
@@ -41,6 +48,9 @@ struct DataKeyView {
     version: u32,
     /// The wrapped data key in base64.
     ciphertext: String,
+    /// The data key encrypted to the recipient, in base64.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    ciphertext_for_recipient: Option<String>,
     #[serde(skip)]
     summary: String,
 }
@@ -55,15 +65,17 @@ impl Show for DataKeyView {
 pub(crate) async fn run(args: DataKeyArgs, context: &Context) -> Result<(), Failure> {
     let key = context.key_or_alias_name(&args.key)?;
     let binding = args.binding.to_binding(namespace_of(&key).unwrap_or_else(|| context.namespace().clone()))?;
+    let recipient = args.recipient.as_deref().map(load_public_key).transpose()?;
     let request = GenerateDataKeyRequest {
         name: key.clone(),
         context: EncryptionContextArgs::wire_context(&binding),
         additional_authenticated_data: binding.aad,
         length_bytes: args.bytes,
-        without_plaintext: args.plaintext_out.is_none(),
+        without_plaintext: args.plaintext_out.is_none() && recipient.is_none(),
+        recipient_public_key: recipient.map(|key| key.to_der()).unwrap_or_default(),
         ..Default::default()
     };
-    if let Some(path) = &args.wrapped_out {
+    for path in args.wrapped_out.iter().chain(&args.recipient_out) {
         private_file::check_replaceable(path)?;
     }
     let client = context.client().await?;
@@ -74,12 +86,18 @@ pub(crate) async fn run(args: DataKeyArgs, context: &Context) -> Result<(), Fail
         private_file::write_new(path, plaintext.expose())?;
     }
     let ciphertext = STANDARD.encode(&response.ciphertext);
-    let summary = match &args.wrapped_out {
+    let mut summary = match &args.wrapped_out {
         Some(path) => {
             private_file::write(path, &response.ciphertext)?;
             format!("generated a {}-byte data key, wrapped with {} v{}", args.bytes, args.key, response.version)
         }
         None => ciphertext.clone(),
     };
-    context.print(&DataKeyView { key, version: response.version, ciphertext, summary })
+    let ciphertext_for_recipient = recipient.map(|_| STANDARD.encode(&response.ciphertext_for_recipient));
+    match (&args.recipient_out, &ciphertext_for_recipient) {
+        (Some(path), _) => private_file::write(path, &response.ciphertext_for_recipient)?,
+        (None, Some(encoded)) => summary = format!("{summary}\n{encoded}"),
+        (None, None) => {}
+    }
+    context.print(&DataKeyView { key, version: response.version, ciphertext, ciphertext_for_recipient, summary })
 }

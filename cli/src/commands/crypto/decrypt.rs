@@ -1,15 +1,19 @@
 //! `chancery decrypt`: decrypts a file or stdin.
 
-use chancery_client::envelope::{AssociatedData, DecryptSummary, KmsKeyProvider, decrypt_to_file, verify_then_decrypt};
+use chancery_client::envelope::{
+    AssociatedData, CiphertextKind, DecryptSummary, HEADER_BYTES, Header, KmsKeyProvider, decrypt_to_file,
+    verify_then_decrypt,
+};
 use tokio::io::AsyncWrite;
 use zeroize::Zeroizing;
 
-use chancery_client::proto::kms::v1::AsymmetricDecryptRequest;
+use chancery_client::proto::kms::v1::{AsymmetricDecryptRequest, DecryptRequest};
 use clap::Args;
-use crypto::SecretBytes;
 use types::Reason;
+use types::limits::UNARY_PLAINTEXT_BYTES_MAX;
 
-use super::encrypt::{CipherResultView, InlineData, IoArgs, open_file, read_failure, stdout_or_buffer};
+use super::encrypt::{CipherResultView, InlineData, IoArgs, open_file, stdout_or_buffer};
+use super::recipient::{RECIPIENT_OVERHEAD_BYTES, Recipient, RecipientArgs};
 use super::sign::add_key_hints;
 use crate::context::Context;
 use crate::exit::Exit;
@@ -31,16 +35,23 @@ pub(crate) struct DecryptArgs {
     #[command(flatten)]
     binding: EncryptionContextArgs,
     #[command(flatten)]
+    recipient: RecipientArgs,
+    #[command(flatten)]
     files: IoArgs,
 }
 
 /// Decrypts a file or stdin. No output is written until the whole ciphertext has been authenticated.
 pub(crate) async fn run(args: DecryptArgs, context: &Context) -> Result<(), Failure> {
+    let recipient = args.recipient.load()?;
     if let (Some(key), Some(version)) = (&args.key, args.version) {
-        return decrypt_asymmetric(key, version, &args.files, context).await;
+        return decrypt_asymmetric((key.as_str(), version), &recipient, &args.files, context).await;
     }
     let binding = args.binding.to_binding(context.namespace().clone())?;
-    let keys = KmsKeyProvider::decrypt_only(context.client().await?);
+    let keys = match recipient {
+        Recipient::None => KmsKeyProvider::decrypt_only(context.client().await?),
+        Recipient::Own(key) => KmsKeyProvider::decrypt_only(context.client().await?).with_recipient_key(key),
+        other @ Recipient::Other(_) => return decrypt_for_other(binding, &other, &args.files, context).await,
+    };
     let mut buffer = Zeroizing::new(Vec::new());
     let decrypted =
         decrypt(&args.files, &keys, &binding, stdout_or_buffer(context, &mut buffer)).await.map_err(|failure| {
@@ -55,28 +66,84 @@ pub(crate) async fn run(args: DecryptArgs, context: &Context) -> Result<(), Fail
 }
 
 /// Maximum length of an RSA ciphertext, for a 4,096-bit modulus.
-const RSA_BYTES_MAX: u64 = 512;
+const RSA_BYTES_MAX: usize = 512;
+/// Maximum length of a ciphertext that a node decrypts: header, plaintext and tag.
+const UNARY_BYTES_MAX: usize = HEADER_BYTES + UNARY_PLAINTEXT_BYTES_MAX + 16;
 
 /// Decrypts an RSA ciphertext that was encrypted to the public key of `version`.
-async fn decrypt_asymmetric(key: &str, version: u32, files: &IoArgs, context: &Context) -> Result<(), Failure> {
-    use tokio::io::AsyncReadExt as _;
+async fn decrypt_asymmetric(
+    (key, version): (&str, u32),
+    recipient: &Recipient,
+    files: &IoArgs,
+    context: &Context,
+) -> Result<(), Failure> {
     let name = context.key_or_alias_name(key)?;
-    let mut ciphertext = Vec::new();
-    let read_result = files.open_input().await?.0.take(RSA_BYTES_MAX + 1).read_to_end(&mut ciphertext).await;
-    read_result.map_err(|error| read_failure(files.input.as_deref(), &error))?;
-    let request = AsymmetricDecryptRequest { name: name.clone(), version, ciphertext, ..Default::default() };
+    let request = AsymmetricDecryptRequest {
+        name: name.clone(),
+        version,
+        ciphertext: files.read_up_to(RSA_BYTES_MAX + 1).await?,
+        recipient_public_key: recipient.public_key(),
+        ..Default::default()
+    };
     let response = context.client().await?.crypto().asymmetric_decrypt(request).await.map_err(|error| {
         add_key_hints(Failure::from(error), key).hint_for(
             Reason::InvalidCiphertext,
             "encrypt with that version's public key, using RSA-OAEP with SHA-256, MGF1-SHA-256 and no label",
         )
     })?;
-    let plaintext = SecretBytes::from_vec(response.plaintext);
-    files.write(context, plaintext.expose())?;
-    let data = files.inline_base64(context, plaintext.expose()).map(InlineData::Plaintext);
-    let plaintext_bytes = plaintext.len() as u64;
-    let summary = format!("{} decrypted with {} v{version}", format_size(plaintext_bytes), key_display_name(&name));
-    files.print_result(context, CipherResultView { key: name, version, plaintext_bytes, data, summary })
+    let output = recipient.output(response.plaintext, response.ciphertext_for_recipient)?;
+    write_response((name, version), recipient, output.expose(), files, context)
+}
+
+/// Has a node decrypt a ciphertext and encrypt the plaintext to a recipient whose private key is elsewhere.
+async fn decrypt_for_other(
+    binding: AssociatedData,
+    recipient: &Recipient,
+    files: &IoArgs,
+    context: &Context,
+) -> Result<(), Failure> {
+    let ciphertext = files.read_up_to(UNARY_BYTES_MAX + 1).await?;
+    let header = ciphertext.first_chunk::<HEADER_BYTES>().and_then(|bytes| Header::parse(bytes).ok());
+    if header.is_some_and(|header| header.kind != CiphertextKind::Unary) {
+        let message = "`--recipient` works only for a single message, and the input is an envelope file or a stream";
+        return Err(Failure::new(Exit::Invalid, message)
+            .hint("the recipient can decrypt an envelope file with `chancery decrypt --recipient-key PRIVATE_KEY`"));
+    }
+    let request = DecryptRequest {
+        parent: context.parent(),
+        ciphertext,
+        context: EncryptionContextArgs::wire_context(&binding),
+        additional_authenticated_data: binding.aad,
+        recipient_public_key: recipient.public_key(),
+        ..Default::default()
+    };
+    let response = context.client().await?.crypto().decrypt(request).await;
+    let response = response.map_err(|error| Failure::from(error).hint_for(Reason::InvalidCiphertext, DECRYPT_HINT))?;
+    write_response((response.key, response.version), recipient, &response.ciphertext_for_recipient, files, context)
+}
+
+/// Writes the plaintext of a single message, or its encryption to another recipient, and prints the result.
+fn write_response(
+    (key, version): (String, u32),
+    recipient: &Recipient,
+    output: &[u8],
+    files: &IoArgs,
+    context: &Context,
+) -> Result<(), Failure> {
+    files.write(context, output)?;
+    let inline = files.inline_base64(context, output);
+    let (bytes, data, suffix) = match recipient {
+        Recipient::Other(_) => (
+            output.len().saturating_sub(RECIPIENT_OVERHEAD_BYTES),
+            inline.map(InlineData::CiphertextForRecipient),
+            ", and encrypted to the recipient",
+        ),
+        Recipient::None | Recipient::Own(_) => (output.len(), inline.map(InlineData::Plaintext), ""),
+    };
+    let plaintext_bytes = bytes as u64;
+    let summary =
+        format!("{} decrypted with {} v{version}{suffix}", format_size(plaintext_bytes), key_display_name(&key));
+    files.print_result(context, CipherResultView { key, version, plaintext_bytes, data, summary })
 }
 
 async fn decrypt(

@@ -8,7 +8,7 @@ use chancery_client::envelope::{EncryptSummary, EnvelopeError, KmsKeyProvider, e
 use chancery_client::private_file;
 use clap::Args;
 use serde::Serialize;
-use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite};
 
 use super::sign::add_key_hints;
 use crate::context::Context;
@@ -57,9 +57,10 @@ pub(crate) struct CipherResultView {
 
 /// Base64 data in JSON or YAML output. The variant is the field name.
 #[derive(Serialize)]
-#[serde(rename_all = "lowercase")]
+#[serde(rename_all = "snake_case")]
 pub(crate) enum InlineData {
     Ciphertext(String),
+    CiphertextForRecipient(String),
     Plaintext(String),
 }
 
@@ -101,6 +102,14 @@ impl IoArgs {
         let Some(path) = &self.input else { return Ok((Box::new(tokio::io::stdin()), None)) };
         let (file, size) = open_file(path).await?;
         Ok((Box::new(file), Some(size)))
+    }
+
+    /// Reads at most `max_bytes` from the start of the input.
+    pub(crate) async fn read_up_to(&self, max_bytes: usize) -> Result<Vec<u8>, Failure> {
+        let mut bytes = Vec::new();
+        let read_result = self.open_input().await?.0.take(max_bytes as u64).read_to_end(&mut bytes).await;
+        read_result.map_err(|error| read_failure(self.input.as_deref(), &error))?;
+        Ok(bytes)
     }
 
     /// Converts an envelope error to a failure, adding the file name to input and output errors.

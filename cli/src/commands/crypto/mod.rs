@@ -5,5 +5,6 @@ pub(crate) mod decrypt;
 pub(crate) mod encrypt;
 pub(crate) mod mac;
 pub(crate) mod random;
+pub(crate) mod recipient;
 pub(crate) mod rewrap;
 pub(crate) mod sign;

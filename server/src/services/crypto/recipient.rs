@@ -9,7 +9,7 @@ use state::State;
 use types::Refusal;
 
 /// The cluster version that introduced recipients. A node of an earlier build ignores the field.
-pub(crate) const VERSION_MIN: u32 = 2;
+const VERSION_MIN: u32 = 2;
 
 /// The recipient of a request's plaintexts, if it has one.
 #[derive(Clone, Copy, Debug)]
@@ -39,5 +39,20 @@ impl Recipient {
             None => detail,
             Some(key) => detail.with("recipient", DetailValue::Digest(key.digest())),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use types::Reason;
+
+    use super::*;
+
+    #[test]
+    fn recipient_is_refused_until_the_cluster_is_upgraded() {
+        let state = State::default();
+        assert!(Recipient::parse(&state, &[]).is_ok());
+        let refusal = Recipient::parse(&state, &[9; 32]).expect_err("the cluster is at version 1");
+        assert_eq!(refusal.reason, Reason::PreconditionFailed);
     }
 }

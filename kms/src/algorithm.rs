@@ -5,7 +5,7 @@
 
 use std::ops::RangeInclusive;
 
-use crypto::asymmetric::{KeyType, SignatureScheme};
+use crypto::asymmetric::{KeyType, MlDsaParameters, SignatureScheme};
 use crypto::hash::HashFunction;
 use serde::{Deserialize, Serialize};
 use types::limits::{HMAC_KEY_BYTES_MAX, HMAC_KEY_BYTES_MIN};
@@ -146,6 +146,12 @@ algorithms! {
     Aes256Siv = "AES_256_SIV", 22, Primitive::Siv;
     /// One-way tokens with HMAC-SHA-256.
     HmacSha256Token = "HMAC_SHA_256_TOKEN", 23, Primitive::Token;
+    /// ML-DSA-44 (FIPS 204). Signs messages only, not digests.
+    MlDsa44 = "ML_DSA_44", 24, ml_dsa(MlDsaParameters::MlDsa44);
+    /// ML-DSA-65 (FIPS 204). Signs messages only, not digests.
+    MlDsa65 = "ML_DSA_65", 25, ml_dsa(MlDsaParameters::MlDsa65);
+    /// ML-DSA-87 (FIPS 204). Signs messages only, not digests.
+    MlDsa87 = "ML_DSA_87", 26, ml_dsa(MlDsaParameters::MlDsa87);
 }
 
 impl Algorithm {
@@ -199,6 +205,13 @@ impl Algorithm {
     #[must_use]
     pub const fn is_slow_to_generate(self) -> bool {
         matches!(self.key_type(), Some(KeyType::Rsa2048 | KeyType::Rsa3072 | KeyType::Rsa4096))
+    }
+
+    /// Returns whether private-key operations are too slow for an async worker thread. This is true for RSA, and for
+    /// ML-DSA, which expands its seed and then retries until it finds a valid signature.
+    #[must_use]
+    pub const fn is_slow_to_use(self) -> bool {
+        self.is_slow_to_generate() || matches!(self.key_type(), Some(KeyType::MlDsa(_)))
     }
 
     /// Returns the ciphertext suite.
@@ -296,6 +309,10 @@ impl std::fmt::Display for Purpose {
     }
 }
 
+const fn ml_dsa(parameters: MlDsaParameters) -> Primitive {
+    Primitive::Sign(KeyType::MlDsa(parameters), SignatureScheme::MlDsa(parameters))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -341,7 +358,10 @@ mod tests {
 20 RSA_PKCS1_4096_SHA_256 SIGN_VERIFY
 21 FF1_AES_256 FORMAT_PRESERVING_ENCRYPTION
 22 AES_256_SIV DETERMINISTIC_ENCRYPTION
-23 HMAC_SHA_256_TOKEN TOKENIZATION";
+23 HMAC_SHA_256_TOKEN TOKENIZATION
+24 ML_DSA_44 SIGN_VERIFY
+25 ML_DSA_65 SIGN_VERIFY
+26 ML_DSA_87 SIGN_VERIFY";
         assert_eq!(table.join("\n"), expected);
         for (index, algorithm) in Algorithm::ALL.iter().enumerate() {
             assert_eq!(usize::from(algorithm.number()), index);

@@ -3,14 +3,23 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use crypto::asymmetric::{self, KeyType, SignatureScheme};
+use crypto::asymmetric::{self, KeyType, MlDsaParameters, SignatureScheme};
 use crypto::hash::HashFunction;
 use pem::{EncodeConfig, LineEnding, Pem};
 
 use crate::{Algorithm, Primitive, Suite};
 
-/// Maximum length of a SubjectPublicKeyInfo. A 4,096-bit RSA key takes 550 bytes.
+/// Maximum length of a SubjectPublicKeyInfo, except for ML-DSA. A 4,096-bit RSA key takes 550 bytes.
 pub const PUBLIC_BYTES_MAX: usize = 600;
+
+/// Returns the maximum length of an algorithm's SubjectPublicKeyInfo.
+#[must_use]
+pub fn max_bytes(algorithm: Algorithm) -> usize {
+    match algorithm.key_type() {
+        Some(KeyType::MlDsa(parameters)) => parameters.spki_bytes(),
+        _ => PUBLIC_BYTES_MAX,
+    }
+}
 
 /// Encodes a public key as a `-----BEGIN PUBLIC KEY-----` PEM block with LF line endings.
 #[must_use]
@@ -45,11 +54,15 @@ pub fn to_jwk(algorithm: Algorithm, spki: &[u8], kid: &str) -> Option<String> {
             let (n, e) = asymmetric::rsa_components(spki)?;
             format!(r#""e":"{}","kid":"{kid}","kty":"RSA","n":"{}","use":"{usage}""#, encode(&e), encode(&n))
         }
+        KeyType::MlDsa(parameters) => {
+            let public = encode(parameters.raw_public_key(spki)?);
+            format!(r#""kid":"{kid}","kty":"AKP","pub":"{public}","use":"{usage}""#)
+        }
     };
     Some(format!(r#"{{"alg":"{alg}",{members}}}"#))
 }
 
-/// Returns the JOSE `alg` (RFC 7518, RFC 8037), if one exists, and the `use` value for an algorithm.
+/// Returns the JOSE `alg` (RFC 7518, RFC 8037, RFC 9964), if one exists, and the `use` value for an algorithm.
 pub(crate) fn jose_names(algorithm: Algorithm) -> (Option<&'static str>, &'static str) {
     let alg = match algorithm.primitive() {
         Primitive::Sign(_, SignatureScheme::Ed25519) => "EdDSA",
@@ -61,6 +74,9 @@ pub(crate) fn jose_names(algorithm: Algorithm) -> (Option<&'static str>, &'stati
         Primitive::Sign(_, SignatureScheme::RsaPkcs1(HashFunction::Sha256)) => "RS256",
         Primitive::Sign(_, SignatureScheme::RsaPkcs1(HashFunction::Sha384)) => "RS384",
         Primitive::Sign(_, SignatureScheme::RsaPkcs1(HashFunction::Sha512)) => "RS512",
+        Primitive::Sign(_, SignatureScheme::MlDsa(MlDsaParameters::MlDsa44)) => "ML-DSA-44",
+        Primitive::Sign(_, SignatureScheme::MlDsa(MlDsaParameters::MlDsa65)) => "ML-DSA-65",
+        Primitive::Sign(_, SignatureScheme::MlDsa(MlDsaParameters::MlDsa87)) => "ML-DSA-87",
         Primitive::Mac(HashFunction::Sha256) => "HS256",
         Primitive::Mac(HashFunction::Sha384) => "HS384",
         Primitive::Mac(HashFunction::Sha512) => "HS512",
@@ -129,7 +145,7 @@ mod tests {
         }
         let names: Vec<_> = Algorithm::ALL.iter().filter_map(|algorithm| jose_names(*algorithm).0).collect();
         let expected = "A256GCM HS256 HS384 HS512 EdDSA ES256 ES384 PS256 PS256 PS512 RS256 RS256 RS512 RSA-OAEP-256 \
-                        RSA-OAEP-256 RSA-OAEP-256 RSA-OAEP-256 RSA-OAEP-256 PS256 RS256";
+                        RSA-OAEP-256 RSA-OAEP-256 RSA-OAEP-256 RSA-OAEP-256 PS256 RS256 ML-DSA-44 ML-DSA-65 ML-DSA-87";
         assert_eq!(names.join(" "), expected);
     }
 
@@ -140,7 +156,7 @@ mod tests {
             let jwk = to_jwk(*algorithm, &public, "k");
             assert_eq!(jwk.is_some(), algorithm.key_type().is_some(), "{algorithm}");
             assert_eq!(public.is_empty(), algorithm.key_type().is_none(), "{algorithm}");
-            assert!(public.len() <= PUBLIC_BYTES_MAX, "{algorithm}: {}", public.len());
+            assert!(public.len() <= max_bytes(*algorithm), "{algorithm}: {}", public.len());
             if let Some(jwk) = jwk {
                 assert!(jwk.contains(r#""alg":""#) && jwk.contains(r#""kid":"k""#), "{jwk}");
                 assert_eq!(to_jwk(*algorithm, &public[..public.len() / 8], "k"), None, "{algorithm}");

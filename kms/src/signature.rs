@@ -103,7 +103,6 @@ mod tests {
 
     use super::*;
     use crate::NewMaterial;
-    use crate::public_key::PUBLIC_BYTES_MAX;
     use crate::wrapping::{MaterialWrapContext, unwrap_material, wrap_material};
 
     /// Generates, wraps and unwraps key material the same way that a node does.
@@ -114,7 +113,7 @@ mod tests {
             NewMaterial::generate(algorithm).expect("key generation should succeed");
         let wrapped = wrap_material(&[1; 32], wrap_context, [2; 32], secret.expose());
         assert!(wrapped.len() <= LockedBytes::BYTES_MAX + wrap::OVERHEAD_BYTES, "{algorithm}: {}", wrapped.len());
-        assert!(public.len() <= PUBLIC_BYTES_MAX, "{algorithm}: {}", public.len());
+        assert!(public.len() <= crate::public_key::max_bytes(algorithm), "{algorithm}: {}", public.len());
         let material = unwrap_material(&[1; 32], wrap_context, &wrapped).expect("opens");
         assert!(material.matches_public_key(&public), "{algorithm}");
         (material, public)

@@ -9,12 +9,12 @@ use crate::{Algorithm, refusals};
 /// The signature encoding requested by the caller.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SignatureFormat {
-    /// The algorithm's usual encoding: DER for ECDSA. Ed25519 and RSA signatures have only one encoding.
+    /// The algorithm's usual encoding: DER for ECDSA. Other signatures have only one encoding.
     Default,
     /// ASN.1 DER (RFC 3279 section 2.2.3). ECDSA only.
     Der,
-    /// The encoding of JWS (RFC 7518 section 3) and PKCS#11: `r ‖ s` for ECDSA. For Ed25519 and RSA, it is the same as
-    /// the default.
+    /// The encoding of JWS (RFC 7518 section 3) and PKCS#11: `r ‖ s` for ECDSA. For other algorithms, it is the same
+    /// as the default.
     Raw,
 }
 
@@ -22,7 +22,7 @@ impl SignatureFormat {
     /// Checks that the algorithm supports this format.
     ///
     /// # Errors
-    /// Returns `InvalidArgument` for DER with Ed25519 or RSA, and `WrongPurpose` if the algorithm does not sign.
+    /// Returns `InvalidArgument` for DER without ECDSA, and `WrongPurpose` if the algorithm does not sign.
     pub fn check(self, algorithm: Algorithm) -> Result<(), Refusal> {
         self.raw_field_bytes(algorithm).map(drop)
     }

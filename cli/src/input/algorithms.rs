@@ -52,7 +52,7 @@ mod tests {
     #[test]
     fn every_algorithm_name_round_trips() {
         let all: Vec<_> = (1..).map_while(|number| kms::Algorithm::try_from(number).ok()).collect();
-        assert_eq!(all.len(), 24);
+        assert_eq!(all.len(), 27);
         for algorithm in all {
             let printed = algorithm_name(algorithm).replace('_', "-");
             assert_eq!(parse_algorithm(&printed.to_lowercase()), algorithm);

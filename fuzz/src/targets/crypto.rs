@@ -44,7 +44,11 @@ pub(super) const SHARES: Target = Target::new("crypto-shares", shares, || {
 pub(super) const PRIVATE_KEY: Target = Target::new("crypto-private-key", private_key, || {
     let pairs = [KeyType::Ed25519, KeyType::P256, KeyType::P384, KeyType::Rsa2048];
     let generated = pairs.into_iter().filter_map(|kind| kind.generate().ok());
-    generated.map(|pair| pair.private.expose().to_vec()).chain([include_bytes!("test_key.pk8").to_vec()]).collect()
+    let x25519 = [&b"\x30\x2e\x02\x01\x00\x30\x05\x06\x03\x2b\x65\x6e\x04\x22\x04\x20"[..], &[7; 32]].concat();
+    generated
+        .map(|pair| pair.private.expose().to_vec())
+        .chain([include_bytes!("test_key.pk8").to_vec(), x25519])
+        .collect()
 });
 
 /// Key, certificate and certificate request files written by other tools.
@@ -151,5 +155,8 @@ fn private_key(input: &[u8]) {
         if let Ok(public) = kind.public_key(input) {
             assert!(public.len() <= ::kms::public_key::PUBLIC_BYTES_MAX);
         }
+    }
+    if let Ok(key) = ::kms::RecipientKey::from_pkcs8(input) {
+        assert_eq!(key.decrypt(&key.public_key().encrypt(b"secret").unwrap()).unwrap().expose(), b"secret");
     }
 }

@@ -106,11 +106,12 @@ pub(super) const MASKING: Target = Target::new("kms-masking", masking, || {
     seeds
 });
 
-/// The public key of an export recipient, in DER or PEM.
+/// The public key of the recipient of an export or a response.
 pub(super) const RECIPIENT: Target = Target::new("kms-recipient", recipient, || {
     let rsa = NewMaterial::generate(Algorithm::RsaOaep2048Sha256).unwrap().public;
     let pem = ::kms::public_key::to_pem(&rsa).into_bytes();
-    pairs().iter().map(|pair| pair.public.clone()).chain([rsa, pem]).collect()
+    let x25519 = ::kms::RecipientKey::generate().unwrap().public_key().to_der();
+    pairs().iter().map(|pair| pair.public.clone()).chain([rsa, pem, x25519]).collect()
 })
 .tokens(&[
     b"-----BEGIN PUBLIC KEY-----\n",
@@ -360,6 +361,10 @@ fn wrapped_import(input: &[u8]) {
 }
 
 fn recipient(input: &[u8]) {
+    if let Ok(key) = ::kms::RecipientPublicKey::parse(input) {
+        assert!(key.to_der().ends_with(input));
+        assert!(key.encrypt(b"secret").ok().is_none_or(|response| response.len() == 54));
+    }
     let Ok(recipient) = Recipient::parse(input) else { return };
     // DER takes precedence over any PEM text inside or after it, as it does in other tools.
     let key = canonical_rsa_spki(input).or_else(|| canonical_rsa_spki(&::kms::public_key::from_pem(input)?)).unwrap();

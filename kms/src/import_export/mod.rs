@@ -153,9 +153,12 @@ fn lock_secret(secret: &[u8]) -> Result<LockedBytes, Refusal> {
 
 fn invalid_private_key(algorithm: Algorithm, format: KeyFormat) -> Refusal {
     let format = if format == KeyFormat::Jwk { "JWK" } else { "PKCS#8 document" };
+    let causes = match algorithm.key_type() {
+        Some(KeyType::MlDsa(_)) => "the parameter set is wrong, the key does not include its seed",
+        _ => "the curve or size is wrong, the RSA exponent is not 65,537",
+    };
     refusals::invalid_argument(format!(
-        "not a valid {format} of a private key for {algorithm}: the curve or size is wrong, the RSA exponent is not \
-         65,537, or the key is corrupt or encrypted"
+        "not a valid {format} of a private key for {algorithm}: {causes}, or the key is corrupt or encrypted"
     ))
 }
 
@@ -179,6 +182,12 @@ struct Jwk<'a> {
     dp: Option<&'a str>,
     dq: Option<&'a str>,
     qi: Option<&'a str>,
+    /// The public key of an ML-DSA key (RFC 9964).
+    #[serde(rename = "pub")]
+    public: Option<&'a str>,
+    /// The seed of an ML-DSA key.
+    #[serde(rename = "priv")]
+    seed: Option<&'a str>,
     /// Additional primes of a multi-prime RSA key, which is not supported.
     oth: Option<serde::de::IgnoredAny>,
 }
@@ -205,9 +214,16 @@ fn key_pair_from_jwk(algorithm: Algorithm, kind: KeyType, input: &[u8]) -> Optio
         KeyType::P256 => ("EC", Some("P-256"), 32),
         KeyType::P384 => ("EC", Some("P-384"), 48),
         KeyType::Rsa2048 | KeyType::Rsa3072 | KeyType::Rsa4096 => ("RSA", None, 0),
+        KeyType::MlDsa(_) => ("AKP", None, 0),
     };
     if (jwk.kty, jwk.crv) != (kty, crv) || jwk.oth.is_some() {
         return None;
+    }
+    if matches!(kind, KeyType::MlDsa(_)) {
+        let (seed, public) = (decode_member(jwk.seed)?, decode_member(jwk.public)?);
+        return kind
+            .import_components(PrivateKeyComponents::MlDsa { seed: seed.expose(), public: public.expose() })
+            .ok();
     }
     if crv.is_none() {
         let numbers = [jwk.n, jwk.e, jwk.d, jwk.p, jwk.q, jwk.dp, jwk.dq, jwk.qi].map(decode_member);

@@ -206,6 +206,22 @@ fn jwk_import_accepts_only_valid_keys() {
     }
 }
 
+/// Adding the seed to the exported public JWK gives a private JWK of RFC 9964.
+#[test]
+fn ml_dsa_jwk_imports_only_with_its_own_seed() {
+    let algorithm = Algorithm::MlDsa65;
+    let generated = NewMaterial::generate(algorithm).expect("key generation should succeed");
+    let public = crate::public_key::to_jwk(algorithm, &generated.public, "k").expect("has a JWK");
+    assert!(public.starts_with(r#"{"alg":"ML-DSA-65","kid":"k","kty":"AKP","pub":""#), "{public}");
+    let with_seed = |seed: &[u8]| public.replace('{', &format!(r#"{{"priv":"{}","#, URL_SAFE_NO_PAD.encode(seed)));
+    let private = with_seed(&generated.secret.expose()[22..]);
+    let imported = read(algorithm, KeyFormat::Jwk, private.as_bytes()).expect("reads");
+    assert_eq!(imported.secret.expose(), generated.secret.expose());
+    assert_refused(algorithm, KeyFormat::Jwk, with_seed(&[0; 32]).as_bytes(), "JWK");
+    assert_refused(algorithm, KeyFormat::Jwk, public.as_bytes(), "seed");
+    assert_refused(Algorithm::MlDsa87, KeyFormat::Jwk, private.as_bytes(), "parameter set");
+}
+
 /// Imports Project Wycheproof's private keys both as PKCS#8 and as JWKs.
 #[test]
 fn rsa_pkcs8_and_jwk_imports_match() {

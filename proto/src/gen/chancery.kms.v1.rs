@@ -853,6 +853,12 @@ pub enum Algorithm {
     Aes256Siv = 23,
     /// One-way tokens with HMAC and SHA-256.
     HmacSha256Token = 24,
+    /// Post-quantum signatures with ML-DSA-44 (FIPS 204), NIST security category 2. Signs messages only, not digests.
+    MlDsa44 = 25,
+    /// Post-quantum signatures with ML-DSA-65 (FIPS 204), NIST security category 3. Signs messages only, not digests.
+    MlDsa65 = 26,
+    /// Post-quantum signatures with ML-DSA-87 (FIPS 204), NIST security category 5. Signs messages only, not digests.
+    MlDsa87 = 27,
 }
 impl Algorithm {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -886,6 +892,9 @@ impl Algorithm {
             Self::Ff1Aes256 => "ALGORITHM_FF1_AES_256",
             Self::Aes256Siv => "ALGORITHM_AES_256_SIV",
             Self::HmacSha256Token => "ALGORITHM_HMAC_SHA_256_TOKEN",
+            Self::MlDsa44 => "ALGORITHM_ML_DSA_44",
+            Self::MlDsa65 => "ALGORITHM_ML_DSA_65",
+            Self::MlDsa87 => "ALGORITHM_ML_DSA_87",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -920,6 +929,9 @@ impl Algorithm {
             "ALGORITHM_FF1_AES_256" => Some(Self::Ff1Aes256),
             "ALGORITHM_AES_256_SIV" => Some(Self::Aes256Siv),
             "ALGORITHM_HMAC_SHA_256_TOKEN" => Some(Self::HmacSha256Token),
+            "ALGORITHM_ML_DSA_44" => Some(Self::MlDsa44),
+            "ALGORITHM_ML_DSA_65" => Some(Self::MlDsa65),
+            "ALGORITHM_ML_DSA_87" => Some(Self::MlDsa87),
             _ => None,
         }
     }

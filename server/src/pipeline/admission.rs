@@ -68,7 +68,7 @@ pub(super) fn admit(
     };
     match authorized {
         None => cost = Cost::default(),
-        Some(target) if uses_rsa_private_key(state, action, target) => cost.rsa_operations = cost.batch_items.max(1),
+        Some(target) if uses_slow_private_key(state, action, target) => cost.rsa_operations = cost.batch_items.max(1),
         Some(_) => {}
     }
     let is_denied = authorized.is_none() || (ANY_AUTHENTICATED.contains(&action) && bindings().is_empty());
@@ -115,10 +115,11 @@ pub(super) fn record_bytes(event: &Event) -> u64 {
     (RECORD_OVERHEAD_BYTES + principal + credential + event.resource.as_str().len() + detail.sum::<usize>()) as u64
 }
 
-fn uses_rsa_private_key(state: &StateView, action: Action, target: &Target) -> bool {
+/// Returns whether the call uses an RSA or ML-DSA private key. Both count toward the limit on RSA operations.
+fn uses_slow_private_key(state: &StateView, action: Action, target: &Target) -> bool {
     matches!(action, Action::Sign | Action::BatchSign | Action::AsymmetricDecrypt | Action::BatchAsymmetricDecrypt)
         && target.key().is_ok_and(|(namespace, name)| {
-            state.key(&namespace, &name).is_some_and(|key| key.algorithm.is_slow_to_generate())
+            state.key(&namespace, &name).is_some_and(|key| key.algorithm.is_slow_to_use())
         })
 }
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use chancery_client::batch::ItemResult as _;
 use chancery_client::{Client, Error, signing};
 use crypto::asymmetric::{MessageHasher, SignatureInput, oaep_encrypt};
 use crypto::hash::HashFunction;
@@ -127,6 +128,9 @@ async fn public_key_verifies_and_encrypts_offline() {
         Algorithm::EcdsaP384Sha384,
         Algorithm::RsaPss2048Sha256,
         Algorithm::RsaPkcs12048Sha256,
+        Algorithm::MlDsa44,
+        Algorithm::MlDsa65,
+        Algorithm::MlDsa87,
     ] {
         let id = algorithm.as_str_name().to_lowercase().replace('_', "-");
         let name = create_key(&client, &id, algorithm).await.name;
@@ -170,7 +174,28 @@ async fn public_key_verifies_and_encrypts_offline() {
     let public = public_key(&client, &name, 0).await;
     let ciphertext = oaep_encrypt(&public.der, &[], b"a letter").expect("encrypts");
     let request = kms::AsymmetricDecryptRequest { name, version: 1, ciphertext, ..Default::default() };
-    assert_eq!(client.crypto().asymmetric_decrypt(request).await.expect("decrypts").plaintext, b"a letter");
+    assert_eq!(client.crypto().asymmetric_decrypt(request.clone()).await.expect("decrypts").plaintext, b"a letter");
+    let recipient = chancery_client::recipient::RecipientKey::generate().expect("generates");
+    let request = kms::AsymmetricDecryptRequest { recipient_public_key: recipient.public_key().to_der(), ..request };
+    let encrypted = client.crypto().asymmetric_decrypt(request).await.expect("decrypts").ciphertext_for_recipient;
+    assert_eq!(recipient.decrypt(&encrypted).expect("decrypts").expose(), b"a letter");
+
+    // A full batch of the largest signatures fits in one response, and 100 of them in one request.
+    let name = format!("{PARENT}/keys/algorithm-ml-dsa-87");
+    let items = vec![kms::SignItem::default(); types::limits::BATCH_ITEMS_MAX];
+    let signed = client.crypto().batch_sign(kms::BatchSignRequest { name: name.clone(), version: 0, items }).await;
+    let to_item = |result: kms::SignResult| {
+        let signature = result.into_result().expect("signs").signature;
+        kms::VerifyItem { version: 1, signature, ..Default::default() }
+    };
+    let items = signed.expect("responds").results.into_iter().take(100).map(to_item).collect();
+    let verified = client.crypto().batch_verify(kms::BatchVerifyRequest { name: name.clone(), items }).await;
+    assert_eq!(
+        verified.expect("responds").results.into_iter().filter_map(|result| result.into_result().ok()).count(),
+        100
+    );
+    let by_digest = kms::SignRequest { name, digest: Some(digest), ..Default::default() };
+    assert_eq!(reason(client.crypto().sign(by_digest).await), Err(Some(Reason::InvalidArgument)));
     cluster.stop_all().await;
 }
 

@@ -3,6 +3,10 @@
 
 use std::time::{Duration, Instant};
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use chancery_client::envelope::{AssociatedData, KmsKeyProvider, decrypt_value, encrypt_value};
+use chancery_client::recipient::RecipientKey;
 use serde_json::{Value, json};
 use types::{Millis, Reason, Refusal};
 
@@ -64,6 +68,72 @@ async fn stream_error(mut stream: Responses) -> Refusal {
             Err(refusal) => return refusal,
         }
     }
+}
+
+/// Applies the documented recipe that pins a recipient to [`CARDS`], and checks that only that recipient gets plaintext.
+/// `decryptions` are the calls that would reveal it to others.
+async fn check_pinned_recipient(cluster: &Cluster, admin: &JsonClient, decryptions: &[(&str, Value)]) {
+    let [key, other] = [(); 2].map(|()| RecipientKey::generate().expect("generates"));
+    let fingerprint = key.public_key().fingerprint();
+    let mut recipes = include_str!("../../../docs/reference/policy.md").split("```");
+    let recipe =
+        recipes.find_map(|block| block.strip_prefix("cedar\n").filter(|text| text.contains("pinned-recipient")));
+    let recipe = recipe.expect("the recipe is documented").replace("pay/cards", "default/cards");
+    apply(admin, NAMESPACE, &recipe.replace("FINGERPRINT", &fingerprint)).await;
+
+    let data_keys = [
+        ("CryptoService.GenerateDataKey", json!({"name": CARDS})),
+        ("CryptoService.BatchGenerateDataKeys", json!({"name": CARDS, "items": [{}]})),
+    ];
+    let with_recipient = |request: &Value, public_key: &[u8]| {
+        let mut request = request.clone();
+        request["recipientPublicKey"] = STANDARD.encode(public_key).into();
+        request
+    };
+    let der = key.public_key().to_der();
+    for (rpc, request) in decryptions.iter().chain(&data_keys) {
+        assert_forbidden(admin, rpc, request, "pinned-recipient").await;
+        if rpc.ends_with("Stream") || rpc.ends_with("ReEncrypt") {
+            continue;
+        }
+        for refused in [other.public_key().to_der(), b"malformed".to_vec()] {
+            assert_forbidden(admin, rpc, &with_recipient(request, &refused), "pinned-recipient").await;
+        }
+        for encoding in [der.as_slice(), &der[12..]] {
+            let response = admin.must(rpc, &with_recipient(request, encoding)).await;
+            let result = if rpc.contains("Batch") { &response["results"][0]["response"] } else { &response };
+            let has_plaintext = result["plaintext"].as_str().is_some_and(|plaintext| !plaintext.is_empty());
+            assert!(!has_plaintext && result["plaintextCrc32c"].is_null(), "{rpc}: {result}");
+            let encrypted = STANDARD.decode(text(&result["ciphertextForRecipient"])).expect("base64");
+            let plaintext = key.decrypt(&encrypted).expect("decrypts");
+            assert!(if rpc.contains("DataKey") { plaintext.len() == 32 } else { plaintext.expose() == b"hi" }, "{rpc}");
+        }
+    }
+    // Without a pin, the handler rejects an unusable recipient instead of returning the plaintext.
+    for (request, public_key) in [
+        (json!({"name": PAYROLL}), b"malformed".to_vec()),
+        (json!({"name": PAYROLL}), vec![0; 32]),
+        (json!({"name": PAYROLL, "withoutPlaintext": true}), der),
+    ] {
+        let request = with_recipient(&request, &public_key);
+        assert_eq!(refusal(admin, "CryptoService.GenerateDataKey", &request).await.reason, Reason::InvalidArgument);
+    }
+
+    // The SDK encrypts and decrypts an envelope under the pin.
+    let keys = KmsKeyProvider::new(cluster.client().await, CARDS.to_owned()).with_recipient_key(key);
+    let (binding, large) = (AssociatedData::new("default", [("a", "b")]).expect("valid context"), vec![7; 70_000]);
+    let envelope = encrypt_value(&keys, &binding, &large).await.expect("encrypts");
+    assert_eq!(decrypt_value(&keys, &binding, &envelope).await.expect("decrypts").expose(), large.as_slice());
+
+    let search = json!({"action": "CryptoService.Decrypt", "resource": CARDS, "outcome": "allow"});
+    wait_until("a record that names the recipient", WAIT_TIMEOUT, || async {
+        let response = admin.must("AuditService.Search", &search).await;
+        response["records"].as_array().into_iter().flatten().any(|record| {
+            let has = |name: &str| record["detail"][name].as_str().is_some_and(|value| value.ends_with(&fingerprint));
+            has("recipient") && has("policy_context")
+        })
+    })
+    .await;
 }
 
 fn decrypt(ciphertext: &str) -> Value {
@@ -161,6 +231,7 @@ async fn policies_on_key_use_cover_batches_streams_and_re_encryption() {
     }
     // With the same key and context, a re-encryption grants no new access.
     admin.must("CryptoService.ReEncrypt", &re_encrypt(CARDS, &none)).await;
+    check_pinned_recipient(&cluster, &admin, &decryptions).await;
 
     let policy = r#"
         @id("tenant") forbid (principal, action in [Action::"Encrypt", Action::"GenerateDataKey"], resource)

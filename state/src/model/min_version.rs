@@ -196,7 +196,12 @@ const fn algorithm_version(algorithm: Algorithm) -> u32 {
         | Algorithm::RsaAesKeyWrap4096Sha256
         | Algorithm::RsaPss4096Sha256
         | Algorithm::RsaPkcs14096Sha256 => 1,
-        Algorithm::Ff1Aes256 | Algorithm::Aes256Siv | Algorithm::HmacSha256Token => 2,
+        Algorithm::Ff1Aes256
+        | Algorithm::Aes256Siv
+        | Algorithm::HmacSha256Token
+        | Algorithm::MlDsa44
+        | Algorithm::MlDsa65
+        | Algorithm::MlDsa87 => 2,
     }
 }
 

@@ -1,6 +1,5 @@
 //! Validation and limit checks shared by several handlers.
 
-use kms::public_key::PUBLIC_BYTES_MAX;
 use kms::{Algorithm, RotationCause, WrappedMaterial};
 use types::limits::{
     DESTROYED_KEY_RETENTION, ENROLLMENT_TTL_MAX, ENTRIES_QUOTA_DEFAULT, FETCH_ERROR_BYTES_MAX, KEYS_QUOTA_DEFAULT,
@@ -78,17 +77,18 @@ pub(crate) fn address(what: &str, text: &str) -> Result<(), Refusal> {
 pub(crate) fn material(algorithm: Algorithm, material: &WrappedMaterial) -> Result<(), Refusal> {
     // The origin and check value are informational and not validated.
     let WrappedMaterial { wrapped, public, origin: _, check_value: _ } = material;
+    let public_bytes_max = kms::public_key::max_bytes(algorithm);
     match wrapped.len() {
         0 => Err(Refusal::new(Reason::InvalidArgument, "the wrapped key is empty")),
         1..=MATERIAL_BYTES_MAX if algorithm.key_type().is_some() == public.is_empty() => Err(Refusal::new(
             Reason::InvalidArgument,
             format!("the public key is missing or not expected for {algorithm}"),
         )),
-        1..=MATERIAL_BYTES_MAX if public.len() <= PUBLIC_BYTES_MAX => Ok(()),
+        1..=MATERIAL_BYTES_MAX if public.len() <= public_bytes_max => Ok(()),
         _ => Err(Refusal::new(
             Reason::LimitExceeded,
             format!(
-                "wrapped material can be at most {MATERIAL_BYTES_MAX} bytes, and a public key at most {PUBLIC_BYTES_MAX} bytes"
+                "wrapped material can be at most {MATERIAL_BYTES_MAX} bytes, and a public key at most {public_bytes_max} bytes"
             ),
         )),
     }
@@ -304,14 +304,17 @@ mod tests {
             material(algorithm, &input).map_err(|refusal| refusal.reason)
         };
         let (secret, pair) = (Algorithm::HmacSha512, Algorithm::RsaPss4096Sha512);
-        for (algorithm, wrapped, public) in [(secret, 1, 0), (secret, MATERIAL_BYTES_MAX, 0), (pair, 2_424, 550)] {
+        for (algorithm, wrapped, public) in
+            [(secret, 1, 0), (secret, MATERIAL_BYTES_MAX, 0), (pair, 2_424, 550), (Algorithm::MlDsa87, 103, 2_614)]
+        {
             assert_eq!(check(algorithm, wrapped, public), Ok(()), "{algorithm} {wrapped} {public}");
         }
         for (algorithm, wrapped, public, reason) in [
             (secret, 0, 0, Reason::InvalidArgument),
             (secret, 81, 1, Reason::InvalidArgument),
             (pair, 81, 0, Reason::InvalidArgument),
-            (pair, 81, PUBLIC_BYTES_MAX + 1, Reason::LimitExceeded),
+            (pair, 81, kms::public_key::PUBLIC_BYTES_MAX + 1, Reason::LimitExceeded),
+            (Algorithm::MlDsa87, 103, 2_615, Reason::LimitExceeded),
             (pair, MATERIAL_BYTES_MAX + 1, 91, Reason::LimitExceeded),
             (secret, MATERIAL_BYTES_MAX + 1, 0, Reason::LimitExceeded),
         ] {

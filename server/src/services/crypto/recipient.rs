@@ -50,7 +50,7 @@ mod tests {
 
     #[test]
     fn recipient_is_refused_until_the_cluster_is_upgraded() {
-        let state = State::default();
+        let state = State::new();
         assert!(Recipient::parse(&state, &[]).is_ok());
         let refusal = Recipient::parse(&state, &[9; 32]).expect_err("the cluster is at version 1");
         assert_eq!(refusal.reason, Reason::PreconditionFailed);

@@ -109,7 +109,7 @@ pub(crate) fn is_key_or_version_missing(
 
 /// Runs `operation` on each item with the material of that item's key version.
 ///
-/// RSA operations take milliseconds, so they run on blocking threads with limited concurrency, and a batch acquires a
+/// RSA and ML-DSA operations are slow, so they run on blocking threads with limited concurrency, and a batch acquires a
 /// permit for each item. Afterward, permissions and versions are checked again, and results are withheld if access was
 /// revoked in the meantime.
 pub(crate) async fn run_key_operation<I: Send + 'static, T: Send + 'static>(
@@ -123,8 +123,7 @@ pub(crate) async fn run_key_operation<I: Send + 'static, T: Send + 'static>(
     let (algorithm, usage_revision) = (key_row.algorithm, key_row.usage_revision);
     let mut materials = MaterialCache::new(context, (ns, key));
     let is_decrypt = matches!(action, Action::AsymmetricDecrypt | Action::BatchAsymmetricDecrypt);
-    // Algorithms with slow key generation (RSA) also have slow operations.
-    if !algorithm.is_slow_to_generate() {
+    if !algorithm.is_slow_to_use() {
         let operation = |(version, item): (u32, I)| Ok((version, operation(&*materials.get(version)?, item)?));
         return Ok(map_items(items, operation).await);
     }

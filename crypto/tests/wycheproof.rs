@@ -1,8 +1,8 @@
 //! Runs the Project Wycheproof test vectors, which target known bugs in cryptographic libraries, against this crate.
 #![expect(clippy::expect_used, reason = "test helpers may panic")]
 
-use crypto::ff1::{Direction, Ff1};
 use crypto::asymmetric::{self, KeyType, MlDsaParameters, PrivateKeyComponents, SignatureInput, SignatureScheme};
+use crypto::ff1::{Direction, Ff1};
 use crypto::hash::HashFunction;
 use crypto::mac;
 use crypto::{Secret, aead, kdf, key_wrap, sign, siv};

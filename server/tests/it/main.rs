@@ -13,6 +13,7 @@ mod backup_restore;
 mod batch_crypto;
 mod bearer_authentication;
 mod cluster_membership;
+mod compliance;
 mod console;
 mod detector;
 mod disk_full;

@@ -1,0 +1,88 @@
+//! Breaks a control, and follows it through the results, the finding, the metrics and exceptions.
+#![expect(clippy::indexing_slicing, reason = "a test should panic if its setup fails")]
+
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use server::config::ComplianceSettings;
+use types::Reason;
+
+use crate::support::json_client::JsonClient;
+use crate::support::{Cluster, ClusterOptions, wait_until};
+
+const TIMEOUT: Duration = Duration::from_secs(30);
+const CHECK: &str = "key-rotation";
+const STATUS: &str = "ComplianceService.GetComplianceStatus";
+const CREATE: &str = "ComplianceService.CreateException";
+const NAMESPACE: &str = "namespaces/default";
+const KEY: &str = "namespaces/default/keys/legacy";
+
+async fn result(client: &JsonClient) -> Value {
+    client.must(STATUS, &json!({"framework": "pci-dss", "checks": [CHECK]})).await["results"][0].clone()
+}
+
+/// Returns the findings about the check, newest first.
+async fn findings(client: &JsonClient) -> Vec<Value> {
+    let request = json!({"filter": format!("subject = \"checks/{CHECK}\"")});
+    client.must("FindingService.ListFindings", &request).await["findings"].as_array().cloned().unwrap_or_default()
+}
+
+/// Waits until the leader has recorded `status` for the check.
+async fn wait_for_status(cluster: &Cluster, status: &str) {
+    let sample = format!("chancery_compliance_check{{check=\"{CHECK}\",status=\"{status}\"}} 1");
+    wait_until(&sample, TIMEOUT, || async { cluster.metrics(0).await.contains(&sample) }).await;
+}
+
+fn exception(name: &str, duration: &str) -> Value {
+    let name = format!("exceptions/{name}");
+    json!({"name": name, "check": CHECK, "resource": KEY, "owner": "pay", "reason": "PAY-1", "duration": duration})
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn broken_control_raises_a_finding_unless_it_is_excepted() {
+    let compliance = ComplianceSettings { every: Some("1s".to_owned()) };
+    let cluster = Cluster::form_with_options(ClusterOptions { compliance, ..ClusterOptions::default() }).await;
+    let admin = JsonClient::admin(&cluster);
+    let mut misspelled = exception("a", "60s");
+    misspelled["check"] = json!("typo");
+    for (rpc, request) in [
+        (STATUS, json!({"framework": "typo"})),
+        (STATUS, json!({"checks": ["typo"]})),
+        (CREATE, misspelled),
+        (CREATE, exception("a", "31622400s")),
+    ] {
+        let reason = admin.call(rpc, &request).await.map_err(|refusal| refusal.reason);
+        assert_eq!(reason, Err(Reason::InvalidArgument), "{request}");
+    }
+
+    let rotating = json!({"parent": NAMESPACE, "keyId": "good", "rotationPeriod": "7776000s"});
+    admin.must("KeyService.CreateKey", &rotating).await;
+    wait_for_status(&cluster, "pass").await;
+    // The file seal has failed since the baseline, which raises no finding.
+    assert!(cluster.metrics(0).await.contains(r#"check="seal-storage",status="fail"} 1"#));
+    let all = admin.must("FindingService.ListFindings", &json!({})).await;
+    assert!(!all.to_string().contains("checks/seal-storage"), "{all}");
+
+    admin.must("KeyService.CreateKey", &json!({"parent": NAMESPACE, "keyId": "legacy"})).await;
+    let failure = result(&admin).await;
+    assert_eq!((&failure["status"], &failure["evidence"][0]["resource"]), (&json!("fail"), &json!(KEY)));
+    assert_eq!(failure["clauses"][0]["framework"], "pci-dss");
+    wait_for_status(&cluster, "fail").await;
+    let raised = findings(&admin).await;
+    assert!(raised.len() == 1 && raised[0]["summary"].to_string().contains(KEY), "{raised:?}");
+    assert_eq!(raised[0]["rule"], "rules/compliance");
+
+    admin.must(CREATE, &exception("long", "3600s")).await;
+    let excepted = result(&admin).await;
+    assert_eq!((&excepted["status"], &excepted["excepted"]), (&json!("fail"), &json!(true)));
+    wait_for_status(&cluster, "excepted").await;
+    admin.must("FindingService.ResolveFinding", &json!({"name": raised[0]["name"], "verdict": "benign"})).await;
+    let security = admin.must("SecurityService.GetSecurityStatus", &json!({})).await;
+    assert!(security["falsePositives"].is_null(), "{security}");
+
+    admin.must(CREATE, &exception("short", "2s")).await;
+    admin.must("ComplianceService.DeleteException", &json!({"name": "exceptions/long"})).await;
+    wait_until("the expiry to raise a new finding", TIMEOUT, || async { findings(&admin).await.len() == 2 }).await;
+    let listed = admin.must("ComplianceService.ListExceptions", &json!({"filter": "expired = true"})).await;
+    assert_eq!(listed["exceptions"][0]["name"], "exceptions/short");
+}

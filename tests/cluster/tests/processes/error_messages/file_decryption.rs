@@ -1,4 +1,4 @@
-//! Tests that `chancery decrypt` writes no output unless the entire file verifies.
+//! Tests that `chancery decrypt` writes no output unless the entire file verifies, and its recipient options.
 
 use std::path::Path;
 
@@ -51,6 +51,41 @@ async fn corrupt_file_produces_no_output() {
     let decrypt = [&["decrypt", "--in", &encrypted_path, "--out", &decrypted_path], &context[..]].concat();
     assert!(cluster.cli(&cluster.root, &decrypt).status.success());
     assert_eq!(std::fs::read(dir.join("opened")).expect("reads"), plaintext.as_bytes());
+    check_recipient_options(&cluster, &dir, plaintext.as_bytes());
+}
+
+/// Checks the commands of docs/operate/end-to-end.md. `dir` has the envelope file `sealed` of `plaintext`.
+fn check_recipient_options(cluster: &Cluster, dir: &Path, plaintext: &[u8]) {
+    // The example key of docs/spec/data-plane.md.
+    for (name, label, base64) in [
+        ("private", "PRIVATE KEY", "MC4CAQAwBQYDK2VuBCIEIAcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcH"),
+        ("public", "PUBLIC KEY", "MCowBQYDK2VuAyEAE75P6uryBMf9M1j8nAByGIHRdCeBKCJ+xnTzf3/pe20="),
+    ] {
+        write_private_file(dir.join(name), &format!("-----BEGIN {label}-----\n{base64}\n-----END {label}-----\n"));
+    }
+    let cli = |line: &str| {
+        let words: Vec<String> =
+            line.split(' ').map(|word| word.replace('@', &format!("{}/", dir.display()))).collect();
+        cluster.cli(&cluster.root, &words.iter().map(String::as_str).collect::<Vec<_>>())
+    };
+    let stdout = |line: &str| {
+        let output = cli(line);
+        assert!(output.status.success(), "{line}: {}", String::from_utf8_lossy(&output.stderr));
+        output.stdout
+    };
+    assert!(stdout("decrypt --recipient-key @private --in @sealed --context tenant=acme") == plaintext);
+    let refused = cli("decrypt --recipient @public --in @sealed --context tenant=acme");
+    assert!(refused.stdout.is_empty() && String::from_utf8_lossy(&refused.stderr).contains("--recipient-key"));
+
+    stdout("data-key orders --recipient @public --recipient-out @generated --wrapped-out @wrapped");
+    stdout("decrypt --recipient @public --in @wrapped --out @decrypted");
+    let data_key = stdout("decrypt --in @wrapped");
+    assert_eq!(data_key.len(), 32);
+    for response in ["generated", "decrypted"] {
+        assert_eq!(stdout(&format!("decrypt-response --recipient-key @private --in @{response}")), data_key);
+    }
+    let not_a_response = cli("decrypt-response --recipient-key @private --in @wrapped");
+    assert_eq!(not_a_response.status.code(), Some(EXIT_VERIFICATION_FAILED));
 }
 
 /// Decrypts the file `damaged` to a file and to stdout, and checks that both attempts fail without output. Returns the

@@ -87,6 +87,17 @@ batches! {
         AsymmetricDecryptResult in asymmetric_decrypt_result, of AsymmetricDecryptResponse;
 }
 
+/// Returns the value in a result of a masking call.
+///
+/// # Errors
+/// Returns the refusal of that value, which does not contain the value.
+pub fn masking_value(result: wire::MaskingResult) -> Result<String, Refusal> {
+    match result.error {
+        Some(error) => Err(refusal(error)),
+        None => Ok(result.value),
+    }
+}
+
 fn refusal(error: wire::ItemError) -> Refusal {
     let reason = Reason::parse(&error.reason).unwrap_or_else(|| reason_from_code(Code::from_i32(error.code)));
     Refusal::new(reason, error.message)

@@ -104,6 +104,12 @@ checksummed! {
     AsymmetricDecryptResponse { plaintext: plaintext_crc32c unless ciphertext_for_recipient }
     GenerateRandomRequest {}
     GenerateRandomResponse { data: data_crc32c }
+    MaskRequest {}
+    MaskResponse {}
+    UnmaskRequest {}
+    UnmaskResponse {}
+    RemaskRequest {}
+    RemaskResponse {}
     EncryptStreamStart { additional_authenticated_data: additional_authenticated_data_crc32c }
     EncryptStreamRequest { plaintext: plaintext_crc32c }
     EncryptStreamResponse { ciphertext: ciphertext_crc32c }

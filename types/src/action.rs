@@ -540,6 +540,16 @@ actions! {
     DeleteHold = "SubjectService"."DeleteHold", Mutate, since 2;
     /// List the legal holds of a namespace.
     ListHolds = "SubjectService"."ListHolds", Read, since 2;
+    /// Mask values with a key version.
+    Mask = "MaskingService"."Mask", Use, since 2;
+    /// Recover masked values.
+    Unmask = "MaskingService"."Unmask", Use, since 2;
+    /// Convert masked values to another version of their key without revealing them.
+    Remask = "MaskingService"."Remask", Use, since 2;
+    /// See the first and last characters of masked values. It is a permission for `Unmask`, not an RPC.
+    UnmaskPartial = "MaskingService"."UnmaskPartial", Use, since 2;
+    /// Get placeholders instead of an error. It is a permission for `Unmask`, not an RPC.
+    UnmaskRedacted = "MaskingService"."UnmaskRedacted", Use, since 2;
 }
 
 #[cfg(test)]

@@ -30,6 +30,8 @@ pub const BATCH_ITEMS_MAX: usize = 200;
 /// Maximum encoded size of a batch request. The node still reads a larger request, up to [`REQUEST_BYTES_MAX`], so that
 /// it can return a specific error.
 pub const BATCH_BYTES_MAX: usize = 512 * 1_024;
+/// Maximum number of values in one masking call.
+pub const MASKING_VALUES_MAX: usize = 1_000;
 /// Maximum number of random bytes per call.
 pub const RANDOM_BYTES_MAX: usize = 1_024;
 /// Maximum number of concurrent encryption and decryption streams per node. Each can buffer a few MiB.

@@ -30,6 +30,12 @@ pub enum Role {
     KeyDecrypter,
     /// Manage policies and role bindings.
     PolicyAdmin,
+    /// Only mask values.
+    Masker,
+    /// Mask, remask and unmask values.
+    Unmasker,
+    /// See only the partial view of masked values.
+    PartialUnmasker,
 }
 
 /// The scope in which a role applies.
@@ -58,7 +64,7 @@ pub struct Binding {
 
 impl Role {
     /// Every role, in display order.
-    pub const ALL: [Self; 11] = [
+    pub const ALL: [Self; 14] = [
         Self::Admin,
         Self::KeyAdmin,
         Self::KeyUser,
@@ -70,6 +76,9 @@ impl Role {
         Self::Deliverer,
         Self::KeyDecrypter,
         Self::PolicyAdmin,
+        Self::Masker,
+        Self::Unmasker,
+        Self::PartialUnmasker,
     ];
 
     /// Returns the role's user-facing name.
@@ -86,6 +95,9 @@ impl Role {
             Self::KeyVerifier => "key-verifier",
             Self::Deliverer => "deliverer",
             Self::KeyDecrypter => "key-decrypter",
+            Self::Masker => "masker",
+            Self::Unmasker => "unmasker",
+            Self::PartialUnmasker => "partial-unmasker",
             Self::PolicyAdmin => "policy-admin",
         }
     }

@@ -18,6 +18,7 @@ mod ca;
 mod cluster;
 mod compliance;
 mod kms;
+mod masking;
 mod mesh;
 mod scim;
 mod security;
@@ -28,6 +29,7 @@ pub use ca::{Agents, Authorities, Bundles, Entries, Federations, Identities, Svi
 pub use cluster::{Approvals, Audit, Backups, Cluster, Namespaces, Operators, Seal};
 pub use compliance::Compliance;
 pub use kms::{Crypto, Keys};
+pub use masking::Masking;
 pub use mesh::Mesh;
 pub use scim::{Scim, Signals};
 pub use security::{Detection, Findings, Responses, Security};

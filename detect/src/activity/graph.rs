@@ -222,7 +222,7 @@ fn target_of(event: &Event) -> Option<&str> {
     match (event.kind, &event.source) {
         (EventKind::Traffic, EvidenceSource::Agent(_)) => event.text("destination"),
         (EventKind::Api, EvidenceSource::Node) => {
-            let is_key_use = event.operation.starts_with("CryptoService.")
+            let is_key_use = event.is_key_operation()
                 && event.resource.starts_with("namespaces/")
                 && event.resource.split('/').nth(2) == Some("keys");
             if is_key_use { Some(&event.resource) } else { event.subject.starts_with("spiffe://").then_some("") }

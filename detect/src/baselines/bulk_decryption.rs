@@ -43,8 +43,8 @@ pub(super) fn is_decryption(event: &Event) -> bool {
     let method = event.method();
     let is_decrypting = matches!(
         method.strip_prefix("Batch").unwrap_or(method),
-        "Decrypt" | "DecryptStream" | "AsymmetricDecrypt" | "ReEncrypt"
-    );
+        "Decrypt" | "DecryptStream" | "AsymmetricDecrypt" | "ReEncrypt" | "DecryptForSubject"
+    ) || (method == "Unmask" && event.text("view") != Some("redacted"));
     // A stream has a second record for its end.
     is_decrypting && event.outcome == Outcome::Allow && event.text("stream").is_none_or(|stage| stage == "started")
 }

@@ -172,6 +172,32 @@ fn slow_exfiltration_is_reported_but_steady_turnover_is_not() {
 }
 
 #[test]
+fn unmasked_values_and_subject_items_count_as_decryptions() {
+    let record = |seconds, action: &str, details| {
+        let event = crate::testing::record(seconds, WEB, action, "namespaces/shop/keys/cards", "", details);
+        Event { at: time(seconds), ..event }
+    };
+    let unmask =
+        |at, items: u64, view: &str| record(at, "MaskingService.Unmask", json!({"items": items, "view": view}));
+    let burst = |event: Event| {
+        let mut harness = Harness::new(M);
+        harness.feed(every(5, 0..2 * M).map(|at| decrypt(at, 0..5))).feed([event]).take()
+    };
+    let reported = ["bulk-decryption raise-risk throttle end-logins quarantine"];
+    assert_eq!([burst(unmask(3 * M, 900, "clear")), burst(unmask(3 * M, 900, "partial"))], [reported; 2]);
+    assert_eq!([burst(unmask(3 * M, 900, "redacted")), burst(unmask(3 * M, 20, "clear"))], [NONE; 2]);
+    let for_subjects = Event { operation: "SubjectService.DecryptForSubject".to_owned(), ..decrypt(3 * M, 0..400) };
+    assert_eq!(burst(for_subjects), reported);
+
+    let slowly = |later: u64| {
+        let hourly = |hour: u64| unmask(hour * H, if hour < 7 * 24 { 5 } else { later }, "clear");
+        Harness::new(2 * D).feed((0..9 * 24).map(hourly)).take()
+    };
+    assert_eq!(slowly(30), ["slow-exfiltration raise-risk"]);
+    assert_eq!(slowly(6), NONE);
+}
+
+#[test]
 fn credential_in_two_places_is_reported() {
     let run = |subject, addresses: &[&str]| {
         let uses = (0..).zip(addresses).map(|(step, address)| from(H + step * 20, subject, "token:1", address));

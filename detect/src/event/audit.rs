@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use serde_json::Value;
+use siphasher::sip::SipHasher13;
 use types::detection::EvidenceSource;
+use types::limits::MASKING_VALUES_MAX;
 use types::{Action, AgentName, Reason, Time};
 
 use super::{Event, EventKind, Outcome, parse_hex};
@@ -71,7 +73,8 @@ impl Event {
             event.address = event.address.or_else(|| event.address_in("from"));
         }
         event.count = event.number("calls").or_else(|| event.number("items")).unwrap_or(1).max(1);
-        event.contexts = event.recorded_contexts();
+        event.contexts =
+            if event.is_one_of(&[Action::Unmask]) { event.one_context_per_item() } else { event.recorded_contexts() };
         event
     }
 
@@ -145,6 +148,14 @@ impl Event {
 
     fn address_in(&self, detail: &str) -> Option<IpAddr> {
         self.text(detail)?.parse::<IpAddr>().ok().map(|address| address.to_canonical())
+    }
+
+    /// Returns a new context for each item. Masked values have no encryption context, and the audit record does not
+    /// identify them, so each counts as a distinct record.
+    fn one_context_per_item(&self) -> Vec<u64> {
+        let first = SipHasher13::new().hash(self.id.as_bytes()) ^ self.at.0.rotate_left(32);
+        let items = self.number("items").unwrap_or(0).min(MASKING_VALUES_MAX as u64);
+        (0..items).map(|item| first.wrapping_add(item)).collect()
     }
 
     fn recorded_contexts(&self) -> Vec<u64> {

@@ -41,7 +41,7 @@ pub struct Event {
     pub credential: String,
     /// How many calls, batch items or requests the event stands for. At least 1.
     pub count: u64,
-    /// The distinct encryption contexts, each as the first 40 bits of its HMAC.
+    /// The distinct encryption contexts, each as the first 40 bits of its HMAC. An unmasked value counts as one.
     pub contexts: Vec<u64>,
     /// The audit record's details. Counts are numbers, and hashes are lowercase hex.
     pub details: BTreeMap<String, Value>,
@@ -99,6 +99,11 @@ impl Event {
     pub fn method(&self) -> &str {
         let start = self.operation.bytes().rposition(|byte| byte == b'.').map_or(0, |dot| dot + 1);
         self.operation.get(start..).unwrap_or_default()
+    }
+
+    /// Returns whether the event is a call to a Chancery service that performs operations with a named key.
+    pub(crate) fn is_key_operation(&self) -> bool {
+        ["CryptoService.", "MaskingService."].iter().any(|service| self.operation.starts_with(service))
     }
 
     /// Returns a text detail.

@@ -28,7 +28,7 @@ pub(super) fn check(event: &Event, config: &Config) -> Option<Alert> {
     if config.canaries.is_empty() {
         return None;
     }
-    let is_use = event.operation.starts_with("CryptoService.")
+    let is_use = event.is_key_operation()
         || event.is_one_of(&[Action::ExportKeyVersion])
         || (event.original.is_some() && FOREIGN_VERBS.iter().any(|verb| event.method().starts_with(verb)));
     // A re-encryption names its destination in `to`, or in `denied_resource` if the caller may not use it.

@@ -231,6 +231,8 @@ fn canary_reports_any_use_but_no_description() {
     let (other, version) = (key(1), format!("{CANARY}/versions/1"));
     for (action, resource, reason, details, steps) in [
         ("CryptoService.Encrypt", CANARY, "", json!({}), Some(5)),
+        ("MaskingService.Mask", CANARY, "", json!({}), Some(5)),
+        ("MaskingService.Unmask", CANARY, DENIED, json!({}), Some(5)),
         ("CryptoService.BatchDecrypt", CANARY, "NOT_FOUND", json!({}), Some(5)),
         ("KeyService.ExportKeyVersion", &version, DENIED, json!({}), Some(5)),
         ("CryptoService.ReEncrypt", &other, "", json!({"to": CANARY}), Some(5)),

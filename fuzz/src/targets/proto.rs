@@ -48,7 +48,7 @@ messages! {
     workload: X509svidRequest X509svidResponse X509BundlesResponse JwtsvidRequest ValidateJwtsvidRequest;
     kms: BatchEncryptRequest BatchDecryptRequest BatchGenerateDataKeysRequest BatchReEncryptRequest BatchSignRequest BatchVerifyRequest
         BatchGenerateMacsRequest BatchVerifyMacsRequest BatchAsymmetricDecryptRequest BatchEncryptResponse BatchDecryptResponse
-        GenerateRandomRequest EncryptStreamRequest DecryptStreamRequest;
+        GenerateRandomRequest EncryptStreamRequest DecryptStreamRequest MaskRequest UnmaskRequest RemaskRequest UnmaskResponse;
     ca: IssueJwtSvidRequest IssueJwtSvidResponse RotateAuthoritiesRequest TaintAuthorityRequest SetAttestorRequest AttestRequest
         QuarantineIdentityRequest ReleaseIdentityRequest RevokeSvidsRequest ListRevocationsResponse SetRelationshipRequest ListRelationshipsResponse
         WatchEntriesResponse IssueCertificateRequest IssueCertificateResponse DeleteAgentRequest BatchWriteEntriesRequest;

@@ -4,7 +4,8 @@ permit (
     principal in Role::"admin",
     action in [
         Action::"use-keys", Action::"manage-keys", Action::"manage-entries", Action::"manage-policy",
-        Action::"manage-cluster", Action::"manage-security", Action::"read", Action::"GenerateRandom"
+        Action::"manage-cluster", Action::"manage-security", Action::"read", Action::"GenerateRandom",
+        Action::"masking"
     ],
     resource
 );

@@ -177,7 +177,9 @@ const fn use_kind(action: Action) -> Option<ActivityKind> {
         A::BatchDecrypt | A::BatchAsymmetricDecrypt | A::BatchVerify | A::BatchVerifyMacs => {
             Some(ActivityKind::Process)
         }
-        A::ReEncrypt | A::BatchReEncrypt => Some(ActivityKind::Rewrap),
+        A::Mask => Some(ActivityKind::Protect),
+        A::Unmask => Some(ActivityKind::Process),
+        A::ReEncrypt | A::BatchReEncrypt | A::Remask => Some(ActivityKind::Rewrap),
         _ => None,
     }
 }

@@ -30,6 +30,13 @@ pub(crate) struct Authorization {
     pub(super) detail: Detail,
 }
 
+impl Authorization {
+    /// Returns the action of the first access, or `None` if the request was denied.
+    pub(crate) fn allowed_action(&self) -> Option<Action> {
+        self.accesses.as_ref()?.first().map(|access| access.action)
+    }
+}
+
 /// Checks that the caller is allowed every one of `accesses`, and stores the result in `caller`.
 ///
 /// # Errors
@@ -45,6 +52,22 @@ pub(super) fn authorize_request(
     let (result, detail) = check_all(unsealed, state, caller, &accesses, action == Action::BatchWriteEntries);
     caller.authorization = Authorization { accesses: result.is_ok().then(|| Arc::new(accesses)), detail };
     result
+}
+
+/// Returns whether the caller of a denied request is allowed the weaker `access`. If so, that decision replaces the
+/// denial in `caller`.
+pub(super) fn authorize_fallback(
+    unsealed: &UnsealedNode,
+    state: &StateView,
+    caller: &mut Caller,
+    access: Access,
+) -> bool {
+    let accesses = vec![access];
+    let (result, detail) = check_all(unsealed, state, caller, &accesses, false);
+    if result.is_ok() {
+        caller.authorization = Authorization { accesses: Some(Arc::new(accesses)), detail };
+    }
+    result.is_ok()
 }
 
 /// Checks a permission that a handler needs in addition to those of its request.

@@ -11,7 +11,7 @@ use super::access::Access;
 use super::admission::admit;
 use super::audit_scope::AuditScope;
 use super::authn::{Caller, Credentials, authenticate};
-use super::authz::authorize_request;
+use super::authz::{authorize_fallback, authorize_request};
 use super::context::{RequestContext, Response};
 use super::denied_versions::DeniedVersions;
 use super::freshness::{self, ReadOptions};
@@ -78,6 +78,12 @@ pub(crate) trait Query: Send + Sized + 'static {
     /// Returns everything that the query needs permission for, starting with its action on `target`.
     fn accesses(&self, _state: &StateView, target: &Target) -> Vec<Access> {
         vec![Access::new(Self::ACTION, target)]
+    }
+
+    /// Returns the weaker actions to try on the target, in order, if [`Query::accesses`] are denied. The handler must
+    /// then limit its response to what `Authorization::allowed_action` returns.
+    fn fallback_actions(&self) -> &'static [Action] {
+        &[]
     }
 
     /// Executes the query. Returns the response and additional details for the audit record.
@@ -221,7 +227,11 @@ fn authorize_query<Q: Query>(
     query: &Q,
     target: &Result<Target, Refusal>,
 ) -> Result<(), Refusal> {
-    authorize_request(unsealed, state, caller, Q::ACTION, query.accesses(state, target.as_ref().map_err(Clone::clone)?))
+    let target = target.as_ref().map_err(Clone::clone)?;
+    authorize_request(unsealed, state, caller, Q::ACTION, query.accesses(state, target)).or_else(|refusal| {
+        let mut fallbacks = query.fallback_actions().iter().map(|action| Access::new(*action, target));
+        if fallbacks.any(|access| authorize_fallback(unsealed, state, caller, access)) { Ok(()) } else { Err(refusal) }
+    })
 }
 
 /// Executes a query, checking the lease if required.

@@ -56,6 +56,10 @@ pub(crate) static OPERATIONS: &[Operation] = &[
     query::<kms::BatchAsymmetricDecryptRequest>().http("POST /v1/{name=namespaces/*/keys|aliases/*}:batchAsymmetricDecrypt"),
     bidirectional::<kms::EncryptStreamRequest, _>(),
     bidirectional::<kms::DecryptStreamRequest, _>(),
+    // Masking
+    query::<kms::MaskRequest>().http("POST /v1/{name=namespaces/*/keys|aliases/*}:mask"),
+    query::<kms::UnmaskRequest>().http("POST /v1/{name=namespaces/*/keys|aliases/*}:unmask"),
+    query::<kms::RemaskRequest>().http("POST /v1/{name=namespaces/*/keys|aliases/*}:remask"),
     // Registration entries and revocations
     mutation::<ca::CreateEntryRequest>().http("POST /v1/{parent=namespaces/*}/entries body=entry"),
     query::<ca::ListEntriesRequest>().http("GET /v1/{parent=namespaces/*}/entries"),

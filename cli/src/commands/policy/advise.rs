@@ -285,7 +285,8 @@ fn narrowest_scopes(current: &Scope, role: Role, uses: &[(Action, Resource)]) ->
     let keys: Option<BTreeSet<Scope>> = uses.iter().map(key_scope).collect();
     let namespaces: Option<BTreeSet<Scope>> =
         uses.iter().map(|(_, resource)| resource.namespace().map(Scope::Namespace)).collect();
-    let is_key_role = role.as_str().starts_with("key-");
+    let is_key_role =
+        role.as_str().starts_with("key-") || matches!(role, Role::Masker | Role::Unmasker | Role::PartialUnmasker);
     match (current, keys, namespaces) {
         // A binding to a key would stay in effect when the key's labels change.
         (Scope::Key(..) | Scope::Labels(..), ..) => vec![current.clone()],

@@ -249,7 +249,11 @@ fn api_calls(record: &Record, action: Action) -> Option<Vec<(Call, Option<Time>)
         };
         return changes.split(' ').map(parse_change).collect();
     }
-    let action = policy::canonical_action(action);
+    let action = match (action, detail("view")) {
+        (Action::Unmask, Some("partial")) => Action::UnmaskPartial,
+        (Action::Unmask, Some("redacted")) => Action::UnmaskRedacted,
+        _ => policy::canonical_action(action),
+    };
     let mut calls = vec![call(action, decided_resource(action, &record.resource))];
     // A search that is limited to a namespace hides a destination outside it.
     if let Some(destination) = detail("to").filter(|to| action == Action::ReEncrypt && to.starts_with("namespaces/")) {

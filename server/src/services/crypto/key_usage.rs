@@ -1,7 +1,7 @@
 //! Enforces key usage limits (`docs/spec/usage.md`). Quota is consumed before the operation runs, for all items of a
 //! call together.
 
-use ::kms::{Purpose, Usage};
+use ::kms::{Key, Purpose, Usage};
 use types::{Action, KeyName, NamespaceName, Reason, Refusal};
 
 use super::batch_items::ItemResults;
@@ -65,6 +65,14 @@ pub(crate) async fn consume_per_item<'a, T>(
     Ok((current, assigned.collect()))
 }
 
+/// Returns whether the key's purpose allows `action`. Several purposes allow masking.
+fn supports(key: &Key, action: Action) -> bool {
+    match action {
+        Action::Mask | Action::Remask => key.masking.is_some(),
+        _ => key.algorithm.purpose() == required_purpose(action),
+    }
+}
+
 /// Consumes quota for as many leading items as possible, and returns the refusal if some are left over.
 ///
 /// Tries all items at once and halves the count whenever the usage limit is hit. This takes few steps and leaves no
@@ -112,7 +120,7 @@ pub(crate) async fn consume_exact<'a>(
 /// input to verify, so every attempt by an authorized caller counts.
 fn record_denied_use(context: &QueryContext<'_>, key_use: KeyUse<'_>, times: usize, refusal: &Refusal) {
     let KeyUse { action, key: (namespace, name), version, .. } = key_use;
-    let key = context.state.key(namespace, name).filter(|key| key.algorithm.purpose() == required_purpose(action));
+    let key = context.state.key(namespace, name).filter(|key| supports(key, action));
     if let Some(key) = key.filter(|_| refusal.reason.is_version_unusable()) {
         context.denied_versions.add((namespace, name), version.unwrap_or(key.primary), times as u64);
     }
@@ -168,7 +176,7 @@ async fn try_consume(
     let number = version.unwrap_or(key.primary);
     let (key, row) = usable_version(context, namespace, name, number).map_err(QuotaError::Refused)?;
     // A use with the wrong purpose is not counted, because the operation itself rejects it.
-    if !key.usage.is_counted() || key.algorithm.purpose() != required_purpose(action) {
+    if !key.usage.is_counted() || !supports(key, action) {
         return Ok((number, Consumed::Immediately));
     }
     let counted = LimitedVersion { namespace, name, key, version: (number, row) };

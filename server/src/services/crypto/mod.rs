@@ -8,6 +8,7 @@ pub(crate) mod batch_items;
 pub(crate) mod encryption;
 pub(crate) mod key_material;
 pub(crate) mod key_usage;
+pub(crate) mod masking;
 pub(crate) mod random;
 pub(crate) mod recipient;
 pub(crate) mod signing;

@@ -368,7 +368,10 @@ fn check_scope(state: &State, Binding { role, scope, .. }: &Binding) -> Result<(
         | Role::KeyEncrypter
         | Role::KeyDecrypter
         | Role::KeySigner
-        | Role::KeyVerifier => (true, true),
+        | Role::KeyVerifier
+        | Role::Masker
+        | Role::Unmasker
+        | Role::PartialUnmasker => (true, true),
         Role::EntryAdmin => (false, true),
         Role::Auditor | Role::Deliverer | Role::PolicyAdmin => (false, false),
     };

@@ -68,6 +68,7 @@ const RULES: &[(&[&str], &[Flags])] = &[
         &["encrypt", "decrypt", "rewrap", "data-key", "random", "sign", "verify", "mac", "key export", "audit search"],
         &[CONNECT, OUTPUT, NAMESPACE, LOCAL_READ],
     ),
+    (&["mask", "unmask", "remask"], &[CONNECT, OUTPUT, NAMESPACE, LOCAL_READ]),
     (&["entry watch", "ca issue", "audit tail"], &[CONNECT, OUTPUT, NAMESPACE]),
     (&["role", "operator enroll --role", "attestor set"], &[CONNECT, OUTPUT, NAMESPACE, CHANGE]),
     (&["policy schema", "policy validate --cluster-wide"], &[OUTPUT]),

@@ -72,6 +72,12 @@ pub(crate) enum Command {
     /// Compute and verify message authentication codes
     #[command(subcommand)]
     Mac(mac::MacCommand),
+    /// Mask columns of a CSV or JSON lines file, or one value per line
+    Mask(crate::commands::masking::MaskArgs),
+    /// Recover masked values
+    Unmask(crate::commands::masking::UnmaskArgs),
+    /// Convert masked values to other versions of their keys, without revealing them
+    Remask(crate::commands::masking::RemaskArgs),
     /// Manage namespaces (tenants)
     #[command(subcommand)]
     Namespace(namespace::NamespaceCommand),

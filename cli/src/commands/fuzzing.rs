@@ -1,4 +1,5 @@
-//! Entry points for `fuzz/` into the manifest handling of `key apply` and `entry apply`.
+//! Entry points for `fuzz/` into the manifest handling of `key apply` and `entry apply`, and into the
+//! parsers of `mask`.
 
 use std::path::Path;
 
@@ -7,6 +8,9 @@ use chancery_client::proto::kms::v1::{CreateKeyRequest, Key};
 use types::NamespaceName;
 
 use super::apply::read_manifest;
+use super::masking::reader::{Reader, Syntax};
+use super::masking::rules::Rules;
+use crate::failure::Failure;
 use crate::input::manifest;
 
 /// Plans `key apply --prune` and returns one item per step, which is `Some` for a create. Returns `None` if the file is
@@ -28,4 +32,34 @@ pub fn entries(
     use manifest::entries::{Manifest, Step, plan};
     let steps = plan(&read_manifest::<Manifest>(file).ok()?, namespace, existing, true).ok()?;
     Some(steps.into_iter().map(|step| if let Step::Create(request) = step { Some(*request) } else { None }).collect())
+}
+
+/// Replaces the values in the columns `a` and `b.c` of a CSV or JSON lines file. Returns `None` if the file is invalid.
+#[must_use]
+pub fn data_set(input: &[u8], is_csv: bool, replace: impl FnMut(&str) -> String) -> Option<Vec<u8>> {
+    let file = serde_json::from_str(r#"{"columns": {"a": {"redact": true}, "b.c": {"redact": true}}}"#).ok()?;
+    let rules = Rules::new(file, |key| Ok(key.to_owned())).ok()?;
+    rewrite(input, if is_csv { Syntax::Csv { delimiter: b',' } } else { Syntax::JsonLines }, &rules, replace).ok()
+}
+
+/// Reads and writes a data set as `mask` does, with `replace` in place of the cluster.
+pub(super) fn rewrite(
+    input: &[u8],
+    syntax: Syntax,
+    rules: &Rules,
+    mut replace: impl FnMut(&str) -> String,
+) -> Result<Vec<u8>, Failure> {
+    let (mut reader, mut output) = (Reader::new(input, syntax, rules)?, Vec::new());
+    loop {
+        let rows = futures::executor::block_on(reader.next_chunk())?;
+        if rows.is_empty() {
+            return Ok(output);
+        }
+        for mut row in rows {
+            for cell in &mut row.cells {
+                cell.value = replace(&cell.value);
+            }
+            row.write(syntax, &mut output)?;
+        }
+    }
 }

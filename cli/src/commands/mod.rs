@@ -27,6 +27,7 @@ pub(crate) mod journal;
 pub(crate) mod key;
 pub(crate) mod login;
 pub(crate) mod man;
+pub(crate) mod masking;
 pub(crate) mod namespace;
 pub(crate) mod operator;
 mod pending_approval;

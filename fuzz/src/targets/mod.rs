@@ -11,6 +11,7 @@ mod ca;
 mod cli;
 mod client;
 mod crypto;
+mod data_set;
 mod detect;
 mod kms;
 mod policy;
@@ -88,6 +89,7 @@ pub const ALL: &[Target] = &[
     agent::PATH,
     cli::KEYS,
     cli::ENTRIES,
+    data_set::DATA_SET,
     raft::PAYLOAD,
     raft::MESSAGE,
     raft::FILES,

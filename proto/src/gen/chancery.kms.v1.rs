@@ -6043,6 +6043,587 @@ pub mod crypto_service_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
+/// Request for `MaskingService.Mask`.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct MaskRequest {
+    /// Resource name of a key or alias: `namespaces/{ns}/keys/{key}` or `namespaces/{ns}/aliases/{alias}`.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// Key version. Required, because each version gives different results.
+    #[prost(uint32, tag = "2")]
+    pub version: u32,
+    /// Optional text that changes every result. Values with different tweaks cannot be joined.
+    #[prost(string, tag = "3")]
+    pub tweak: ::prost::alloc::string::String,
+    /// Clear values, at most 1,000 of up to 4 KiB each. The encoded request must not exceed 512 KiB.
+    #[prost(string, repeated, tag = "4")]
+    pub values: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+/// Response for `MaskingService.Mask`.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct MaskResponse {
+    /// One result for each value, in request order.
+    #[prost(message, repeated, tag = "1")]
+    pub results: ::prost::alloc::vec::Vec<MaskingResult>,
+}
+/// Request for `MaskingService.Unmask`.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct UnmaskRequest {
+    /// Resource name of a key or alias: `namespaces/{ns}/keys/{key}` or `namespaces/{ns}/aliases/{alias}`.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// Key version that masked the values. Required.
+    #[prost(uint32, tag = "2")]
+    pub version: u32,
+    /// Tweak that the values were masked with.
+    #[prost(string, tag = "3")]
+    pub tweak: ::prost::alloc::string::String,
+    /// Masked values, at most 1,000. The encoded request must not exceed 512 KiB.
+    #[prost(string, repeated, tag = "4")]
+    pub values: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// If true, a caller that may not see clear values gets the best view that policy allows instead of an error.
+    #[prost(bool, tag = "5")]
+    pub allow_redaction: bool,
+}
+/// Response for `MaskingService.Unmask`.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct UnmaskResponse {
+    /// One result for each value, in request order.
+    #[prost(message, repeated, tag = "1")]
+    pub results: ::prost::alloc::vec::Vec<MaskingResult>,
+    /// How much of each value the results show.
+    #[prost(enumeration = "UnmaskView", tag = "2")]
+    pub view: i32,
+}
+/// Request for `MaskingService.Remask`.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct RemaskRequest {
+    /// Resource name of a key or alias: `namespaces/{ns}/keys/{key}` or `namespaces/{ns}/aliases/{alias}`.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// Key version that masked the values. Required.
+    #[prost(uint32, tag = "2")]
+    pub source_version: u32,
+    /// Key version to mask them with. Required, and must differ from `source_version`.
+    #[prost(uint32, tag = "3")]
+    pub version: u32,
+    /// Tweak that the values were masked with. The results have the same tweak.
+    #[prost(string, tag = "4")]
+    pub tweak: ::prost::alloc::string::String,
+    /// Masked values, at most 1,000. The encoded request must not exceed 512 KiB.
+    #[prost(string, repeated, tag = "5")]
+    pub values: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+/// Response for `MaskingService.Remask`.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RemaskResponse {
+    /// One result for each value, in request order.
+    #[prost(message, repeated, tag = "1")]
+    pub results: ::prost::alloc::vec::Vec<MaskingResult>,
+}
+/// The result for one value.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct MaskingResult {
+    /// The converted value. Empty if `error` is set.
+    #[prost(string, tag = "1")]
+    pub value: ::prost::alloc::string::String,
+    /// Set if the value could not be converted.
+    #[prost(message, optional, tag = "2")]
+    pub error: ::core::option::Option<ItemError>,
+}
+/// How much of a value Unmask shows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum UnmaskView {
+    /// Not used.
+    Unspecified = 0,
+    /// The whole value. Needs the action `Unmask`.
+    Clear = 1,
+    /// The length, and the first and last characters that the key's settings reveal. Needs the action `UnmaskPartial`.
+    Partial = 2,
+    /// Nothing: every result is `\[redacted\]`. Needs the action `UnmaskRedacted`.
+    Redacted = 3,
+}
+impl UnmaskView {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "UNMASK_VIEW_UNSPECIFIED",
+            Self::Clear => "UNMASK_VIEW_CLEAR",
+            Self::Partial => "UNMASK_VIEW_PARTIAL",
+            Self::Redacted => "UNMASK_VIEW_REDACTED",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "UNMASK_VIEW_UNSPECIFIED" => Some(Self::Unspecified),
+            "UNMASK_VIEW_CLEAR" => Some(Self::Clear),
+            "UNMASK_VIEW_PARTIAL" => Some(Self::Partial),
+            "UNMASK_VIEW_REDACTED" => Some(Self::Redacted),
+            _ => None,
+        }
+    }
+}
+/// Generated client implementations.
+pub mod masking_service_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// Masks values with format-preserving encryption, deterministic encryption or one-way tokens (docs/spec/masking.md).
+    /// The key's algorithm selects which. Equal values give equal results under the same key version and tweak.
+    ///
+    /// Any unsealed node that holds a lease serves these calls. A call fails with KEY_DISABLED, KEY_DESTROYED or
+    /// VERSION_TOO_OLD if the key version cannot be used, and with WRONG_PURPOSE if the key is not a masking key. An invalid
+    /// value fails only its own result, with an error that does not contain the value.
+    #[derive(Debug, Clone)]
+    pub struct MaskingServiceClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl MaskingServiceClient<tonic::transport::Channel> {
+        /// Attempt to create a new client by connecting to a given endpoint.
+        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
+        where
+            D: TryInto<tonic::transport::Endpoint>,
+            D::Error: Into<StdError>,
+        {
+            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
+            Ok(Self::new(conn))
+        }
+    }
+    impl<T> MaskingServiceClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> MaskingServiceClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            MaskingServiceClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Masks values. Each masked value counts as one use toward the version's usage limit.
+        pub async fn mask(
+            &mut self,
+            request: impl tonic::IntoRequest<super::MaskRequest>,
+        ) -> std::result::Result<tonic::Response<super::MaskResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/chancery.kms.v1.MaskingService/Mask",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("chancery.kms.v1.MaskingService", "Mask"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Recovers masked values. Tokens cannot be unmasked. FF1 is not authenticated: the wrong version or tweak gives a
+        /// plausible wrong value instead of an error.
+        pub async fn unmask(
+            &mut self,
+            request: impl tonic::IntoRequest<super::UnmaskRequest>,
+        ) -> std::result::Result<tonic::Response<super::UnmaskResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/chancery.kms.v1.MaskingService/Unmask",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("chancery.kms.v1.MaskingService", "Unmask"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Converts masked values to another version of the same key, without revealing them. Tokens cannot be converted.
+        pub async fn remask(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RemaskRequest>,
+        ) -> std::result::Result<tonic::Response<super::RemaskResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/chancery.kms.v1.MaskingService/Remask",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("chancery.kms.v1.MaskingService", "Remask"));
+            self.inner.unary(req, path, codec).await
+        }
+    }
+}
+/// Generated server implementations.
+pub mod masking_service_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with MaskingServiceServer.
+    #[async_trait]
+    pub trait MaskingService: std::marker::Send + std::marker::Sync + 'static {
+        /// Masks values. Each masked value counts as one use toward the version's usage limit.
+        async fn mask(
+            &self,
+            request: tonic::Request<super::MaskRequest>,
+        ) -> std::result::Result<tonic::Response<super::MaskResponse>, tonic::Status>;
+        /// Recovers masked values. Tokens cannot be unmasked. FF1 is not authenticated: the wrong version or tweak gives a
+        /// plausible wrong value instead of an error.
+        async fn unmask(
+            &self,
+            request: tonic::Request<super::UnmaskRequest>,
+        ) -> std::result::Result<tonic::Response<super::UnmaskResponse>, tonic::Status>;
+        /// Converts masked values to another version of the same key, without revealing them. Tokens cannot be converted.
+        async fn remask(
+            &self,
+            request: tonic::Request<super::RemaskRequest>,
+        ) -> std::result::Result<tonic::Response<super::RemaskResponse>, tonic::Status>;
+    }
+    /// Masks values with format-preserving encryption, deterministic encryption or one-way tokens (docs/spec/masking.md).
+    /// The key's algorithm selects which. Equal values give equal results under the same key version and tweak.
+    ///
+    /// Any unsealed node that holds a lease serves these calls. A call fails with KEY_DISABLED, KEY_DESTROYED or
+    /// VERSION_TOO_OLD if the key version cannot be used, and with WRONG_PURPOSE if the key is not a masking key. An invalid
+    /// value fails only its own result, with an error that does not contain the value.
+    #[derive(Debug)]
+    pub struct MaskingServiceServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> MaskingServiceServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for MaskingServiceServer<T>
+    where
+        T: MaskingService,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/chancery.kms.v1.MaskingService/Mask" => {
+                    #[allow(non_camel_case_types)]
+                    struct MaskSvc<T: MaskingService>(pub Arc<T>);
+                    impl<
+                        T: MaskingService,
+                    > tonic::server::UnaryService<super::MaskRequest> for MaskSvc<T> {
+                        type Response = super::MaskResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::MaskRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as MaskingService>::mask(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = MaskSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/chancery.kms.v1.MaskingService/Unmask" => {
+                    #[allow(non_camel_case_types)]
+                    struct UnmaskSvc<T: MaskingService>(pub Arc<T>);
+                    impl<
+                        T: MaskingService,
+                    > tonic::server::UnaryService<super::UnmaskRequest>
+                    for UnmaskSvc<T> {
+                        type Response = super::UnmaskResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::UnmaskRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as MaskingService>::unmask(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = UnmaskSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/chancery.kms.v1.MaskingService/Remask" => {
+                    #[allow(non_camel_case_types)]
+                    struct RemaskSvc<T: MaskingService>(pub Arc<T>);
+                    impl<
+                        T: MaskingService,
+                    > tonic::server::UnaryService<super::RemaskRequest>
+                    for RemaskSvc<T> {
+                        type Response = super::RemaskResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::RemaskRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as MaskingService>::remask(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = RemaskSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for MaskingServiceServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "chancery.kms.v1.MaskingService";
+    impl<T> tonic::server::NamedService for MaskingServiceServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
 /// A person whose data is encrypted with its own key.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Subject {
@@ -7744,6 +8325,50 @@ impl ::core::fmt::Debug for DecryptStreamResponse {
             .field("plaintext_crc32c", &::core::format_args!("<redacted>"))
             .field("key", &self.key)
             .field("version", &self.version)
+            .finish()
+    }
+}
+/// Redacts fields marked `debug_redact`, showing at most their length.
+impl ::core::fmt::Debug for MaskRequest {
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        f.debug_struct("MaskRequest")
+            .field("name", &self.name)
+            .field("version", &self.version)
+            .field("tweak", &::core::format_args!("<{} bytes>", self.tweak.len()))
+            .field("values", &::core::format_args!("<redacted>"))
+            .finish()
+    }
+}
+/// Redacts fields marked `debug_redact`, showing at most their length.
+impl ::core::fmt::Debug for UnmaskRequest {
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        f.debug_struct("UnmaskRequest")
+            .field("name", &self.name)
+            .field("version", &self.version)
+            .field("tweak", &::core::format_args!("<{} bytes>", self.tweak.len()))
+            .field("values", &::core::format_args!("<redacted>"))
+            .field("allow_redaction", &self.allow_redaction)
+            .finish()
+    }
+}
+/// Redacts fields marked `debug_redact`, showing at most their length.
+impl ::core::fmt::Debug for RemaskRequest {
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        f.debug_struct("RemaskRequest")
+            .field("name", &self.name)
+            .field("source_version", &self.source_version)
+            .field("version", &self.version)
+            .field("tweak", &::core::format_args!("<{} bytes>", self.tweak.len()))
+            .field("values", &::core::format_args!("<redacted>"))
+            .finish()
+    }
+}
+/// Redacts fields marked `debug_redact`, showing at most their length.
+impl ::core::fmt::Debug for MaskingResult {
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        f.debug_struct("MaskingResult")
+            .field("value", &::core::format_args!("<{} bytes>", self.value.len()))
+            .field("error", &self.error)
             .finish()
     }
 }

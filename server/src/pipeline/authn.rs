@@ -48,7 +48,7 @@ pub(crate) struct Caller {
     /// Who pays for the call's audit records. A stream counts toward the limits while its task holds the caller.
     pub(super) admission: Admission,
     /// What the request was authorized for.
-    pub(super) authorization: Authorization,
+    pub(crate) authorization: Authorization,
     /// The login or JWT that this caller's new access tokens depend on. `None` for all other credentials.
     origin: Option<TokenOrigin>,
     /// Whether a JWT or code in the request authenticated the caller, so that `credentials` do not identify it.

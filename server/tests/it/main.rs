@@ -28,6 +28,7 @@ mod key_import_export;
 mod key_lifecycle;
 mod key_settings;
 mod key_version_activity;
+mod masking;
 mod mass_key_rotation;
 mod mesh;
 mod peer_unseal;

@@ -2,7 +2,7 @@
 //! record instead of a Raft log entry.
 //!
 //! The handlers are in `encryption`, `signing`, `random` and `streams`. Their shared code is in `batch_items`,
-//! `key_material`, `key_usage` and `recipient`.
+//! `key_material`, `key_usage` and `recipient`. `masking` uses that code for `MaskingService`.
 
 pub(crate) mod batch_items;
 pub(crate) mod encryption;

@@ -1,0 +1,220 @@
+//! Converts the values in a chunk of rows, locally or with batched calls to `MaskingService`.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use chancery_client::batch::masking_value;
+use chancery_client::proto::kms::v1::{MaskRequest, MaskingResult, RemaskRequest, UnmaskRequest, UnmaskView};
+use chancery_client::{Client, Error};
+use types::Reason;
+use types::limits::{BATCH_BYTES_MAX, MASKING_VALUES_MAX};
+
+use super::reader::{Row, Syntax};
+use super::rules::{PinnedKey, Rule, Rules};
+use crate::exit::Exit;
+use crate::failure::Failure;
+use crate::output::printable;
+
+/// A longer value is not sent. Nodes refuse it anyway, but it could make a whole call too large.
+const VALUE_BYTES_MAX: usize = 16 * 1_024;
+/// The size of the values in one call, which leaves room for their encoding and the other fields.
+const CALL_BYTES_MAX: usize = BATCH_BYTES_MAX - 2 * VALUE_BYTES_MAX;
+/// How often to repeat a call that was still rate limited at its timeout. The SDK retries until then.
+const RATE_LIMIT_RETRIES: u32 = 30;
+const RATE_LIMIT_DELAY: Duration = Duration::from_secs(1);
+
+/// What to do with the values of one column.
+#[derive(PartialEq, Eq, Debug)]
+pub(super) enum Conversion {
+    Keep,
+    Redact { keep_last: usize },
+    Mask(PinnedKey),
+    Unmask { key: PinnedKey, allow_redaction: bool },
+    Remask { key: PinnedKey, source_version: u32 },
+}
+
+/// Converts the chunks of one data set.
+pub(super) struct Converter {
+    pub(super) client: Client,
+    pub(super) syntax: Syntax,
+    /// The name and conversion of each column, in the order of [`Rules::columns`].
+    pub(super) columns: Vec<(String, Conversion)>,
+}
+
+/// A converted chunk.
+#[derive(Default)]
+pub(super) struct Converted {
+    pub(super) output: Vec<u8>,
+    pub(super) input_bytes: u64,
+    pub(super) rows: u64,
+    pub(super) values: u64,
+    /// The columns that were not unmasked in clear, each with its view.
+    pub(super) views: BTreeSet<(String, &'static str)>,
+}
+
+/// A value to replace, with the number of its row.
+type Slot<'a> = (u64, &'a mut String);
+
+impl Converter {
+    /// Converts every cell, or fails. The calls for one chunk are sequential, which bounds the calls in flight.
+    pub(super) async fn convert(&self, mut rows: Vec<Row>) -> Result<Converted, Failure> {
+        let mut converted = Converted { rows: rows.len() as u64, ..Converted::default() };
+        let mut slots: Vec<Vec<Slot<'_>>> = self.columns.iter().map(|_| Vec::new()).collect();
+        for Row { number, cells, .. } in &mut rows {
+            // Without a cell, a value keeps its exact encoding.
+            cells.retain(|cell| !matches!(self.columns.get(cell.column), Some((_, Conversion::Keep))));
+            for cell in cells {
+                let slots = slots.get_mut(cell.column).ok_or_else(|| internal("a value has no rule"))?;
+                slots.push((*number, &mut cell.value));
+                converted.values += 1;
+            }
+        }
+        for ((name, conversion), slots) in self.columns.iter().zip(slots) {
+            let views = self.convert_column(name, conversion, slots).await?;
+            converted.views.extend(views.into_iter().map(|view| (name.clone(), view)));
+        }
+        for row in &rows {
+            row.write(self.syntax, &mut converted.output)?;
+            converted.input_bytes += row.bytes.len() as u64;
+        }
+        Ok(converted)
+    }
+
+    /// Replaces the values of one column. Returns the views other than the clear one that policy chose.
+    async fn convert_column(
+        &self,
+        name: &str,
+        conversion: &Conversion,
+        mut slots: Vec<Slot<'_>>,
+    ) -> Result<Vec<&'static str>, Failure> {
+        let column = (self.syntax != Syntax::Lines).then(|| format!("column `{}`", printable(name)));
+        let at_row = |row: u64, failure: Failure| match &column {
+            Some(column) => failure.with_prefix(&format!("row {row}, {column}")),
+            None => failure.with_prefix(&format!("row {row}")),
+        };
+        let is_remote = !matches!(conversion, Conversion::Keep | Conversion::Redact { .. });
+        if let Some((row, _)) = slots.iter().find(|(_, value)| is_remote && value.len() > VALUE_BYTES_MAX) {
+            return Err(at_row(*row, Failure::new(Exit::Invalid, "the value is too long for a key: use `redact`")));
+        }
+        let (mut views, mut remaining) = (Vec::new(), slots.as_mut_slice());
+        while !remaining.is_empty() {
+            let length = batch_length(remaining.iter().map(|(_, value)| value.len()));
+            let (batch, rest) = remaining.split_at_mut(length);
+            remaining = rest;
+            let values: Vec<String> = batch.iter_mut().map(|(_, value)| std::mem::take(&mut **value)).collect();
+            let (results, view) = self.call_with_retries(conversion, &values).await.map_err(|error| match &column {
+                Some(column) => Failure::from(error).with_prefix(column),
+                None => Failure::from(error),
+            })?;
+            if results.len() != batch.len() {
+                return Err(internal("the node returned the wrong number of results"));
+            }
+            for ((row, value), result) in batch.iter_mut().zip(results) {
+                **value = masking_value(result).map_err(|refusal| {
+                    at_row(*row, Failure::new(Exit::from_reason(refusal.reason), refusal.message))
+                })?;
+            }
+            views.extend(view);
+        }
+        Ok(views)
+    }
+
+    async fn call_with_retries(
+        &self,
+        conversion: &Conversion,
+        values: &[String],
+    ) -> Result<(Vec<MaskingResult>, Option<&'static str>), Error> {
+        for _ in 0..RATE_LIMIT_RETRIES {
+            match self.call(conversion, values.to_vec()).await {
+                Err(error) if error.reason() == Some(Reason::RateLimited) => tokio::time::sleep(RATE_LIMIT_DELAY).await,
+                result => return result,
+            }
+        }
+        self.call(conversion, values.to_vec()).await
+    }
+
+    /// Converts one batch. Also returns the view, if policy allowed less than the clear values.
+    async fn call(
+        &self,
+        conversion: &Conversion,
+        values: Vec<String>,
+    ) -> Result<(Vec<MaskingResult>, Option<&'static str>), Error> {
+        let masking = self.client.masking();
+        let local = |value: String| MaskingResult { value, error: None };
+        Ok(match conversion {
+            Conversion::Keep => (values.into_iter().map(local).collect(), None),
+            Conversion::Redact { keep_last } => {
+                (values.iter().map(|value| local(redact(value, *keep_last))).collect(), None)
+            }
+            Conversion::Mask(key) => {
+                let PinnedKey { name, version, tweak } = key.clone();
+                (masking.mask(MaskRequest { name, version, tweak, values }).await?.results, None)
+            }
+            Conversion::Unmask { key, allow_redaction } => {
+                let (PinnedKey { name, version, tweak }, allow_redaction) = (key.clone(), *allow_redaction);
+                let response = masking.unmask(UnmaskRequest { name, version, tweak, values, allow_redaction }).await?;
+                let view = match response.view() {
+                    UnmaskView::Clear => None,
+                    UnmaskView::Partial => Some("partial"),
+                    UnmaskView::Redacted | UnmaskView::Unspecified => Some("redacted"),
+                };
+                (response.results, view)
+            }
+            Conversion::Remask { key, source_version } => {
+                let (PinnedKey { name, version, tweak }, source_version) = (key.clone(), *source_version);
+                (masking.remask(RemaskRequest { name, source_version, version, tweak, values }).await?.results, None)
+            }
+        })
+    }
+}
+
+/// Returns the conversion of each column from the `old` rules to the `new` ones, which may differ only in versions.
+pub(super) fn plan_remask(old: &Rules, new: &Rules) -> Result<Vec<Conversion>, Failure> {
+    let invalid = |text: String| Failure::new(Exit::Invalid, text);
+    if !old.columns.keys().eq(new.columns.keys()) {
+        return Err(invalid("--rules and --to-rules have different columns: change only the versions".to_owned()));
+    }
+    let mut conversions = Vec::new();
+    for ((column, from), to) in old.columns.iter().zip(new.columns.values()) {
+        conversions.push(match (from, to) {
+            _ if from == to => Conversion::Keep,
+            (Rule::Key(from), Rule::Key(to)) if from.name == to.name && from.tweak == to.tweak => {
+                Conversion::Remask { key: to.clone(), source_version: from.version }
+            }
+            _ => {
+                let column = printable(column);
+                return Err(invalid(format!(
+                    "the rules for `{column}` differ in more than the version: unmask and mask it"
+                )));
+            }
+        });
+    }
+    if conversions.iter().all(|conversion| *conversion == Conversion::Keep) {
+        return Err(invalid(
+            "--rules and --to-rules have the same versions: set the new ones in --to-rules".to_owned(),
+        ));
+    }
+    Ok(conversions)
+}
+
+/// Returns `****` and the last `keep_last` characters. They are left out if less than a third would be hidden.
+pub(super) fn redact(value: &str, keep_last: usize) -> String {
+    let length = value.chars().count();
+    let hidden = length.saturating_sub(keep_last);
+    let skipped = if hidden * 3 >= length { hidden } else { length };
+    "****".chars().chain(value.chars().skip(skipped)).collect()
+}
+
+/// Returns how many of the leading values, given by their sizes, fit in one call. It is at least one.
+pub(super) fn batch_length(sizes: impl Iterator<Item = usize>) -> usize {
+    let mut total = 0_usize;
+    let fitting = sizes.take(MASKING_VALUES_MAX).take_while(|size| {
+        total += *size;
+        total <= CALL_BYTES_MAX
+    });
+    fitting.count().max(1)
+}
+
+fn internal(text: &str) -> Failure {
+    Failure::new(Exit::Failed, text)
+}

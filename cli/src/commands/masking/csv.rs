@@ -1,0 +1,133 @@
+//! Locates the fields of CSV rows (RFC 4180).
+//!
+//! General CSV libraries accept stray quotes, which can hide a value inside another column, and do not report whether a
+//! field was quoted, which is how PostgreSQL distinguishes NULL from an empty string. This parser is strict, and
+//! returns spans so that other fields can be copied as they are.
+
+use std::ops::Range;
+
+use super::reader::Cell;
+use super::rules::Rules;
+use crate::output::printable;
+
+/// Parses the rows of one CSV file, starting with its header.
+pub(super) struct CsvParser<'a> {
+    delimiter: u8,
+    rules: &'a Rules,
+    /// For each field of the header, its position in [`Rules::columns`]. `None` before the first row.
+    header: Option<Vec<Option<usize>>>,
+}
+
+impl<'a> CsvParser<'a> {
+    pub(super) const fn new(delimiter: u8, rules: &'a Rules) -> Self {
+        Self { delimiter, rules, header: None }
+    }
+
+    /// Returns the cells of a row, which is given without its line ending.
+    pub(super) fn parse(&mut self, row: &[u8]) -> Result<Vec<Cell>, String> {
+        let fields = split(row, self.delimiter)?;
+        let Some(header) = &self.header else {
+            let names: Vec<_> = fields.iter().map(|span| unquote(row, span)).collect();
+            self.header = Some(self.match_header(&names)?);
+            return Ok(Vec::new());
+        };
+        if fields.len() != header.len() && !row.is_empty() {
+            return Err(format!("the header has {} fields, but this row has {}", header.len(), fields.len()));
+        }
+        let mut cells = Vec::new();
+        for (span, column) in fields.into_iter().zip(header) {
+            let Some(column) = *column else { continue };
+            let value = String::from_utf8(unquote(row, &span)).map_err(|_| {
+                let name = self.rules.columns.keys().nth(column).map(|name| printable(name)).unwrap_or_default();
+                format!("the value of `{name}` is not UTF-8: export the file as UTF-8")
+            })?;
+            cells.push(Cell { column, span, value });
+        }
+        Ok(cells)
+    }
+
+    /// Checks that the input had a header.
+    pub(super) fn finish(&self) -> Result<(), String> {
+        if self.header.is_some() { Ok(()) } else { Err("the input is empty, but CSV needs a header row".to_owned()) }
+    }
+
+    fn match_header(&self, names: &[Vec<u8>]) -> Result<Vec<Option<usize>>, String> {
+        let Rules { columns, pass, refuse_unlisted } = self.rules;
+        // If a column is missing, the first row may be data, so this error must not list the names that it has.
+        for column in columns.keys() {
+            let problem = match names.iter().filter(|name| name.as_slice() == column.as_bytes()).count() {
+                0 => "is not in the header: check its spelling, --delimiter and --format",
+                1 => continue,
+                _ => "is in the header more than once: rename one",
+            };
+            return Err(format!("the column `{}` {problem}", printable(column)));
+        }
+        let position = |name: &Vec<u8>| {
+            let name = String::from_utf8_lossy(name);
+            match columns.keys().position(|column| column.as_str() == &*name) {
+                None if *refuse_unlisted && !pass.contains(&*name) => {
+                    Err(format!("the column `{}` is not in the rules: add it to `columns` or `pass`", printable(&name)))
+                }
+                position => Ok(position),
+            }
+        };
+        names.iter().map(position).collect()
+    }
+}
+
+/// Appends a field, in quotes if it needs them or if the field that it replaces had them.
+pub(super) fn write_field(value: &str, delimiter: u8, was_quoted: bool, output: &mut Vec<u8>) {
+    // PostgreSQL reads an unquoted `\.` as the end of the data, and an unquoted empty field as NULL.
+    let is_special = |byte: u8| byte == delimiter || matches!(byte, b'"' | b'\r' | b'\n');
+    if was_quoted || matches!(value, "" | "\\.") || value.bytes().any(is_special) {
+        output.push(b'"');
+        output.extend_from_slice(value.replace('"', "\"\"").as_bytes());
+        output.push(b'"');
+    } else {
+        output.extend_from_slice(value.as_bytes());
+    }
+}
+
+/// Returns the span of each field, including its quotes.
+fn split(row: &[u8], delimiter: u8) -> Result<Vec<Range<usize>>, String> {
+    let (mut fields, mut start, mut is_quoted) = (Vec::new(), 0, false);
+    let malformed = |field: usize, problem: &str| format!("field {} {problem}", field + 1);
+    for (at, byte) in row.iter().copied().enumerate() {
+        let starts_with_quote = row.get(start) == Some(&b'"');
+        match byte {
+            // A doubled quote closes the quotes and opens them again.
+            b'"' if starts_with_quote => is_quoted = !is_quoted,
+            _ if is_quoted => {}
+            _ if byte == delimiter => {
+                fields.push(start..at);
+                start = at + 1;
+            }
+            b'\r' | b'\n' => {
+                return Err(malformed(fields.len(), "has an unquoted line break: end rows with LF or CRLF"));
+            }
+            _ if starts_with_quote || byte == b'"' => {
+                let problem = "has a misplaced quote: quote the whole field, and check --delimiter and --format";
+                return Err(malformed(fields.len(), problem));
+            }
+            _ => {}
+        }
+    }
+    if is_quoted {
+        return Err(malformed(fields.len(), "has no closing quote"));
+    }
+    fields.push(start..row.len());
+    Ok(fields)
+}
+
+/// Returns the content of a field that [`split`] found.
+fn unquote(row: &[u8], span: &Range<usize>) -> Vec<u8> {
+    let field = row.get(span.clone()).unwrap_or_default();
+    let [b'"', inner @ .., b'"'] = field else { return field.to_vec() };
+    // Keep the first quote of each pair.
+    let mut is_first = false;
+    let keep = |byte: &u8| {
+        is_first = *byte == b'"' && !is_first;
+        *byte != b'"' || is_first
+    };
+    inner.iter().copied().filter(keep).collect()
+}

@@ -17,8 +17,8 @@ const TICK_INTERVAL: Duration = Duration::from_millis(500);
 const DISK_FULL_RETRY_DELAY: Duration = Duration::from_secs(10);
 /// Timeout for one attempt. Allows for two snapshots of a million keys on a slow disk.
 const ERASE_TIMEOUT: Duration = Duration::from_secs(120);
-/// After an erasure, the node rests this many times as long as it took. Tenants can request urgent erasures at any rate,
-/// and each pass writes two snapshots.
+/// After an erasure, the node rests this many times as long as it took. Tenants can request urgent erasures at any
+/// rate, and each pass writes two snapshots.
 const REST_FACTOR: u32 = 3;
 
 /// Performs due erasures until the node is sealed or stopped. Failed attempts are retried and keep their progress.

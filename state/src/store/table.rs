@@ -270,10 +270,10 @@ mod tests {
 
     #[test]
     fn table_numbers_round_trip() {
-        for byte in 1..=58 {
+        for byte in 1..=60 {
             assert_eq!(TableId::from_byte(byte).map(|id| id as u8), Some(byte));
         }
         assert_eq!(TableId::from_byte(0), None);
-        assert_eq!(TableId::from_byte(59), None);
+        assert_eq!(TableId::from_byte(61), None);
     }
 }

@@ -129,8 +129,8 @@ fn create(
     checks::capacity("holds", ctx.state.hold_table().len(), HOLDS_MAX)?;
     if ctx.state.holds_after(namespace, None).count() >= HOLDS_PER_NAMESPACE_MAX {
         let message = format!(
-            "namespace `{namespace}` has reached its limit of {HOLDS_PER_NAMESPACE_MAX} holds: replace some with one hold \
-             on the whole namespace"
+            "namespace `{namespace}` has reached its limit of {HOLDS_PER_NAMESPACE_MAX} holds: replace some with one \
+             hold on the whole namespace"
         );
         return refuse(Reason::LimitExceeded, message);
     }

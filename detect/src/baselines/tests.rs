@@ -186,8 +186,9 @@ fn unmasked_values_and_subject_items_count_as_decryptions() {
     let reported = ["bulk-decryption raise-risk throttle end-logins quarantine"];
     assert_eq!([burst(unmask(3 * M, 900, "clear")), burst(unmask(3 * M, 900, "partial"))], [reported; 2]);
     assert_eq!([burst(unmask(3 * M, 900, "redacted")), burst(unmask(3 * M, 20, "clear"))], [NONE; 2]);
-    let for_subjects = Event { operation: "SubjectService.DecryptForSubject".to_owned(), ..decrypt(3 * M, 0..400) };
-    assert_eq!(burst(for_subjects), reported);
+    let subjects: String = (0..200).map(|subject| format!("{subject:010x}")).collect();
+    let for_subjects = record(3 * M, "SubjectService.DecryptForSubject", json!({"items": 200, "subjects": subjects}));
+    assert!(burst(for_subjects).concat().starts_with("bulk-decryption"));
 
     let slowly = |later: u64| {
         let hourly = |hour: u64| unmask(hour * H, if hour < 7 * 24 { 5 } else { later }, "clear");

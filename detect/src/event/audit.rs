@@ -161,7 +161,9 @@ impl Event {
     fn recorded_contexts(&self) -> Vec<u64> {
         let single =
             ["context", "source_context"].into_iter().filter_map(|name| self.text(name)?.get(..CONTEXT_DIGITS));
-        let batches = ["contexts", "source_contexts"].into_iter().filter_map(|name| self.text(name));
+        // A data subject identifies a record as a context does, and is recorded in the same form.
+        let subjects = self.is_one_of(&[Action::DecryptForSubject]).then_some("subjects");
+        let batches = ["contexts", "source_contexts"].into_iter().chain(subjects).filter_map(|name| self.text(name));
         let mut contexts: Vec<u64> = single
             .chain(batches)
             .flat_map(|digits| digits.as_bytes().chunks_exact(CONTEXT_DIGITS))

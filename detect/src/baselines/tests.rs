@@ -187,7 +187,8 @@ fn unmasked_values_and_subject_items_count_as_decryptions() {
     assert_eq!([burst(unmask(3 * M, 900, "clear")), burst(unmask(3 * M, 900, "partial"))], [reported; 2]);
     assert_eq!([burst(unmask(3 * M, 900, "redacted")), burst(unmask(3 * M, 20, "clear"))], [NONE; 2]);
     let subjects: String = (0..200).map(|subject| format!("{subject:010x}")).collect();
-    let for_subjects = record(3 * M, "SubjectService.DecryptForSubject", json!({"items": 200, "subjects": subjects}));
+    let for_subjects =
+        record(3 * M, "SubjectService.DecryptForSubject", json!({"items": 200, "subject_prefixes": subjects}));
     assert!(burst(for_subjects).concat().starts_with("bulk-decryption"));
 
     let slowly = |later: u64| {

@@ -162,7 +162,7 @@ impl Event {
         let single =
             ["context", "source_context"].into_iter().filter_map(|name| self.text(name)?.get(..CONTEXT_DIGITS));
         // A data subject identifies a record as a context does, and is recorded in the same form.
-        let subjects = self.is_one_of(&[Action::DecryptForSubject]).then_some("subjects");
+        let subjects = self.is_one_of(&[Action::DecryptForSubject]).then_some("subject_prefixes");
         let batches = ["contexts", "source_contexts"].into_iter().chain(subjects).filter_map(|name| self.text(name));
         let mut contexts: Vec<u64> = single
             .chain(batches)

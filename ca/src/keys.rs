@@ -59,6 +59,16 @@ pub fn validity(der: &[u8]) -> Result<std::ops::Range<Time>, CaError> {
     Ok(time(certificate.validity().not_before)..time(certificate.validity().not_after))
 }
 
+/// Returns the subject of a DER certificate as text, such as `CN=example`. Nothing is verified.
+///
+/// # Errors
+/// Returns [`CaError::Parse`] if the bytes do not start with a certificate.
+pub fn subject(der: &[u8]) -> Result<String, CaError> {
+    let (_, certificate) =
+        x509_parser::certificate::X509Certificate::from_der(der).map_err(|error| CaError::Parse(error.to_string()))?;
+    Ok(certificate.subject().to_string())
+}
+
 /// Returns the key identifier of RFC 7093 §2 method 1: the first 160 bits of the SHA-256 of the public key's bit
 /// string.
 pub(crate) fn key_identifier(public_point: &[u8]) -> Vec<u8> {

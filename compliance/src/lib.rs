@@ -8,6 +8,7 @@ mod assessment;
 mod checks;
 pub mod facts;
 mod framework;
+pub mod report;
 
 pub use assessment::{Assessment, CheckResult, Exception, Status, VIOLATIONS_LISTED_MAX, Violation, assess};
 pub use checks::Check;

@@ -795,6 +795,12 @@ pub const RESPONSE_DURATION_MAX: Millis = Millis::from_days(7);
 pub const LEARNING_PERIOD_MIN: Millis = Millis::from_secs(60);
 /// The longest setting for the learning period.
 pub const LEARNING_PERIOD_MAX: Millis = Millis::from_days(30);
+/// Maximum number of compliance reports that a node generates at a time.
+pub const COMPLIANCE_REPORTS_MAX: usize = 4;
+/// Maximum number of compliance reports that a node generates at a time for one caller.
+pub const COMPLIANCE_REPORTS_PER_CALLER_MAX: usize = 2;
+/// A compliance report is abandoned if the client reads nothing for this long.
+pub const COMPLIANCE_REPORT_IDLE_TIMEOUT: Millis = Millis::from_secs(60);
 /// Maximum number of compliance exceptions, including expired ones.
 pub const EXCEPTIONS_MAX: usize = 1_000;
 /// The longest time for which a compliance exception applies.

@@ -147,6 +147,8 @@ const RULES: &[(&[&str], &[Flags])] = &[
         &[CONNECT, OUTPUT, READ],
     ),
     (&["compliance check", "compliance exception list"], &[CONNECT, OUTPUT, READ]),
+    (&["compliance report"], &[CONNECT, OUTPUT]),
+    (&["compliance verify"], &[OUTPUT]),
     (&["compliance exception"], &[CONNECT, OUTPUT, CHANGE]),
     (&["detect replay", "detect rule validate"], &[OUTPUT]),
     (&["detect replay --canary"], &[OUTPUT, NAMESPACE]),

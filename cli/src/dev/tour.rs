@@ -5,7 +5,7 @@ use std::path::Path;
 use super::dev_cluster::DevCluster;
 use super::report::Reporter;
 use super::steps::{
-    audit, cluster, create, decrypt, drill, encrypt, failover, grant, mesh, mtls, refuse, register, rewrap, rotate,
+    audit, cluster, comply, create, decrypt, drill, encrypt, erase, failover, grant, mask, mesh, mtls, refuse, register, rewrap, rotate,
     schedule, unseal,
 };
 
@@ -22,6 +22,8 @@ pub(crate) async fn run(cluster: &mut DevCluster, reporter: &mut Reporter, file:
     reporter.step("rotate", rotate::run(cluster)).await;
     reporter.step("decrypt", decrypt::run(cluster)).await;
     reporter.step("rewrap", rewrap::run(cluster)).await;
+    reporter.step("mask", mask::run(cluster)).await;
+    reporter.step("erase", erase::run(cluster)).await;
     reporter.step("register", register::run(cluster)).await;
     reporter.step("mtls", mtls::run(cluster)).await;
     reporter.step("refuse", refuse::run(cluster)).await;
@@ -30,5 +32,6 @@ pub(crate) async fn run(cluster: &mut DevCluster, reporter: &mut Reporter, file:
     reporter.step("drill", drill::run(cluster)).await;
     reporter.step("schedule", schedule::run(cluster)).await;
     reporter.step("failover", failover::run(cluster)).await;
+    reporter.step("comply", comply::run(cluster)).await;
     reporter.step("audit", audit::run(cluster)).await;
 }

@@ -9,6 +9,7 @@ mod attest;
 mod audit;
 mod ca;
 mod cli;
+mod compliance;
 mod client;
 mod crypto;
 mod data_set;
@@ -68,6 +69,7 @@ pub const ALL: &[Target] = &[
     audit::PROOF,
     audit::JOURNAL,
     audit::ARCHIVE,
+    compliance::MANIFEST,
     policy::DOCUMENT,
     detect::EVENT,
     detect::RULE,

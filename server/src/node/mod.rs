@@ -129,6 +129,8 @@ pub(crate) struct Node {
     pub(crate) streams: ConcurrencyLimiter,
     /// Limits concurrent `AuditService.Tail` streams.
     pub(crate) audit_tails: ConcurrencyLimiter,
+    /// Limits concurrent compliance reports.
+    pub(crate) compliance_reports: ConcurrencyLimiter,
     /// The workers that sign certificates.
     pub(crate) signers: Signers,
     /// Failed unseal attempts since the node was last unsealed. Reported in the audit record of the next successful
@@ -181,6 +183,11 @@ impl Node {
             api_address,
             peer_address,
             peer_listener,
+            compliance_reports: ConcurrencyLimiter::new(
+                "compliance reports",
+                limits::COMPLIANCE_REPORTS_MAX,
+                limits::COMPLIANCE_REPORTS_PER_CALLER_MAX,
+            ),
             signers,
             limiters,
             lifecycle,

@@ -220,6 +220,7 @@ pub(crate) static OPERATIONS: &[Operation] = &[
     relayed::<security::GetSecurityStatusRequest>().http("GET /v1/security/status"),
     relayed::<security::GetServiceGraphRequest>().http("GET /v1/security/serviceGraph"),
     query::<compliance::GetComplianceStatusRequest>().http("GET /v1/compliance/status"),
+    server_streaming::<compliance::GenerateComplianceReportRequest, _>(),
     mutation::<compliance::CreateExceptionRequest>().http("POST /v1/{name=exceptions/*}"),
     mutation::<compliance::DeleteExceptionRequest>().http("DELETE /v1/{name=exceptions/*}"),
     query::<compliance::ListExceptionsRequest>().http("GET /v1/exceptions"),

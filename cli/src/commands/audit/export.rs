@@ -147,7 +147,7 @@ impl LogWriter {
 }
 
 /// Returns the absolute path of `out`, which must be an empty directory or not exist.
-fn resolve_target(out: &Path) -> Result<PathBuf, Failure> {
+pub(crate) fn resolve_target(out: &Path) -> Result<PathBuf, Failure> {
     let path = match fs::read_dir(out).map(|mut entries| entries.next().is_none()) {
         Ok(true) => fs::canonicalize(out),
         Ok(false) => {
@@ -157,10 +157,11 @@ fn resolve_target(out: &Path) -> Result<PathBuf, Failure> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => std::path::absolute(out),
         Err(error) => Err(error),
     };
-    path.map_err(|error| file_failure("export to", out, &error))
+    path.map_err(|error| file_failure("write to", out, &error))
 }
 
-fn publish(staging: &Path, target: &Path) -> io::Result<()> {
+/// Syncs a finished directory and renames it to `target`.
+pub(crate) fn publish(staging: &Path, target: &Path) -> io::Result<()> {
     rustix::fs::syncfs(File::open(staging)?)?;
     fs::rename(staging, target)
 }

@@ -1,14 +1,14 @@
 //! `chancery audit`: reads the audit logs and verifies them without trusting the nodes that store them.
 
 mod checkpoint;
-mod export;
+pub(crate) mod export;
 mod log_check;
 mod offline;
 mod prove;
 mod record_view;
 mod report;
 mod search;
-mod signed;
+pub(crate) mod signed;
 mod status;
 mod tail;
 mod verify;

@@ -87,7 +87,7 @@ pub(super) fn read_saved(path: &Path, key: &NoteVerifier) -> Result<Vec<SavedHea
 }
 
 /// Parses the value of `--key`: a public key, or a file that contains one.
-pub(super) fn read_key(key_or_file: &str) -> Result<NoteVerifier, Failure> {
+pub(crate) fn read_key(key_or_file: &str) -> Result<NoteVerifier, Failure> {
     let from_file = || read_note(Path::new(key_or_file)).ok()?.trim().parse::<NoteVerifier>().ok();
     key_or_file.trim().parse::<NoteVerifier>().ok().or_else(from_file).ok_or_else(|| {
         Failure::new(Exit::Invalid, "`--key` is neither a valid public key nor a readable file that contains one")
@@ -96,7 +96,7 @@ pub(super) fn read_key(key_or_file: &str) -> Result<NoteVerifier, Failure> {
 }
 
 /// Reads a small text file. Invalid UTF-8 is replaced, which invalidates any signature.
-pub(super) fn read_note(path: &Path) -> io::Result<String> {
+pub(crate) fn read_note(path: &Path) -> io::Result<String> {
     Ok(String::from_utf8_lossy(&read_file(path, NOTE_BYTES_MAX)?).into_owned())
 }
 
@@ -112,7 +112,7 @@ pub(super) fn read_file(path: &Path, max_bytes: u64) -> io::Result<Vec<u8>> {
 }
 
 /// Returns the failure for an I/O error, such as "cannot read `path`: ...".
-pub(super) fn file_failure(verb: &str, path: &Path, error: &io::Error) -> Failure {
+pub(crate) fn file_failure(verb: &str, path: &Path, error: &io::Error) -> Failure {
     Failure::new(Exit::Failed, format!("cannot {verb} `{}`: {error}", path.display()))
 }
 

@@ -2,6 +2,8 @@
 
 mod check;
 mod exception;
+mod report;
+mod verify;
 
 use clap::Subcommand;
 
@@ -13,6 +15,12 @@ use crate::failure::Failure;
 pub(crate) enum ComplianceCommand {
     /// Run the checks and show how to fix each failure; exits with 10 if one fails without an exception
     Check(check::CheckArgs),
+    /// Write a signed report: printable HTML, OSCAL assessment results, and a CycloneDX inventory of keys
+    ///
+    /// Failed checks do not affect the exit code.
+    Report(report::ReportArgs),
+    /// Check a report's signature and files, without contacting the cluster
+    Verify(verify::VerifyArgs),
     /// Manage exceptions, which accept a failure until they expire
     #[command(subcommand)]
     Exception(exception::ExceptionCommand),
@@ -22,6 +30,8 @@ pub(crate) enum ComplianceCommand {
 pub(crate) async fn run(command: ComplianceCommand, context: &Context) -> Result<(), Failure> {
     match command {
         ComplianceCommand::Check(args) => check::run(args, context).await,
+        ComplianceCommand::Report(args) => report::run(args, context).await,
+        ComplianceCommand::Verify(args) => verify::run(&args, context),
         ComplianceCommand::Exception(command) => exception::run(command, context).await,
     }
 }

@@ -1,4 +1,4 @@
-//! Step 13: a third workload tries to use a canary key. Checks that it is detected and contained, and that `backend`
+//! Step 15: a third workload tries to use a canary key. Checks that it is detected and contained, and that `backend`
 //! keeps working. The finding stays open and the response stays active, so that the user can look at them.
 
 use std::time::Duration;

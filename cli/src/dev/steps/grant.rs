@@ -1,4 +1,4 @@
-//! Step 11: lets `backend` only decrypt, and only with one key. Checks that it is denied another key.
+//! Step 13: lets `backend` only decrypt, and only with one key. Checks that it is denied another key.
 
 use chancery_client::proto::cluster::v1::{Binding, GrantRoleRequest};
 use chancery_client::proto::kms::v1::{EncryptRequest, GetKeyRequest};

@@ -1,4 +1,4 @@
-//! Step 12: applies a policy for calls between the two workloads. Each asks the agent about its caller, as Envoy does.
+//! Step 14: applies a policy for calls between the two workloads. Each asks the agent about its caller, as Envoy does.
 
 use std::time::Duration;
 

@@ -2,13 +2,16 @@
 
 pub(crate) mod audit;
 pub(crate) mod cluster;
+pub(crate) mod comply;
 pub(crate) mod create;
 pub(crate) mod decrypt;
 pub(crate) mod drill;
 pub(crate) mod encrypt;
+pub(crate) mod erase;
 pub(crate) mod failover;
 pub(crate) mod grant;
 mod load;
+pub(crate) mod mask;
 pub(crate) mod mesh;
 pub(crate) mod mtls;
 pub(crate) mod refuse;

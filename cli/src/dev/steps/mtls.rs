@@ -1,4 +1,4 @@
-//! Step 9: the two workloads fetch their SVIDs and connect over mutual TLS. Each verifies the other's SPIFFE ID.
+//! Step 11: the two workloads fetch their SVIDs and connect over mutual TLS. Each verifies the other's SPIFFE ID.
 
 use super::super::dev_cluster::DevCluster;
 use super::super::report::StepOutcome;

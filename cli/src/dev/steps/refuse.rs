@@ -1,4 +1,4 @@
-//! Step 10: checks that an unregistered process of the same user gets no SVID.
+//! Step 12: checks that an unregistered process of the same user gets no SVID.
 //!
 //! On a reused cluster, the user may have added a registration entry that matches all their processes. In that case the
 //! step is skipped, unless the process gets the SPIFFE ID of a tour workload, which is always a failure.

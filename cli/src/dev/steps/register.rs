@@ -1,4 +1,4 @@
-//! Step 8: registers two workloads. Each is a copy of this binary with its name appended, so that its path and hash are
+//! Step 10: registers two workloads. Each is a copy of this binary with its name appended, so that its path and hash are
 //! unique.
 
 use std::fs::OpenOptions;

@@ -1,4 +1,4 @@
-//! Step 14: checks that a scheduled rotation happens when it is due, and exactly once regardless of the number of
+//! Step 16: checks that a scheduled rotation happens when it is due, and exactly once regardless of the number of
 //! nodes.
 
 use std::time::Duration;

@@ -57,13 +57,19 @@ pub(super) fn find_check(id: &str) -> Result<&'static Check, Refusal> {
     })
 }
 
-/// Validates the request, and returns its framework. A selection that matched nothing would pass in CI.
-fn selected_framework(request: &wire::GetComplianceStatusRequest) -> Result<Option<&'static Framework>, Refusal> {
-    let framework = Framework::find(&request.framework);
-    if framework.is_none() && !request.framework.is_empty() {
+/// Returns the framework with this ID, or `None` if `id` is empty.
+pub(super) fn find_framework(id: &str) -> Result<Option<&'static Framework>, Refusal> {
+    let framework = Framework::find(id);
+    if framework.is_none() && !id.is_empty() {
         let known: Vec<&str> = Framework::all().iter().map(|known| known.id.as_str()).collect();
         return Err(invalid(format!("unknown framework: choose one of {}", known.join(", "))));
     }
+    Ok(framework)
+}
+
+/// Validates the request, and returns its framework. A selection that matched nothing would pass in CI.
+fn selected_framework(request: &wire::GetComplianceStatusRequest) -> Result<Option<&'static Framework>, Refusal> {
+    let framework = find_framework(&request.framework)?;
     if request.checks.len() > Check::all().count() {
         return Err(invalid("`checks` has more items than there are checks: remove the duplicates".to_owned()));
     }

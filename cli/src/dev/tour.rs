@@ -5,8 +5,8 @@ use std::path::Path;
 use super::dev_cluster::DevCluster;
 use super::report::Reporter;
 use super::steps::{
-    audit, cluster, comply, create, decrypt, drill, encrypt, erase, failover, grant, mask, mesh, mtls, refuse, register, rewrap, rotate,
-    schedule, unseal,
+    audit, cluster, comply, create, decrypt, drill, encrypt, erase, failover, grant, mask, mesh, mtls, refuse,
+    register, rewrap, rotate, schedule, unseal,
 };
 
 /// Runs every step. Stops early if one of the first four fails, because the others depend on them. A later failure does

@@ -114,6 +114,12 @@ static ALGORITHMS: &[Algorithm] = &[
     row("ML_DSA_87", Family::LatticeSignature, 20_736, 256, 5),
 ];
 
-const fn row(name: &'static str, family: Family, key_bits: usize, classical_level: u16, quantum_level: u8) -> Algorithm {
+const fn row(
+    name: &'static str,
+    family: Family,
+    key_bits: usize,
+    classical_level: u16,
+    quantum_level: u8,
+) -> Algorithm {
     Algorithm { name, key_bits, family, classical_level, quantum_level }
 }

@@ -67,7 +67,8 @@ mod tests {
     #[test]
     fn matches_spec_example_and_rejects_other_texts() {
         let cluster = ClusterId::from_hex("000102030405060708090a0b0c0d0e0f").expect("hex");
-        let manifest = Manifest { cluster, time: Time(1_795_358_000_000), digests: [[0xaa; 32], [0xbb; 32], [0xcc; 32]] };
+        let manifest =
+            Manifest { cluster, time: Time(1_795_358_000_000), digests: [[0xaa; 32], [0xbb; 32], [0xcc; 32]] };
         let text = manifest.to_string();
         assert!(include_str!("../../../docs/spec/compliance-report.md").contains(&format!("```\n{text}```")));
         assert_eq!(Manifest::parse(&text), Ok(manifest));

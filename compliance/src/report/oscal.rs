@@ -17,7 +17,8 @@ const NIST_FRAMEWORK: &str = "nist-800-53";
 
 pub(super) fn write(report: &Report, out: &mut dyn Write) -> io::Result<()> {
     let plan = report.uuid("plan");
-    let results: Vec<Value> = report.frameworks.iter().map(|framework| Section { report, framework }.result()).collect();
+    let results: Vec<Value> =
+        report.frameworks.iter().map(|framework| Section { report, framework }.result()).collect();
     let mut document = json!({
         "assessment-results": {
             "uuid": report.uuid("assessment-results"),
@@ -61,7 +62,8 @@ impl Section<'_> {
         let (assessment, framework) = (&self.report.assessment, self.framework);
         let select = |control: &Control| json!({ "control-id": control_token(&framework.id, &control.id) });
         let controls: Vec<Value> = framework.controls.iter().map(select).collect();
-        let observations: Vec<Value> = assessment.results_for(framework).map(|result| self.observation(result)).collect();
+        let observations: Vec<Value> =
+            assessment.results_for(framework).map(|result| self.observation(result)).collect();
         let failures = assessment.results_for(framework).filter(|result| result.status == Status::Fail);
         let risks: Vec<Value> = failures.map(|result| self.risk(result)).collect();
         let findings: Vec<Value> = framework.controls.iter().filter_map(|control| self.finding(control)).collect();

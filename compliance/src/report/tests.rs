@@ -147,7 +147,8 @@ fn inventory_lists_each_used_algorithm_once() {
         components[2]["cryptoProperties"]["relatedCryptoMaterialProperties"],
         json!({ "type": "private-key", "state": "active", "algorithmRef": components[4]["bom-ref"], "size": 2048 })
     );
-    let level = |index: usize| &components[index]["cryptoProperties"]["algorithmProperties"]["nistQuantumSecurityLevel"];
+    let level =
+        |index: usize| &components[index]["cryptoProperties"]["algorithmProperties"]["nistQuantumSecurityLevel"];
     assert_eq!((level(3), level(4)), (&json!(3), &json!(0)));
 }
 
@@ -160,7 +161,8 @@ fn inventory_is_streamed_and_stops_at_the_first_error() {
 
     let read = Cell::new(0);
     let assets = (0..100_000).inspect(|n| read.set(*n)).map(|n| key(&n.to_string(), "AES_256_GCM"));
-    let send = |name: &'static str, _| if name == FILE_NAMES[2] { Err(io::ErrorKind::BrokenPipe.into()) } else { Ok(()) };
+    let send =
+        |name: &'static str, _| if name == FILE_NAMES[2] { Err(io::ErrorKind::BrokenPipe.into()) } else { Ok(()) };
     assert!(report.write(assets, send).is_err());
     assert!(read.get() < 3_000, "{}", read.get());
 }

@@ -209,6 +209,9 @@ pub struct GenerateComplianceReportResponse {
     /// The next bytes of the file.
     #[prost(bytes = "vec", tag = "2")]
     pub data: ::prost::alloc::vec::Vec<u8>,
+    /// The key that verifies the manifest, as `GetHeadsResponse.public_key`. Set only in the manifest's message.
+    #[prost(string, tag = "3")]
+    pub public_key: ::prost::alloc::string::String,
 }
 /// Generated client implementations.
 pub mod compliance_service_client {

@@ -183,11 +183,12 @@ impl Node {
             api_address,
             peer_address,
             peer_listener,
-            compliance_reports: ConcurrencyLimiter::new(
-                "compliance reports",
-                limits::COMPLIANCE_REPORTS_MAX,
-                limits::COMPLIANCE_REPORTS_PER_CALLER_MAX,
-            ),
+            compliance_reports:
+                ConcurrencyLimiter::new(
+                    "compliance reports",
+                    limits::COMPLIANCE_REPORTS_MAX,
+                    limits::COMPLIANCE_REPORTS_PER_CALLER_MAX,
+                ),
             signers,
             limiters,
             lifecycle,

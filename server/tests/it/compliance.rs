@@ -1,8 +1,13 @@
-//! Breaks a control, and follows it through the results, the finding, the metrics and exceptions.
-#![expect(clippy::indexing_slicing, reason = "a test should panic if its setup fails")]
+//! Breaks a control, and follows it through the results, the finding, the metrics, exceptions and a report.
+#![expect(clippy::expect_used, clippy::indexing_slicing, reason = "a test should panic if its setup fails")]
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
+use ::audit::note::NoteVerifier;
+use ::compliance::report::{MANIFEST_NAME, Manifest};
+use ::crypto::hash::sha256;
+use proto::compliance::v1::GenerateComplianceReportRequest;
 use serde_json::{Value, json};
 use server::config::ComplianceSettings;
 use types::Reason;
@@ -13,6 +18,7 @@ use crate::support::{Cluster, ClusterOptions, wait_until};
 const TIMEOUT: Duration = Duration::from_secs(30);
 const CHECK: &str = "key-rotation";
 const STATUS: &str = "ComplianceService.GetComplianceStatus";
+const REPORT: &str = "ComplianceService.GenerateComplianceReport";
 const CREATE: &str = "ComplianceService.CreateException";
 const NAMESPACE: &str = "namespaces/default";
 const KEY: &str = "namespaces/default/keys/legacy";
@@ -38,6 +44,57 @@ fn exception(name: &str, duration: &str) -> Value {
     json!({"name": name, "check": CHECK, "resource": KEY, "owner": "pay", "reason": "PAY-1", "duration": duration})
 }
 
+/// Downloads a report, and checks its signature, hashes and audit record. Returns its files by name.
+async fn verified_report(cluster: &Cluster, admin: &JsonClient) -> BTreeMap<String, String> {
+    let request = GenerateComplianceReportRequest { framework: "pci-dss".to_owned() };
+    let mut stream = cluster.client().await.compliance().generate_report(request).await.expect("starts");
+    let (mut files, mut public_key) = (BTreeMap::<String, Vec<u8>>::new(), String::new());
+    while let Some(chunk) = stream.next().await.expect("continues") {
+        files.entry(chunk.file).or_default().extend(chunk.data);
+        public_key = chunk.public_key;
+    }
+    let files: BTreeMap<String, String> =
+        files.into_iter().map(|(name, bytes)| (name, String::from_utf8(bytes).expect("UTF-8"))).collect();
+    assert_eq!(admin.must("AuditService.GetHeads", &json!({})).await["publicKey"], public_key);
+    let (note, key) = (&files[MANIFEST_NAME], public_key.parse::<NoteVerifier>().expect("valid key"));
+    for (name, digest) in Manifest::parse(&key.open(note).expect("signed")).expect("a manifest").files() {
+        assert_eq!(sha256(files[name].as_bytes()), digest, "{name}");
+    }
+    let (search, hash) = (json!({"action": REPORT}), hex::encode(sha256(note.as_bytes())));
+    let is_audited = || async { admin.must("AuditService.Search", &search).await.to_string().contains(&hash) };
+    wait_until("the manifest's hash in the audit log", TIMEOUT, is_audited).await;
+    files
+}
+
+/// Checks the report of a cluster in which `KEY` has an excepted failure.
+async fn check_report(cluster: &Cluster, admin: &JsonClient) {
+    let (canary, disabled) = (format!("{NAMESPACE}/keys/spare"), format!("{NAMESPACE}/keys/off"));
+    for id in ["spare", "off"] {
+        admin
+            .must("KeyService.CreateKey", &json!({"parent": NAMESPACE, "keyId": id, "rotationPeriod": "7776000s"}))
+            .await;
+    }
+    admin.must("DetectionService.CreateCanary", &json!({"key": canary})).await;
+    admin.must("KeyService.DisableKey", &json!({"name": disabled})).await;
+    let files = verified_report(cluster, admin).await;
+    assert!(files["report.html"].contains(KEY) && files["report.html"].contains("PAY-1"));
+    assert!(files["assessment-results.json"].contains("deviation-approved"));
+
+    let inventory: Value = serde_json::from_str(&files["inventory.cdx.json"]).expect("JSON");
+    let components = inventory["components"].as_array().expect("an array");
+    let find = |prefix: &str| {
+        let has_prefix = |component: &&Value| component["name"].as_str().is_some_and(|name| name.starts_with(prefix));
+        components.iter().find(has_prefix).expect("the inventory lists it")
+    };
+    let material = |name: &str| find(name)["cryptoProperties"]["relatedCryptoMaterialProperties"].clone();
+    assert_eq!((&material(KEY)["state"], &material(KEY)["size"]), (&json!("active"), &json!(256)));
+    assert_eq!(material(&disabled)["state"], "suspended");
+    assert_eq!(find("api-roots/")["cryptoProperties"]["assetType"], "certificate");
+    // Apart from its name and dates, the canary is described like an ordinary key.
+    let without_digits = |name: &str| find(name).to_string().replace(name, "").replace(char::is_numeric, "");
+    assert_eq!(without_digits(&canary), without_digits("namespaces/default/keys/good"));
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn broken_control_raises_a_finding_unless_it_is_excepted() {
     let compliance = ComplianceSettings { every: Some("1s".to_owned()) };
@@ -48,6 +105,7 @@ async fn broken_control_raises_a_finding_unless_it_is_excepted() {
     for (rpc, request) in [
         (STATUS, json!({"framework": "typo"})),
         (STATUS, json!({"checks": ["typo"]})),
+        (REPORT, json!({"framework": "typo"})),
         (CREATE, misspelled),
         (CREATE, exception("a", "31622400s")),
     ] {
@@ -76,6 +134,7 @@ async fn broken_control_raises_a_finding_unless_it_is_excepted() {
     let excepted = result(&admin).await;
     assert_eq!((&excepted["status"], &excepted["excepted"]), (&json!("fail"), &json!(true)));
     wait_for_status(&cluster, "excepted").await;
+    check_report(&cluster, &admin).await;
     admin.must("FindingService.ResolveFinding", &json!({"name": raised[0]["name"], "verdict": "benign"})).await;
     let security = admin.must("SecurityService.GetSecurityStatus", &json!({})).await;
     assert!(security["falsePositives"].is_null(), "{security}");

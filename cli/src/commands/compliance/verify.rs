@@ -76,7 +76,8 @@ pub(super) fn run(args: &VerifyArgs, context: &Context) -> Result<(), Failure> {
 
 /// Checks that `dir` has exactly the files of a report that `key` signed, and returns its manifest.
 pub(super) fn verify_dir(dir: &Path, key: &NoteVerifier) -> Result<Manifest, Failure> {
-    let unverified = |reason: String| Failure::new(Exit::Unverified, format!("the report failed verification: {reason}"));
+    let unverified =
+        |reason: String| Failure::new(Exit::Unverified, format!("the report failed verification: {reason}"));
     let unreadable = |error: io::Error| file_failure("read", dir, &error);
     let mut missing: BTreeSet<&str> = FILE_NAMES.into_iter().chain([MANIFEST_NAME]).collect();
     for entry in fs::read_dir(dir).map_err(unreadable)? {

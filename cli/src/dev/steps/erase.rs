@@ -41,7 +41,9 @@ pub(crate) async fn run(cluster: &DevCluster) -> Result<StepOutcome, StepError> 
     look_up(&node).await?;
     let ciphertext = encrypt(&node).await?;
     let before = decrypt(&node, &ciphertext).await?;
-    StepError::ensure(before.plaintext == ADDRESS, || format!("cannot decrypt before the erasure: {:?}", before.error))?;
+    StepError::ensure(before.plaintext == ADDRESS, || {
+        format!("cannot decrypt before the erasure: {:?}", before.error)
+    })?;
 
     client.subjects().erase(EraseSubjectsRequest { parent, names, erase_now: true, ..Default::default() }).await?;
     let refusal = decrypt(&node, &ciphertext).await?.error.map(|error| error.reason).unwrap_or_default();
@@ -65,7 +67,8 @@ async fn look_up(client: &Client) -> Result<Subject, StepError> {
 }
 
 async fn encrypt(node: &Client) -> Result<Vec<u8>, StepError> {
-    let item = SubjectPlaintext { subject_id: SUBJECT_ID.to_owned(), plaintext: ADDRESS.to_vec(), ..Default::default() };
+    let item =
+        SubjectPlaintext { subject_id: SUBJECT_ID.to_owned(), plaintext: ADDRESS.to_vec(), ..Default::default() };
     let request = EncryptForSubjectRequest { parent: PARENT.to_owned(), items: vec![item] };
     let result = first(node.subjects().encrypt(request).await?.results)?;
     result.error.map_or(Ok(result.ciphertext), |error| Err(StepError::new(error.message)))

@@ -1,5 +1,5 @@
-//! Step 10: registers two workloads. Each is a copy of this binary with its name appended, so that its path and hash are
-//! unique.
+//! Step 10: registers two workloads. Each is a copy of this binary with its name appended, so that its path and hash
+//! are unique.
 
 use std::fs::OpenOptions;
 use std::io::Write as _;

@@ -27,7 +27,8 @@ fn cluster_keys(state: &State) -> Vec<KeyAsset> {
     let properties = vec![("epoch", state.root_epoch().to_string())];
     let keys = [
         new_key("cluster/root-key".to_owned(), Algorithm::Aes256Gcm).map(|key| KeyAsset { properties, ..key }),
-        new_key("cluster/cluster-key".to_owned(), Algorithm::EcdsaP256Sha256).map(|key| KeyAsset { create_time, ..key }),
+        new_key("cluster/cluster-key".to_owned(), Algorithm::EcdsaP256Sha256)
+            .map(|key| KeyAsset { create_time, ..key }),
         new_key("cluster/audit-key".to_owned(), Algorithm::Ed25519).map(|key| KeyAsset { create_time, ..key }),
     ];
     keys.into_iter().flatten().chain(state.authorities().filter_map(jwt_key)).collect()

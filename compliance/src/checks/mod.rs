@@ -1,7 +1,24 @@
 //! The catalog of checks. Each file in this directory has the checks of one area.
 
+mod access;
+mod audit;
+mod cluster;
+mod keys;
+mod personal_data;
+mod threats;
+
+#[cfg(test)]
+mod tests;
+
+use types::Millis;
+
 use crate::assessment::{Status, Violation};
 use crate::facts::Facts;
+
+// A condition that also occurs briefly in normal operation, such as a late rotation, fails only after one of these.
+const HOUR: Millis = Millis::from_hours(1);
+const DAY: Millis = Millis::from_days(1);
+const YEAR: Millis = Millis::from_days(365);
 
 /// A rule that is evaluated on [`Facts`].
 #[derive(Debug)]
@@ -12,7 +29,7 @@ pub struct Check {
     pub title: &'static str,
     /// When the check fails, in full sentences.
     pub description: &'static str,
-    /// One `chancery` command with placeholders in capitals, or the settings to add to the configuration file.
+    /// The `chancery` commands to run, with placeholders in capitals, or the setting to add to the configuration file.
     pub remediation: &'static str,
     rule: fn(&Facts) -> Outcome,
 }
@@ -27,7 +44,8 @@ pub(crate) struct Outcome {
 impl Check {
     /// Returns all checks, grouped by area.
     pub fn all() -> impl Iterator<Item = &'static Self> {
-        [].iter()
+        [keys::CHECKS, cluster::CHECKS, access::CHECKS, audit::CHECKS, threats::CHECKS, personal_data::CHECKS]
+.into_iter().flatten()
     }
 
     /// Returns the check with this ID.
@@ -48,3 +66,59 @@ impl PartialEq for Check {
 }
 
 impl Eq for Check {}
+
+impl Outcome {
+    /// Fails if there is a violation, given as a resource and a detail. Passes otherwise.
+    fn new(evidence: String, violations: impl IntoIterator<Item = (String, String)>) -> Self {
+        let violations: Vec<_> =
+            violations.into_iter().map(|(resource, detail)| Violation { resource, detail, exception: None }).collect();
+        Self { status: if violations.is_empty() { Status::Pass } else { Status::Fail }, evidence, violations }
+    }
+
+    fn not_assessed(evidence: String) -> Self {
+        Self { status: Status::NotAssessed, evidence, violations: Vec::new() }
+    }
+
+    /// Examines each item, and is not assessed if there are none. `violation` returns a resource and a detail.
+    fn each<'a, T>(
+        plural: &str,
+        items: impl IntoIterator<Item = T>,
+        mut violation: impl FnMut(T) -> Option<(&'a String, String)>,
+    ) -> Self {
+        let (mut count, mut violations) = (0_usize, Vec::new());
+        for item in items {
+            count += 1;
+            violations.extend(violation(item).map(|(resource, detail)| (resource.clone(), detail)));
+        }
+        if count == 0 {
+            return Self::not_assessed(format!("There are no {plural}."));
+        }
+        Self::new(format!("Examined {plural}: {count}."), violations)
+    }
+
+    /// Reports on a setting of the whole cluster.
+    fn cluster(passes: bool, evidence: String) -> Self {
+        let violation = (!passes).then(|| ("cluster".to_owned(), evidence.clone()));
+        Self::new(evidence, violation)
+    }
+
+    /// Reports on the assessing node's configuration. The resource is `cluster`, so that an exception still applies
+    /// after another node becomes the leader.
+    fn configuration(facts: &Facts, passes: bool, detail: &str) -> Self {
+        Self::cluster(passes, format!("The configuration of {} {detail}.", facts.local.name))
+            .with_note("The configuration of other nodes was not examined.")
+    }
+
+    fn with_note(self, note: &str) -> Self {
+        Self { evidence: format!("{} {note}", self.evidence), ..self }
+    }
+
+    /// Notes that `count` items could not be judged, which prevents a pass.
+    fn with_unknown(self, count: usize, description: &str) -> Self {
+        if count == 0 {
+            return self;
+        }
+        let status = if self.status == Status::Fail { Status::Fail } else { Status::NotAssessed };
+        Self { status, ..self.with_note(&format!("{description}: {count}.")) }
+    }
+}

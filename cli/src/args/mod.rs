@@ -191,4 +191,6 @@ impl Command {
 #[cfg(test)]
 mod deploy_tests;
 #[cfg(test)]
+mod remediation_tests;
+#[cfg(test)]
 mod tests;

@@ -21,7 +21,7 @@ pub(super) static CHECKS: &[Check] = &[
                       copied all of its committed records. The records cannot be recovered, so document the loss in \
                       an exception.",
         remediation: "chancery compliance exception create NAME --check audit-completeness --owner OWNER --reason \
-                      REASON --ttl 365d",
+                      REASON --duration 365d",
         rule: audit_completeness,
     },
     Check {

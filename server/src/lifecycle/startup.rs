@@ -24,6 +24,7 @@ use crate::lifecycle::peer_api::PeerService;
 use crate::node::Node;
 use crate::node::audit_logs::AuditLogs;
 use crate::node::clock_skew::ClockMonitor;
+use crate::node::compliance::AssessmentProgress;
 use crate::node::detection::Detection;
 use crate::node::fence::LeaseTracker;
 use crate::node::issuer_keys::KeyRefreshRequests;
@@ -157,6 +158,7 @@ impl StartedRaft {
             key_refreshes: KeyRefreshRequests::default(),
             mesh_agents: MeshAgents::default(),
             detection: Detection::default(),
+            assessment: AssessmentProgress::default(),
             audit,
             audit_logs: AuditLogs::default(),
             supervisor: node.supervisor.scoped(stop.clone()),

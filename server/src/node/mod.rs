@@ -8,7 +8,7 @@
 //! - Replication: `state_machine`, `lease`, `fence`, `revocation_gate`, `leadership`, `clock_skew` and `journal`.
 //! - Other nodes: `peers`, `peer_auth`, `peer_discovery`, `status`, `key_transfers` and `manual_seal`.
 //! - Keys: `key_generation`, `key_activity`, `quota` and `backup`.
-//! - Threats: `detection`.
+//! - Threats and controls: `detection` and `compliance`.
 //! - Certificates: `authority`, `issuing`, `serving` and `trust_document`.
 //! - Clients: `policies`, `connection_limits`, `rate_limits`, `connected_agents`, `mesh_agents` and `authn_failures`.
 
@@ -19,6 +19,7 @@ pub(crate) mod authn_failures;
 pub(crate) mod authority;
 pub(crate) mod backup;
 pub(crate) mod clock_skew;
+pub(crate) mod compliance;
 pub(crate) mod connected_agents;
 pub(crate) mod connection_limits;
 pub(crate) mod detection;

@@ -27,6 +27,7 @@ use crate::keystore::seal::SealStore;
 use crate::keystore::storage_cipher::StorageCipher;
 use crate::node::audit_logs::AuditLogs;
 use crate::node::clock_skew::ClockMonitor;
+use crate::node::compliance::AssessmentProgress;
 use crate::node::connected_agents::ConnectedAgents;
 use crate::node::detection::Detection;
 use crate::node::fence::{GrantId, LeaseTracker};
@@ -97,6 +98,7 @@ pub(crate) struct UnsealedNode {
     pub(crate) mesh_agents: MeshAgents,
     /// The progress of the detector, while this node is the leader.
     pub(crate) detection: Detection,
+    pub(crate) assessment: AssessmentProgress,
     pub(crate) audit: AuditStore,
     pub(crate) audit_logs: AuditLogs,
     pub(crate) stop: CancellationToken,

@@ -99,9 +99,11 @@ fn audit_archive(facts: &Facts) -> Outcome {
 }
 
 fn audit_forwarding(facts: &Facts) -> Outcome {
-    let delays = facts.local.remote_sinks.iter().map(|sink| {
-        (facts.time.since(sink.oldest_undelivered.unwrap_or(facts.time)), &sink.name)
-    });
+    let delays = facts
+        .local
+        .remote_sinks
+        .iter()
+        .map(|sink| (facts.time.since(sink.oldest_undelivered.unwrap_or(facts.time)), &sink.name));
     match delays.min() {
         None => Outcome::configuration(facts, false, "has no syslog or OTLP sink"),
         Some((delay, name)) => {

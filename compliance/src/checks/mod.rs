@@ -45,7 +45,8 @@ impl Check {
     /// Returns all checks, grouped by area.
     pub fn all() -> impl Iterator<Item = &'static Self> {
         [keys::CHECKS, cluster::CHECKS, access::CHECKS, audit::CHECKS, threats::CHECKS, personal_data::CHECKS]
-.into_iter().flatten()
+            .into_iter()
+            .flatten()
     }
 
     /// Returns the check with this ID.

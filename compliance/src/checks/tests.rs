@@ -133,7 +133,11 @@ fn compliant() -> Facts {
         }],
         admins: (0..10).map(|number| format!("operators/admin-{number}")).collect(),
         key_bindings: vec![binding("operators/bob", Some("pay"), true), binding("operators/bob", Some("web"), false)],
-        login_issuers: vec![LoginIssuer { resource: "issuers/corp".into(), requires_mfa: true, reports_departures: true }],
+        login_issuers: vec![LoginIssuer {
+            resource: "issuers/corp".into(),
+            requires_mfa: true,
+            reports_departures: true,
+        }],
         logs: vec![Log {
             resource: "logs/cluster".into(),
             integrity: Integrity::Verified(64),
@@ -144,7 +148,11 @@ fn compliant() -> Facts {
         entries: vec![entry("proxy", Some(MeshMode::Enforce)), entry("billing", None)],
         disabled_rules: Vec::new(),
         enforces_responses: true,
-        open_findings: vec![Finding { resource: "findings/9".into(), severity: Severity::Medium, created: days_ago(4) }],
+        open_findings: vec![Finding {
+            resource: "findings/9".into(),
+            severity: Severity::Medium,
+            created: days_ago(4),
+        }],
         has_destructions: true,
     }
 }

@@ -44,16 +44,24 @@ struct Progress {
 
 /// Returns what the checks need searched. An operator that enrolled recently needs no search.
 pub(super) fn targets(state: &State, now: Time) -> BTreeSet<Target> {
-    let operators = state.operators(None, usize::MAX).items.into_iter().filter(|(_, row)| {
-        row.revoked.is_none() && now < row.expires && now.since(row.enrolled) > INACTIVITY_MAX
-    });
+    let operators = state
+        .operators(None, usize::MAX)
+        .items
+        .into_iter()
+        .filter(|(_, row)| row.revoked.is_none() && now < row.expires && now.since(row.enrolled) > INACTIVITY_MAX);
     operators.map(|(name, _)| Target::Operator(name.clone())).chain([Target::Backup]).collect()
 }
 
 impl ActivitySearch {
     /// Runs the searches that are due, starting with those that have waited longest. Unless the node
     /// `has_all_records`, finding nothing proves nothing.
-    pub(super) async fn update(&mut self, store: &AuditStore, targets: BTreeSet<Target>, now: Time, has_all_records: bool) {
+    pub(super) async fn update(
+        &mut self,
+        store: &AuditStore,
+        targets: BTreeSet<Target>,
+        now: Time,
+        has_all_records: bool,
+    ) {
         let started = Instant::now();
         self.0.retain(|target, _| targets.contains(target));
         let mut queue = Vec::new();

@@ -152,7 +152,8 @@ fn key_bindings(bindings: &[&Binding]) -> Vec<facts::KeyBinding> {
     };
     let readers = roles_allowing(&[Action::Decrypt, Action::DecryptForSubject, Action::Unmask]);
     let managers = roles_allowing(&[Action::CreateKey]);
-    let relevant = bindings.iter().filter(|binding| readers.contains(&binding.role) || managers.contains(&binding.role));
+    let relevant =
+        bindings.iter().filter(|binding| readers.contains(&binding.role) || managers.contains(&binding.role));
     let relevant = relevant.map(|binding| facts::KeyBinding {
         principal: binding.principal.to_string(),
         role: binding.role.as_str(),
@@ -192,7 +193,12 @@ fn requires_mfa(authorizer: &Authorizer, issuer: &IssuerName, now: Time) -> bool
             roles: BTreeSet::from([Role::Admin]),
             action,
             resource,
-            context: Context { now, credential: CredentialKind::Login, authenticated_at: Some(now), ..Context::default() },
+            context: Context {
+                now,
+                credential: CredentialKind::Login,
+                authenticated_at: Some(now),
+                ..Context::default()
+            },
         };
         !authorizer.decide(&request).is_allowed() && authorizer.context_read(&request).contains("mfa")
     })
@@ -215,6 +221,10 @@ fn entries(state: &State, now: Time) -> Vec<facts::Entry> {
 fn open_findings(state: &State) -> Vec<facts::Finding> {
     let open = state.findings().filter(|(_, row)| row.resolution.is_none() && !row.is_drill());
     open.filter(|(_, row)| row.rule.as_str() != COMPLIANCE_RULE)
-        .map(|(id, row)| facts::Finding { resource: format!("findings/{id}"), severity: row.severity, created: row.created })
+        .map(|(id, row)| facts::Finding {
+            resource: format!("findings/{id}"),
+            severity: row.severity,
+            created: row.created,
+        })
         .collect()
 }

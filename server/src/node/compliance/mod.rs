@@ -59,7 +59,12 @@ pub(crate) async fn assess(node: &Arc<Node>, unsealed: &UnsealedNode) -> Result<
         logs,
         searches: search.results(now),
         history_start: history_start(store, &state, now).await,
-        state_hashes: state.hash_comparisons().iter().filter(|(id, _)| **id != unsealed.node).map(|(id, result)| (*id, *result)).collect(),
+        state_hashes: state
+            .hash_comparisons()
+            .iter()
+            .filter(|(id, _)| **id != unsealed.node)
+            .map(|(id, result)| (*id, *result))
+            .collect(),
     };
 
     unsealed.policies.compile(&state, None).await;

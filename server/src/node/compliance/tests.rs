@@ -177,7 +177,8 @@ fn node_rows_decide_the_seal_and_erasure_checks() {
     assert_eq!(cluster.result("cluster-redundancy", 0), "cluster");
     assert_eq!(cluster.result("seal-storage", 0), "nodes/1");
     for (kind, split_knowledge) in [(SealKind::Passphrase, "nodes/1"), (SealKind::Shamir, "pass")] {
-        cluster.apply(NodeCommand::Update { node: NODE, change: NodeChange::Seals([kind].into()) });
+        let change = NodeChange::Seals([kind].into());
+        cluster.apply_as(Principal::Node(NODE), NodeCommand::Update { node: NODE, change });
         assert_eq!(cluster.result("seal-storage", 0), "pass");
         assert_eq!(cluster.result("seal-split-knowledge", 0), split_knowledge);
     }
@@ -233,7 +234,11 @@ fn operator_is_inactive_only_if_the_logs_cover_the_period() {
     assert!(!targets(&cluster.0, day(90)).contains(&root) && targets(&cluster.0, day(91)).contains(&root));
     let result = |days, history_start| {
         let searches = BTreeMap::from([(root.clone(), Search::NotFound)]);
-        cluster.observed_result("inactive-operators", days, Observations { searches, history_start, ..Default::default() })
+        cluster.observed_result(
+            "inactive-operators",
+            days,
+            Observations { searches, history_start, ..Default::default() },
+        )
     };
     assert_eq!(result(90, Time::EPOCH), "pass");
     assert_eq!(result(91, Time::EPOCH), "operators/root");
@@ -289,7 +294,11 @@ fn entries_decide_the_mesh_checks() {
             federates_with: BTreeSet::new(),
             mesh,
         };
-        cluster.apply(EntryCommand::Create { namespace: default(), name: EntryName::parse(name).expect("valid"), body });
+        cluster.apply(EntryCommand::Create {
+            namespace: default(),
+            name: EntryName::parse(name).expect("valid"),
+            body,
+        });
     }
     for check in ["mesh-coverage", "mesh-enforcement", "svid-lifetime"] {
         assert_eq!(cluster.result(check, 0), format!("entries/{check}"));
@@ -353,7 +362,10 @@ async fn sweep_finds_a_damaged_record_and_stays_there() {
             std::fs::write(&path, bytes).expect("writes");
         }
     }
-    verify(&mut verifier, &store, head, START).await;
+    // The sweep needs up to two reads to reach the damaged block.
+    for _ in 0..2 {
+        verify(&mut verifier, &store, head, START).await;
+    }
     for _ in 0..3 {
         assert!(matches!(verify(&mut verifier, &store, head, START).await, Integrity::Altered(_)));
     }
@@ -392,7 +404,10 @@ async fn search_finds_only_recent_calls_and_completed_backups() {
     assert_eq!(results(START, true).await, [Search::NotFound, Search::NotFound]);
 
     store.append(backup).await.expect("records");
-    store.append(Event::allowed(START, Principal::Operator(operator("alice")), Action::Decrypt)).await.expect("records");
+    store
+        .append(Event::allowed(START, Principal::Operator(operator("alice")), Action::Decrypt))
+        .await
+        .expect("records");
     assert_eq!(results(day(2), true).await, [Search::Found(START), Search::Found(START)]);
     assert_eq!(results(day(3), true).await, [Search::NotFound, Search::Found(START)]);
     assert_eq!(results(day(91), true).await, [Search::NotFound, Search::NotFound]);

@@ -19,6 +19,7 @@ pub mod manifest;
 pub mod note;
 pub mod ocsf;
 pub mod proof;
+pub mod receipt;
 pub mod record;
 pub mod tenant;
 pub mod text;

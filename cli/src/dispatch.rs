@@ -37,6 +37,8 @@ pub(crate) async fn dispatch(cli: Cli) -> Result<(), Failure> {
         Command::Mask(args) => crate::commands::masking::mask(args, &context).await,
         Command::Unmask(args) => crate::commands::masking::unmask(args, &context).await,
         Command::Remask(args) => crate::commands::masking::remask(args, &context).await,
+        Command::Subject(command) => crate::commands::subject::run(command, &context).await,
+        Command::Hold(command) => crate::commands::hold::run(command, &context).await,
         Command::Namespace(command) => namespace::run(command, &context).await,
         Command::Entry(command) => entry::run(command, &context).await,
         Command::Identity(command) => identity::run(command, &context).await,

@@ -33,6 +33,12 @@ impl Failure {
         Self { message: message.into(), hint: None, reason: None, exit, child_exit: None }
     }
 
+    /// Converts the error of one item of a batch.
+    pub(crate) fn from_item_error(error: chancery_client::proto::kms::v1::ItemError) -> Self {
+        let types::Refusal { reason, message } = chancery_client::batch::refusal(error);
+        Self { reason: Some(reason), ..Self::new(Exit::from_reason(reason), message) }
+    }
+
     /// Creates a failure that passes on a child program's exit code.
     pub(crate) fn child_exit(code: u8) -> Self {
         Self { child_exit: Some(code), ..Self::new(Exit::Failed, "the program failed") }

@@ -98,7 +98,9 @@ pub fn masking_value(result: wire::MaskingResult) -> Result<String, Refusal> {
     }
 }
 
-fn refusal(error: wire::ItemError) -> Refusal {
+/// Converts the error of one item to a refusal.
+#[must_use]
+pub fn refusal(error: wire::ItemError) -> Refusal {
     let reason = Reason::parse(&error.reason).unwrap_or_else(|| reason_from_code(Code::from_i32(error.code)));
     Refusal::new(reason, error.message)
 }

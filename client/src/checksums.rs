@@ -116,6 +116,10 @@ checksummed! {
     DecryptStreamStart { additional_authenticated_data: additional_authenticated_data_crc32c }
     DecryptStreamRequest { ciphertext: ciphertext_crc32c }
     DecryptStreamResponse { plaintext: plaintext_crc32c }
+    EncryptForSubjectRequest {}
+    EncryptForSubjectResponse {}
+    DecryptForSubjectRequest {}
+    DecryptForSubjectResponse {}
 }
 
 /// Verifies a response's checksums. A mismatch becomes a retryable status, so that the client tries another node.

@@ -23,6 +23,7 @@ mod mesh;
 mod scim;
 mod security;
 mod streams;
+mod subjects;
 
 pub use access::{Evaluations, Groups, Issuers, Policies, Tokens};
 pub use ca::{Agents, Authorities, Bundles, Entries, Federations, Identities, Svids};
@@ -33,6 +34,7 @@ pub use masking::Masking;
 pub use mesh::Mesh;
 pub use scim::{Scim, Signals};
 pub use security::{Detection, Findings, Responses, Security};
+pub use subjects::Subjects;
 
 /// Generates a request ID (UUIDv7). Every mutation needs one for idempotency (AIP-155).
 #[must_use]

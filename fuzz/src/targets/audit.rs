@@ -4,6 +4,7 @@ use ::audit::archive::{ArchiveObject, LEAF_BYTES_MAX, object_name, parse_object_
 use ::audit::manifest::Manifest;
 use ::audit::note::{NoteSigner, NoteVerifier};
 use ::audit::proof::{consistency_proof, inclusion_proof, verify_consistency, verify_inclusion};
+use ::audit::receipt::Receipt;
 use ::audit::tiles;
 use ::audit::{
     Checkpoint, Event, Frontier, Hash, Head, JournalEvent, JournalLine, JournalPosition, JournalReader, LogName,
@@ -45,6 +46,15 @@ pub(super) const MANIFEST: Target = Target::new("audit-manifest", manifest, || t
     b" lost",
     b" unknown_tail",
 ]);
+
+/// The text of an erasure receipt.
+pub(super) const RECEIPT: Target = Target::new("audit-receipt", receipt, || text_seeds(&[RECEIPT_TEXT]))
+    .tokens(&[b"\nnode ", b"\nbackup ", b"\nsubject-id ", b" removed", b" none", b" incomplete"]);
+
+const RECEIPT_TEXT: &str = "chancery erasure receipt v1\ncluster 000102030405060708090a0b0c0d0e0f\ngeneration 1\n\
+                            subject namespaces/shop/subjects/101112131415161718191a1b1c1d1e1f\ncreated 4 1\n\
+                            erased 9 2\nissued 4\njournal recorded\nnode 1 erased 3\nbackup-records complete\n\
+                            backup 1 5 1\n";
 
 /// An export's entry bundle or `start` file.
 pub(super) const BUNDLE: Target = Target::new("audit-bundle", bundle, || {
@@ -129,6 +139,13 @@ fn manifest(input: &[u8]) {
     let Ok(manifest) = Manifest::parse(text) else { return };
     assert_eq!(manifest.to_string(), text);
     assert!(Checkpoint::parse(text).is_err(), "a manifest is also a checkpoint");
+}
+
+fn receipt(input: &[u8]) {
+    let Some(text) = text(input) else { return };
+    let Ok(receipt) = Receipt::parse(text) else { return };
+    assert_eq!(receipt.to_string(), text);
+    assert!(Manifest::parse(text).is_err() && Checkpoint::parse(text).is_err(), "a receipt is also another note");
 }
 
 fn bundle(input: &[u8]) {

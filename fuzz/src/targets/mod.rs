@@ -65,6 +65,7 @@ pub const ALL: &[Target] = &[
     audit::CHECKPOINT,
     audit::NOTE,
     audit::MANIFEST,
+    audit::RECEIPT,
     audit::BUNDLE,
     audit::PROOF,
     audit::JOURNAL,

@@ -68,6 +68,18 @@ fn destroy_key_and_revoke_operator(fixture: &BackupFixture) {
     }
 }
 
+/// Erases the subject `ann`, whose key is in the only backup, and verifies the receipt offline.
+fn erase_subject_and_verify_receipt(fixture: &BackupFixture, dir: &Path) {
+    let receipt = dir.join("ann.receipt");
+    parse_json(&fixture.cli(&["subject", "erase", "ann", "--yes", "--out", path_str(&receipt), "-o", "json"]));
+    let key = String::from_utf8(fixture.cli(&["audit", "public-key"]).stdout).expect("is text");
+    let verify = |id| fixture.cli(&["subject", "verify", path_str(&receipt), "--key", &key, "--subject", id, "-o", "json"]);
+    let verified = parse_json(&verify("ann"));
+    assert_eq!(verified["journaled"], json!(true), "{verified}");
+    assert_eq!(verified["backups"].as_array().map(Vec::len), Some(1), "{verified}");
+    assert_eq!(verify("bob").status.code(), Some(7));
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn restore_with_journal_replays_revocations_without_quarantine() {
     let dir = tempfile::tempdir().expect("should create a temporary directory");
@@ -79,6 +91,11 @@ async fn restore_with_journal_replays_revocations_without_quarantine() {
         (encrypt(&fixture, &destroyed_key).await, encrypt(&fixture, &live_key).await);
     let carol = fixture.cluster.enroll("carol", None).await;
     fixture.cluster.grant(&carol, "key-user", "namespaces/default").await;
+    let subject_ciphertext = dir.path().join("subject.enc");
+    let subject_ciphertext = path_str(&subject_ciphertext);
+    let plaintext = write_private_file(dir.path().join("plaintext"), "12 Main Street");
+    let arguments = ["subject", "encrypt", "ann", "--in", path_str(&plaintext), "--out", subject_ciphertext, "-o", "json"];
+    parse_json(&fixture.cli(&arguments));
     wait_until("the revocation journal to be created", async || journal.exists()).await;
     let old_journal = dir.path().join("old.journal");
     std::fs::copy(&journal, &old_journal).expect("copies");
@@ -87,6 +104,7 @@ async fn restore_with_journal_replays_revocations_without_quarantine() {
 
     // These changes are in the journal but not in the backup.
     destroy_key_and_revoke_operator(&fixture);
+    erase_subject_and_verify_receipt(&fixture, dir.path());
     let contents = std::fs::read_to_string(&journal).expect("reads");
     assert!(contents.contains("\"destroyed\"") && contents.contains("\"operator_revoked\""), "{contents}");
     let verify = |path: &Path, flags: &[&str]| {
@@ -131,6 +149,8 @@ async fn restore_with_journal_replays_revocations_without_quarantine() {
     .await;
     let failure = decrypt(&destroyed_ciphertext).await.expect_err("key should stay destroyed");
     assert_eq!(failure.reason(), Some(types::Reason::KeyDestroyed), "{failure}");
+    let refused = fixture.cli(&["subject", "decrypt", "ann", "--in", subject_ciphertext, "-o", "json"]);
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("SUBJECT_ERASED"), "{refused:?}");
     let operators = client.operators().list(wire::ListOperatorsRequest::default()).await.expect("lists").operators;
     let carol =
         operators.iter().find(|operator| operator.name == "operators/carol").expect("operator should be listed");

@@ -1,0 +1,260 @@
+//! The erasure receipt: a signed statement that a subject's key was destroyed, and where copies of it may remain
+//! (docs/spec/erasure-receipt.md).
+
+use types::{ClusterId, NamespaceName, NodeId, SubjectHash, Time};
+
+use crate::note::{NoteError, NoteVerifier};
+
+/// The first line. It differs from that of every other note that the audit key signs.
+const HEADER: &str = "chancery erasure receipt v1";
+/// Maximum number of backups that a receipt lists.
+pub const RECEIPT_BACKUPS_MAX: usize = 100;
+
+/// The contents of an erasure receipt.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Receipt {
+    /// The cluster that issued the receipt.
+    pub cluster: ClusterId,
+    /// The cluster's generation, which each restore raises.
+    pub generation: u64,
+    /// The subject's namespace.
+    pub namespace: NamespaceName,
+    /// The keyed hash in the subject's resource name.
+    pub subject: SubjectHash,
+    /// Ties the receipt to a subject ID, if the request had one.
+    pub subject_id: Option<SaltedId>,
+    /// When the key was created.
+    pub created: LogPosition,
+    /// When the key was destroyed. Backups of the state from `created` up to this position contain the key.
+    pub erased: LogPosition,
+    /// When the receipt was issued.
+    pub issued: Time,
+    /// Whether a revocation journal has the erasure, so that a restore with the journal repeats it.
+    pub journaled: bool,
+    /// When each node reported that it had erased the key from its disk. `None` if the node was removed before that.
+    pub nodes: Vec<(NodeId, Option<Time>)>,
+    /// Whether `backups` has every backup with the key that the cluster has recorded.
+    pub backups_complete: bool,
+    /// The recorded backups that contain the key, newest first.
+    pub backups: Vec<KnownBackup>,
+}
+
+/// A point in the cluster's history.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct LogPosition {
+    /// The Raft log index.
+    pub index: u64,
+    /// The time at that point.
+    pub time: Time,
+}
+
+/// A backup that the audit logs record.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct KnownBackup {
+    /// The node that created it.
+    pub node: NodeId,
+    /// The last log entry in the backup, and the time of the backup's audit record.
+    pub position: LogPosition,
+}
+
+/// A salted hash of a subject ID. A holder of the receipt can test guesses against it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct SaltedId {
+    salt: [u8; 16],
+    hash: [u8; 32],
+}
+
+/// A receipt was rejected.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum ReceiptError {
+    /// The note or its signature is invalid.
+    #[error(transparent)]
+    Note(#[from] NoteError),
+    /// The text is not a receipt.
+    #[error("not an erasure receipt: expected the line `chancery erasure receipt v1` and its fields")]
+    Malformed,
+    /// The receipt names another cluster than the key.
+    #[error("the receipt is from another cluster")]
+    OtherCluster,
+}
+
+impl Receipt {
+    /// Verifies a signed receipt with the cluster's audit key.
+    ///
+    /// # Errors
+    /// Fails if the signature is invalid, or the note is not a receipt of the key's cluster.
+    pub fn open(note: &str, key: &NoteVerifier) -> Result<Self, ReceiptError> {
+        let receipt = Self::parse(&key.open(note)?)?;
+        if key.cluster() == Some(receipt.cluster) { Ok(receipt) } else { Err(ReceiptError::OtherCluster) }
+    }
+
+    /// Parses the text of a receipt, without signatures.
+    ///
+    /// # Errors
+    /// Fails unless the text is in canonical form.
+    pub fn parse(text: &str) -> Result<Self, ReceiptError> {
+        Self::parse_lines(text).filter(|receipt| receipt.to_string() == text).ok_or(ReceiptError::Malformed)
+    }
+
+    /// Returns the subject's resource name.
+    #[must_use]
+    pub fn subject_name(&self) -> String {
+        format!("namespaces/{}/subjects/{}", self.namespace, self.subject.to_hex())
+    }
+
+    fn parse_lines(text: &str) -> Option<Self> {
+        let mut lines = text.lines().skip(1).peekable();
+        // Takes the next line if it has this name, and returns the rest of it.
+        let mut field = |name: &str| {
+            let line = lines.next_if(|line| line.split(' ').next() == Some(name))?;
+            line.split_once(' ').map(|(_, value)| value)
+        };
+        let cluster = ClusterId::from_hex(field("cluster")?)?;
+        let generation = field("generation")?.parse().ok()?;
+        let (namespace, subject) = field("subject")?.strip_prefix("namespaces/")?.split_once("/subjects/")?;
+        Some(Self {
+            cluster,
+            generation,
+            namespace: NamespaceName::parse(namespace).ok()?,
+            subject: SubjectHash::from_hex(subject)?,
+            subject_id: field("subject-id").and_then(SaltedId::parse),
+            created: LogPosition::parse(field("created")?)?,
+            erased: LogPosition::parse(field("erased")?)?,
+            issued: Time(field("issued")?.parse().ok()?),
+            journaled: field("journal")? == "recorded",
+            nodes: std::iter::from_fn(|| field("node")).map(parse_node).collect::<Option<_>>()?,
+            backups_complete: field("backup-records")? == "complete",
+            backups: std::iter::from_fn(|| field("backup")).map(KnownBackup::parse).collect::<Option<_>>()?,
+        })
+    }
+}
+
+impl SaltedId {
+    /// Hashes a subject ID. `salt` must be random, so that two receipts cannot be linked by their hashes.
+    #[must_use]
+    pub fn new(salt: [u8; 16], subject_id: &str) -> Self {
+        Self { salt, hash: crypto::mac::hmac_sha256(&salt, &[subject_id.as_bytes()]) }
+    }
+
+    /// Returns whether this is a hash of `subject_id`.
+    #[must_use]
+    pub fn matches(&self, subject_id: &str) -> bool {
+        Self::new(self.salt, subject_id) == *self
+    }
+
+    fn parse(text: &str) -> Option<Self> {
+        let (salt, hash) = text.split_once(' ')?;
+        Some(Self { salt: hex::decode(salt).ok()?.try_into().ok()?, hash: hex::decode(hash).ok()?.try_into().ok()? })
+    }
+}
+
+impl LogPosition {
+    fn parse(text: &str) -> Option<Self> {
+        let (index, time) = text.split_once(' ')?;
+        Some(Self { index: index.parse().ok()?, time: Time(time.parse().ok()?) })
+    }
+}
+
+impl KnownBackup {
+    fn parse(text: &str) -> Option<Self> {
+        let (node, position) = text.split_once(' ')?;
+        Some(Self { node: NodeId(node.parse().ok()?), position: LogPosition::parse(position)? })
+    }
+}
+
+impl std::fmt::Display for Receipt {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        writeln!(f, "{HEADER}\ncluster {}\ngeneration {}\nsubject {}", self.cluster, self.generation, self.subject_name())?;
+        if let Some(SaltedId { salt, hash }) = &self.subject_id {
+            writeln!(f, "subject-id {} {}", hex::encode(salt), hex::encode(hash))?;
+        }
+        writeln!(f, "created {}\nerased {}\nissued {}", self.created, self.erased, self.issued.0)?;
+        writeln!(f, "journal {}", if self.journaled { "recorded" } else { "none" })?;
+        for (node, erased) in &self.nodes {
+            match erased {
+                Some(time) => writeln!(f, "node {} erased {}", node.0, time.0)?,
+                None => writeln!(f, "node {} removed", node.0)?,
+            }
+        }
+        writeln!(f, "backup-records {}", if self.backups_complete { "complete" } else { "incomplete" })?;
+        self.backups.iter().try_for_each(|backup| writeln!(f, "backup {} {}", backup.node.0, backup.position))
+    }
+}
+
+impl std::fmt::Display for LogPosition {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{} {}", self.index, self.time.0)
+    }
+}
+
+fn parse_node(text: &str) -> Option<(NodeId, Option<Time>)> {
+    let (node, status) = text.split_once(' ')?;
+    let erased = status.strip_prefix("erased ").and_then(|time| time.parse().ok());
+    Some((NodeId(node.parse().ok()?), erased.map(Time)))
+}
+
+#[cfg(test)]
+mod tests {
+    use crypto::Secret;
+
+    use super::*;
+    use crate::note::NoteSigner;
+
+    /// The example in docs/spec/erasure-receipt.md.
+    const TEXT: &str = "chancery erasure receipt v1
+cluster 000102030405060708090a0b0c0d0e0f
+generation 1
+subject namespaces/shop/subjects/101112131415161718191a1b1c1d1e1f
+subject-id 202122232425262728292a2b2c2d2e2f 47f841cd9c50417f936b89b418fb296bc6ed53b4f18a642879b5ea133c947665
+created 40 1795000000000
+erased 977 1795358000000
+issued 1795358002000
+journal recorded
+node 1 erased 1795358001000
+node 2 removed
+backup-records complete
+backup 1 512 1795200000000
+";
+
+    fn signer(cluster: ClusterId, seed: u8) -> NoteSigner {
+        NoteSigner::for_cluster(cluster, &Secret::from_bytes([seed; 32])).expect("valid key")
+    }
+
+    #[test]
+    fn example_parses_and_matches_only_its_subject_id() {
+        let receipt = Receipt::parse(TEXT).expect("valid receipt");
+        assert_eq!(receipt.nodes, [(NodeId(1), Some(Time(1_795_358_001_000))), (NodeId(2), None)]);
+        assert_eq!((receipt.erased.index, receipt.backups[0].position.index), (977, 512));
+        let id = receipt.subject_id.expect("has an ID");
+        assert!(id.matches("alice@example.org") && !id.matches("Alice@example.org"));
+        let other = Receipt { subject_id: None, journaled: false, backups_complete: false, ..receipt };
+        assert_eq!(Receipt::parse(&other.to_string()), Ok(other));
+    }
+
+    #[test]
+    fn only_canonical_text_parses() {
+        for wrong in [
+            TEXT.replace("v1", "v2"),
+            TEXT.replace(" 977 ", " 0977 "),
+            TEXT.replace("recorded", "maybe"),
+            TEXT.replace("removed", "pending"),
+            TEXT.replace("subject-id 20", "subject-id "),
+            format!("{TEXT}note hello\n"),
+            TEXT.trim_end().to_owned(),
+        ] {
+            assert_eq!(Receipt::parse(&wrong), Err(ReceiptError::Malformed), "{wrong}");
+        }
+    }
+
+    #[test]
+    fn altered_or_foreign_receipt_does_not_verify() {
+        let cluster = Receipt::parse(TEXT).expect("valid receipt").cluster;
+        let (own, foreign) = (signer(cluster, 1), signer(ClusterId([9; 16]), 1));
+        let (note, key) = (own.sign(TEXT), own.verifier());
+        assert!(Receipt::open(&note, &key).is_ok());
+        let altered = note.replace("backup 1 512 1795200000000\n", "");
+        assert_eq!(Receipt::open(&altered, &key), Err(NoteError::InvalidSignature.into()));
+        assert_eq!(Receipt::open(&signer(cluster, 2).sign(TEXT), &key), Err(NoteError::UnknownKey.into()));
+        assert_eq!(Receipt::open(&foreign.sign(TEXT), &foreign.verifier()), Err(ReceiptError::OtherCluster));
+    }
+}

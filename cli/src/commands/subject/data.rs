@@ -1,0 +1,116 @@
+//! `chancery subject encrypt` and `decrypt`: encrypt or decrypt one value with a subject's key.
+
+use chancery_client::proto::kms::v1::{
+    DecryptForSubjectRequest, EncryptForSubjectRequest, ItemError, SubjectCiphertext, SubjectPlaintext,
+};
+use clap::Args;
+use crypto::SecretBytes;
+use serde::Serialize;
+use tokio::io::AsyncReadExt as _;
+use types::Reason;
+use types::limits::UNARY_PLAINTEXT_BYTES_MAX;
+
+use super::ids::IdArgs;
+use crate::commands::crypto::encrypt::{InlineData, IoArgs, read_failure};
+use crate::context::Context;
+use crate::exit::Exit;
+use crate::failure::Failure;
+use crate::input::encryption_context::EncryptionContextArgs;
+use crate::input::values::format_size;
+use crate::output::{Format, note};
+
+/// More than the header and tag that a ciphertext adds to its plaintext.
+const CIPHERTEXT_OVERHEAD_BYTES: usize = 1_024;
+
+/// Arguments of `subject encrypt` and `subject decrypt`.
+#[derive(Args, Debug)]
+pub(crate) struct DataArgs {
+    #[command(flatten)]
+    id: IdArgs,
+    #[command(flatten)]
+    binding: EncryptionContextArgs,
+    #[command(flatten)]
+    files: IoArgs,
+}
+
+/// Output of both commands.
+#[derive(Serialize)]
+struct DataView {
+    plaintext_bytes: u64,
+    /// The result in base64, unless it was written to a file.
+    #[serde(flatten)]
+    data: Option<InlineData>,
+}
+
+/// Runs `subject encrypt`.
+pub(super) async fn encrypt(args: DataArgs, context: &Context) -> Result<(), Failure> {
+    let binding = args.binding.to_binding(context.namespace().clone())?;
+    let (subject_id, plaintext) = args.read(UNARY_PLAINTEXT_BYTES_MAX).await?;
+    let (bytes, pairs) = (plaintext.len(), EncryptionContextArgs::wire_context(&binding));
+    let item = SubjectPlaintext { subject_id, plaintext, context: pairs, additional_authenticated_data: binding.aad };
+    let request = EncryptForSubjectRequest { parent: context.parent(), items: vec![item] };
+    let result = only(context.client().await?.subjects().encrypt(request).await?.results)?;
+    check(result.error).map_err(|failure| {
+        failure.hint_for(Reason::SubjectErased, "if the person has returned, `chancery subject create ID --recreate`")
+    })?;
+    args.write(context, &result.ciphertext, InlineData::Ciphertext, (bytes, "encrypted"))
+}
+
+/// Runs `subject decrypt`.
+pub(super) async fn decrypt(args: DataArgs, context: &Context) -> Result<(), Failure> {
+    let binding = args.binding.to_binding(context.namespace().clone())?;
+    let (subject_id, ciphertext) = args.read(UNARY_PLAINTEXT_BYTES_MAX + CIPHERTEXT_OVERHEAD_BYTES).await?;
+    let pairs = EncryptionContextArgs::wire_context(&binding);
+    let item = SubjectCiphertext { subject_id, ciphertext, context: pairs, additional_authenticated_data: binding.aad };
+    let request = DecryptForSubjectRequest { parent: context.parent(), items: vec![item], ..Default::default() };
+    let result = only(context.client().await?.subjects().decrypt(request).await?.results)?;
+    check(result.error).map_err(|failure| {
+        failure.hint_for(Reason::InvalidCiphertext, "pass the ID, `--namespace` and `--context` that were used to encrypt")
+    })?;
+    let plaintext = SecretBytes::from_vec(result.plaintext);
+    args.write(context, plaintext.expose(), InlineData::Plaintext, (plaintext.len(), "decrypted"))
+}
+
+impl DataArgs {
+    /// Returns the subject ID and the input.
+    async fn read(&self, max_bytes: usize) -> Result<(String, Vec<u8>), Failure> {
+        if self.id.reads_stdin() && self.files.input.is_none() {
+            return Err(Failure::new(Exit::Usage, "the ID and the data cannot both come from stdin").hint("--in FILE"));
+        }
+        let (id, mut input) = (self.id.read_one()?, Vec::new());
+        let read = self.files.open_input().await?.0.take(max_bytes as u64 + 1).read_to_end(&mut input).await;
+        read.map_err(|error| read_failure(self.files.input.as_deref(), &error))?;
+        if input.len() > max_bytes {
+            let hint = "encrypt larger data with a random key of your own, and encrypt that key for the subject";
+            return Err(Failure::new(Exit::Invalid, "a subject's key encrypts at most 64 KiB at a time").hint(hint));
+        }
+        Ok((id, input))
+    }
+
+    /// Writes the result, and reports the size of the plaintext.
+    fn write(
+        &self,
+        context: &Context,
+        result: &[u8],
+        field: fn(String) -> InlineData,
+        (plaintext_bytes, verb): (usize, &str),
+    ) -> Result<(), Failure> {
+        self.files.write(context, result)?;
+        let data = self.files.inline_base64(context, result).map(field);
+        let view = DataView { plaintext_bytes: plaintext_bytes as u64, data };
+        let summary = format!("{} {verb}", format_size(view.plaintext_bytes));
+        if self.files.output.is_none() && context.format() == Format::Table {
+            note(&summary);
+            return Ok(());
+        }
+        context.print_as(&view, &summary)
+    }
+}
+
+fn only<T>(results: Vec<T>) -> Result<T, Failure> {
+    results.into_iter().next().ok_or_else(|| Failure::new(Exit::Failed, "the node returned no result"))
+}
+
+fn check(error: Option<ItemError>) -> Result<(), Failure> {
+    error.map_or(Ok(()), |error| Err(Failure::from_item_error(error)))
+}

@@ -1,0 +1,175 @@
+//! `chancery subject`: encrypts each person's data with its own key, and erases the data by destroying that key.
+
+mod data;
+mod erase;
+pub(crate) mod ids;
+mod receipt;
+
+use chancery_client::proto::kms::v1::{CreateSubjectsRequest, ListSubjectsRequest, PurgeSubjectsRequest, Subject};
+use clap::{Args, Subcommand};
+use serde::Serialize;
+use types::Reason;
+use types::limits::BATCH_ITEMS_MAX;
+
+use self::ids::{IdArgs, lookup};
+use crate::context::Context;
+use crate::failure::Failure;
+use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
+use crate::input::values::short_name;
+use crate::output::fields::{format_fields, or_dash, rfc3339};
+use crate::output::{List, Row, Show, Table, counted};
+
+/// Subcommands of `subject`.
+#[derive(Subcommand, Debug)]
+pub(crate) enum SubjectCommand {
+    /// Encrypt up to 64 KiB with a subject's key, which is created on first use
+    Encrypt(data::DataArgs),
+    /// Decrypt the output of `subject encrypt`
+    Decrypt(data::DataArgs),
+    /// Create the keys of subjects before their first use, or again after their erasure
+    Create(CreateArgs),
+    /// Show a subject's resource name, state and legal holds
+    Describe(IdArgs),
+    /// List the subjects in the namespace, by the keyed hashes of their IDs
+    List(FilterArgs),
+    /// Destroy the keys of up to 200 subjects, and get a signed receipt for each
+    ///
+    /// There is no waiting period, and the data cannot be decrypted again. If one subject does not exist or is under a
+    /// legal hold, none is erased.
+    Erase(erase::EraseArgs),
+    /// Get the signed receipts of erased subjects
+    Receipt(erase::ReceiptArgs),
+    /// Verify a receipt without contacting the cluster
+    Verify(receipt::VerifyArgs),
+    /// Remove the tombstones of subjects that were erased more than 90 days ago
+    ///
+    /// Afterward, no receipt can be issued for them, and encrypting for one creates it again.
+    Purge,
+}
+
+/// Arguments of `subject create`.
+#[derive(Args, Debug)]
+pub(crate) struct CreateArgs {
+    #[command(flatten)]
+    ids: IdArgs,
+    /// Give an erased subject a new key; its earlier data stays erased, and its receipt can no longer be issued
+    #[arg(long)]
+    recreate: bool,
+}
+
+/// Output form of a `Subject`.
+#[derive(Serialize, Debug)]
+struct SubjectView {
+    name: String,
+    state: String,
+    create_time: Option<String>,
+    erase_time: Option<String>,
+    holds: Vec<String>,
+}
+
+/// Runs a `subject` subcommand.
+pub(crate) async fn run(command: SubjectCommand, context: &Context) -> Result<(), Failure> {
+    match command {
+        SubjectCommand::Encrypt(args) => data::encrypt(args, context).await,
+        SubjectCommand::Decrypt(args) => data::decrypt(args, context).await,
+        SubjectCommand::Create(args) => create(args, context).await,
+        SubjectCommand::Describe(args) => describe(&args, context).await,
+        SubjectCommand::List(args) => list(args, context).await,
+        SubjectCommand::Erase(args) => erase::erase(args, context).await,
+        SubjectCommand::Receipt(args) => erase::receipt(args, context).await,
+        SubjectCommand::Verify(args) => receipt::verify(&args, context),
+        SubjectCommand::Purge => purge(context).await,
+    }
+}
+
+async fn create(args: CreateArgs, context: &Context) -> Result<(), Failure> {
+    let (ids, subjects) = (args.ids.read()?, context.client().await?.subjects());
+    let mut created = Vec::new();
+    for batch in ids.chunks(BATCH_ITEMS_MAX) {
+        let request = CreateSubjectsRequest {
+            parent: context.parent(),
+            names: lookup(&subjects, context.parent(), batch).await?.into_iter().map(|subject| subject.name).collect(),
+            recreate: args.recreate,
+            validate_only: context.dry_run(),
+            ..CreateSubjectsRequest::default()
+        };
+        let response = subjects.create(request).await.map_err(|error| {
+            let failure = Failure::from(error).hint_for(Reason::SubjectErased, "--recreate");
+            if created.is_empty() || context.dry_run() {
+                return failure;
+            }
+            failure.append(&format!("the first {} subjects were created", created.len()))
+        })?;
+        created.extend(response.subjects);
+    }
+    print_subjects(context, created)
+}
+
+async fn describe(args: &IdArgs, context: &Context) -> Result<(), Failure> {
+    let ids = [args.read_one()?];
+    let found = lookup(&context.client().await?.subjects(), context.parent(), &ids).await?;
+    found.into_iter().try_for_each(|subject| context.print(&SubjectView::from(subject)))
+}
+
+async fn list(args: FilterArgs, context: &Context) -> Result<(), Failure> {
+    let subjects = context.client().await?.subjects();
+    let fetch = async |page_token| {
+        let (parent, filter) = (context.parent(), args.filter.clone());
+        let request = ListSubjectsRequest { parent, page_size: PAGE_SIZE, page_token, filter };
+        subjects.list(request).await.map(|page| (page.subjects, page.next_page_token))
+    };
+    print_subjects(context, fetch_all_pages(fetch).await?)
+}
+
+async fn purge(context: &Context) -> Result<(), Failure> {
+    let (subjects, mut purged) = (context.client().await?.subjects(), 0);
+    loop {
+        let request =
+            PurgeSubjectsRequest { parent: context.parent(), validate_only: context.dry_run(), ..Default::default() };
+        let count = subjects.purge(request).await?.purged_count;
+        purged += count;
+        // A dry run removes nothing, so it can count only the first batch.
+        if count == 0 || context.dry_run() {
+            let verb = if context.dry_run() && count > 0 { "would purge at least" } else { "purged" };
+            let text = format!("{verb} {}", counted(purged, "tombstone"));
+            return context.print_as(&serde_json::json!({ "purged_count": purged }), &text);
+        }
+    }
+}
+
+fn print_subjects(context: &Context, subjects: Vec<Subject>) -> Result<(), Failure> {
+    context.print(&List(subjects.into_iter().map(SubjectView::from).collect()))
+}
+
+impl From<Subject> for SubjectView {
+    fn from(Subject { name, state, create_time, erase_time, holds }: Subject) -> Self {
+        Self { name, state, create_time: rfc3339(create_time.as_ref()), erase_time: rfc3339(erase_time.as_ref()), holds }
+    }
+}
+
+impl SubjectView {
+    /// Returns the state, creation time, erasure time and holds as text.
+    fn cells(&self) -> [String; 4] {
+        let time = |time: &Option<String>| or_dash(time.as_deref().unwrap_or_default());
+        let holds: Vec<&str> = self.holds.iter().map(|hold| short_name(hold)).collect();
+        [self.state.clone(), time(&self.create_time), time(&self.erase_time), or_dash(&holds.join(","))]
+    }
+}
+
+impl Row for SubjectView {
+    fn table() -> Table {
+        Table::new(["SUBJECT", "STATE", "CREATED", "ERASED", "HOLDS"])
+    }
+
+    fn add_to(&self, table: &mut Table) {
+        let [state, created, erased, holds] = self.cells();
+        table.row([short_name(&self.name).to_owned(), state, created, erased, holds]);
+    }
+}
+
+impl Show for SubjectView {
+    fn text(&self) -> String {
+        let ([state, created, erased, holds], name) = (self.cells(), self.name.clone());
+        format_fields(&[("name", name), ("state", state), ("created", created), ("erased", erased), ("holds", holds)])
+    }
+}

@@ -21,6 +21,7 @@ pub mod ocsf;
 pub mod proof;
 pub mod receipt;
 pub mod record;
+pub mod subjects;
 pub mod tenant;
 pub mod text;
 pub mod tiles;
@@ -39,6 +40,7 @@ pub use journal::{
 };
 pub use leaf::{LeafError, LeafPrincipal};
 pub use record::{Event, LogName, Outcome, Record};
+pub use subjects::{add_subjects, has_subject};
 pub use tenant::Tenant;
 pub use text::Text;
 pub use verify::{Finding, Report, verify_log};

@@ -15,8 +15,6 @@ pub const RECEIPT_BACKUPS_MAX: usize = 100;
 pub struct Receipt {
     /// The cluster that issued the receipt.
     pub cluster: ClusterId,
-    /// The cluster's generation, which each restore raises.
-    pub generation: u64,
     /// The subject's namespace.
     pub namespace: NamespaceName,
     /// The keyed hash in the subject's resource name.
@@ -42,7 +40,9 @@ pub struct Receipt {
 /// A point in the cluster's history.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LogPosition {
-    /// The Raft log index.
+    /// The cluster's generation, which each restore raises.
+    pub generation: u64,
+    /// The Raft log index in that generation.
     pub index: u64,
     /// The time at that point.
     pub time: Time,
@@ -110,11 +110,9 @@ impl Receipt {
             line.split_once(' ').map(|(_, value)| value)
         };
         let cluster = ClusterId::from_hex(field("cluster")?)?;
-        let generation = field("generation")?.parse().ok()?;
         let (namespace, subject) = field("subject")?.strip_prefix("namespaces/")?.split_once("/subjects/")?;
         Some(Self {
             cluster,
-            generation,
             namespace: NamespaceName::parse(namespace).ok()?,
             subject: SubjectHash::from_hex(subject)?,
             subject_id: field("subject-id").and_then(SaltedId::parse),
@@ -150,8 +148,8 @@ impl SaltedId {
 
 impl LogPosition {
     fn parse(text: &str) -> Option<Self> {
-        let (index, time) = text.split_once(' ')?;
-        Some(Self { index: index.parse().ok()?, time: Time(time.parse().ok()?) })
+        let mut numbers = text.split(' ').map(|number| number.parse::<u64>().ok());
+        Some(Self { generation: numbers.next()??, index: numbers.next()??, time: Time(numbers.next()??) })
     }
 }
 
@@ -164,7 +162,7 @@ impl KnownBackup {
 
 impl std::fmt::Display for Receipt {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        writeln!(f, "{HEADER}\ncluster {}\ngeneration {}\nsubject {}", self.cluster, self.generation, self.subject_name())?;
+        writeln!(f, "{HEADER}\ncluster {}\nsubject {}", self.cluster, self.subject_name())?;
         if let Some(SaltedId { salt, hash }) = &self.subject_id {
             writeln!(f, "subject-id {} {}", hex::encode(salt), hex::encode(hash))?;
         }
@@ -183,7 +181,7 @@ impl std::fmt::Display for Receipt {
 
 impl std::fmt::Display for LogPosition {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{} {}", self.index, self.time.0)
+        write!(f, "{} {} {}", self.generation, self.index, self.time.0)
     }
 }
 
@@ -203,17 +201,16 @@ mod tests {
     /// The example in docs/spec/erasure-receipt.md.
     const TEXT: &str = "chancery erasure receipt v1
 cluster 000102030405060708090a0b0c0d0e0f
-generation 1
 subject namespaces/shop/subjects/101112131415161718191a1b1c1d1e1f
 subject-id 202122232425262728292a2b2c2d2e2f 47f841cd9c50417f936b89b418fb296bc6ed53b4f18a642879b5ea133c947665
-created 40 1795000000000
-erased 977 1795358000000
+created 1 40 1795000000000
+erased 1 977 1795358000000
 issued 1795358002000
 journal recorded
 node 1 erased 1795358001000
 node 2 removed
 backup-records complete
-backup 1 512 1795200000000
+backup 1 1 512 1795200000000
 ";
 
     fn signer(cluster: ClusterId, seed: u8) -> NoteSigner {
@@ -252,7 +249,7 @@ backup 1 512 1795200000000
         let (own, foreign) = (signer(cluster, 1), signer(ClusterId([9; 16]), 1));
         let (note, key) = (own.sign(TEXT), own.verifier());
         assert!(Receipt::open(&note, &key).is_ok());
-        let altered = note.replace("backup 1 512 1795200000000\n", "");
+        let altered = note.replace("backup 1 1 512 1795200000000\n", "");
         assert_eq!(Receipt::open(&altered, &key), Err(NoteError::InvalidSignature.into()));
         assert_eq!(Receipt::open(&signer(cluster, 2).sign(TEXT), &key), Err(NoteError::UnknownKey.into()));
         assert_eq!(Receipt::open(&foreign.sign(TEXT), &foreign.verifier()), Err(ReceiptError::OtherCluster));

@@ -88,6 +88,8 @@ impl Attributes {
             | Action::Verify
             | Action::GenerateMac
             | Action::VerifyMac
+            | Action::EncryptForSubject
+            | Action::DecryptForSubject
             | Action::AsymmetricDecrypt => Self::of(&[A::EncryptionContext, A::Recipient]),
             Action::CreateKey
             | Action::ImportKey

@@ -40,6 +40,8 @@ pub const NODE: &[Action] = &[
     Action::RemoveNode,
     Action::ReportErasure,
     Action::LeaseUsage,
+    Action::CreateSubjects,
+    Action::PurgeSubjects,
     Action::CountUses,
     Action::PruneAuditLog,
     Action::ReportArchived,
@@ -124,6 +126,8 @@ pub const fn role_policy(role: Role) -> &'static str {
         Role::PartialUnmasker => include_str!("../cedar/roles/partial-unmasker.cedar"),
         Role::EntryAdmin => include_str!("../cedar/roles/entry-admin.cedar"),
         Role::PolicyAdmin => include_str!("../cedar/roles/policy-admin.cedar"),
+        Role::SubjectUser => include_str!("../cedar/roles/subject-user.cedar"),
+        Role::SubjectAdmin => include_str!("../cedar/roles/subject-admin.cedar"),
         Role::Auditor => include_str!("../cedar/roles/auditor.cedar"),
         Role::Deliverer => include_str!("../cedar/roles/deliverer.cedar"),
     }

@@ -36,6 +36,10 @@ pub enum Role {
     Unmasker,
     /// See only the partial view of masked values.
     PartialUnmasker,
+    /// Encrypt and decrypt with the keys of data subjects.
+    SubjectUser,
+    /// Create and erase data subjects, without reading their data.
+    SubjectAdmin,
 }
 
 /// The scope in which a role applies.
@@ -64,7 +68,7 @@ pub struct Binding {
 
 impl Role {
     /// Every role, in display order.
-    pub const ALL: [Self; 14] = [
+    pub const ALL: [Self; 16] = [
         Self::Admin,
         Self::KeyAdmin,
         Self::KeyUser,
@@ -79,6 +83,8 @@ impl Role {
         Self::Masker,
         Self::Unmasker,
         Self::PartialUnmasker,
+        Self::SubjectUser,
+        Self::SubjectAdmin,
     ];
 
     /// Returns the role's user-facing name.
@@ -91,6 +97,8 @@ impl Role {
             Self::KeyEncrypter => "key-encrypter",
             Self::EntryAdmin => "entry-admin",
             Self::Auditor => "auditor",
+            Self::SubjectUser => "subject-user",
+            Self::SubjectAdmin => "subject-admin",
             Self::KeySigner => "key-signer",
             Self::KeyVerifier => "key-verifier",
             Self::Deliverer => "deliverer",

@@ -72,7 +72,8 @@ async fn create(args: CreateArgs, context: &Context) -> Result<(), Failure> {
         ..CreateHoldRequest::default()
     };
     let view = HoldView::from(subjects.create_hold(request).await?);
-    let scope = if view.subject.is_empty() { format!("every subject of {}", context.parent()) } else { view.subject.clone() };
+    let scope =
+        if view.subject.is_empty() { format!("every subject of {}", context.parent()) } else { view.subject.clone() };
     context.print_as(&view, &format!("placed hold {} on {scope}", args.name))
 }
 

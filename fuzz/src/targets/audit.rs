@@ -48,13 +48,19 @@ pub(super) const MANIFEST: Target = Target::new("audit-manifest", manifest, || t
 ]);
 
 /// The text of an erasure receipt.
-pub(super) const RECEIPT: Target = Target::new("audit-receipt", receipt, || text_seeds(&[RECEIPT_TEXT]))
-    .tokens(&[b"\nnode ", b"\nbackup ", b"\nsubject-id ", b" removed", b" none", b" incomplete"]);
+pub(super) const RECEIPT: Target = Target::new("audit-receipt", receipt, || text_seeds(&[RECEIPT_TEXT])).tokens(&[
+    b"\nnode ",
+    b"\nbackup ",
+    b"\nsubject-id ",
+    b" removed",
+    b" none",
+    b" incomplete",
+]);
 
-const RECEIPT_TEXT: &str = "chancery erasure receipt v1\ncluster 000102030405060708090a0b0c0d0e0f\ngeneration 1\n\
-                            subject namespaces/shop/subjects/101112131415161718191a1b1c1d1e1f\ncreated 4 1\n\
-                            erased 9 2\nissued 4\njournal recorded\nnode 1 erased 3\nbackup-records complete\n\
-                            backup 1 5 1\n";
+const RECEIPT_TEXT: &str = "chancery erasure receipt v1\ncluster 000102030405060708090a0b0c0d0e0f\n\
+                            subject namespaces/shop/subjects/101112131415161718191a1b1c1d1e1f\ncreated 1 4 1\n\
+                            erased 1 9 2\nissued 4\njournal recorded\nnode 1 erased 3\nbackup-records complete\n\
+                            backup 1 1 5 1\n";
 
 /// An export's entry bundle or `start` file.
 pub(super) const BUNDLE: Target = Target::new("audit-bundle", bundle, || {

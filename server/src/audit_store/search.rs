@@ -3,12 +3,12 @@
 
 use std::collections::BTreeMap;
 
-use audit::{LogName, Record, has_context};
+use audit::{LogName, Record, has_context, has_subject};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde::{Deserialize, Serialize};
 use types::limits::{AUDIT_BLOCK_RECORDS, AUDIT_SEARCH_RECORDS_MAX, PAGE_SIZE_MAX};
-use types::{Action, Principal, Time};
+use types::{Action, Principal, SubjectHash, Time};
 
 use super::compressed::CompressedSegment;
 use super::error::ReadError;
@@ -40,6 +40,8 @@ pub struct Query {
     /// Matches operations whose encryption context has this HMAC. Contexts are not indexed, so this does not narrow the
     /// scan.
     pub context: Option<[u8; 32]>,
+    /// Matches records that name this data subject. Subjects are not indexed either.
+    pub subject: Option<SubjectHash>,
 }
 
 /// The outcome of a call, without its reason.
@@ -94,7 +96,7 @@ impl Query {
         };
         self.log.is_none_or(|log| log == record.log)
             && self.matches_fields(self.leaf_principal().as_deref(), &fields)
-            && self.matches_context(record)
+            && self.matches_details(record)
     }
 
     /// Returns the principal to search for, as leaves spell it.
@@ -102,11 +104,12 @@ impl Query {
         self.principal.as_ref().map(|principal| audit::LeafPrincipal(principal).to_string())
     }
 
-    fn matches_context(&self, record: &Record) -> bool {
+    fn matches_details(&self, record: &Record) -> bool {
         self.context.as_ref().is_none_or(|context| has_context(&record.event.detail, context))
+            && self.subject.is_none_or(|subject| has_subject(&record.event.detail, subject))
     }
 
-    /// Returns whether a leaf matches all criteria except the log and the context. `principal` is
+    /// Returns whether a leaf matches all criteria except the log and the details. `principal` is
     /// [`Self::leaf_principal`].
     fn matches_fields(&self, principal: Option<&str>, fields: &LeafFields<'_>) -> bool {
         principal.is_none_or(|principal| principal == fields.principal)
@@ -119,9 +122,11 @@ impl Query {
 
     /// Returns a digest that binds a page token to this query.
     fn digest(&self) -> [u8; 8] {
-        let Self { log, principal, action, resource_prefix, from, until, outcome, context } = self;
+        let Self { log, principal, action, resource_prefix, from, until, outcome, context, subject } = self;
         let parts = (log, principal, action, resource_prefix, from, until, outcome.map(OutcomeKind::as_str), context);
-        let digest = crypto::hash::sha256(&postcard::to_stdvec(&parts).unwrap_or_default());
+        let mut encoded = postcard::to_stdvec(&parts).unwrap_or_default();
+        encoded.extend(subject.iter().flat_map(|subject| subject.0));
+        let digest = crypto::hash::sha256(&encoded);
         digest.first_chunk().copied().unwrap_or_default()
     }
 }
@@ -244,7 +249,7 @@ impl LogScan<'_> {
             if LeafFields::scan(leaf).is_none_or(|fields| self.query.matches_fields(principal.as_deref(), &fields)) {
                 let record = decode(self.name, index, leaf)?;
                 *budget = budget.saturating_sub(DECODE_COST);
-                if self.query.matches_context(&record) {
+                if self.query.matches_details(&record) {
                     self.matches.push(record);
                 }
             }

@@ -3,8 +3,8 @@
 use ca::Parent;
 use types::name::NameError;
 use types::{
-    AgentName, AliasName, AttestorName, EntryName, GroupName, IssuerName, KeyName, NamespaceName, OperatorName, Reason,
-    Refusal, SpkiHash,
+    AgentName, AliasName, AttestorName, EntryName, GroupName, HoldName, IssuerName, KeyName, NamespaceName,
+    OperatorName, Reason, Refusal, SpkiHash, SubjectHash,
 };
 
 fn malformed(given: &str, shape: &str) -> Refusal {
@@ -43,6 +43,25 @@ pub(crate) fn key(name: &str) -> Result<(NamespaceName, KeyName), Refusal> {
 pub(crate) fn alias(name: &str) -> Result<(NamespaceName, AliasName), Refusal> {
     let (ns, alias) = parse_child(name, "aliases", "namespaces/{namespace}/aliases/{alias}")?;
     Ok((ns, AliasName::parse(alias).map_err(invalid_name)?))
+}
+
+/// Parses `namespaces/{ns}/subjects/{hash}`.
+///
+/// # Errors
+/// Returns `InvalidArgument` if the name is malformed. The message does not quote it, because it may be a subject ID.
+pub(crate) fn subject(name: &str) -> Result<(NamespaceName, SubjectHash), Refusal> {
+    let parsed = parse_child(name, "subjects", "").ok().and_then(|(ns, hash)| Some((ns, SubjectHash::from_hex(hash)?)));
+    let text = "a subject's name has the form namespaces/{namespace}/subjects/{hash}: get it from LookupSubjects";
+    parsed.ok_or_else(|| Refusal::new(Reason::InvalidArgument, text))
+}
+
+/// Parses `namespaces/{ns}/holds/{hold}`.
+///
+/// # Errors
+/// Returns `InvalidArgument` if the name is malformed.
+pub(crate) fn hold(name: &str) -> Result<(NamespaceName, HoldName), Refusal> {
+    let (ns, hold) = parse_child(name, "holds", "namespaces/{namespace}/holds/{hold}")?;
+    Ok((ns, HoldName::parse(hold).map_err(invalid_name)?))
 }
 
 /// A reference to a key in a request.

@@ -30,7 +30,8 @@ pub(crate) struct BackupScheduler {
 /// The result of a successful backup.
 struct CompletedBackup {
     name: String,
-    /// The last log entry in the backup.
+    /// The generation and index of the last log entry in the backup. Erasure receipts read them from the audit record.
+    generation: u64,
     index: u64,
     bytes: u64,
     body_sha256: [u8; 32],
@@ -67,12 +68,13 @@ impl BackupScheduler {
         let mut event = Event::allowed(clock::now(), Principal::Node(self.unsealed.node), Action::CreateBackup);
         event.resource = Text::sanitize(&format!("nodes/{}", self.unsealed.node.0));
         let outcome = match result {
-            Ok(CompletedBackup { name, index, bytes, body_sha256, removed }) => {
+            Ok(CompletedBackup { name, generation, index, bytes, body_sha256, removed }) => {
                 self.node.metrics.backups.inc();
                 tracing::info!(name, bytes, removed, "backup written");
                 event.detail = Detail::new()
                     .text("name", &name)
-.count("index", index)
+                    .count("generation", generation)
+                    .count("index", index)
                     .count("bytes", bytes)
                     .text("body_sha256", &hex(&body_sha256))
                     .count("removed", removed as u64);
@@ -104,8 +106,15 @@ impl BackupScheduler {
             let name = name.map_err(|error| internal(&error))?;
             let removed = store::prune(&dir, backup.manifest(), keep).map_err(|error| internal(&error))?;
             let written = written.ok_or_else(|| internal(&"no backup was written"))?;
-            let index = backup.manifest().index;
-Ok(CompletedBackup { name, index, bytes: written.bytes, body_sha256: written.body_sha256, removed })
+            let (generation, index) = (backup.manifest().generation, backup.manifest().index);
+            Ok(CompletedBackup {
+                name,
+                generation,
+                index,
+                bytes: written.bytes,
+                body_sha256: written.body_sha256,
+                removed,
+            })
         });
         task.await.map_err(|error| internal(&error))?
     }

@@ -393,7 +393,7 @@ fn generate_material(algorithm: Algorithm) -> Result<NewMaterial, Refusal> {
 }
 
 /// Logs the cause of an unwrapping failure and returns an internal error for the caller.
-fn unwrap_failure(fault: &KeyUnwrapError) -> Refusal {
+pub(crate) fn unwrap_failure(fault: &KeyUnwrapError) -> Refusal {
     tracing::error!(error = %fault, "failed to unwrap a stored key");
     if let KeyUnwrapError::NoLockedMemory(error) = fault {
         return Refusal::new(Reason::Internal, error.to_string());

@@ -13,7 +13,7 @@ use proto::member::v1::member_service_server::MemberService;
 use raft::PeerInfo;
 use state::{
     AuthorityCommand, Command, IdempotencyKey, NodeCommand, OperatorCommand, PeerUnsealCommand, RootKeyCommand,
-    UsageCommand,
+    SubjectCommand, UsageCommand,
 };
 use tonic::metadata::MetadataValue;
 use tonic::{Request, Response, Status};
@@ -209,7 +209,8 @@ impl PeerService {
         Ok(wire::AwaitAppliedResponse { applied_index: unsealed.raft.state().applied })
     }
 
-    /// Proposes a command for the calling node. A node may propose only commands about itself or the audit logs.
+    /// Proposes a command for the calling node. A node may propose only commands about itself or the audit logs, and
+    /// the keys of new subjects.
     async fn handle_propose(&self, request: Request<wire::ProposeRequest>) -> Result<wire::ProposeResponse, Refusal> {
         let (unsealed, peer_id) = self.authenticate_peer(&request)?;
         let wire::ProposeRequest { command, idempotency_key: request } = request.into_inner();
@@ -231,6 +232,8 @@ impl PeerService {
             Command::Audit(_) => Some(peer_id),
             // Any node can authorize an encryption, and the command cannot replace a key or a tombstone.
             Command::Subject(state::SubjectCommand::CreateOnFirstUse { .. }) => Some(peer_id),
+            // The calling node has authorized the encryption that needs these keys. They replace no key or tombstone.
+            Command::Subject(SubjectCommand::CreateOnFirstUse { .. }) => Some(peer_id),
             _ => None,
         };
         if subject_node != Some(peer_id) {

@@ -13,7 +13,7 @@ use crate::node::rate_limits::{Call, Cost, Rejection, removes_access};
 use crate::node::unsealed::StateView;
 
 /// Typical size of the field names, numbers, action and source address of an audit record.
-pub(super) const RECORD_OVERHEAD_BYTES: usize = 220;
+pub(crate) const RECORD_OVERHEAD_BYTES: usize = 220;
 
 /// Charges a call, and stores in `caller` the accounts that pay for its audit records.
 ///

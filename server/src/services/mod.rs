@@ -14,4 +14,5 @@ mod mesh;
 pub(crate) mod registry;
 mod seal;
 pub(crate) mod security;
+mod subjects;
 pub(crate) mod wire;

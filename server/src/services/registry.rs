@@ -60,6 +60,18 @@ pub(crate) static OPERATIONS: &[Operation] = &[
     query::<kms::MaskRequest>().http("POST /v1/{name=namespaces/*/keys|aliases/*}:mask"),
     query::<kms::UnmaskRequest>().http("POST /v1/{name=namespaces/*/keys|aliases/*}:unmask"),
     query::<kms::RemaskRequest>().http("POST /v1/{name=namespaces/*/keys|aliases/*}:remask"),
+    // Data subjects and legal holds. A subject ID must never be in a URL.
+    query::<kms::EncryptForSubjectRequest>().http("POST /v1/{parent=namespaces/*}/subjects:encrypt"),
+    query::<kms::DecryptForSubjectRequest>().http("POST /v1/{parent=namespaces/*}/subjects:decrypt"),
+    query::<kms::LookupSubjectsRequest>().http("POST /v1/{parent=namespaces/*}/subjects:lookup"),
+    query::<kms::ListSubjectsRequest>().http("GET /v1/{parent=namespaces/*}/subjects"),
+    mutation::<kms::CreateSubjectsRequest>().http("POST /v1/{parent=namespaces/*}/subjects:create"),
+    mutation::<kms::EraseSubjectsRequest>().http("POST /v1/{parent=namespaces/*}/subjects:erase"),
+    relayed::<kms::GetErasureReceiptRequest>().http("POST /v1/{name=namespaces/*/subjects/*}:getReceipt"),
+    mutation::<kms::PurgeSubjectsRequest>().http("POST /v1/{parent=namespaces/*}/subjects:purge"),
+    mutation::<kms::CreateHoldRequest>().http("POST /v1/{name=namespaces/*/holds/*}"),
+    query::<kms::ListHoldsRequest>().http("GET /v1/{parent=namespaces/*}/holds"),
+    mutation::<kms::DeleteHoldRequest>().http("DELETE /v1/{name=namespaces/*/holds/*}"),
     // Registration entries and revocations
     mutation::<ca::CreateEntryRequest>().http("POST /v1/{parent=namespaces/*}/entries body=entry"),
     query::<ca::ListEntriesRequest>().http("GET /v1/{parent=namespaces/*}/entries"),

@@ -46,6 +46,7 @@ mod scim;
 mod seal_unseal;
 mod security_events;
 mod streaming_encryption;
+mod subjects;
 mod support;
 mod svid_revocation;
 mod usage_limits;

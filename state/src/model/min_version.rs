@@ -218,7 +218,7 @@ const fn role_version(role: Role) -> u32 {
         | Role::Deliverer
         | Role::KeyDecrypter
         | Role::PolicyAdmin => 1,
-        Role::Masker | Role::Unmasker | Role::PartialUnmasker => 2,
+        Role::Masker | Role::Unmasker | Role::PartialUnmasker | Role::SubjectUser | Role::SubjectAdmin => 2,
     }
 }
 

@@ -65,7 +65,8 @@ pub(super) async fn decrypt(args: DataArgs, context: &Context) -> Result<(), Fai
     let request = DecryptForSubjectRequest { parent: context.parent(), items: vec![item], ..Default::default() };
     let result = only(context.client().await?.subjects().decrypt(request).await?.results)?;
     check(result.error).map_err(|failure| {
-        failure.hint_for(Reason::InvalidCiphertext, "pass the ID, `--namespace` and `--context` that were used to encrypt")
+        failure
+            .hint_for(Reason::InvalidCiphertext, "pass the ID, `--namespace` and `--context` that were used to encrypt")
     })?;
     let plaintext = SecretBytes::from_vec(result.plaintext);
     args.write(context, plaintext.expose(), InlineData::Plaintext, (plaintext.len(), "decrypted"))

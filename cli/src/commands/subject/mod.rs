@@ -143,7 +143,13 @@ fn print_subjects(context: &Context, subjects: Vec<Subject>) -> Result<(), Failu
 
 impl From<Subject> for SubjectView {
     fn from(Subject { name, state, create_time, erase_time, holds }: Subject) -> Self {
-        Self { name, state, create_time: rfc3339(create_time.as_ref()), erase_time: rfc3339(erase_time.as_ref()), holds }
+        Self {
+            name,
+            state,
+            create_time: rfc3339(create_time.as_ref()),
+            erase_time: rfc3339(erase_time.as_ref()),
+            holds,
+        }
     }
 }
 

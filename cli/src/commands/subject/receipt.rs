@@ -41,16 +41,16 @@ pub(super) fn verify(args: &VerifyArgs, context: &Context) -> Result<(), Failure
 
 fn to_json(receipt: &Receipt, id_checked: bool) -> Value {
     let position =
-        |at: &LogPosition| json!({"index": at.index, "time": at.time.to_rfc3339()});
+        |at: &LogPosition| json!({"generation": at.generation, "index": at.index, "time": at.time.to_rfc3339()});
     let nodes = receipt.nodes.iter().map(|(node, erased)| {
         let state = if erased.is_some() { "ERASED" } else { "REMOVED" };
         json!({"node": node.to_string(), "state": state, "erase_time": erased.map(Time::to_rfc3339)})
     });
     let backups = receipt.backups.iter();
-    let backups = backups.map(|backup| json!({"node": backup.node.to_string(), "position": position(&backup.position)}));
+    let backups =
+        backups.map(|backup| json!({"node": backup.node.to_string(), "position": position(&backup.position)}));
     json!({
         "cluster": receipt.cluster.to_hex(),
-        "generation": receipt.generation,
         "subject": receipt.subject_name(),
         "subject_id_checked": id_checked,
         "created": position(&receipt.created),
@@ -76,7 +76,7 @@ fn to_text(receipt: &Receipt, id_checked: bool) -> String {
     }));
     lines.push(format!("backups and disk images of the state from {created} to {erased} could still hold the key"));
     lines.extend(receipt.backups.iter().map(|backup| {
-        let LogPosition { index, time } = backup.position;
+        let LogPosition { index, time, .. } = backup.position;
         format!("  {} recorded a backup at {} (log index {index})", backup.node, time.to_rfc3339())
     }));
     if !receipt.backups_complete {
@@ -86,7 +86,9 @@ fn to_text(receipt: &Receipt, id_checked: bool) -> String {
     }
     lines.push(match receipt.journaled {
         true => "a restore with the revocation journal erases the key again".to_owned(),
-        false => "no revocation journal has the erasure: erase the subject again after restoring such a backup".to_owned(),
+        false => {
+            "no revocation journal has the erasure: erase the subject again after restoring such a backup".to_owned()
+        }
     });
     lines.join("\n")
 }

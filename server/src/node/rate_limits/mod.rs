@@ -29,6 +29,8 @@ use self::rejections::RejectionCounter;
 const NO_SHARE_RETRY_DELAY: Duration = Duration::from_secs(10);
 /// This many bytes of a slowed call's audit records count as one more denied call.
 const SLOWED_CALL_BYTES: u64 = 1_024;
+const DISK_RESERVED: &str = "the node's disk is nearly full, and the remaining space is reserved for cluster admins: free \
+                             space in its data directory";
 const AUDIT_FULL_ADVICE: &str = "configure an archive, raise `audit.max_size`, or wait until old records are pruned";
 
 /// The limits of one node.
@@ -191,6 +193,19 @@ impl RateLimits {
         self.restrictions.write().disk = pressure;
     }
 
+    /// Checks that the disk has room for a change that an admitted query makes, such as the key of a new subject.
+    ///
+    /// # Errors
+    /// Returns [`Reason::DiskFull`] if the remaining space is reserved for cluster admins.
+    pub(crate) fn check_disk_allows_changes(&self) -> Result<(), Refusal> {
+        match self.restrictions.read().disk {
+            DiskPressure::Normal => Ok(()),
+            DiskPressure::RefuseChanges | DiskPressure::RefuseCalls => {
+                Err(Refusal::new(Reason::DiskFull, DISK_RESERVED))
+            }
+        }
+    }
+
     /// Removes the accounts of principals and namespaces that have been idle since the last cleanup.
     pub(crate) fn remove_idle(&self) {
         self.accounts.remove_idle();
@@ -270,9 +285,7 @@ impl Restrictions {
             DiskPressure::RefuseChanges | DiskPressure::Normal => None,
         };
         if let Some(reason) = disk_reason {
-            let text = "the node's disk is nearly full, and the remaining space is reserved for cluster admins: free space in \
-                        its data directory";
-            let rejection = Rejection { limit: "disk_reserve", refusal: Refusal::new(reason, text) };
+            let rejection = Rejection { limit: "disk_reserve", refusal: Refusal::new(reason, DISK_RESERVED) };
             return if is_agent_sync || is_issuer { Ok(true) } else { Err(rejection) };
         }
         // A tenant's operators must be able to find and stop a flood, and agents must stay enrolled.

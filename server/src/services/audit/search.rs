@@ -95,7 +95,13 @@ impl Filter {
             }
             (resource, _) => resource.or_else(|| namespace.clone()),
         };
+        // One call can use many subjects, so its record has the namespace as its resource and names them in its details.
+        let (resource_prefix, subject) = match resource_prefix.as_deref().map(resource_name::subject) {
+            Some(Ok((namespace, subject))) => (Some(format!("namespaces/{namespace}")), Some(subject)),
+            _ => (resource_prefix, None),
+        };
         let query = audit_store::Query {
+            subject,
             principal: non_empty(request.principal).as_deref().map(parse_principal).transpose()?,
             action: non_empty(request.action).as_deref().map(parse_action).transpose()?,
             resource_prefix,

@@ -73,7 +73,8 @@ fn erase_subject_and_verify_receipt(fixture: &BackupFixture, dir: &Path) {
     let receipt = dir.join("ann.receipt");
     parse_json(&fixture.cli(&["subject", "erase", "ann", "--yes", "--out", path_str(&receipt), "-o", "json"]));
     let key = String::from_utf8(fixture.cli(&["audit", "public-key"]).stdout).expect("is text");
-    let verify = |id| fixture.cli(&["subject", "verify", path_str(&receipt), "--key", &key, "--subject", id, "-o", "json"]);
+    let verify =
+        |id| fixture.cli(&["subject", "verify", path_str(&receipt), "--key", &key, "--subject", id, "-o", "json"]);
     let verified = parse_json(&verify("ann"));
     assert_eq!(verified["journaled"], json!(true), "{verified}");
     assert_eq!(verified["backups"].as_array().map(Vec::len), Some(1), "{verified}");
@@ -94,7 +95,8 @@ async fn restore_with_journal_replays_revocations_without_quarantine() {
     let subject_ciphertext = dir.path().join("subject.enc");
     let subject_ciphertext = path_str(&subject_ciphertext);
     let plaintext = write_private_file(dir.path().join("plaintext"), "12 Main Street");
-    let arguments = ["subject", "encrypt", "ann", "--in", path_str(&plaintext), "--out", subject_ciphertext, "-o", "json"];
+    let arguments =
+        ["subject", "encrypt", "ann", "--in", path_str(&plaintext), "--out", subject_ciphertext, "-o", "json"];
     parse_json(&fixture.cli(&arguments));
     wait_until("the revocation journal to be created", async || journal.exists()).await;
     let old_journal = dir.path().join("old.journal");

@@ -1,0 +1,90 @@
+//! The `SubjectService` methods that place, release and list legal holds.
+
+use ::audit::Detail;
+use proto::kms::v1 as wire;
+use state::rows::Hold;
+use state::{Command, HoldCommand, Reply};
+use types::{Action, HoldName, NamespaceName, Refusal};
+
+use super::{hold_name, namespace_target, parse_subject_in, subject_name};
+use crate::common::resource_name;
+use crate::node::unsealed::StateView;
+use crate::pipeline::authn::Caller;
+use crate::pipeline::mutation::{Mutation, MutationContext};
+use crate::pipeline::query::{Query, QueryContext};
+use crate::pipeline::target::Target;
+use crate::services::filter::list_page;
+use crate::services::macros::request_fields;
+use crate::services::wire::{page, time};
+
+impl Mutation for wire::CreateHoldRequest {
+    const ACTION: Action = Action::CreateHold;
+    type Output = wire::Hold;
+    request_fields!(dry);
+
+    fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
+        resource_name::hold(&self.name).map(|(namespace, _)| Target::Namespace(namespace))
+    }
+
+    fn command(&self, _context: &MutationContext<'_>) -> Result<Command, Refusal> {
+        let (namespace, name) = resource_name::hold(&self.name)?;
+        let subject = (!self.subject.is_empty()).then(|| parse_subject_in(&namespace, &self.subject)).transpose()?;
+        Ok(Command::Hold(HoldCommand::Create { namespace, name, subject, reason: self.reason.clone() }))
+    }
+
+    fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<wire::Hold, Refusal> {
+        let (namespace, name) = resource_name::hold(&self.name)?;
+        let hold = context.state.hold(&namespace, &name).ok_or_else(|| Refusal::not_found("hold", &name))?;
+        Ok(to_wire(&namespace, &name, hold))
+    }
+}
+
+impl Mutation for wire::DeleteHoldRequest {
+    const ACTION: Action = Action::DeleteHold;
+    type Output = wire::DeleteHoldResponse;
+    request_fields!(dry);
+
+    fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
+        resource_name::hold(&self.name).map(|(namespace, _)| Target::Namespace(namespace))
+    }
+
+    fn command(&self, _context: &MutationContext<'_>) -> Result<Command, Refusal> {
+        let (namespace, name) = resource_name::hold(&self.name)?;
+        Ok(Command::Hold(HoldCommand::Delete { namespace, name }))
+    }
+
+    fn response(&self, _context: &MutationContext<'_>, _reply: &Reply) -> Result<Self::Output, Refusal> {
+        Ok(wire::DeleteHoldResponse {})
+    }
+}
+
+impl Query for wire::ListHoldsRequest {
+    const ACTION: Action = Action::ListHolds;
+    type Output = wire::ListHoldsResponse;
+
+    fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
+        namespace_target(&self.parent)
+    }
+
+    async fn execute(self, context: &QueryContext<'_>) -> Result<(Self::Output, Detail), Refusal> {
+        let namespace = context.target.namespace()?;
+        context.state.namespace(namespace).ok_or_else(|| Refusal::not_found("namespace", namespace))?;
+        let after = page::parse_token(&self.page_token, |text| HoldName::parse(text).ok())?;
+        let size = page::size(self.page_size)?;
+        let result = list_page((&self.filter, "chancery.kms.v1.Hold"), size, after, |after, size| {
+            context.state.holds(namespace, after, size).map(|(name, hold)| to_wire(namespace, name, hold))
+        })?;
+        let detail = Detail::new().count("items", result.items.len() as u64);
+        Ok((wire::ListHoldsResponse { holds: result.items, next_page_token: page::token(result.next) }, detail))
+    }
+}
+
+fn to_wire(namespace: &NamespaceName, name: &HoldName, hold: &Hold) -> wire::Hold {
+    wire::Hold {
+        name: hold_name(namespace, name),
+        subject: hold.subject.map(|subject| subject_name(namespace, subject)).unwrap_or_default(),
+        reason: hold.reason.clone(),
+        create_time: time::timestamp(hold.created),
+        created_by: hold.actor.to_string(),
+    }
+}

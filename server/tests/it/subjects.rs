@@ -1,0 +1,130 @@
+//! Follows one data subject from its first use through a legal hold, its erasure and its receipt, to its return.
+#![expect(clippy::expect_used, reason = "a test should panic if its setup fails")]
+
+use std::path::Path;
+use std::time::Duration;
+
+use audit::note::NoteVerifier;
+use audit::receipt::Receipt;
+use chancery_client::Client;
+use chancery_client::batch::refusal;
+use proto::audit::v1::{GetHeadsRequest, SearchRequest};
+use proto::kms::v1 as kms;
+use types::Reason;
+
+use crate::support::{Cluster, wait_until};
+
+const PARENT: &str = "namespaces/default";
+const HOLD: &str = "namespaces/default/holds/case-17";
+const ANN: &str = "ann@example.org";
+const BOB: &str = "bob@example.org";
+const PLAINTEXT: &[u8] = b"12 Main Street";
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
+
+async fn encrypt(client: &Client, ids: &[&str]) -> Vec<Result<Vec<u8>, Reason>> {
+    let item = |id: &&str| kms::SubjectPlaintext {
+        subject_id: (*id).into(),
+        plaintext: PLAINTEXT.into(),
+        ..Default::default()
+    };
+    let request = kms::EncryptForSubjectRequest { parent: PARENT.into(), items: ids.iter().map(item).collect() };
+    let results = client.subjects().encrypt(request).await.expect("the call succeeds").results;
+    results.into_iter().map(|result| result.error.map_or(Ok(result.ciphertext), |e| Err(refusal(e).reason))).collect()
+}
+
+async fn decrypt(client: &Client, id: &str, ciphertext: &[u8]) -> Result<Vec<u8>, Reason> {
+    let item = kms::SubjectCiphertext { subject_id: id.into(), ciphertext: ciphertext.into(), ..Default::default() };
+    let request = kms::DecryptForSubjectRequest { parent: PARENT.into(), items: vec![item], ..Default::default() };
+    let result = client.subjects().decrypt(request).await.expect("the call succeeds").results.remove(0);
+    result.error.map_or(Ok(result.plaintext), |error| Err(refusal(error).reason))
+}
+
+fn any_file_contains(path: &Path, text: &str) -> bool {
+    if let Ok(entries) = std::fs::read_dir(path) {
+        return entries.flatten().any(|entry| any_file_contains(&entry.path(), text));
+    }
+    // Skip preallocated files, which are slow to scan. The audit logs and the journals are small.
+    let is_small = path.metadata().is_ok_and(|metadata| metadata.is_file() && metadata.len() < 8 << 20);
+    is_small && String::from_utf8_lossy(&std::fs::read(path).unwrap_or_default()).contains(text)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn subject_is_created_held_erased_and_created_again() {
+    let journals = tempfile::tempdir().expect("create temp dir");
+    let cluster = Cluster::form_with_journals(3, journals.path()).await;
+    let leader = cluster.leader().await;
+    let (first, second) = (cluster.node_client((leader + 1) % 3).await, cluster.node_client((leader + 2) % 3).await);
+    let subjects = first.subjects();
+
+    // Concurrent first uses through two followers agree on one key.
+    let (results, other) = tokio::join!(encrypt(&first, &[ANN, BOB, ""]), encrypt(&second, &[ANN]));
+    assert_eq!(results[2], Err(Reason::InvalidArgument));
+    let [ann, bob, other] = [&results[0], &results[1], &other[0]].map(|result| result.clone().expect("encrypts"));
+    assert_eq!(decrypt(&second, ANN, &ann).await, Ok(PLAINTEXT.to_vec()));
+    assert_eq!(decrypt(&first, ANN, &other).await, Ok(PLAINTEXT.to_vec()));
+    assert_eq!(decrypt(&second, BOB, &ann).await, Err(Reason::InvalidCiphertext));
+
+    let lookup = kms::LookupSubjectsRequest { parent: PARENT.into(), subject_ids: vec![ANN.into(), "nobody".into()] };
+    let found = subjects.lookup(lookup).await.expect("looks up").subjects;
+    assert_eq!([found[0].state.as_str(), found[1].state.as_str()], ["active", "absent"]);
+    let name = found[0].name.clone();
+    let erase = |erase_now| {
+        let (parent, names) = (PARENT.into(), vec![name.clone()]);
+        subjects.erase(kms::EraseSubjectsRequest { parent, names, erase_now, ..Default::default() })
+    };
+    let get_receipt =
+        |id: &str| subjects.get_receipt(kms::GetErasureReceiptRequest { name: name.clone(), subject_id: id.into() });
+
+    let hold = kms::CreateHoldRequest {
+        name: HOLD.into(),
+        subject: name.clone(),
+        reason: "court".into(),
+        ..Default::default()
+    };
+    subjects.create_hold(hold).await.expect("places the hold");
+    assert_eq!(erase(true).await.expect_err("is held").reason(), Some(Reason::LegalHold));
+    assert_eq!(get_receipt(ANN).await.expect_err("is active").reason(), Some(Reason::PreconditionFailed));
+    subjects.delete_hold(kms::DeleteHoldRequest { name: HOLD.into(), ..Default::default() }).await.expect("releases");
+
+    // A deferred erasure takes effect at once, but has no receipt while the key is on the disks.
+    erase(false).await.expect("erases");
+    assert_eq!(decrypt(&second, ANN, &ann).await, Err(Reason::SubjectErased));
+    assert_eq!(decrypt(&second, BOB, &bob).await, Ok(PLAINTEXT.to_vec()));
+    let results = encrypt(&second, &[ANN, "new"]).await;
+    assert_eq!((&results[0], results[1].is_ok()), (&Err(Reason::SubjectErased), true));
+    let response = get_receipt(ANN).await.expect("reports progress");
+    assert!(response.receipt.is_empty() && response.pending.contains("disk"), "{response:?}");
+
+    erase(true).await.expect("makes the erasure urgent");
+    wait_until("the receipt", WAIT_TIMEOUT, || async { get_receipt(ANN).await.is_ok_and(|r| !r.receipt.is_empty()) })
+        .await;
+    assert_eq!(get_receipt(BOB).await.expect_err("is another ID").reason(), Some(Reason::InvalidArgument));
+    let note = get_receipt(ANN).await.expect("issues the receipt").receipt;
+    let heads = first.audit().get_heads(GetHeadsRequest::default()).await.expect("returns the key");
+    let key: NoteVerifier = heads.public_key.parse().expect("valid key");
+    let receipt = Receipt::open(&note, &key).expect("verifies");
+    assert!(receipt.journaled && receipt.subject_id.is_some_and(|id| id.matches(ANN)), "{note}");
+    assert_eq!(receipt.nodes.iter().filter(|(_, erased)| erased.is_some()).count(), 3, "{note}");
+    assert_eq!(receipt.subject_name(), name);
+    assert!(Receipt::open(&note.replace("journal recorded", "journal none"), &key).is_err());
+
+    let create = kms::CreateSubjectsRequest { parent: PARENT.into(), names: vec![name.clone()], ..Default::default() };
+    assert_eq!(subjects.create(create.clone()).await.expect_err("is erased").reason(), Some(Reason::SubjectErased));
+    subjects.create(kms::CreateSubjectsRequest { recreate: true, ..create }).await.expect("creates it again");
+    assert!(encrypt(&second, &[ANN]).await[0].is_ok());
+    assert_eq!(decrypt(&second, ANN, &ann).await, Err(Reason::InvalidCiphertext));
+
+    // The audit logs find the subject by its name, and no file has its ID.
+    let search = SearchRequest { resource: name.clone(), page_size: 1_000, ..Default::default() };
+    let records = first.audit().search(search).await.expect("searches").records;
+    for action in ["EncryptForSubject", "DecryptForSubject", "CreateHold", "EraseSubjects", "GetErasureReceipt"] {
+        assert!(records.iter().any(|record| record.action.ends_with(action)), "{action}: {records:?}");
+    }
+    assert!(records.iter().all(|record| !record.action.contains("Namespace")), "{records:?}");
+    assert!(!format!("{records:?}").contains(ANN));
+    for dir in [cluster.dir(leader), journals.path().to_owned()] {
+        assert!(any_file_contains(&dir, &receipt.subject.to_hex()), "the scan should find the hash in {dir:?}");
+        assert!(!any_file_contains(&dir, ANN), "{dir:?}");
+    }
+    cluster.stop_all().await;
+}

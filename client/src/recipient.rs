@@ -81,6 +81,13 @@ plaintext_responses! {
     AsymmetricDecryptResponse, BatchAsymmetricDecryptResponse in asymmetric_decrypt_result;
 }
 
+impl PlaintextResponse for wire::DecryptForSubjectResponse {
+    fn is_encrypted(&self) -> bool {
+        let mut decrypted = self.results.iter().filter(|result| result.error.is_none());
+        decrypted.all(|result| result.plaintext.is_empty() && !result.ciphertext_for_recipient.is_empty())
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

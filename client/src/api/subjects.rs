@@ -19,7 +19,7 @@ service! {
     /// Encrypts up to 200 items, and creates the keys of new subjects.
     batch encrypt(EncryptForSubjectRequest) -> EncryptForSubjectResponse = encrypt_for_subject;
     /// Decrypts up to 200 items.
-    batch decrypt(DecryptForSubjectRequest) -> DecryptForSubjectResponse = decrypt_for_subject;
+    plaintext_batch decrypt(DecryptForSubjectRequest) -> DecryptForSubjectResponse = decrypt_for_subject;
     /// Returns the resource names and states for subject IDs.
     read lookup(LookupSubjectsRequest) -> LookupSubjectsResponse = lookup_subjects;
     /// Lists one page of a namespace's subjects.

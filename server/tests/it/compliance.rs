@@ -47,7 +47,8 @@ fn exception(name: &str, duration: &str) -> Value {
 /// Downloads a report, and checks its signature, hashes and audit record. Returns its files by name.
 async fn verified_report(cluster: &Cluster, admin: &JsonClient) -> BTreeMap<String, String> {
     let request = GenerateComplianceReportRequest { framework: "pci-dss".to_owned() };
-    let mut stream = cluster.client().await.compliance().generate_report(request).await.expect("starts");
+    let client = cluster.client().await;
+    let mut stream = client.compliance().generate_report(request).await.expect("starts");
     let (mut files, mut public_key) = (BTreeMap::<String, Vec<u8>>::new(), String::new());
     while let Some(chunk) = stream.next().await.expect("continues") {
         files.entry(chunk.file).or_default().extend(chunk.data);

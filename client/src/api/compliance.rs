@@ -21,5 +21,6 @@ service! {
     /// Lists the exceptions, ordered by name.
     read list_exceptions(ListExceptionsRequest) -> ListExceptionsResponse = list_exceptions;
     /// Runs the checks and streams the files of a signed report.
-    stream generate_report(GenerateComplianceReportRequest) -> GenerateComplianceReportResponse = generate_compliance_report;
+    stream generate_report(GenerateComplianceReportRequest) -> GenerateComplianceReportResponse =
+        generate_compliance_report;
 }

@@ -206,7 +206,7 @@ mod tests {
             ..result("fail", false)
         };
         let expected = "FAIL a: 3 of 9 keys\n  - keys/k: old\u{fffd}\n  - and 2 more\n  \
-                        Clauses: pci-dss 3.7.4, 3.7.5\n  Fix: chancery key rotate KEY\n\n1 passed, 1 failed, 0 excepted";
+                        Clauses: pci-dss 3.7.4, 3.7.5\n  Fix: chancery key rotate KEY\n\n1 passed, 1 failed";
         let status = ComplianceStatus { results: vec![result("pass", false), failure], ..Default::default() };
         assert!(to_text(&status, false).contains(expected), "{}", to_text(&status, false));
     }

@@ -29,14 +29,14 @@ use crate::node::unsealed::{UnsealedNode, effective_time};
 
 /// The progress through the audit logs that one assessment leaves for the next.
 #[derive(Debug, Default)]
-pub(crate) struct AssessmentProgress(tokio::sync::Mutex<(LogVerifier, ActivitySearch)>);
+pub(crate) struct AssessmentProgress(Arc<tokio::sync::Mutex<(LogVerifier, ActivitySearch)>>);
 
 /// Runs every check on this node's state, configuration and audit logs. Assessments on one node run one at a time.
 ///
 /// # Errors
 /// Returns [`Reason::Internal`] if the node is shutting down.
 pub(crate) async fn assess(node: &Arc<Node>, unsealed: &UnsealedNode) -> Result<Assessment, Refusal> {
-    let mut progress = unsealed.assessment.0.lock().await;
+    let mut progress = Arc::clone(&unsealed.assessment.0).lock_owned().await;
     let (verifier, search) = &mut *progress;
     let (state, store) = (unsealed.state(), &unsealed.audit);
     let now = effective_time(&state);
@@ -69,7 +69,11 @@ pub(crate) async fn assess(node: &Arc<Node>, unsealed: &UnsealedNode) -> Result<
 
     unsealed.policies.compile(&state, None).await;
     let authorizer = unsealed.policies.authorizer(&state, None);
-    let run = move || compliance::assess(&facts::gather(&state, &authorizer, observations, now), &exceptions(&state));
+    let run = move || {
+        // The thread holds the lock, so that callers cannot start several assessments by canceling their calls.
+        let _progress = progress;
+        compliance::assess(&facts::gather(&state, &authorizer, observations, now), &exceptions(&state))
+    };
     let assessment = tokio::task::spawn_blocking(run).await;
     assessment.map_err(|_| Refusal::new(Reason::Internal, "the compliance assessment was interrupted: try again"))
 }

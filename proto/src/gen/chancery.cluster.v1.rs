@@ -1593,7 +1593,8 @@ pub struct Binding {
     #[prost(string, tag = "1")]
     pub principal: ::prost::alloc::string::String,
     /// One of `admin`, `key-admin`, `key-user`, `key-encrypter`, `key-decrypter`, `key-signer`, `key-verifier`,
-    /// `entry-admin`, `policy-admin`, `auditor`, `masker`, `unmasker`, `partial-unmasker` and `deliverer`.
+    /// `entry-admin`, `policy-admin`, `auditor`, `masker`, `unmasker`, `partial-unmasker`, `subject-user`,
+    /// `subject-admin` and `deliverer`.
     #[prost(string, tag = "2")]
     pub role: ::prost::alloc::string::String,
     /// `cluster`, `namespaces/{ns}`, `namespaces/{ns}/keys/{key}` or `namespaces/{ns}/labels/{key}={value},…`.

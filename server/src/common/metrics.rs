@@ -55,6 +55,10 @@ pub(crate) struct Metrics {
     pub state_hash_matching: Gauge<i64, AtomicI64>,
     /// Nodes whose latest state hash differs from ours at the same index.
     pub state_hash_mismatched: Gauge<i64, AtomicI64>,
+    /// Data subjects that have a key.
+    pub subjects_active: Gauge<i64, AtomicI64>,
+    /// Tombstones of erased data subjects.
+    pub subjects_erased: Gauge<i64, AtomicI64>,
     /// When the active API root expires, in Unix seconds.
     pub api_root_expiry: Gauge<i64, AtomicI64>,
     /// Number of scheduled backups that succeeded. `backups_failed` counts the others.
@@ -265,6 +269,8 @@ impl Default for Metrics {
             audit_budget_bytes: gauge("audit_budget_bytes", "Disk space that the audit logs may take"),
             audit_missing_records: gauge("audit_missing_records", "Committed audit records that this node lacks"),
             audit_warning: gauge("audit_warning", "1 while `chancery audit status` shows a warning for this node"),
+            subjects_active: gauge("subjects_active", "Data subjects that have a key"),
+            subjects_erased: gauge("subjects_erased", "Erased data subjects whose tombstones have not been purged"),
             journal_behind: gauge(
                 "journal_behind",
                 "1 while the revocation journal cannot be written and revocations are waiting for it",

@@ -422,6 +422,9 @@ impl Node {
         let matching = comparisons.values().filter(|result| **result == state::Comparison::Equal).count();
         self.metrics.state_hash_matching.set(to_i64(matching as u64));
         self.metrics.state_hash_mismatched.set(to_i64((comparisons.len() - matching) as u64));
+        let subject_counts = || state.namespaces().map(|(name, _)| state.subject_counts(name));
+        self.metrics.subjects_active.set(to_i64(subject_counts().map(|(active, _)| active).sum()));
+        self.metrics.subjects_erased.set(to_i64(subject_counts().map(|(_, erased)| erased).sum()));
         let now = crate::node::unsealed::effective_time(&state);
         self.metrics.namespace_policy_bytes.set(to_i64(state.namespace_policy_usage().1 as u64));
         self.metrics.admin_credentials_expiring.set(to_i64(state.expiring_admins(now).count() as u64));

@@ -68,9 +68,9 @@ async fn subject_is_created_held_erased_and_created_again() {
     let found = subjects.lookup(lookup).await.expect("looks up").subjects;
     assert_eq!([found[0].state.as_str(), found[1].state.as_str()], ["active", "absent"]);
     let name = found[0].name.clone();
-    let erase = |erase_now| {
+    let erase_request = |erase_now| {
         let (parent, names) = (PARENT.into(), vec![name.clone()]);
-        subjects.erase(kms::EraseSubjectsRequest { parent, names, erase_now, ..Default::default() })
+        kms::EraseSubjectsRequest { parent, names, erase_now, ..Default::default() }
     };
     let get_receipt =
         |id: &str| subjects.get_receipt(kms::GetErasureReceiptRequest { name: name.clone(), subject_id: id.into() });
@@ -82,12 +82,16 @@ async fn subject_is_created_held_erased_and_created_again() {
         ..Default::default()
     };
     subjects.create_hold(hold).await.expect("places the hold");
-    assert_eq!(erase(true).await.expect_err("is held").reason(), Some(Reason::LegalHold));
+    assert_eq!(subjects.erase(erase_request(true)).await.expect_err("is held").reason(), Some(Reason::LegalHold));
     assert_eq!(get_receipt(ANN).await.expect_err("is active").reason(), Some(Reason::PreconditionFailed));
     subjects.delete_hold(kms::DeleteHoldRequest { name: HOLD.into(), ..Default::default() }).await.expect("releases");
 
-    // A deferred erasure takes effect at once, but has no receipt while the key is on the disks.
-    erase(false).await.expect("erases");
+    // An erasure takes effect at once, but has no receipt while the key is on the disks or the journal lacks it.
+    let (journal, moved) = (journals.path().join(format!("{}.journal", leader + 1)), journals.path().join("away"));
+    std::fs::rename(&journal, &moved).expect("moves the journal");
+    let mut without_retries = kms::subject_service_client::SubjectServiceClient::new(cluster.channel(leader));
+    let status = without_retries.erase_subjects(erase_request(false)).await.expect_err("the journal is missing");
+    assert!(status.message().contains("journal"), "{status}");
     assert_eq!(decrypt(&second, ANN, &ann).await, Err(Reason::SubjectErased));
     assert_eq!(decrypt(&second, BOB, &bob).await, Ok(PLAINTEXT.to_vec()));
     let results = encrypt(&second, &[ANN, "new"]).await;
@@ -95,7 +99,11 @@ async fn subject_is_created_held_erased_and_created_again() {
     let response = get_receipt(ANN).await.expect("reports progress");
     assert!(response.receipt.is_empty() && response.pending.contains("disk"), "{response:?}");
 
-    erase(true).await.expect("makes the erasure urgent");
+    without_retries.erase_subjects(erase_request(true)).await.expect_err("is urgent now, but still not journaled");
+    let waits_for_journal =
+        || async { get_receipt(ANN).await.is_ok_and(|response| response.pending.contains("journal")) };
+    wait_until("every node to erase its disk", WAIT_TIMEOUT, waits_for_journal).await;
+    std::fs::rename(&moved, &journal).expect("moves the journal back");
     wait_until("the receipt", WAIT_TIMEOUT, || async { get_receipt(ANN).await.is_ok_and(|r| !r.receipt.is_empty()) })
         .await;
     assert_eq!(get_receipt(BOB).await.expect_err("is another ID").reason(), Some(Reason::InvalidArgument));
@@ -113,6 +121,9 @@ async fn subject_is_created_held_erased_and_created_again() {
     subjects.create(kms::CreateSubjectsRequest { recreate: true, ..create }).await.expect("creates it again");
     assert!(encrypt(&second, &[ANN]).await[0].is_ok());
     assert_eq!(decrypt(&second, ANN, &ann).await, Err(Reason::InvalidCiphertext));
+
+    let metrics = cluster.metrics(leader).await;
+    assert!(metrics.contains("chancery_subjects_active 3"), "{metrics}");
 
     // The audit logs find the subject by its name, and no file has its ID.
     let search = SearchRequest { resource: name.clone(), page_size: 1_000, ..Default::default() };

@@ -17,7 +17,7 @@ use crate::input::values::format_size;
 use crate::output::{Format, Show, note};
 
 /// Length that encryption to a recipient adds: the encapsulated key and the tag.
-pub(super) const RECIPIENT_OVERHEAD_BYTES: usize = 32 + 16;
+pub(crate) const RECIPIENT_OVERHEAD_BYTES: usize = 32 + 16;
 const RESPONSE_BYTES_MAX: usize = UNARY_PLAINTEXT_BYTES_MAX + RECIPIENT_OVERHEAD_BYTES;
 
 /// Options that have the node encrypt its response.

@@ -4,14 +4,13 @@ use chancery_client::proto::kms::v1::{
     DecryptForSubjectRequest, EncryptForSubjectRequest, ItemError, SubjectCiphertext, SubjectPlaintext,
 };
 use clap::Args;
-use crypto::SecretBytes;
 use serde::Serialize;
-use tokio::io::AsyncReadExt as _;
 use types::Reason;
 use types::limits::UNARY_PLAINTEXT_BYTES_MAX;
 
 use super::ids::IdArgs;
-use crate::commands::crypto::encrypt::{InlineData, IoArgs, read_failure};
+use crate::commands::crypto::encrypt::{InlineData, IoArgs};
+use crate::commands::crypto::recipient::{RECIPIENT_OVERHEAD_BYTES, Recipient, RecipientArgs};
 use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
@@ -22,7 +21,7 @@ use crate::output::{Format, note};
 /// More than the header and tag that a ciphertext adds to its plaintext.
 const CIPHERTEXT_OVERHEAD_BYTES: usize = 1_024;
 
-/// Arguments of `subject encrypt` and `subject decrypt`.
+/// Arguments of `subject encrypt`, which `subject decrypt` also takes.
 #[derive(Args, Debug)]
 pub(crate) struct DataArgs {
     #[command(flatten)]
@@ -31,6 +30,15 @@ pub(crate) struct DataArgs {
     binding: EncryptionContextArgs,
     #[command(flatten)]
     files: IoArgs,
+}
+
+/// Arguments of `subject decrypt`.
+#[derive(Args, Debug)]
+pub(crate) struct DecryptArgs {
+    #[command(flatten)]
+    data: DataArgs,
+    #[command(flatten)]
+    recipient: RecipientArgs,
 }
 
 /// Output of both commands.
@@ -57,19 +65,29 @@ pub(super) async fn encrypt(args: DataArgs, context: &Context) -> Result<(), Fai
 }
 
 /// Runs `subject decrypt`.
-pub(super) async fn decrypt(args: DataArgs, context: &Context) -> Result<(), Failure> {
+pub(super) async fn decrypt(args: DecryptArgs, context: &Context) -> Result<(), Failure> {
+    let (recipient, args) = (args.recipient.load()?, args.data);
     let binding = args.binding.to_binding(context.namespace().clone())?;
     let (subject_id, ciphertext) = args.read(UNARY_PLAINTEXT_BYTES_MAX + CIPHERTEXT_OVERHEAD_BYTES).await?;
     let pairs = EncryptionContextArgs::wire_context(&binding);
     let item = SubjectCiphertext { subject_id, ciphertext, context: pairs, additional_authenticated_data: binding.aad };
-    let request = DecryptForSubjectRequest { parent: context.parent(), items: vec![item], ..Default::default() };
+    let request = DecryptForSubjectRequest {
+        parent: context.parent(),
+        items: vec![item],
+        recipient_public_key: recipient.public_key(),
+    };
     let result = only(context.client().await?.subjects().decrypt(request).await?.results)?;
     check(result.error).map_err(|failure| {
         failure
             .hint_for(Reason::InvalidCiphertext, "pass the ID, `--namespace` and `--context` that were used to encrypt")
     })?;
-    let plaintext = SecretBytes::from_vec(result.plaintext);
-    args.write(context, plaintext.expose(), InlineData::Plaintext, (plaintext.len(), "decrypted"))
+    let output = recipient.output(result.plaintext, result.ciphertext_for_recipient)?;
+    if matches!(recipient, Recipient::Other(_)) {
+        let summary =
+            (output.len().saturating_sub(RECIPIENT_OVERHEAD_BYTES), "decrypted, and encrypted to the recipient");
+        return args.write(context, output.expose(), InlineData::CiphertextForRecipient, summary);
+    }
+    args.write(context, output.expose(), InlineData::Plaintext, (output.len(), "decrypted"))
 }
 
 impl DataArgs {
@@ -78,9 +96,7 @@ impl DataArgs {
         if self.id.reads_stdin() && self.files.input.is_none() {
             return Err(Failure::new(Exit::Usage, "the ID and the data cannot both come from stdin").hint("--in FILE"));
         }
-        let (id, mut input) = (self.id.read_one()?, Vec::new());
-        let read = self.files.open_input().await?.0.take(max_bytes as u64 + 1).read_to_end(&mut input).await;
-        read.map_err(|error| read_failure(self.files.input.as_deref(), &error))?;
+        let (id, input) = (self.id.read_one()?, self.files.read_up_to(max_bytes + 1).await?);
         if input.len() > max_bytes {
             let hint = "encrypt larger data with a random key of your own, and encrypt that key for the subject";
             return Err(Failure::new(Exit::Invalid, "a subject's key encrypts at most 64 KiB at a time").hint(hint));

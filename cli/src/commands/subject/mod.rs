@@ -25,7 +25,7 @@ pub(crate) enum SubjectCommand {
     /// Encrypt up to 64 KiB with a subject's key, which is created on first use
     Encrypt(data::DataArgs),
     /// Decrypt the output of `subject encrypt`
-    Decrypt(data::DataArgs),
+    Decrypt(data::DecryptArgs),
     /// Create the keys of subjects before their first use, or again after their erasure
     Create(CreateArgs),
     /// Show a subject's resource name, state and legal holds

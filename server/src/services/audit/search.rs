@@ -95,7 +95,7 @@ impl Filter {
             }
             (resource, _) => resource.or_else(|| namespace.clone()),
         };
-        // One call can use many subjects, so its record has the namespace as its resource and names them in its details.
+        // A call can use many subjects, so its record names them in its details, under the namespace's resource.
         let (resource_prefix, subject) = match resource_prefix.as_deref().map(resource_name::subject) {
             Some(Ok((namespace, subject))) => (Some(format!("namespaces/{namespace}")), Some(subject)),
             _ => (resource_prefix, None),

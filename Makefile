@@ -90,7 +90,7 @@ baseline:
 	CHANCERY_BIN=$(or $(CHANCERY_BIN),$(BUILT)/chancery) python3 tests/acceptance/record_baseline.py
 
 # Runs the benchmarks and reports ratios to a baseline from the same run (docs/BENCHMARKS.md, target/bench.json).
-# BENCH_ARGS=--short makes fewer and shorter runs.
+# BENCH_ARGS=--short makes fewer and shorter runs. BENCH_ARGS=--privacy measures masking, erasure and reports instead.
 # Durable writes are also compared with etcd if it is on the PATH (Debian: etcd-server) or set with ETCD=path.
 ETCD ?= $(shell command -v etcd)
 bench:

@@ -1,5 +1,5 @@
 //! Benchmarks Chancery's components, each against a baseline measured in the same run: `cargo run --profile dist -p
-//! bench -- [--short | --scale KEYS | --unseal KEYS | --durable | --audit | --policy] [--etcd PATH]`.
+//! bench -- [--short | --scale KEYS | --unseal KEYS | --durable | --audit | --policy | --privacy] [--etcd PATH]`.
 //!
 //! A ratio is the baseline's cost divided by Chancery's, so higher is better. Cost is the server process's CPU time per
 //! operation, which does not depend on other load on the machine. Wall-clock rates are reported as well. Every result
@@ -21,6 +21,7 @@ mod host;
 mod identities;
 mod load;
 mod node;
+mod privacy;
 mod report;
 mod scale;
 mod signing;
@@ -71,6 +72,10 @@ struct Arguments {
     /// Measure only policy decisions; does not update docs/BENCHMARKS.md
     #[arg(long, conflicts_with_all = ["scale", "unseal", "durable", "uses", "identities", "audit"])]
     policy: bool,
+    /// Measure only masking, subject keys and compliance reports, which no other run includes; does not update
+    /// docs/BENCHMARKS.md
+    #[arg(long, conflicts_with_all = ["scale", "unseal", "durable", "uses", "identities", "audit", "policy", "etcd"])]
+    privacy: bool,
     /// Compare durable writes with this etcd binary
     #[arg(long, value_name = "PATH", conflicts_with_all = ["scale", "unseal"])]
     etcd: Option<PathBuf>,
@@ -130,6 +135,10 @@ pub(crate) struct BenchConfig {
     pub(crate) audit_records: u64,
     /// Number of statements in the policy benchmark.
     pub(crate) policies: usize,
+    /// Number of data subjects in the erasure and node memory benchmarks.
+    pub(crate) subjects: usize,
+    /// Number of keys in the compliance report benchmark.
+    pub(crate) report_keys: usize,
 }
 
 impl BenchConfig {
@@ -154,6 +163,8 @@ const FULL: BenchConfig = BenchConfig {
     agents: 1_000,
     audit_records: 10_000_000,
     policies: 1_000,
+    subjects: 1_000_000,
+    report_keys: 100_000,
 };
 /// The configuration for `--short`.
 const SHORT: BenchConfig = if cfg!(debug_assertions) { SMOKE_TEST } else { SHORT_OPTIMIZED };
@@ -170,6 +181,8 @@ const SHORT_OPTIMIZED: BenchConfig = BenchConfig {
     agents: 20,
     audit_records: 100_000,
     policies: 1_000,
+    subjects: 20_000,
+    report_keys: 2_000,
 };
 /// Runs each comparison once. Results of an unoptimized build are meaningless, so this only checks that the benchmarks
 /// work.
@@ -186,6 +199,8 @@ const SMOKE_TEST: BenchConfig = BenchConfig {
     agents: 5,
     audit_records: 3_000,
     policies: 50,
+    subjects: 1_000,
+    report_keys: 500,
 };
 /// The configuration for `--scale` and `--unseal`, where each run is slow.
 const AT_SCALE: BenchConfig = BenchConfig { runs: 3, ..FULL };
@@ -213,6 +228,9 @@ fn main() -> Result<(), BoxError> {
                 }
                 (None, None) if arguments.policy => {
                     decisions::compare(if arguments.short { SHORT } else { FULL }).map(|rows| report::print(&rows))
+                }
+                (None, None) if arguments.privacy => {
+                    run_single(privacy::compare, if arguments.short { SHORT } else { FULL }).await
                 }
                 (None, None) => run(&arguments).await,
             },

@@ -67,7 +67,7 @@ pub(crate) async fn compare(dir: &Path, keys: usize, bench_config: BenchConfig) 
 }
 
 /// Creates the keys and returns a ciphertext encrypted with the first one.
-async fn create_keys(node: &Cluster, keys: usize) -> Result<Vec<u8>, BoxError> {
+pub(crate) async fn create_keys(node: &Cluster, keys: usize) -> Result<Vec<u8>, BoxError> {
     let channels = RoundRobin::new(CONNECTIONS, || node.channel())?;
     let next = AtomicUsize::new(0);
     let caller = || async {

@@ -114,6 +114,16 @@ class Cluster:
             self.nodes.remove(replaces)
         return node
 
+    def restore(self, backup, age_identity, *flags):
+        """Stops every node, and starts one new node from a backup. Its `id` is not the one that the cluster assigns."""
+        while self.nodes:
+            self.nodes.pop().process.stop()
+        node = self._new_node()
+        source = ["--backup", backup, "--age-identity", age_identity, *flags]
+        self.cli("backup", "restore", *source, *node.flags())
+        node.start()
+        node.wait_until_ready()
+
     def add_operator(self, name, role, namespace="default"):
         """Enrolls an operator with one role. Its credentials are then available as `identity=name`."""
         public_key = self.cli("operator", "key", "create", "--dangerous-unencrypted-key", identity=name)
@@ -207,11 +217,14 @@ class Node:
     def __str__(self):
         return f"node-{self.id}"
 
-    def start(self, *flags):
+    def flags(self):
+        """The node's settings, as flags of `server` and `backup restore`."""
         listen = ["--api-listen", self.address, "--peer-listen", self._peer, "--health-listen", self._health]
-        command = [self._cluster.server_program, "server", "--data-dir", self.data, "--seal", "file", *listen, *flags]
-        if self._cluster.config:
-            command += ["--config", self._cluster.write(f"{self}.toml", self._cluster.config)]
+        config = ["--config", self._cluster.write(f"{self}.toml", self._cluster.config)] if self._cluster.config else []
+        return ["--data-dir", self.data, "--seal", "file", *listen, *config]
+
+    def start(self, *flags):
+        command = [self._cluster.server_program, "server", *self.flags(), *flags]
         env = self._cluster.env | ({} if self._cluster.disk_size else {"CHANCERY_AUDIT_RESERVE_BYTES": 1 << 20})
         self.process = self._cluster.spawn(str(self), command, env=env)
 

@@ -1,4 +1,4 @@
-"""A PostgreSQL server that takes its certificate and its trusted CAs from files that the agent delivers."""
+"""A PostgreSQL server, which can take its certificate and its trusted CAs from files that the agent delivers."""
 
 import os
 import pwd
@@ -11,9 +11,9 @@ from .process import free_port, run, wait_for
 
 
 class PostgreSQL:
-    """Create it, pass `delivery()` to the agent, then call `start()`."""
+    """Create it, pass `delivery()` to the agent, then call `start()`. Or call `start_without_tls()`."""
 
-    def __init__(self, cluster, dns_name):
+    def __init__(self, cluster, dns_name=None):
         self._cluster = cluster
         self._dns_name = dns_name
         self._port = free_port()
@@ -30,6 +30,7 @@ class PostgreSQL:
             root = shutil.copytree(root, cluster.directory / "postgresql", symlinks=True)
         self._bin = root / programs
         self._env = {"LD_LIBRARY_PATH": ":".join(map(str, root.glob("usr/lib/*-linux-gnu"))), "LC_ALL": "C"}
+        self._options = {"env": self._env, "cwd": self._data, **self._as_user}
 
     def delivery(self, spiffe_id):
         """The `[[program]]` table that delivers the server's files and makes it reload them."""
@@ -43,38 +44,29 @@ class PostgreSQL:
 
     def start(self, role):
         """Starts a server that accepts only certificate logins, with one role."""
-        self._data.mkdir(mode=0o700)
-        os.chown(self._data, self.uid, self.gid)
-        options = {"env": self._env, "cwd": self._data, **self._as_user}
-        run(self._bin / "initdb", "--no-sync", "--username=postgres", "-D", self._data, **options)
-        run(
-            self._bin / "postgres",
-            "--single",
-            "-D",
-            self._data,
-            "postgres",
-            input=f'CREATE ROLE "{role}" LOGIN',
-            **options,
+        self._initialize()
+        command = [self._bin / "postgres", "--single", "-D", self._data, "postgres"]
+        run(*command, input=f'CREATE ROLE "{role}" LOGIN', **self._options)
+        wait_for(
+            "PostgreSQL's files", lambda: all((self.files / name).exists() for name in ("identity.pem", "bundle.pem"))
         )
-        (self._data / "pg_hba.conf").write_text("hostssl all all 127.0.0.1/32 cert\n")
-        (self._data / "postgresql.conf").write_text(
-            f"""
-            listen_addresses = '127.0.0.1'
-            port = {self._port}
-            unix_socket_directories = ''
+        settings = f"""
             ssl = on
             ssl_cert_file = '{self.files}/identity.pem'
             ssl_key_file = '{self.files}/identity.pem'
             ssl_ca_file = '{self.files}/bundle.pem'
             """
-        )
-        wait_for(
-            "PostgreSQL's files", lambda: all((self.files / name).exists() for name in ("identity.pem", "bundle.pem"))
-        )
-        command = [self._bin / "postgres", "-D", self._data]
-        server = self._cluster.spawn("postgresql", command, stop_signal=signal.SIGINT, **options)
-        ready = [self._bin / "pg_isready", "--host=127.0.0.1", f"--port={self._port}"]
-        wait_for("PostgreSQL", lambda: server.assert_running() or run(*ready, env=self._env))
+        self._serve("hostssl all all 127.0.0.1/32 cert", settings)
+
+    def start_without_tls(self):
+        """Starts a server for `execute`, which needs no agent."""
+        self._initialize()
+        self._serve("local all all trust", f"unix_socket_directories = '{self._data}'")
+
+    def execute(self, sql, input=""):
+        """Runs statements as the superuser, and returns their unaligned output. `input` is for `COPY FROM STDIN`."""
+        connection = f"host={self._data} port={self._port} dbname=postgres user=postgres"
+        return run(self._bin / "psql", "-X", "-Atq", "-c", sql, connection, env=self._env, input=input)
 
     def query(self, sql, role, identity, bundle):
         """Logs in with the key and certificate in `identity`, verifying the server's name against `bundle`."""
@@ -89,3 +81,17 @@ class PostgreSQL:
         connect = ["-starttls", "postgres", "-connect", f"127.0.0.1:{self._port}"]
         openssl = tools.require("openssl")
         return run(openssl, "x509", input=run(openssl, "s_client", *connect))
+
+    def _initialize(self):
+        self._data.mkdir(mode=0o700)
+        os.chown(self._data, self.uid, self.gid)
+        run(self._bin / "initdb", "--no-sync", "--username=postgres", "-D", self._data, **self._options)
+
+    def _serve(self, access_rule, settings):
+        (self._data / "pg_hba.conf").write_text(f"{access_rule}\n")
+        listen = f"listen_addresses = '127.0.0.1'\nport = {self._port}\nunix_socket_directories = ''"
+        (self._data / "postgresql.conf").write_text(f"{listen}\n{settings}\n")
+        command = [self._bin / "postgres", "-D", self._data]
+        server = self._cluster.spawn("postgresql", command, stop_signal=signal.SIGINT, **self._options)
+        ready = [self._bin / "pg_isready", "--host=127.0.0.1", f"--port={self._port}"]
+        wait_for("PostgreSQL", lambda: server.assert_running() or run(*ready, env=self._env))

@@ -20,6 +20,11 @@ _ports = itertools.count(random.randrange(10_000, 30_000))
 class CommandFailed(AssertionError):
     """A command exited with a non-zero status. The message contains its output."""
 
+    def __init__(self, message, done=None):
+        super().__init__(message)
+        # The `CompletedProcess`, if `run` raised this.
+        self.done = done
+
 
 def run(*command, env=None, input="", timeout=TIMEOUT, **options):
     """Runs a command to completion and returns its standard output."""
@@ -28,7 +33,8 @@ def run(*command, env=None, input="", timeout=TIMEOUT, **options):
         command, env=environment(env), input=input, timeout=timeout, capture_output=True, text=True, **options
     )
     if done.returncode != 0:
-        raise CommandFailed(f"`{shlex.join(command)}` exited with {done.returncode}:\n{done.stdout}{done.stderr}")
+        message = f"`{shlex.join(command)}` exited with {done.returncode}:\n{done.stdout}{done.stderr}"
+        raise CommandFailed(message, done)
     return done.stdout
 
 
@@ -90,6 +96,17 @@ class Process:
         self.assert_running()
         with open(f"/proc/{self.child.pid}/statm") as file:
             return int(file.read().split()[1]) * os.sysconf("SC_PAGE_SIZE")
+
+    def wait_for_peak_bytes(self):
+        """Waits for the process to exit, and returns its peak resident memory."""
+        # The `ru_maxrss` of a child would include our own memory from before it executed its program.
+        peak, deadline = 0, time.monotonic() + TIMEOUT
+        while self.child.poll() is None:
+            assert time.monotonic() < deadline, f"{self.log.stem} did not exit within {TIMEOUT} s"
+            with open(f"/proc/{self.child.pid}/status") as file:
+                peak = next((int(line.split()[1]) * 1024 for line in file if line.startswith("VmHWM:")), peak)
+            time.sleep(0.01)
+        return peak
 
     def kill(self):
         self.child.kill()

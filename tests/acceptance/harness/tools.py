@@ -31,6 +31,10 @@ PLAYWRIGHT_VERSION = "1.66.1"
 AXE_CORE_VERSION = "4.14.1"
 PYSIGMA_VERSION = "2.0.1"
 STANDARDWEBHOOKS_VERSION = "1.4.2"
+BOUNCYCASTLE_VERSION = "1.87"
+CRYPTOGRAPHY_VERSION = "51.0.1"
+TRESTLE_VERSION = "5.2.0"
+CYCLONEDX_VERSION = "11.14.0"
 INSTALL_TIMEOUT = 1800
 
 
@@ -158,6 +162,34 @@ def detection_client(name):
 
 
 @functools.cache
+def bouncycastle_ff1():
+    """The command that masks values with BouncyCastle's FF1."""
+    jar = TARGET / f"bcprov-jdk18on-{BOUNCYCASTLE_VERSION}.jar"
+    if not jar.exists():
+        _download_maven(f"org.bouncycastle:bcprov-jdk18on:{BOUNCYCASTLE_VERSION}", TARGET)
+    return [require("java"), "-XX:TieredStopAtLevel=1", "-cp", jar, WORKLOADS / "compliance/Ff1.java"]
+
+
+@functools.cache
+def compliance_client(name):
+    """The command that runs a program in workloads/compliance: `pyca` or `validate_cyclonedx`."""
+    return [trestle().with_name("python"), WORKLOADS / f"compliance/{name}.py"]
+
+
+@functools.cache
+def trestle():
+    """The OSCAL validator. Its Python environment also has the libraries that `compliance_client` needs."""
+    directory = TARGET / f"trestle-{TRESTLE_VERSION}-cyclonedx-{CYCLONEDX_VERSION}-cryptography-{CRYPTOGRAPHY_VERSION}"
+    if not (directory / "installed").exists():
+        packages = [f"compliance-trestle=={TRESTLE_VERSION}", f"cryptography=={CRYPTOGRAPHY_VERSION}"]
+        packages += [f"cyclonedx-python-lib[json-validation]=={CYCLONEDX_VERSION}"]
+        run(sys.executable, "-m", "venv", directory)
+        run(directory / "bin/python", "-m", "pip", "install", *packages, timeout=INSTALL_TIMEOUT)
+        (directory / "installed").touch()
+    return directory / "bin/trestle"
+
+
+@functools.cache
 def seaweedfs():
     directory = TARGET / f"seaweedfs-{SEAWEEDFS_VERSION}"
     if not (directory / "bin/weed").exists():
@@ -191,10 +223,7 @@ def keycloak():
     env = {"JAVA_HOME": jdk / "lib/jvm", "JAVA_OPTS_APPEND": "-XX:TieredStopAtLevel=1 -Xmx1g"}
     if not (directory / "installed").exists():
         with tempfile.TemporaryDirectory(dir=TARGET) as staging:
-            options = [f"-Dmaven.repo.local={TARGET / 'maven'}", f"-DoutputDirectory={staging}"]
-            options += [f"-Dartifact=org.keycloak:keycloak-quarkus-dist:{KEYCLOAK_VERSION}:tar.gz"]
-            goal = "org.apache.maven.plugins:maven-dependency-plugin:3.6.1:copy"
-            run(require("mvn"), "--batch-mode", "--quiet", *options, goal, cwd=staging, timeout=INSTALL_TIMEOUT)
+            _download_maven(f"org.keycloak:keycloak-quarkus-dist:{KEYCLOAK_VERSION}:tar.gz", staging)
             run("tar", "-xzf", next(Path(staging).glob("*.tar.gz")), "-C", TARGET)
         # The database is in memory, so every run starts empty.
         run(directory / "bin/kc.sh", "build", "--features=ssf", "--db=dev-mem", env=env, timeout=INSTALL_TIMEOUT)
@@ -291,6 +320,13 @@ def _go(*arguments, module="go", **variables):
     # Without -modcacherw, `cargo clean` cannot delete the module cache.
     env = caches | {"GOFLAGS": "-modcacherw -buildvcs=false", "CGO_ENABLED": 0} | variables
     run(require("go"), *arguments, env=env, cwd=WORKLOADS / module, timeout=INSTALL_TIMEOUT)
+
+
+def _download_maven(artifact, directory):
+    Path(directory).mkdir(parents=True, exist_ok=True)
+    options = [f"-Dmaven.repo.local={TARGET / 'maven'}", f"-DoutputDirectory={directory}", f"-Dartifact={artifact}"]
+    goal = "org.apache.maven.plugins:maven-dependency-plugin:3.6.1:copy"
+    run(require("mvn"), "--batch-mode", "--quiet", *options, goal, cwd=directory, timeout=INSTALL_TIMEOUT)
 
 
 def _installed(pattern):

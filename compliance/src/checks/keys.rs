@@ -58,8 +58,8 @@ pub(super) static CHECKS: &[Check] = &[
         title: "Keys cannot be exported",
         description: "Fails for a key that was created as exportable. The setting is permanent, so move the data to a \
                       new key and destroy the old one.",
-        remediation: "chancery key create NEW_KEY --namespace NAMESPACE && chancery key destroy KEY --namespace \
-                      NAMESPACE",
+        remediation: "chancery key create NEW_KEY --namespace NAMESPACE && chancery key disable KEY --namespace \
+                      NAMESPACE && chancery key destroy KEY --namespace NAMESPACE",
         rule: key_export,
     },
     Check {

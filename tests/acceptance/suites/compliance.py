@@ -277,11 +277,8 @@ class DataSets(SharedClusterTest):
             self.assertGreater(len(pairs.splitlines()), 1000)
             self.assertEqual(database.execute(join.format("masked_customers", "masked_payments")), pairs, column)
             self.assertEqual(database.execute(join.format("customers", "masked_payments")), "", column)
-        for card, masked in csv.reader(
-            database.execute(
-                "COPY (SELECT a.card, b.card FROM customers a JOIN masked_customers b USING (id)) TO STDOUT CSV"
-            ).splitlines()
-        ):
+        rows = database.execute("SELECT a.card, b.card FROM customers a JOIN masked_customers b USING (id)")
+        for card, masked in (row.split("|") for row in rows.splitlines()):
             self.assertEqual((re.sub(r"\d", "9", masked), masked[-4:]), (re.sub(r"\d", "9", card), card[-4:]))
             self.assertTrue(passes_luhn(masked), masked)
 
@@ -356,7 +353,7 @@ class Erasure(AcceptanceTest):
         erased, kept, unknown = ids = ["ann.k7q3@example.net", "bob.x9w2@example.net", "eve.m4z8@example.net"]
         backup, backup_key = own.directory / "old.chybackup", own.directory / "backup.key"
         journal, receipt = own.directory / "chancery.journal", own.directory / "erasure.receipt"
-        recipient = own.cli("backup", "keygen", "--out", backup_key).split()[0]
+        recipient = run(tools.chancery(), "backup", "keygen", "--out", backup_key).split()[0]
         own.config = f'backup.recipients = ["{recipient}"]\njournal.file = "{journal}"\n'
         own.form()
         own.add_history()
@@ -636,7 +633,8 @@ class Checks(AcceptanceTest):
             "/mnt/journal": directory,
         }
         # An archive also satisfies `audit-retention`, so that check comes first.
-        for checks in (["audit-retention"], ["audit-archive", "audit-forwarding", "backup-recent", "revocation-journal"]):
+        others = ["audit-archive", "audit-forwarding", "backup-recent", "revocation-journal"]
+        for checks in (["audit-retention"], others):
             fixes = [self.wait_for_status(check, "fail")["fix"] for check in checks]
             self.cluster.config = "".join(fix.split("configuration file: ")[1] + "\n" for fix in fixes)
             for example, value in examples.items():

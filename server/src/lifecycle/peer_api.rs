@@ -230,8 +230,6 @@ impl PeerService {
             Command::Operator(OperatorCommand::Recover { seal_proof: opened, .. }) => Some(opened.node),
             // Every node stores every audit log, and prunes them when its own disk fills.
             Command::Audit(_) => Some(peer_id),
-            // Any node can authorize an encryption, and the command cannot replace a key or a tombstone.
-            Command::Subject(state::SubjectCommand::CreateOnFirstUse { .. }) => Some(peer_id),
             // The calling node has authorized the encryption that needs these keys. They replace no key or tombstone.
             Command::Subject(SubjectCommand::CreateOnFirstUse { .. }) => Some(peer_id),
             _ => None,

@@ -184,12 +184,6 @@ impl Node {
             api_address,
             peer_address,
             peer_listener,
-            compliance_reports:
-                ConcurrencyLimiter::new(
-                    "compliance reports",
-                    limits::COMPLIANCE_REPORTS_MAX,
-                    limits::COMPLIANCE_REPORTS_PER_CALLER_MAX,
-                ),
             signers,
             limiters,
             lifecycle,
@@ -219,6 +213,11 @@ impl Node {
             remote_unseal: Arc::new(Semaphore::new(1)),
             local_unseal: Arc::new(Semaphore::new(1)),
             backups: Arc::new(Semaphore::new(1)),
+            compliance_reports: ConcurrencyLimiter::new(
+                "compliance reports",
+                limits::COMPLIANCE_REPORTS_MAX,
+                limits::COMPLIANCE_REPORTS_PER_CALLER_MAX,
+            ),
             streams: ConcurrencyLimiter::new(
                 "streams",
                 limits::CRYPTO_STREAMS_MAX,

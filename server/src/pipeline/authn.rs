@@ -46,7 +46,7 @@ pub(crate) struct Caller {
     /// The credential that authenticated the caller, as audit records name it (docs/spec/audit.md §2).
     pub credential: Option<Text>,
     /// Who pays for the call's audit records. A stream counts toward the limits while its task holds the caller.
-    pub(super) admission: Admission,
+    pub(crate) admission: Admission,
     /// What the request was authorized for.
     pub(crate) authorization: Authorization,
     /// The login or JWT that this caller's new access tokens depend on. `None` for all other credentials.

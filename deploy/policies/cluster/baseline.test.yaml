@@ -18,6 +18,16 @@ tests:
     expect: deny
     policy: baseline#rotate-prod-keys
 
+  - name: a production masking key need not rotate
+    principal: operators/ci
+    roles: [key-admin]
+    action: CreateKey
+    resource: namespaces/pay/keys/card-numbers
+    algorithm: ff1-aes-256
+    labels: {env: prod}
+    expect: allow
+    policy: roles/key-admin
+
   - name: a user needs a second factor to destroy a key
     principal: users/corp/alice
     roles: [key-admin]

@@ -29,13 +29,16 @@ impl MaskingSettings {
     const TOKEN: Self = Self { template: None, reveal_first: 0, reveal_last: 0 };
 
     /// Returns the partial view of a value, with `*` in place of each hidden character. The template's separators stay
-    /// and are not counted. If less than a third of the characters would be hidden, all of them are.
+    /// and are not counted. If less than a third of the characters would stay secret, all of them are hidden.
     #[must_use]
     pub fn partial(&self, clear: &str) -> String {
         let separators = self.template.as_ref().map_or("", Template::separators);
         let count = clear.chars().filter(|character| !separators.contains(*character)).count();
         let hidden = self.reveal_first as usize..count.saturating_sub(self.reveal_last as usize);
-        let hidden = if hidden.len() * 3 < count { 0..count } else { hidden };
+        // The caller has the masked value too, and a masked card number shows the last four digits.
+        let kept = if self.template == Some(Template::CardNumber) { 4 } else { 0 };
+        let secret = hidden.start..hidden.end.min(count.saturating_sub(kept));
+        let hidden = if secret.len() * 3 < count { 0..count } else { hidden };
         let mut is_hidden = (0..count).map(|position| hidden.contains(&position));
         let show = |character: char| {
             if separators.contains(character) || is_hidden.next() == Some(false) { character } else { '*' }

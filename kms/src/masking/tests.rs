@@ -191,6 +191,9 @@ fn partial_view_hides_at_least_a_third() {
         (Some(Template::CardNumber), 0, 4, "4111-1111-1111-1234", "****-****-****-1234"),
         (Some(Template::CardNumber), 6, 4, "378282246310005", "378282*****0005"),
         (Some(Template::CardNumber), 6, 4, "30569309025904", "**************"),
+        // With the last four digits of the masked value, the first ten would leave only ten valid numbers.
+        (Some(Template::CardNumber), 10, 0, "4111111111111111", "****************"),
+        (Some(Template::CardNumber), 6, 0, "4111111111111111", "411111**********"),
         // Padding with separators does not change which digits are shown.
         (Some(Template::UsSsn), 4, 4, "0780-----5-----1120", "****-----*-----****"),
         (None, 1, 1, "é-ñ", "é*ñ"),

@@ -13,6 +13,7 @@ import re
 import shlex
 import shutil
 import string
+import subprocess
 import unittest
 from base64 import b64decode, b64encode
 
@@ -313,6 +314,15 @@ class DataSets(SharedClusterTest):
                 self.assertRegex(printed, r"^error: row 250[12], column `card`")
                 self.assertNotRegex(printed, r"\d{6}")
                 self.assertEqual(list(directory.iterdir()), [])
+
+    def test_sigterm_leaves_no_output(self):
+        directory = cluster.directory / "terminated"
+        directory.mkdir()
+        command = [tools.chancery(), "unmask", "--key", "cards", "--version", 1, "--out", directory / "cards.txt"]
+        process = cluster.spawn("unmask", command, env=cluster.cli_environment(), stdin=subprocess.PIPE)
+        wait_for("the temporary file", lambda: process.assert_running() or list(directory.iterdir()))
+        process.stop()
+        self.assertEqual(list(directory.iterdir()), [])
 
     def test_policy_decides_the_view(self):
         card, key = "4111-1111-1111-1111", ["--key", "cards", "--version", 1]

@@ -21,6 +21,7 @@ use chancery_client::proto::kms::v1::{Algorithm, GetKeyRequest};
 use clap::{ArgGroup, Args, ValueEnum};
 use futures::TryStreamExt as _;
 use serde::Serialize;
+use tokio::signal::unix::{SignalKind, signal};
 
 use self::convert::{Conversion, Converter};
 use self::output::Output;
@@ -203,8 +204,25 @@ impl Show for Summary {
     }
 }
 
-/// Applies one conversion to each column of `rules`, and prints the summary.
+/// Runs [`convert_all`], and drops it on SIGTERM, which would otherwise leave a temporary file with clear values.
 async fn run(
+    verb: &'static str,
+    rules: &Rules,
+    conversions: Vec<Conversion>,
+    data: (&DataArgs, Syntax),
+    client: Client,
+    context: &Context,
+) -> Result<(), Failure> {
+    let mut terminate = signal(SignalKind::terminate())
+        .map_err(|error| Failure::new(Exit::Failed, format!("cannot handle SIGTERM: {error}")))?;
+    tokio::select! {
+        result = convert_all(verb, rules, conversions, data, client, context) => result,
+        _ = terminate.recv() => Err(Failure::new(Exit::Failed, "stopped by SIGTERM")),
+    }
+}
+
+/// Applies one conversion to each column of `rules`, and prints the summary.
+async fn convert_all(
     verb: &'static str,
     rules: &Rules,
     conversions: Vec<Conversion>,

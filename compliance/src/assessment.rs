@@ -100,12 +100,13 @@ impl Assessment {
         self.results.iter().filter(move |result| framework.covers(result.check.id))
     }
 
-    /// Returns a control's status: it fails if any of its checks fails, even with an exception, and otherwise passes
-    /// if any of them passes.
+    /// Returns a control's status: it fails if any of its checks fails, even with an exception, and passes only if
+    /// all of them pass.
     #[must_use]
     pub fn control_status(&self, control: &Control) -> Status {
-        let any = |status| control.checks.iter().filter_map(|id| self.result(id)).any(|r| r.status == status);
-        [Status::Fail, Status::Pass].into_iter().find(|status| any(*status)).unwrap_or(Status::NotAssessed)
+        let status_of = |id: &str| self.result(id).map_or(Status::NotAssessed, |result| result.status);
+        let any = |status: Status| control.checks.iter().any(|id| status_of(id) == status);
+        [Status::Fail, Status::NotAssessed].into_iter().find(|status| any(*status)).unwrap_or(Status::Pass)
     }
 }
 

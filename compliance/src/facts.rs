@@ -71,6 +71,8 @@ pub struct LocalNode {
 pub struct Sink {
     /// The name in the configuration file.
     pub name: String,
+    /// Whether the sink has confirmed any record that is not pruned.
+    pub has_received: bool,
     /// The time of the oldest record that the sink has not received, if any.
     pub oldest_undelivered: Option<Time>,
 }

@@ -716,6 +716,9 @@ pub const SECURITY_EVENT_SKEW_MAX: Millis = Millis::from_secs(30);
 pub const SUBJECT_ID_BYTES_MAX: usize = 1_024;
 /// Default quota of subjects with a key in one namespace.
 pub const SUBJECTS_QUOTA_DEFAULT: u32 = 1_000_000;
+/// No subject is created in a namespace whose tombstones and erasure receipts together reach its quota of subjects, or
+/// this number if that is larger.
+pub const ERASED_SUBJECT_ROWS_MIN: u32 = 1_000;
 /// No subject is created once the cluster has this many subjects, tombstones and erasure receipts together.
 pub const SUBJECT_ROWS_MAX: usize = 5_000_000;
 /// Number of subjects after which one log entry stops removing them. A purge still completes its last erasure.

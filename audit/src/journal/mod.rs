@@ -193,7 +193,7 @@ pub struct ErasedSubject {
     pub namespace_id: KeyId,
     /// The keyed hash of the subject's ID.
     pub subject: SubjectHash,
-    /// Cluster time at which the key was created.
+    /// Cluster time at which the subject's first key was created.
     pub created: Time,
     /// The generation in which the key was created.
     pub generation: Generation,

@@ -1,7 +1,12 @@
 //! Checks of the audit logs: integrity, retention and delivery.
 
+use types::Millis;
+
 use super::{Check, DAY, HOUR, Outcome, YEAR};
-use crate::facts::{Facts, Integrity};
+use crate::facts::{Facts, Integrity, Sink};
+
+/// How far behind a sink may be and still pass.
+const SINK_DELAY_MAX: Millis = Millis::from_secs(600);
 
 pub(super) static CHECKS: &[Check] = &[
     Check {
@@ -44,7 +49,8 @@ pub(super) static CHECKS: &[Check] = &[
         id: "audit-forwarding",
         title: "Audit records reach a central log system",
         description: "Fails unless the assessing node has a syslog or OTLP sink that has received every record that \
-                      is more than a day old.",
+                      is more than an hour old. It is not assessed while the sink has received nothing, or is more \
+                      than ten minutes behind.",
         remediation: "In each node's configuration file: audit.sinks = [{ name = \"siem\", type = \"syslog\", address \
                       = \"siem.example.org:6514\" }]",
         rule: audit_forwarding,
@@ -99,15 +105,13 @@ fn audit_archive(facts: &Facts) -> Outcome {
 }
 
 fn audit_forwarding(facts: &Facts) -> Outcome {
-    let delays = facts
-        .local
-        .remote_sinks
-        .iter()
-        .map(|sink| (facts.time.since(sink.oldest_undelivered.unwrap_or(facts.time)), &sink.name));
-    match delays.min() {
-        None => Outcome::configuration(facts, false, "has no syslog or OTLP sink"),
-        Some((delay, name)) => {
-            Outcome::configuration(facts, delay <= DAY, &format!("has the sink `{name}`, which is {delay} behind"))
-        }
-    }
+    let delay = |sink: &Sink| facts.time.since(sink.oldest_undelivered.unwrap_or(facts.time));
+    let Some(sink) = facts.local.remote_sinks.iter().min_by_key(|sink| (!sink.has_received, delay(sink))) else {
+        return Outcome::configuration(facts, false, "has no syslog or OTLP sink");
+    };
+    let (name, delay) = (&sink.name, delay(sink));
+    let outcome =
+        Outcome::configuration(facts, delay <= HOUR, &format!("has the sink `{name}`, which is {delay} behind"));
+    let is_unproven = !sink.has_received || delay > SINK_DELAY_MAX;
+    outcome.with_unknown(usize::from(is_unproven), "Sinks that have received nothing, or have fallen behind")
 }

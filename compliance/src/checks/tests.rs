@@ -51,7 +51,7 @@ const BREAKS: &[(&str, Change)] = &[
     ("audit-archive", |f| f.local.archive_interval = None),
     ("audit-archive", |f| f.logs[0].oldest_unarchived = Some(days_ago(2))),
     ("audit-forwarding", |f| f.local.remote_sinks.clear()),
-    ("audit-forwarding", |f| f.local.remote_sinks[0].oldest_undelivered = Some(days_ago(2))),
+    ("audit-forwarding", |f| f.local.remote_sinks[0].oldest_undelivered = Some(NOW.before(Millis::from_hours(2)))),
     ("mesh-coverage", |f| f.entries[1].spiffe_id = "spiffe://example.org/ns/pay/other".into()),
     ("mesh-enforcement", |f| f.entries[0].mesh = Some(MeshMode::Monitor)),
     ("svid-lifetime", |f| f.entries[0].svid_ttl = Millis::from_hours(13)),
@@ -116,7 +116,7 @@ fn compliant() -> Facts {
             name: "node-1".into(),
             audit_max_age: Millis::from_days(365),
             archive_interval: Some(Millis::from_secs(600)),
-            remote_sinks: vec![Sink { name: "siem".into(), oldest_undelivered: Some(recently) }],
+            remote_sinks: vec![Sink { name: "siem".into(), has_received: true, oldest_undelivered: Some(recently) }],
             has_journal: true,
             journal_failing_since: Some(recently),
         },
@@ -199,7 +199,9 @@ fn every_check_has_a_unique_id_and_a_row_that_breaks_it() {
 
 #[test]
 fn missing_data_is_not_a_pass() {
-    let table: [(&str, Change); 7] = [
+    let table: [(&str, Change); 9] = [
+        ("audit-forwarding", |f| f.local.remote_sinks[0].has_received = false),
+        ("audit-forwarding", |f| f.local.remote_sinks[0].oldest_undelivered = Some(NOW.before(Millis::from_secs(601)))),
         ("backup-recent", |f| f.recent_backup = Search::Unknown),
         ("inactive-operators", |f| f.operators[0].recent_activity = Search::Unknown),
         ("audit-integrity", |f| f.logs[0].integrity = Integrity::UnavailableSince(NOW)),
@@ -243,6 +245,9 @@ fn control_fails_if_any_of_its_checks_fails() {
     assert_eq!(status(|_| {}), Status::Pass);
     assert_eq!(status(|f| f.entries[0].mesh = Some(MeshMode::Monitor)), Status::Fail);
     assert_eq!(status(|f| f.entries.clear()), Status::NotAssessed);
+    let control = framework.controls_for("erasure-on-time").next().expect("is mapped");
+    let partly_assessed = assess(&changed(|f| f.has_destructions = false), &[]);
+    assert_eq!(partly_assessed.control_status(control), Status::NotAssessed, "its other check passes");
 }
 
 #[test]

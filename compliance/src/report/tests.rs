@@ -109,7 +109,11 @@ fn oscal_never_calls_a_failed_or_unassessed_control_satisfied() {
         (Status::Fail, true, Some("not-satisfied"), Some("deviation-approved")),
         (Status::NotAssessed, false, None, None),
     ] {
-        let [_, oscal, _] = files(&report(status, excepted), []);
+        let mut report = report(status, excepted);
+        // The other check of the same clause passes.
+        let other = report.assessment.results.iter_mut().find(|result| result.check.id == "mesh-enforcement");
+        other.expect("exists").status = Status::Pass;
+        let [_, oscal, _] = files(&report, []);
         let document = parse(&oscal);
         let result = &document["assessment-results"]["results"][0];
         let states: BTreeSet<&str> = strings(&result["findings"], "state").into_iter().collect();

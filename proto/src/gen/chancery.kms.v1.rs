@@ -6633,7 +6633,7 @@ pub struct Subject {
     /// `active`, `erased`, or `absent` if the subject does not exist.
     #[prost(string, tag = "2")]
     pub state: ::prost::alloc::string::String,
-    /// When an active subject's key was created.
+    /// When an active subject's first key was created.
     #[prost(message, optional, tag = "3")]
     pub create_time: ::core::option::Option<::prost_types::Timestamp>,
     /// When an erased subject's key was destroyed.

@@ -130,6 +130,8 @@ pub(crate) struct Node {
     pub(crate) streams: ConcurrencyLimiter,
     /// Limits concurrent `AuditService.Tail` streams.
     pub(crate) audit_tails: ConcurrencyLimiter,
+    /// Erasure receipts search the audit logs one at a time, because tenants can request them at any rate.
+    pub(crate) receipt_searches: Semaphore,
     /// Limits concurrent compliance reports.
     pub(crate) compliance_reports: ConcurrencyLimiter,
     /// The workers that sign certificates.
@@ -213,6 +215,7 @@ impl Node {
             remote_unseal: Arc::new(Semaphore::new(1)),
             local_unseal: Arc::new(Semaphore::new(1)),
             backups: Arc::new(Semaphore::new(1)),
+            receipt_searches: Semaphore::new(1),
             compliance_reports: ConcurrencyLimiter::new(
                 "compliance reports",
                 limits::COMPLIANCE_REPORTS_MAX,

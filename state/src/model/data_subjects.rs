@@ -3,7 +3,7 @@
 
 use kms::subject::SubjectKey;
 use serde::{Deserialize, Serialize};
-use types::{Generation, HoldName, NamespaceName, Principal, Revision, Sequence, SubjectHash, Time};
+use types::{Generation, HoldName, NamespaceName, Principal, Revision, SubjectHash, Time};
 
 /// A change to the data subjects of a namespace. Each replies with the number of subjects that it changed.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -73,12 +73,14 @@ pub enum HoldCommand {
 /// A data subject: a key, or the tombstone of an erased key.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Subject {
-    /// Cluster time at which the key was created.
+    /// Cluster time at which the subject's first key was created. Backups from then on may hold one of its keys.
     pub created: Time,
-    /// The generation in which the key was created.
+    /// The generation in which the first key was created.
     pub generation: Generation,
-    /// The entry of that generation that created the key.
+    /// The entry of that generation that created the first key.
     pub revision: Revision,
+    /// The generation and entry that created the latest key, if the subject was recreated.
+    pub recreated: Option<(Generation, Revision)>,
     /// Whether the key still exists.
     pub state: SubjectState,
 }
@@ -116,10 +118,10 @@ impl Subject {
         }
     }
 
-    /// Returns the position of the key's creation, which orders a subject's keys across generations.
+    /// Returns the generation and entry that created the latest key. They order a subject's keys.
     #[must_use]
-    pub fn sequence(&self) -> Sequence {
-        Sequence::new(self.generation, self.revision)
+    pub fn latest_creation(&self) -> (Generation, Revision) {
+        self.recreated.unwrap_or((self.generation, self.revision))
     }
 }
 

@@ -4,7 +4,7 @@ use imbl::{OrdMap, OrdSet};
 use types::{KeyId, Revision, SubjectHash};
 
 use super::indexes::{decrement, increment, set_item};
-use crate::model::Subject;
+use crate::model::{Destruction, Subject};
 
 /// The subjects of each namespace, by namespace ID.
 #[derive(Clone, Default, PartialEq)]
@@ -13,6 +13,8 @@ pub(crate) struct SubjectIndex {
     pub(crate) active_counts: OrdMap<KeyId, u64>,
     /// Number of tombstones.
     pub(crate) erased_counts: OrdMap<KeyId, u64>,
+    /// Number of erasure receipts that name no key versions, as those of subjects do.
+    pub(crate) receipt_counts: OrdMap<KeyId, u64>,
     /// Tombstones, ordered by the entry that erased the key.
     pub(crate) tombstones: OrdSet<(KeyId, Revision, SubjectHash)>,
 }
@@ -31,6 +33,15 @@ impl SubjectIndex {
             increment(counts, &namespace);
         } else {
             decrement(counts, &namespace);
+        }
+    }
+
+    /// Adds or removes an erasure receipt.
+    pub(super) fn set_receipt(&mut self, row: &Destruction, is_present: bool) {
+        match (row.versions.is_empty(), is_present) {
+            (true, true) => increment(&mut self.receipt_counts, &row.key),
+            (true, false) => decrement(&mut self.receipt_counts, &row.key),
+            (false, _) => {}
         }
     }
 }

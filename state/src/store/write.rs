@@ -271,12 +271,17 @@ impl State {
     }
 
     pub(crate) fn put_destruction(&mut self, revision: Revision, row: Destruction) {
+        if let Some(old) = self.destructions.get(&revision) {
+            self.indexes.subjects.set_receipt(old, false);
+        }
+        self.indexes.subjects.set_receipt(&row, true);
         self.indexes.receipts.insert((row.key, revision));
         self.destructions.put(revision, row);
     }
 
     pub(crate) fn remove_destruction(&mut self, revision: Revision) {
         if let Some(old) = self.destructions.remove(&revision) {
+            self.indexes.subjects.set_receipt(&old, false);
             self.indexes.receipts.remove(&(old.key, revision));
         }
     }

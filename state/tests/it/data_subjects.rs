@@ -6,7 +6,9 @@ use state::{
     Command, DestructionDue, ErasureStatus, HoldCommand, NamespaceCommand, NamespaceSettings, NodeCommand, Reply,
     State, SubjectCommand,
 };
-use types::limits::{BATCH_ITEMS_MAX, DESTROYED_KEY_RETENTION, SUBJECTS_REMOVED_MAX, WAITING_PERIOD_DEFAULT};
+use types::limits::{
+    BATCH_ITEMS_MAX, DESTROYED_KEY_RETENTION, ERASED_SUBJECT_ROWS_MIN, SUBJECTS_REMOVED_MAX, WAITING_PERIOD_DEFAULT,
+};
 use types::{HoldName, KeyId, Millis, NamespaceName, NodeId, Principal, Reason, Revision, SubjectHash};
 
 use crate::common::{Cluster, INIT_TIME, proposal, request_id};
@@ -141,6 +143,45 @@ fn quota_counts_only_subjects_with_keys() {
     run(&mut cluster, erase(&[ALICE], false)).expect("erased");
     assert_eq!(as_node(&mut cluster, first_use(&[BOB], 2)), Ok(Reply::Count(1)));
     assert_eq!(run(&mut cluster, create(&[ALICE], 3, true)), Err(Reason::LimitExceeded));
+}
+
+#[test]
+fn tombstones_and_receipts_stop_creation_only_in_their_namespace() {
+    let mut cluster = Cluster::initialized();
+    run(&mut cluster, create_namespace(Some(ERASED_SUBJECT_ROWS_MIN))).expect("created");
+    as_node(&mut cluster, first_use(&[ALICE], 1)).expect("created");
+    // With their five receipts, these tombstones reach the limit exactly.
+    for batch in numbered(ERASED_SUBJECT_ROWS_MIN as usize - 5).chunks(BATCH_ITEMS_MAX) {
+        as_node(&mut cluster, first_use(batch, 1)).expect("created");
+        run(&mut cluster, erase(batch, false)).expect("erased");
+    }
+    assert_eq!(as_node(&mut cluster, first_use(&[BOB], 1)), Err(Reason::LimitExceeded));
+    assert_eq!(run(&mut cluster, erase(&[ALICE], false)), Ok(Reply::Count(1)));
+    assert_eq!(run(&mut cluster, create(&[ALICE], 2, true)), Err(Reason::LimitExceeded));
+    let namespace = NamespaceName::default_namespace();
+    as_node(&mut cluster, SubjectCommand::CreateOnFirstUse { namespace, keys: keys(&[BOB], 2) }).expect("created");
+
+    cluster.advance_to(cluster.state.time().after(DESTROYED_KEY_RETENTION));
+    report_erasure(&mut cluster);
+    run(&mut cluster, SubjectCommand::Purge { namespace: ns() }).expect("purged");
+    assert_eq!(as_node(&mut cluster, first_use(&[BOB], 1)), Ok(Reply::Count(1)));
+    assert_eq!(cluster.state.check(), Ok(()));
+}
+
+/// A receipt lists the backups from the tombstone's creation on.
+#[test]
+fn tombstone_spans_every_key_of_a_recreated_subject() {
+    let mut cluster = cluster_with(&[ALICE]);
+    let (backup, first) = (cluster.state.clone(), Revision(cluster.index));
+    run(&mut cluster, erase(&[ALICE], false)).expect("erased");
+    run(&mut cluster, create(&[ALICE], 2, true)).expect("recreated");
+    let with_second_key = cluster.state.clone();
+    run(&mut cluster, erase(&[ALICE], false)).expect("erased again");
+    let restored = [&backup, &with_second_key].map(|backup| restore(backup, &cluster, 0xe1).state);
+    for state in restored.iter().chain([&cluster.state]) {
+        let row = state.subject(&ns(), ALICE).expect("has a row");
+        assert_eq!((row.revision, row.key().is_some()), (first, false));
+    }
 }
 
 #[test]

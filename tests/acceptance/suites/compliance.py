@@ -636,7 +636,7 @@ class Checks(AcceptanceTest):
             (directory / name).mkdir()
         examples = {
             "s3://example-audit/chancery": (directory / "archive").as_uri(),
-            # A sink has a day to catch up, so the check passes although nothing listens.
+            # Nothing listens here, so `audit-forwarding` must not pass.
             "siem.example.org:6514": f"127.0.0.1:{free_port()}",
             "age1...": self.cli("backup keygen --out backup.key").split()[0],
             "/var/backups/chancery": directory / "backups",
@@ -651,7 +651,7 @@ class Checks(AcceptanceTest):
                 self.cluster.config = self.cluster.config.replace(example, str(value))
             self.cluster.nodes[0].restart()
             for check in checks:
-                self.wait_for_status(check, "pass")
+                self.wait_for_status(check, "not-assessed" if check == "audit-forwarding" else "pass")
 
     def test_altered_audit_log(self):
         self.cluster.init()

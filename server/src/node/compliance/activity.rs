@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
+use audit::Record;
 use compliance::facts::{BACKUP_AGE_MAX, INACTIVITY_MAX, Search};
 use state::State;
 use types::{Action, OperatorName, Principal, Time};
@@ -124,7 +125,9 @@ impl Progress {
         self.due = Some(Instant::now());
         // The integrity check reports logs that cannot be read.
         let Ok(page) = page else { return };
-        match (page.records.first(), page.next) {
+        // A download is also recorded when it starts. Only the record of a completed backup has its size.
+        let is_match = |record: &&Record| query.action.is_none() || record.event.detail.get("bytes").is_some();
+        match (page.records.first().filter(is_match), page.next) {
             (Some(record), _) => self.result = Search::Found(record.event.at),
             (None, Some(token)) => self.unfinished = Some((query, token, spent)),
             (None, None) if has_all_records => {

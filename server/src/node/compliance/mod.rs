@@ -103,11 +103,13 @@ async fn local_node(node: &Node, unsealed: &UnsealedNode, state: &State) -> Loca
             continue;
         }
         let (cursors, mut times) = (state.sink_cursors(&sink.name), Vec::new());
+        let mut has_received = false;
         for (head, first) in retained_logs(state) {
             let next = cursors.get(&head.log).copied().unwrap_or(0).max(first);
+            has_received |= next > first && first < head.size;
             times.extend(record_time(&unsealed.audit, head, next).await);
         }
-        remote_sinks.push(Sink { name: sink.name.clone(), oldest_undelivered: times.into_iter().min() });
+        remote_sinks.push(Sink { name: sink.name.clone(), has_received, oldest_undelivered: times.into_iter().min() });
     }
     LocalNode {
         name: unsealed.node.to_string(),

@@ -400,10 +400,12 @@ async fn search_finds_only_recent_calls_and_completed_backups() {
     };
     let backup = Event::allowed(START, Principal::Node(NODE), Action::CreateBackup);
     store.append(Event { outcome: Outcome::Fail(Reason::Internal), ..backup.clone() }).await.expect("records");
+    // The start of a download is not a backup either.
+    store.append(backup.clone()).await.expect("records");
     assert_eq!(results(START, false).await, [Search::Unknown, Search::Unknown]);
     assert_eq!(results(START, true).await, [Search::NotFound, Search::NotFound]);
 
-    store.append(backup).await.expect("records");
+    store.append(Event { detail: audit::Detail::new().count("bytes", 1), ..backup }).await.expect("records");
     store
         .append(Event::allowed(START, Principal::Operator(operator("alice")), Action::Decrypt))
         .await

@@ -68,7 +68,7 @@ impl Query for wire::GetErasureReceiptRequest {
         }
         let created = LogPosition { generation: row.generation.get(), index: row.revision.0, time: row.created };
         let erased = LogPosition { generation: generation_of(state, revision), index: revision.0, time: at };
-        let (backups, backups_complete) = find_backups(unsealed, created, erased).await;
+        let (backups, backups_complete) = find_backups(context, created, erased).await;
         let nodes = erasure.nodes.iter().map(|(node, status)| match status {
             ErasureStatus::Done { at, .. } => (*node, Some(*at)),
             ErasureStatus::Pending | ErasureStatus::Removed => (*node, None),
@@ -116,7 +116,12 @@ fn generation_of(state: &State, revision: Revision) -> u64 {
 }
 
 /// Returns the recorded backups of the state from `created` up to `erased`, and whether there can be no others.
-async fn find_backups(unsealed: &UnsealedNode, created: LogPosition, erased: LogPosition) -> (Vec<KnownBackup>, bool) {
+async fn find_backups(
+    context: &QueryContext<'_>,
+    created: LogPosition,
+    erased: LogPosition,
+) -> (Vec<KnownBackup>, bool) {
+    let unsealed = context.unsealed;
     let (before, from) = (unsealed.state(), created.time.before(CLOCK_MARGIN));
     let mut is_complete = Box::pin(audit_logs::catch_up(unsealed)).await.is_empty();
     for gap in audit_logs::gaps(unsealed, &before) {
@@ -133,6 +138,7 @@ async fn find_backups(unsealed: &UnsealedNode, created: LogPosition, erased: Log
     let has_key = |backup: &KnownBackup| (order(created)..order(erased)).contains(&order(backup.position));
     let (mut backups, mut token) = (Vec::new(), None);
     for _ in 0..SEARCH_PAGES_MAX {
+        let _permit = context.node.receipt_searches.acquire().await;
         let Ok(page) = unsealed.audit.search(query.clone(), PAGE_SIZE_MAX, token).await else { break };
         backups.extend(page.records.iter().filter_map(recorded_backup).filter(has_key));
         if backups.len() > RECEIPT_BACKUPS_MAX {

@@ -10,7 +10,7 @@ use std::ops::Bound;
 
 use kms::subject::SubjectKey;
 use types::approvals::ApprovalKind;
-use types::limits::{BATCH_ITEMS_MAX, SUBJECT_ROWS_MAX, SUBJECTS_QUOTA_DEFAULT};
+use types::limits::{BATCH_ITEMS_MAX, ERASED_SUBJECT_ROWS_MIN, SUBJECT_ROWS_MAX, SUBJECTS_QUOTA_DEFAULT};
 use types::{Action, KeyId, NamespaceName, Reason, Refusal, SubjectHash};
 
 use super::checks;
@@ -142,7 +142,12 @@ fn create(
     let (created, generation, revision) = (ctx.now, ctx.state.generation(), ctx.revision);
     for (subject, key) in new_keys {
         let state = SubjectState::Active(key.clone());
-        ctx.state.put_subject((id, subject), Subject { created, generation, revision, state });
+        // Keep the first creation, or recreating and erasing again would yield a receipt without the earlier backups.
+        let row = match ctx.state.subject_table().get(&(id, subject)) {
+            Some(tombstone) => Subject { recreated: Some((generation, revision)), state, ..*tombstone },
+            None => Subject { created, generation, revision, recreated: None, state },
+        };
+        ctx.state.put_subject((id, subject), row);
     }
     ctx.audit_count("subjects", count);
     ctx.audit_long_text(&RECREATED_FIELDS, &join(recreated.iter()));
@@ -168,8 +173,7 @@ fn erase(
             earlier_erasures.insert(revision);
         } else {
             let state = SubjectState::Erased { at: ctx.now, revision: ctx.revision };
-            let Subject { created, generation, revision, .. } = *row;
-            tombstones.insert(*subject, Subject { created, generation, revision, state });
+            tombstones.insert(*subject, Subject { state, ..*row });
         }
     }
     let count = tombstones.len() as u64;
@@ -187,13 +191,14 @@ fn erase(
     ctx.audit_count("urgent", u64::from(urgent));
     ctx.audit_long_text(&ERASED_FIELDS, &join(tombstones.keys()));
     for (subject, row) in tombstones {
+        let (generation, revision) = row.latest_creation();
         ctx.add_to_journal(RevokedItem::SubjectErased(audit::ErasedSubject {
             namespace: namespace.clone(),
             namespace_id: id,
             subject,
             created: row.created,
-            generation: row.generation,
-            revision: row.revision,
+            generation,
+            revision,
         }));
         ctx.state.put_subject((id, subject), row);
     }
@@ -206,7 +211,7 @@ fn check_capacity(state: &State, namespace: &NamespaceName, count: usize, rows_m
         return Ok(());
     }
     let quota = state.namespace(namespace).and_then(|row| row.settings.subjects_max).unwrap_or(SUBJECTS_QUOTA_DEFAULT);
-    let (active, _) = state.subject_counts(namespace);
+    let (active, erased) = state.subject_counts(namespace);
     if active.saturating_add(count as u64) > u64::from(quota) {
         let message = format!(
             "namespace `{namespace}` has no room for {count} more in its quota of subjects ({active} of {quota}): a \
@@ -214,8 +219,17 @@ fn check_capacity(state: &State, namespace: &NamespaceName, count: usize, rows_m
         );
         return refuse(Reason::LimitExceeded, message);
     }
-    // Erasure is never refused for lack of room. Its receipts count here instead, or erasing and recreating one subject
-    // would add rows without bound.
+    // Erasure is never refused for lack of room. Its rows count here instead, or one namespace could fill the cluster
+    // by creating and erasing subjects.
+    let receipts = state.namespace(namespace).and_then(|row| state.indexes().subjects.receipt_counts.get(&row.id));
+    let erased_max = quota.max(ERASED_SUBJECT_ROWS_MIN);
+    if erased.saturating_add(receipts.copied().unwrap_or(0)) >= u64::from(erased_max) {
+        let message = format!(
+            "namespace `{namespace}` has reached its limit of {erased_max} erased subjects and erasure receipts: \
+             remove old ones with `chancery subject purge`, or ask a cluster admin to raise `--max-subjects`"
+        );
+        return refuse(Reason::LimitExceeded, message);
+    }
     if state.subject_table().len().saturating_add(state.destruction_table().len()).saturating_add(count) > rows_max {
         let message = format!(
             "the cluster has reached its limit of {rows_max} subjects, including erased subjects and erasure receipts: \
@@ -261,7 +275,8 @@ mod tests {
         let (mut state, namespace, key) = (State::new(), NamespaceName::default_namespace(), KeyId([1; 16]));
         let (at, revision) = (Time(0), Revision(1));
         let erased = SubjectState::Erased { at, revision };
-        let tombstone = Subject { created: at, generation: Generation::FIRST, revision, state: erased };
+        let tombstone =
+            Subject { created: at, generation: Generation::FIRST, revision, recreated: None, state: erased };
         state.put_subject((key, SubjectHash([1; 16])), tombstone);
         let receipt = Destruction { key, versions: Vec::new(), at, urgent: false, nodes: Vec::new(), root_epoch: 1 };
         state.put_destruction(revision, receipt);

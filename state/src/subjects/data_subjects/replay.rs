@@ -20,16 +20,18 @@ impl State {
     ) -> Option<RevokedItem> {
         let ErasedSubject { namespace_id, subject, created, generation, revision, .. } = *event;
         let state = SubjectState::Erased { at: at.now, revision: at.revision };
-        let erased = Subject { created, generation, revision, state };
+        let erased_key = (generation, revision);
         let tombstone = match self.subject_table().get(&(namespace_id, subject)) {
             // An older key was either erased earlier, or belongs to a generation that was lost before the subject got
             // the erased key. The request to erase covers both, so the tombstone spans from that key's creation.
-            Some(row) if row.key().is_some() && row.sequence() <= erased.sequence() => {
-                Some(Subject { created: row.created, generation: row.generation, revision: row.revision, ..erased })
+            Some(row) if row.latest_creation() < erased_key && (is_after_backup || row.key().is_some()) => {
+                Some(Subject { recreated: Some(erased_key), state, ..*row })
             }
-            Some(row) if is_after_backup && row.sequence() < erased.sequence() => Some(erased),
+            Some(row) if row.latest_creation() == erased_key && row.key().is_some() => Some(Subject { state, ..*row }),
             // If the erasure precedes the backup, the tombstone was purged.
-            None if is_after_backup && self.has_undestroyed(&event.namespace, namespace_id) => Some(erased),
+            None if is_after_backup && self.has_undestroyed(&event.namespace, namespace_id) => {
+                Some(Subject { created, generation, revision, recreated: None, state })
+            }
             Some(_) | None => None,
         };
         // A journal that is started after this restore needs the event even if it changes nothing here, because a later

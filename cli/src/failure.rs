@@ -33,9 +33,8 @@ impl Failure {
         Self { message: message.into(), hint: None, reason: None, exit, child_exit: None }
     }
 
-    /// Converts the error of one item of a batch.
-    pub(crate) fn from_item_error(error: chancery_client::proto::kms::v1::ItemError) -> Self {
-        let types::Refusal { reason, message } = chancery_client::batch::refusal(error);
+    /// Converts a node's refusal of one item of a batch.
+    pub(crate) fn from_item_refusal(types::Refusal { reason, message }: types::Refusal) -> Self {
         Self { reason: Some(reason), ..Self::new(Exit::from_reason(reason), message) }
     }
 

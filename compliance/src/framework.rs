@@ -25,13 +25,13 @@ pub struct Framework {
     pub controls: Vec<Control>,
 }
 
-/// One clause of a framework.
+/// One clause of a framework. OSCAL calls it a control; the API and the documentation call it a clause.
 #[derive(Clone, PartialEq, Eq, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Control {
     /// The clause as it is cited: `3.7.4`, `164.312(b)`, `Art. 32(1)(a)` or `AU-9(2)`. This is not an OSCAL token.
     pub id: String,
-    /// The subject of the clause, in our own words.
+    /// What the clause requires, in our own words.
     pub title: String,
     /// The IDs of the checks that provide evidence for the clause.
     pub checks: Vec<String>,

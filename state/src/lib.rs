@@ -7,9 +7,9 @@
 //!
 //! Each module imports only those above it:
 //!
-//! - `model`: commands and rows, one file per subject;
+//! - `model`: commands and rows, one file per area, such as keys or nodes;
 //! - `store`: tables, indexes, the state hash, snapshots and the consistency check;
-//! - `subjects`: each subject's command classification, handlers and queries;
+//! - `subjects`: each area's command classification, handlers and queries;
 //! - `engine`: the steps that every entry goes through, such as idempotency, preconditions and audit.
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 

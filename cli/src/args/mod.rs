@@ -78,7 +78,7 @@ pub(crate) enum Command {
     Unmask(crate::commands::masking::UnmaskArgs),
     /// Convert masked values to other versions of their keys, without revealing them
     Remask(crate::commands::masking::RemaskArgs),
-    /// Encrypt each person's data with its own key, and erase it with a signed receipt
+    /// Encrypt each person's data with a separate key, and erase it with a signed receipt
     #[command(subcommand)]
     Subject(crate::commands::subject::SubjectCommand),
     /// Manage legal holds, which block the erasure of subjects

@@ -12,7 +12,7 @@ use proto::kms::v1::{
 use super::service;
 
 service! {
-    /// Client for encrypting each person's data with its own key, and for erasing it.
+    /// Client for encrypting each person's data with a separate key, and for erasing it.
     ///
     /// Check the `error` of each item's result. [`crate::batch::refusal`] converts it.
     Subjects over SubjectServiceClient, from subjects;

@@ -35,7 +35,7 @@ impl KmsKeyProvider {
         Self::new(client, String::new())
     }
 
-    /// Has nodes encrypt the data keys and plaintexts that they return to `key`, so that a proxy cannot read them.
+    /// Asks nodes to encrypt each returned data key and plaintext to `key`, so that a proxy cannot read it.
     ///
     /// Requests are not protected. Encryption sends data of up to 64 KiB to the node, unless the provider is wrapped in
     /// a [`CachingKeyProvider`](super::CachingKeyProvider).

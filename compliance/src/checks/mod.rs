@@ -15,7 +15,8 @@ use types::Millis;
 use crate::assessment::{Status, Violation};
 use crate::facts::Facts;
 
-// A condition that also occurs briefly in normal operation, such as a late rotation, fails only after one of these.
+// Periods that several checks use. A condition that occurs briefly in normal operation, such as a late rotation, fails
+// only after an hour or a day.
 const HOUR: Millis = Millis::from_hours(1);
 const DAY: Millis = Millis::from_days(1);
 const YEAR: Millis = Millis::from_days(365);
@@ -25,7 +26,7 @@ const YEAR: Millis = Millis::from_days(365);
 pub struct Check {
     /// The stable ID, such as `key-rotation`.
     pub id: &'static str,
-    /// The control in a few words, such as `Encryption keys rotate automatically`.
+    /// The control in a few words, such as `Encryption keys rotate at least yearly`.
     pub title: &'static str,
     /// When the check fails, in full sentences.
     pub description: &'static str,
@@ -80,7 +81,8 @@ impl Outcome {
         Self { status: Status::NotAssessed, evidence, violations: Vec::new() }
     }
 
-    /// Examines each item, and is not assessed if there are none. `violation` returns a resource and a detail.
+    /// Calls `violation` on each item, which returns a resource and a detail if the item fails. Without items, the
+    /// status is not assessed.
     fn each<'a, T>(
         plural: &str,
         items: impl IntoIterator<Item = T>,

@@ -17,7 +17,7 @@ const TICK_INTERVAL: Duration = Duration::from_millis(500);
 const DISK_FULL_RETRY_DELAY: Duration = Duration::from_secs(10);
 /// Timeout for one attempt. Allows for two snapshots of a million keys on a slow disk.
 const ERASE_TIMEOUT: Duration = Duration::from_secs(120);
-/// After an erasure, the node rests this many times as long as it took. Tenants can request urgent erasures at any
+/// After an erasure, the node pauses this many times as long as it took. Tenants can request urgent erasures at any
 /// rate, and each pass writes two snapshots.
 const REST_FACTOR: u32 = 3;
 

@@ -1,4 +1,4 @@
-//! The handlers of the API, by subject. Each request message implements [`Query`](crate::pipeline::query::Query) or
+//! The handlers of the API, by area. Each request message implements [`Query`](crate::pipeline::query::Query) or
 //! [`Mutation`](crate::pipeline::mutation::Mutation), and is listed in [`registry`]. The pipeline does the rest.
 
 pub(crate) mod access;

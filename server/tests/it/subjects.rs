@@ -64,7 +64,7 @@ async fn subject_is_created_held_erased_and_created_again() {
     assert_eq!(decrypt(&first, ANN, &other).await, Ok(PLAINTEXT.to_vec()));
     assert_eq!(decrypt(&second, BOB, &ann).await, Err(Reason::InvalidCiphertext));
 
-    let lookup = kms::LookupSubjectsRequest { parent: PARENT.into(), subject_ids: vec![ANN.into(), "nobody".into()] };
+    let lookup = kms::LookupSubjectsRequest { parent: PARENT.into(), subject_ids: vec![ANN.into(), "unknown".into()] };
     let found = subjects.lookup(lookup).await.expect("looks up").subjects;
     assert_eq!([found[0].state.as_str(), found[1].state.as_str()], ["active", "absent"]);
     let name = found[0].name.clone();

@@ -65,7 +65,7 @@ impl RequestOrigin {
 
 macro_rules! commands {
     ($($(#[$doc:meta])* $variant:ident($subject:ty),)*) => {
-        /// A change to the replicated state. Each subject's command converts to it with `into`.
+        /// A change to the replicated state. Each area's command converts to it with `into`.
         #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
         pub enum Command {
             $($(#[$doc])* $variant($subject),)*

@@ -9,7 +9,7 @@ use types::{Generation, HoldName, NamespaceName, Principal, Revision, SubjectHas
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum SubjectCommand {
     /// Stores keys for the subjects that have no row, and skips the others. A node proposes this after it has
-    /// authorized an encryption, and then reads the keys from the state, because another call may have been first.
+    /// authorized an encryption, and then reads the keys from the state, because a concurrent call may have won.
     CreateOnFirstUse {
         /// Namespace name.
         namespace: NamespaceName,

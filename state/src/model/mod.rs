@@ -1,4 +1,4 @@
-//! The data types of the state machine: each subject's commands and rows. This module imports no other.
+//! The data types of the state machine: each area's commands and rows. This module imports no other.
 //!
 //! Commands are stored in the log and rows in snapshots (`docs/spec/state.md`). Their field and variant names are
 //! stored too, so read `docs/spec/compatibility.md` before changing one. The rows for keys, key versions,

@@ -8,7 +8,7 @@ use crate::store::State;
 
 /// Everything that the engine must know about a command without executing it.
 ///
-/// Each subject has one `describe` function that builds this in an exhaustive match. No field has a default, so a new
+/// Each area has one `describe` function that builds this in an exhaustive match. No field has a default, so a new
 /// command does not compile until it is classified.
 pub(crate) struct Description<'a> {
     /// The action in the audit record: the RPC that proposes the command.

@@ -1,6 +1,7 @@
-//! The rules of each subject (keys, namespaces, seals and so on): what its commands do, and the queries on its rows.
+//! The rules of each subject area (keys, seals and so on): what its commands do, and the queries on its rows. Only
+//! `data_subjects` is about data subjects, the people whose keys can be erased.
 //!
-//! A subject has two exhaustive functions over its commands. `describe` classifies a command for the engine, and
+//! An area has two exhaustive functions over its commands. `describe` classifies a command for the engine, and
 //! `apply` calls its handler. A handler does all its checks before it writes. It may assume that the log entry is not a
 //! retry, that the actor may propose the command, that the preconditions hold, and that the required approvals are
 //! present.
@@ -53,7 +54,7 @@ impl Command {
     }
 }
 
-/// Routes a command to its subject's `describe`.
+/// Routes a command to its area's `describe`.
 pub(crate) fn describe(command: &Command) -> Description<'_> {
     match command {
         Command::Key(command) => keys::describe(command),
@@ -92,7 +93,7 @@ pub(crate) fn describe(command: &Command) -> Description<'_> {
     }
 }
 
-/// Routes a command to its subject's `apply`.
+/// Routes a command to its area's `apply`.
 pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &Command) -> HandlerResult {
     match command {
         Command::Key(command) => keys::apply(ctx, command),

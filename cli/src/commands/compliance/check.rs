@@ -17,10 +17,10 @@ const EVIDENCE_SHOWN: usize = 5;
 /// Arguments of `compliance check`.
 #[derive(Args, Debug)]
 pub(crate) struct CheckArgs {
-    /// Only run the checks that this framework cites: pci-dss, hipaa, gdpr or nist-800-53
+    /// Only show the checks that this framework cites: pci-dss, hipaa, gdpr or nist-800-53
     #[arg(long, value_name = "FRAMEWORK", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     framework: Option<String>,
-    /// Only run this check, and show its details even if it passes; can be repeated
+    /// Only show this check, with its details even if it passes; can be repeated
     #[arg(long = "check", value_name = "ID")]
     checks: Vec<String>,
     /// Also fail if a check could not be assessed
@@ -71,6 +71,7 @@ impl Outcome {
     }
 }
 
+/// Returns the failure that sets the exit code, if any.
 fn verdict(results: &[CheckResult], strict: bool) -> Result<(), Failure> {
     let (failed, not_assessed) = (Outcome::Fail.count(results), Outcome::NotAssessed.count(results));
     if failed > 0 {

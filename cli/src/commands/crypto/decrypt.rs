@@ -68,7 +68,7 @@ pub(crate) async fn run(args: DecryptArgs, context: &Context) -> Result<(), Fail
 /// Maximum length of an RSA ciphertext, for a 4,096-bit modulus.
 const RSA_BYTES_MAX: usize = 512;
 /// Maximum length of a ciphertext that a node decrypts: header, plaintext and tag.
-const UNARY_BYTES_MAX: usize = HEADER_BYTES + UNARY_PLAINTEXT_BYTES_MAX + 16;
+pub(crate) const UNARY_BYTES_MAX: usize = HEADER_BYTES + UNARY_PLAINTEXT_BYTES_MAX + 16;
 
 /// Decrypts an RSA ciphertext that was encrypted to the public key of `version`.
 async fn decrypt_asymmetric(

@@ -141,9 +141,9 @@ impl IoArgs {
     }
 
     /// Prints the result. If the raw data went to stdout, prints the summary to stderr instead.
-    pub(crate) fn print_result(&self, context: &Context, view: CipherResultView) -> Result<(), Failure> {
+    pub(crate) fn print_result(&self, context: &Context, view: impl Show) -> Result<(), Failure> {
         if self.output.is_none() && context.format() == Format::Table {
-            note(&view.summary);
+            note(&view.text());
             return Ok(());
         }
         context.print(&view)

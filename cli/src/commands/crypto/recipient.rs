@@ -14,7 +14,7 @@ use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::input::values::format_size;
-use crate::output::{Format, Show, note};
+use crate::output::Show;
 
 /// Length that encryption to a recipient adds: the encapsulated key and the tag.
 pub(crate) const RECIPIENT_OVERHEAD_BYTES: usize = 32 + 16;
@@ -104,12 +104,7 @@ pub(crate) async fn run(args: DecryptResponseArgs, context: &Context) -> Result<
     })?;
     files.write(context, plaintext.expose())?;
     let data = files.inline_base64(context, plaintext.expose()).map(InlineData::Plaintext);
-    let view = ResponseView { plaintext_bytes: plaintext.len() as u64, data };
-    if files.output.is_none() && context.format() == Format::Table {
-        note(&view.text());
-        return Ok(());
-    }
-    context.print(&view)
+    files.print_result(context, ResponseView { plaintext_bytes: plaintext.len() as u64, data })
 }
 
 fn undecryptable(refusal: Refusal) -> Failure {

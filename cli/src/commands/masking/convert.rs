@@ -19,7 +19,7 @@ use crate::output::printable;
 const VALUE_BYTES_MAX: usize = 16 * 1_024;
 /// The size of the values in one call, which leaves room for their encoding and the other fields.
 const CALL_BYTES_MAX: usize = BATCH_BYTES_MAX - 2 * VALUE_BYTES_MAX;
-/// How often to repeat a call that was still rate limited at its timeout. The SDK retries until then.
+/// How many times to repeat a call that was still rate limited at its timeout. The SDK retries until then.
 const RATE_LIMIT_RETRIES: u32 = 30;
 const RATE_LIMIT_DELAY: Duration = Duration::from_secs(1);
 
@@ -61,7 +61,7 @@ impl Converter {
         let mut converted = Converted { rows: rows.len() as u64, ..Converted::default() };
         let mut slots: Vec<Vec<Slot<'_>>> = self.columns.iter().map(|_| Vec::new()).collect();
         for Row { number, cells, .. } in &mut rows {
-            // Without a cell, a value keeps its exact encoding.
+            // Drop the cells of unchanged columns, so that their bytes are copied as they are.
             cells.retain(|cell| !matches!(self.columns.get(cell.column), Some((_, Conversion::Keep))));
             for cell in cells {
                 let slots = slots.get_mut(cell.column).ok_or_else(|| internal("a value has no rule"))?;
@@ -94,7 +94,7 @@ impl Converter {
         };
         let is_remote = !matches!(conversion, Conversion::Keep | Conversion::Redact { .. });
         if let Some((row, _)) = slots.iter().find(|(_, value)| is_remote && value.len() > VALUE_BYTES_MAX) {
-            return Err(at_row(*row, Failure::new(Exit::Invalid, "the value is too long for a key: use `redact`")));
+            return Err(at_row(*row, Failure::new(Exit::Invalid, "the value is too long to mask: use `redact`")));
         }
         let (mut views, mut remaining) = (Vec::new(), slots.as_mut_slice());
         while !remaining.is_empty() {
@@ -110,9 +110,7 @@ impl Converter {
                 return Err(internal("the node returned the wrong number of results"));
             }
             for ((row, value), result) in batch.iter_mut().zip(results) {
-                **value = masking_value(result).map_err(|refusal| {
-                    at_row(*row, Failure::new(Exit::from_reason(refusal.reason), refusal.message))
-                })?;
+                **value = masking_value(result).map_err(|refusal| at_row(*row, Failure::from_item_refusal(refusal)))?;
             }
             views.extend(view);
         }

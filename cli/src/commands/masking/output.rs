@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use tempfile::{NamedTempFile, SpooledTempFile};
 use tokio::io::AsyncWriteExt as _;
 
+use crate::commands::audit::signed::file_failure;
 use crate::exit::Exit;
 use crate::failure::Failure;
 
@@ -26,13 +27,16 @@ impl Output {
     /// Prepares to write to `path`, or to stdout if it is `None`.
     pub(super) fn create(path: Option<&Path>) -> Result<Self, Failure> {
         let Some(path) = path else { return Ok(Self::Stdout(SpooledTempFile::new(MEMORY_BYTES_MAX))) };
-        let temporary = NamedTempFile::new_in(directory_of(path)).map_err(|error| file_failure(path, &error))?;
+        let temporary =
+            NamedTempFile::new_in(directory_of(path)).map_err(|error| file_failure("write", path, &error))?;
         Ok(Self::File { temporary, path: path.to_owned() })
     }
 
     pub(super) fn write(&mut self, bytes: &[u8]) -> Result<(), Failure> {
         match self {
-            Self::File { temporary, path } => temporary.write_all(bytes).map_err(|error| file_failure(path, &error)),
+            Self::File { temporary, path } => {
+                temporary.write_all(bytes).map_err(|error| file_failure("write", path, &error))
+            }
             Self::Stdout(spool) => spool.write_all(bytes).map_err(|error| spool_failure(&error)),
         }
     }
@@ -40,7 +44,9 @@ impl Output {
     /// Syncs and renames the file, or copies the data to stdout.
     pub(super) async fn finish(self) -> Result<(), Failure> {
         match self {
-            Self::File { temporary, path } => persist(temporary, &path).map_err(|error| file_failure(&path, &error)),
+            Self::File { temporary, path } => {
+                persist(temporary, &path).map_err(|error| file_failure("write", &path, &error))
+            }
             Self::Stdout(spool) => copy_to_stdout(spool).await,
         }
     }
@@ -70,12 +76,8 @@ fn directory_of(path: &Path) -> &Path {
     path.parent().filter(|directory| !directory.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
-fn file_failure(path: &Path, error: &io::Error) -> Failure {
-    Failure::new(Exit::Failed, format!("cannot write `{}`: {error}", path.display()))
-}
-
 fn spool_failure(error: &io::Error) -> Failure {
     let directory = std::env::temp_dir();
-    Failure::new(Exit::Failed, format!("cannot hold the output in a file in `{}`: {error}", directory.display()))
+    Failure::new(Exit::Failed, format!("cannot write a temporary file in `{}`: {error}", directory.display()))
         .hint("set TMPDIR to a writable directory with enough space, or use --out")
 }

@@ -9,6 +9,7 @@ use types::Reason;
 use types::limits::UNARY_PLAINTEXT_BYTES_MAX;
 
 use super::ids::IdArgs;
+use crate::commands::crypto::decrypt::UNARY_BYTES_MAX;
 use crate::commands::crypto::encrypt::{InlineData, IoArgs};
 use crate::commands::crypto::recipient::{RECIPIENT_OVERHEAD_BYTES, Recipient, RecipientArgs};
 use crate::context::Context;
@@ -16,10 +17,7 @@ use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::input::encryption_context::EncryptionContextArgs;
 use crate::input::values::format_size;
-use crate::output::{Format, note};
-
-/// More than the header and tag that a ciphertext adds to its plaintext.
-const CIPHERTEXT_OVERHEAD_BYTES: usize = 1_024;
+use crate::output::Show;
 
 /// Arguments of `subject encrypt`, which `subject decrypt` also takes.
 #[derive(Args, Debug)]
@@ -48,6 +46,14 @@ struct DataView {
     /// The result in base64, unless it was written to a file.
     #[serde(flatten)]
     data: Option<InlineData>,
+    #[serde(skip)]
+    verb: &'static str,
+}
+
+impl Show for DataView {
+    fn text(&self) -> String {
+        format!("{} {}", format_size(self.plaintext_bytes), self.verb)
+    }
 }
 
 /// Runs `subject encrypt`.
@@ -68,7 +74,7 @@ pub(super) async fn encrypt(args: DataArgs, context: &Context) -> Result<(), Fai
 pub(super) async fn decrypt(args: DecryptArgs, context: &Context) -> Result<(), Failure> {
     let (recipient, args) = (args.recipient.load()?, args.data);
     let binding = args.binding.to_binding(context.namespace().clone())?;
-    let (subject_id, ciphertext) = args.read(UNARY_PLAINTEXT_BYTES_MAX + CIPHERTEXT_OVERHEAD_BYTES).await?;
+    let (subject_id, ciphertext) = args.read(UNARY_BYTES_MAX).await?;
     let pairs = EncryptionContextArgs::wire_context(&binding);
     let item = SubjectCiphertext { subject_id, ciphertext, context: pairs, additional_authenticated_data: binding.aad };
     let request = DecryptForSubjectRequest {
@@ -110,17 +116,11 @@ impl DataArgs {
         context: &Context,
         result: &[u8],
         field: fn(String) -> InlineData,
-        (plaintext_bytes, verb): (usize, &str),
+        (plaintext_bytes, verb): (usize, &'static str),
     ) -> Result<(), Failure> {
         self.files.write(context, result)?;
         let data = self.files.inline_base64(context, result).map(field);
-        let view = DataView { plaintext_bytes: plaintext_bytes as u64, data };
-        let summary = format!("{} {verb}", format_size(view.plaintext_bytes));
-        if self.files.output.is_none() && context.format() == Format::Table {
-            note(&summary);
-            return Ok(());
-        }
-        context.print_as(&view, &summary)
+        self.files.print_result(context, DataView { plaintext_bytes: plaintext_bytes as u64, data, verb })
     }
 }
 
@@ -129,5 +129,5 @@ fn only<T>(results: Vec<T>) -> Result<T, Failure> {
 }
 
 fn check(error: Option<ItemError>) -> Result<(), Failure> {
-    error.map_or(Ok(()), |error| Err(Failure::from_item_error(error)))
+    error.map_or(Ok(()), |error| Err(Failure::from_item_refusal(chancery_client::batch::refusal(error))))
 }

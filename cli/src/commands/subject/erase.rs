@@ -72,7 +72,8 @@ pub(super) async fn erase(args: EraseArgs, context: &Context) -> Result<(), Fail
     let subjects = context.client().await?.subjects();
     let found = lookup(&subjects, context.parent(), &ids).await?;
     if let Some(position) = found.iter().position(|subject| subject.state == "absent") {
-        let text = format!("ID {} of {} is not a subject, so nothing was erased", position + 1, ids.len());
+        let text =
+            format!("no subject has the ID at position {} of {}, so nothing was erased", position + 1, ids.len());
         return Err(Failure::new(Exit::NotFound, text).hint("check `--namespace`, and the ID's spelling and case"));
     }
     if !args.yes && !context.dry_run() && std::io::stdin().is_terminal() {
@@ -107,7 +108,7 @@ pub(super) async fn receipt(args: ReceiptArgs, context: &Context) -> Result<(), 
 }
 
 impl ReceiptArgs {
-    /// Returns the IDs, after checking that the output options can take their receipts.
+    /// Returns the IDs, after checking that their receipts can be written to `--out` or `--out-dir`.
     fn read_ids(&self) -> Result<Vec<String>, Failure> {
         let ids = self.ids.read()?;
         if let Some(path) = &self.out {

@@ -1,4 +1,4 @@
-//! `chancery subject`: encrypts each person's data with its own key, and erases the data by destroying that key.
+//! `chancery subject`: encrypts each person's data with a separate key, and erases the data by destroying that key.
 
 mod data;
 mod erase;

@@ -1,4 +1,5 @@
-//! The results of the compliance checks, and the page of one check. Each view runs the checks, so none is live.
+//! The results of the compliance checks, and the page of one check. Each load runs all checks, so neither page
+//! refreshes itself.
 
 pub(super) mod exceptions;
 
@@ -59,7 +60,7 @@ pub(crate) async fn show(context: Context) -> Response {
         let framework = framework.map_or(&clause.framework, |known| &known.title);
         [Cell::text(framework), Cell::name(&clause.id), Cell::text(&clause.title)]
     });
-    let clauses = Part::table("Clauses", ["Framework", "Clause", "Subject"], clauses);
+    let clauses = Part::table("Clauses", ["Framework", "Clause", "Requirement"], clauses);
     let is_failure = result.status == "fail";
     let fix = if result.fix.starts_with("chancery ") { Part::Command } else { Part::Text };
     let may_except = is_failure && context.access.allows(Action::CreateException, "");

@@ -13,11 +13,11 @@ use types::{Action, OperatorName, Principal, Time};
 
 use crate::audit_store::{AuditStore, OutcomeKind, Query};
 
-/// The time after which an assessment starts reading no more pages.
+/// An assessment stops reading pages after this time.
 const SEARCH_TIMEOUT: Duration = Duration::from_millis(500);
 /// A search that found nothing within this time is repeated in every assessment.
 const FAST_SEARCH: Duration = Duration::from_millis(100);
-/// A slower one is followed by a pause this many times as long as the excess.
+/// A slower search is repeated after this multiple of the time by which it exceeded [`FAST_SEARCH`].
 const PAUSE_FACTOR: u32 = 300;
 
 /// What a search looks for.
@@ -43,7 +43,7 @@ struct Progress {
     due: Option<Instant>,
 }
 
-/// Returns what the checks need searched. An operator that enrolled recently needs no search.
+/// Returns the searches that the checks need. An operator that enrolled recently needs no search.
 pub(super) fn targets(state: &State, now: Time) -> BTreeSet<Target> {
     let operators = state
         .operators(None, usize::MAX)
@@ -54,8 +54,8 @@ pub(super) fn targets(state: &State, now: Time) -> BTreeSet<Target> {
 }
 
 impl ActivitySearch {
-    /// Runs the searches that are due, starting with those that have waited longest. Unless the node
-    /// `has_all_records`, finding nothing proves nothing.
+    /// Runs the searches that are due, starting with those that have waited longest. A search gives
+    /// [`Search::NotFound`] only if the node `has_all_records`.
     pub(super) async fn update(
         &mut self,
         store: &AuditStore,

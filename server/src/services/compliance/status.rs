@@ -3,13 +3,14 @@
 use audit::Detail;
 use compliance::{Check, CheckResult, Framework};
 use proto::compliance::v1 as wire;
-use types::{Action, Reason, Refusal};
+use types::{Action, Refusal};
 
 use crate::node::compliance::assess;
 use crate::node::unsealed::StateView;
 use crate::pipeline::authn::Caller;
 use crate::pipeline::query::{Query, QueryContext, trim};
 use crate::pipeline::target::Target;
+use crate::services::security::detection::invalid;
 use crate::services::wire::time::timestamp;
 
 const DISCLAIMER: &str = "These results cover only Chancery's technical controls. They are not a certification, and do \
@@ -67,23 +68,19 @@ pub(super) fn find_framework(id: &str) -> Result<Option<&'static Framework>, Ref
     Ok(framework)
 }
 
-/// Validates the request, and returns its framework. A selection that matched nothing would pass in CI.
+/// Validates the request, and returns its framework. An empty selection is an error, because it would pass in CI.
 fn selected_framework(request: &wire::GetComplianceStatusRequest) -> Result<Option<&'static Framework>, Refusal> {
     let framework = find_framework(&request.framework)?;
     if request.checks.len() > Check::all().count() {
-        return Err(invalid("`checks` has more items than there are checks: remove the duplicates".to_owned()));
+        return Err(invalid("`checks` has more items than there are checks: remove the duplicates"));
     }
     for id in &request.checks {
         find_check(id)?;
         if let Some(framework) = framework.filter(|framework| !framework.covers(id)) {
-            return Err(invalid(format!("`{}` does not cite check `{id}`: leave out one of them", framework.id)));
+            return Err(invalid(format!("framework `{}` does not cite check `{id}`: omit one of them", framework.id)));
         }
     }
     Ok(framework)
-}
-
-fn invalid(message: String) -> Refusal {
-    Refusal::new(Reason::InvalidArgument, message)
 }
 
 fn to_wire(result: &CheckResult, frameworks: &[Framework]) -> wire::CheckResult {

@@ -104,15 +104,30 @@ impl<A: Checksummed> BatchOutput<A> {
                 response.add_checksums();
                 response
             });
-            R::from_result(response.map_err(|refusal| wire::ItemError {
-                code: grpc_status::code(refusal.reason).into(),
-                reason: refusal.reason.as_str().to_owned(),
-                message: refusal.message,
-            }))
+            R::from_result(response.map_err(item_error))
         });
         let results = results.collect();
         (results, batch.add_to_detail(self.shared_detail, self.pseudonym_fields.1))
     }
+}
+
+/// Converts the refusal of one item to its wire form.
+pub(crate) fn item_error(Refusal { reason, message }: Refusal) -> wire::ItemError {
+    wire::ItemError { code: grpc_status::code(reason).into(), reason: reason.as_str().to_owned(), message }
+}
+
+/// Checks the number of items in a batch, and the size of its encoded request.
+pub(crate) fn check_batch_size(items: usize, bytes: usize) -> Result<(), Refusal> {
+    if items > limits::BATCH_ITEMS_MAX {
+        let text = format!("a batch can have at most {} items: split it into smaller batches", limits::BATCH_ITEMS_MAX);
+        return Err(Refusal::new(Reason::LimitExceeded, text));
+    }
+    if bytes > limits::BATCH_BYTES_MAX {
+        let max_bytes = limits::BATCH_BYTES_MAX;
+        let text = format!("the batch is {bytes} bytes, but the limit is {max_bytes}: send fewer items per batch");
+        return Err(Refusal::new(Reason::LimitExceeded, text));
+    }
+    Ok(())
 }
 
 /// Checks a batch's size limits, namespace and key purpose.
@@ -125,15 +140,7 @@ pub(crate) fn check_batch(
     items: usize,
     bytes: usize,
 ) -> Result<Result<(), Refusal>, Refusal> {
-    if items > limits::BATCH_ITEMS_MAX {
-        let text = format!("a batch can have at most {} items: split it into smaller batches", limits::BATCH_ITEMS_MAX);
-        return Err(Refusal::new(Reason::LimitExceeded, text));
-    }
-    if bytes > limits::BATCH_BYTES_MAX {
-        let max_bytes = limits::BATCH_BYTES_MAX;
-        let text = format!("the batch is {bytes} bytes, but the limit is {max_bytes}: send fewer items per batch");
-        return Err(Refusal::new(Reason::LimitExceeded, text));
-    }
+    check_batch_size(items, bytes)?;
     let (ns, key) = context.target.key()?;
     let key = find_key(&context.state, &ns, &key)?;
     context.state.check_usable(&ns)?;

@@ -9,10 +9,9 @@ use types::limits::{AUDIT_TEXT_BYTES_MAX, BATCH_BYTES_MAX, MASKING_VALUES_MAX};
 use types::{Action, Reason, Refusal};
 use zeroize::Zeroizing;
 
-use super::batch_items::{ItemResults, map_items};
+use super::batch_items::{ItemResults, item_error, map_items};
 use super::key_material::{is_key_missing, material, may_be_lagging, require_version, usable_version};
 use super::key_usage::{KeyUse, consume_per_item};
-use crate::common::grpc_status;
 use crate::node::rate_limits::Cost;
 use crate::node::unsealed::StateView;
 use crate::pipeline::authn::Caller;
@@ -211,8 +210,8 @@ fn check_version_exists(context: &QueryContext<'_>, (field, version): (&str, u32
     Err(Refusal::not_found("key version", &version))
 }
 
-/// Prepares a version of the target key. An attempt to use a disabled version counts as a denied use without further
-/// proof, because FF1 values and clear values cannot be authenticated.
+/// Returns a masker for a version of the target key. Any call that names a disabled version counts as a denied use of
+/// it. Decryption first authenticates its ciphertext, but FF1 values and clear values cannot be authenticated.
 fn masker(
     context: &QueryContext<'_>,
     settings: &MaskingSettings,
@@ -236,8 +235,8 @@ fn redact(context: &QueryContext<'_>, version: u32, values: usize) -> Result<(wi
     Ok((wire::UnmaskResponse { results, view: wire::UnmaskView::Redacted.into() }, detail))
 }
 
-/// Consumes one use for each masked value, which comes with the size of its clear value. Withholds the values for which
-/// no quota is left. Masking comes first so that invalid values consume nothing.
+/// Consumes one use for each item, which is a masked value and the size of its clear value. Items for which no quota is
+/// left become errors. Call this after masking, so that invalid values consume nothing.
 async fn consume_uses<'a>(
     context: &QueryContext<'a>,
     action: Action,
@@ -262,10 +261,7 @@ fn into_results(
         summary.add(item.as_ref().map(|_| record));
         match item {
             Ok(value) => wire::MaskingResult { value, error: None },
-            Err(Refusal { reason, message }) => {
-                let (code, reason) = (grpc_status::code(reason).into(), reason.as_str().to_owned());
-                wire::MaskingResult { value: String::new(), error: Some(wire::ItemError { code, reason, message }) }
-            }
+            Err(refusal) => wire::MaskingResult { value: String::new(), error: Some(item_error(refusal)) },
         }
     });
     let results = results.collect();

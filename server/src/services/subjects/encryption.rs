@@ -9,12 +9,12 @@ use crypto::SecretBytes;
 use prost::Message as _;
 use proto::kms::v1 as wire;
 use state::{Command, Entry, State, SubjectCommand};
-use types::limits::{BATCH_BYTES_MAX, BATCH_ITEMS_MAX};
+use types::limits::BATCH_ITEMS_MAX;
 use types::{Action, Reason, Refusal, SubjectHash};
 
 use super::keys::SubjectKeys;
-use super::{check_item_count, namespace_target};
-use crate::common::{grpc_status, resource_name};
+use super::namespace_target;
+use crate::common::resource_name;
 use crate::node::rate_limits::Cost;
 use crate::node::unsealed::{StateView, node_proposal};
 use crate::pipeline::access::Access;
@@ -23,7 +23,7 @@ use crate::pipeline::authn::Caller;
 use crate::pipeline::authz::reauthorize;
 use crate::pipeline::query::{Query, QueryContext, trim};
 use crate::pipeline::target::Target;
-use crate::services::crypto::batch_items::{ItemResults, map_items};
+use crate::services::crypto::batch_items::{ItemResults, check_batch_size, item_error, map_items};
 use crate::services::crypto::encryption::{AssociatedData, ContextPseudonyms};
 use crate::services::crypto::key_material::invalid_ciphertext;
 use crate::services::crypto::recipient::Recipient;
@@ -78,7 +78,7 @@ impl Query for wire::EncryptForSubjectRequest {
         let mut not_created = Refusal::new(Reason::Conflict, "the subject changed during the request: try again");
         if !missing.is_empty() {
             match create_keys(context, &state, &keys, missing).await {
-                // Another call may have been first, so use the keys in the state instead of the generated ones.
+                // A concurrent call may have stored its own keys, so use those in the state.
                 Ok(()) => state = refresh(context).await?,
                 // The client retries a failed call, but not a failed item.
                 Err(refusal) if refusal.reason == Reason::NoQuorum => return Err(refusal),
@@ -162,12 +162,7 @@ fn is_namespace_missing(state: &State, parent: &str) -> bool {
 
 /// Checks the size of a batch and the state of its namespace, and returns the namespace's secrets.
 fn open_keys(context: &QueryContext<'_>, items: usize, bytes: usize) -> Result<SubjectKeys, Refusal> {
-    check_item_count(items)?;
-    if bytes > BATCH_BYTES_MAX {
-        let text =
-            format!("the batch is {bytes} bytes, but the limit is {BATCH_BYTES_MAX}: send fewer items per batch");
-        return Err(Refusal::new(Reason::LimitExceeded, text));
-    }
+    check_batch_size(items, bytes)?;
     let namespace = context.target.namespace()?;
     context.state.check_usable(namespace)?;
     SubjectKeys::open(&context.unsealed.keyring, &context.state, namespace)
@@ -225,8 +220,4 @@ fn summarize<T>(outputs: &[Result<Output<T>, Refusal>], subjects: BTreeSet<Subje
         }));
     }
     summary.add_to_detail(add_subjects(Detail::new(), subjects), "contexts")
-}
-
-fn item_error(Refusal { reason, message }: Refusal) -> wire::ItemError {
-    wire::ItemError { code: grpc_status::code(reason).into(), reason: reason.as_str().to_owned(), message }
 }

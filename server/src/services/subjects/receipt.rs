@@ -4,9 +4,9 @@ use ::audit::receipt::{KnownBackup, LogPosition, RECEIPT_BACKUPS_MAX, Receipt, S
 use ::audit::{Detail, DetailValue, Gap, LogName, Record, add_subjects};
 use proto::kms::v1 as wire;
 use state::rows::SubjectState;
-use state::{ErasureReceipt, ErasureStatus, State};
+use state::{ErasureReceipt, ErasureStatus};
 use types::limits::PAGE_SIZE_MAX;
-use types::{Action, Millis, NodeId, Reason, Refusal, Revision, Time};
+use types::{Action, Millis, NodeId, Reason, Refusal, Time};
 
 use super::keys::SubjectKeys;
 use crate::audit_store::{self, OutcomeKind};
@@ -67,7 +67,7 @@ impl Query for wire::GetErasureReceiptRequest {
             return Ok((response, detail.count("issued", 0)));
         }
         let created = LogPosition { generation: row.generation.get(), index: row.revision.0, time: row.created };
-        let erased = LogPosition { generation: generation_of(state, revision), index: revision.0, time: at };
+        let erased = LogPosition { generation: state.generation_of(revision).get(), index: revision.0, time: at };
         let (backups, backups_complete) = find_backups(context, created, erased).await;
         let nodes = erasure.nodes.iter().map(|(node, status)| match status {
             ErasureStatus::Done { at, .. } => (*node, Some(*at)),
@@ -109,13 +109,7 @@ async fn pending_step(unsealed: &UnsealedNode, erasure: &ErasureReceipt<'_>) -> 
     completed.err().map(|error| Refusal::from(error).message)
 }
 
-/// Returns the generation in which an entry of this state's log was written.
-fn generation_of(state: &State, revision: Revision) -> u64 {
-    let earlier = state.generation_history().previous.into_iter().find(|(_, last)| revision <= *last);
-    earlier.map_or(state.generation(), |(generation, _)| generation).get()
-}
-
-/// Returns the recorded backups of the state from `created` up to `erased`, and whether there can be no others.
+/// Returns the recorded backups of the state from `created` up to `erased`, and whether the list is complete.
 async fn find_backups(
     context: &QueryContext<'_>,
     created: LogPosition,

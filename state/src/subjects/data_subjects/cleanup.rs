@@ -24,7 +24,7 @@ impl State {
         self.namespaces().filter(|(_, row)| self.is_prune_due(row)).map(|(name, _)| name)
     }
 
-    /// Whether a namespace is destroyed, every node has erased its key, and it still has subjects or their receipts.
+    /// Whether a namespace is destroyed, every node has erased its KEK, and it still has subjects or their receipts.
     fn is_prune_due(&self, row: &Namespace) -> bool {
         let Some((_, destroyed_by)) = row.lifecycle.destruction() else { return false };
         (self.subjects_after(row.id, None).next().is_some() || self.subject_erasures(row).next().is_some())

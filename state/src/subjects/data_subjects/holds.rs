@@ -16,7 +16,7 @@ use crate::subjects::page::{Page, lower_bound, page};
 
 pub(crate) fn describe(command: &HoldCommand) -> Description<'_> {
     match command {
-        // A hold takes away the right to erase, and must be accepted on a nearly full disk.
+        // A hold counts as a revocation: it takes away permission to erase, and must be accepted on a nearly full disk.
         HoldCommand::Create { namespace, name, .. } => {
             let target = target(namespace, name);
             Description::new(Action::CreateHold, target, Actor::Caller, Approval::Never, Impact::REVOKES)

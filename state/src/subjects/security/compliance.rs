@@ -32,7 +32,7 @@ pub(crate) fn describe(command: &ComplianceCommand) -> Description<'_> {
         }
         ComplianceCommand::PruneExceptions => by_leader(Action::PruneExceptions, "exceptions"),
         ComplianceCommand::RecordStatuses(_) => by_leader(Action::RecordCheckStatuses, "checks"),
-        // Its audit record is that of any other finding, so that sinks deliver it as one.
+        // It uses the audit action of other findings, so that sinks deliver it as a finding.
         ComplianceCommand::ReportFailure { .. } => by_leader(Action::ReportAlert, "findings"),
     }
 }

@@ -14,9 +14,11 @@ verify:
 	cargo test --workspace --locked
 	$(MAKE) test-slow
 
-# Runs the cluster tests that `cargo test` skips because each takes over 20 seconds. Reuses the `cargo test` build.
+# Runs the cluster tests that `cargo test` skips because each takes over 20 seconds, and more seeds of the tier A
+# simulation. Reuses the `cargo test` build.
 test-slow:
 	cargo test --workspace --locked --no-fail-fast --test it --test processes -- --ignored
+	SEEDS=2000 cargo test --workspace --locked --test seeds short_runs
 
 # Checks dependency bans, licenses and sources against deny.toml. Installs cargo-deny under target/: from conda-forge if
 # micromamba is available, otherwise from source.

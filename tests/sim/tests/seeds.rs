@@ -1,10 +1,10 @@
-//! Runs thousands of short simulations and a few long ones. `SEEDS` and `LONG_SEEDS` set the number of runs, `SEED` the
+//! Runs hundreds of short simulations and a few long ones. `SEEDS` and `LONG_SEEDS` set the number of runs, `SEED` the
 //! first seed, and `STEPS` the number of proposals in a short run.
 #![expect(clippy::print_stderr, clippy::panic, reason = "the test prints statistics and panics on failure")]
 
 use sim::world::RunStats;
 
-const SEEDS: u64 = 2_000;
+const SEEDS: u64 = 400;
 const STEPS: u64 = 32;
 const LONG_SEEDS: u64 = 50;
 const LONG_STEPS: usize = 400;

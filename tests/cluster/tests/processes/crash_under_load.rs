@@ -54,6 +54,7 @@ async fn leader_crashes_lose_no_acknowledged_writes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: run by `make test-slow`"]
 async fn random_node_crashes_lose_no_acknowledged_writes() {
     run_crash_rounds(|_, rng| rng.below(3)).await;
 }

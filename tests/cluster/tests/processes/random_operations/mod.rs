@@ -55,6 +55,7 @@ const ROUND: [Action; 10] = [
 ];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: run by `make test-slow`"]
 async fn nodes_recover_and_serve_after_random_operations() {
     let (seed, steps) =
         (env_or_default("CHANCERY_TEST_SEED", DEFAULT_SEED), env_or_default("CHANCERY_TEST_STEPS", DEFAULT_STEPS));

@@ -94,7 +94,7 @@ impl CryptoService for EchoService {
         let mut plaintext = request.into_inner().ciphertext;
         plaintext.truncate(plaintext.len().saturating_sub(CIPHERTEXT_OVERHEAD));
         let key = crate::cluster::KEY.to_owned();
-        Ok(Response::new(wire::DecryptResponse { plaintext, key, version: 1, ..DecryptResponse::default() }))
+        Ok(Response::new(wire::DecryptResponse { plaintext, key, version: 1, ..Default::default() }))
     }
 
     async fn generate_data_key(

@@ -4,6 +4,7 @@
 //! field was quoted, which is how PostgreSQL distinguishes NULL from an empty string. This parser is strict, and
 //! returns spans so that other fields can be copied as they are.
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 
 use super::reader::Cell;
@@ -16,11 +17,13 @@ pub(super) struct CsvParser<'a> {
     rules: &'a Rules,
     /// For each field of the header, its position in [`Rules::columns`]. `None` before the first row.
     header: Option<Vec<Option<usize>>>,
+    /// The fields of the header.
+    names: BTreeSet<Vec<u8>>,
 }
 
 impl<'a> CsvParser<'a> {
     pub(super) const fn new(delimiter: u8, rules: &'a Rules) -> Self {
-        Self { delimiter, rules, header: None }
+        Self { delimiter, rules, header: None, names: BTreeSet::new() }
     }
 
     /// Returns the cells of a row, which is given without its line ending.
@@ -29,10 +32,14 @@ impl<'a> CsvParser<'a> {
         let Some(header) = &self.header else {
             let names: Vec<_> = fields.iter().map(|span| unquote(row, span)).collect();
             self.header = Some(self.match_header(&names)?);
+            self.names = names.into_iter().collect();
             return Ok(Vec::new());
         };
         if fields.len() != header.len() && !row.is_empty() {
             return Err(format!("the header has {} fields, but this row has {}", header.len(), fields.len()));
+        }
+        if self.is_header(row, &fields) {
+            return Err("it repeats the header: convert each file separately".to_owned());
         }
         let mut cells = Vec::new();
         for (span, column) in fields.into_iter().zip(header) {
@@ -49,6 +56,15 @@ impl<'a> CsvParser<'a> {
     /// Checks that the input had a header.
     pub(super) fn finish(&self) -> Result<(), String> {
         if self.header.is_some() { Ok(()) } else { Err("the input is empty, but CSV needs a header row".to_owned()) }
+    }
+
+    /// Returns whether a row has the header's names in any order. If it starts a concatenated file whose columns are in
+    /// another order, that file's values would pass in clear.
+    fn is_header(&self, row: &[u8], fields: &[Range<usize>]) -> bool {
+        let values = || fields.iter().map(|span| unquote(row, span));
+        self.names.len() > 1
+            && values().all(|value| self.names.contains(&value))
+            && values().collect::<BTreeSet<_>>() == self.names
     }
 
     fn match_header(&self, names: &[Vec<u8>]) -> Result<Vec<Option<usize>>, String> {

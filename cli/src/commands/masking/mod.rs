@@ -271,7 +271,10 @@ fn load_rules(path: &Path, context: &Context) -> Result<Rules, Failure> {
     if path == Path::new("-") {
         return Err(Failure::new(Exit::Usage, "stdin is for the data: put the rules in a file"));
     }
-    let rules = Rules::new(read_manifest(path)?, |key| context.key_name(key));
+    // The other lines of a YAML error quote the file, which may be the data set by mistake.
+    let first_line =
+        |failure: Failure| Failure::new(failure.exit(), failure.message().lines().next().unwrap_or_default());
+    let rules = Rules::new(read_manifest(path).map_err(first_line)?, |key| context.key_name(key));
     rules.map_err(|failure| failure.with_prefix(&format!("`{}`", path.display())))
 }
 

@@ -71,10 +71,19 @@ fn parse_body(descriptor: MessageDescriptor, body: &[u8]) -> Result<DynamicMessa
 fn deserialize<'de>(descriptor: MessageDescriptor, json: impl Deserializer<'de>) -> Result<DynamicMessage, Refusal> {
     let mut track = serde_path_to_error::Track::new();
     let result = DynamicMessage::deserialize(descriptor, serde_path_to_error::Deserializer::new(json, &mut track));
+    let result = result.map_err(|error| without_value(error.to_string()));
     result.map_err(|error| match track.path().to_string().trim_end_matches(['.', '?']) {
         "" => invalid(format!("invalid JSON body: {error}")),
         field => invalid(format!("invalid field `{field}`: {error}")),
     })
+}
+
+/// Removes the value that a type error quotes. It can be personal data, such as a card number sent as a JSON number.
+fn without_value(error: String) -> String {
+    match error.strip_prefix("invalid type: ").and_then(|rest| rest.rsplit_once(", expected ")) {
+        Some((_, expected)) => format!("invalid type, expected {expected}"),
+        None => error,
+    }
 }
 
 /// Sets the field at the dotted `path` from its text form, or appends to it if it is repeated.
@@ -116,4 +125,18 @@ fn message_type(field: &FieldDescriptor) -> Result<MessageDescriptor, Refusal> {
 
 fn invalid(message: String) -> Refusal {
     Refusal::new(Reason::InvalidArgument, message)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn type_errors_do_not_quote_the_value() {
+        for json in ["[4111]", r#""4111, expected 4111""#] {
+            let error = serde_json::from_str::<Vec<String>>(json).expect_err(json);
+            let message = without_value(error.to_string());
+            assert!(message.starts_with("invalid type, expected a ") && !message.contains("4111"), "{message}");
+        }
+    }
 }

@@ -154,7 +154,7 @@ const RULES: &[(&[&str], &[Flags])] = &[
     (&["compliance check", "compliance exception list"], &[CONNECT, OUTPUT, READ]),
     (&["compliance report"], &[CONNECT, OUTPUT]),
     (&["compliance verify"], &[OUTPUT]),
-    (&["compliance exception"], &[CONNECT, OUTPUT, CHANGE]),
+    (&["compliance"], &[CONNECT, OUTPUT, CHANGE]),
     (&["detect replay", "detect rule validate"], &[OUTPUT]),
     (&["detect replay --canary"], &[OUTPUT, NAMESPACE]),
     (&["federation bundle"], &[CONNECT, OUTPUT, READ]),

@@ -61,7 +61,7 @@ fn record() {
 #[test]
 fn every_action_that_updates_settings_records_new_values() {
     let (mut state, mut has_new_values) = (State::new(), std::collections::BTreeMap::new());
-    for entry in sim::world::World::new(1).varied_log(6_000) {
+    for entry in sim::world::World::new(1).varied_log(20_000) {
         let Some(leaf) = state.apply(&entry).record else { continue };
         let event = audit::Record::from_leaf(&leaf.bytes).expect("valid leaf").event;
         let name = event.action.as_str();

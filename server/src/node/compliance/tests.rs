@@ -188,6 +188,7 @@ fn node_rows_decide_the_seal_and_erasure_checks() {
     let settings = KeySettings { waiting_period: Some(Millis::ZERO), ..KeySettings::default() };
     cluster.create_key("old", Algorithm::Aes256Gcm, settings);
     let name = KeyName::parse("old").expect("valid");
+    cluster.apply(KeyCommand::SetEnabled { namespace: default(), name: name.clone(), version: None, enabled: false });
     cluster.apply(KeyCommand::Destroy { namespace: default(), name, version: None, urgent: true, force: true });
     assert_eq!(cluster.result("key-rotation", 0), "not-assessed", "a destroyed key is not examined");
     assert_eq!(cluster.result("erasure-on-time", 1), "pass");

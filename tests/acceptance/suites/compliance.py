@@ -100,10 +100,10 @@ def passes_luhn(number):
     return sum(sum(divmod(digit * (1 + i % 2), 10)) for i, digit in enumerate(digits)) % 10 == 0
 
 
-def check_results(cluster, *flags, **options):
+def check_results(cli, *flags):
     """The results of `compliance check` by ID. Also asserts that the exit code matches them."""
     try:
-        status, output = 0, cluster.cli("compliance", "check", "-o", "json", *flags, **options)
+        status, output = 0, cli("compliance", "check", "-o", "json", *flags)
     except CommandFailed as failure:
         if failure.done.returncode != NONCOMPLIANT:
             raise
@@ -293,7 +293,9 @@ class DataSets(SharedClusterTest):
         self.assertEqual(export("unmasked"), export("expected"))
         for key in reversible.values():
             cluster.cli("key", "rotate", key)
-        self.assertEqual(cluster.cli("mask", "--rules", rules, input=original), masked)
+        # The CLI keeps a field's quotes, and PostgreSQL removes those that it does not need.
+        load("rotated", cluster.cli("mask", "--rules", rules, input=original))
+        self.assertEqual(export("rotated"), masked)
         first = cluster.cli("mask", "--rules", old, input=original)
         second = cluster.cli("remask", "--rules", old, "--to-rules", new, input=first)
         self.assertNotEqual(second, first)
@@ -368,12 +370,15 @@ class Erasure(AcceptanceTest):
         own.form()
         own.add_history()
 
-        def decrypt(id):
-            return own.cli("subject", "decrypt", id, "--in", own.directory / f"{ids.index(id)}.chy")
+        def decrypt(id, *flags):
+            return own.cli("subject", "decrypt", id, "--in", own.directory / f"{ids.index(id)}.chy", *flags)
+
+        def assert_refused(reason, function, *arguments):
+            self.assertIn(f'"{reason}"', self.assert_exits(CONFLICT, function, *arguments, "-o", "json"))
 
         def assert_only_one_is_erased():
-            self.assertIn("SUBJECT_ERASED", self.assert_exits(CONFLICT, decrypt, erased))
-            self.assertIn("SUBJECT_ERASED", self.assert_exits(CONFLICT, own.cli, "subject", "encrypt", erased))
+            assert_refused("SUBJECT_ERASED", decrypt, erased)
+            assert_refused("SUBJECT_ERASED", own.cli, "subject", "encrypt", erased)
             self.assertEqual(decrypt(kept), "address 1")
 
         step("encrypt for two subjects, and back up")
@@ -386,7 +391,7 @@ class Erasure(AcceptanceTest):
         step("a hold blocks erasure")
         for scope in (["--subject", erased], []):
             own.cli("hold", "create", "case-17", *scope, "--reason", "court order")
-            self.assertIn("LEGAL_HOLD", self.assert_exits(CONFLICT, own.cli, "subject", "erase", erased))
+            assert_refused("LEGAL_HOLD", own.cli, "subject", "erase", erased)
             self.assertEqual(decrypt(erased), "address 0")
             own.cli("hold", "delete", "case-17")
 
@@ -549,7 +554,7 @@ class Checks(AcceptanceTest):
         return output
 
     def result(self, check):
-        return check_results(self.cluster, "--check", check)[check]
+        return check_results(self.cluster.cli, "--check", check)[check]
 
     def wait_for_status(self, check, status):
         try:
@@ -669,8 +674,11 @@ class Checks(AcceptanceTest):
         self.addCleanup(dev.stop)
         wait_for("the instructions", lambda: dev.assert_running() or "Ctrl-C" in dev.log.read_text(), timeout=300)
         address, identity = re.search(r"CHANCERY_ADDR=(\S+) CHANCERY_IDENTITY=(\S+)", dev.log.read_text()).groups()
-        flags = ["--addr", address, "--identity", identity]
-        results = check_results(self.cluster, *flags)
+
+        def cli(*arguments):
+            return run(tools.chancery(), *arguments, env={"CHANCERY_ADDR": address, "CHANCERY_IDENTITY": identity})
+
+        results = check_results(cli)
         self.assertGreaterEqual(len(results), 25)
         expected = {
             "fail": "seal-storage seal-split-knowledge cluster-redundancy dual-control audit-archive audit-forwarding "
@@ -681,4 +689,4 @@ class Checks(AcceptanceTest):
         expected = {check: status for status, checks in expected.items() for check in checks.split()}
         self.assertEqual({check: results[check]["status"] for check in expected}, expected)
         for framework in ("pci-dss", "hipaa", "gdpr", "nist-800-53"):
-            self.assert_exits(NONCOMPLIANT, self.cluster.cli, "compliance", "check", "--framework", framework, *flags)
+            self.assert_exits(NONCOMPLIANT, cli, "compliance", "check", "--framework", framework)

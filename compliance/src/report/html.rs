@@ -54,8 +54,10 @@ struct ClauseView<'a> {
 struct CheckView<'a> {
     result: &'a CheckResult,
     label: Label,
-    /// The clauses that cite the check, with their frameworks.
-    clauses: String,
+    /// The description, split at its backticks, so that every second part is code.
+    rule: Vec<&'static str>,
+    /// The clauses that cite the check, with one line for each framework.
+    clauses: Vec<String>,
     /// The number of violations that the result does not list.
     unlisted: u64,
     /// The command or settings that fix the check, if it fails.
@@ -102,7 +104,8 @@ impl<'a> CheckView<'a> {
         Self {
             result,
             label: Label::new(result.status, result.excepted),
-            clauses: clauses.join("; "),
+            rule: result.check.description.split('`').collect(),
+            clauses,
             unlisted: result.violation_count.saturating_sub(result.violations.len() as u64),
             fix: (result.status == Status::Fail).then_some(result.check.remediation),
         }

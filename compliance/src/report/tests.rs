@@ -92,7 +92,9 @@ fn every_file_says_that_it_is_not_a_certification() {
 fn page_escapes_text_and_shows_failures_with_their_exceptions() {
     let [page, ..] = files(&report(Status::Fail, true), []);
     assert!(!page.contains("<script"));
-    for expected in ["[x](y)", "<dt>Fix</dt>", "not listed: 42.", "security team", "2027-01-15T08:00:00Z"] {
+    for expected in
+        ["[x](y)", "<dt>Fix</dt>", "Violations: 43.", "not listed: 42.", "security team", "2027-01-15T08:00:00Z"]
+    {
         assert!(page.contains(expected), "{expected}");
     }
     assert!(page.contains(r#"<td class="label excepted">"#) && !page.contains(r#"<td class="label fail">"#));

@@ -7,6 +7,7 @@ use types::Time;
 use crate::checks::{Check, Outcome};
 use crate::facts::Facts;
 use crate::framework::{Control, Framework};
+use crate::status::{Status, Violation};
 
 /// Maximum number of violations that one result lists. [`CheckResult::violation_count`] counts all of them.
 pub const VIOLATIONS_LISTED_MAX: usize = 20;
@@ -39,28 +40,6 @@ pub struct CheckResult {
     pub excepted: bool,
     /// The names of the exceptions that cover at least one violation, sorted.
     pub exceptions: Vec<String>,
-}
-
-/// The status of a check or a control.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Status {
-    /// The control is in place.
-    Pass,
-    /// At least one resource violates the control.
-    Fail,
-    /// There was nothing to examine, or the data was unavailable.
-    NotAssessed,
-}
-
-/// A resource that fails a check.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Violation {
-    /// The resource name, such as `namespaces/payments/keys/cards`, or `cluster` for a cluster-wide setting.
-    pub resource: String,
-    /// What is wrong with the resource.
-    pub detail: String,
-    /// The name of the exception that covers this violation, if any.
-    pub exception: Option<String>,
 }
 
 /// An accepted risk: a failure that does not count until the exception expires.
@@ -136,17 +115,5 @@ impl CheckResult {
         violations.truncate(VIOLATIONS_LISTED_MAX);
         violations.shrink_to_fit();
         Self { check, status, evidence, violations, violation_count, excepted, exceptions: used.into_iter().collect() }
-    }
-}
-
-impl Status {
-    /// Returns `pass`, `fail` or `not-assessed`.
-    #[must_use]
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Pass => "pass",
-            Self::Fail => "fail",
-            Self::NotAssessed => "not-assessed",
-        }
     }
 }

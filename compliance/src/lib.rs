@@ -9,8 +9,10 @@ mod checks;
 pub mod facts;
 mod framework;
 pub mod report;
+mod status;
 
-pub use assessment::{Assessment, CheckResult, Exception, Status, VIOLATIONS_LISTED_MAX, Violation, assess};
+pub use assessment::{Assessment, CheckResult, Exception, VIOLATIONS_LISTED_MAX, assess};
 pub use checks::Check;
 pub use facts::Facts;
 pub use framework::{Control, Framework};
+pub use status::{Status, Violation};

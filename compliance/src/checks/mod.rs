@@ -12,8 +12,8 @@ mod tests;
 
 use types::Millis;
 
-use crate::assessment::{Status, Violation};
 use crate::facts::Facts;
+use crate::status::{Status, Violation};
 
 // Periods that several checks use. A condition that occurs briefly in normal operation, such as a late rotation, fails
 // only after an hour or a day.

@@ -60,9 +60,13 @@ fn record() {
 /// Finds a new command that changes a setting but does not record it (docs/spec/audit.md §2.3).
 #[test]
 fn every_action_that_updates_settings_records_new_values() {
-    let (mut state, mut has_new_values) = (State::new(), std::collections::BTreeMap::new());
-    for entry in sim::world::World::new(1).varied_log(20_000) {
-        let Some(leaf) = state.apply(&entry).record else { continue };
+    let mut has_new_values = std::collections::BTreeMap::new();
+    // With one seed, every call of a rare action may happen to change nothing.
+    let leaves = (1..=6).flat_map(|seed| {
+        let (mut state, log) = (State::new(), sim::world::World::new(seed).varied_log(4_000));
+        log.into_iter().filter_map(move |entry| state.apply(&entry).record)
+    });
+    for leaf in leaves {
         let event = audit::Record::from_leaf(&leaf.bytes).expect("valid leaf").event;
         let name = event.action.as_str();
         let is_update =

@@ -34,6 +34,12 @@ impl Mutation for wire::CreateExceptionRequest {
         if duration == Millis::ZERO || duration > EXCEPTION_DURATION_MAX {
             return Err(invalid(format!("`duration` must be positive and at most {EXCEPTION_DURATION_MAX}")));
         }
+        if !matches!(self.resource.as_str(), "" | "cluster") && !self.resource.contains('/') {
+            return Err(invalid(
+                "`resource` must be a full name as `chancery compliance check` prints it, such as \
+                 `namespaces/default/keys/orders`",
+            ));
+        }
         let exception = ComplianceException {
             check,
             resource: (!self.resource.is_empty()).then(|| self.resource.clone()),

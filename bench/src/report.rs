@@ -72,6 +72,9 @@ pub(crate) fn write_markdown(
         writeln!(text, "| {name} | {value} | {baseline_value} | {unit} | {baseline} | {ratio:.3} |")?;
     }
     text.push_str(READING_GUIDE);
+    // The sections from this one on are written by hand, from other commands' results.
+    let previous = std::fs::read_to_string(path)?;
+    text.push_str(previous.find("\n## Detection\n").map_or("", |start| previous.split_at(start).1));
     Ok(std::fs::write(path, text)?)
 }
 

@@ -5629,6 +5629,2290 @@ pub mod federation_service_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
+/// A named CA that signs ordinary certificates, usually under a company's root.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CertificateIssuer {
+    /// Resource name: `certificateIssuers/{issuer}`.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// Subject to request for the CA certificate, such as `CN=Example Issuing CA,O=Example`. The upstream CA may change
+    /// it.
+    #[prost(string, tag = "2")]
+    pub subject: ::prost::alloc::string::String,
+    /// Type of the newest version's key. Defaults to ECDSA P-256.
+    #[prost(enumeration = "IssuerKeyType", tag = "3")]
+    pub key_type: i32,
+    /// Base URL at which clients reach the nodes' `/pki/` paths, such as `<http://pki.example.org`.> If set, new
+    /// certificates name their CRL and their CA certificate under it.
+    #[prost(string, tag = "4")]
+    pub url: ::prost::alloc::string::String,
+    /// Time from a CRL's `thisUpdate` to its `nextUpdate`, from 1 hour to 30 days. Defaults to 3 days.
+    #[prost(message, optional, tag = "5")]
+    pub crl_lifetime: ::core::option::Option<::prost_types::Duration>,
+    /// Output only. Versions, oldest first.
+    #[prost(message, repeated, tag = "6")]
+    pub versions: ::prost::alloc::vec::Vec<CertificateIssuerVersion>,
+    /// Output only. Whether the issuer can sign.
+    #[prost(enumeration = "CertificateIssuerStatus", tag = "7")]
+    pub status: i32,
+    /// Output only. Number of the version that signs certificates, or 0 if there is none.
+    #[prost(uint32, tag = "8")]
+    pub active_version: u32,
+    /// Output only. Time when the active version's chain expires.
+    #[prost(message, optional, tag = "9")]
+    pub expire_time: ::core::option::Option<::prost_types::Timestamp>,
+    /// Output only. Human-readable description of what an admin must do, such as renewing the issuer. Empty if the status
+    /// is ACTIVE.
+    #[prost(string, tag = "10")]
+    pub warning: ::prost::alloc::string::String,
+    /// Output only. Time when the issuer was created.
+    #[prost(message, optional, tag = "11")]
+    pub create_time: ::core::option::Option<::prost_types::Timestamp>,
+    /// Opaque value that changes with the resource. Send it in a request to detect concurrent changes (AIP-154).
+    #[prost(string, tag = "12")]
+    pub etag: ::prost::alloc::string::String,
+}
+/// One key of an issuer, with its CA certificate.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CertificateIssuerVersion {
+    /// Version number, starting at 1.
+    #[prost(uint32, tag = "1")]
+    pub version: u32,
+    /// Lifecycle state.
+    #[prost(enumeration = "CertificateIssuerVersionState", tag = "2")]
+    pub state: i32,
+    /// Type of the key.
+    #[prost(enumeration = "IssuerKeyType", tag = "3")]
+    pub key_type: i32,
+    /// DER-encoded PKCS#10 request for the CA certificate.
+    #[prost(bytes = "vec", tag = "4")]
+    pub csr: ::prost::alloc::vec::Vec<u8>,
+    /// DER-encoded certificates, from the version's own to the root. Empty while the version is pending.
+    #[prost(bytes = "vec", repeated, tag = "5")]
+    pub chain: ::prost::alloc::vec::Vec<::prost::alloc::vec::Vec<u8>>,
+    /// Subject of the version's CA certificate. Empty while the version is pending.
+    #[prost(string, tag = "6")]
+    pub subject: ::prost::alloc::string::String,
+    /// Subject of the chain's root. Empty while the version is pending.
+    #[prost(string, tag = "7")]
+    pub root_subject: ::prost::alloc::string::String,
+    /// Time when the key was generated.
+    #[prost(message, optional, tag = "8")]
+    pub create_time: ::core::option::Option<::prost_types::Timestamp>,
+    /// Earliest time at which a certificate of the chain expires. Unset while the version is pending.
+    #[prost(message, optional, tag = "9")]
+    pub expire_time: ::core::option::Option<::prost_types::Timestamp>,
+    /// URL of the version's CRL. Empty if the issuer has no `url`, or the version is pending.
+    #[prost(string, tag = "10")]
+    pub crl_url: ::prost::alloc::string::String,
+}
+/// Request for `PkiService.CreateCertificateIssuer`.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CreateCertificateIssuerRequest {
+    /// Required. Issuer to create, with its `name` and `subject`.
+    #[prost(message, optional, tag = "1")]
+    pub issuer: ::core::option::Option<CertificateIssuer>,
+    /// If true, the new version is an active, self-signed root instead of a pending one.
+    #[prost(bool, tag = "2")]
+    pub self_signed: bool,
+    /// Lifetime of the self-signed root. Defaults to 10 years. Requires `self_signed`.
+    #[prost(message, optional, tag = "3")]
+    pub ttl: ::core::option::Option<::prost_types::Duration>,
+    /// Optional idempotency key, a UUIDv7 (AIP-155). A retry with the same ID does not repeat the change.
+    #[prost(string, tag = "4")]
+    pub request_id: ::prost::alloc::string::String,
+    /// If true, validates the request but changes nothing (AIP-163).
+    #[prost(bool, tag = "5")]
+    pub validate_only: bool,
+}
+/// Request for `PkiService.UpdateCertificateIssuer`.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct UpdateCertificateIssuerRequest {
+    /// Required. New field values. `name` identifies the issuer. If `etag` is set and the issuer has changed, the call
+    /// fails with PRECONDITION_FAILED.
+    #[prost(message, optional, tag = "1")]
+    pub issuer: ::core::option::Option<CertificateIssuer>,
+    /// Required. Fields to update (AIP-134): `url`, `crl_lifetime` or both.
+    #[prost(message, optional, tag = "2")]
+    pub update_mask: ::core::option::Option<::prost_types::FieldMask>,
+    /// Optional idempotency key, a UUIDv7 (AIP-155). A retry with the same ID does not repeat the change.
+    #[prost(string, tag = "3")]
+    pub request_id: ::prost::alloc::string::String,
+    /// If true, validates the request but changes nothing (AIP-163).
+    #[prost(bool, tag = "4")]
+    pub validate_only: bool,
+}
+/// Request for `PkiService.RenewCertificateIssuer`.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RenewCertificateIssuerRequest {
+    /// Resource name of the issuer: `certificateIssuers/{issuer}`.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// Type of the new key. Defaults to that of the newest version.
+    #[prost(enumeration = "IssuerKeyType", tag = "2")]
+    pub key_type: i32,
+    /// If true, the new version is an active, self-signed root instead of a pending one.
+    #[prost(bool, tag = "3")]
+    pub self_signed: bool,
+    /// Lifetime of the self-signed root. Defaults to 10 years. Requires `self_signed`.
+    #[prost(message, optional, tag = "4")]
+    pub ttl: ::core::option::Option<::prost_types::Duration>,
+    /// If set, the call fails with PRECONDITION_FAILED unless this matches the resource's current etag (AIP-154).
+    #[prost(string, tag = "5")]
+    pub etag: ::prost::alloc::string::String,
+    /// Optional idempotency key, a UUIDv7 (AIP-155). A retry with the same ID does not repeat the change.
+    #[prost(string, tag = "6")]
+    pub request_id: ::prost::alloc::string::String,
+    /// If true, validates the request but changes nothing (AIP-163).
+    #[prost(bool, tag = "7")]
+    pub validate_only: bool,
+}
+/// Request for `PkiService.ImportCertificateChain`.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ImportCertificateChainRequest {
+    /// Resource name of the issuer: `certificateIssuers/{issuer}`.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// Contents of the files that hold the issuer's certificate, the root and any certificates between them, in any order.
+    /// Each is PEM, DER or PKCS#7.
+    #[prost(bytes = "vec", repeated, tag = "2")]
+    pub files: ::prost::alloc::vec::Vec<::prost::alloc::vec::Vec<u8>>,
+    /// If set, the call fails with PRECONDITION_FAILED unless this matches the resource's current etag (AIP-154).
+    #[prost(string, tag = "3")]
+    pub etag: ::prost::alloc::string::String,
+    /// Optional idempotency key, a UUIDv7 (AIP-155). A retry with the same ID does not repeat the change.
+    #[prost(string, tag = "4")]
+    pub request_id: ::prost::alloc::string::String,
+    /// If true, validates the request but changes nothing (AIP-163).
+    #[prost(bool, tag = "5")]
+    pub validate_only: bool,
+}
+/// Request for `PkiService.DeleteCertificateIssuer`.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DeleteCertificateIssuerRequest {
+    /// Resource name of the issuer: `certificateIssuers/{issuer}`.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// If true, deletes the issuer even if it has profiles or unexpired certificates.
+    #[prost(bool, tag = "2")]
+    pub force: bool,
+    /// If set, the call fails with PRECONDITION_FAILED unless this matches the resource's current etag (AIP-154).
+    #[prost(string, tag = "3")]
+    pub etag: ::prost::alloc::string::String,
+    /// Optional idempotency key, a UUIDv7 (AIP-155). A retry with the same ID does not repeat the change.
+    #[prost(string, tag = "4")]
+    pub request_id: ::prost::alloc::string::String,
+    /// If true, validates the request but changes nothing (AIP-163).
+    #[prost(bool, tag = "5")]
+    pub validate_only: bool,
+}
+/// Response for `PkiService.DeleteCertificateIssuer`.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DeleteCertificateIssuerResponse {}
+/// Request for `PkiService.GetCertificateIssuer`.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetCertificateIssuerRequest {
+    /// Resource name of the issuer: `certificateIssuers/{issuer}`.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+}
+/// Request for `PkiService.ListCertificateIssuers`.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListCertificateIssuersRequest {
+    /// Maximum number of results. Defaults to 100. Values above 1,000 are reduced to 1,000.
+    #[prost(int32, tag = "1")]
+    pub page_size: i32,
+    /// `next_page_token` from the previous response. Empty for the first page.
+    #[prost(string, tag = "2")]
+    pub page_token: ::prost::alloc::string::String,
+    /// Optional filter on the fields of the results, in a subset of AIP-160 syntax (docs/spec/filter.md).
+    #[prost(string, tag = "3")]
+    pub filter: ::prost::alloc::string::String,
+}
+/// Response for `PkiService.ListCertificateIssuers`.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListCertificateIssuersResponse {
+    /// Issuers, ordered by name.
+    #[prost(message, repeated, tag = "1")]
+    pub issuers: ::prost::alloc::vec::Vec<CertificateIssuer>,
+    /// Token for the next page. Empty on the last page. A page can be short or empty without being the last.
+    #[prost(string, tag = "2")]
+    pub next_page_token: ::prost::alloc::string::String,
+}
+/// Request for `PkiService.GetCrl`.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetCrlRequest {
+    /// Resource name of the issuer: `certificateIssuers/{issuer}`.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// Version whose CRL to return. If 0, returns the CRLs of all versions that have a chain.
+    #[prost(uint32, tag = "2")]
+    pub version: u32,
+}
+/// Response for `PkiService.GetCrl`.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct GetCrlResponse {
+    /// CRLs, ordered by version.
+    #[prost(message, repeated, tag = "1")]
+    pub crls: ::prost::alloc::vec::Vec<Crl>,
+}
+/// The certificate revocation list of one version of an issuer.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Crl {
+    /// Version that signed the CRL.
+    #[prost(uint32, tag = "1")]
+    pub version: u32,
+    /// DER-encoded CRL (RFC 5280 §5).
+    #[prost(bytes = "vec", tag = "2")]
+    pub der: ::prost::alloc::vec::Vec<u8>,
+}
+/// A certificate profile: the certificates that a namespace may get from an issuer.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PkiProfile {
+    /// Resource name: `namespaces/{ns}/certificateProfiles/{profile}`.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// Required. Issuer that signs: `certificateIssuers/{issuer}`.
+    #[prost(string, tag = "2")]
+    pub issuer: ::prost::alloc::string::String,
+    /// DNS names that certificates may have, with their subdomains. They must be within the namespace's `dns_suffixes`.
+    #[prost(string, repeated, tag = "3")]
+    pub dns_suffixes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// If true, certificates may have names such as `*.example.org`.
+    #[prost(bool, tag = "4")]
+    pub allow_wildcards: bool,
+    /// Ranges of IP addresses that certificates may have, in CIDR notation.
+    #[prost(string, repeated, tag = "5")]
+    pub ip_ranges: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Extended key usages of every certificate. Defaults to SERVER.
+    #[prost(enumeration = "CertificateUsage", repeated, tag = "6")]
+    pub usages: ::prost::alloc::vec::Vec<i32>,
+    /// Accepted types of public keys. Defaults to RSA and ECDSA.
+    #[prost(enumeration = "CertificateKeyType", repeated, tag = "7")]
+    pub key_types: ::prost::alloc::vec::Vec<i32>,
+    /// Lifetime of a certificate whose request has none. Defaults to 90 days, or to `max_ttl` if that is shorter.
+    #[prost(message, optional, tag = "8")]
+    pub default_ttl: ::core::option::Option<::prost_types::Duration>,
+    /// Longest lifetime, at most 398 days. Defaults to `default_ttl`.
+    #[prost(message, optional, tag = "9")]
+    pub max_ttl: ::core::option::Option<::prost_types::Duration>,
+    /// If true, ACME clients can order certificates with this profile.
+    #[prost(bool, tag = "10")]
+    pub acme: bool,
+    /// Opaque value that changes with the resource. Send it in a request to detect concurrent changes (AIP-154).
+    #[prost(string, tag = "11")]
+    pub etag: ::prost::alloc::string::String,
+}
+/// Request for `PkiService.SetCertificateProfile`.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SetCertificateProfileRequest {
+    /// Required. Profile to create or replace. If its `etag` is set and the profile has changed, the call fails with
+    /// PRECONDITION_FAILED.
+    #[prost(message, optional, tag = "1")]
+    pub profile: ::core::option::Option<PkiProfile>,
+    /// Optional idempotency key, a UUIDv7 (AIP-155). A retry with the same ID does not repeat the change.
+    #[prost(string, tag = "2")]
+    pub request_id: ::prost::alloc::string::String,
+    /// If true, validates the request but changes nothing (AIP-163).
+    #[prost(bool, tag = "3")]
+    pub validate_only: bool,
+}
+/// Request for `PkiService.DeleteCertificateProfile`.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DeleteCertificateProfileRequest {
+    /// Resource name of the profile: `namespaces/{ns}/certificateProfiles/{profile}`.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// If set, the call fails with PRECONDITION_FAILED unless this matches the resource's current etag (AIP-154).
+    #[prost(string, tag = "2")]
+    pub etag: ::prost::alloc::string::String,
+    /// Optional idempotency key, a UUIDv7 (AIP-155). A retry with the same ID does not repeat the change.
+    #[prost(string, tag = "3")]
+    pub request_id: ::prost::alloc::string::String,
+    /// If true, validates the request but changes nothing (AIP-163).
+    #[prost(bool, tag = "4")]
+    pub validate_only: bool,
+}
+/// Response for `PkiService.DeleteCertificateProfile`.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DeleteCertificateProfileResponse {}
+/// Request for `PkiService.GetCertificateProfile`.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetCertificateProfileRequest {
+    /// Resource name of the profile: `namespaces/{ns}/certificateProfiles/{profile}`.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+}
+/// Request for `PkiService.ListCertificateProfiles`.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListCertificateProfilesRequest {
+    /// Resource name of the namespace: `namespaces/{ns}`.
+    #[prost(string, tag = "1")]
+    pub parent: ::prost::alloc::string::String,
+    /// Maximum number of results. Defaults to 100. Values above 1,000 are reduced to 1,000.
+    #[prost(int32, tag = "2")]
+    pub page_size: i32,
+    /// `next_page_token` from the previous response. Empty for the first page.
+    #[prost(string, tag = "3")]
+    pub page_token: ::prost::alloc::string::String,
+    /// Optional filter on the fields of the results, in a subset of AIP-160 syntax (docs/spec/filter.md).
+    #[prost(string, tag = "4")]
+    pub filter: ::prost::alloc::string::String,
+}
+/// Response for `PkiService.ListCertificateProfiles`.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListCertificateProfilesResponse {
+    /// Profiles, ordered by name.
+    #[prost(message, repeated, tag = "1")]
+    pub profiles: ::prost::alloc::vec::Vec<PkiProfile>,
+    /// Token for the next page. Empty on the last page. A page can be short or empty without being the last.
+    #[prost(string, tag = "2")]
+    pub next_page_token: ::prost::alloc::string::String,
+}
+/// A certificate in the inventory. It is removed 30 days after it expires.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Certificate {
+    /// Resource name: `namespaces/{ns}/certificates/{serial}`.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// Serial number, in lowercase hexadecimal.
+    #[prost(string, tag = "2")]
+    pub serial: ::prost::alloc::string::String,
+    /// DNS names and IP addresses.
+    #[prost(string, repeated, tag = "3")]
+    pub names: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Whether the certificate is valid.
+    #[prost(enumeration = "CertificateState", tag = "4")]
+    pub state: i32,
+    /// Profile that it was issued with: `namespaces/{ns}/certificateProfiles/{profile}`. Empty if the inventory learned of
+    /// the certificate only through its revocation.
+    #[prost(string, tag = "5")]
+    pub profile: ::prost::alloc::string::String,
+    /// Issuer that signed it: `certificateIssuers/{issuer}`.
+    #[prost(string, tag = "6")]
+    pub issuer: ::prost::alloc::string::String,
+    /// Version of that issuer.
+    #[prost(uint32, tag = "7")]
+    pub issuer_version: u32,
+    /// Principal that requested it. Empty if unknown.
+    #[prost(string, tag = "8")]
+    pub requester: ::prost::alloc::string::String,
+    /// Time when it was issued.
+    #[prost(message, optional, tag = "9")]
+    pub create_time: ::core::option::Option<::prost_types::Timestamp>,
+    /// Time when it expires.
+    #[prost(message, optional, tag = "10")]
+    pub expire_time: ::core::option::Option<::prost_types::Timestamp>,
+    /// Time when it was revoked. Unset if it was not.
+    #[prost(message, optional, tag = "11")]
+    pub revoke_time: ::core::option::Option<::prost_types::Timestamp>,
+    /// Reason for the revocation.
+    #[prost(enumeration = "RevocationReason", tag = "12")]
+    pub revocation_reason: i32,
+    /// DER-encoded certificate.
+    #[prost(bytes = "vec", tag = "13")]
+    pub certificate: ::prost::alloc::vec::Vec<u8>,
+    /// DER-encoded CA certificates, from the issuer's to the root. Empty if the issuer's version was deleted.
+    #[prost(bytes = "vec", repeated, tag = "14")]
+    pub chain: ::prost::alloc::vec::Vec<::prost::alloc::vec::Vec<u8>>,
+}
+/// Request for `PkiService.CreateCertificate`.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CreateCertificateRequest {
+    /// Resource name of the profile: `namespaces/{ns}/certificateProfiles/{profile}`.
+    #[prost(string, tag = "1")]
+    pub profile: ::prost::alloc::string::String,
+    /// Required. PKCS#10 certificate signing request, in PEM or DER. Only its public key and its names are used.
+    #[prost(bytes = "vec", tag = "2")]
+    pub csr: ::prost::alloc::vec::Vec<u8>,
+    /// DNS names. If there are none and no `ip_addresses`, the names are the CSR's subject alternative names, or else its
+    /// common name.
+    #[prost(string, repeated, tag = "3")]
+    pub dns_names: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// IP addresses.
+    #[prost(string, repeated, tag = "4")]
+    pub ip_addresses: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Lifetime. The call fails if the issuer's chain expires sooner. Defaults to the profile's `default_ttl`, shortened
+    /// to fit the chain.
+    #[prost(message, optional, tag = "5")]
+    pub ttl: ::core::option::Option<::prost_types::Duration>,
+    /// Optional idempotency key, a UUIDv7 (AIP-155). A retry with the same ID does not repeat the change.
+    #[prost(string, tag = "6")]
+    pub request_id: ::prost::alloc::string::String,
+    /// If true, validates the request but changes nothing (AIP-163).
+    #[prost(bool, tag = "7")]
+    pub validate_only: bool,
+}
+/// Request for `PkiService.GetCertificate`.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetCertificateRequest {
+    /// Resource name of the certificate: `namespaces/{ns}/certificates/{serial}`.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+}
+/// Request for `PkiService.ListCertificates`.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListCertificatesRequest {
+    /// Resource name of the namespace: `namespaces/{ns}`.
+    #[prost(string, tag = "1")]
+    pub parent: ::prost::alloc::string::String,
+    /// Maximum number of results. Defaults to 100. Values above 1,000 are reduced to 1,000.
+    #[prost(int32, tag = "2")]
+    pub page_size: i32,
+    /// `next_page_token` from the previous response. Empty for the first page.
+    #[prost(string, tag = "3")]
+    pub page_token: ::prost::alloc::string::String,
+    /// Optional filter on the fields of the results, in a subset of AIP-160 syntax (docs/spec/filter.md).
+    #[prost(string, tag = "4")]
+    pub filter: ::prost::alloc::string::String,
+    /// If set, lists only valid certificates that expire within this time.
+    #[prost(message, optional, tag = "5")]
+    pub expires_within: ::core::option::Option<::prost_types::Duration>,
+}
+/// Response for `PkiService.ListCertificates`.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListCertificatesResponse {
+    /// Certificates, ordered by serial number.
+    #[prost(message, repeated, tag = "1")]
+    pub certificates: ::prost::alloc::vec::Vec<Certificate>,
+    /// Token for the next page. Empty on the last page. A page can be short or empty without being the last.
+    #[prost(string, tag = "2")]
+    pub next_page_token: ::prost::alloc::string::String,
+}
+/// Request for `PkiService.RevokeCertificate`.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RevokeCertificateRequest {
+    /// Resource name of the namespace: `namespaces/{ns}`.
+    #[prost(string, tag = "1")]
+    pub parent: ::prost::alloc::string::String,
+    /// Serial number in hexadecimal, with or without colons. Set either this or `certificate`.
+    #[prost(string, tag = "2")]
+    pub serial: ::prost::alloc::string::String,
+    /// Certificate to revoke, in PEM or DER. It need not be in the inventory, if one of the cluster's issuers signed it
+    /// and its names belong to the namespace.
+    #[prost(bytes = "vec", tag = "3")]
+    pub certificate: ::prost::alloc::vec::Vec<u8>,
+    /// Reason to put on the CRL.
+    #[prost(enumeration = "RevocationReason", tag = "4")]
+    pub reason: i32,
+    /// Optional idempotency key, a UUIDv7 (AIP-155). A retry with the same ID does not repeat the change.
+    #[prost(string, tag = "5")]
+    pub request_id: ::prost::alloc::string::String,
+    /// If true, validates the request but changes nothing (AIP-163).
+    #[prost(bool, tag = "6")]
+    pub validate_only: bool,
+}
+/// Whether an issuer can sign certificates.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum CertificateIssuerStatus {
+    /// Not specified.
+    Unspecified = 0,
+    /// No chain has been imported yet.
+    Pending = 1,
+    /// The issuer signs certificates.
+    Active = 2,
+    /// The issuer signs certificates, but its chain expires within 30 days, or within the default lifetime of one of its
+    /// profiles.
+    Expiring = 3,
+    /// The chain has expired.
+    Expired = 4,
+}
+impl CertificateIssuerStatus {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "CERTIFICATE_ISSUER_STATUS_UNSPECIFIED",
+            Self::Pending => "CERTIFICATE_ISSUER_STATUS_PENDING",
+            Self::Active => "CERTIFICATE_ISSUER_STATUS_ACTIVE",
+            Self::Expiring => "CERTIFICATE_ISSUER_STATUS_EXPIRING",
+            Self::Expired => "CERTIFICATE_ISSUER_STATUS_EXPIRED",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "CERTIFICATE_ISSUER_STATUS_UNSPECIFIED" => Some(Self::Unspecified),
+            "CERTIFICATE_ISSUER_STATUS_PENDING" => Some(Self::Pending),
+            "CERTIFICATE_ISSUER_STATUS_ACTIVE" => Some(Self::Active),
+            "CERTIFICATE_ISSUER_STATUS_EXPIRING" => Some(Self::Expiring),
+            "CERTIFICATE_ISSUER_STATUS_EXPIRED" => Some(Self::Expired),
+            _ => None,
+        }
+    }
+}
+/// The algorithm and size of an issuer's key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum IssuerKeyType {
+    /// Not specified.
+    Unspecified = 0,
+    /// ECDSA on P-256, with SHA-256.
+    EcdsaP256 = 1,
+    /// ECDSA on P-384, with SHA-384.
+    EcdsaP384 = 2,
+    /// RSA with a 2,048-bit modulus.
+    Rsa2048 = 3,
+    /// RSA with a 3,072-bit modulus.
+    Rsa3072 = 4,
+    /// RSA with a 4,096-bit modulus.
+    Rsa4096 = 5,
+}
+impl IssuerKeyType {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "ISSUER_KEY_TYPE_UNSPECIFIED",
+            Self::EcdsaP256 => "ISSUER_KEY_TYPE_ECDSA_P256",
+            Self::EcdsaP384 => "ISSUER_KEY_TYPE_ECDSA_P384",
+            Self::Rsa2048 => "ISSUER_KEY_TYPE_RSA_2048",
+            Self::Rsa3072 => "ISSUER_KEY_TYPE_RSA_3072",
+            Self::Rsa4096 => "ISSUER_KEY_TYPE_RSA_4096",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "ISSUER_KEY_TYPE_UNSPECIFIED" => Some(Self::Unspecified),
+            "ISSUER_KEY_TYPE_ECDSA_P256" => Some(Self::EcdsaP256),
+            "ISSUER_KEY_TYPE_ECDSA_P384" => Some(Self::EcdsaP384),
+            "ISSUER_KEY_TYPE_RSA_2048" => Some(Self::Rsa2048),
+            "ISSUER_KEY_TYPE_RSA_3072" => Some(Self::Rsa3072),
+            "ISSUER_KEY_TYPE_RSA_4096" => Some(Self::Rsa4096),
+            _ => None,
+        }
+    }
+}
+/// The lifecycle state of an issuer's version.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum CertificateIssuerVersionState {
+    /// Not specified.
+    Unspecified = 0,
+    /// Waiting for a chain.
+    Pending = 1,
+    /// Signs certificates and its CRL.
+    Active = 2,
+    /// Signs only its CRL. It is deleted 30 days after it expires.
+    Retired = 3,
+}
+impl CertificateIssuerVersionState {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "CERTIFICATE_ISSUER_VERSION_STATE_UNSPECIFIED",
+            Self::Pending => "CERTIFICATE_ISSUER_VERSION_STATE_PENDING",
+            Self::Active => "CERTIFICATE_ISSUER_VERSION_STATE_ACTIVE",
+            Self::Retired => "CERTIFICATE_ISSUER_VERSION_STATE_RETIRED",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "CERTIFICATE_ISSUER_VERSION_STATE_UNSPECIFIED" => Some(Self::Unspecified),
+            "CERTIFICATE_ISSUER_VERSION_STATE_PENDING" => Some(Self::Pending),
+            "CERTIFICATE_ISSUER_VERSION_STATE_ACTIVE" => Some(Self::Active),
+            "CERTIFICATE_ISSUER_VERSION_STATE_RETIRED" => Some(Self::Retired),
+            _ => None,
+        }
+    }
+}
+/// An extended key usage.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum CertificateUsage {
+    /// Not specified.
+    Unspecified = 0,
+    /// TLS server authentication.
+    Server = 1,
+    /// TLS client authentication.
+    Client = 2,
+}
+impl CertificateUsage {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "CERTIFICATE_USAGE_UNSPECIFIED",
+            Self::Server => "CERTIFICATE_USAGE_SERVER",
+            Self::Client => "CERTIFICATE_USAGE_CLIENT",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "CERTIFICATE_USAGE_UNSPECIFIED" => Some(Self::Unspecified),
+            "CERTIFICATE_USAGE_SERVER" => Some(Self::Server),
+            "CERTIFICATE_USAGE_CLIENT" => Some(Self::Client),
+            _ => None,
+        }
+    }
+}
+/// A family of public keys that a profile accepts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum CertificateKeyType {
+    /// Not specified.
+    Unspecified = 0,
+    /// RSA.
+    Rsa = 1,
+    /// ECDSA.
+    Ecdsa = 2,
+    /// Ed25519.
+    Ed25519 = 3,
+}
+impl CertificateKeyType {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "CERTIFICATE_KEY_TYPE_UNSPECIFIED",
+            Self::Rsa => "CERTIFICATE_KEY_TYPE_RSA",
+            Self::Ecdsa => "CERTIFICATE_KEY_TYPE_ECDSA",
+            Self::Ed25519 => "CERTIFICATE_KEY_TYPE_ED25519",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "CERTIFICATE_KEY_TYPE_UNSPECIFIED" => Some(Self::Unspecified),
+            "CERTIFICATE_KEY_TYPE_RSA" => Some(Self::Rsa),
+            "CERTIFICATE_KEY_TYPE_ECDSA" => Some(Self::Ecdsa),
+            "CERTIFICATE_KEY_TYPE_ED25519" => Some(Self::Ed25519),
+            _ => None,
+        }
+    }
+}
+/// Whether a certificate is valid.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum CertificateState {
+    /// Not specified.
+    Unspecified = 0,
+    /// Neither expired nor revoked.
+    Valid = 1,
+    /// Expired, and not revoked.
+    Expired = 2,
+    /// Revoked.
+    Revoked = 3,
+}
+impl CertificateState {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "CERTIFICATE_STATE_UNSPECIFIED",
+            Self::Valid => "CERTIFICATE_STATE_VALID",
+            Self::Expired => "CERTIFICATE_STATE_EXPIRED",
+            Self::Revoked => "CERTIFICATE_STATE_REVOKED",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "CERTIFICATE_STATE_UNSPECIFIED" => Some(Self::Unspecified),
+            "CERTIFICATE_STATE_VALID" => Some(Self::Valid),
+            "CERTIFICATE_STATE_EXPIRED" => Some(Self::Expired),
+            "CERTIFICATE_STATE_REVOKED" => Some(Self::Revoked),
+            _ => None,
+        }
+    }
+}
+/// Why a certificate was revoked. The numbers are the reason codes of RFC 5280 §5.3.1.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum RevocationReason {
+    /// No reason was given.
+    Unspecified = 0,
+    /// The private key may be known to others.
+    KeyCompromise = 1,
+    /// The names have a new owner.
+    AffiliationChanged = 3,
+    /// Another certificate replaces it.
+    Superseded = 4,
+    /// The service no longer exists.
+    CessationOfOperation = 5,
+    /// The holder is no longer entitled to the names.
+    PrivilegeWithdrawn = 9,
+}
+impl RevocationReason {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "REVOCATION_REASON_UNSPECIFIED",
+            Self::KeyCompromise => "REVOCATION_REASON_KEY_COMPROMISE",
+            Self::AffiliationChanged => "REVOCATION_REASON_AFFILIATION_CHANGED",
+            Self::Superseded => "REVOCATION_REASON_SUPERSEDED",
+            Self::CessationOfOperation => "REVOCATION_REASON_CESSATION_OF_OPERATION",
+            Self::PrivilegeWithdrawn => "REVOCATION_REASON_PRIVILEGE_WITHDRAWN",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "REVOCATION_REASON_UNSPECIFIED" => Some(Self::Unspecified),
+            "REVOCATION_REASON_KEY_COMPROMISE" => Some(Self::KeyCompromise),
+            "REVOCATION_REASON_AFFILIATION_CHANGED" => Some(Self::AffiliationChanged),
+            "REVOCATION_REASON_SUPERSEDED" => Some(Self::Superseded),
+            "REVOCATION_REASON_CESSATION_OF_OPERATION" => {
+                Some(Self::CessationOfOperation)
+            }
+            "REVOCATION_REASON_PRIVILEGE_WITHDRAWN" => Some(Self::PrivilegeWithdrawn),
+            _ => None,
+        }
+    }
+}
+/// Generated client implementations.
+pub mod pki_service_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// Issues, lists and revokes ordinary X.509 certificates. Their issuers are not in the SPIFFE bundle, and neither nodes
+    /// nor agents accept these certificates as credentials.
+    #[derive(Debug, Clone)]
+    pub struct PkiServiceClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl PkiServiceClient<tonic::transport::Channel> {
+        /// Attempt to create a new client by connecting to a given endpoint.
+        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
+        where
+            D: TryInto<tonic::transport::Endpoint>,
+            D::Error: Into<StdError>,
+        {
+            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
+            Ok(Self::new(conn))
+        }
+    }
+    impl<T> PkiServiceClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> PkiServiceClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            PkiServiceClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Creates an issuer and generates its key. The issuer signs nothing until a chain for its certificate signing request
+        /// (CSR) is imported, unless it is self-signed.
+        pub async fn create_certificate_issuer(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CreateCertificateIssuerRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CertificateIssuer>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/chancery.ca.v1.PkiService/CreateCertificateIssuer",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new(
+                        "chancery.ca.v1.PkiService",
+                        "CreateCertificateIssuer",
+                    ),
+                );
+            self.inner.unary(req, path, codec).await
+        }
+        /// Updates the issuer fields that `update_mask` names.
+        pub async fn update_certificate_issuer(
+            &mut self,
+            request: impl tonic::IntoRequest<super::UpdateCertificateIssuerRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CertificateIssuer>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/chancery.ca.v1.PkiService/UpdateCertificateIssuer",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new(
+                        "chancery.ca.v1.PkiService",
+                        "UpdateCertificateIssuer",
+                    ),
+                );
+            self.inner.unary(req, path, codec).await
+        }
+        /// Adds a pending version with a new key, replacing any other pending version. The active version keeps signing until
+        /// a chain for the new key is imported.
+        pub async fn renew_certificate_issuer(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RenewCertificateIssuerRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CertificateIssuer>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/chancery.ca.v1.PkiService/RenewCertificateIssuer",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new(
+                        "chancery.ca.v1.PkiService",
+                        "RenewCertificateIssuer",
+                    ),
+                );
+            self.inner.unary(req, path, codec).await
+        }
+        /// Imports a certificate chain, and activates the version whose key it certifies. If the chain is rejected, the error
+        /// gives the reason and nothing changes.
+        pub async fn import_certificate_chain(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ImportCertificateChainRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CertificateIssuer>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/chancery.ca.v1.PkiService/ImportCertificateChain",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new(
+                        "chancery.ca.v1.PkiService",
+                        "ImportCertificateChain",
+                    ),
+                );
+            self.inner.unary(req, path, codec).await
+        }
+        /// Deletes an issuer and its keys. Its CRLs are no longer served.
+        pub async fn delete_certificate_issuer(
+            &mut self,
+            request: impl tonic::IntoRequest<super::DeleteCertificateIssuerRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DeleteCertificateIssuerResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/chancery.ca.v1.PkiService/DeleteCertificateIssuer",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new(
+                        "chancery.ca.v1.PkiService",
+                        "DeleteCertificateIssuer",
+                    ),
+                );
+            self.inner.unary(req, path, codec).await
+        }
+        /// Returns an issuer.
+        pub async fn get_certificate_issuer(
+            &mut self,
+            request: impl tonic::IntoRequest<super::GetCertificateIssuerRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CertificateIssuer>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/chancery.ca.v1.PkiService/GetCertificateIssuer",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("chancery.ca.v1.PkiService", "GetCertificateIssuer"),
+                );
+            self.inner.unary(req, path, codec).await
+        }
+        /// Lists issuers, ordered by name. The versions have no `csr` and no `chain`.
+        pub async fn list_certificate_issuers(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListCertificateIssuersRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListCertificateIssuersResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/chancery.ca.v1.PkiService/ListCertificateIssuers",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new(
+                        "chancery.ca.v1.PkiService",
+                        "ListCertificateIssuers",
+                    ),
+                );
+            self.inner.unary(req, path, codec).await
+        }
+        /// Returns the current certificate revocation lists (CRLs) of an issuer.
+        pub async fn get_crl(
+            &mut self,
+            request: impl tonic::IntoRequest<super::GetCrlRequest>,
+        ) -> std::result::Result<tonic::Response<super::GetCrlResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/chancery.ca.v1.PkiService/GetCrl",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("chancery.ca.v1.PkiService", "GetCrl"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Creates or replaces a profile. Only cluster admins can call this.
+        pub async fn set_certificate_profile(
+            &mut self,
+            request: impl tonic::IntoRequest<super::SetCertificateProfileRequest>,
+        ) -> std::result::Result<tonic::Response<super::PkiProfile>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/chancery.ca.v1.PkiService/SetCertificateProfile",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("chancery.ca.v1.PkiService", "SetCertificateProfile"),
+                );
+            self.inner.unary(req, path, codec).await
+        }
+        /// Deletes a profile. Certificates that were already issued are not revoked.
+        pub async fn delete_certificate_profile(
+            &mut self,
+            request: impl tonic::IntoRequest<super::DeleteCertificateProfileRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DeleteCertificateProfileResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/chancery.ca.v1.PkiService/DeleteCertificateProfile",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new(
+                        "chancery.ca.v1.PkiService",
+                        "DeleteCertificateProfile",
+                    ),
+                );
+            self.inner.unary(req, path, codec).await
+        }
+        /// Returns a profile.
+        pub async fn get_certificate_profile(
+            &mut self,
+            request: impl tonic::IntoRequest<super::GetCertificateProfileRequest>,
+        ) -> std::result::Result<tonic::Response<super::PkiProfile>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/chancery.ca.v1.PkiService/GetCertificateProfile",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("chancery.ca.v1.PkiService", "GetCertificateProfile"),
+                );
+            self.inner.unary(req, path, codec).await
+        }
+        /// Lists the profiles in a namespace, ordered by name.
+        pub async fn list_certificate_profiles(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListCertificateProfilesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListCertificateProfilesResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/chancery.ca.v1.PkiService/ListCertificateProfiles",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new(
+                        "chancery.ca.v1.PkiService",
+                        "ListCertificateProfiles",
+                    ),
+                );
+            self.inner.unary(req, path, codec).await
+        }
+        /// Issues a certificate and adds it to the inventory. A dry run returns no certificate and no serial number.
+        pub async fn create_certificate(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CreateCertificateRequest>,
+        ) -> std::result::Result<tonic::Response<super::Certificate>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/chancery.ca.v1.PkiService/CreateCertificate",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("chancery.ca.v1.PkiService", "CreateCertificate"),
+                );
+            self.inner.unary(req, path, codec).await
+        }
+        /// Returns a certificate with its chain.
+        pub async fn get_certificate(
+            &mut self,
+            request: impl tonic::IntoRequest<super::GetCertificateRequest>,
+        ) -> std::result::Result<tonic::Response<super::Certificate>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/chancery.ca.v1.PkiService/GetCertificate",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("chancery.ca.v1.PkiService", "GetCertificate"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Lists the certificates in a namespace, ordered by serial number, without `certificate` and `chain`.
+        pub async fn list_certificates(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListCertificatesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListCertificatesResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/chancery.ca.v1.PkiService/ListCertificates",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("chancery.ca.v1.PkiService", "ListCertificates"),
+                );
+            self.inner.unary(req, path, codec).await
+        }
+        /// Revokes a certificate permanently. When the call succeeds, every node's CRL lists it. Revoking it again changes
+        /// nothing.
+        pub async fn revoke_certificate(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RevokeCertificateRequest>,
+        ) -> std::result::Result<tonic::Response<super::Certificate>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/chancery.ca.v1.PkiService/RevokeCertificate",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("chancery.ca.v1.PkiService", "RevokeCertificate"),
+                );
+            self.inner.unary(req, path, codec).await
+        }
+    }
+}
+/// Generated server implementations.
+pub mod pki_service_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with PkiServiceServer.
+    #[async_trait]
+    pub trait PkiService: std::marker::Send + std::marker::Sync + 'static {
+        /// Creates an issuer and generates its key. The issuer signs nothing until a chain for its certificate signing request
+        /// (CSR) is imported, unless it is self-signed.
+        async fn create_certificate_issuer(
+            &self,
+            request: tonic::Request<super::CreateCertificateIssuerRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CertificateIssuer>,
+            tonic::Status,
+        >;
+        /// Updates the issuer fields that `update_mask` names.
+        async fn update_certificate_issuer(
+            &self,
+            request: tonic::Request<super::UpdateCertificateIssuerRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CertificateIssuer>,
+            tonic::Status,
+        >;
+        /// Adds a pending version with a new key, replacing any other pending version. The active version keeps signing until
+        /// a chain for the new key is imported.
+        async fn renew_certificate_issuer(
+            &self,
+            request: tonic::Request<super::RenewCertificateIssuerRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CertificateIssuer>,
+            tonic::Status,
+        >;
+        /// Imports a certificate chain, and activates the version whose key it certifies. If the chain is rejected, the error
+        /// gives the reason and nothing changes.
+        async fn import_certificate_chain(
+            &self,
+            request: tonic::Request<super::ImportCertificateChainRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CertificateIssuer>,
+            tonic::Status,
+        >;
+        /// Deletes an issuer and its keys. Its CRLs are no longer served.
+        async fn delete_certificate_issuer(
+            &self,
+            request: tonic::Request<super::DeleteCertificateIssuerRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DeleteCertificateIssuerResponse>,
+            tonic::Status,
+        >;
+        /// Returns an issuer.
+        async fn get_certificate_issuer(
+            &self,
+            request: tonic::Request<super::GetCertificateIssuerRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CertificateIssuer>,
+            tonic::Status,
+        >;
+        /// Lists issuers, ordered by name. The versions have no `csr` and no `chain`.
+        async fn list_certificate_issuers(
+            &self,
+            request: tonic::Request<super::ListCertificateIssuersRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListCertificateIssuersResponse>,
+            tonic::Status,
+        >;
+        /// Returns the current certificate revocation lists (CRLs) of an issuer.
+        async fn get_crl(
+            &self,
+            request: tonic::Request<super::GetCrlRequest>,
+        ) -> std::result::Result<tonic::Response<super::GetCrlResponse>, tonic::Status>;
+        /// Creates or replaces a profile. Only cluster admins can call this.
+        async fn set_certificate_profile(
+            &self,
+            request: tonic::Request<super::SetCertificateProfileRequest>,
+        ) -> std::result::Result<tonic::Response<super::PkiProfile>, tonic::Status>;
+        /// Deletes a profile. Certificates that were already issued are not revoked.
+        async fn delete_certificate_profile(
+            &self,
+            request: tonic::Request<super::DeleteCertificateProfileRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DeleteCertificateProfileResponse>,
+            tonic::Status,
+        >;
+        /// Returns a profile.
+        async fn get_certificate_profile(
+            &self,
+            request: tonic::Request<super::GetCertificateProfileRequest>,
+        ) -> std::result::Result<tonic::Response<super::PkiProfile>, tonic::Status>;
+        /// Lists the profiles in a namespace, ordered by name.
+        async fn list_certificate_profiles(
+            &self,
+            request: tonic::Request<super::ListCertificateProfilesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListCertificateProfilesResponse>,
+            tonic::Status,
+        >;
+        /// Issues a certificate and adds it to the inventory. A dry run returns no certificate and no serial number.
+        async fn create_certificate(
+            &self,
+            request: tonic::Request<super::CreateCertificateRequest>,
+        ) -> std::result::Result<tonic::Response<super::Certificate>, tonic::Status>;
+        /// Returns a certificate with its chain.
+        async fn get_certificate(
+            &self,
+            request: tonic::Request<super::GetCertificateRequest>,
+        ) -> std::result::Result<tonic::Response<super::Certificate>, tonic::Status>;
+        /// Lists the certificates in a namespace, ordered by serial number, without `certificate` and `chain`.
+        async fn list_certificates(
+            &self,
+            request: tonic::Request<super::ListCertificatesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListCertificatesResponse>,
+            tonic::Status,
+        >;
+        /// Revokes a certificate permanently. When the call succeeds, every node's CRL lists it. Revoking it again changes
+        /// nothing.
+        async fn revoke_certificate(
+            &self,
+            request: tonic::Request<super::RevokeCertificateRequest>,
+        ) -> std::result::Result<tonic::Response<super::Certificate>, tonic::Status>;
+    }
+    /// Issues, lists and revokes ordinary X.509 certificates. Their issuers are not in the SPIFFE bundle, and neither nodes
+    /// nor agents accept these certificates as credentials.
+    #[derive(Debug)]
+    pub struct PkiServiceServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> PkiServiceServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for PkiServiceServer<T>
+    where
+        T: PkiService,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/chancery.ca.v1.PkiService/CreateCertificateIssuer" => {
+                    #[allow(non_camel_case_types)]
+                    struct CreateCertificateIssuerSvc<T: PkiService>(pub Arc<T>);
+                    impl<
+                        T: PkiService,
+                    > tonic::server::UnaryService<super::CreateCertificateIssuerRequest>
+                    for CreateCertificateIssuerSvc<T> {
+                        type Response = super::CertificateIssuer;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<
+                                super::CreateCertificateIssuerRequest,
+                            >,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as PkiService>::create_certificate_issuer(
+                                        &inner,
+                                        request,
+                                    )
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = CreateCertificateIssuerSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/chancery.ca.v1.PkiService/UpdateCertificateIssuer" => {
+                    #[allow(non_camel_case_types)]
+                    struct UpdateCertificateIssuerSvc<T: PkiService>(pub Arc<T>);
+                    impl<
+                        T: PkiService,
+                    > tonic::server::UnaryService<super::UpdateCertificateIssuerRequest>
+                    for UpdateCertificateIssuerSvc<T> {
+                        type Response = super::CertificateIssuer;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<
+                                super::UpdateCertificateIssuerRequest,
+                            >,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as PkiService>::update_certificate_issuer(
+                                        &inner,
+                                        request,
+                                    )
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = UpdateCertificateIssuerSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/chancery.ca.v1.PkiService/RenewCertificateIssuer" => {
+                    #[allow(non_camel_case_types)]
+                    struct RenewCertificateIssuerSvc<T: PkiService>(pub Arc<T>);
+                    impl<
+                        T: PkiService,
+                    > tonic::server::UnaryService<super::RenewCertificateIssuerRequest>
+                    for RenewCertificateIssuerSvc<T> {
+                        type Response = super::CertificateIssuer;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::RenewCertificateIssuerRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as PkiService>::renew_certificate_issuer(&inner, request)
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = RenewCertificateIssuerSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/chancery.ca.v1.PkiService/ImportCertificateChain" => {
+                    #[allow(non_camel_case_types)]
+                    struct ImportCertificateChainSvc<T: PkiService>(pub Arc<T>);
+                    impl<
+                        T: PkiService,
+                    > tonic::server::UnaryService<super::ImportCertificateChainRequest>
+                    for ImportCertificateChainSvc<T> {
+                        type Response = super::CertificateIssuer;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ImportCertificateChainRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as PkiService>::import_certificate_chain(&inner, request)
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ImportCertificateChainSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/chancery.ca.v1.PkiService/DeleteCertificateIssuer" => {
+                    #[allow(non_camel_case_types)]
+                    struct DeleteCertificateIssuerSvc<T: PkiService>(pub Arc<T>);
+                    impl<
+                        T: PkiService,
+                    > tonic::server::UnaryService<super::DeleteCertificateIssuerRequest>
+                    for DeleteCertificateIssuerSvc<T> {
+                        type Response = super::DeleteCertificateIssuerResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<
+                                super::DeleteCertificateIssuerRequest,
+                            >,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as PkiService>::delete_certificate_issuer(
+                                        &inner,
+                                        request,
+                                    )
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = DeleteCertificateIssuerSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/chancery.ca.v1.PkiService/GetCertificateIssuer" => {
+                    #[allow(non_camel_case_types)]
+                    struct GetCertificateIssuerSvc<T: PkiService>(pub Arc<T>);
+                    impl<
+                        T: PkiService,
+                    > tonic::server::UnaryService<super::GetCertificateIssuerRequest>
+                    for GetCertificateIssuerSvc<T> {
+                        type Response = super::CertificateIssuer;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::GetCertificateIssuerRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as PkiService>::get_certificate_issuer(&inner, request)
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = GetCertificateIssuerSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/chancery.ca.v1.PkiService/ListCertificateIssuers" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListCertificateIssuersSvc<T: PkiService>(pub Arc<T>);
+                    impl<
+                        T: PkiService,
+                    > tonic::server::UnaryService<super::ListCertificateIssuersRequest>
+                    for ListCertificateIssuersSvc<T> {
+                        type Response = super::ListCertificateIssuersResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ListCertificateIssuersRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as PkiService>::list_certificate_issuers(&inner, request)
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListCertificateIssuersSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/chancery.ca.v1.PkiService/GetCrl" => {
+                    #[allow(non_camel_case_types)]
+                    struct GetCrlSvc<T: PkiService>(pub Arc<T>);
+                    impl<T: PkiService> tonic::server::UnaryService<super::GetCrlRequest>
+                    for GetCrlSvc<T> {
+                        type Response = super::GetCrlResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::GetCrlRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as PkiService>::get_crl(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = GetCrlSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/chancery.ca.v1.PkiService/SetCertificateProfile" => {
+                    #[allow(non_camel_case_types)]
+                    struct SetCertificateProfileSvc<T: PkiService>(pub Arc<T>);
+                    impl<
+                        T: PkiService,
+                    > tonic::server::UnaryService<super::SetCertificateProfileRequest>
+                    for SetCertificateProfileSvc<T> {
+                        type Response = super::PkiProfile;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::SetCertificateProfileRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as PkiService>::set_certificate_profile(&inner, request)
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = SetCertificateProfileSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/chancery.ca.v1.PkiService/DeleteCertificateProfile" => {
+                    #[allow(non_camel_case_types)]
+                    struct DeleteCertificateProfileSvc<T: PkiService>(pub Arc<T>);
+                    impl<
+                        T: PkiService,
+                    > tonic::server::UnaryService<super::DeleteCertificateProfileRequest>
+                    for DeleteCertificateProfileSvc<T> {
+                        type Response = super::DeleteCertificateProfileResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<
+                                super::DeleteCertificateProfileRequest,
+                            >,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as PkiService>::delete_certificate_profile(
+                                        &inner,
+                                        request,
+                                    )
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = DeleteCertificateProfileSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/chancery.ca.v1.PkiService/GetCertificateProfile" => {
+                    #[allow(non_camel_case_types)]
+                    struct GetCertificateProfileSvc<T: PkiService>(pub Arc<T>);
+                    impl<
+                        T: PkiService,
+                    > tonic::server::UnaryService<super::GetCertificateProfileRequest>
+                    for GetCertificateProfileSvc<T> {
+                        type Response = super::PkiProfile;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::GetCertificateProfileRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as PkiService>::get_certificate_profile(&inner, request)
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = GetCertificateProfileSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/chancery.ca.v1.PkiService/ListCertificateProfiles" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListCertificateProfilesSvc<T: PkiService>(pub Arc<T>);
+                    impl<
+                        T: PkiService,
+                    > tonic::server::UnaryService<super::ListCertificateProfilesRequest>
+                    for ListCertificateProfilesSvc<T> {
+                        type Response = super::ListCertificateProfilesResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<
+                                super::ListCertificateProfilesRequest,
+                            >,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as PkiService>::list_certificate_profiles(
+                                        &inner,
+                                        request,
+                                    )
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListCertificateProfilesSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/chancery.ca.v1.PkiService/CreateCertificate" => {
+                    #[allow(non_camel_case_types)]
+                    struct CreateCertificateSvc<T: PkiService>(pub Arc<T>);
+                    impl<
+                        T: PkiService,
+                    > tonic::server::UnaryService<super::CreateCertificateRequest>
+                    for CreateCertificateSvc<T> {
+                        type Response = super::Certificate;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::CreateCertificateRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as PkiService>::create_certificate(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = CreateCertificateSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/chancery.ca.v1.PkiService/GetCertificate" => {
+                    #[allow(non_camel_case_types)]
+                    struct GetCertificateSvc<T: PkiService>(pub Arc<T>);
+                    impl<
+                        T: PkiService,
+                    > tonic::server::UnaryService<super::GetCertificateRequest>
+                    for GetCertificateSvc<T> {
+                        type Response = super::Certificate;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::GetCertificateRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as PkiService>::get_certificate(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = GetCertificateSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/chancery.ca.v1.PkiService/ListCertificates" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListCertificatesSvc<T: PkiService>(pub Arc<T>);
+                    impl<
+                        T: PkiService,
+                    > tonic::server::UnaryService<super::ListCertificatesRequest>
+                    for ListCertificatesSvc<T> {
+                        type Response = super::ListCertificatesResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ListCertificatesRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as PkiService>::list_certificates(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListCertificatesSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/chancery.ca.v1.PkiService/RevokeCertificate" => {
+                    #[allow(non_camel_case_types)]
+                    struct RevokeCertificateSvc<T: PkiService>(pub Arc<T>);
+                    impl<
+                        T: PkiService,
+                    > tonic::server::UnaryService<super::RevokeCertificateRequest>
+                    for RevokeCertificateSvc<T> {
+                        type Response = super::Certificate;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::RevokeCertificateRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as PkiService>::revoke_certificate(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = RevokeCertificateSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for PkiServiceServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "chancery.ca.v1.PkiService";
+    impl<T> tonic::server::NamedService for PkiServiceServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
 /// Redacts fields marked `debug_redact`, showing at most their length.
 impl ::core::fmt::Debug for AttestRequest {
     fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {

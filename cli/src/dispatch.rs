@@ -63,6 +63,7 @@ pub(crate) async fn dispatch(cli: Cli) -> Result<(), Failure> {
         Command::Journal(command) => journal::run(command, &context),
         Command::Backup(command) => backup::run(command, &context).await,
         Command::Ca(command) => ca::run(command, &context).await,
+        Command::Pki(command) => crate::commands::pki::run(command, &context).await,
         Command::Bundle(command) => ca::run_bundle(command, &context).await,
         Command::Issuer(command) => issuer::run(command, &context).await,
         Command::Token(command) => token::run(command, &context).await,

@@ -174,6 +174,22 @@ const RULES: &[(&[&str], &[Flags])] = &[
     (&["issuer", "token", "console"], &[CONNECT, OUTPUT, CHANGE]),
     (&["issuer list", "issuer describe", "token list"], &[CONNECT, OUTPUT, READ]),
     (&["bundle"], &[CONNECT, OUTPUT, LOCAL_READ]),
+    (&["pki"], &[CONNECT, OUTPUT, NAMESPACE, CHANGE]),
+    (
+        &[
+            "pki profile list",
+            "pki profile describe",
+            "pki certificate list",
+            "pki certificate describe",
+            "pki certificate export",
+        ],
+        &[CONNECT, OUTPUT, NAMESPACE, READ],
+    ),
+    (&["pki issuer"], &[CONNECT, OUTPUT, CHANGE]),
+    (
+        &["pki issuer list", "pki issuer describe", "pki issuer csr", "pki issuer chain", "pki crl"],
+        &[CONNECT, OUTPUT, READ],
+    ),
     (&["security"], &[CONNECT, OUTPUT]),
     (&["security graph"], &[CONNECT, OUTPUT, NAMESPACE]),
     (&["seal", "backup"], &[CONNECT, OUTPUT]),

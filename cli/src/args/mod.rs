@@ -156,6 +156,9 @@ pub(crate) enum Command {
     /// Manage the certificate authorities that sign SVIDs
     #[command(subcommand)]
     Ca(ca::CaCommand),
+    /// Issue ordinary certificates under your company's root, with an inventory, CRLs and ACME
+    #[command(subcommand)]
+    Pki(crate::commands::pki::PkiCommand),
     /// Show the trust bundle that workloads use to verify SVIDs
     #[command(subcommand)]
     Bundle(ca::BundleCommand),

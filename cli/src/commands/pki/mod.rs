@@ -1,0 +1,39 @@
+//! `chancery pki`: manages certificate issuers, profiles, ordinary certificates and their CRLs.
+
+mod certificate;
+mod crl;
+mod issue;
+mod issuer;
+mod profile;
+pub(crate) mod views;
+
+use clap::Subcommand;
+
+use crate::context::Context;
+use crate::failure::Failure;
+
+/// Subcommands of `pki`.
+#[derive(Subcommand, Debug)]
+pub(crate) enum PkiCommand {
+    /// Manage certificate issuers: the CAs, usually under your company's root, that sign ordinary certificates
+    #[command(subcommand)]
+    Issuer(issuer::IssuerCommand),
+    /// Manage profiles, which say what certificates a namespace may get from an issuer
+    #[command(subcommand)]
+    Profile(profile::ProfileCommand),
+    /// Issue, list and revoke certificates
+    #[command(subcommand)]
+    Certificate(certificate::CertificateCommand),
+    /// Print an issuer's certificate revocation lists (CRLs) as PEM
+    Crl(crl::CrlArgs),
+}
+
+/// Runs a `pki` subcommand.
+pub(crate) async fn run(command: PkiCommand, context: &Context) -> Result<(), Failure> {
+    match command {
+        PkiCommand::Issuer(command) => Box::pin(issuer::run(command, context)).await,
+        PkiCommand::Profile(command) => Box::pin(profile::run(command, context)).await,
+        PkiCommand::Certificate(command) => Box::pin(certificate::run(command, context)).await,
+        PkiCommand::Crl(args) => crl::run(args, context).await,
+    }
+}

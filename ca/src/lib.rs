@@ -5,6 +5,7 @@
 //! randomness: time, serial numbers and keys are passed as arguments. Authorization is left to `policy` and `state`.
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
+pub mod acme;
 pub mod attest;
 pub mod authority;
 pub mod bundle;

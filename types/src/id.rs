@@ -131,6 +131,18 @@ byte_id! {
     TokenId, 16
 }
 byte_id! {
+    /// The ID in `namespaces/{ns}/acmeKeys/{id}`: a key for ACME external account binding.
+    AcmeKeyId, 16
+}
+byte_id! {
+    /// The ID in `namespaces/{ns}/acmeAccounts/{id}`.
+    AcmeAccountId, 16
+}
+byte_id! {
+    /// Identifies an ACME order within its namespace.
+    AcmeOrderId, 16
+}
+byte_id! {
     /// Identifies a root key. It is derived from the key but reveals nothing about it.
     RootId, 16
 }

@@ -30,7 +30,9 @@ pub mod user;
 pub use action::Action;
 pub use authentication::{Authentication, CredentialKind};
 pub use front_end::FrontEnd;
-pub use id::{AcmeAccountId, AcmeKeyId, AcmeOrderId, ClusterId, KeyId, NodeId, RequestId, RootId, SpkiHash, SubjectHash, TokenId};
+pub use id::{
+    AcmeAccountId, AcmeKeyId, AcmeOrderId, ClusterId, KeyId, NodeId, RequestId, RootId, SpkiHash, SubjectHash, TokenId,
+};
 pub use labels::Labels;
 pub use member::Member;
 pub use mesh_mode::MeshMode;

@@ -4985,6 +4985,1546 @@ pub mod authority_service_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
+/// A key for external account binding (RFC 8555, section 7.3.4).
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AcmeKey {
+    /// Resource name: `namespaces/{namespace}/acmeKeys/{id}`. Clients send the last segment as the key ID.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// `namespaces/{namespace}/certificateProfiles/{profile}`.
+    #[prost(string, tag = "2")]
+    pub profile: ::prost::alloc::string::String,
+    /// If not empty, the key's accounts may order only names under these suffixes.
+    #[prost(string, repeated, tag = "3")]
+    pub dns_suffixes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// How many accounts it may bind.
+    #[prost(uint32, tag = "4")]
+    pub max_accounts: u32,
+    /// How many accounts it has bound.
+    #[prost(uint32, tag = "5")]
+    pub account_count: u32,
+    /// When it stops binding accounts.
+    #[prost(message, optional, tag = "6")]
+    pub expire_time: ::core::option::Option<::prost_types::Timestamp>,
+    /// The principal that created it.
+    #[prost(string, tag = "7")]
+    pub created_by: ::prost::alloc::string::String,
+    /// When it was created.
+    #[prost(message, optional, tag = "8")]
+    pub create_time: ::core::option::Option<::prost_types::Timestamp>,
+}
+/// An ACME account (RFC 8555, section 7.1.2).
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AcmeAccount {
+    /// Resource name: `namespaces/{namespace}/acmeAccounts/{id}`. Audit records use it as the principal.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// `namespaces/{namespace}/certificateProfiles/{profile}`.
+    #[prost(string, tag = "2")]
+    pub profile: ::prost::alloc::string::String,
+    /// `valid`, `deactivated` (by the client) or `revoked` (by an admin).
+    #[prost(string, tag = "3")]
+    pub status: ::prost::alloc::string::String,
+    /// `mailto:` URLs.
+    #[prost(string, repeated, tag = "4")]
+    pub contacts: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The ACME key that bound it, which may no longer exist.
+    #[prost(string, tag = "5")]
+    pub acme_key: ::prost::alloc::string::String,
+    /// If not empty, it may order only names under these suffixes.
+    #[prost(string, repeated, tag = "6")]
+    pub dns_suffixes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The JWK thumbprint of its key (RFC 7638).
+    #[prost(string, tag = "7")]
+    pub thumbprint: ::prost::alloc::string::String,
+    /// When it was created.
+    #[prost(message, optional, tag = "8")]
+    pub create_time: ::core::option::Option<::prost_types::Timestamp>,
+    /// When it last changed or created an order.
+    #[prost(message, optional, tag = "9")]
+    pub last_use_time: ::core::option::Option<::prost_types::Timestamp>,
+    /// The last segment of `name`, as used in the account's URL.
+    #[prost(string, tag = "10")]
+    pub id: ::prost::alloc::string::String,
+}
+/// An ACME order (RFC 8555, section 7.1.3).
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AcmeOrder {
+    /// The ID in the order's URL.
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    /// `pending`, `ready`, `valid` or `invalid`.
+    #[prost(string, tag = "2")]
+    pub status: ::prost::alloc::string::String,
+    /// When it expires.
+    #[prost(message, optional, tag = "3")]
+    pub expire_time: ::core::option::Option<::prost_types::Timestamp>,
+    /// DNS names, with `*.` for a wildcard. The authorization for each has the same index, starting at zero.
+    #[prost(string, repeated, tag = "4")]
+    pub identifiers: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The serial number in the certificate's URL. Empty unless the order is valid.
+    #[prost(string, tag = "5")]
+    pub certificate_serial: ::prost::alloc::string::String,
+    /// Why a challenge failed, if one did.
+    #[prost(message, optional, tag = "6")]
+    pub error: ::core::option::Option<AcmeProblem>,
+}
+/// An ACME authorization (RFC 8555, section 7.1.4).
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct AcmeAuthorization {
+    /// The DNS name, without `*.`.
+    #[prost(string, tag = "1")]
+    pub identifier: ::prost::alloc::string::String,
+    /// True if the order asks for a wildcard below the name.
+    #[prost(bool, tag = "2")]
+    pub wildcard: bool,
+    /// `pending`, `valid`, `invalid`, `deactivated` or `expired`.
+    #[prost(string, tag = "3")]
+    pub status: ::prost::alloc::string::String,
+    /// When it expires.
+    #[prost(message, optional, tag = "4")]
+    pub expire_time: ::core::option::Option<::prost_types::Timestamp>,
+    /// The challenges on offer. Once the client has responded to one, only that one.
+    #[prost(message, repeated, tag = "5")]
+    pub challenges: ::prost::alloc::vec::Vec<AcmeChallenge>,
+}
+/// An ACME challenge (RFC 8555, section 8).
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct AcmeChallenge {
+    /// `http-01` or `dns-01`.
+    #[prost(string, tag = "1")]
+    pub kind: ::prost::alloc::string::String,
+    /// `pending`, `processing`, `valid` or `invalid`.
+    #[prost(string, tag = "2")]
+    pub status: ::prost::alloc::string::String,
+    /// The challenge's token.
+    #[prost(string, tag = "3")]
+    pub token: ::prost::alloc::string::String,
+    /// When it was validated. Unset unless it is valid.
+    #[prost(message, optional, tag = "4")]
+    pub validate_time: ::core::option::Option<::prost_types::Timestamp>,
+    /// Why it is invalid.
+    #[prost(message, optional, tag = "5")]
+    pub error: ::core::option::Option<AcmeProblem>,
+}
+/// The reason why a challenge failed.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AcmeProblem {
+    /// The problem type without its URN prefix, such as `connection`.
+    #[prost(string, tag = "1")]
+    pub kind: ::prost::alloc::string::String,
+    /// An explanation for the user.
+    #[prost(string, tag = "2")]
+    pub detail: ::prost::alloc::string::String,
+}
+/// The result of an ACME request. At most one resource is set.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct AcmeResponse {
+    /// True if the request created the account or order, which HTTP reports as 201.
+    #[prost(bool, tag = "1")]
+    pub created: bool,
+    /// The account.
+    #[prost(message, optional, tag = "2")]
+    pub account: ::core::option::Option<AcmeAccount>,
+    /// The order.
+    #[prost(message, optional, tag = "3")]
+    pub order: ::core::option::Option<AcmeOrder>,
+    /// The authorization that the request's URL names.
+    #[prost(message, optional, tag = "4")]
+    pub authorization: ::core::option::Option<AcmeAuthorization>,
+    /// The challenge that the request's URL names.
+    #[prost(message, optional, tag = "5")]
+    pub challenge: ::core::option::Option<AcmeChallenge>,
+    /// The certificate and then its intermediates, as PEM.
+    #[prost(string, tag = "6")]
+    pub certificate_chain: ::prost::alloc::string::String,
+    /// For an account's `orders` URL, the IDs of its orders that are not invalid.
+    #[prost(string, repeated, tag = "7")]
+    pub order_ids: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+/// Request for `AcmeService.CreateAcmeKey`.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CreateAcmeKeyRequest {
+    /// Required. `namespaces/{namespace}/certificateProfiles/{profile}`. The profile must allow ACME.
+    #[prost(string, tag = "1")]
+    pub profile: ::prost::alloc::string::String,
+    /// If not empty, limits the key's accounts to these suffixes, which must be within the profile's.
+    #[prost(string, repeated, tag = "2")]
+    pub dns_suffixes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// How long it can bind accounts. Defaults to 7 days, and is at most 365 days.
+    #[prost(message, optional, tag = "3")]
+    pub ttl: ::core::option::Option<::prost_types::Duration>,
+    /// How many accounts it may bind. Defaults to 1.
+    #[prost(uint32, tag = "4")]
+    pub max_accounts: u32,
+    /// Optional idempotency key, a UUIDv7 (AIP-155). A retry with the same ID does not repeat the change.
+    #[prost(string, tag = "5")]
+    pub request_id: ::prost::alloc::string::String,
+    /// If true, validates the request but changes nothing (AIP-163).
+    #[prost(bool, tag = "6")]
+    pub validate_only: bool,
+}
+/// Response for `AcmeService.CreateAcmeKey`.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct CreateAcmeKeyResponse {
+    /// The new key.
+    #[prost(message, optional, tag = "1")]
+    pub key: ::core::option::Option<AcmeKey>,
+    /// The key ID that the ACME client needs.
+    #[prost(string, tag = "2")]
+    pub key_id: ::prost::alloc::string::String,
+    /// The HMAC key that the ACME client needs, in base64url without padding. Empty in a dry run.
+    #[prost(string, tag = "3")]
+    pub hmac_key: ::prost::alloc::string::String,
+    /// The path of the profile's directory on any node's API port: `/acme/{namespace}/{profile}/directory`.
+    #[prost(string, tag = "4")]
+    pub directory_path: ::prost::alloc::string::String,
+}
+/// Request for `AcmeService.ListAcmeKeys`.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListAcmeKeysRequest {
+    /// Required. `namespaces/{namespace}`.
+    #[prost(string, tag = "1")]
+    pub parent: ::prost::alloc::string::String,
+    /// Maximum number of results. Defaults to 100. Values above 1,000 are reduced to 1,000.
+    #[prost(int32, tag = "2")]
+    pub page_size: i32,
+    /// `next_page_token` from the previous response. Empty for the first page.
+    #[prost(string, tag = "3")]
+    pub page_token: ::prost::alloc::string::String,
+    /// Optional filter on the fields of the results, in a subset of AIP-160 syntax (docs/spec/filter.md).
+    #[prost(string, tag = "4")]
+    pub filter: ::prost::alloc::string::String,
+}
+/// Response for `AcmeService.ListAcmeKeys`.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListAcmeKeysResponse {
+    /// One page of keys.
+    #[prost(message, repeated, tag = "1")]
+    pub keys: ::prost::alloc::vec::Vec<AcmeKey>,
+    /// Token for the next page. Empty on the last page. A page can be short or empty without being the last.
+    #[prost(string, tag = "2")]
+    pub next_page_token: ::prost::alloc::string::String,
+}
+/// Request for `AcmeService.DeleteAcmeKey`.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DeleteAcmeKeyRequest {
+    /// Required. `namespaces/{namespace}/acmeKeys/{id}`.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// Optional idempotency key, a UUIDv7 (AIP-155). A retry with the same ID does not repeat the change.
+    #[prost(string, tag = "2")]
+    pub request_id: ::prost::alloc::string::String,
+    /// If true, validates the request but changes nothing (AIP-163).
+    #[prost(bool, tag = "3")]
+    pub validate_only: bool,
+}
+/// Response for `AcmeService.DeleteAcmeKey`.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DeleteAcmeKeyResponse {}
+/// Request for `AcmeService.ListAcmeAccounts`.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListAcmeAccountsRequest {
+    /// Required. `namespaces/{namespace}`.
+    #[prost(string, tag = "1")]
+    pub parent: ::prost::alloc::string::String,
+    /// Maximum number of results. Defaults to 100. Values above 1,000 are reduced to 1,000.
+    #[prost(int32, tag = "2")]
+    pub page_size: i32,
+    /// `next_page_token` from the previous response. Empty for the first page.
+    #[prost(string, tag = "3")]
+    pub page_token: ::prost::alloc::string::String,
+    /// Optional filter on the fields of the results, in a subset of AIP-160 syntax (docs/spec/filter.md).
+    #[prost(string, tag = "4")]
+    pub filter: ::prost::alloc::string::String,
+}
+/// Response for `AcmeService.ListAcmeAccounts`.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListAcmeAccountsResponse {
+    /// One page of accounts.
+    #[prost(message, repeated, tag = "1")]
+    pub accounts: ::prost::alloc::vec::Vec<AcmeAccount>,
+    /// Token for the next page. Empty on the last page. A page can be short or empty without being the last.
+    #[prost(string, tag = "2")]
+    pub next_page_token: ::prost::alloc::string::String,
+}
+/// Request for `AcmeService.DeactivateAcmeAccount`.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DeactivateAcmeAccountRequest {
+    /// Required. `namespaces/{namespace}/acmeAccounts/{id}`.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// Optional idempotency key, a UUIDv7 (AIP-155). A retry with the same ID does not repeat the change.
+    #[prost(string, tag = "2")]
+    pub request_id: ::prost::alloc::string::String,
+    /// If true, validates the request but changes nothing (AIP-163).
+    #[prost(bool, tag = "3")]
+    pub validate_only: bool,
+}
+/// Request for `AcmeService.CreateAcmeAccount`.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct CreateAcmeAccountRequest {
+    /// Required. The URL to which the client sent the request. It names the profile, and must equal the JWS's `url`.
+    #[prost(string, tag = "1")]
+    pub url: ::prost::alloc::string::String,
+    /// Required. The request body: a JWS in flattened JSON serialization.
+    #[prost(bytes = "vec", tag = "2")]
+    pub jws: ::prost::alloc::vec::Vec<u8>,
+    /// Ignored: the request ID is always the UUID in the JWS's nonce.
+    #[prost(string, tag = "3")]
+    pub request_id: ::prost::alloc::string::String,
+}
+/// Request for `AcmeService.UpdateAcmeAccount`.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct UpdateAcmeAccountRequest {
+    /// Required. The URL to which the client sent the request. It names the profile, and must equal the JWS's `url`.
+    #[prost(string, tag = "1")]
+    pub url: ::prost::alloc::string::String,
+    /// Required. The request body: a JWS in flattened JSON serialization.
+    #[prost(bytes = "vec", tag = "2")]
+    pub jws: ::prost::alloc::vec::Vec<u8>,
+    /// Ignored: the request ID is always the UUID in the JWS's nonce.
+    #[prost(string, tag = "3")]
+    pub request_id: ::prost::alloc::string::String,
+}
+/// Request for `AcmeService.CreateAcmeOrder`.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct CreateAcmeOrderRequest {
+    /// Required. The URL to which the client sent the request. It names the profile, and must equal the JWS's `url`.
+    #[prost(string, tag = "1")]
+    pub url: ::prost::alloc::string::String,
+    /// Required. The request body: a JWS in flattened JSON serialization.
+    #[prost(bytes = "vec", tag = "2")]
+    pub jws: ::prost::alloc::vec::Vec<u8>,
+    /// Ignored: the request ID is always the UUID in the JWS's nonce.
+    #[prost(string, tag = "3")]
+    pub request_id: ::prost::alloc::string::String,
+}
+/// Request for `AcmeService.UpdateAcmeAuthorization`.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct UpdateAcmeAuthorizationRequest {
+    /// Required. The URL to which the client sent the request. It names the profile, and must equal the JWS's `url`.
+    #[prost(string, tag = "1")]
+    pub url: ::prost::alloc::string::String,
+    /// Required. The request body: a JWS in flattened JSON serialization.
+    #[prost(bytes = "vec", tag = "2")]
+    pub jws: ::prost::alloc::vec::Vec<u8>,
+    /// Ignored: the request ID is always the UUID in the JWS's nonce.
+    #[prost(string, tag = "3")]
+    pub request_id: ::prost::alloc::string::String,
+}
+/// Request for `AcmeService.FinalizeAcmeOrder`.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct FinalizeAcmeOrderRequest {
+    /// Required. The URL to which the client sent the request. It names the profile, and must equal the JWS's `url`.
+    #[prost(string, tag = "1")]
+    pub url: ::prost::alloc::string::String,
+    /// Required. The request body: a JWS in flattened JSON serialization.
+    #[prost(bytes = "vec", tag = "2")]
+    pub jws: ::prost::alloc::vec::Vec<u8>,
+    /// Ignored: the request ID is always the UUID in the JWS's nonce.
+    #[prost(string, tag = "3")]
+    pub request_id: ::prost::alloc::string::String,
+}
+/// Request for `AcmeService.RevokeAcmeCertificate`.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct RevokeAcmeCertificateRequest {
+    /// Required. The URL to which the client sent the request. It names the profile, and must equal the JWS's `url`.
+    #[prost(string, tag = "1")]
+    pub url: ::prost::alloc::string::String,
+    /// Required. The request body: a JWS in flattened JSON serialization.
+    #[prost(bytes = "vec", tag = "2")]
+    pub jws: ::prost::alloc::vec::Vec<u8>,
+    /// Ignored: the request ID is always the UUID in the JWS's nonce.
+    #[prost(string, tag = "3")]
+    pub request_id: ::prost::alloc::string::String,
+}
+/// Request for `AcmeService.ReadAcmeResource`.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct ReadAcmeResourceRequest {
+    /// Required. The URL to which the client sent the request. It names the profile, and must equal the JWS's `url`.
+    #[prost(string, tag = "1")]
+    pub url: ::prost::alloc::string::String,
+    /// Required. The request body: a JWS in flattened JSON serialization.
+    #[prost(bytes = "vec", tag = "2")]
+    pub jws: ::prost::alloc::vec::Vec<u8>,
+}
+/// Generated client implementations.
+pub mod acme_service_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// Manages ACME keys and accounts, and executes the signed requests of ACME clients.
+    ///
+    /// ACME clients do not call this service themselves: the HTTP front end passes each request to one of the RPCs that
+    /// return `AcmeResponse`. The JWS authenticates those calls, and its `url` and payload select the RPC. Any other RPC
+    /// refuses it. The message of a refusal starts with the ACME problem type and a colon, as in `badCSR: ...`, unless the
+    /// type follows from the refusal's reason.
+    #[derive(Debug, Clone)]
+    pub struct AcmeServiceClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl AcmeServiceClient<tonic::transport::Channel> {
+        /// Attempt to create a new client by connecting to a given endpoint.
+        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
+        where
+            D: TryInto<tonic::transport::Endpoint>,
+            D::Error: Into<StdError>,
+        {
+            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
+            Ok(Self::new(conn))
+        }
+    }
+    impl<T> AcmeServiceClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> AcmeServiceClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            AcmeServiceClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Creates a key for external account binding. Only this response contains its HMAC key.
+        pub async fn create_acme_key(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CreateAcmeKeyRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CreateAcmeKeyResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/chancery.ca.v1.AcmeService/CreateAcmeKey",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("chancery.ca.v1.AcmeService", "CreateAcmeKey"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Lists a namespace's ACME keys, ordered by name.
+        pub async fn list_acme_keys(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListAcmeKeysRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListAcmeKeysResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/chancery.ca.v1.AcmeService/ListAcmeKeys",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("chancery.ca.v1.AcmeService", "ListAcmeKeys"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Deletes an ACME key, so that it binds no more accounts. The accounts that it has bound keep working.
+        pub async fn delete_acme_key(
+            &mut self,
+            request: impl tonic::IntoRequest<super::DeleteAcmeKeyRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DeleteAcmeKeyResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/chancery.ca.v1.AcmeService/DeleteAcmeKey",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("chancery.ca.v1.AcmeService", "DeleteAcmeKey"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Lists a namespace's ACME accounts, ordered by name.
+        pub async fn list_acme_accounts(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListAcmeAccountsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListAcmeAccountsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/chancery.ca.v1.AcmeService/ListAcmeAccounts",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("chancery.ca.v1.AcmeService", "ListAcmeAccounts"),
+                );
+            self.inner.unary(req, path, codec).await
+        }
+        /// Deactivates an account permanently and deletes its orders. Its certificates stay valid.
+        pub async fn deactivate_acme_account(
+            &mut self,
+            request: impl tonic::IntoRequest<super::DeactivateAcmeAccountRequest>,
+        ) -> std::result::Result<tonic::Response<super::AcmeAccount>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/chancery.ca.v1.AcmeService/DeactivateAcmeAccount",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new(
+                        "chancery.ca.v1.AcmeService",
+                        "DeactivateAcmeAccount",
+                    ),
+                );
+            self.inner.unary(req, path, codec).await
+        }
+        /// Handles `newAccount`. Returns `account`, which is the existing one if the key already has an account.
+        pub async fn create_acme_account(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CreateAcmeAccountRequest>,
+        ) -> std::result::Result<tonic::Response<super::AcmeResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/chancery.ca.v1.AcmeService/CreateAcmeAccount",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("chancery.ca.v1.AcmeService", "CreateAcmeAccount"),
+                );
+            self.inner.unary(req, path, codec).await
+        }
+        /// Changes an account's contacts, deactivates it, or handles `keyChange`. Returns `account`.
+        pub async fn update_acme_account(
+            &mut self,
+            request: impl tonic::IntoRequest<super::UpdateAcmeAccountRequest>,
+        ) -> std::result::Result<tonic::Response<super::AcmeResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/chancery.ca.v1.AcmeService/UpdateAcmeAccount",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("chancery.ca.v1.AcmeService", "UpdateAcmeAccount"),
+                );
+            self.inner.unary(req, path, codec).await
+        }
+        /// Handles `newOrder`. Returns `order`.
+        pub async fn create_acme_order(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CreateAcmeOrderRequest>,
+        ) -> std::result::Result<tonic::Response<super::AcmeResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/chancery.ca.v1.AcmeService/CreateAcmeOrder",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("chancery.ca.v1.AcmeService", "CreateAcmeOrder"),
+                );
+            self.inner.unary(req, path, codec).await
+        }
+        /// Starts the validation of a challenge and returns `challenge`, or deactivates an authorization and returns
+        /// `authorization`.
+        pub async fn update_acme_authorization(
+            &mut self,
+            request: impl tonic::IntoRequest<super::UpdateAcmeAuthorizationRequest>,
+        ) -> std::result::Result<tonic::Response<super::AcmeResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/chancery.ca.v1.AcmeService/UpdateAcmeAuthorization",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new(
+                        "chancery.ca.v1.AcmeService",
+                        "UpdateAcmeAuthorization",
+                    ),
+                );
+            self.inner.unary(req, path, codec).await
+        }
+        /// Issues the certificate of a ready order. Returns `order`.
+        pub async fn finalize_acme_order(
+            &mut self,
+            request: impl tonic::IntoRequest<super::FinalizeAcmeOrderRequest>,
+        ) -> std::result::Result<tonic::Response<super::AcmeResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/chancery.ca.v1.AcmeService/FinalizeAcmeOrder",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("chancery.ca.v1.AcmeService", "FinalizeAcmeOrder"),
+                );
+            self.inner.unary(req, path, codec).await
+        }
+        /// Handles `revokeCert`, signed by an account or by the certificate's key. Returns no resource.
+        pub async fn revoke_acme_certificate(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RevokeAcmeCertificateRequest>,
+        ) -> std::result::Result<tonic::Response<super::AcmeResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/chancery.ca.v1.AcmeService/RevokeAcmeCertificate",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new(
+                        "chancery.ca.v1.AcmeService",
+                        "RevokeAcmeCertificate",
+                    ),
+                );
+            self.inner.unary(req, path, codec).await
+        }
+        /// Handles POST-as-GET, and requests that change nothing: `newAccount` for a key that has an account, an empty account
+        /// update, and a repeated challenge response or finalization.
+        pub async fn read_acme_resource(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ReadAcmeResourceRequest>,
+        ) -> std::result::Result<tonic::Response<super::AcmeResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/chancery.ca.v1.AcmeService/ReadAcmeResource",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("chancery.ca.v1.AcmeService", "ReadAcmeResource"),
+                );
+            self.inner.unary(req, path, codec).await
+        }
+    }
+}
+/// Generated server implementations.
+pub mod acme_service_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with AcmeServiceServer.
+    #[async_trait]
+    pub trait AcmeService: std::marker::Send + std::marker::Sync + 'static {
+        /// Creates a key for external account binding. Only this response contains its HMAC key.
+        async fn create_acme_key(
+            &self,
+            request: tonic::Request<super::CreateAcmeKeyRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CreateAcmeKeyResponse>,
+            tonic::Status,
+        >;
+        /// Lists a namespace's ACME keys, ordered by name.
+        async fn list_acme_keys(
+            &self,
+            request: tonic::Request<super::ListAcmeKeysRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListAcmeKeysResponse>,
+            tonic::Status,
+        >;
+        /// Deletes an ACME key, so that it binds no more accounts. The accounts that it has bound keep working.
+        async fn delete_acme_key(
+            &self,
+            request: tonic::Request<super::DeleteAcmeKeyRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DeleteAcmeKeyResponse>,
+            tonic::Status,
+        >;
+        /// Lists a namespace's ACME accounts, ordered by name.
+        async fn list_acme_accounts(
+            &self,
+            request: tonic::Request<super::ListAcmeAccountsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListAcmeAccountsResponse>,
+            tonic::Status,
+        >;
+        /// Deactivates an account permanently and deletes its orders. Its certificates stay valid.
+        async fn deactivate_acme_account(
+            &self,
+            request: tonic::Request<super::DeactivateAcmeAccountRequest>,
+        ) -> std::result::Result<tonic::Response<super::AcmeAccount>, tonic::Status>;
+        /// Handles `newAccount`. Returns `account`, which is the existing one if the key already has an account.
+        async fn create_acme_account(
+            &self,
+            request: tonic::Request<super::CreateAcmeAccountRequest>,
+        ) -> std::result::Result<tonic::Response<super::AcmeResponse>, tonic::Status>;
+        /// Changes an account's contacts, deactivates it, or handles `keyChange`. Returns `account`.
+        async fn update_acme_account(
+            &self,
+            request: tonic::Request<super::UpdateAcmeAccountRequest>,
+        ) -> std::result::Result<tonic::Response<super::AcmeResponse>, tonic::Status>;
+        /// Handles `newOrder`. Returns `order`.
+        async fn create_acme_order(
+            &self,
+            request: tonic::Request<super::CreateAcmeOrderRequest>,
+        ) -> std::result::Result<tonic::Response<super::AcmeResponse>, tonic::Status>;
+        /// Starts the validation of a challenge and returns `challenge`, or deactivates an authorization and returns
+        /// `authorization`.
+        async fn update_acme_authorization(
+            &self,
+            request: tonic::Request<super::UpdateAcmeAuthorizationRequest>,
+        ) -> std::result::Result<tonic::Response<super::AcmeResponse>, tonic::Status>;
+        /// Issues the certificate of a ready order. Returns `order`.
+        async fn finalize_acme_order(
+            &self,
+            request: tonic::Request<super::FinalizeAcmeOrderRequest>,
+        ) -> std::result::Result<tonic::Response<super::AcmeResponse>, tonic::Status>;
+        /// Handles `revokeCert`, signed by an account or by the certificate's key. Returns no resource.
+        async fn revoke_acme_certificate(
+            &self,
+            request: tonic::Request<super::RevokeAcmeCertificateRequest>,
+        ) -> std::result::Result<tonic::Response<super::AcmeResponse>, tonic::Status>;
+        /// Handles POST-as-GET, and requests that change nothing: `newAccount` for a key that has an account, an empty account
+        /// update, and a repeated challenge response or finalization.
+        async fn read_acme_resource(
+            &self,
+            request: tonic::Request<super::ReadAcmeResourceRequest>,
+        ) -> std::result::Result<tonic::Response<super::AcmeResponse>, tonic::Status>;
+    }
+    /// Manages ACME keys and accounts, and executes the signed requests of ACME clients.
+    ///
+    /// ACME clients do not call this service themselves: the HTTP front end passes each request to one of the RPCs that
+    /// return `AcmeResponse`. The JWS authenticates those calls, and its `url` and payload select the RPC. Any other RPC
+    /// refuses it. The message of a refusal starts with the ACME problem type and a colon, as in `badCSR: ...`, unless the
+    /// type follows from the refusal's reason.
+    #[derive(Debug)]
+    pub struct AcmeServiceServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> AcmeServiceServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for AcmeServiceServer<T>
+    where
+        T: AcmeService,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/chancery.ca.v1.AcmeService/CreateAcmeKey" => {
+                    #[allow(non_camel_case_types)]
+                    struct CreateAcmeKeySvc<T: AcmeService>(pub Arc<T>);
+                    impl<
+                        T: AcmeService,
+                    > tonic::server::UnaryService<super::CreateAcmeKeyRequest>
+                    for CreateAcmeKeySvc<T> {
+                        type Response = super::CreateAcmeKeyResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::CreateAcmeKeyRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as AcmeService>::create_acme_key(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = CreateAcmeKeySvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/chancery.ca.v1.AcmeService/ListAcmeKeys" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListAcmeKeysSvc<T: AcmeService>(pub Arc<T>);
+                    impl<
+                        T: AcmeService,
+                    > tonic::server::UnaryService<super::ListAcmeKeysRequest>
+                    for ListAcmeKeysSvc<T> {
+                        type Response = super::ListAcmeKeysResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ListAcmeKeysRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as AcmeService>::list_acme_keys(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListAcmeKeysSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/chancery.ca.v1.AcmeService/DeleteAcmeKey" => {
+                    #[allow(non_camel_case_types)]
+                    struct DeleteAcmeKeySvc<T: AcmeService>(pub Arc<T>);
+                    impl<
+                        T: AcmeService,
+                    > tonic::server::UnaryService<super::DeleteAcmeKeyRequest>
+                    for DeleteAcmeKeySvc<T> {
+                        type Response = super::DeleteAcmeKeyResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::DeleteAcmeKeyRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as AcmeService>::delete_acme_key(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = DeleteAcmeKeySvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/chancery.ca.v1.AcmeService/ListAcmeAccounts" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListAcmeAccountsSvc<T: AcmeService>(pub Arc<T>);
+                    impl<
+                        T: AcmeService,
+                    > tonic::server::UnaryService<super::ListAcmeAccountsRequest>
+                    for ListAcmeAccountsSvc<T> {
+                        type Response = super::ListAcmeAccountsResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ListAcmeAccountsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as AcmeService>::list_acme_accounts(&inner, request)
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListAcmeAccountsSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/chancery.ca.v1.AcmeService/DeactivateAcmeAccount" => {
+                    #[allow(non_camel_case_types)]
+                    struct DeactivateAcmeAccountSvc<T: AcmeService>(pub Arc<T>);
+                    impl<
+                        T: AcmeService,
+                    > tonic::server::UnaryService<super::DeactivateAcmeAccountRequest>
+                    for DeactivateAcmeAccountSvc<T> {
+                        type Response = super::AcmeAccount;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::DeactivateAcmeAccountRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as AcmeService>::deactivate_acme_account(&inner, request)
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = DeactivateAcmeAccountSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/chancery.ca.v1.AcmeService/CreateAcmeAccount" => {
+                    #[allow(non_camel_case_types)]
+                    struct CreateAcmeAccountSvc<T: AcmeService>(pub Arc<T>);
+                    impl<
+                        T: AcmeService,
+                    > tonic::server::UnaryService<super::CreateAcmeAccountRequest>
+                    for CreateAcmeAccountSvc<T> {
+                        type Response = super::AcmeResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::CreateAcmeAccountRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as AcmeService>::create_acme_account(&inner, request)
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = CreateAcmeAccountSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/chancery.ca.v1.AcmeService/UpdateAcmeAccount" => {
+                    #[allow(non_camel_case_types)]
+                    struct UpdateAcmeAccountSvc<T: AcmeService>(pub Arc<T>);
+                    impl<
+                        T: AcmeService,
+                    > tonic::server::UnaryService<super::UpdateAcmeAccountRequest>
+                    for UpdateAcmeAccountSvc<T> {
+                        type Response = super::AcmeResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::UpdateAcmeAccountRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as AcmeService>::update_acme_account(&inner, request)
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = UpdateAcmeAccountSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/chancery.ca.v1.AcmeService/CreateAcmeOrder" => {
+                    #[allow(non_camel_case_types)]
+                    struct CreateAcmeOrderSvc<T: AcmeService>(pub Arc<T>);
+                    impl<
+                        T: AcmeService,
+                    > tonic::server::UnaryService<super::CreateAcmeOrderRequest>
+                    for CreateAcmeOrderSvc<T> {
+                        type Response = super::AcmeResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::CreateAcmeOrderRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as AcmeService>::create_acme_order(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = CreateAcmeOrderSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/chancery.ca.v1.AcmeService/UpdateAcmeAuthorization" => {
+                    #[allow(non_camel_case_types)]
+                    struct UpdateAcmeAuthorizationSvc<T: AcmeService>(pub Arc<T>);
+                    impl<
+                        T: AcmeService,
+                    > tonic::server::UnaryService<super::UpdateAcmeAuthorizationRequest>
+                    for UpdateAcmeAuthorizationSvc<T> {
+                        type Response = super::AcmeResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<
+                                super::UpdateAcmeAuthorizationRequest,
+                            >,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as AcmeService>::update_acme_authorization(
+                                        &inner,
+                                        request,
+                                    )
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = UpdateAcmeAuthorizationSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/chancery.ca.v1.AcmeService/FinalizeAcmeOrder" => {
+                    #[allow(non_camel_case_types)]
+                    struct FinalizeAcmeOrderSvc<T: AcmeService>(pub Arc<T>);
+                    impl<
+                        T: AcmeService,
+                    > tonic::server::UnaryService<super::FinalizeAcmeOrderRequest>
+                    for FinalizeAcmeOrderSvc<T> {
+                        type Response = super::AcmeResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::FinalizeAcmeOrderRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as AcmeService>::finalize_acme_order(&inner, request)
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = FinalizeAcmeOrderSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/chancery.ca.v1.AcmeService/RevokeAcmeCertificate" => {
+                    #[allow(non_camel_case_types)]
+                    struct RevokeAcmeCertificateSvc<T: AcmeService>(pub Arc<T>);
+                    impl<
+                        T: AcmeService,
+                    > tonic::server::UnaryService<super::RevokeAcmeCertificateRequest>
+                    for RevokeAcmeCertificateSvc<T> {
+                        type Response = super::AcmeResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::RevokeAcmeCertificateRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as AcmeService>::revoke_acme_certificate(&inner, request)
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = RevokeAcmeCertificateSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/chancery.ca.v1.AcmeService/ReadAcmeResource" => {
+                    #[allow(non_camel_case_types)]
+                    struct ReadAcmeResourceSvc<T: AcmeService>(pub Arc<T>);
+                    impl<
+                        T: AcmeService,
+                    > tonic::server::UnaryService<super::ReadAcmeResourceRequest>
+                    for ReadAcmeResourceSvc<T> {
+                        type Response = super::AcmeResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ReadAcmeResourceRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as AcmeService>::read_acme_resource(&inner, request)
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ReadAcmeResourceSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for AcmeServiceServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "chancery.ca.v1.AcmeService";
+    impl<T> tonic::server::NamedService for AcmeServiceServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
 /// A federation relationship with another trust domain.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Relationship {
@@ -7951,6 +9491,98 @@ impl ::core::fmt::Debug for IssueJwtSvidResponse {
             .field("token", &::core::format_args!("<{} bytes>", self.token.len()))
             .field("spiffe_id", &self.spiffe_id)
             .field("expire_time", &self.expire_time)
+            .finish()
+    }
+}
+/// Redacts fields marked `debug_redact`, showing at most their length.
+impl ::core::fmt::Debug for AcmeChallenge {
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        f.debug_struct("AcmeChallenge")
+            .field("kind", &self.kind)
+            .field("status", &self.status)
+            .field("token", &::core::format_args!("<{} bytes>", self.token.len()))
+            .field("validate_time", &self.validate_time)
+            .field("error", &self.error)
+            .finish()
+    }
+}
+/// Redacts fields marked `debug_redact`, showing at most their length.
+impl ::core::fmt::Debug for CreateAcmeKeyResponse {
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        f.debug_struct("CreateAcmeKeyResponse")
+            .field("key", &self.key)
+            .field("key_id", &self.key_id)
+            .field("hmac_key", &::core::format_args!("<{} bytes>", self.hmac_key.len()))
+            .field("directory_path", &self.directory_path)
+            .finish()
+    }
+}
+/// Redacts fields marked `debug_redact`, showing at most their length.
+impl ::core::fmt::Debug for CreateAcmeAccountRequest {
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        f.debug_struct("CreateAcmeAccountRequest")
+            .field("url", &self.url)
+            .field("jws", &::core::format_args!("<{} bytes>", self.jws.len()))
+            .field("request_id", &self.request_id)
+            .finish()
+    }
+}
+/// Redacts fields marked `debug_redact`, showing at most their length.
+impl ::core::fmt::Debug for UpdateAcmeAccountRequest {
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        f.debug_struct("UpdateAcmeAccountRequest")
+            .field("url", &self.url)
+            .field("jws", &::core::format_args!("<{} bytes>", self.jws.len()))
+            .field("request_id", &self.request_id)
+            .finish()
+    }
+}
+/// Redacts fields marked `debug_redact`, showing at most their length.
+impl ::core::fmt::Debug for CreateAcmeOrderRequest {
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        f.debug_struct("CreateAcmeOrderRequest")
+            .field("url", &self.url)
+            .field("jws", &::core::format_args!("<{} bytes>", self.jws.len()))
+            .field("request_id", &self.request_id)
+            .finish()
+    }
+}
+/// Redacts fields marked `debug_redact`, showing at most their length.
+impl ::core::fmt::Debug for UpdateAcmeAuthorizationRequest {
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        f.debug_struct("UpdateAcmeAuthorizationRequest")
+            .field("url", &self.url)
+            .field("jws", &::core::format_args!("<{} bytes>", self.jws.len()))
+            .field("request_id", &self.request_id)
+            .finish()
+    }
+}
+/// Redacts fields marked `debug_redact`, showing at most their length.
+impl ::core::fmt::Debug for FinalizeAcmeOrderRequest {
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        f.debug_struct("FinalizeAcmeOrderRequest")
+            .field("url", &self.url)
+            .field("jws", &::core::format_args!("<{} bytes>", self.jws.len()))
+            .field("request_id", &self.request_id)
+            .finish()
+    }
+}
+/// Redacts fields marked `debug_redact`, showing at most their length.
+impl ::core::fmt::Debug for RevokeAcmeCertificateRequest {
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        f.debug_struct("RevokeAcmeCertificateRequest")
+            .field("url", &self.url)
+            .field("jws", &::core::format_args!("<{} bytes>", self.jws.len()))
+            .field("request_id", &self.request_id)
+            .finish()
+    }
+}
+/// Redacts fields marked `debug_redact`, showing at most their length.
+impl ::core::fmt::Debug for ReadAcmeResourceRequest {
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        f.debug_struct("ReadAcmeResourceRequest")
+            .field("url", &self.url)
+            .field("jws", &::core::format_args!("<{} bytes>", self.jws.len()))
             .finish()
     }
 }

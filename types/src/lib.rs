@@ -15,6 +15,7 @@ pub mod limits;
 pub mod member;
 pub mod mesh_mode;
 pub mod name;
+pub mod path_prefixes;
 pub mod posture;
 pub mod principal;
 pub mod profile;
@@ -40,6 +41,7 @@ pub use name::{
     AgentName, AliasName, AttestorName, CheckName, EntryName, ExceptionName, GroupName, HoldName, IndicatorListName,
     IssuerName, KeyName, NameError, NamespaceName, OperatorName, PolicyName, RuleName, WindowName,
 };
+pub use path_prefixes::PathPrefixes;
 pub use posture::{Posture, PostureReport, RiskLevel};
 pub use principal::Principal;
 pub use profile::Profile;

@@ -72,6 +72,10 @@ pub const REVEAL_CHARS_MAX: u32 = 64;
 
 /// Maximum number of namespaces in a cluster.
 pub const NAMESPACES_MAX: usize = 10_000;
+/// Maximum length of a SPIFFE ID path prefix that is assigned to a namespace.
+pub const PATH_PREFIX_BYTES_MAX: usize = 128;
+/// Maximum number of path prefixes in a cluster, including removed ones that are not released yet.
+pub const PATH_PREFIXES_MAX: usize = 1_024;
 /// Maximum number of keys in a cluster, excluding destroyed ones. Up to this number, startup takes at most 5 s and
 /// memory use is at most 2 GB.
 pub const KEYS_MAX: usize = 1_000_000;

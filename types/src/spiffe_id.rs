@@ -145,9 +145,9 @@ impl SpiffeId {
         &self.path
     }
 
-    /// Returns whether the namespace owns the ID, meaning that its path is strictly under `/ns/{ns}/` (invariant 13).
+    /// Returns whether the path is strictly under `/ns/{ns}/`. To check ownership, use [`crate::PathPrefixes::owns`].
     #[must_use]
-    pub fn is_owned_by(&self, ns: &NamespaceName) -> bool {
+    pub fn is_under_namespace_path(&self, ns: &NamespaceName) -> bool {
         self.path
             .strip_prefix("/ns/")
             .and_then(|rest| rest.strip_prefix(ns.as_str()))
@@ -155,16 +155,17 @@ impl SpiffeId {
             .is_some_and(|rest| !rest.is_empty())
     }
 
-    /// Returns the namespace if the path has the form `/ns/{ns}/…`.
+    /// Returns the namespace if the path has the form `/ns/{ns}/…`. To find the owner of any ID, use
+    /// [`crate::PathPrefixes::owner`].
     #[must_use]
-    pub fn namespace(&self) -> Option<NamespaceName> {
+    pub fn namespace_in_path(&self) -> Option<NamespaceName> {
         let (ns, rest) = self.path.strip_prefix("/ns/")?.split_once('/')?;
         (!rest.is_empty()).then(|| NamespaceName::parse(ns).ok())?
     }
 }
 
 /// Validates a path (SPIFFE-ID §2.2). Segments consist of `[a-zA-Z0-9._-]` and must not be empty, `.` or `..`.
-fn check_path(path: &str) -> Result<(), SpiffeIdError> {
+pub(crate) fn check_path(path: &str) -> Result<(), SpiffeIdError> {
     if path.is_empty() {
         return Ok(());
     }
@@ -315,8 +316,9 @@ mod tests {
     #[test]
     fn namespace_owns_only_ids_under_its_path() {
         let ns = NamespaceName::parse("pay").expect("valid name");
-        let owned =
-            |path: &str| SpiffeId::parse(&format!("spiffe://td{path}")).expect("valid SPIFFE ID").is_owned_by(&ns);
+        let owned = |path: &str| {
+            SpiffeId::parse(&format!("spiffe://td{path}")).expect("valid SPIFFE ID").is_under_namespace_path(&ns)
+        };
         assert!(owned("/ns/pay/api"));
         for path in ["", "/ns/pay", "/ns/payx/api", "/ns/other/api", "/chancery/node", "/NS/pay/api"] {
             assert!(!owned(path), "{path}");

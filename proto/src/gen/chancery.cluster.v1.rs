@@ -6318,6 +6318,14 @@ pub struct Namespace {
     /// Output only. Current number of data subjects, counted like `max_subjects`.
     #[prost(uint64, tag = "21")]
     pub subject_count: u64,
+    /// SPIFFE ID path prefixes, such as `/billing`, that the namespace owns in addition to `/ns/{ns}/`. They match whole
+    /// segments, and cannot overlap each other, `/ns`, `/chancery` or `/spire`. Needs cluster version 2.
+    #[prost(string, repeated, tag = "22")]
+    pub path_prefixes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Output only. Prefixes that were removed. No SVIDs are issued under them, but the namespace's policies and
+    /// revocations still apply to their IDs (docs/spec/identities.md).
+    #[prost(string, repeated, tag = "23")]
+    pub removed_path_prefixes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// The quarantine of a namespace after a restore.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -6419,7 +6427,8 @@ pub struct UpdateNamespaceRequest {
     #[prost(bool, tag = "3")]
     pub validate_only: bool,
     /// Required. Fields to update (AIP-134): one or more of `min_rotation_period`, `dns_suffixes`, `min_waiting_period`,
-    /// `max_keys`, `max_entries`, `max_versions`, `max_subjects`, `limits`, `selectors` and `denied_profiles`.
+    /// `max_keys`, `max_entries`, `max_versions`, `max_subjects`, `limits`, `selectors`, `denied_profiles` and
+    /// `path_prefixes`.
     #[prost(message, optional, tag = "4")]
     pub update_mask: ::core::option::Option<::prost_types::FieldMask>,
 }

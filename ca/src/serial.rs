@@ -20,6 +20,9 @@ const RANDOM_BYTES: usize = 9;
 const SEQUENCE_BYTES: usize = 7;
 
 impl Serial {
+    /// A value that sorts before every serial number, for use as the start of a range.
+    pub const MIN: Self = Self([0; 20]);
+
     /// Creates a serial number from random bytes. The first bit is cleared to make it positive, and the second is set
     /// so that it is never zero or shorter than 20 bytes.
     #[must_use]

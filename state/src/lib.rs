@@ -29,6 +29,7 @@ pub use model::{
     RoleCommand, RootKeyCommand, ScimCommand, SealKind, SealProof, SignalCommand, StateHash, TokenGrant, TokenOrigin,
     UsageCommand, VERSION_FIRST, VERSION_NEWEST,
 };
+pub use model::{CertificateCommand, CertificateIssuerCommand, CertificateProfileCommand, SignedCertificate};
 pub use model::{ComplianceCommand, DetectionCommand, FindingCommand, FindingId, ResponseCommand};
 pub use model::{HoldCommand, SubjectCommand};
 pub use model::{LoginLink, ScimAttribute, ScimGroupChange, ScimUserChange, SecurityEvent, SignalChange};
@@ -58,6 +59,10 @@ pub mod rows {
         UnsealGrant, Version,
     };
     pub use crate::model::{Authored, Finding, Resolution, Response, ResponseState, SecuritySettings, SourceReport};
+    pub use crate::model::{
+        Certificate, CertificateIssuer, CertificateIssuerKey, CertificateIssuerSettings, CertificateIssuerState,
+        CertificateIssuerVersion, CertificateProfile, CertificateRevocation,
+    };
     pub use crate::model::{CheckStatus, ComplianceException};
     pub use crate::model::{Hold, Subject, SubjectState};
 }

@@ -550,6 +550,40 @@ actions! {
     UnmaskPartial = "MaskingService"."UnmaskPartial", Use, since 2;
     /// Get placeholders instead of an error. It is a permission for `Unmask`, not an RPC.
     UnmaskRedacted = "MaskingService"."UnmaskRedacted", Use, since 2;
+    /// Create a certificate issuer and its first key.
+    CreateCertificateIssuer = "PkiService"."CreateCertificateIssuer", Mutate, since 2;
+    /// Change a certificate issuer's URL or CRL lifetime.
+    UpdateCertificateIssuer = "PkiService"."UpdateCertificateIssuer", Mutate, since 2;
+    /// Generate the next key of a certificate issuer.
+    RenewCertificateIssuer = "PkiService"."RenewCertificateIssuer", Mutate, since 2;
+    /// Import the chain that certifies a certificate issuer's key.
+    ImportCertificateChain = "PkiService"."ImportCertificateChain", Mutate, since 2;
+    /// Delete a certificate issuer with its keys.
+    DeleteCertificateIssuer = "PkiService"."DeleteCertificateIssuer", Mutate, since 2;
+    /// Describe one certificate issuer.
+    GetCertificateIssuer = "PkiService"."GetCertificateIssuer", Read, since 2;
+    /// List the certificate issuers.
+    ListCertificateIssuers = "PkiService"."ListCertificateIssuers", Read, since 2;
+    /// Read a certificate issuer's revocation lists.
+    GetCrl = "PkiService"."GetCrl", Read, since 2;
+    /// Create or replace a certificate profile.
+    SetCertificateProfile = "PkiService"."SetCertificateProfile", Mutate, since 2;
+    /// Delete a certificate profile.
+    DeleteCertificateProfile = "PkiService"."DeleteCertificateProfile", Mutate, since 2;
+    /// Describe one certificate profile.
+    GetCertificateProfile = "PkiService"."GetCertificateProfile", Read, since 2;
+    /// List the certificate profiles of a namespace.
+    ListCertificateProfiles = "PkiService"."ListCertificateProfiles", Read, since 2;
+    /// Issue a certificate under a profile, and add it to the inventory.
+    CreateCertificate = "PkiService"."CreateCertificate", Mutate, since 2;
+    /// Describe one certificate.
+    GetCertificate = "PkiService"."GetCertificate", Read, since 2;
+    /// List the certificates of a namespace.
+    ListCertificates = "PkiService"."ListCertificates", Read, since 2;
+    /// Revoke a certificate. The leader also revokes those of destroyed namespaces.
+    RevokeCertificate = "PkiService"."RevokeCertificate", Mutate, since 2;
+    /// Remove certificates and issuer versions that expired long ago. Called by the leader.
+    PruneCertificates = "PkiService"."PruneCertificates", Mutate, since 2;
 }
 
 #[cfg(test)]

@@ -83,6 +83,7 @@ impl ApprovalKind {
     pub const fn for_action(action: Action) -> Option<Self> {
         match action {
             Action::DestroyKey | Action::DestroyNamespace | Action::EraseSubjects => Some(Self::Destroy),
+            Action::DeleteCertificateIssuer => Some(Self::Destroy),
             Action::ExportKeyVersion => Some(Self::Export),
             Action::UpdateNamespace | Action::DeleteHold => Some(Self::Loosen),
             Action::ReleaseNamespace => Some(Self::Release),

@@ -38,8 +38,9 @@ pub use labels::Labels;
 pub use member::Member;
 pub use mesh_mode::MeshMode;
 pub use name::{
-    AgentName, AliasName, AttestorName, CheckName, EntryName, ExceptionName, GroupName, HoldName, IndicatorListName,
-    IssuerName, KeyName, NameError, NamespaceName, OperatorName, PolicyName, RuleName, WindowName,
+    AgentName, AliasName, AttestorName, CertificateIssuerName, CertificateProfileName, CheckName, EntryName,
+    ExceptionName, GroupName, HoldName, IndicatorListName, IssuerName, KeyName, NameError, NamespaceName, OperatorName,
+    PolicyName, RuleName, WindowName,
 };
 pub use path_prefixes::PathPrefixes;
 pub use posture::{Posture, PostureReport, RiskLevel};

@@ -745,6 +745,37 @@ pub const POSTURE_CHANGE_INTERVAL_MIN: Millis = Millis::from_secs(2);
 /// Minimum time between a stored posture report and an equal one. An earlier one is accepted but not stored.
 pub const POSTURE_REFRESH_INTERVAL_MIN: Millis = Millis::from_secs(30);
 
+// Certificate issuers, profiles and the certificate inventory.
+
+/// Maximum number of certificate issuers.
+pub const CERTIFICATE_ISSUERS_MAX: usize = 64;
+/// Maximum number of versions of one certificate issuer.
+pub const CERTIFICATE_ISSUER_VERSIONS_MAX: usize = 16;
+/// Maximum length of a certificate issuer's base URL.
+pub const CERTIFICATE_ISSUER_URL_BYTES_MAX: usize = 256;
+/// A certificate issuer is reported as expiring at least this long before its chain expires.
+pub const CERTIFICATE_ISSUER_WARNING: Millis = Millis::from_days(30);
+/// The lifetime of a CRL, unless its issuer sets another.
+pub const CRL_LIFETIME_DEFAULT: Millis = Millis::from_days(3);
+/// The shortest setting for the lifetime of a CRL.
+pub const CRL_LIFETIME_MIN: Millis = Millis::from_hours(1);
+/// The longest setting for the lifetime of a CRL.
+pub const CRL_LIFETIME_MAX: Millis = Millis::from_days(30);
+/// Maximum number of certificate profiles in the cluster.
+pub const CERTIFICATE_PROFILES_MAX: usize = 2_000;
+/// Maximum number of certificates in the inventory, including expired and revoked ones.
+pub const CERTIFICATES_MAX: usize = 200_000;
+/// Maximum number of certificates in one namespace's inventory.
+pub const CERTIFICATES_PER_NAMESPACE_MAX: usize = 20_000;
+/// Maximum total size of the certificates in the inventory.
+pub const INVENTORY_BYTES_MAX: usize = 640 * 1_024 * 1_024;
+/// Maximum total size of the certificates in one namespace's inventory.
+pub const INVENTORY_BYTES_PER_NAMESPACE_MAX: usize = 64 * 1_024 * 1_024;
+/// How long a certificate or a retired issuer version is kept after it expires.
+pub const CERTIFICATE_RETENTION: Millis = Millis::from_days(30);
+/// Maximum number of certificates that one log entry removes or revokes.
+pub const CERTIFICATE_BATCH_MAX: usize = 250;
+
 // Traffic between services.
 
 /// Time without a heartbeat after which an agent opens its `WatchMesh` stream again.

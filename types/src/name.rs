@@ -189,6 +189,14 @@ name! {
     /// The name in `exceptions/{name}`: an accepted failure of a compliance check.
     ExceptionName, "exception"
 }
+name! {
+    /// The name in `certificateIssuers/{name}`: a CA outside the SPIFFE bundle.
+    CertificateIssuerName, "certificate issuer"
+}
+name! {
+    /// The name in `namespaces/{ns}/certificateProfiles/{name}`.
+    CertificateProfileName, "certificate profile"
+}
 
 impl NamespaceName {
     /// Returns the namespace that is created at initialization and used when a command names none.

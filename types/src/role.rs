@@ -40,6 +40,10 @@ pub enum Role {
     SubjectUser,
     /// Create and erase data subjects, without reading their data.
     SubjectAdmin,
+    /// Request certificates under the namespace's profiles, and read its profiles and certificates.
+    CertificateRequester,
+    /// Also revoke certificates, and manage ACME keys and accounts.
+    CertificateAdmin,
 }
 
 /// The scope in which a role applies.
@@ -68,7 +72,7 @@ pub struct Binding {
 
 impl Role {
     /// Every role, in display order.
-    pub const ALL: [Self; 16] = [
+    pub const ALL: [Self; 18] = [
         Self::Admin,
         Self::KeyAdmin,
         Self::KeyUser,
@@ -85,6 +89,8 @@ impl Role {
         Self::PartialUnmasker,
         Self::SubjectUser,
         Self::SubjectAdmin,
+        Self::CertificateRequester,
+        Self::CertificateAdmin,
     ];
 
     /// Returns the role's user-facing name.
@@ -107,6 +113,8 @@ impl Role {
             Self::Unmasker => "unmasker",
             Self::PartialUnmasker => "partial-unmasker",
             Self::PolicyAdmin => "policy-admin",
+            Self::CertificateRequester => "certificate-requester",
+            Self::CertificateAdmin => "certificate-admin",
         }
     }
 

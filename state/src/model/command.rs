@@ -8,10 +8,11 @@ use types::{AgentName, NodeId, Preconditions, Principal, Revision, Time};
 
 use super::{
     AccessTokenCommand, AgentCommand, AliasCommand, ApiTlsCommand, ApprovalCommand, AttestorCommand, AuditCommand,
-    AuthorityCommand, ClusterCommand, ComplianceCommand, DetectionCommand, EntryCommand, FederationCommand,
-    FindingCommand, GroupCommand, HoldCommand, IdempotencyKey, IssuerCommand, JoinTokenCommand, KeyCommand,
-    NamespaceCommand, NodeCommand, OperatorCommand, PeerUnsealCommand, PolicyCommand, PostureCommand, ResponseCommand,
-    RevocationCommand, RoleCommand, RootKeyCommand, ScimCommand, SignalCommand, SubjectCommand, UsageCommand,
+    AuthorityCommand, CertificateCommand, CertificateIssuerCommand, CertificateProfileCommand, ClusterCommand,
+    ComplianceCommand, DetectionCommand, EntryCommand, FederationCommand, FindingCommand, GroupCommand, HoldCommand,
+    IdempotencyKey, IssuerCommand, JoinTokenCommand, KeyCommand, NamespaceCommand, NodeCommand, OperatorCommand,
+    PeerUnsealCommand, PolicyCommand, PostureCommand, ResponseCommand, RevocationCommand, RoleCommand, RootKeyCommand,
+    ScimCommand, SignalCommand, SubjectCommand, UsageCommand,
 };
 
 /// An entry of the replicated log, as passed to `apply`.
@@ -146,6 +147,12 @@ commands! {
     Hold(HoldCommand),
     /// Compliance exceptions and the status of each check.
     Compliance(ComplianceCommand),
+    /// Certificate issuers.
+    CertificateIssuer(CertificateIssuerCommand),
+    /// Certificate profiles.
+    CertificateProfile(CertificateProfileCommand),
+    /// The inventory of certificates.
+    Certificate(CertificateCommand),
 }
 
 /// The result of an accepted command. Together with the applied state, it is enough to respond to the caller and to
@@ -173,4 +180,6 @@ pub enum Reply {
     Count(u64),
     /// The finding that was created or changed.
     Finding(super::FindingId),
+    /// The certificate that was issued or revoked.
+    Certificate(ca::Serial),
 }

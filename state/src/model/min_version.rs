@@ -59,6 +59,7 @@ impl Command {
             Self::Compliance(_) => 2,
             Self::Detection(_) | Self::Finding(_) | Self::Response(_) => 2,
             Self::Subject(_) | Self::Hold(_) => 2,
+            Self::CertificateIssuer(_) | Self::CertificateProfile(_) | Self::Certificate(_) => 2,
             Self::Namespace(NamespaceCommand::Create { settings, .. } | NamespaceCommand::Update { settings, .. })
                 if settings.subjects_max.is_some() =>
             {
@@ -219,6 +220,7 @@ const fn role_version(role: Role) -> u32 {
         | Role::KeyDecrypter
         | Role::PolicyAdmin => 1,
         Role::Masker | Role::Unmasker | Role::PartialUnmasker | Role::SubjectUser | Role::SubjectAdmin => 2,
+        Role::CertificateRequester | Role::CertificateAdmin => 2,
     }
 }
 

@@ -73,6 +73,9 @@ impl State {
             (TableId::Holds, self.holds.recompute_sum()),
             (TableId::Exceptions, self.exceptions.recompute_sum()),
             (TableId::CheckStatuses, self.check_statuses.recompute_sum()),
+            (TableId::CertificateIssuers, self.certificate_issuers.recompute_sum()),
+            (TableId::CertificateProfiles, self.certificate_profiles.recompute_sum()),
+            (TableId::Certificates, self.certificates.recompute_sum()),
         ];
         for (stored, actual) in self.sums().into_iter().zip(recomputed) {
             if stored != actual {
@@ -125,6 +128,7 @@ impl State {
             horizons,
             active_responses,
             subjects,
+            certificates,
         } = &self.indexes;
         let expected = &rebuilt.indexes;
         let comparisons = [
@@ -160,6 +164,7 @@ impl State {
             ("horizons", *horizons == expected.horizons),
             ("active_responses", *active_responses == expected.active_responses),
             ("subjects", *subjects == expected.subjects),
+            ("certificates", *certificates == expected.certificates),
         ];
         match comparisons.iter().find(|(_, same)| !same) {
             Some((name, _)) => Err(format!("index {name} does not match its table")),

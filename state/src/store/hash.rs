@@ -47,7 +47,7 @@ impl State {
     }
 
     /// Returns the incrementally maintained sum of each table.
-    pub(super) fn sums(&self) -> [(TableId, RowSum); 59] {
+    pub(super) fn sums(&self) -> [(TableId, RowSum); 62] {
         [
             (self.cluster.id(), *self.cluster.sum()),
             (self.namespaces.id(), *self.namespaces.sum()),
@@ -108,12 +108,15 @@ impl State {
             (self.holds.id(), *self.holds.sum()),
             (self.exceptions.id(), *self.exceptions.sum()),
             (self.check_statuses.id(), *self.check_statuses.sum()),
+            (self.certificate_issuers.id(), *self.certificate_issuers.sum()),
+            (self.certificate_profiles.id(), *self.certificate_profiles.sum()),
+            (self.certificates.id(), *self.certificates.sum()),
         ]
     }
 
     /// Adds up the table sums and the progress row. That row changes with every entry, so it is hashed on demand
     /// instead of on every write.
-    pub(super) fn total_sum(&self, sums: [(TableId, RowSum); 59]) -> RowSum {
+    pub(super) fn total_sum(&self, sums: [(TableId, RowSum); 62]) -> RowSum {
         let mut total = RowSum::default();
         for (_, sum) in sums {
             total.merge(&sum);

@@ -9,6 +9,7 @@ use types::{
     RequestId, Revision, Role, Scope, SpkiHash, Time, TokenId,
 };
 
+use super::certificate_index::CertificateIndex;
 use super::finding_index::FindingIndex;
 use super::request_shares::RequestShares;
 use super::scim_index::ScimIndex;
@@ -85,6 +86,8 @@ pub(crate) struct Indexes {
     pub(crate) active_responses: OrdMap<Principal, OrdSet<FindingId>>,
     /// The counts and tombstones of data subjects.
     pub(crate) subjects: SubjectIndex,
+    /// Certificates by expiry.
+    pub(crate) certificates: CertificateIndex,
 }
 
 /// Counts of a namespace's keys that are not destroyed.

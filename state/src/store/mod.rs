@@ -3,6 +3,7 @@
 //! Only this module can write to the tables, through the functions in `write.rs`, so an index cannot drift from its
 //! table. Cloning is O(1). Queries are in `subjects`, and changes go through `engine`.
 
+pub(crate) mod certificate_index;
 mod check;
 pub mod codec;
 pub(crate) mod finding_index;
@@ -17,23 +18,24 @@ pub(crate) mod table;
 mod write;
 
 use audit::LogName;
-use ca::RevocationTarget;
+use ca::{RevocationTarget, Serial};
 use types::detection::Window;
 use types::{
-    AgentName, AliasName, AttestorName, Binding, CheckName, EntryName, ExceptionName, GroupName, HoldName,
-    IndicatorListName, IssuerName, KeyId, KeyName, NamespaceName, NodeId, OperatorName, PostureReport, Principal,
-    RequestId, Revision, RuleName, Scope, SpkiHash, SubjectHash, TokenId, TrustDomain, WindowName,
+    AgentName, AliasName, AttestorName, Binding, CertificateIssuerName, CertificateProfileName, CheckName, EntryName,
+    ExceptionName, GroupName, HoldName, IndicatorListName, IssuerName, KeyId, KeyName, NamespaceName, NodeId,
+    OperatorName, PostureReport, Principal, RequestId, Revision, RuleName, Scope, SpkiHash, SubjectHash, TokenId,
+    TrustDomain, WindowName,
 };
 
 use self::indexes::Indexes;
 use self::table::{Table, TableId};
 use crate::model::{
     AccessToken, ActivityCoverage, ActivityCursor, Agent, Alias, ApiTls, ApprovalRules, Attestor, AuditLog, AuditSink,
-    Authored, CheckStatus, Cluster, ComplianceException, Destruction, ErasureReport, Federation, Finding, FindingId,
-    GenerationHistory, Group, Hold, IdempotencyRecord, Issuer, JournalRow, LastUse, Namespace, Node, Operator,
-    PeerUnseal, PendingChange, PolicySet, Progress, Quarantine, Recovery, RemovedNode, Report, Response, RoleGrant,
-    RootKeys, ScimGroup, ScimUser, SecuritySettings, Settings, Signals, Subject, SvidRevocation, Token, Version,
-    VersionKey,
+    Authored, Certificate, CertificateIssuer, CertificateProfile, CheckStatus, Cluster, ComplianceException,
+    Destruction, ErasureReport, Federation, Finding, FindingId, GenerationHistory, Group, Hold, IdempotencyRecord,
+    Issuer, JournalRow, LastUse, Namespace, Node, Operator, PeerUnseal, PendingChange, PolicySet, Progress, Quarantine,
+    Recovery, RemovedNode, Report, Response, RoleGrant, RootKeys, ScimGroup, ScimUser, SecuritySettings, Settings,
+    Signals, Subject, SvidRevocation, Token, Version, VersionKey,
 };
 
 /// The complete replicated state of the cluster.
@@ -126,6 +128,9 @@ pub struct State {
     exceptions: Table<ExceptionName, Authored<ComplianceException>>,
     /// Empty until the first assessment.
     check_statuses: Table<CheckName, CheckStatus>,
+    certificate_issuers: Table<CertificateIssuerName, CertificateIssuer>,
+    certificate_profiles: Table<(NamespaceName, CertificateProfileName), CertificateProfile>,
+    certificates: Table<Serial, Certificate>,
     indexes: Indexes,
 }
 
@@ -194,6 +199,9 @@ impl State {
             holds: Table::new(TableId::Holds),
             exceptions: Table::new(TableId::Exceptions),
             check_statuses: Table::new(TableId::CheckStatuses),
+            certificate_issuers: Table::new(TableId::CertificateIssuers),
+            certificate_profiles: Table::new(TableId::CertificateProfiles),
+            certificates: Table::new(TableId::Certificates),
             indexes: Indexes::default(),
         }
     }
@@ -292,4 +300,7 @@ tables! {
     hold_table = holds: (NamespaceName, HoldName) => Hold;
     exception_table = exceptions: ExceptionName => Authored<ComplianceException>;
     check_status_table = check_statuses: CheckName => CheckStatus;
+    certificate_issuer_table = certificate_issuers: CertificateIssuerName => CertificateIssuer;
+    certificate_profile_table = certificate_profiles: (NamespaceName, CertificateProfileName) => CertificateProfile;
+    certificate_table = certificates: Serial => Certificate;
 }

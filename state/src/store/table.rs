@@ -86,6 +86,9 @@ pub(crate) enum TableId {
     Holds = 58,
     Exceptions = 59,
     CheckStatuses = 60,
+    CertificateIssuers = 61,
+    CertificateProfiles = 62,
+    Certificates = 63,
 }
 
 impl TableId {
@@ -153,6 +156,9 @@ impl TableId {
             T::Holds,
             T::Exceptions,
             T::CheckStatuses,
+            T::CertificateIssuers,
+            T::CertificateProfiles,
+            T::Certificates,
         ]
         .into_iter()
         .find(|id| *id as u8 == byte)
@@ -270,10 +276,10 @@ mod tests {
 
     #[test]
     fn table_numbers_round_trip() {
-        for byte in 1..=60 {
+        for byte in 1..=63 {
             assert_eq!(TableId::from_byte(byte).map(|id| id as u8), Some(byte));
         }
         assert_eq!(TableId::from_byte(0), None);
-        assert_eq!(TableId::from_byte(61), None);
+        assert_eq!(TableId::from_byte(64), None);
     }
 }

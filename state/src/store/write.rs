@@ -2,15 +2,16 @@
 //! snapshot reader use them.
 
 use audit::LogName;
-use ca::RevocationTarget;
+use ca::{RevocationTarget, Serial};
 use kms::key::ChangeStamp;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use types::detection::Window;
 use types::{
-    AgentName, AliasName, AttestorName, Binding, CheckName, EntryName, ExceptionName, GroupName, HoldName,
-    IndicatorListName, IssuerName, KeyId, KeyName, NamespaceName, NodeId, OperatorName, PostureReport, Principal,
-    RequestId, Revision, RuleName, Scope, SpkiHash, SubjectHash, TokenId, TrustDomain, WindowName,
+    AgentName, AliasName, AttestorName, Binding, CertificateIssuerName, CertificateProfileName, CheckName, EntryName,
+    ExceptionName, GroupName, HoldName, IndicatorListName, IssuerName, KeyId, KeyName, NamespaceName, NodeId,
+    OperatorName, PostureReport, Principal, RequestId, Revision, RuleName, Scope, SpkiHash, SubjectHash, TokenId,
+    TrustDomain, WindowName,
 };
 
 use super::State;
@@ -19,11 +20,11 @@ use super::row_sum::encode_row;
 use super::table::{Table, TableId};
 use crate::model::{
     AccessToken, ActivityCoverage, ActivityCursor, Agent, Alias, ApiTls, ApprovalRules, Attestor, AuditLog, AuditSink,
-    Authored, CheckStatus, Cluster, ComplianceException, Destruction, ErasureReport, Federation, Finding, FindingId,
-    GenerationHistory, Group, Hold, IdempotencyRecord, Issuer, JournalRow, LastUse, Namespace, Node, Operator,
-    PeerUnseal, PendingChange, PolicySet, Progress, Quarantine, Recovery, RemovedNode, Report, Response, RoleGrant,
-    RootKeys, ScimGroup, ScimUser, SecuritySettings, Settings, Signals, Subject, SvidRevocation, Token, Version,
-    VersionKey,
+    Authored, Certificate, CertificateIssuer, CertificateProfile, CheckStatus, Cluster, ComplianceException,
+    Destruction, ErasureReport, Federation, Finding, FindingId, GenerationHistory, Group, Hold, IdempotencyRecord,
+    Issuer, JournalRow, LastUse, Namespace, Node, Operator, PeerUnseal, PendingChange, PolicySet, Progress, Quarantine,
+    Recovery, RemovedNode, Report, Response, RoleGrant, RootKeys, ScimGroup, ScimUser, SecuritySettings, Settings,
+    Signals, Subject, SvidRevocation, Token, Version, VersionKey,
 };
 
 impl State {
@@ -557,6 +558,38 @@ impl State {
         self.generation_history.put((), row);
     }
 
+    pub(crate) fn put_certificate_issuer(&mut self, name: CertificateIssuerName, row: CertificateIssuer) {
+        self.certificate_issuers.put(name, row);
+    }
+
+    pub(crate) fn remove_certificate_issuer(&mut self, name: &CertificateIssuerName) {
+        self.certificate_issuers.remove(name);
+    }
+
+    pub(crate) fn put_certificate_profile(
+        &mut self,
+        key: (NamespaceName, CertificateProfileName),
+        row: CertificateProfile,
+    ) {
+        self.certificate_profiles.put(key, row);
+    }
+
+    pub(crate) fn remove_certificate_profile(&mut self, key: &(NamespaceName, CertificateProfileName)) -> bool {
+        self.certificate_profiles.remove(key).is_some()
+    }
+
+    pub(crate) fn put_certificate(&mut self, serial: Serial, row: Certificate) {
+        self.remove_certificate(&serial);
+        self.indexes.certificates.set(serial, &row, true);
+        self.certificates.put(serial, row);
+    }
+
+    pub(crate) fn remove_certificate(&mut self, serial: &Serial) {
+        if let Some(old) = self.certificates.remove(serial) {
+            self.indexes.certificates.set(*serial, &old, false);
+        }
+    }
+
     pub(crate) fn put_horizon(&mut self, principal: Principal, id: RequestId) {
         self.remove_horizon(&principal);
         self.indexes.horizons.insert((id, principal.clone()));
@@ -650,6 +683,9 @@ impl State {
             TableId::Holds => row(table, bytes).map(|(key, row)| self.put_hold(key, row)),
             TableId::Exceptions => row(table, bytes).map(|(key, row)| self.put_exception(key, row)),
             TableId::CheckStatuses => row(table, bytes).map(|(key, row)| self.put_check_status(key, row)),
+            TableId::CertificateIssuers => row(table, bytes).map(|(key, row)| self.put_certificate_issuer(key, row)),
+            TableId::CertificateProfiles => row(table, bytes).map(|(key, row)| self.put_certificate_profile(key, row)),
+            TableId::Certificates => row(table, bytes).map(|(key, row)| self.put_certificate(key, row)),
         }
     }
 }
@@ -728,6 +764,9 @@ pub(crate) fn write_rows<E>(state: &State, sink: &mut impl FnMut(&[u8]) -> Resul
         holds,
         exceptions,
         check_statuses,
+        certificate_issuers,
+        certificate_profiles,
+        certificates,
         indexes: _,
     } = state;
     macro_rules! tables {
@@ -742,7 +781,7 @@ pub(crate) fn write_rows<E>(state: &State, sink: &mut impl FnMut(&[u8]) -> Resul
         federations last_uses api_tls audit_logs audit_sinks policy_sets groups issuers access_tokens
         scim_users scim_groups signals postures
         rules indicator_lists canaries windows security_settings findings responses subjects holds
-        exceptions check_statuses
+        exceptions check_statuses certificate_issuers certificate_profiles certificates
     }
     Ok(())
 }

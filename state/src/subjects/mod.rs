@@ -20,6 +20,7 @@ pub(crate) mod identity;
 pub(crate) mod keys;
 pub(crate) mod namespaces;
 pub(crate) mod page;
+pub(crate) mod pki;
 pub(crate) mod seal;
 pub(crate) mod security;
 mod values;
@@ -90,6 +91,9 @@ pub(crate) fn describe(command: &Command) -> Description<'_> {
         Command::Response(command) => responses::describe(command),
         Command::Subject(command) => data_subjects::describe(command),
         Command::Hold(command) => holds::describe(command),
+        Command::CertificateIssuer(command) => pki::issuers::describe(command),
+        Command::CertificateProfile(command) => pki::profiles::describe(command),
+        Command::Certificate(command) => pki::certificates::describe(command),
     }
 }
 
@@ -129,6 +133,9 @@ pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &Command) -> HandlerRes
         Command::Response(command) => responses::apply(ctx, command),
         Command::Subject(command) => data_subjects::apply(ctx, command),
         Command::Hold(command) => holds::apply(ctx, command),
+        Command::CertificateIssuer(command) => pki::issuers::apply(ctx, command),
+        Command::CertificateProfile(command) => pki::profiles::apply(ctx, command),
+        Command::Certificate(command) => pki::certificates::apply(ctx, command),
     }
 }
 

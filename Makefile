@@ -1,5 +1,5 @@
 # Target names are a stable interface. Do not rename them.
-.PHONY: verify test-slow deny fix proto programs interop acceptance baseline bench bench-detection bench-nab chaos power-cut sim sim-build sim-plants fuzz fuzz-build
+.PHONY: verify test-slow check-macos deny fix proto programs interop acceptance baseline bench bench-detection bench-nab chaos power-cut sim sim-build sim-plants fuzz fuzz-build
 
 # Binaries use the release profile by default. PROFILE=dev reuses the `cargo test` build: it also selects a test target,
 # so that libraries get the same features as in that build.
@@ -30,6 +30,18 @@ deny: $(DENY_PREFIX)/bin/cargo-deny
 $(DENY_PREFIX)/bin/cargo-deny:
 	{ command -v micromamba >/dev/null && micromamba create --quiet --yes --prefix $(DENY_PREFIX) -c conda-forge cargo-deny=$(DENY_VERSION); } \
 		|| cargo install --locked --debug --root $(DENY_PREFIX) cargo-deny --version $(DENY_VERSION)
+
+# Checks that the Rust SDK and the client commands compile for macOS. It does not link or run them. Requires micromamba
+# and Python's venv module, to install the target's standard library and a C cross-compiler under target/.
+MACOS_TOOLS = $(CURDIR)/target/tools/macos
+check-macos: $(MACOS_TOOLS)/zig/bin/cargo-zigbuild
+	PATH="$(MACOS_TOOLS)/rust/bin:$(MACOS_TOOLS)/zig/bin:$$PATH" cargo-zigbuild check --locked --target-dir target/macos \
+		--target aarch64-apple-darwin --package chancery-client --package cli --no-default-features
+
+$(MACOS_TOOLS)/zig/bin/cargo-zigbuild:
+	micromamba create --quiet --yes --prefix $(MACOS_TOOLS)/rust -c conda-forge rust=1.96.0 rust-std-aarch64-apple-darwin=1.96.0
+	python3 -m venv $(MACOS_TOOLS)/zig
+	$(MACOS_TOOLS)/zig/bin/pip install --quiet cargo-zigbuild==0.24.1 ziglang==0.17.1
 
 # Regenerates code and applies automatic formatting and lint fixes.
 fix: proto

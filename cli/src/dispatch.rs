@@ -5,23 +5,29 @@ use types::Reason;
 
 use crate::args::{Cli, Command};
 use crate::commands::{
-    agent, alias, approval, attestor, audit, backup, ca, cluster, completions, crypto, entry, federation, group,
-    identity, init, issuer, journal, key, login, man, namespace, operator, policy, role, seal, server, svid, token,
-    version, whoami,
+    agent, alias, approval, attestor, audit, ca, cluster, completions, crypto, entry, federation, group, identity,
+    init, issuer, journal, key, login, man, namespace, operator, policy, role, seal, svid, token, version, whoami,
 };
 use crate::context::Context;
-use crate::dev;
 use crate::failure::Failure;
+#[cfg(feature = "server")]
+use crate::{
+    commands::{backup, server},
+    dev,
+};
 
 /// Runs the parsed command.
 pub(crate) async fn dispatch(cli: Cli) -> Result<(), Failure> {
-    let context = Context::new(cli.globals);
+    let context = Context::new(cli.globals.with_named_context()?);
     let result = match cli.command {
         Command::Init(args) => init::run(args, &context).await,
+        #[cfg(feature = "server")]
         Command::Server(args) => server::run(args).await,
         Command::Status => cluster::run(cluster::ClusterCommand::Status, &context).await,
         Command::Agent(command) => agent::run(command, &context).await,
+        #[cfg(feature = "server")]
         Command::Dev(args) => dev::run(args, context.format()).await,
+        #[cfg(feature = "server")]
         Command::DevWorkload(args) => dev::workload::run(args).await,
         Command::Key(command) => key::run(command, &context).await,
         Command::Alias(command) => alias::run(command, &context).await,
@@ -61,6 +67,7 @@ pub(crate) async fn dispatch(cli: Cli) -> Result<(), Failure> {
         Command::Audit(command) => audit::run(command, &context).await,
         Command::Security(command) => crate::commands::security::run(command, &context).await,
         Command::Journal(command) => journal::run(command, &context),
+        #[cfg(feature = "server")]
         Command::Backup(command) => backup::run(command, &context).await,
         Command::Ca(command) => ca::run(command, &context).await,
         Command::Pki(command) => crate::commands::pki::run(command, &context).await,
@@ -70,6 +77,7 @@ pub(crate) async fn dispatch(cli: Cli) -> Result<(), Failure> {
         Command::Login(args) => login::run(args, &context).await,
         Command::Logout => login::logout(&context).await,
         Command::Console(args) => crate::commands::console::run(args, &context).await,
+        Command::Context(command) => crate::commands::context::run(command, &context),
         Command::Whoami => whoami::run(&context).await,
         Command::Completions(args) => completions::run(&args, Cli::command()),
         Command::Man(args) => man::run(&args, Cli::command()),

@@ -1,18 +1,22 @@
 //! The `chancery` command line: argument parsing and output. `server` and `agent` start the crates of the same name.
 //! All other commands are ordinary API clients, subject to the same policy and audit as any other client.
 //!
+//! Without the default feature `server`, only the client commands are built. They also compile for macOS.
+//!
 //! Results go to stdout and everything else to stderr. Secrets are read from files, prompts or stdin, never from
 //! arguments.
 
 mod args;
 mod commands;
 mod context;
+#[cfg(feature = "server")]
 mod dev;
 mod dispatch;
 mod exit;
 mod failure;
 mod input;
 mod output;
+#[cfg(feature = "server")]
 mod process;
 
 use std::ffi::OsString;

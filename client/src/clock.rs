@@ -13,6 +13,10 @@ pub(crate) fn now() -> Time {
 
 /// Returns the monotonic time since boot, including time spent suspended.
 pub(crate) fn since_boot() -> Duration {
+    #[cfg(target_os = "linux")]
     let time = clock_gettime(ClockId::Boottime);
+    // On macOS, the monotonic clock also advances during sleep (clock_gettime(3)).
+    #[cfg(not(target_os = "linux"))]
+    let time = clock_gettime(ClockId::Monotonic);
     Duration::new(u64::try_from(time.tv_sec).unwrap_or(0), u32::try_from(time.tv_nsec).unwrap_or(0))
 }

@@ -15,6 +15,7 @@ pub mod mtls;
 pub mod pki_file;
 pub mod private_file;
 pub mod recipient;
+pub mod seal_shares;
 pub mod signing;
 pub mod tls;
 pub mod trust;

@@ -6,6 +6,8 @@
 //! secret occupies consecutive slots. If neither kind is available, allocation fails instead of falling back to
 //! ordinary memory.
 //!
+//! Other systems, which run only clients, get `mlock(2)` alone.
+//!
 //! This does not protect against root, or against a debugger running as the same user.
 #![expect(unsafe_code, reason = "mapping and locking pages has no safe API; each block has a SAFETY comment")]
 
@@ -18,6 +20,10 @@ const SLOT_BYTES: usize = 32;
 /// Each slot corresponds to one bit of a `u128`.
 const SLOTS_PER_PAGE: usize = 128;
 const PAGE_BYTES: usize = SLOT_BYTES * SLOTS_PER_PAGE;
+#[cfg(target_os = "linux")]
+const LOCKED_PAGE_ADVICE: &[libc::c_int] = &[libc::MADV_DONTDUMP, libc::MADV_DONTFORK];
+#[cfg(not(target_os = "linux"))]
+const LOCKED_PAGE_ADVICE: &[libc::c_int] = &[];
 
 /// Secret bytes in locked memory, zeroized on drop.
 pub struct LockedBytes {
@@ -230,6 +236,7 @@ fn first_free_run(used: u128, slots: usize) -> Option<u32> {
 
 /// Maps a `memfd_secret(2)` page (Linux 5.14, enabled by default since 6.5). Such pages are always locked and never
 /// dumped.
+#[cfg(target_os = "linux")]
 fn map_secret() -> io::Result<NonNull<libc::c_void>> {
     // SAFETY: the call takes only flags, and returns a new descriptor or −1.
     let fd = unsafe { libc::syscall(libc::SYS_memfd_secret, libc::O_CLOEXEC) };
@@ -242,11 +249,17 @@ fn map_secret() -> io::Result<NonNull<libc::c_void>> {
     populate(apply_advice(mapped?, &[libc::MADV_DONTFORK])?)
 }
 
+#[cfg(not(target_os = "linux"))]
+fn map_secret() -> io::Result<NonNull<libc::c_void>> {
+    Err(io::ErrorKind::Unsupported.into())
+}
+
 /// Makes the kernel allocate a `memfd_secret` page now, by writing to it with a system call.
 ///
 /// Recent kernels charge the page to `RLIMIT_MEMLOCK` at the first write, not in `mmap`, and count all processes of the
 /// user together. Past the limit, a write from user space would raise SIGBUS, whereas a system call fails with
 /// `EFAULT`.
+#[cfg(target_os = "linux")]
 fn populate(base: NonNull<libc::c_void>) -> io::Result<NonNull<libc::c_void>> {
     // The raw system call, because the C library may implement `getrandom` in user space.
     // SAFETY: writes one byte to the start of a new mapping that nothing else points to.
@@ -267,7 +280,7 @@ fn map_locked() -> io::Result<NonNull<libc::c_void>> {
         unmap(base);
         return Err(error);
     }
-    apply_advice(base, &[libc::MADV_DONTDUMP, libc::MADV_DONTFORK])
+    apply_advice(base, LOCKED_PAGE_ADVICE)
 }
 
 fn map(flags: libc::c_int, fd: libc::c_int) -> io::Result<NonNull<libc::c_void>> {

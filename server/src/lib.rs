@@ -28,7 +28,6 @@ mod services;
 
 pub use common::config::{self, Config};
 pub use common::node_file::belongs_to_a_cluster;
-pub use keystore::seal::{is_share_of, new_shares};
 pub use lifecycle::addresses::set_peer_addresses;
 pub use lifecycle::{quorum_recovery, restore};
 pub use run::{RunError, run};

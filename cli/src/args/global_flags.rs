@@ -30,6 +30,9 @@ const READ: Flags = &["stale", "after", "show-index"];
 const RULES: &[(&[&str], &[Flags])] = &[
     (&["server", "dev-workload", "completions", "man", "svid"], &[]),
     (&["dev", "version", "decrypt-response"], &[OUTPUT]),
+    (&["context"], &[OUTPUT, &["dry-run"]]),
+    (&["context create", "context update"], &[OUTPUT, NAMESPACE, &["identity", "dry-run"]]),
+    (&["context list"], &[OUTPUT]),
     (&["agent run"], &[&["addr", "cluster-key"]]),
     (&["agent health"], &[OUTPUT, &["timeout"]]),
     (&["svid fetch"], &[OUTPUT, &["timeout"]]),
@@ -210,6 +213,9 @@ pub(crate) fn parse(arguments: impl IntoIterator<Item = impl Into<OsString> + Cl
         let message = format!("`--{flag}` does not apply to `chancery {command}`: remove it\n");
         return Err(clap::Error::raw(ErrorKind::ArgumentConflict, message));
     }
+    cli.globals.uses_context =
+        !path.starts_with("context ") && allowed.concat().iter().any(|flag| matches!(*flag, "identity" | "namespace"));
+    cli.globals.has_default_namespace = matches.value_source("namespace") == Some(ValueSource::DefaultValue);
     cli.globals.explicit = names.into_iter().map(str::to_owned).collect();
     Ok(cli)
 }

@@ -7,11 +7,15 @@ use clap::{Parser, Subcommand};
 
 use crate::commands::crypto::{data_key, decrypt, encrypt, mac, random, recipient, rewrap, sign};
 use crate::commands::{
-    agent, alias, approval, attestor, audit, backup, ca, cluster, completions, entry, federation, group, identity,
-    init, issuer, journal, key, login, man, namespace, operator, policy, role, seal, server, svid, token,
+    agent, alias, approval, attestor, audit, ca, cluster, completions, entry, federation, group, identity, init,
+    issuer, journal, key, login, man, namespace, operator, policy, role, seal, svid, token,
 };
 use crate::context::GlobalArgs;
-use crate::dev;
+#[cfg(feature = "server")]
+use crate::{
+    commands::{backup, server},
+    dev,
+};
 
 /// Key management and SPIFFE certificate authority with a verifiable audit log.
 #[derive(Parser, Debug)]
@@ -36,6 +40,7 @@ pub(crate) enum Command {
     /// Initialize a new cluster on its first node
     Init(init::InitArgs),
     /// Run a node
+    #[cfg(feature = "server")]
     Server(server::ServerArgs),
     /// Show the status of the cluster; short for `cluster status`
     Status,
@@ -43,8 +48,10 @@ pub(crate) enum Command {
     #[command(subcommand)]
     Agent(agent::AgentCommand),
     /// Run a local cluster and a tour of its features; for development only
+    #[cfg(feature = "server")]
     Dev(dev::DevArgs),
     /// Run a workload for the `dev` tour; for internal use
+    #[cfg(feature = "server")]
     #[command(hide = true)]
     DevWorkload(dev::workload::WorkloadArgs),
     /// Create, rotate, describe and destroy keys
@@ -148,6 +155,7 @@ pub(crate) enum Command {
     #[command(subcommand)]
     Finding(crate::commands::finding::FindingCommand),
     /// Back up and restore the cluster
+    #[cfg(feature = "server")]
     #[command(subcommand)]
     Backup(backup::BackupCommand),
     /// Inspect the revocation journal, which is replayed after a restore
@@ -174,6 +182,9 @@ pub(crate) enum Command {
     Logout,
     /// Open the web console with a one-time link that logs in as the caller
     Console(crate::commands::console::ConsoleArgs),
+    /// Switch between clusters and namespaces with named contexts
+    #[command(subcommand)]
+    Context(crate::commands::context::ContextCommand),
     /// Show the authenticated principal, its groups and its roles
     Whoami,
     /// Print a shell completion script
@@ -187,13 +198,13 @@ pub(crate) enum Command {
 impl Command {
     /// Returns true if the command handles Ctrl-C itself and shuts down gracefully.
     pub(crate) fn handles_signals(&self) -> bool {
-        matches!(
-            self,
+        match self {
+            #[cfg(feature = "server")]
             Self::Server(_)
-                | Self::Agent(agent::AgentCommand::Run(_))
-                | Self::Dev(_)
-                | Self::Svid(svid::SvidCommand::Exec(_))
-        )
+            | Self::Agent(agent::AgentCommand::Local(agent::local::LocalCommand::Run(_)))
+            | Self::Dev(_) => true,
+            command => matches!(command, Self::Svid(svid::SvidCommand::Exec(_))),
+        }
     }
 }
 

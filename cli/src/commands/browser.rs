@@ -6,11 +6,12 @@ use url::Url;
 
 use crate::output::note;
 
-/// Opens `url` with `$BROWSER` or `xdg-open`. The caller must check its scheme, because some start other programs.
+/// Opens `url` with `$BROWSER` or the system's default. The caller must check its scheme, because some start other
+/// programs.
 pub(crate) fn open(url: &Url) {
     let browser = std::env::var("BROWSER").unwrap_or_default();
     let mut words = browser.split_whitespace().filter(|word| *word != "%s");
-    let program = words.next().unwrap_or("xdg-open");
+    let program = words.next().unwrap_or(if cfg!(target_os = "macos") { "open" } else { "xdg-open" });
     let mut command = tokio::process::Command::new(program);
     command.args(words).arg(url.as_str()).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
     if let Err(error) = command.spawn() {

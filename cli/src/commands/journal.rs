@@ -8,7 +8,7 @@ use clap::Subcommand;
 use serde::Serialize;
 use types::SpkiHash;
 
-use super::backup::SignerArgs;
+use super::signer::SignerArgs;
 use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;

@@ -6,6 +6,7 @@ mod apply;
 pub(crate) mod approval;
 pub(crate) mod attestor;
 pub(crate) mod audit;
+#[cfg(feature = "server")]
 pub(crate) mod backup;
 pub(crate) mod browser;
 pub(crate) mod ca;
@@ -13,6 +14,7 @@ pub(crate) mod cluster;
 pub(crate) mod completions;
 pub(crate) mod compliance;
 pub(crate) mod console;
+pub(crate) mod context;
 pub(crate) mod crypto;
 pub(crate) mod detect;
 pub(crate) mod entry;
@@ -39,7 +41,9 @@ pub(crate) mod risk;
 pub(crate) mod role;
 pub(crate) mod seal;
 pub(crate) mod security;
+#[cfg(feature = "server")]
 pub(crate) mod server;
+mod signer;
 pub(crate) mod subject;
 pub(crate) mod svid;
 pub(crate) mod token;

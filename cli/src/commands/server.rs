@@ -5,6 +5,8 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use chancery_client::join_token::JoinToken;
+use chancery_client::join_token::JoinToken;
+use chancery_client::private_file;
 use clap::{Args, ValueEnum};
 use server::config::{
     Config, ConsoleSettings, Listener, LogFormat, LogSettings, SealKind, SealSettings, Settings, TlsSettings,
@@ -14,6 +16,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
+use zeroize::Zeroizing;
 
 use crate::exit::Exit;
 use crate::failure::Failure;
@@ -146,7 +149,7 @@ pub(crate) async fn run(args: ServerArgs) -> Result<(), Failure> {
     config.join_as_learner = args.learner;
     // A join token is single-use, so its file may be missing once the node has joined.
     let is_needed = |path: &&PathBuf| path.exists() || !server::belongs_to_a_cluster(&config.data_dir);
-    let join = args.join.as_ref().filter(is_needed).map(|path| super::agent::read_join_token(path)).transpose()?;
+    let join = args.join.as_ref().filter(is_needed).map(|path| read_join_token(path)).transpose()?;
     let filter = start_logging(&config.log_level, config.log_format)?;
     let reloading = log_reload::log_level_on_sighup(filter, move || {
         let reloaded = load()?;
@@ -247,4 +250,14 @@ impl NodeArgs {
             ..Settings::default()
         }
     }
+}
+
+/// Reads a join token from a file that only its owner can read.
+pub(crate) fn read_join_token(path: &Path) -> Result<JoinToken, Failure> {
+    let content = Zeroizing::new(private_file::read_secret(path)?);
+    let text = std::str::from_utf8(&content)
+        .map_err(|_| Failure::new(Exit::Invalid, format!("`{}` does not contain a join token", path.display())))?;
+    JoinToken::parse(text).map_err(|error| {
+        Failure::new(Exit::Invalid, error.to_string()).hint("chancery cluster token create --out FILE")
+    })
 }

@@ -7,6 +7,9 @@ use chancery_client::freshness::IndexToken;
 use clap::Args;
 use types::{Millis, NamespaceName, SpkiHash};
 
+use super::named::{self, NamedContexts};
+use crate::exit::Exit;
+use crate::failure::Failure;
 use crate::input::values;
 use crate::output::Format;
 
@@ -17,8 +20,7 @@ pub(crate) struct GlobalArgs {
     /// Comma-separated API addresses of nodes [default: the addresses saved with the credentials]
     #[arg(long, global = true, env = "CHANCERY_ADDR", value_name = "HOST:PORT", value_delimiter = ',')]
     pub(crate) addr: Vec<Address>,
-    /// Directory of the credentials to authenticate with [default: `chancery/default` in the user's configuration
-    /// directory]
+    /// Directory of the credentials to authenticate with [default: that of the current context]
     #[arg(long, global = true, env = "CHANCERY_IDENTITY", value_name = "DIR")]
     pub(crate) identity: Option<PathBuf>,
     /// Authenticate with the bearer token in this file: an access token, a JWT-SVID or a trusted issuer's JWT;
@@ -34,7 +36,13 @@ pub(crate) struct GlobalArgs {
     /// Long names of the flags that were given on the command line, rather than taken from the environment.
     #[arg(skip)]
     pub(crate) explicit: Vec<String>,
-    /// Namespace in which short names are resolved
+    /// Whether the command takes `--identity` or `--namespace`, so that the named context applies to it.
+    #[arg(skip)]
+    pub(crate) uses_context: bool,
+    /// Whether neither a flag nor the environment set the namespace.
+    #[arg(skip)]
+    pub(crate) has_default_namespace: bool,
+    /// Namespace in which short names are resolved; a context can change the default
     #[arg(long, global = true, env = "CHANCERY_NAMESPACE", value_name = "NAME", default_value = "default")]
     pub(crate) namespace: NamespaceName,
     /// Output format
@@ -58,4 +66,31 @@ pub(crate) struct GlobalArgs {
     /// File whose first line is the passphrase of the credentials' private key; must have mode 0600
     #[arg(long, global = true, env = "CHANCERY_PASSPHRASE_FILE", value_name = "FILE")]
     pub(crate) passphrase_file: Option<PathBuf>,
+}
+
+impl GlobalArgs {
+    /// Takes the credentials directory and the default namespace from the selected context. If a directory was given,
+    /// no context applies.
+    pub(crate) fn with_named_context(mut self) -> Result<Self, Failure> {
+        if !self.uses_context || self.explicit.iter().any(|flag| flag == "identity") {
+            return Ok(self);
+        }
+        match (&self.identity, named::from_environment()) {
+            (Some(_), Some(_)) => {
+                let message = format!("CHANCERY_IDENTITY and {} are both set", named::VARIABLE);
+                return Err(Failure::new(Exit::Usage, message).hint("unset one of them"));
+            }
+            (Some(_), None) => return Ok(self),
+            // A job that has a token needs no home directory.
+            (None, None) if !named::config_dir().is_ok_and(|dir| dir.exists()) => return Ok(self),
+            (None, _) => {}
+        }
+        let contexts = NamedContexts::load()?;
+        let context = contexts.get(&contexts.selected())?.clone();
+        self.identity = Some(context.identity);
+        if let Some(namespace) = context.namespace.filter(|_| self.has_default_namespace) {
+            self.namespace = namespace;
+        }
+        Ok(self)
+    }
 }

@@ -3,6 +3,7 @@
 pub(crate) mod all_nodes;
 mod credentials;
 mod global_args;
+pub(crate) mod named;
 
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
@@ -11,7 +12,6 @@ use chancery_client::proto::cluster::v1::GetNamespaceRequest;
 use chancery_client::{Address, Client, Config};
 use crypto::SecretBytes;
 use crypto::sign::P256Signer;
-use etcetera::BaseStrategy as _;
 use serde::Serialize;
 use types::{AgentName, EntryName, KeyName, Millis, NameError, NamespaceName, NodeId, Reason, SpkiHash};
 
@@ -142,15 +142,12 @@ impl Context {
         values::parse_parent_agent(text).map_err(|message| Failure::new(Exit::Invalid, message))
     }
 
-    /// Returns the credentials directory: `--identity`, `CHANCERY_IDENTITY` or the default.
+    /// Returns the credentials directory: `--identity`, `CHANCERY_IDENTITY` or that of the named context.
     pub(crate) fn credentials_dir(&self) -> Result<PathBuf, Failure> {
         if let Some(dir) = &self.globals.identity {
             return Ok(dir.clone());
         }
-        let base = etcetera::choose_base_strategy().map_err(|error| {
-            Failure::new(Exit::Usage, format!("cannot determine the home directory ({error})")).hint("--identity DIR")
-        })?;
-        Ok(base.config_dir().join("chancery").join("default"))
+        Ok(named::config_dir()?.join(named::DEFAULT))
     }
 
     /// Connects to the cluster with the credential that the options select.

@@ -1,138 +1,32 @@
 //! `chancery agent`: runs and checks this host's agent, and manages the enrolled agents.
 
+#[cfg(feature = "server")]
+pub(crate) mod local;
 pub(crate) mod manage;
+#[cfg(feature = "server")]
 mod settings;
 pub(crate) mod views;
 
-use std::path::{Path, PathBuf};
+use clap::Subcommand;
 
-use chancery_client::join_token::JoinToken;
-use chancery_client::private_file;
-use clap::{Args, Subcommand};
-use serde_json::json;
-use zeroize::Zeroizing;
-
-use self::settings::Settings;
 use crate::context::Context;
-use crate::exit::Exit;
 use crate::failure::Failure;
-use crate::process::log_reload;
 
 /// Subcommands of `agent`.
 #[derive(Subcommand, Debug)]
 pub(crate) enum AgentCommand {
-    /// Run the workload agent on this host
-    Run(Box<RunArgs>),
-    /// Check the health of this host's agent, for use in probes
-    ///
-    /// Exits with 0 if the agent is serving workloads and renewing their certificates on time, and with 8 otherwise.
-    Health {
-        /// Path of the Workload API socket
-        #[arg(long, value_name = "PATH", env = "CHANCERY_AGENT_SOCKET", default_value = agent::SOCKET_PATH_DEFAULT)]
-        socket: PathBuf,
-    },
+    #[cfg(feature = "server")]
+    #[command(flatten)]
+    Local(local::LocalCommand),
     #[command(flatten)]
     Manage(manage::ManageCommand),
-}
-
-/// Arguments of `agent run`.
-#[derive(Args, Debug)]
-pub(crate) struct RunArgs {
-    /// Configuration file (TOML), which flags override; also lists the programs that receive their SVIDs as files
-    #[arg(long, value_name = "FILE")]
-    config: Option<PathBuf>,
-    #[command(flatten)]
-    settings: Settings,
-    /// Log filter, for example info (the default) or warn,agent=debug
-    #[arg(long, value_name = "FILTER", env = "CHANCERY_LOG_LEVEL")]
-    log_level: Option<String>,
-    /// Exit when standard input closes, so that the agent does not outlive its parent process
-    #[arg(long, hide = true)]
-    until_stdin_closes: bool,
 }
 
 /// Runs an `agent` subcommand.
 pub(crate) async fn run(command: AgentCommand, context: &Context) -> Result<(), Failure> {
     match command {
-        AgentCommand::Run(args) => run_agent(*args, context).await,
-        AgentCommand::Health { socket } => check_health(&socket, context).await,
+        #[cfg(feature = "server")]
+        AgentCommand::Local(command) => local::run(command, context).await,
         AgentCommand::Manage(command) => manage::run(command, context).await,
-    }
-}
-
-/// Runs the agent until it is stopped.
-async fn run_agent(args: RunArgs, context: &Context) -> Result<(), Failure> {
-    crate::process::private_memory::protect()?;
-    let RunArgs { config: file, settings: mut flags, log_level, until_stdin_closes } = args;
-    flags.addr = context.addresses().to_vec();
-    // CHANCERY_CLUSTER_KEY may be set for other commands, and is an error for an agent without an attestor.
-    flags.cluster_key = context.cluster_key().filter(|_| context.is_explicit("cluster-key")).map(|key| key.to_hex());
-    flags.log.level = log_level;
-    let load = move || flags.clone().with_file(file.as_deref());
-    let settings = load()?;
-    let format = settings.log.format.unwrap_or_default();
-    let filter = super::server::start_logging(settings.log_level(), format)?;
-    let reloading = log_reload::log_level_on_sighup(filter, move || {
-        let reloaded = load()?;
-        if reloaded.log.format.unwrap_or_default() != format {
-            tracing::warn!("`log.format` has changed; restart the agent to apply it");
-        }
-        Ok(reloaded.log_level().to_owned())
-    })?;
-    let join_token = settings.join.as_deref().map(read_join_token).transpose()?;
-    let config = agent::Config { join_token, ..settings.into_config()? };
-    let stop = super::server::stop_signal(until_stdin_closes)?;
-    tokio::select! {
-        result = agent::run(config, stop) => result.map_err(|error| Failure::new(Exit::Failed, error.to_string())),
-        never = reloading => match never {},
-    }
-}
-
-async fn check_health(socket: &Path, context: &Context) -> Result<(), Failure> {
-    // Also accept the form that SPIFFE_ENDPOINT_SOCKET has.
-    let socket = socket.to_str().and_then(|text| text.strip_prefix("unix://")).map_or(socket, Path::new);
-    let timed_result = tokio::time::timeout(context.timeout(), agent::check_health(socket)).await;
-    let response = timed_result.map_err(|_| Failure::new(Exit::Unavailable, "timed out waiting for the agent"))?;
-    let condition =
-        response.map_err(|error| Failure::from(error).hint("check `--socket` and that `chancery agent` is running"))?;
-    context.print_as(&json!({ "healthy": true }), health_result(condition)?)
-}
-
-/// Maps the agent's condition to a success message, or to a failure with a nonzero exit code.
-fn health_result(condition: agent::HealthStatus) -> Result<&'static str, Failure> {
-    let reason = match condition {
-        agent::HealthStatus::Healthy => {
-            return Ok("the agent is serving workloads and renewing their certificates on time");
-        }
-        agent::HealthStatus::RenewalOverdue => "the agent is serving workloads, but a certificate renewal is overdue",
-        agent::HealthStatus::NotReady => "the agent is not serving workloads: it has not reached the cluster yet",
-    };
-    Err(Failure::new(Exit::Unavailable, reason).hint("check the agent's log"))
-}
-
-/// Reads a join token from a file that only its owner can read.
-pub(crate) fn read_join_token(path: &Path) -> Result<JoinToken, Failure> {
-    let content = Zeroizing::new(private_file::read_secret(path)?);
-    let text = std::str::from_utf8(&content)
-        .map_err(|_| Failure::new(Exit::Invalid, format!("`{}` does not contain a join token", path.display())))?;
-    JoinToken::parse(text).map_err(|error| {
-        Failure::new(Exit::Invalid, error.to_string()).hint("chancery cluster token create --out FILE")
-    })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn health_check_fails_when_late_or_waiting() {
-        assert!(health_result(agent::HealthStatus::Healthy).is_ok());
-        for condition in [agent::HealthStatus::RenewalOverdue, agent::HealthStatus::NotReady] {
-            assert_eq!(
-                health_result(condition).expect_err("agent is unhealthy").exit(),
-                Exit::Unavailable,
-                "{condition:?}"
-            );
-        }
     }
 }

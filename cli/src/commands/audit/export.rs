@@ -162,7 +162,10 @@ pub(crate) fn resolve_target(out: &Path) -> Result<PathBuf, Failure> {
 
 /// Syncs a finished directory and renames it to `target`.
 pub(crate) fn publish(staging: &Path, target: &Path) -> io::Result<()> {
+    #[cfg(target_os = "linux")]
     rustix::fs::syncfs(File::open(staging)?)?;
+    #[cfg(not(target_os = "linux"))]
+    rustix::fs::sync();
     fs::rename(staging, target)
 }
 

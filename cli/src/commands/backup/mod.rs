@@ -15,10 +15,11 @@ use crypto::recipients::Identity;
 use serde::Serialize;
 use server::backup::{self, BackupError};
 use tokio::io::AsyncReadExt as _;
-use types::{SpkiHash, Time};
+use types::Time;
 
 use super::backup::restore::RestoreArgs;
 use super::backup::views::{BackupView, ListView, VerifiedView};
+use super::signer::SignerArgs;
 use crate::context::Context;
 use crate::context::all_nodes::{Nodes, ReachedNode};
 use crate::exit::Exit;
@@ -87,14 +88,6 @@ pub(crate) struct DecryptionArgs {
     age_identity: Option<PathBuf>,
 }
 
-/// Options that select which cluster key must have signed a backup or revocation journal.
-#[derive(Args, Debug)]
-pub(crate) struct SignerArgs {
-    /// Accept a file signed by any cluster, not only by that of `--cluster-key` or `--identity`
-    #[arg(long)]
-    any_cluster: bool,
-}
-
 #[derive(Serialize)]
 struct KeygenView {
     recipient: String,
@@ -138,7 +131,7 @@ async fn create(out: &Path, context: &Context) -> Result<(), Failure> {
     let dir = out.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let mut file = tempfile::NamedTempFile::new_in(dir).map_err(failed)?;
     let client = context.client().await?;
-    let pinned = SignerArgs { any_cluster: false }.pinned_key(context)?;
+    let pinned = SignerArgs::default().pinned_key(context)?;
     let mut stream = client.backups().create(CreateBackupRequest {}).await?;
     let (progress, mut bytes) = (Progress::new(None), 0_u64);
     while let Some(message) = stream.next().await? {
@@ -230,28 +223,6 @@ impl DecryptionArgs {
     pub(crate) async fn require_identities(&self) -> Result<Vec<Identity>, Failure> {
         let missing = || Failure::new(Exit::Usage, "cannot decrypt the backup: pass `--age-identity FILE`");
         self.identities().await?.ok_or_else(missing)
-    }
-}
-
-impl SignerArgs {
-    /// Returns the hash of the cluster key that must have signed the file, or `None` if any signer is accepted.
-    pub(crate) fn pinned_key(&self, context: &Context) -> Result<Option<SpkiHash>, Failure> {
-        if self.any_cluster && context.is_explicit("cluster-key") {
-            return Err(Failure::new(Exit::Usage, "`--any-cluster` cannot be used with `--cluster-key`"));
-        }
-        if self.any_cluster {
-            return Ok(None);
-        }
-        if let Some(key) = context.cluster_key() {
-            return Ok(Some(key));
-        }
-        let Some((_, profile)) = context.saved_cluster()? else {
-            let text =
-                "cannot verify the signer: no cluster key was given, and there are no local credentials for a cluster";
-            return Err(Failure::new(Exit::Usage, text)
-                .hint("--cluster-key with the hash that `chancery init` printed, or --any-cluster"));
-        };
-        Ok(Some(profile.cluster_key_hash))
     }
 }
 

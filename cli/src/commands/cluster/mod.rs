@@ -2,6 +2,7 @@
 
 pub(crate) mod join_tokens;
 pub(crate) mod nodes;
+#[cfg(feature = "server")]
 pub(crate) mod offline;
 pub(crate) mod settings;
 
@@ -62,12 +63,14 @@ pub(crate) enum ClusterCommand {
     ///
     /// Run this on each node, as the node's user, then start the nodes with their new `--peer-advertise`. It is not
     /// needed if at least one node keeps its address, because a moved node announces its new address automatically.
+    #[cfg(feature = "server")]
     SetAddresses(offline::SetAddressesArgs),
     /// Turn a stopped, surviving node into a single-node cluster after quorum is permanently lost
     ///
     /// Run this as the node's user. It starts a new generation from the node's own log; the node keeps its seals and
     /// gets a new ID. Changes that the node had not received are lost. Never start the other nodes with their old data:
     /// empty their data directories and join them as new nodes.
+    #[cfg(feature = "server")]
     Recover(offline::RecoverArgs),
     /// Upgrade the state machine to the newest version that all nodes support
     Upgrade,
@@ -161,7 +164,9 @@ pub(crate) async fn run(command: ClusterCommand, context: &Context) -> Result<()
         ClusterCommand::Replace(args) => join_tokens::replace(args, context).await,
         ClusterCommand::Promote { node } => nodes::promote(node, context).await,
         ClusterCommand::Remove { node, force, compromised } => nodes::remove(node, force, compromised, context).await,
+        #[cfg(feature = "server")]
         ClusterCommand::SetAddresses(args) => offline::set_addresses(args, context),
+        #[cfg(feature = "server")]
         ClusterCommand::Recover(args) => offline::recover(args, context).await,
         ClusterCommand::Upgrade => nodes::upgrade(context).await,
         ClusterCommand::Lease(command) => settings::lease(command, context).await,

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use chancery_client::proto::cluster::v1::{
     CancelRootKeyRotationRequest, GetRootKeyRequest, RootKey, RotateRootKeyRequest, ShamirSeal,
 };
+use chancery_client::seal_shares;
 use chancery_client::{Client, private_file};
 use clap::Args;
 use crypto::SecretBytes;
@@ -218,14 +219,15 @@ pub(crate) fn generate_shares(
         // Check that all shares still exist: a seal whose shares are lost could never be unsealed.
         for path in (1..=count).map(|number| dir.join(format!("share-{number}.txt"))) {
             let share = std::fs::read(&path).map(SecretBytes::from_vec);
-            if !share.is_ok_and(|share| server::is_share_of(&public, cluster, share.expose())) {
+            let text = share.as_ref().ok().and_then(|share| std::str::from_utf8(share.expose()).ok());
+            if text.is_none_or(|text| seal_shares::parse(&public, cluster, text).is_err()) {
                 let message = format!("`{}` is missing or is not a share of the pending request", path.display());
                 return Err(Failure::new(Exit::Conflict, message).hint("put the share back, or use a new directory"));
             }
         }
         return Ok((public, pending));
     }
-    let (public, texts) = server::new_shares(cluster, threshold, count)
+    let (public, texts) = seal_shares::generate(cluster, threshold, count)
         .map_err(|fault| Failure::new(Exit::Invalid, fault.to_string()))?;
     if !dry_run {
         write_shares(dir, &texts)?;

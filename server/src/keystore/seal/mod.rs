@@ -18,7 +18,6 @@ mod store;
 
 pub(crate) use record::{SealRecord, Slot, UnsealedRoots};
 pub(crate) use shamir::{ShamirParams, generate_shares};
-pub use shamir::{is_share_of, new_shares};
 pub(crate) use shares::ShareCollector;
 pub(crate) use slot::{SealContext, SealCredential};
 pub(crate) use store::{SealSpec, SealStore};
@@ -51,7 +50,7 @@ pub(crate) enum SealError {
     PassphraseTooShort,
     /// A submitted share is not valid for this seal.
     #[error(transparent)]
-    Share(#[from] shamir::ShareError),
+    Share(#[from] chancery_client::seal_shares::ShareError),
     /// No HSM is configured.
     #[error("the pkcs11 seal needs an HSM: add `[seal.pkcs11]` to this node's configuration")]
     HsmNotConfigured,

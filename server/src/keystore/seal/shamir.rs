@@ -4,8 +4,7 @@
 //! The shared secret is an X25519 key, and the root key is encrypted to it in a sealed box. Sealing a joining node or a
 //! new root key therefore needs only the public key, and no shares.
 
-use base64::Engine as _;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use chancery_client::seal_shares::{self, ShareError};
 use crypto::shamir::{self, ShamirError, Share};
 use crypto::{Secret, SecretBytes, sealed_box};
 use proto::cluster::v1 as wire;
@@ -15,9 +14,6 @@ use types::{ClusterId, Reason, Refusal, limits};
 use super::SealError;
 use super::hex::Hex;
 use super::slot::{Seal, SealContext, SealCredential};
-
-/// The prefix of an encoded share.
-const PREFIX: &str = "chs1.";
 
 /// The public parameters of a Shamir seal. They are the same on all nodes that use it.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -33,29 +29,6 @@ pub(crate) struct ShamirParams {
     pub verifiers: Vec<String>,
 }
 
-/// The reason why a share was rejected. It is reported to the submitter, who may have another share to try.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-pub(crate) enum ShareError {
-    /// The text is not an encoded share.
-    #[error("malformed share: a share starts with `chs1.` and is a single line without spaces")]
-    Malformed,
-    /// The share belongs to another seal.
-    #[error("the share belongs to another cluster or to an older set of shares")]
-    OtherSeal,
-    /// The share was modified.
-    #[error("the share is damaged: compare it with the original")]
-    Damaged,
-}
-
-/// The payload of an encoded share. The cluster and seal IDs allow precise error messages.
-#[derive(Serialize, Deserialize)]
-struct SharePayload {
-    cluster: [u8; 16],
-    quorum: [u8; 16],
-    index: u8,
-    value: [u8; shamir::VALUE_BYTES],
-}
-
 /// Generates a key and splits it into shares. The encoded shares are returned once and are never stored.
 ///
 /// # Errors
@@ -65,47 +38,8 @@ pub(crate) fn generate_shares(
     threshold: u8,
     shares: u8,
 ) -> Result<(ShamirParams, Vec<SecretBytes>), ShamirError> {
-    let (private, id) = (crypto::entropy::secret::<32>(), crypto::entropy::array::<16>());
-    let shares = shamir::split(&private, threshold, shares)?;
-    let recipient = sealed_box::public_key(&private).map_err(|_| ShamirError::TooFew)?;
-    let quorum = ShamirParams {
-        id: ::hex::encode(id),
-        threshold,
-        recipient: Hex(recipient),
-        verifiers: shares.iter().map(|share| ::hex::encode(verifier(&id, share))).collect(),
-    };
-    Ok((quorum, shares.iter().map(|share| text(cluster, id, share)).collect()))
-}
-
-/// Generates a new set of shares on the client. Returns the public parameters to send to the cluster, and the encoded
-/// shares, which the cluster does not see.
-///
-/// # Errors
-/// Returns [`ShamirError::Threshold`] if the threshold is invalid, or [`ShamirError::TooFew`] if the shares fail a
-/// self-test, which is not expected to happen.
-pub fn new_shares(
-    cluster: ClusterId,
-    threshold: u8,
-    shares: u8,
-) -> Result<(wire::ShamirSeal, Vec<SecretBytes>), ShamirError> {
-    let (quorum, texts) = generate_shares(cluster, threshold, shares)?;
-    // Test the shares now. Otherwise broken shares would be noticed only when they are needed.
-    let parsed = texts.iter().rev().take(usize::from(threshold)).map(|text| {
-        let text = std::str::from_utf8(text.expose()).map_err(|_| ShamirError::TooFew)?;
-        quorum.parse_share(cluster, text).map_err(|_| ShamirError::TooFew)
-    });
-    let key = quorum.combine(&parsed.collect::<Result<Vec<_>, _>>()?)?;
-    match sealed_box::public_key(&key) {
-        Ok(public) if public == quorum.recipient.0 => Ok((quorum.to_wire(), texts)),
-        _ => Err(ShamirError::TooFew),
-    }
-}
-
-/// Returns true if `share` is one of the shares of `seal` in that cluster.
-#[must_use]
-pub fn is_share_of(seal: &wire::ShamirSeal, cluster: ClusterId, share: &[u8]) -> bool {
-    let (Ok(quorum), Ok(text)) = (ShamirParams::from_wire(seal), std::str::from_utf8(share)) else { return false };
-    quorum.parse_share(cluster, text).is_ok()
+    let (seal, texts) = seal_shares::generate(cluster, threshold, shares)?;
+    Ok((ShamirParams::from_wire(&seal).map_err(|_| ShamirError::TooFew)?, texts))
 }
 
 impl ShamirParams {
@@ -114,26 +48,7 @@ impl ShamirParams {
     /// # Errors
     /// Fails if the share is malformed, damaged or belongs to another seal.
     pub(crate) fn parse_share(&self, cluster: ClusterId, text: &str) -> Result<Share, ShareError> {
-        let encoded = text.trim().strip_prefix(PREFIX).ok_or(ShareError::Malformed)?;
-        let bytes = URL_SAFE_NO_PAD.decode(encoded).map_err(|_| ShareError::Malformed)?;
-        let bytes = SecretBytes::from_vec(bytes);
-        let (payload, rest) =
-            postcard::take_from_bytes::<SharePayload>(bytes.expose()).map_err(|_| ShareError::Malformed)?;
-        let SharePayload { cluster: share_cluster, quorum, index, value } = payload;
-        let share = Share { index, value: Secret::from_bytes(value) };
-        if !rest.is_empty() {
-            return Err(ShareError::Malformed);
-        }
-        if share_cluster != cluster.0 || ::hex::encode(quorum) != self.id {
-            return Err(ShareError::OtherSeal);
-        }
-        let expected = usize::from(index).checked_sub(1).and_then(|at| self.verifiers.get(at));
-        let expected = expected.ok_or(ShareError::Damaged)?;
-        if crypto::constant_time::eq(::hex::encode(verifier(&quorum, &share)).as_bytes(), expected.as_bytes()) {
-            Ok(share)
-        } else {
-            Err(ShareError::Damaged)
-        }
+        seal_shares::parse(&self.to_wire(), cluster, text)
     }
 
     /// Reconstructs the private key from shares.
@@ -207,20 +122,6 @@ impl Seal for ShamirParams {
             SealCredential::Nothing | SealCredential::Passphrase(_) => None,
         })
     }
-}
-
-fn text(cluster: ClusterId, quorum: [u8; 16], share: &Share) -> SecretBytes {
-    let payload = SharePayload { cluster: cluster.0, quorum, index: share.index, value: *share.value.expose() };
-    let bytes = SecretBytes::from_vec(postcard::to_stdvec(&payload).unwrap_or_default());
-    let mut text = SecretBytes::with_capacity(PREFIX.len() + bytes.len() * 2);
-    text.extend_from_slice(PREFIX.as_bytes());
-    text.extend_from_slice(SecretBytes::from_vec(URL_SAFE_NO_PAD.encode(bytes.expose()).into_bytes()).expose());
-    text
-}
-
-/// Returns the hash that identifies a share. It is safe to publish, because a share has 32 random bytes.
-fn verifier(quorum: &[u8; 16], share: &Share) -> [u8; 32] {
-    crypto::hash::sha256(&[b"chancery seal share v1".as_slice(), quorum, &[share.index], share.value.expose()].concat())
 }
 
 #[cfg(test)]

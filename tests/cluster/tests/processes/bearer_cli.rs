@@ -11,7 +11,7 @@ use crate::backup_restore::parse_json;
 use crate::support::{Cluster, ClusterSpec, command, create_key, write_private_file};
 
 #[track_caller]
-fn assert_fails(output: &Output, code: i32, text: &str) {
+pub(crate) fn assert_fails(output: &Output, code: i32, text: &str) {
     let error = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.code() == Some(code) && error.contains(text), "{}: {error}", output.status);
 }

@@ -26,6 +26,7 @@ mod key_lifecycle;
 mod leader_failover;
 mod membership;
 mod memory_protection;
+mod named_contexts;
 mod node_join;
 mod pkcs11_seal;
 mod policy_commands;

@@ -1,0 +1,177 @@
+//! `chancery context`: manages named contexts. They are local settings, so no command here contacts a cluster.
+
+use std::path::PathBuf;
+
+use chancery_client::credentials::CredentialsDir;
+use clap::Subcommand;
+use serde::Serialize;
+
+use crate::context::Context;
+use crate::context::named::{self, NamedContext, NamedContexts};
+use crate::exit::Exit;
+use crate::failure::Failure;
+use crate::output::fields::or_dash;
+use crate::output::{List, Row, Table, note};
+
+/// Subcommands of `context`.
+#[derive(Subcommand, Debug)]
+pub(crate) enum ContextCommand {
+    /// Create a context, with `--namespace` as its default namespace
+    ///
+    /// Pass `--identity` to use existing credentials. Otherwise the context gets its own credentials directory: select
+    /// it with `context use`, and then run `login`, `init` or `operator key create`.
+    Create {
+        /// Name of the context
+        #[arg(value_parser = parse_name)]
+        name: String,
+    },
+    /// Change a context's `--namespace` or `--identity`
+    Update {
+        /// Name of the context
+        name: String,
+    },
+    /// Select the context that later commands use; CHANCERY_CONTEXT overrides it
+    Use {
+        /// Name of the context
+        name: String,
+    },
+    /// List the contexts, and mark the current one
+    List,
+    /// Delete a context; its credentials are kept
+    Delete {
+        /// Name of the context
+        name: String,
+    },
+}
+
+/// Output form of a context. The principal and the addresses are empty until its credentials have a cluster.
+#[derive(Serialize)]
+struct ContextView {
+    name: String,
+    current: bool,
+    namespace: String,
+    principal: String,
+    addresses: Vec<String>,
+    identity: PathBuf,
+}
+
+impl ContextView {
+    fn new(name: &str, contexts: &NamedContexts) -> Result<Self, Failure> {
+        let NamedContext { identity, namespace } = contexts.get(name)?.clone();
+        let profile = CredentialsDir::open(&identity).and_then(|dir| dir.profile()).ok().flatten();
+        Ok(Self {
+            name: name.to_owned(),
+            current: name == contexts.selected(),
+            namespace: namespace.map_or_else(|| "default".to_owned(), |namespace| namespace.to_string()),
+            addresses: profile.iter().flat_map(|profile| &profile.endpoints).map(ToString::to_string).collect(),
+            principal: profile.map(|profile| profile.name).unwrap_or_default(),
+            identity,
+        })
+    }
+}
+
+impl Row for ContextView {
+    fn table() -> Table {
+        Table::new(["CURRENT", "NAME", "NAMESPACE", "PRINCIPAL", "ADDRESSES"])
+    }
+
+    fn add_to(&self, table: &mut Table) {
+        table.row([
+            if self.current { "*" } else { "" }.to_owned(),
+            self.name.clone(),
+            self.namespace.clone(),
+            or_dash(&self.principal),
+            or_dash(&self.addresses.join(",")),
+        ]);
+    }
+}
+
+/// Runs a `context` subcommand.
+pub(crate) fn run(command: ContextCommand, context: &Context) -> Result<(), Failure> {
+    let mut contexts = NamedContexts::load()?;
+    let (view, text) = match command {
+        ContextCommand::List => {
+            let views = contexts.contexts.keys().map(|name| ContextView::new(name, &contexts));
+            warn_if_overridden(&contexts);
+            return context.print(&List(views.collect::<Result<_, _>>()?));
+        }
+        ContextCommand::Create { name } => {
+            if contexts.contexts.contains_key(&name) {
+                let failure = Failure::new(Exit::Conflict, format!("context `{name}` already exists"));
+                return Err(failure.hint(format!("chancery context update {name}")));
+            }
+            let new = NamedContext { identity: named::config_dir()?.join(&name), namespace: None };
+            contexts.contexts.insert(name.clone(), with_flags(new, context)?);
+            let text = format!("created context {name}; select it with `chancery context use {name}`");
+            (ContextView::new(&name, &contexts)?, text)
+        }
+        ContextCommand::Update { name } => {
+            if !context.is_explicit("identity") && !context.is_explicit("namespace") {
+                return Err(Failure::new(Exit::Usage, "nothing to change: pass `--namespace` or `--identity`"));
+            }
+            let updated = with_flags(contexts.get(&name)?.clone(), context)?;
+            contexts.contexts.insert(name.clone(), updated);
+            (ContextView::new(&name, &contexts)?, format!("updated context {name}"))
+        }
+        ContextCommand::Use { name } => {
+            contexts.current.clone_from(&name);
+            let view = ContextView::new(&name, &contexts)?;
+            warn_if_overridden(&contexts);
+            let text = match view.principal.as_str() {
+                "" => format!("using context {name}, which has no credentials yet: run `chancery login`"),
+                principal => format!("using context {name}: {principal} in namespace {}", view.namespace),
+            };
+            (view, text)
+        }
+        ContextCommand::Delete { name } => {
+            let view = ContextView::new(&name, &contexts)?;
+            if name == named::DEFAULT {
+                return Err(Failure::new(Exit::Invalid, "the default context cannot be deleted"));
+            }
+            // Falling back to another context would send the next command to a cluster that the user did not choose.
+            if name == contexts.current {
+                let failure = Failure::new(Exit::Conflict, format!("`{name}` is the current context"));
+                return Err(failure.hint("select another one first: chancery context use default"));
+            }
+            contexts.contexts.remove(&name);
+            let text = format!("deleted context {name}; any credentials remain in {}", view.identity.display());
+            (view, text)
+        }
+    };
+    if context.dry_run() {
+        note("note: dry run: nothing was changed");
+    } else {
+        contexts.save()?;
+    }
+    context.print_as(&view, &text)
+}
+
+/// Applies `--identity` and `--namespace`, if they were given on the command line.
+fn with_flags(mut named: NamedContext, context: &Context) -> Result<NamedContext, Failure> {
+    if context.is_explicit("identity") {
+        let dir = CredentialsDir::open(context.credentials_dir()?)?;
+        named.identity =
+            std::path::absolute(dir.path()).map_err(|error| Failure::new(Exit::Failed, error.to_string()))?;
+    }
+    if let Some(namespace) = context.explicit_namespace() {
+        named.namespace = Some(namespace.clone());
+    }
+    Ok(named)
+}
+
+fn warn_if_overridden(contexts: &NamedContexts) {
+    for variable in ["CHANCERY_IDENTITY", "CHANCERY_ADDR", "CHANCERY_NAMESPACE", named::VARIABLE] {
+        if std::env::var_os(variable).is_some() {
+            note(&format!("note: {variable} is set in this shell, and overrides context `{}`", contexts.current));
+        }
+    }
+}
+
+/// Checks a new context's name, which also names its credentials directory.
+fn parse_name(text: &str) -> Result<String, String> {
+    let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-' || byte == b'_';
+    if (1..=63).contains(&text.len()) && text.bytes().all(is_allowed) {
+        return Ok(text.to_owned());
+    }
+    Err("use 1 to 63 lowercase letters, digits, hyphens and underscores".to_owned())
+}

@@ -1,0 +1,38 @@
+//! The option that `backup` and `journal` share to choose whose signature a file must have.
+
+use clap::Args;
+use types::SpkiHash;
+
+use crate::context::Context;
+use crate::exit::Exit;
+use crate::failure::Failure;
+
+/// Options that select which cluster key must have signed a backup or revocation journal.
+#[derive(Args, Debug, Default)]
+pub(crate) struct SignerArgs {
+    /// Accept a file signed by any cluster, not only by that of `--cluster-key` or `--identity`
+    #[arg(long)]
+    any_cluster: bool,
+}
+
+impl SignerArgs {
+    /// Returns the hash of the cluster key that must have signed the file, or `None` if any signer is accepted.
+    pub(crate) fn pinned_key(&self, context: &Context) -> Result<Option<SpkiHash>, Failure> {
+        if self.any_cluster && context.is_explicit("cluster-key") {
+            return Err(Failure::new(Exit::Usage, "`--any-cluster` cannot be used with `--cluster-key`"));
+        }
+        if self.any_cluster {
+            return Ok(None);
+        }
+        if let Some(key) = context.cluster_key() {
+            return Ok(Some(key));
+        }
+        let Some((_, profile)) = context.saved_cluster()? else {
+            let text =
+                "cannot verify the signer: no cluster key was given, and there are no local credentials for a cluster";
+            return Err(Failure::new(Exit::Usage, text)
+                .hint("--cluster-key with the hash that `chancery init` printed, or --any-cluster"));
+        };
+        Ok(Some(profile.cluster_key_hash))
+    }
+}

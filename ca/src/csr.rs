@@ -89,6 +89,10 @@ impl RequestedKey {
         &self.spki
     }
 
+    pub(crate) const fn kind(&self) -> KeyKind {
+        self.kind
+    }
+
     pub(crate) fn key_identifier(&self) -> Vec<u8> {
         crate::keys::key_identifier(&self.point)
     }
@@ -158,7 +162,7 @@ pub fn certificate_request(signer: &P256Signer) -> Result<Vec<u8>, CaError> {
 
 /// Returns the hash function of an RSASSA-PSS algorithm identifier (RFC 4055 section 3.1), if it is SHA-256, SHA-384 or
 /// SHA-512.
-fn pss_hash(algorithm: &AlgorithmIdentifier<'_>) -> Option<HashFunction> {
+pub(crate) fn pss_hash(algorithm: &AlgorithmIdentifier<'_>) -> Option<HashFunction> {
     let parameters = algorithm.parameters.as_ref().filter(|_| algorithm.algorithm == OID_PKCS1_RSASSAPSS)?;
     let parameters = RsaSsaPssParams::try_from(parameters).ok()?;
     let hashes = [

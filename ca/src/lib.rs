@@ -21,6 +21,7 @@ pub mod keys;
 pub mod lint;
 pub mod mesh;
 mod parsed;
+pub mod pki;
 mod profile;
 pub mod revocation;
 pub mod rotation;

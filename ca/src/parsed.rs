@@ -266,7 +266,7 @@ pub(crate) fn key_kind(spki: &SubjectPublicKeyInfo<'_>) -> KeyKind {
     if is_canonical { kind } else { KeyKind::Other }
 }
 
-fn time_from_seconds(seconds: i64) -> Time {
+pub(crate) fn time_from_seconds(seconds: i64) -> Time {
     Time(u64::try_from(seconds).unwrap_or(0).saturating_mul(1_000))
 }
 
@@ -286,7 +286,7 @@ fn parse_alt_names(critical: bool, names: &[GeneralName<'_>]) -> Result<AltNames
     Ok(alt_names)
 }
 
-fn parse_ip_address(bytes: &[u8]) -> Option<IpAddr> {
+pub(crate) fn parse_ip_address(bytes: &[u8]) -> Option<IpAddr> {
     let v4 = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
     v4.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from)).ok()
 }

@@ -333,6 +333,28 @@ pub const PEER_CHAIN_MAX: usize = 8;
 pub const PKI_FILE_BYTES_MAX: usize = 2 * 1_024 * 1_024;
 /// Maximum size of a certificate signing request.
 pub const CSR_BYTES_MAX: usize = 4_096;
+/// Lifetime of an ordinary certificate, unless its profile or request sets another.
+pub const LEAF_TTL_DEFAULT: Millis = Millis::from_days(90);
+/// Minimum lifetime of an ordinary certificate.
+pub const LEAF_TTL_MIN: Millis = Millis::from_secs(300);
+/// Maximum lifetime of an ordinary certificate, including backdating.
+pub const LEAF_TTL_MAX: Millis = Millis::from_days(398);
+/// Maximum number of DNS names and IP addresses in an ordinary certificate.
+pub const CERTIFICATE_NAMES_MAX: usize = 32;
+/// Maximum number of DNS suffixes in a certificate profile, and of IP ranges.
+pub const PROFILE_RULES_MAX: usize = 32;
+/// Minimum lifetime of a self-signed certificate issuer.
+pub const ISSUER_ROOT_TTL_MIN: Millis = Millis::from_hours(1);
+/// Maximum lifetime of a self-signed certificate issuer.
+pub const ISSUER_ROOT_TTL_MAX: Millis = Millis::from_days(30 * 365);
+/// Maximum length of a certificate issuer's subject as text.
+pub const ISSUER_SUBJECT_BYTES_MAX: usize = 512;
+/// Maximum number of distinct certificates from which a certificate issuer's chain is built.
+pub const CHAIN_CANDIDATES_MAX: usize = 32;
+/// Maximum number of certificates in a certificate issuer's chain, including its own and the root.
+pub const ISSUER_CHAIN_LENGTH_MAX: usize = 6;
+/// Maximum total size of a certificate issuer's chain in DER encoding.
+pub const ISSUER_CHAIN_BYTES_MAX: usize = 32 * 1_024;
 
 /// Maximum number of idempotency records across all principals. When the table is full, the principal with the most
 /// records loses one. That principal's request IDs up to the evicted one are then refused as expired.

@@ -1,0 +1,189 @@
+//! The validated certificate chain of one version of a certificate issuer.
+
+use serde::{Deserialize, Serialize};
+use types::limits::{CHAIN_CANDIDATES_MAX, ISSUER_CHAIN_BYTES_MAX};
+use types::{Reason, Refusal, Time};
+
+use super::constraints::NameConstraints;
+use super::path::{self, CaCertificate};
+use super::{CertificateName, IssuerKey, Profile, Usage, der, invalid};
+use crate::CaError;
+
+/// A certificate issuer's CA certificate, followed by the certificates above it up to a self-signed root.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Chain {
+    certificates: Vec<Vec<u8>>,
+    not_after: Time,
+}
+
+impl Chain {
+    /// Builds and checks the chain from a certificate for the key `spki` to a self-signed root.
+    ///
+    /// Each of `files` is PEM, DER or PKCS#7. Order, duplicates and unrelated certificates do not matter. If several
+    /// chains are valid, the one that expires last is returned.
+    ///
+    /// # Errors
+    /// Returns `InvalidArgument` with the certificate that is wrong and the reason.
+    pub fn validate(files: &[Vec<u8>], spki: &[u8], now: Time) -> Result<Self, Refusal> {
+        let (certificates, not_after) = path::build(&read(files)?, spki, now).map_err(|problem| refuse(&problem))?;
+        if certificates.iter().map(Vec::len).sum::<usize>() > ISSUER_CHAIN_BYTES_MAX {
+            return Err(refuse(&format!("it is larger than {ISSUER_CHAIN_BYTES_MAX} bytes")));
+        }
+        Ok(Self { certificates, not_after })
+    }
+
+    /// Returns true if one of the certificates in `files` is for the key `spki`. Nothing is verified.
+    ///
+    /// # Errors
+    /// Returns `InvalidArgument` if a file cannot be read.
+    pub fn certifies(files: &[Vec<u8>], spki: &[u8]) -> Result<bool, Refusal> {
+        Ok(read(files)?.iter().any(|der| super::inspect(der).is_ok_and(|info| info.spki == spki)))
+    }
+
+    /// Returns the DER certificates, from the issuer's own to the root.
+    #[must_use]
+    pub fn certificates(&self) -> &[Vec<u8>] {
+        &self.certificates
+    }
+
+    /// Returns the issuer's own DER certificate.
+    #[must_use]
+    pub fn certificate(&self) -> &[u8] {
+        self.certificates.first().map(Vec::as_slice).unwrap_or_default()
+    }
+
+    /// Returns the certificates that a TLS server sends after its own: all but the root. A self-signed issuer's
+    /// certificate is returned, because ACME clients need at least one.
+    #[must_use]
+    pub fn intermediates(&self) -> &[Vec<u8>] {
+        match self.certificates.split_last() {
+            Some((_root, rest)) if !rest.is_empty() => rest,
+            _ => &self.certificates,
+        }
+    }
+
+    /// Returns all certificates as PEM.
+    #[must_use]
+    pub fn to_pem(&self) -> String {
+        self.certificates.iter().map(|certificate| der::to_pem("CERTIFICATE", certificate)).collect()
+    }
+
+    /// Returns the earliest expiry time of the certificates.
+    #[must_use]
+    pub const fn not_after(&self) -> Time {
+        self.not_after
+    }
+
+    /// Returns the subject of the issuer's certificate as text.
+    #[must_use]
+    pub fn subject(&self) -> String {
+        crate::keys::subject(self.certificate()).unwrap_or_default()
+    }
+
+    /// Checks that this chain can replace `current`, which certifies the same key. Existing certificates must still
+    /// chain to it and match its CRLs.
+    ///
+    /// # Errors
+    /// Returns `InvalidArgument` if the subject or the subject key identifier differs.
+    pub fn check_replaces(&self, current: &Self) -> Result<(), Refusal> {
+        let identity = |chain: &Self| {
+            let parsed = CaCertificate::parse(chain.certificate()).ok()?;
+            Some((parsed.x509.subject().as_raw().to_vec(), parsed.key_id.to_vec()))
+        };
+        if identity(self) == identity(current) {
+            return Ok(());
+        }
+        Err(refuse(
+            "it changes the subject or the key identifier of the active key, so existing certificates would not chain \
+             to it; keep both, or renew the issuer with a new key",
+        ))
+    }
+
+    /// Returns true if the DER certificate is a leaf that this issuer signed. Its validity period is not checked.
+    #[must_use]
+    pub fn has_issued(&self, der: &[u8]) -> bool {
+        CaCertificate::parse(self.certificate()).is_ok_and(|issuer| issuer.has_issued_leaf(der))
+    }
+
+    /// Checks names against the name constraints of every certificate in the chain.
+    ///
+    /// # Errors
+    /// Returns `PermissionDenied` with the name and the certificate that forbids it.
+    pub fn check_names(&self, names: &[CertificateName]) -> Result<(), Refusal> {
+        for certificate in self.parse()? {
+            if let Some(name) = names.iter().find(|name| !certificate.constraints.allows(name)) {
+                let message = format!(
+                    "cannot issue `{name}`: the name constraints of {} forbid it ({}); use another name",
+                    certificate.label(),
+                    certificate.constraints
+                );
+                return Err(Refusal::new(Reason::PermissionDenied, message));
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks that the chain allows the profile's usages, DNS suffixes and IP ranges. A part of a suffix or range may
+    /// be excluded: [`Chain::check_names`] refuses those names at issuance.
+    ///
+    /// # Errors
+    /// Returns `InvalidArgument` with the setting and the certificate that forbids it.
+    pub fn check_profile(&self, profile: &Profile) -> Result<(), Refusal> {
+        self.check_usages(&profile.usages)?;
+        for certificate in self.parse()? {
+            let constraints: &NameConstraints = &certificate.constraints;
+            let suffix = profile.dns_suffixes.iter().find(|suffix| !constraints.allows_suffix(suffix));
+            let range = profile.ip_ranges.iter().find(|range| !constraints.allows_range(range.0));
+            if let Some(forbidden) = suffix.map(ToString::to_string).or_else(|| range.map(ToString::to_string)) {
+                return Err(invalid(format!(
+                    "the name constraints of {} do not allow `{forbidden}` ({constraints}): remove it from the \
+                     profile, or get a CA certificate that permits it",
+                    certificate.label()
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn check_usages(&self, usages: &[Usage]) -> Result<(), Refusal> {
+        for certificate in self.parse()? {
+            if let Some(usage) = usages.iter().find(|usage| !certificate.usages.contains(usage)) {
+                return Err(invalid(format!(
+                    "the extended key usage of {} does not allow {usage} certificates: remove that usage from the \
+                     profile, or get a CA certificate that allows it",
+                    certificate.label()
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the issuer's certificate, after checking that it is for `key`.
+    pub(super) fn signer(&self, key: &IssuerKey) -> Result<CaCertificate<'_>, CaError> {
+        let certificate = CaCertificate::parse(self.certificate()).map_err(CaError::Parse)?;
+        if certificate.x509.public_key().raw == key.spki_der() { Ok(certificate) } else { Err(CaError::KeyMismatch) }
+    }
+
+    pub(super) fn parse(&self) -> Result<Vec<CaCertificate<'_>>, Refusal> {
+        self.certificates.iter().map(|der| CaCertificate::parse(der).map_err(|problem| refuse(&problem))).collect()
+    }
+}
+
+/// Returns the distinct DER certificates in the files.
+fn read(files: &[Vec<u8>]) -> Result<Vec<Vec<u8>>, Refusal> {
+    let mut certificates = Vec::new();
+    for (number, file) in (1_usize..).zip(files) {
+        let found = crypto::pki_file::certificates(file);
+        certificates.extend(found.map_err(|error| refuse(&format!("cannot read file {number}: {error}")))?);
+    }
+    certificates.sort();
+    certificates.dedup();
+    if certificates.len() > CHAIN_CANDIDATES_MAX {
+        return Err(refuse(&format!("there are more than {CHAIN_CANDIDATES_MAX} certificates; pass only the chain")));
+    }
+    Ok(certificates)
+}
+
+fn refuse(problem: &str) -> Refusal {
+    invalid(format!("invalid certificate chain: {problem}"))
+}

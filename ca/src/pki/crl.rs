@@ -1,0 +1,148 @@
+//! Certificate revocation lists (RFC 5280 §5).
+
+use serde::{Deserialize, Serialize};
+use types::{Refusal, Time};
+
+use super::{Chain, IssuerKey, der, parse_choice};
+use crate::parsed::encode_tlv;
+use crate::{CaError, Serial};
+
+/// Why a certificate was revoked: the reasons of RFC 5280 §5.3.1 that are permanent and apply to leaves.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
+pub enum RevocationReason {
+    /// No reason was given.
+    #[default]
+    Unspecified,
+    /// The private key may be known to someone else.
+    KeyCompromise,
+    /// The names no longer describe the holder.
+    AffiliationChanged,
+    /// Another certificate replaces it.
+    Superseded,
+    /// The service no longer exists.
+    CessationOfOperation,
+    /// The holder may no longer use the names.
+    PrivilegeWithdrawn,
+}
+
+/// One entry of a CRL.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct RevokedCertificate {
+    /// The certificate's serial number.
+    pub serial: Serial,
+    /// When it was revoked.
+    pub revoked_at: Time,
+    /// Why it was revoked.
+    pub reason: RevocationReason,
+}
+
+/// The contents of a CRL.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct CrlContents {
+    /// The CRL number.
+    pub number: u128,
+    /// When the CRL becomes valid.
+    pub this_update: Time,
+    /// When the CRL expires.
+    pub next_update: Time,
+    /// The revoked certificates.
+    pub revoked: Vec<RevokedCertificate>,
+}
+
+/// Signs a version 2 CRL and returns it as DER.
+///
+/// # Errors
+/// Returns [`CaError::KeyMismatch`] if the chain does not certify the key.
+pub fn sign_crl(key: &IssuerKey, chain: &Chain, contents: &CrlContents) -> Result<Vec<u8>, CaError> {
+    let signer = chain.signer(key)?;
+    let entries: Vec<u8> = contents.revoked.iter().flat_map(encode_entry).collect();
+    // RFC 5280 §5.1.2.6: an empty list must be absent.
+    let entries = if entries.is_empty() { entries } else { der::sequence(&[&entries]) };
+    let extensions = der::sequence(&[
+        &der::authority_key_identifier(signer.key_id),
+        &der::extension(der::CRL_NUMBER, false, &der::integer(&contents.number.to_be_bytes())),
+    ]);
+    key.sign(&der::sequence(&[
+        &der::integer(&[1]),
+        key.algorithm(),
+        signer.x509.subject().as_raw(),
+        &der::time(contents.this_update),
+        &der::time(contents.next_update),
+        &entries,
+        &encode_tlv(der::constructed(0), &extensions),
+    ]))
+}
+
+/// Encodes a DER CRL as PEM.
+#[must_use]
+pub fn crl_pem(der: &[u8]) -> String {
+    der::to_pem("X509 CRL", der)
+}
+
+impl RevocationReason {
+    /// Every reason.
+    pub const ALL: [Self; 6] = [
+        Self::Unspecified,
+        Self::KeyCompromise,
+        Self::AffiliationChanged,
+        Self::Superseded,
+        Self::CessationOfOperation,
+        Self::PrivilegeWithdrawn,
+    ];
+
+    /// Returns the name, such as `key-compromise`.
+    #[must_use]
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Unspecified => "unspecified",
+            Self::KeyCompromise => "key-compromise",
+            Self::AffiliationChanged => "affiliation-changed",
+            Self::Superseded => "superseded",
+            Self::CessationOfOperation => "cessation-of-operation",
+            Self::PrivilegeWithdrawn => "privilege-withdrawn",
+        }
+    }
+
+    /// Returns the CRLReason code, which ACME uses too.
+    #[must_use]
+    pub const fn code(self) -> u8 {
+        match self {
+            Self::Unspecified => 0,
+            Self::KeyCompromise => 1,
+            Self::AffiliationChanged => 3,
+            Self::Superseded => 4,
+            Self::CessationOfOperation => 5,
+            Self::PrivilegeWithdrawn => 9,
+        }
+    }
+
+    /// Returns the reason with this CRLReason code, if it is supported.
+    #[must_use]
+    pub fn from_code(code: u8) -> Option<Self> {
+        Self::ALL.into_iter().find(|reason| reason.code() == code)
+    }
+}
+
+impl std::str::FromStr for RevocationReason {
+    type Err = Refusal;
+    fn from_str(text: &str) -> Result<Self, Refusal> {
+        parse_choice("revocation reason", text, &Self::ALL, Self::as_str)
+    }
+}
+
+impl std::fmt::Display for RevocationReason {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(self.as_str())
+    }
+}
+
+fn encode_entry(entry: &RevokedCertificate) -> Vec<u8> {
+    let extensions = match entry.reason {
+        // RFC 5280 §5.3.1: the extension should be absent instead.
+        RevocationReason::Unspecified => Vec::new(),
+        reason => {
+            der::sequence(&[&der::extension(der::REASON_CODE, false, &encode_tlv(der::ENUMERATED, &[reason.code()]))])
+        }
+    };
+    der::sequence(&[&der::integer(entry.serial.as_bytes()), &der::time(entry.revoked_at), &extensions])
+}

@@ -1,0 +1,59 @@
+//! Reads the fields of a certificate for display and for the inventory.
+
+use types::{Refusal, Time};
+use x509_parser::extensions::ParsedExtension;
+use x509_parser::prelude::{FromDer, X509Certificate};
+
+use super::{CertificateName, LeafKeyType, invalid};
+use crate::Serial;
+use crate::parsed::{key_kind, time_from_seconds};
+
+/// The fields of a certificate.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct CertificateInfo {
+    /// The serial number, if it has 20 bytes like those of Chancery's certificates.
+    pub serial: Option<Serial>,
+    /// The subject as text, with the attributes in the order of their encoding.
+    pub subject: String,
+    /// The issuer as text.
+    pub issuer: String,
+    /// The DNS names and IP addresses among the subject alternative names.
+    pub names: Vec<CertificateName>,
+    /// The start of the validity period.
+    pub not_before: Time,
+    /// The end of the validity period.
+    pub not_after: Time,
+    /// The public key as a DER SubjectPublicKeyInfo.
+    pub spki: Vec<u8>,
+    /// The type of the public key, if profiles support it.
+    pub key_type: Option<LeafKeyType>,
+    /// Whether it is a CA certificate.
+    pub is_ca: bool,
+}
+
+/// Parses one DER certificate. Nothing is verified: see [`Chain::has_issued`](super::Chain::has_issued).
+///
+/// # Errors
+/// Returns `InvalidArgument` if the input is not exactly one certificate.
+pub fn inspect(der: &[u8]) -> Result<CertificateInfo, Refusal> {
+    let Ok(([], certificate)) = X509Certificate::from_der(der) else {
+        return Err(invalid("invalid certificate: it is not one X.509 certificate in DER encoding"));
+    };
+    let mut names = Vec::new();
+    for extension in certificate.extensions() {
+        if let ParsedExtension::SubjectAlternativeName(alternative) = extension.parsed_extension() {
+            names.extend(alternative.general_names.iter().flat_map(CertificateName::from_general_name));
+        }
+    }
+    Ok(CertificateInfo {
+        serial: Serial::from_bytes(certificate.raw_serial()),
+        subject: certificate.subject().to_string(),
+        issuer: certificate.issuer().to_string(),
+        names,
+        not_before: time_from_seconds(certificate.validity().not_before.timestamp()),
+        not_after: time_from_seconds(certificate.validity().not_after.timestamp()),
+        spki: certificate.public_key().raw.to_vec(),
+        key_type: LeafKeyType::from_kind(key_kind(certificate.public_key())),
+        is_ca: certificate.is_ca(),
+    })
+}

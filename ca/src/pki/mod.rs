@@ -1,0 +1,49 @@
+//! Ordinary X.509 certificates under a company's PKI: the keys and chains of certificate issuers, profiles, issuance
+//! and CRLs. The behavior is specified in `docs/spec/pki.md`.
+//!
+//! Certificates are encoded here and not by `rcgen`, which cannot copy a CA's subject byte for byte: it loses repeated
+//! attributes, such as `DC`, and string types.
+
+mod chain;
+mod constraints;
+mod crl;
+mod der;
+mod inspect;
+mod key;
+mod leaf;
+mod name;
+mod path;
+mod profile;
+mod request;
+mod scope;
+mod subject;
+
+pub use chain::Chain;
+pub use crl::{CrlContents, RevocationReason, RevokedCertificate, crl_pem, sign_crl};
+pub use inspect::{CertificateInfo, inspect};
+pub use key::{IssuerKey, IssuerKeyType, certificate_request_pem};
+pub use leaf::{IssuerUrls, Leaf, LeafRequest, check_issuance, issue};
+pub use name::{CertificateName, IpRange};
+pub use profile::{LeafKeyType, Profile, Usage};
+pub use request::CertificateRequest;
+pub use scope::NameScope;
+pub use subject::Subject;
+
+use types::{Reason, Refusal};
+
+fn invalid(message: impl Into<String>) -> Refusal {
+    Refusal::new(Reason::InvalidArgument, message.into())
+}
+
+/// Returns the value in `all` that is named `text`, or an error that lists the names.
+fn parse_choice<T: Copy>(what: &str, text: &str, all: &[T], name: fn(T) -> &'static str) -> Result<T, Refusal> {
+    all.iter().copied().find(|value| name(*value) == text).ok_or_else(|| {
+        let names: Vec<_> = all.iter().copied().map(name).collect();
+        invalid(format!("unknown {what} `{}`: use one of {}", excerpt(text), names.join(", ")))
+    })
+}
+
+/// Shortens untrusted text for an error message, and drops its control characters.
+fn excerpt(text: &str) -> String {
+    text.chars().filter(|character| !character.is_control()).take(120).collect()
+}

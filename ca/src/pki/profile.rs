@@ -1,0 +1,204 @@
+//! Certificate profiles: the names, keys, usages and lifetimes that a namespace's certificates may have.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+use types::limits::{CERTIFICATE_NAMES_MAX, LEAF_TTL_DEFAULT, LEAF_TTL_MAX, LEAF_TTL_MIN, PROFILE_RULES_MAX};
+use types::{Millis, Reason, Refusal};
+
+use super::{CertificateName, IpRange, invalid, parse_choice};
+use crate::parsed::KeyKind;
+use crate::{DnsName, RequestedKey};
+
+/// The rules of a certificate profile. The stored row adds the name of the certificate issuer.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Profile {
+    /// A DNS name must equal one of these or be a subdomain of one.
+    pub dns_suffixes: Vec<DnsName>,
+    /// Whether names may start with `*.`.
+    pub allow_wildcards: bool,
+    /// An IP address must be in one of these.
+    pub ip_ranges: Vec<IpRange>,
+    /// The extended key usages of every certificate.
+    pub usages: Vec<Usage>,
+    /// The allowed types of public keys.
+    pub key_types: Vec<LeafKeyType>,
+    /// The lifetime of a certificate whose request has none.
+    pub default_ttl: Millis,
+    /// The longest lifetime, including backdating.
+    pub max_ttl: Millis,
+    /// Whether ACME clients may use the profile.
+    pub acme: bool,
+}
+
+/// An extended key usage.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub enum Usage {
+    /// TLS server authentication.
+    Server,
+    /// TLS client authentication.
+    Client,
+}
+
+/// The algorithm of a certificate's public key.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub enum LeafKeyType {
+    /// RSA with 2,048 to 8,192 bits.
+    Rsa,
+    /// ECDSA on P-256, P-384 or P-521.
+    Ecdsa,
+    /// Ed25519.
+    Ed25519,
+}
+
+impl Default for Profile {
+    /// Returns the default settings. They allow no names, so they are not yet valid.
+    fn default() -> Self {
+        Self {
+            dns_suffixes: Vec::new(),
+            allow_wildcards: false,
+            ip_ranges: Vec::new(),
+            usages: vec![Usage::Server],
+            key_types: vec![LeafKeyType::Rsa, LeafKeyType::Ecdsa],
+            default_ttl: LEAF_TTL_DEFAULT,
+            max_ttl: LEAF_TTL_MAX,
+            acme: false,
+        }
+    }
+}
+
+impl Profile {
+    /// Checks that the settings are consistent and within the limits.
+    ///
+    /// # Errors
+    /// Returns `InvalidArgument` with the setting to change.
+    pub fn validate(&self) -> Result<(), Refusal> {
+        let problem = if self.dns_suffixes.is_empty() && self.ip_ranges.is_empty() {
+            "it allows no names: add a DNS suffix or an IP range".to_owned()
+        } else if self.dns_suffixes.is_empty() && (self.acme || self.allow_wildcards) {
+            "ACME and wildcards need a DNS suffix".to_owned()
+        } else if self.dns_suffixes.len().max(self.ip_ranges.len()) > PROFILE_RULES_MAX {
+            format!("use at most {PROFILE_RULES_MAX} DNS suffixes and {PROFILE_RULES_MAX} IP ranges")
+        } else if self.usages.is_empty() || self.key_types.is_empty() {
+            "it needs at least one usage and one key type".to_owned()
+        } else if repeats(&self.dns_suffixes)
+            || repeats(&self.ip_ranges)
+            || repeats(&self.usages)
+            || repeats(&self.key_types)
+        {
+            "list each DNS suffix, IP range, usage and key type only once".to_owned()
+        } else if !(LEAF_TTL_MIN..=LEAF_TTL_MAX).contains(&self.max_ttl) {
+            format!("the maximum lifetime must be between {LEAF_TTL_MIN} and {LEAF_TTL_MAX}")
+        } else if !(LEAF_TTL_MIN..=self.max_ttl).contains(&self.default_ttl) {
+            format!("the default lifetime must be between {LEAF_TTL_MIN} and the maximum lifetime, {}", self.max_ttl)
+        } else {
+            return Ok(());
+        };
+        Err(invalid(format!("invalid certificate profile: {problem}")))
+    }
+
+    /// Checks that the profile allows a certificate with exactly these names.
+    ///
+    /// # Errors
+    /// Returns `InvalidArgument` if there are none, too many or duplicates, and `PermissionDenied` for a name that the
+    /// profile does not allow.
+    pub fn check_names(&self, names: &[CertificateName]) -> Result<(), Refusal> {
+        if !(1..=CERTIFICATE_NAMES_MAX).contains(&names.len()) || repeats(names) {
+            let message =
+                format!("a certificate needs 1 to {CERTIFICATE_NAMES_MAX} distinct DNS names or IP addresses");
+            return Err(invalid(message));
+        }
+        for name in names {
+            let problem = match name {
+                CertificateName::Ip(address) if self.ip_ranges.iter().any(|range| range.contains(*address)) => continue,
+                CertificateName::Ip(_) => "it is in none of the profile's IP ranges",
+                CertificateName::Wildcard(_) if !self.allow_wildcards => "the profile does not allow wildcards",
+                _ if self.dns_suffixes.iter().any(|suffix| name.is_under(suffix)) => continue,
+                _ => "it is under none of the profile's DNS suffixes",
+            };
+            let message = format!("cannot issue `{name}`: {problem}; use another name or profile");
+            return Err(Refusal::new(Reason::PermissionDenied, message));
+        }
+        Ok(())
+    }
+
+    /// Checks that the profile allows the key's type.
+    ///
+    /// # Errors
+    /// Returns `InvalidArgument` with the allowed types.
+    pub fn check_key(&self, key: &RequestedKey) -> Result<(), Refusal> {
+        if LeafKeyType::from_kind(key.kind()).is_some_and(|key_type| self.key_types.contains(&key_type)) {
+            return Ok(());
+        }
+        let allowed: Vec<_> = self.key_types.iter().map(|key_type| key_type.as_str()).collect();
+        Err(invalid(format!("the profile does not allow this type of key: use {}", allowed.join(" or "))))
+    }
+}
+
+impl Usage {
+    /// Every usage.
+    pub const ALL: [Self; 2] = [Self::Server, Self::Client];
+
+    /// Returns `server` or `client`.
+    #[must_use]
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Server => "server",
+            Self::Client => "client",
+        }
+    }
+}
+
+impl LeafKeyType {
+    /// Every type.
+    pub const ALL: [Self; 3] = [Self::Rsa, Self::Ecdsa, Self::Ed25519];
+
+    /// Returns `rsa`, `ecdsa` or `ed25519`.
+    #[must_use]
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Rsa => "rsa",
+            Self::Ecdsa => "ecdsa",
+            Self::Ed25519 => "ed25519",
+        }
+    }
+
+    pub(super) const fn from_kind(kind: KeyKind) -> Option<Self> {
+        match kind {
+            KeyKind::Rsa => Some(Self::Rsa),
+            KeyKind::P256 | KeyKind::P384 | KeyKind::P521 => Some(Self::Ecdsa),
+            KeyKind::Ed25519 => Some(Self::Ed25519),
+            KeyKind::Other => None,
+        }
+    }
+}
+
+impl std::str::FromStr for Usage {
+    type Err = Refusal;
+    fn from_str(text: &str) -> Result<Self, Refusal> {
+        parse_choice("usage", text, &Self::ALL, Self::as_str)
+    }
+}
+
+impl std::fmt::Display for Usage {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(self.as_str())
+    }
+}
+
+impl std::str::FromStr for LeafKeyType {
+    type Err = Refusal;
+    fn from_str(text: &str) -> Result<Self, Refusal> {
+        parse_choice("key type", text, &Self::ALL, Self::as_str)
+    }
+}
+
+impl std::fmt::Display for LeafKeyType {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(self.as_str())
+    }
+}
+
+fn repeats<T: Ord>(items: &[T]) -> bool {
+    items.iter().collect::<BTreeSet<_>>().len() < items.len()
+}

@@ -1,0 +1,66 @@
+//! Certificate signing requests for ordinary certificates. Only the public key and the names are used.
+
+use types::Refusal;
+use x509_parser::certification_request::X509CertificationRequest;
+use x509_parser::cri_attributes::ParsedCriAttribute;
+use x509_parser::extensions::ParsedExtension;
+use x509_parser::prelude::FromDer;
+
+use super::{CertificateName, invalid};
+use crate::RequestedKey;
+
+/// The parts of a CSR that are used for issuance.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct CertificateRequest {
+    /// The public key, whose possession the CSR's signature proved.
+    pub key: RequestedKey,
+    /// The subject alternative names without duplicates or, if there are none, the common name. May be empty.
+    pub names: Vec<CertificateName>,
+    /// The common name, if it is a DNS name or an IP address. ACME treats it as a requested name.
+    pub common_name: Option<CertificateName>,
+}
+
+impl CertificateRequest {
+    /// Parses a CSR (PKCS#10, DER) and verifies its signature.
+    ///
+    /// # Errors
+    /// Returns `InvalidArgument` if the CSR is invalid, asks for a CA certificate, or has a subject alternative name
+    /// that is neither a DNS name nor an IP address.
+    pub fn from_csr(der: &[u8]) -> Result<Self, Refusal> {
+        let refuse = |problem: &str| invalid(format!("invalid certificate request: {problem}"));
+        let key = RequestedKey::from_csr(der)?;
+        let (_, request) = X509CertificationRequest::from_der(der).map_err(|_| refuse("it is malformed"))?;
+        let info = &request.certification_request_info;
+        let mut names = Vec::new();
+        for attribute in info.iter_attributes() {
+            let ParsedCriAttribute::ExtensionRequest(requested) = attribute.parsed_attribute() else { continue };
+            for extension in &requested.extensions {
+                match extension.parsed_extension() {
+                    ParsedExtension::SubjectAlternativeName(alternative) => {
+                        for name in &alternative.general_names {
+                            let name = CertificateName::from_general_name(name);
+                            let name = name.map_err(|refusal| refuse(&refusal.message))?;
+                            if !names.contains(&name) {
+                                names.push(name);
+                            }
+                        }
+                    }
+                    ParsedExtension::BasicConstraints(basic) if basic.ca => return Err(refuse(NO_CA)),
+                    ParsedExtension::KeyUsage(usage) if usage.key_cert_sign() || usage.crl_sign() => {
+                        return Err(refuse(NO_CA));
+                    }
+                    ParsedExtension::ParseError { .. } => return Err(refuse("one of its extensions is malformed")),
+                    _ => {}
+                }
+            }
+        }
+        let common_name = info.subject.iter_common_name().next().and_then(|name| name.as_str().ok());
+        let common_name = common_name.and_then(|text| CertificateName::parse(text).ok());
+        if names.is_empty() {
+            names.extend(common_name.clone());
+        }
+        Ok(Self { key, names, common_name })
+    }
+}
+
+const NO_CA: &str = "it asks for a CA certificate, which profiles do not issue";

@@ -52,6 +52,15 @@ fix: proto
 proto:
 	cargo run --quiet --package tidy --bin proto-gen
 
+# Generates the Python SDK's message classes from the .proto files. Installs the compiler under target/.
+GRPCIO_TOOLS_VERSION = 1.86.0
+GRPCIO_TOOLS_PREFIX = $(CURDIR)/target/tools/grpcio-tools-$(GRPCIO_TOOLS_VERSION)
+.PHONY: sdk-python-proto
+sdk-python-proto:
+	python3 -m venv $(GRPCIO_TOOLS_PREFIX)
+	$(GRPCIO_TOOLS_PREFIX)/bin/pip install --quiet grpcio-tools==$(GRPCIO_TOOLS_VERSION)
+	$(GRPCIO_TOOLS_PREFIX)/bin/python sdk/python/codegen/generate.py
+
 # Runs the tier B simulation (docs/RELIABILITY.md): openraft and our adapters on a simulated network and disks, one
 # process per seed. A failing seed prints the command that replays it: `make sim SEEDS=1 SEED=n`. With ten or more
 # seeds, three are run again and must produce the same trace.

@@ -35,7 +35,7 @@ pub use gap::{Gap, GapCause};
 pub use hash::{Hash, leaf_hash};
 pub use head::{Checkpoint, Head};
 pub use journal::{
-    AccessEvent, ErasedSubject, JournalError, JournalEvent, JournalLine, JournalPosition, JournalReader,
+    AccessEvent, ErasedSubject, JournalError, JournalEvent, JournalLine, JournalPosition, JournalReader, PkiEvent,
     VerifiedJournal, salvage_journal, verify_journal,
 };
 pub use leaf::{LeafError, LeafPrincipal};

@@ -97,6 +97,7 @@ impl Attributes {
             | Action::CreateEntry
             | Action::UpdateEntry
             | Action::IssueCertificate
+            | Action::CreateCertificate
             | Action::GrantRole
             | Action::RevokeRole
             | Action::CreateScimToken

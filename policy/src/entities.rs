@@ -165,6 +165,8 @@ impl Builder {
             ("exportable", Some(Value::new_bool(settings.exportable))),
             ("ttl", settings.ttl.map(duration)),
             ("role", settings.role.map(|role| string(role.as_str()))),
+            ("profile", settings.profile.as_deref().map(string)),
+            ("names", Some(Value::new_set(settings.names.iter().cloned().map(Value::new_string)))),
         ]);
         Value::new_record(fields).ok()
     }

@@ -20,7 +20,7 @@ pub type Attribute = (String, String);
 
 const NAMES: &str = "source_ip, credential, is_token, mfa, login_age, risk, device_compliant, encryption_context.KEY, \
     recipient, posture.{os,os_version,kernel_version,disk_encrypted,secure_boot,age}, \
-    settings.{labels.KEY,rotation_period,exportable,ttl,role}, method, path, port, \
+    settings.{labels.KEY,rotation_period,exportable,ttl,role,profile,names}, method, path, port, \
     user.{id,groups,claims.NAME,mfa,risk,device_compliant}";
 
 /// Parses a principal, action and resource, and checks that they can occur together. A key or entry has no labels.
@@ -195,6 +195,8 @@ pub fn attributes(context: &Context) -> Vec<Attribute> {
     add("settings.exportable", settings.exportable.then(|| "true".to_owned()));
     add("settings.ttl", settings.ttl.map(|ttl| ttl.to_string()));
     add("settings.role", settings.role.map(|role| role.to_string()));
+    add("settings.profile", settings.profile.clone());
+    settings.names.iter().for_each(|name| add("settings.names", Some(name.clone())));
     add("method", context.http.as_ref().map(|http| http.method.clone()));
     add("path", context.http.as_ref().map(|http| http.path.clone()));
     add("port", context.port.map(|port| port.to_string()));
@@ -255,6 +257,8 @@ fn set(context: &mut Context, action: Action, name: &str, value: &str) -> Result
         ("settings", Some("exportable")) => context.settings.exportable = boolean(value)?,
         ("settings", Some("ttl")) => context.settings.ttl = Some(duration(value)?),
         ("settings", Some("role")) => context.settings.role = Some(Role::parse(value).ok_or("expected a role")?),
+        ("settings", Some("profile")) => context.settings.profile = Some(value.to_owned()),
+        ("settings", Some("names")) => context.settings.names.extend([value.to_ascii_lowercase()]),
         ("settings", Some(field)) => {
             let key = field.strip_prefix("labels.").ok_or_else(unknown)?;
             let others = context.settings.labels.iter().flat_map(Labels::iter).filter(|(other, _)| *other != key);
@@ -337,7 +341,8 @@ mod tests {
             posture.disk_encrypted=true posture.secure_boot=true posture.age=10m encryption_context.a.b=c \
             recipient=0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef \
             settings.labels.env=prod settings.labels.team=pay settings.rotation_period=90d settings.exportable=true \
-            settings.ttl=1h settings.role=auditor method=POST path=/pay port=8443 \
+            settings.ttl=1h settings.role=auditor settings.profile=web settings.names=a.example settings.names=b.example \
+            method=POST path=/pay port=8443 \
             user.id=corp/alice user.groups=dev user.groups=sre user.claims.scope=read user.claims.scope=write \
             user.mfa=true user.risk=medium user.device_compliant=true";
         let listed = attributes(&context(Action::HttpRequest, text).expect("valid"));

@@ -110,6 +110,10 @@ pub struct Settings {
     pub ttl: Option<Millis>,
     /// The role that is granted or revoked.
     pub role: Option<Role>,
+    /// The name of the certificate profile under which a certificate is requested.
+    pub profile: Option<String>,
+    /// The DNS names, wildcards and IP addresses of a certificate that is requested under a profile.
+    pub names: BTreeSet<String>,
 }
 
 /// An HTTP request between services.

@@ -10,7 +10,7 @@ use crate::policy_set::PolicySet;
 use crate::request::{Resource, Settings};
 
 /// Actions allowed to every caller with a valid credential.
-pub const ANY_AUTHENTICATED: &[Action] = &[Action::GetBundle, Action::GetApiTls, Action::WhoAmI, Action::Logout];
+pub const ANY_AUTHENTICATED: &[Action] = &[Action::GetBundle, Action::GetApiTls, Action::GetCrl, Action::WhoAmI, Action::Logout];
 
 /// The actions that a suspended admin keeps while approval rules are on, so that one admin cannot lock out the other
 /// approvers by suspending them.
@@ -62,6 +62,8 @@ pub const NODE: &[Action] = &[
     Action::ExpireResponse,
     Action::PruneExceptions,
     Action::RecordCheckStatuses,
+    Action::RevokeCertificate,
+    Action::PruneCertificates,
 ];
 
 /// Actions that an agent may perform for itself without a role.
@@ -128,6 +130,8 @@ pub const fn role_policy(role: Role) -> &'static str {
         Role::PolicyAdmin => include_str!("../cedar/roles/policy-admin.cedar"),
         Role::SubjectUser => include_str!("../cedar/roles/subject-user.cedar"),
         Role::SubjectAdmin => include_str!("../cedar/roles/subject-admin.cedar"),
+        Role::CertificateRequester => include_str!("../cedar/roles/certificate-requester.cedar"),
+        Role::CertificateAdmin => include_str!("../cedar/roles/certificate-admin.cedar"),
         Role::Auditor => include_str!("../cedar/roles/auditor.cedar"),
         Role::Deliverer => include_str!("../cedar/roles/deliverer.cedar"),
     }

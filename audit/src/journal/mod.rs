@@ -14,8 +14,10 @@ use types::{
 };
 
 mod access;
+mod pki;
 
 pub use access::AccessEvent;
+pub use pki::PkiEvent;
 
 /// Domain separator prepended to the body before signing, so that the signature is not valid for any other use of the
 /// cluster key.
@@ -179,6 +181,8 @@ pub enum JournalEvent {
         /// The subject, or `None` for every subject of the namespace.
         subject: Option<SubjectHash>,
     },
+    /// A certificate was revoked, or a certificate profile or issuer was withdrawn.
+    Pki(PkiEvent),
     /// Marks the journal as complete up to this line's Raft log index.
     Mark,
 }
@@ -397,6 +401,7 @@ enum WireEvent {
         hold: HoldName,
         subject: Option<String>,
     },
+    Pki(PkiEvent),
     Mark {},
 }
 
@@ -614,6 +619,7 @@ fn parse_body(text: &str) -> Option<JournalLine> {
         }
         WireEvent::Distrusted { namespace, svids, upto } => JournalEvent::SvidsRevoked { namespace, svids, upto },
         WireEvent::Access(event) => JournalEvent::Access(event),
+        WireEvent::Pki(event) => JournalEvent::Pki(event),
         WireEvent::SubjectErased {
             namespace,
             namespace_id,
@@ -690,6 +696,7 @@ fn to_wire_event(event: &JournalEvent) -> WireEvent {
         F::ProfileDenied { namespace, profile } => WireEvent::ProfileDenied { namespace, profile: profile.to_string() },
         F::SvidsRevoked { namespace, svids, upto } => WireEvent::Distrusted { namespace, svids, upto },
         F::Access(event) => WireEvent::Access(event),
+        F::Pki(event) => WireEvent::Pki(event),
         F::SubjectErased(event) => WireEvent::SubjectErased {
             namespace: event.namespace,
             namespace_id: event.namespace_id.to_hex(),

@@ -5,7 +5,7 @@ permit (
     action in [
         Action::"use-keys", Action::"manage-keys", Action::"manage-entries", Action::"manage-policy",
         Action::"manage-cluster", Action::"manage-security", Action::"read", Action::"GenerateRandom",
-        Action::"masking", Action::"use-subjects", Action::"manage-subjects"
+        Action::"masking", Action::"use-subjects", Action::"manage-subjects", Action::"manage-certificates"
     ],
     resource
 );

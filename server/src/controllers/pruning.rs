@@ -8,7 +8,8 @@ use crate::node::unsealed::UnsealedNode;
 const PRUNED_PER_TICK: usize = 64;
 
 /// Removes registration entries that expired a while ago, agents that have been inactive for months, expired role
-/// bindings, the tombstones of keys that were destroyed long ago, and the data subjects of destroyed namespaces.
+/// bindings, the tombstones of keys that were destroyed long ago, the data subjects of destroyed namespaces, and old
+/// certificates. It also revokes the certificates of destroyed namespaces.
 pub(super) async fn prune(unsealed: &UnsealedNode, state: &State) {
     let entries = state.entries_due(state.time()).take(PRUNED_PER_TICK);
     let entries = entries.map(|(namespace, name)| {
@@ -25,7 +26,8 @@ pub(super) async fn prune(unsealed: &UnsealedNode, state: &State) {
     // Each of these entries removes thousands of rows, so propose only one per tick.
     let subjects = state.subject_prunes_due().next();
     let subjects = subjects.map(|namespace| Command::Subject(SubjectCommand::Prune { namespace: namespace.clone() }));
-    let due: Vec<Command> = entries.chain(agents).chain(bindings).chain(keys).chain(subjects).collect();
+    let certificates = state.certificate_cleanup_due().map(Command::Certificate);
+    let due: Vec<Command> = entries.chain(agents).chain(bindings).chain(keys).chain(subjects).chain(certificates).collect();
     for command in due {
         let description = format!("{command:?}");
         match unsealed.propose_as_leader(command).await {

@@ -1,6 +1,6 @@
 //! Rows from which the revocation journal is derived.
 
-use audit::{AccessEvent, ErasedSubject};
+use audit::{AccessEvent, ErasedSubject, PkiEvent};
 use serde::{Deserialize, Serialize};
 use types::{
     AgentName, Binding, EntryName, Generation, HoldName, KeyId, KeyName, NamespaceName, OperatorName, Profile,
@@ -98,6 +98,8 @@ pub enum RevokedItem {
         /// The subject, or `None` for every subject of the namespace.
         subject: Option<SubjectHash>,
     },
+    /// A certificate was revoked, or a certificate profile or issuer was withdrawn.
+    Pki(PkiEvent),
 }
 
 impl From<AccessEvent> for RevokedItem {

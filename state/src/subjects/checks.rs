@@ -96,12 +96,19 @@ pub(crate) fn material(algorithm: Algorithm, material: &WrappedMaterial) -> Resu
 
 /// Checks the size of a wrapped key. Its contents cannot be verified without the root key.
 pub(crate) fn wrapped(bytes: &[u8]) -> Result<(), Refusal> {
+    wrapped_within(bytes, WRAPPED_BYTES_MAX)
+}
+
+/// Like [`wrapped`], for a key that may be as large as an RSA private key.
+pub(crate) fn wrapped_material(bytes: &[u8]) -> Result<(), Refusal> {
+    wrapped_within(bytes, MATERIAL_BYTES_MAX)
+}
+
+fn wrapped_within(bytes: &[u8], max: usize) -> Result<(), Refusal> {
     match bytes.len() {
         0 => Err(Refusal::new(Reason::InvalidArgument, "the wrapped key is empty")),
-        1..=WRAPPED_BYTES_MAX => Ok(()),
-        _ => {
-            Err(Refusal::new(Reason::LimitExceeded, format!("a wrapped key can be at most {WRAPPED_BYTES_MAX} bytes")))
-        }
+        size if size <= max => Ok(()),
+        _ => Err(Refusal::new(Reason::LimitExceeded, format!("a wrapped key can be at most {max} bytes"))),
     }
 }
 

@@ -116,6 +116,7 @@ impl Reconciler {
             }
             JournalEvent::SubjectErased(event) if self.erasures.contains(event) => None,
             JournalEvent::SubjectErased(event) => state.replay_subject_erasure(event, is_after_backup, at),
+            JournalEvent::Pki(event) => state.replay_pki_event(event, is_after_backup, at),
             JournalEvent::Disabled { .. }
             | JournalEvent::MinVersionRaised { .. }
             | JournalEvent::NamespaceClosed { .. }
@@ -264,6 +265,7 @@ impl State {
         let lifecycle = NamespaceLifecycle::Destroyed { at: at.now, revision: at.revision };
         self.cancel_scheduled_destructions(name, at);
         self.remove_holds(name);
+        self.remove_certificate_profiles(name);
         self.remove_policy_set(&Scope::Namespace(name.clone()));
         self.put_namespace(
             name.clone(),

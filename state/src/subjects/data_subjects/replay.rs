@@ -7,7 +7,7 @@ use types::{HoldName, KeyId, NamespaceName, Principal, SubjectHash};
 use crate::model::{Destruction, Hold, RevokedItem, Subject, SubjectState, Version};
 use crate::store::State;
 
-/// The cluster version that introduced subjects and holds.
+/// The cluster version that introduced subjects, holds and certificates.
 const MIN_VERSION: u32 = 2;
 
 impl State {
@@ -48,7 +48,7 @@ impl State {
                 Destruction { key: namespace_id, versions: Vec::new(), at: at.now, urgent: true, nodes, root_epoch };
             self.put_destruction(at.revision, row);
         }
-        self.raise_version_for_subjects(at);
+        self.raise_version_for_replay(at);
         Some(RevokedItem::SubjectErased(event.clone()))
     }
 
@@ -72,7 +72,7 @@ impl State {
         let (reason, actor) = ("replayed from the revocation journal".to_owned(), Principal::LocalAdmin);
         let hold = Hold { subject, reason, actor, created: at.now, revision: at.revision };
         self.put_hold((namespace.clone(), name.clone()), hold);
-        self.raise_version_for_subjects(at);
+        self.raise_version_for_replay(at);
         Some(RevokedItem::HoldPlaced { namespace: namespace.clone(), namespace_id, hold: name.clone(), subject })
     }
 
@@ -81,7 +81,7 @@ impl State {
     }
 
     /// Repeats the upgrade that followed an older backup, because earlier builds cannot read the replayed rows.
-    fn raise_version_for_subjects(&mut self, at: ChangeStamp) {
+    pub(crate) fn raise_version_for_replay(&mut self, at: ChangeStamp) {
         if self.version() < MIN_VERSION {
             self.put_version_number(Version { number: MIN_VERSION, since: at.now, revision: at.revision });
         }

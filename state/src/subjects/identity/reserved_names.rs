@@ -12,10 +12,15 @@ impl State {
     /// extra API name, or [`ca::SPIFFE_SERVER_NAME`].
     #[must_use]
     pub fn is_reserved_name(&self, name: &str) -> bool {
+        self.reserved_names().any(|host| matches_host(name, host))
+    }
+
+    /// Returns the host names and addresses under which nodes are reached.
+    pub(crate) fn reserved_names(&self) -> impl Iterator<Item = &str> {
         let addresses = self.nodes().flat_map(|(_, node)| [&node.info.api_address, &node.info.peer_address]);
         let hosts = addresses.filter_map(|address| address.rsplit_once(':')).map(|(host, _port)| host);
         let extra = self.api_tls().into_iter().flat_map(|tls| &tls.names).map(String::as_str);
-        hosts.chain(extra).chain([ca::SPIFFE_SERVER_NAME]).any(|host| matches_host(name, host))
+        hosts.chain(extra).chain([ca::SPIFFE_SERVER_NAME])
     }
 
     /// Refuses the first reserved name among `names`.

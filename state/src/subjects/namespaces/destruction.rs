@@ -14,6 +14,7 @@ use crate::subjects::context::{ApplyContext, HandlerResult, refuse};
 use crate::subjects::data_subjects::holds;
 use crate::subjects::keys::erasure;
 use crate::subjects::keys::lifecycle::at;
+use crate::subjects::pki;
 
 pub(crate) fn destroy(
     ctx: &mut ApplyContext<'_>,
@@ -103,6 +104,7 @@ fn execute(ctx: &mut ApplyContext<'_>, name: &NamespaceName, row: Namespace, urg
     ctx.push_effect(Effect::NamespaceDestroyed(name.clone()));
     erasure::begin_receipt(ctx, id, Vec::new(), urgent);
     ctx.add_to_journal(RevokedItem::NamespaceClosed { name: name.clone(), destroyed: true });
+    pki::cleanup::close_namespace(ctx, name);
 }
 
 impl State {

@@ -1,5 +1,8 @@
 //! Adds certificates to the inventory and revokes them.
 
+use std::collections::BTreeMap;
+
+use audit::PkiEvent;
 use ca::Serial;
 use ca::pki::RevocationReason;
 use types::limits::{
@@ -77,7 +80,7 @@ pub(crate) fn add(
     state.check_inventory_capacity(namespace, certificate.der.len())?;
     let row = new_row(ctx, namespace, certificate)?;
     let row = Certificate { profile: Some(profile.clone()), requester: Some(ctx.actor.clone()), ..row };
-    audit(ctx, certificate.serial, &row);
+    audit_certificate(ctx, certificate.serial, &row);
     ctx.state.put_certificate(certificate.serial, row);
     Ok(Reply::Certificate(certificate.serial))
 }
@@ -103,15 +106,14 @@ pub(crate) fn revoke(
         }
         _ => return Err(Refusal::not_found("certificate", &serial.to_hex())),
     };
-    audit(ctx, serial, &row);
+    audit_certificate(ctx, serial, &row);
     let revocation = row.revocation.unwrap_or(CertificateRevocation { at: ctx.now, reason });
     ctx.audit_text("revocation_reason", revocation.reason.as_str());
     if row.revocation.is_some() {
         ctx.audit_text("revoked_since", &revocation.at.to_rfc3339());
     } else {
-        let event = ctx.state.mark_revoked(serial, row, revocation, ctx.revision);
-        ctx.state.count_revocations(std::slice::from_ref(&event));
-        ctx.add_to_journal(RevokedItem::Pki(event));
+        let events = ctx.state.revoke_certificates(vec![(serial, row)], revocation, ctx.revision);
+        events.into_iter().for_each(|event| ctx.add_to_journal(RevokedItem::Pki(event)));
     }
     Ok(Reply::Certificate(serial))
 }
@@ -141,43 +143,37 @@ impl State {
         refuse(Reason::LimitExceeded, message)
     }
 
-    /// Stores a certificate as revoked, and returns the event for the journal. The caller must pass that event to
-    /// [`State::count_revocations`].
-    pub(super) fn mark_revoked(
+    /// Stores unrevoked certificates as revoked, counts them in their issuer versions, and returns the events for the
+    /// journal. An issuer's row is large, so it is written once for the whole batch.
+    pub(super) fn revoke_certificates(
         &mut self,
-        serial: Serial,
-        row: Certificate,
+        rows: Vec<(Serial, Certificate)>,
         revocation: CertificateRevocation,
         revision: Revision,
-    ) -> audit::PkiEvent {
-        let event = audit::PkiEvent::CertificateRevoked {
-            namespace: row.namespace.clone(),
-            serial: serial.to_hex(),
-            issuer: row.issuer.clone(),
-            version: row.issuer_version,
-            key: row.issuer_key,
-            not_after: row.not_after,
-            revoked: revocation.at,
-            reason: revocation.reason.as_str().to_owned(),
-        };
-        self.put_certificate(serial, Certificate { revocation: Some(revocation), revision, ..row });
-        event
-    }
-
-    /// Adds new revocations to the counters of their issuer versions. An issuer's row is large, so a batch writes it
-    /// only once.
-    pub(super) fn count_revocations(&mut self, events: &[audit::PkiEvent]) {
-        let mut changed = std::collections::BTreeMap::new();
-        for event in events {
-            let audit::PkiEvent::CertificateRevoked { issuer, key, revoked, .. } = event else { continue };
-            let Some(stored) = self.certificate_issuer(issuer) else { continue };
-            let row = changed.entry(issuer).or_insert_with(|| stored.clone());
-            if let Some(version) = row.versions.values_mut().find(|version| version.key.id == *key) {
-                version.revocation_count = version.revocation_count.saturating_add(1);
-                version.last_revoked = version.last_revoked.max(Some(*revoked));
+    ) -> Vec<PkiEvent> {
+        let (mut issuers, mut events) = (BTreeMap::new(), Vec::new());
+        for (serial, row) in rows {
+            if let Some(stored) = self.certificate_issuer(&row.issuer) {
+                let issuer = issuers.entry(row.issuer.clone()).or_insert_with(|| stored.clone());
+                if let Some(version) = issuer.versions.values_mut().find(|version| version.key.id == row.issuer_key) {
+                    version.revocation_count = version.revocation_count.saturating_add(1);
+                    version.last_revoked = version.last_revoked.max(Some(revocation.at));
+                }
             }
+            events.push(PkiEvent::CertificateRevoked {
+                namespace: row.namespace.clone(),
+                serial: serial.to_hex(),
+                issuer: row.issuer.clone(),
+                version: row.issuer_version,
+                spki: row.issuer_key.to_hex(),
+                not_after_ms: row.not_after.0,
+                time_ms: revocation.at.0,
+                reason: revocation.reason.as_str().to_owned(),
+            });
+            self.put_certificate(serial, Certificate { revocation: Some(revocation), revision, ..row });
         }
-        changed.into_iter().for_each(|(name, row)| self.put_certificate_issuer(name.clone(), row));
+        issuers.into_iter().for_each(|(name, issuer)| self.put_certificate_issuer(name, issuer));
+        events
     }
 }
 
@@ -211,7 +207,7 @@ fn new_row(
     })
 }
 
-fn audit(ctx: &mut ApplyContext<'_>, serial: Serial, row: &Certificate) {
+fn audit_certificate(ctx: &mut ApplyContext<'_>, serial: Serial, row: &Certificate) {
     let values = Values::new()
         .text("serial", &serial.to_hex())
         .text("certificate_issuer", row.issuer.as_str())

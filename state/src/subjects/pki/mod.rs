@@ -3,4 +3,9 @@
 //! ACME's handlers issue and revoke through [`certificates::add`] and [`certificates::revoke`].
 
 pub(crate) mod certificates;
+pub(crate) mod cleanup;
+pub(crate) mod issuers;
+mod names;
+pub(crate) mod profiles;
 mod queries;
+mod replay;

@@ -51,7 +51,7 @@ impl State {
         let chain = self.certificate_issuer(name)?.active()?.1.chain.as_ref()?;
         let lifetimes = self.profiles_of_issuer(name).map(|(_, _, row)| row.spec.default_ttl);
         let lead = lifetimes.fold(CERTIFICATE_ISSUER_WARNING, Millis::max);
-        Some(Time(chain.not_after().0.saturating_sub(lead.0)))
+        Some(chain.not_after().before(lead))
     }
 
     /// Returns a certificate profile by name.

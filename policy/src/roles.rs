@@ -10,7 +10,8 @@ use crate::policy_set::PolicySet;
 use crate::request::{Resource, Settings};
 
 /// Actions allowed to every caller with a valid credential.
-pub const ANY_AUTHENTICATED: &[Action] = &[Action::GetBundle, Action::GetApiTls, Action::GetCrl, Action::WhoAmI, Action::Logout];
+pub const ANY_AUTHENTICATED: &[Action] =
+    &[Action::GetBundle, Action::GetApiTls, Action::GetCrl, Action::WhoAmI, Action::Logout];
 
 /// The actions that a suspended admin keeps while approval rules are on, so that one admin cannot lock out the other
 /// approvers by suspending them.

@@ -27,7 +27,8 @@ pub(super) async fn prune(unsealed: &UnsealedNode, state: &State) {
     let subjects = state.subject_prunes_due().next();
     let subjects = subjects.map(|namespace| Command::Subject(SubjectCommand::Prune { namespace: namespace.clone() }));
     let certificates = state.certificate_cleanup_due().map(Command::Certificate);
-    let due: Vec<Command> = entries.chain(agents).chain(bindings).chain(keys).chain(subjects).chain(certificates).collect();
+    let due: Vec<Command> =
+        entries.chain(agents).chain(bindings).chain(keys).chain(subjects).chain(certificates).collect();
     for command in due {
         let description = format!("{command:?}");
         match unsealed.propose_as_leader(command).await {

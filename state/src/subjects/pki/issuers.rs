@@ -68,7 +68,8 @@ impl State {
     /// Removes an issuer and the profiles that use it, so that they do not pass to a new issuer of the same name.
     /// Returns whether the issuer existed.
     pub(super) fn remove_issuer_with_profiles(&mut self, name: &CertificateIssuerName) -> bool {
-        let profiles = self.profiles_of_issuer(name).map(|(namespace, profile, _)| (namespace.clone(), profile.clone()));
+        let profiles =
+            self.profiles_of_issuer(name).map(|(namespace, profile, _)| (namespace.clone(), profile.clone()));
         for key in profiles.collect::<Vec<_>>() {
             self.remove_certificate_profile(&key);
         }
@@ -229,6 +230,9 @@ fn values(row: &CertificateIssuer) -> Values {
         .list("pending_version", row.pending().map(label))
         .list("active_version", row.active().map(label))
         .digest("certificate_sha256", chain.map(Chain::certificate).unwrap_or_default())
-        .digest("root_sha256", chain.and_then(|chain| chain.certificates().last()).map(Vec::as_slice).unwrap_or_default())
+        .digest(
+            "root_sha256",
+            chain.and_then(|chain| chain.certificates().last()).map(Vec::as_slice).unwrap_or_default(),
+        )
         .list("not_after", chain.map(|chain| chain.not_after().to_rfc3339()))
 }

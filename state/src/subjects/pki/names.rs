@@ -30,7 +30,11 @@ impl State {
 
     /// Checks that the names of a certificate that is missing from the inventory are the namespace's. An IP address
     /// must be in one of its profiles.
-    pub(super) fn check_names_owned(&self, namespace: &NamespaceName, names: &[CertificateName]) -> Result<(), Refusal> {
+    pub(super) fn check_names_owned(
+        &self,
+        namespace: &NamespaceName,
+        names: &[CertificateName],
+    ) -> Result<(), Refusal> {
         let profiles = self.certificate_profiles(namespace, None, usize::MAX).items;
         let is_granted = |name: &CertificateName| match name {
             CertificateName::Ip(address) => {

@@ -21,7 +21,16 @@ impl State {
         at: ChangeStamp,
     ) -> Option<RevokedItem> {
         let is_changed = match event {
-            PkiEvent::CertificateRevoked { namespace, serial, issuer, version, spki, not_after_ms, time_ms, reason } => {
+            PkiEvent::CertificateRevoked {
+                namespace,
+                serial,
+                issuer,
+                version,
+                spki,
+                not_after_ms,
+                time_ms,
+                reason,
+            } => {
                 let (serial, not_after) = (Serial::from_hex(serial)?, Time(*not_after_ms));
                 let row = match self.certificate_table().get(&serial) {
                     Some(row) if row.revocation.is_some() => return None,

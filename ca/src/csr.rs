@@ -17,7 +17,7 @@ use x509_parser::oid_registry::{
 };
 use x509_parser::prelude::FromDer;
 use x509_parser::signature_algorithm::RsaSsaPssParams;
-use x509_parser::x509::AlgorithmIdentifier;
+use x509_parser::x509::{AlgorithmIdentifier, SubjectPublicKeyInfo};
 
 use crate::CaError;
 use crate::keys::RcgenKey;
@@ -53,30 +53,15 @@ impl RequestedKey {
             return Err(invalid_csr("it has trailing bytes"));
         }
         let info = &request.certification_request_info;
-        let key = Self {
-            kind: key_kind(&info.subject_pki),
-            point: info.subject_pki.subject_public_key.data.to_vec(),
-            spki: info.subject_pki.raw.to_vec(),
-        };
+        let key = Self::new(&info.subject_pki);
         if !key.is_supported() {
             return Err(invalid_csr(
                 "its key must be RSA with 2048 to 8192 bits, ECDSA on the named curve P-256, P-384 or P-521, or Ed25519",
             ));
         }
-        let signature: &[u8] = &request.signature_value.data;
-        let is_signed = if let Some(hash) = pss_hash(&request.signature_algorithm) {
-            SignatureScheme::RsaPss(hash)
-                .verify_interoperable(&key.spki, SignatureInput::Message(info.raw), signature)
-                .is_ok()
-        } else {
-            let algorithm = webpki::ALL_VERIFICATION_ALGS.iter().find(|algorithm| {
-                Some(algorithm.public_key_alg_id()) == key.kind.algorithm_id()
-                    && is_canonical_signed(der, info.raw, &encode_tlv(0x30, &algorithm.signature_alg_id()), signature)
-            });
-            let unsupported =
-                || invalid_csr("its signature algorithm is not supported; use SHA-256, SHA-384 or SHA-512");
-            algorithm.ok_or_else(unsupported)?.verify_signature(&key.point, info.raw, signature).is_ok()
-        };
+        let is_signed = key
+            .verify(der, info.raw, &request.signature_algorithm, &request.signature_value.data)
+            .ok_or_else(|| invalid_csr("its signature algorithm is not supported; use SHA-256, SHA-384 or SHA-512"))?;
         if !is_signed {
             return Err(invalid_csr("its signature does not match its public key"));
         }
@@ -87,6 +72,31 @@ impl RequestedKey {
     #[must_use]
     pub fn spki_der(&self) -> &[u8] {
         &self.spki
+    }
+
+    /// Wraps a public key without proof of possession, to verify signatures with it.
+    pub(crate) fn new(spki: &SubjectPublicKeyInfo<'_>) -> Self {
+        Self { kind: key_kind(spki), point: spki.subject_public_key.data.to_vec(), spki: spki.raw.to_vec() }
+    }
+
+    /// Returns whether this key signed `der`, a CSR or certificate with the given parts. Returns `None` if the
+    /// algorithm is not supported for this key.
+    pub(crate) fn verify(
+        &self,
+        der: &[u8],
+        signed_part: &[u8],
+        algorithm: &AlgorithmIdentifier<'_>,
+        signature: &[u8],
+    ) -> Option<bool> {
+        if let Some(hash) = pss_hash(algorithm) {
+            let input = SignatureInput::Message(signed_part);
+            return Some(SignatureScheme::RsaPss(hash).verify_interoperable(&self.spki, input, signature).is_ok());
+        }
+        let algorithm = webpki::ALL_VERIFICATION_ALGS.iter().find(|algorithm| {
+            Some(algorithm.public_key_alg_id()) == self.kind.algorithm_id()
+                && is_canonical_signed(der, signed_part, &encode_tlv(0x30, &algorithm.signature_alg_id()), signature)
+        })?;
+        Some(algorithm.verify_signature(&self.point, signed_part, signature).is_ok())
     }
 
     pub(crate) const fn kind(&self) -> KeyKind {
@@ -122,7 +132,7 @@ impl RequestedKey {
         Ok(encode_signed(&signed_part, ECDSA_SHA256, &issuer.key().sign(&signed_part)?))
     }
 
-    fn is_supported(&self) -> bool {
+    pub(crate) fn is_supported(&self) -> bool {
         match self.kind {
             KeyKind::Rsa => rsa_components(&self.spki).is_some_and(|(modulus, _)| {
                 let leading_zero_bits = modulus.first().map_or(0, |first| first.leading_zeros() as usize);
@@ -162,7 +172,7 @@ pub fn certificate_request(signer: &P256Signer) -> Result<Vec<u8>, CaError> {
 
 /// Returns the hash function of an RSASSA-PSS algorithm identifier (RFC 4055 section 3.1), if it is SHA-256, SHA-384 or
 /// SHA-512.
-pub(crate) fn pss_hash(algorithm: &AlgorithmIdentifier<'_>) -> Option<HashFunction> {
+fn pss_hash(algorithm: &AlgorithmIdentifier<'_>) -> Option<HashFunction> {
     let parameters = algorithm.parameters.as_ref().filter(|_| algorithm.algorithm == OID_PKCS1_RSASSAPSS)?;
     let parameters = RsaSsaPssParams::try_from(parameters).ok()?;
     let hashes = [

@@ -4,7 +4,6 @@ use serde::{Deserialize, Serialize};
 use types::limits::{CHAIN_CANDIDATES_MAX, ISSUER_CHAIN_BYTES_MAX};
 use types::{Reason, Refusal, Time};
 
-use super::constraints::NameConstraints;
 use super::path::{self, CaCertificate};
 use super::{CertificateName, IssuerKey, Profile, Usage, der, invalid};
 use crate::CaError;
@@ -131,7 +130,7 @@ impl Chain {
     pub fn check_profile(&self, profile: &Profile) -> Result<(), Refusal> {
         self.check_usages(&profile.usages)?;
         for certificate in self.parse()? {
-            let constraints: &NameConstraints = &certificate.constraints;
+            let constraints = &certificate.constraints;
             let suffix = profile.dns_suffixes.iter().find(|suffix| !constraints.allows_suffix(suffix));
             let range = profile.ip_ranges.iter().find(|range| !constraints.allows_range(range.0));
             if let Some(forbidden) = suffix.map(ToString::to_string).or_else(|| range.map(ToString::to_string)) {

@@ -172,7 +172,7 @@ fn encode_extensions(request: &LeafRequest<'_>, issuer_key_id: &[u8], has_subjec
 /// Parses the signed certificate, and compares it with the request and the issuer's certificate.
 fn check_result(leaf: &Leaf, signer: &CaCertificate<'_>, request: &LeafRequest<'_>) -> Result<(), String> {
     let parsed = ParsedCertificate::parse(&leaf.der)?;
-    let names = inspect(&leaf.der).map_err(|refusal| refusal.message.to_string())?.names;
+    let names = inspect(&leaf.der).map_err(|refusal| refusal.message)?.names;
     let has = |usage: Usage| request.profile.usages.contains(&usage);
     let checks = [
         ("encoding", webpki::EndEntityCert::try_from(&CertificateDer::from(leaf.der.as_slice())).is_ok()),

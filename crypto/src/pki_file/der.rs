@@ -15,6 +15,9 @@ const RSA_ENCRYPTION: &[u8] = &[SEQUENCE, 13, OID, 9, 0x2a, 0x86, 0x48, 0x86, 0x
 /// The object identifier id-ecPublicKey (RFC 5480 section 2.1.1).
 const EC_PUBLIC_KEY: &[u8] = &[OID, 7, 0x2a, 0x86, 0x48, 0xce, 0x3d, 2, 1];
 
+/// The object identifier id-signedData (RFC 5652 section 5.1).
+const SIGNED_DATA: &[u8] = &[OID, 9, 0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 1, 7, 2];
+
 /// The ASN.1 type of an object.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Kind {
@@ -34,6 +37,8 @@ pub(super) enum Kind {
     Request,
     /// Certificate (RFC 5280).
     Certificate,
+    /// ContentInfo with SignedData (RFC 5652), which a `.p7b` file uses to hold certificates.
+    Pkcs7,
     /// PFX (RFC 7292).
     Pkcs12,
 }
@@ -63,6 +68,7 @@ pub(super) fn kind(der: &[u8]) -> Option<Kind> {
         [INTEGER, INTEGER] => Kind::Pkcs1Public,
         [SEQUENCE, BIT_STRING] => Kind::Spki,
         [INTEGER, SEQUENCE] | [INTEGER, SEQUENCE, SEQUENCE] => Kind::Pkcs12,
+        [OID, CONTEXT_0] if members.first()?.encoded == SIGNED_DATA => Kind::Pkcs7,
         [SEQUENCE, SEQUENCE, BIT_STRING] => match tags(&fields(members.first()?.encoded)?).as_slice() {
             [INTEGER, SEQUENCE, SEQUENCE] | [INTEGER, SEQUENCE, SEQUENCE, CONTEXT_0] => Kind::Request,
             [CONTEXT_0, INTEGER, ..] | [INTEGER, SEQUENCE, SEQUENCE, SEQUENCE, SEQUENCE, SEQUENCE] => Kind::Certificate,
@@ -70,6 +76,15 @@ pub(super) fn kind(der: &[u8]) -> Option<Kind> {
         },
         _ => return None,
     })
+}
+
+/// Returns the certificates in a PKCS#7 object, or `None` if it has none or has anything else in their place.
+pub(super) fn pkcs7_certificates(der: &[u8]) -> Option<Vec<Vec<u8>>> {
+    let signed_data = fields(der)?.get(1)?.content;
+    let set = fields(signed_data)?.into_iter().find(|field| field.tag == CONTEXT_0)?.content;
+    let (found, rest) = objects(set);
+    let is_valid = !found.is_empty() && rest.is_empty() && found.iter().all(|(kind, _)| *kind == Kind::Certificate);
+    is_valid.then(|| found.into_iter().map(|(_, certificate)| certificate.to_vec()).collect())
 }
 
 pub(super) fn pkcs1_to_pkcs8(key: &[u8]) -> SecretBytes {

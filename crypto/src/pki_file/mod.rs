@@ -67,12 +67,21 @@ pub fn certificate_request(file: &[u8]) -> Result<Vec<u8>, PkiFileError> {
     Ok(REQUEST.find_one(file)?.1.dangerous_into_vec())
 }
 
-/// Returns the file's certificates as DER, in file order.
+/// Returns the file's certificates as DER, in file order. Those in PKCS#7 bundles (`.p7b`) are included.
 ///
 /// # Errors
 /// If there is none, or one is malformed.
 pub fn certificates(file: &[u8]) -> Result<Vec<Vec<u8>>, PkiFileError> {
-    Ok(CERTIFICATE.find_all(file)?.into_iter().map(|(_, der)| der.dangerous_into_vec()).collect())
+    let mut certificates = Vec::new();
+    for (kind, object) in CERTIFICATE.find_all(file)? {
+        if kind == Kind::Pkcs7 {
+            let bundled = der::pkcs7_certificates(object.expose());
+            certificates.extend(bundled.ok_or(PkiFileError::Malformed(CERTIFICATE.name))?);
+        } else {
+            certificates.push(object.dangerous_into_vec());
+        }
+    }
+    Ok(certificates)
 }
 
 /// Whether the file has a PEM block or a DER object that this module recognizes, as opposed to being a raw secret.
@@ -123,8 +132,11 @@ const REQUEST: Query = Query {
     labels: &["CERTIFICATE REQUEST", "NEW CERTIFICATE REQUEST"],
     kinds: &[Kind::Request],
 };
-const CERTIFICATE: Query =
-    Query { name: "certificate", labels: &["CERTIFICATE", "X509 CERTIFICATE"], kinds: &[Kind::Certificate] };
+const CERTIFICATE: Query = Query {
+    name: "certificate",
+    labels: &["CERTIFICATE", "X509 CERTIFICATE", "PKCS7"],
+    kinds: &[Kind::Certificate, Kind::Pkcs7],
+};
 
 impl Query {
     fn find_one(&self, file: &[u8]) -> Result<(Kind, SecretBytes), PkiFileError> {

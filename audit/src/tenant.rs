@@ -1,6 +1,6 @@
 //! Attribution of calls and their audit records, for rate limits and for shares of the audit log's disk budget.
 
-use types::{Action, NamespaceName, Principal};
+use types::{Action, NamespaceName, PathPrefixes, Principal};
 
 use crate::{Event, Outcome};
 
@@ -16,7 +16,7 @@ pub enum Tenant {
 impl Tenant {
     /// Returns the tenant that is charged for a record, or `None` for nodes, the local admin and the seal.
     #[must_use]
-    pub fn of(event: &Event) -> Option<Self> {
+    pub fn of(event: &Event, prefixes: &PathPrefixes) -> Option<Self> {
         // A failure does not show that the call was authorized, unless it is an agent's issuance.
         let is_authorized = match event.outcome {
             Outcome::Allow => true,
@@ -26,16 +26,16 @@ impl Tenant {
         };
         let name = event.resource.as_str().strip_prefix("namespaces/").filter(|_| is_authorized);
         let namespace = name.and_then(|name| NamespaceName::parse(name.split('/').next()?).ok());
-        Self::of_call(&event.principal, namespace.as_ref())
+        Self::of_call(&event.principal, namespace.as_ref(), prefixes)
     }
 
     /// Returns the tenant that is charged for a call. `namespace` is that of the resource, and must be `None` unless
     /// the call is authorized, so that no caller can spend the budget of a namespace in which it has no role.
     #[must_use]
-    pub fn of_call(principal: &Principal, namespace: Option<&NamespaceName>) -> Option<Self> {
+    pub fn of_call(principal: &Principal, namespace: Option<&NamespaceName>, prefixes: &PathPrefixes) -> Option<Self> {
         let namespace = match principal {
             Principal::Node(_) | Principal::LocalAdmin | Principal::Seal => return None,
-            Principal::Workload(id) => id.namespace(),
+            Principal::Workload(id) => prefixes.owner(id),
             Principal::Operator(_)
             | Principal::User(_)
             | Principal::Group(_)
@@ -73,12 +73,15 @@ mod tests {
     #[test]
     fn only_authorized_calls_are_charged_to_the_resource() {
         let (denied, failed) = (Outcome::Deny(Reason::NotFound), Outcome::Fail(Reason::InvalidArgument));
+        let prefixes: PathPrefixes =
+            [("/billing".to_owned(), NamespaceName::default_namespace())].into_iter().collect();
         for (principal, action, outcome, expected) in [
             ("operators/ann", Action::Encrypt, Outcome::Allow, Some("namespaces/pay")),
             ("operators/ann", Action::Encrypt, denied, Some("operators/ann")),
             ("operators/ann", Action::Encrypt, failed, Some("operators/ann")),
             ("spiffe://td/ns/web/api", Action::Encrypt, Outcome::Allow, Some("namespaces/web")),
             ("spiffe://td/ns/web/api", Action::Encrypt, denied, Some("namespaces/web")),
+            ("spiffe://td/billing/api", Action::Encrypt, denied, Some("namespaces/default")),
             ("users/corp/ann", Action::Encrypt, Outcome::Allow, Some("namespaces/pay")),
             ("users/corp/ann", Action::Encrypt, denied, Some("users/corp/ann")),
             ("agents/host", Action::IssueJwtSvid, failed, Some("namespaces/pay")),
@@ -89,7 +92,11 @@ mod tests {
             let mut event = Event::allowed(Time(1), Principal::parse(principal).expect("valid principal"), action);
             event.resource = Text::sanitize("namespaces/pay/keys/card");
             event.outcome = outcome;
-            assert_eq!(Tenant::of(&event).map(|tenant| tenant.to_string()).as_deref(), expected, "{event:?}");
+            assert_eq!(
+                Tenant::of(&event, &prefixes).map(|tenant| tenant.to_string()).as_deref(),
+                expected,
+                "{event:?}"
+            );
         }
     }
 }

@@ -39,7 +39,7 @@ impl SimulatedAgent {
     /// Watches for bundle updates like a real agent. Returns after it has seen a tainted authority and replaced its
     /// SVIDs.
     async fn watch_until_replaced(&self, attached_tx: tokio::sync::mpsc::Sender<()>) -> Result<(), BoxError> {
-        let mut stream = self.client.agents().watch(WatchRequest {}).await?;
+        let mut stream = self.client.agents().watch(WatchRequest::default()).await?;
         loop {
             let message = stream.next().await?.ok_or("the node closed the watch stream")?;
             let Some(bundle) = message.bundle else { continue };

@@ -10,20 +10,23 @@ use types::limits::{
     DNS_NAMES_MAX, FEDERATES_WITH_MAX, HINT_BYTES_MAX, SELECTORS_BYTES_MAX, SELECTORS_MAX, SVID_TTL_DEFAULT,
     SVID_TTL_MAX, SVID_TTL_MIN,
 };
+use types::path_prefixes::is_under;
 use types::{
     AgentName, Labels, MeshMode, Millis, NamespaceName, Reason, Refusal, Revision, SpiffeId, Time, TrustDomain,
 };
 
 use crate::{DnsName, Pattern, Template, TemplateValues};
 
-/// The names that a namespace may be issued: SPIFFE IDs strictly under `/ns/{namespace}/` in one trust domain, and DNS
-/// names under the suffixes that a cluster admin has granted.
+/// The names that a namespace may be issued: SPIFFE IDs of one trust domain that are strictly under `/ns/{namespace}/`
+/// or under its path prefixes, and DNS names under the suffixes that a cluster admin has granted.
 #[derive(Clone, Copy, Debug)]
 pub struct NamespaceGrant<'a> {
     /// The cluster's own trust domain.
     pub trust_domain: &'a TrustDomain,
     /// The namespace.
     pub namespace: &'a NamespaceName,
+    /// The path prefixes assigned to the namespace, without removed ones. Empty by default.
+    pub path_prefixes: &'a [String],
     /// The DNS suffixes granted to the namespace. Empty by default.
     pub dns_suffixes: &'a [DnsName],
 }
@@ -178,6 +181,10 @@ impl Entry {
         for sample in sample_values(&spec) {
             let identity = spec.identity(&sample)?;
             grant.check_id(&identity.spiffe_id)?;
+            // The samples could fall under two different prefixes, so the template itself must start with one.
+            if identity.spiffe_id.namespace_in_path().is_none() && !grant.has_prefix_of(spec.path()) {
+                return Err(grant.outside(spec.spiffe_id.as_str()));
+            }
             grant.check_dns_names(&identity.dns_names)?;
         }
         check_ttl(spec.svid_ttl)?;
@@ -280,18 +287,10 @@ impl NamespaceGrant<'_> {
     /// Checks that the namespace owns the SPIFFE ID.
     ///
     /// # Errors
-    /// Returns `OutsideNamespace` with the path prefix that the namespace does own.
+    /// Returns `OutsideNamespace` with the paths that the namespace does own.
     pub fn check_id(&self, id: &SpiffeId) -> Result<(), Refusal> {
-        let Self { trust_domain, namespace, .. } = self;
-        if id.trust_domain() == *trust_domain && id.is_owned_by(namespace) {
-            return Ok(());
-        }
-        Err(Refusal::new(
-            Reason::OutsideNamespace,
-            format!(
-                "`{id}` is outside namespace `{namespace}`: use an ID under `spiffe://{trust_domain}/ns/{namespace}/`"
-            ),
-        ))
+        let is_own_path = id.is_under_namespace_path(self.namespace) || self.has_prefix_of(id.path());
+        if id.trust_domain() == self.trust_domain && is_own_path { Ok(()) } else { Err(self.outside(&id.to_string())) }
     }
 
     /// Checks that the namespace owns the DNS names and that none is repeated.
@@ -316,6 +315,18 @@ impl NamespaceGrant<'_> {
                 format!("DNS name `{name}` is not under a suffix granted to namespace `{}`", self.namespace),
             )),
         }
+    }
+
+    fn has_prefix_of(&self, path: &str) -> bool {
+        self.path_prefixes.iter().any(|prefix| is_under(path, prefix))
+    }
+
+    fn outside(&self, id: &str) -> Refusal {
+        let Self { trust_domain, namespace, path_prefixes, .. } = self;
+        let others = if path_prefixes.is_empty() { "" } else { " or under one of its path prefixes" };
+        let own = format!("spiffe://{trust_domain}/ns/{namespace}/");
+        let message = format!("`{id}` is outside namespace `{namespace}`: use an ID under `{own}`{others}");
+        Refusal::new(Reason::OutsideNamespace, message)
     }
 }
 
@@ -417,7 +428,12 @@ mod tests {
         let trust_domain = TrustDomain::parse("example.org").expect("valid trust domain");
         let namespace = NamespaceName::parse("pay").expect("valid namespace");
         let suffixes = [DnsName::parse("pay.example").expect("valid DNS name")];
-        let grant = NamespaceGrant { trust_domain: &trust_domain, namespace: &namespace, dns_suffixes: &suffixes };
+        let grant = NamespaceGrant {
+            trust_domain: &trust_domain,
+            namespace: &namespace,
+            path_prefixes: &[],
+            dns_suffixes: &suffixes,
+        };
         Entry::new(spec, grant, Time(5), Revision(7)).map_err(|refusal| refusal.reason)
     }
 
@@ -528,7 +544,12 @@ mod tests {
         let entry = check(spec("spiffe://example.org/ns/pay/api")).expect("valid entry");
         let trust_domain = TrustDomain::parse("example.org").expect("valid trust domain");
         let namespace = NamespaceName::parse("pay").expect("valid namespace");
-        let grant = NamespaceGrant { trust_domain: &trust_domain, namespace: &namespace, dns_suffixes: &[] };
+        let grant = NamespaceGrant {
+            trust_domain: &trust_domain,
+            namespace: &namespace,
+            path_prefixes: &[],
+            dns_suffixes: &[],
+        };
         let updated = entry.update(spec("spiffe://example.org/ns/pay/b"), grant, Revision(9)).expect("valid entry");
         assert_eq!((updated.created(), updated.revision()), (Time(5), Revision(9)));
     }

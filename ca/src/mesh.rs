@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use types::{
-    AgentName, GroupName, IssuerName, Member, NamespaceName, PolicyName, PostureReport, Principal, Signals, UserId,
+    AgentName, GroupName, IssuerName, Member, NamespaceName, PathPrefixes, PolicyName, PostureReport, Principal,
+    Signals, UserId,
 };
 
 use crate::RevocationTarget;
@@ -32,6 +33,8 @@ pub enum MeshChange {
     BannedAgents(Vec<([u8; 4], u64)>),
     /// The posture of an agent's host.
     Posture(AgentName, Option<PostureReport>),
+    /// All path prefixes. Never sent by a cluster that has had none.
+    PathPrefixes(PathPrefixes),
 }
 
 /// The policies of the cluster or of one namespace.

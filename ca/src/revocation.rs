@@ -4,7 +4,7 @@
 //! (`docs/spec/identities.md` §12).
 
 use serde::{Deserialize, Serialize};
-use types::{NamespaceName, Reason, Refusal, SpiffeId, TrustDomain};
+use types::{NamespaceName, PathPrefixes, Reason, Refusal, SpiffeId, TrustDomain};
 
 use crate::{Serial, Template};
 
@@ -36,7 +36,11 @@ pub struct Revocation {
 
 /// A set of revocations and quarantines.
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
-pub struct RevocationSet(Vec<Revocation>);
+pub struct RevocationSet {
+    revocations: Vec<Revocation>,
+    /// Decides which namespace owns an ID.
+    path_prefixes: PathPrefixes,
+}
 
 impl RevocationTarget {
     /// Parses `spiffe://…` or `serial:…`.
@@ -64,7 +68,12 @@ impl RevocationTarget {
     /// # Errors
     /// Returns `OutsideNamespace` if it could match other identities, or `InvalidArgument` if a path segment has two
     /// variables and so would never match.
-    pub fn check_owner(&self, trust_domain: &TrustDomain, namespace: &NamespaceName) -> Result<(), Refusal> {
+    pub fn check_owner(
+        &self,
+        trust_domain: &TrustDomain,
+        namespace: &NamespaceName,
+        prefixes: &PathPrefixes,
+    ) -> Result<(), Refusal> {
         let Self::Workloads(ids) = self else { return Ok(()) };
         if ids.as_str().split('/').any(|part| part.matches('{').count() > 1) {
             let message =
@@ -72,7 +81,11 @@ impl RevocationTarget {
             return Err(Refusal::new(Reason::InvalidArgument, message));
         }
         let examples = ["1", "a"].map(|value| SpiffeId::parse(&ids.fill_all_with(value)));
-        let is_own = |id: &SpiffeId| id.trust_domain() == trust_domain && id.is_owned_by(namespace);
+        // The examples could fall under two different prefixes, so the template itself must start with one.
+        let path = ids.as_str().strip_prefix(&trust_domain.id().to_string());
+        let has_prefix = path.is_some_and(|path| prefixes.assignee(path) == Some(namespace));
+        let is_own =
+            |id: &SpiffeId| id.trust_domain() == trust_domain && (has_prefix || id.is_under_namespace_path(namespace));
         if examples.iter().all(|id| id.as_ref().is_ok_and(is_own)) {
             return Ok(());
         }
@@ -99,34 +112,46 @@ impl RevocationTarget {
 
 impl Revocation {
     /// Like [`RevocationTarget::covers`], but restricted to the namespace's workloads.
-    #[must_use]
-    pub fn covers(&self, id: &SpiffeId, serial: Option<&Serial>) -> bool {
-        id.is_owned_by(&self.namespace) && self.target.covers(self.max_sequence, id, serial)
+    fn covers(&self, prefixes: &PathPrefixes, id: &SpiffeId, serial: Option<&Serial>) -> bool {
+        prefixes.owns(&self.namespace, id) && self.target.covers(self.max_sequence, id, serial)
     }
 }
 
 impl RevocationSet {
+    /// Sets the cluster's path prefixes. Without them, the set covers only IDs under `/ns/`.
+    #[must_use]
+    pub fn with_path_prefixes(self, path_prefixes: PathPrefixes) -> Self {
+        Self { path_prefixes, ..self }
+    }
+
+    /// Returns the path prefixes by which the set decides who owns an ID.
+    #[must_use]
+    pub const fn path_prefixes(&self) -> &PathPrefixes {
+        &self.path_prefixes
+    }
+
     /// Iterates over the revocations.
     pub fn iter(&self) -> impl Iterator<Item = &Revocation> {
-        self.0.iter()
+        self.revocations.iter()
     }
 
     /// Returns true if the SVID is revoked or its identity is quarantined.
     #[must_use]
     pub fn covers(&self, id: &SpiffeId, serial: Option<&Serial>) -> bool {
-        self.0.iter().any(|revocation| revocation.covers(id, serial))
+        self.iter().any(|revocation| revocation.covers(&self.path_prefixes, id, serial))
     }
 
     /// Returns true if the identity is quarantined, so that no SVID may be issued for it until it is released.
     #[must_use]
     pub fn is_quarantined(&self, id: &SpiffeId) -> bool {
-        self.0.iter().any(|revocation| revocation.max_sequence.is_none() && revocation.covers(id, None))
+        let mut quarantines = self.iter().filter(|revocation| revocation.max_sequence.is_none());
+        quarantines.any(|quarantine| quarantine.covers(&self.path_prefixes, id, None))
     }
 }
 
 impl FromIterator<Revocation> for RevocationSet {
     fn from_iter<I: IntoIterator<Item = Revocation>>(revocations: I) -> Self {
-        Self(revocations.into_iter().collect())
+        Self { revocations: revocations.into_iter().collect(), path_prefixes: PathPrefixes::default() }
     }
 }
 
@@ -164,6 +189,19 @@ mod tests {
 
     fn signed_at(sequence: u64) -> Serial {
         Serial::for_svid([7; 32], sequence, &SpkiHash([1; 32]))
+    }
+
+    fn prefixes() -> PathPrefixes {
+        let owners = [("/1", "pay"), ("/a", "pay"), ("/web", "web")].into_iter();
+        owners.map(|(prefix, name)| (prefix.to_owned(), NamespaceName::parse(name).expect("valid namespace"))).collect()
+    }
+
+    #[test]
+    fn revoked_serial_applies_only_under_own_prefixes() {
+        let serial = signed_at(5);
+        let revoked = revocation_set(&format!("serial:{}", serial.to_hex()), Some(9)).with_path_prefixes(prefixes());
+        assert!(revoked.covers(&id("/a/api"), Some(&serial)));
+        assert!(!revoked.covers(&id("/web/api"), Some(&serial)));
     }
 
     fn revocation_set(target: &str, max_sequence: Option<u64>) -> RevocationSet {
@@ -219,13 +257,17 @@ mod tests {
             ("spiffe://td/ns/pay/{service}", true),
             ("spiffe://td/ns/pay/{env}-{service}", false),
             ("spiffe://td/ns/payroll/api", false),
+            ("spiffe://td/a/{service}", true),
+            ("spiffe://td/{any}/api", false),
+            ("spiffe://td/web/api", false),
+            ("spiffe://other/a/api", false),
             ("spiffe://td/ns/{any}/api", false),
             ("spiffe://other/ns/pay/api", false),
             (&format!("serial:{}", signed_at(1).to_hex()), true),
         ] {
             let target = RevocationTarget::parse(text).expect("valid target");
             assert_eq!(target.to_string(), text);
-            assert_eq!(target.check_owner(&td, &pay).is_ok(), owned, "{text}");
+            assert_eq!(target.check_owner(&td, &pay, &prefixes()).is_ok(), owned, "{text}");
         }
         for text in
             ["", "SPIFFE://td/a", "spiffe://TD/a", "spiffe://td/a/", "spiffe://td/{a", "serial:1", "/ns/pay/api"]

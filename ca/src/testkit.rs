@@ -44,7 +44,7 @@ impl TestCa {
 
     pub(crate) fn grant(&self) -> NamespaceGrant<'_> {
         let Self { trust_domain, namespace, suffixes, .. } = self;
-        NamespaceGrant { trust_domain, namespace, dns_suffixes: suffixes }
+        NamespaceGrant { trust_domain, namespace, path_prefixes: &[], dns_suffixes: suffixes }
     }
 
     pub(crate) fn id(&self) -> SpiffeId {

@@ -157,7 +157,8 @@ mod tests {
         fn svid(&self, name: &str) -> X509Svid {
             let Self(domain, authority, signer) = self;
             let namespace = NamespaceName::default_namespace();
-            let grant = NamespaceGrant { trust_domain: domain, namespace: &namespace, dns_suffixes: &[] };
+            let grant =
+                NamespaceGrant { trust_domain: domain, namespace: &namespace, path_prefixes: &[], dns_suffixes: &[] };
             let spec = EntrySpec::new(&id(name), Parent::AnyAgent, [Selector::UnixUid(1).into()]);
             let entry = Entry::new(spec, grant, clock::now(), Revision(1)).expect("valid entry");
             let key = P256Signer::generate();

@@ -1,7 +1,7 @@
 //! Converts a request to Cedar's entities and context, and evaluates statements on them.
 
 use cedar_policy::{AuthorizationError, Entities, Entity, EntityUid, EvaluationError, RestrictedExpression as Value};
-use types::{Action, Labels, Millis, NamespaceName, Posture, Principal, Time, TrustDomain};
+use types::{Action, Labels, Millis, NamespaceName, PathPrefixes, Posture, Principal, Time, TrustDomain};
 
 use crate::attributes::{Attribute, Attributes, fresh_posture, login_age};
 use crate::request::{Context, EndUser, Request, Resource, Settings};
@@ -27,9 +27,10 @@ pub(crate) struct Parties {
 impl Parties {
     /// Returns `None` unless the schema declares the action for these types of principal and resource. Policies are
     /// validated only for such requests, so no other may be allowed.
-    pub(crate) fn new(request: &Request, trust_domain: Option<&TrustDomain>) -> Option<Self> {
+    pub(crate) fn new(request: &Request, trust_domain: Option<&TrustDomain>, prefixes: &PathPrefixes) -> Option<Self> {
         let action = canonical_action(request.action);
-        let (principal, resource) = (principal_party(request, trust_domain)?, resource_party(&request.resource));
+        let (principal, resource) =
+            (principal_party(request, trust_domain, prefixes)?, resource_party(&request.resource));
         let declaration = Model::get().ok()?.actions.get(&action)?;
         let is_declared =
             declaration.principals.contains(&principal.uid.kind) && declaration.resources.contains(&resource.uid.kind);
@@ -188,7 +189,7 @@ impl Builder {
     }
 }
 
-fn principal_party(request: &Request, trust_domain: Option<&TrustDomain>) -> Option<Party> {
+fn principal_party(request: &Request, trust_domain: Option<&TrustDomain>, prefixes: &PathPrefixes) -> Option<Party> {
     let (uid, namespace) = match &request.principal {
         Principal::Operator(name) => (Uid::new(Kind::Operator, name.as_str()), None),
         Principal::User(user) => (Uid::new(Kind::User, user.to_string()), None),
@@ -196,7 +197,7 @@ fn principal_party(request: &Request, trust_domain: Option<&TrustDomain>) -> Opt
         // Another trust domain chooses its own paths, so they say nothing about our namespaces.
         Principal::Workload(id) => {
             let is_own = trust_domain.is_none_or(|own| own == id.trust_domain());
-            (Uid::new(Kind::Workload, id.to_string()), id.namespace().filter(|_| is_own))
+            (Uid::new(Kind::Workload, id.to_string()), prefixes.owner(id).filter(|_| is_own))
         }
         _ => return None,
     };
@@ -212,7 +213,7 @@ fn resource_party(resource: &Resource) -> Party {
         Resource::Key { namespace, name, .. } => Uid::new(Kind::Key, format!("{namespace}/{name}")),
         Resource::Alias(namespace, name) => Uid::new(Kind::Alias, format!("{namespace}/{name}")),
         Resource::Entry { namespace, name, .. } => Uid::new(Kind::Entry, format!("{namespace}/{name}")),
-        Resource::Service(id) => Uid::new(Kind::Service, id.to_string()),
+        Resource::Service(id, _) => Uid::new(Kind::Service, id.to_string()),
     };
     Party { uid, parents: resource.namespace().iter().map(namespace_uid).collect() }
 }
@@ -241,7 +242,7 @@ fn resource_attributes(resource: &Resource) -> (Pairs, Option<&Labels>) {
         }
         Resource::Alias(_, name) => (strings([("name", name.as_str())]), None),
         Resource::Entry { name, labels, .. } => (strings([("name", name.as_str())]), Some(labels)),
-        Resource::Service(id) => (strings([("id", id.to_string().as_str()), ("path", id.path())]), None),
+        Resource::Service(id, _) => (strings([("id", id.to_string().as_str()), ("path", id.path())]), None),
     }
 }
 

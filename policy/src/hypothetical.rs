@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use types::limits::{ASSUMED_ATTRIBUTE_BYTES_MAX, ASSUMED_ATTRIBUTES_MAX};
+use types::path_prefixes::is_reserved;
 use types::{
     Action, CredentialKind, GroupName, Labels, Millis, NamespaceName, Posture, PostureReport, Principal, RiskLevel,
     Role, SpiffeId, Time, UserId,
@@ -59,7 +60,7 @@ pub fn parse(principal: &str, action: &str, resource: &str) -> Result<(Principal
         Resource::Key { .. } => Kind::Key,
         Resource::Alias(..) => Kind::Alias,
         Resource::Entry { .. } => Kind::Entry,
-        Resource::Service(_) => Kind::Service,
+        Resource::Service(..) => Kind::Service,
     };
     for (part, kind, kinds) in
         [("principal", principal_kind, &declaration.principals), ("resource", resource_kind, &declaration.resources)]
@@ -76,7 +77,8 @@ pub fn parse(principal: &str, action: &str, resource: &str) -> Result<(Principal
     Ok((principal, action, resource))
 }
 
-/// Parses `cluster`, the resource name of a namespace, key, alias or entry, or the SPIFFE ID of a service.
+/// Parses `cluster`, the resource name of a namespace, key, alias or entry, or the SPIFFE ID of a service. A service
+/// outside `/ns/` has no namespace until [`Resource::with_owner`] looks it up.
 #[must_use]
 pub fn parse_resource(text: &str) -> Option<Resource> {
     let namespace = |name: &str| NamespaceName::parse(name).ok();
@@ -93,7 +95,11 @@ pub fn parse_resource(text: &str) -> Option<Resource> {
         ["namespaces", ns, "entries", name] => {
             Resource::Entry { namespace: namespace(ns)?, name: name.parse().ok()?, labels: Labels::default() }
         }
-        _ => Resource::Service(SpiffeId::parse(text).ok().filter(|id| id.namespace().is_some())?),
+        _ => {
+            let id = SpiffeId::parse(text).ok()?;
+            let namespace = id.namespace_in_path();
+            (namespace.is_some() || !is_reserved(id.path())).then_some(Resource::Service(id, namespace))?
+        }
     })
 }
 
@@ -386,7 +392,8 @@ mod tests {
             ("operators/root", "TcpConnect", "spiffe://td/ns/pay/api", false),
             ("operators/root", "Decrypt", "namespaces/pay", false),
             (PEER, "TcpConnect", "namespaces/pay", false),
-            (PEER, "TcpConnect", "spiffe://td/api", false),
+            (PEER, "TcpConnect", "spiffe://td/billing/api", true),
+            (PEER, "TcpConnect", "spiffe://td/ns/api", false),
             (PEER, "Decrypt", "spiffe://td/ns/pay/api", false),
         ] {
             assert_eq!(parse(principal, action, resource).is_ok(), is_valid, "{principal} {action} {resource}");

@@ -32,4 +32,4 @@ pub use recorded::RecordedContext;
 pub use request::{Context, EndUser, HttpRequest, Request, Resource, Settings};
 pub use roles::{role_policy, roles_on};
 pub use schema::{canonical_action, schema};
-pub use validation::validate;
+pub use validation::{validate, validate_with_prefixes};

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use types::{
-    Action, AliasName, CredentialKind, EntryName, GroupName, KeyName, Labels, Millis, NamespaceName, PostureReport,
-    Principal, RiskLevel, Role, SpiffeId, Time, UserId,
+    Action, AliasName, CredentialKind, EntryName, GroupName, KeyName, Labels, Millis, NamespaceName, PathPrefixes,
+    PostureReport, Principal, RiskLevel, Role, SpiffeId, Time, UserId,
 };
 
 /// A request to authorize.
@@ -54,8 +54,8 @@ pub enum Resource {
         /// The entry's labels.
         labels: Labels,
     },
-    /// A workload that receives traffic.
-    Service(SpiffeId),
+    /// A workload that receives traffic, and the namespace that owns it, if that is known.
+    Service(SpiffeId, Option<NamespaceName>),
 }
 
 /// The circumstances of a request. The default describes an enrolled key at the Unix epoch.
@@ -152,7 +152,19 @@ impl Resource {
             | Self::Key { namespace, .. }
             | Self::Alias(namespace, _)
             | Self::Entry { namespace, .. } => Some(namespace.clone()),
-            Self::Service(id) => id.namespace(),
+            Self::Service(_, namespace) => namespace.clone(),
+        }
+    }
+
+    /// Looks up the namespace of a service. Other resources are unchanged.
+    #[must_use]
+    pub fn with_owner(self, prefixes: &PathPrefixes) -> Self {
+        match self {
+            Self::Service(id, _) => {
+                let owner = prefixes.owner(&id);
+                Self::Service(id, owner)
+            }
+            other => other,
         }
     }
 }

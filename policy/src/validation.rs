@@ -3,7 +3,8 @@
 use cedar_policy::ffi::DetailedError;
 use cedar_policy::{ActionConstraint, ValidationMode};
 use types::limits::{POLICY_DIAGNOSTICS_MAX, POLICY_VALIDATION_WORK_MAX};
-use types::{Action, NamespaceName, Role, SpiffeId, UserId};
+use types::path_prefixes::is_reserved;
+use types::{Action, NamespaceName, PathPrefixes, Role, SpiffeId, UserId};
 
 use crate::document::{self, Diagnostic, Document};
 use crate::policy_set::NAMESPACE_LIFECYCLE;
@@ -22,6 +23,19 @@ const FAILURE_WORK_FACTOR: usize = 64;
 /// Returns the first errors if a policy does not parse, exceeds a limit, fails Cedar's strict validation, or has a
 /// statement that can never apply.
 pub fn validate(namespace: Option<&NamespaceName>, documents: &[Document]) -> Result<Vec<Diagnostic>, Vec<Diagnostic>> {
+    validate_with_prefixes(namespace, documents, None)
+}
+
+/// Like [`validate`], which assumes that the namespace owns the services outside `/ns/` that its policies name. If the
+/// cluster's path prefixes are given, this checks that too.
+///
+/// # Errors
+/// Returns the same errors as [`validate`].
+pub fn validate_with_prefixes(
+    namespace: Option<&NamespaceName>,
+    documents: &[Document],
+    prefixes: Option<&PathPrefixes>,
+) -> Result<Vec<Diagnostic>, Vec<Diagnostic>> {
     stack::for_parsing(|| {
         let parsed = document::parse_all(namespace, documents)?;
         let (mut checks, mut work) = (Vec::<(&Document, Check<'_>)>::new(), 0_usize);
@@ -39,7 +53,7 @@ pub fn validate(namespace: Option<&NamespaceName>, documents: &[Document]) -> Re
             if work > POLICY_VALIDATION_WORK_MAX || errors.len() >= POLICY_DIAGNOSTICS_MAX {
                 break;
             }
-            let (list, problems) = match check.run(namespace) {
+            let (list, problems) = match check.run(namespace, prefixes) {
                 Ok(problems) => (&mut warnings, problems),
                 Err(problems) => {
                     work = work.saturating_add(check.cost().saturating_mul(FAILURE_WORK_FACTOR));
@@ -64,14 +78,18 @@ struct Check<'a> {
 
 impl Check<'_> {
     /// Returns the statement's warnings, or its errors.
-    fn run(&self, namespace: Option<&NamespaceName>) -> Result<Vec<Problem>, Vec<Problem>> {
+    fn run(
+        &self,
+        namespace: Option<&NamespaceName>,
+        prefixes: Option<&PathPrefixes>,
+    ) -> Result<Vec<Problem>, Vec<Problem>> {
         let start = self.outline.span.start;
         self.check_literals().map_err(|problem| vec![problem])?;
         let result = self.model.validator.validate(&self.rule.cedar, ValidationMode::Strict);
         if !result.validation_passed() {
             return Err(distinct(result.validation_errors().map(DetailedError::from), start));
         }
-        self.check_scope(namespace).map_err(|message| vec![Problem::new(start, message)])?;
+        self.check_scope(namespace, prefixes).map_err(|message| vec![Problem::new(start, message)])?;
         let mut warnings = distinct(result.validation_warnings().map(DetailedError::from), start);
         let is_for_agents = self.request_types().iter().all(|(principal, ..)| *principal == Kind::Agent)
             || self.rule.principal.entity == Some(Uid::new(Kind::Role, Role::Deliverer.as_str()));
@@ -128,7 +146,7 @@ impl Check<'_> {
         Ok(())
     }
 
-    fn check_scope(&self, namespace: Option<&NamespaceName>) -> Result<(), String> {
+    fn check_scope(&self, namespace: Option<&NamespaceName>, prefixes: Option<&PathPrefixes>) -> Result<(), String> {
         let types = self.request_types();
         if types.is_empty() {
             return Err("the statement can never apply, because none of its actions has this type of principal and \
@@ -136,7 +154,7 @@ impl Check<'_> {
                 .to_owned());
         }
         let Some(namespace) = namespace else { return Ok(()) };
-        let is_outside = |uid: &Uid| namespace_of(uid).as_ref() != Some(namespace);
+        let is_outside = |uid: &Uid| !may_be_inside(uid, namespace, prefixes);
         if self.rule.resource.entity.as_ref().is_some_and(is_outside) {
             return Err(format!(
                 "a policy of namespace `{namespace}` applies only to resources in it: move the statement to the \
@@ -206,11 +224,14 @@ fn literal_advice(model: &Model, uid: &Uid) -> Option<String> {
     (!is_valid).then(|| advice.to_owned())
 }
 
-/// Returns the namespace that is or contains a resource.
-fn namespace_of(uid: &Uid) -> Option<NamespaceName> {
+/// Returns whether the namespace is or contains a resource. Without `prefixes`, it may own any assignable path.
+fn may_be_inside(uid: &Uid, namespace: &NamespaceName, prefixes: Option<&PathPrefixes>) -> bool {
     match uid.kind {
-        Kind::Namespace | Kind::Key | Kind::Alias | Kind::Entry => NamespaceName::parse(uid.id.split('/').next()?).ok(),
-        Kind::Service => SpiffeId::parse(&uid.id).ok()?.namespace(),
-        _ => None,
+        Kind::Namespace | Kind::Key | Kind::Alias | Kind::Entry => uid.id.split('/').next() == Some(namespace.as_str()),
+        Kind::Service => SpiffeId::parse(&uid.id).is_ok_and(|id| match prefixes {
+            Some(prefixes) => prefixes.owns(namespace, &id),
+            None => id.is_under_namespace_path(namespace) || !is_reserved(id.path()),
+        }),
+        _ => false,
     }
 }

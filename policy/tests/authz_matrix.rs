@@ -72,7 +72,10 @@ fn resources() -> [(char, Resource); 6] {
         ('K', Resource::Key { namespace: pay(), name, labels: labels(), algorithm: "aes-256-gcm".to_owned() }),
         ('A', Resource::Alias(pay(), "current".parse().expect("valid name"))),
         ('E', Resource::Entry { namespace: pay(), name: "api".parse().expect("valid name"), labels: labels() }),
-        ('S', Resource::Service(SpiffeId::parse("spiffe://td/ns/pay/api").expect("valid SPIFFE ID"))),
+        (
+            'S',
+            Resource::Service(SpiffeId::parse("spiffe://td/ns/pay/api").expect("valid SPIFFE ID"), "pay".parse().ok()),
+        ),
     ]
 }
 

@@ -118,7 +118,8 @@ fn policies_can_only_forbid_agents() {
 fn foreign_workload_is_in_no_namespace() {
     let authorizer = authorizer("", r#"permit (principal in Namespace::"pay", action, resource);"#)
         .with_trust_domain(TrustDomain::parse("td").expect("valid trust domain"));
-    let service = Resource::Service(SpiffeId::parse("spiffe://td/ns/pay/db").expect("valid SPIFFE ID"));
+    let service =
+        Resource::Service(SpiffeId::parse("spiffe://td/ns/pay/db").expect("valid SPIFFE ID"), Some(namespace("pay")));
     check(&authorizer, &request("spiffe://td/ns/pay/api", &[], Action::TcpConnect, service.clone()), "permitted");
     check(&authorizer, &request("spiffe://other/ns/pay/api", &[], Action::TcpConnect, service), "no role");
 }

@@ -6,12 +6,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use ca::{Bundle, EntrySpec, Revocation, RevocationTarget, Selector, TemplateValues};
+use ca::{Bundle, EntrySpec, Revocation, RevocationSet, RevocationTarget, Selector, TemplateValues};
 use crypto::SecretBytes;
 use postcard::ser_flavors::Size;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
-use types::{Millis, NamespaceName, Time, TrustDomain};
+use types::{Millis, NamespaceName, PathPrefixes, Time, TrustDomain};
 
 use crate::common::cache_file::Cache;
 use crate::manager::svid::Svid;
@@ -70,7 +70,15 @@ struct StoredSvid<'a> {
 
 /// Loads the cached state, if there is a usable one.
 pub(crate) fn load(cache: &Cache) -> Option<CachedState> {
-    cache.load(|plaintext| postcard::from_bytes::<StoredState<'_>>(plaintext).ok()?.into_cached_state())
+    cache.load(|plaintext| {
+        // The path prefixes follow the state. Earlier builds neither write nor read them.
+        let (stored, rest) = postcard::take_from_bytes::<StoredState<'_>>(plaintext).ok()?;
+        stored.into_cached_state(if rest.is_empty() {
+            PathPrefixes::default()
+        } else {
+            postcard::from_bytes(rest).ok()?
+        })
+    })
 }
 
 /// Saves the view whenever it changes, until the agent stops.
@@ -96,7 +104,7 @@ pub(crate) async fn save_now(cache: &Arc<Cache>, view: Arc<View>) {
 /// Writes `view` to the cache, unless it has no snapshot.
 fn save(cache: &Cache, view: &View) -> Result<(), String> {
     let Some(snapshot) = &view.snapshot else { return Ok(()) };
-    let stored = StoredState::from_view(snapshot, view);
+    let stored = (StoredState::from_view(snapshot, view), snapshot.trust_policy().revocations.path_prefixes());
     // Allocate the exact size first: a reallocation would leave private keys in freed memory.
     let size = postcard::serialize_with_flavor(&stored, Size::default()).map_err(|error| error.to_string())?;
     let plaintext = postcard::to_extend(&stored, Vec::with_capacity(size)).map_err(|error| error.to_string())?;
@@ -132,7 +140,7 @@ impl<'a> StoredState<'a> {
         }
     }
 
-    fn into_cached_state(self) -> Option<CachedState> {
+    fn into_cached_state(self, path_prefixes: PathPrefixes) -> Option<CachedState> {
         let entry = |entry: StoredEntry<'_>| {
             let (name, spec) = (entry.name.into_owned().into(), entry.spec.into_owned());
             Arc::new(Registration { name, created: entry.created, spec })
@@ -140,8 +148,9 @@ impl<'a> StoredState<'a> {
         let trust = Arc::new(Trust::new(self.bundle.into_bundle()?, self.tainted.into_bundle()?));
         let federated = self.federated.into_iter().filter_map(StoredBundle::into_bundle);
         let to_revocation = |(namespace, target, max_sequence)| Revocation { namespace, target, max_sequence };
+        let revocations: RevocationSet = self.revocations.into_iter().map(to_revocation).collect();
         let trust_policy = TrustPolicy {
-            revocations: self.revocations.into_iter().map(to_revocation).collect(),
+            revocations: revocations.with_path_prefixes(path_prefixes),
             unparsed_revocations: self.unparsed_revocations.into_owned(),
             federated: federated.map(|bundle| (bundle.trust_domain.clone(), bundle)).collect(),
         };

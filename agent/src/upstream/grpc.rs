@@ -54,7 +54,7 @@ impl GrpcUpstream {
 impl Upstream for GrpcUpstream {
     async fn watch(&self) -> Result<SnapshotStream, UpstreamError> {
         self.refresh_endpoints().await;
-        let mut stream = self.client().await.agents().watch(WatchRequest {}).await;
+        let mut stream = self.client().await.agents().watch(WatchRequest { supports_path_prefixes: true }).await;
         if let Err(error) = &stream
             && error.reason() == Some(Reason::CredentialRejected)
         {
@@ -68,7 +68,7 @@ impl Upstream for GrpcUpstream {
                 agent = self.enrollment.name(),
                 "enrolled again because the cluster no longer recognized this agent"
             );
-            stream = self.client().await.agents().watch(WatchRequest {}).await;
+            stream = self.client().await.agents().watch(WatchRequest { supports_path_prefixes: true }).await;
         }
         let stream = stream.map_err(|error| to_upstream_error(&error))?;
         Ok(futures::stream::try_unfold(

@@ -59,6 +59,7 @@ impl TrustPolicy {
     /// Returns whether a revocation that this agent cannot parse may apply to `id`. Only the cluster can then tell
     /// whether an SVID of that identity is valid.
     pub(crate) fn has_unparsed_revocation(&self, id: &SpiffeId) -> bool {
-        self.unparsed_revocations.iter().any(|namespace| namespace.as_ref().is_none_or(|name| id.is_owned_by(name)))
+        let prefixes = self.revocations.path_prefixes();
+        self.unparsed_revocations.iter().any(|namespace| namespace.as_ref().is_none_or(|name| prefixes.owns(name, id)))
     }
 }

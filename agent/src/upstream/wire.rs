@@ -11,7 +11,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use ca::federation::parse_bundle;
-use ca::{Bundle, EntrySpec, JwtKey, Parent, Pattern, Revocation, RevocationTarget, Selector, Serial, Template};
+use ca::{
+    Bundle, EntrySpec, JwtKey, Parent, Pattern, Revocation, RevocationSet, RevocationTarget, Selector, Serial, Template,
+};
 use prost_types::Timestamp;
 use proto::ca::v1::{self as wire, IssueJwtSvidResponse, IssueX509SvidResponse, WatchResponse};
 use types::limits::{AUTHORITY_LIFETIME, BUNDLE_REFRESH_HINT, SVID_TTL_DEFAULT};
@@ -38,6 +40,7 @@ struct PendingTrustPolicy {
     revocations: Vec<Revocation>,
     unparsed_revocations: Vec<Option<NamespaceName>>,
     federated: BTreeMap<TrustDomain, Bundle>,
+    path_prefixes: BTreeMap<String, NamespaceName>,
 }
 
 impl SnapshotBuilder {
@@ -71,6 +74,12 @@ impl SnapshotBuilder {
                     Err(namespace) => pending.unparsed_revocations.push(namespace),
                 }
             }
+            for (prefix, namespace) in message.path_prefixes {
+                match NamespaceName::parse(&namespace) {
+                    Ok(namespace) => drop(pending.path_prefixes.insert(prefix, namespace)),
+                    Err(_) => pending.unparsed_revocations.push(None),
+                }
+            }
             pending.federated.extend(message.federated_bundles.into_iter().filter_map(parse_federated_bundle));
         }
         if let Some(bundle) = message.bundle {
@@ -79,10 +88,10 @@ impl SnapshotBuilder {
         if self.is_partial {
             return Ok(None);
         }
-        if let Some(PendingTrustPolicy { revocations, unparsed_revocations, federated }) =
+        if let Some(PendingTrustPolicy { revocations, unparsed_revocations, federated, path_prefixes }) =
             self.pending_trust_policy.take()
         {
-            let revocations = revocations.into_iter().collect();
+            let revocations = RevocationSet::from_iter(revocations).with_path_prefixes(path_prefixes.into());
             self.trust_policy = Arc::new(TrustPolicy { revocations, unparsed_revocations, federated });
         }
         // Node selectors arrive with the first snapshot and do not change while the agent is enrolled.

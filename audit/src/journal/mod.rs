@@ -185,6 +185,13 @@ pub enum JournalEvent {
     Pki(PkiEvent),
     /// Marks the journal as complete up to this line's Raft log index.
     Mark,
+    /// A SPIFFE ID path prefix was assigned to a namespace or removed from it.
+    PathPrefixChanged {
+        /// The namespace.
+        namespace: NamespaceName,
+        /// The path prefix.
+        prefix: String,
+    },
 }
 
 /// The erased key of a data subject. It is identified by its creation, because its ID would link the subject to its
@@ -403,6 +410,10 @@ enum WireEvent {
     },
     Pki(PkiEvent),
     Mark {},
+    PathPrefixChanged {
+        namespace: NamespaceName,
+        prefix: String,
+    },
 }
 
 impl JournalLine {
@@ -606,6 +617,7 @@ fn parse_body(text: &str) -> Option<JournalLine> {
             },
         }),
         WireEvent::EntryWithdrawn { namespace, entry } => JournalEvent::EntryWithdrawn { namespace, entry },
+        WireEvent::PathPrefixChanged { namespace, prefix } => JournalEvent::PathPrefixChanged { namespace, prefix },
         WireEvent::SuffixWithdrawn { namespace, suffix } => JournalEvent::SuffixWithdrawn { namespace, suffix },
         WireEvent::BelowMinimum { namespace, key, key_id, version } => {
             JournalEvent::MinVersionRaised { namespace, key, key_id: KeyId::from_hex(&key_id)?, version }
@@ -685,6 +697,7 @@ fn to_wire_event(event: &JournalEvent) -> WireEvent {
             labels: if let Scope::Labels(_, labels) = scope { Some(labels) } else { None },
         },
         F::EntryWithdrawn { namespace, entry } => WireEvent::EntryWithdrawn { namespace, entry },
+        F::PathPrefixChanged { namespace, prefix } => WireEvent::PathPrefixChanged { namespace, prefix },
         F::SuffixWithdrawn { namespace, suffix } => WireEvent::SuffixWithdrawn { namespace, suffix },
         F::MinVersionRaised { namespace, key, key_id, version } => {
             WireEvent::BelowMinimum { namespace, key, key_id: key_id.to_hex(), version }

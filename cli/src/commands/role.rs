@@ -1,10 +1,13 @@
 //! `chancery role`: grants, revokes and lists roles.
 
-use chancery_client::proto::cluster::v1::{Binding, GrantRoleRequest, ListBindingsRequest, RevokeRoleRequest};
+use chancery_client::proto::cluster::v1::{
+    Binding, GrantRoleRequest, ListBindingsRequest, ListNamespacesRequest, RevokeRoleRequest,
+};
 use clap::{Args, Subcommand};
 use prost_types::Timestamp;
 use serde::Serialize;
-use types::{Labels, Millis, NamespaceName, Principal, Reason, Role, Scope};
+use types::path_prefixes::is_under;
+use types::{Labels, Millis, NamespaceName, Principal, Reason, Role, Scope, SpiffeId};
 
 use crate::context::Context;
 use crate::exit::Exit;
@@ -152,13 +155,28 @@ async fn grant(GrantArgs { binding: args, ttl }: GrantArgs, context: &Context) -
     let granted = context.client().await?.operators().grant_role(request).await?;
     if let Principal::Workload(id) = &args.principal
         && let Some(workload_namespace) =
-            id.namespace().filter(|workload_namespace| Some(workload_namespace) != scope.namespace())
+            owner(id, context).await.filter(|workload_namespace| Some(workload_namespace) != scope.namespace())
     {
         note(&format!(
             "warning: any principal that can write entries in `{workload_namespace}` can impersonate this workload and gain access outside `{workload_namespace}`"
         ));
     }
     print_binding(context, "granted", "to", granted)
+}
+
+/// Returns the namespace that owns an ID, if the caller may see it.
+async fn owner(id: &SpiffeId, context: &Context) -> Option<NamespaceName> {
+    if let Some(namespace) = id.namespace_in_path() {
+        return Some(namespace);
+    }
+    let namespaces = context.client().await.ok()?.namespaces();
+    let fetch = async |page_token| {
+        let request = ListNamespacesRequest { page_size: PAGE_SIZE, page_token, filter: String::new() };
+        namespaces.list(request).await.map(|page| (page.namespaces, page.next_page_token))
+    };
+    let mut all = fetch_all_pages(fetch).await.ok()?.into_iter();
+    let found = all.find(|namespace| namespace.path_prefixes.iter().any(|prefix| is_under(id.path(), prefix)))?;
+    NamespaceName::parse(found.name.strip_prefix("namespaces/")?).ok()
 }
 
 async fn revoke(args: RoleArgs, context: &Context) -> Result<(), Failure> {

@@ -50,6 +50,7 @@ pub(crate) async fn explain(context: Context) -> Response {
         .field(text("principal", "Principal").required().hint("operators/NAME, users/ISSUER/NAME or a SPIFFE ID."))
         .field(text("action", "Action").required().hint("For example Decrypt or HttpRequest."))
         .field(text("resource", "Resource").required().hint("namespaces/NS/keys/NAME, cluster, or a SPIFFE ID."))
+        .field(text("ns", "Namespace").hint("Optional. The owner of a service whose ID is not under /ns/."))
         .field(text("groups", "Additional groups").hint("Optional. Separate the names with spaces."))
         .field(assume.hint("Optional. One name=value on each line, such as mfa=true or encryption_context.tenant=a."));
     let decision = if context.param("principal").is_empty() {
@@ -103,7 +104,11 @@ fn evaluation_request(context: &Context) -> Result<EvaluatePoliciesRequest, Stri
         }
     }
     // The cluster as the parent also reveals cluster-wide bindings, so it needs a cluster-wide role.
-    let namespace = parsed_resource.namespace().filter(|_| !context.access.allows(Action::EvaluatePolicies, ""));
+    let namespace = match parsed_resource {
+        policy::Resource::Service(_, None) => context.param("ns").parse::<types::NamespaceName>().ok(),
+        other => other.namespace(),
+    };
+    let namespace = namespace.filter(|_| !context.access.allows(Action::EvaluatePolicies, ""));
     let parent = namespace.map_or(Scope::Cluster, Scope::Namespace).to_string();
     Ok(EvaluatePoliciesRequest { parent, requests: vec![request], changes: None })
 }

@@ -84,7 +84,7 @@ struct Usage {
 }
 
 impl Edge {
-    /// Returns the name of the target's namespace, or an empty string if it has none.
+    /// Returns the namespace in the target's name. It is empty if there is none, as for an ID under a path prefix.
     #[must_use]
     pub fn target_namespace(&self) -> &str {
         namespace_of(&self.target)
@@ -200,8 +200,8 @@ impl Usage {
     /// namespace, because anyone can name another namespace's keys in calls that are denied.
     fn try_charge(&mut self, caller: &str, target: &str, agent: Option<&str>) -> bool {
         let (reporter, namespace) = match agent {
-            Some(agent) => (agent, namespace_of(target)),
-            None => (caller, namespace_of(caller)),
+            Some(agent) => (agent, account_of(target)),
+            None => (caller, account_of(caller)),
         };
         let bytes = EDGE_BYTES + caller.len() + target.len() + reporter.len();
         let used = |accounts: &BTreeMap<String, usize>, name: &str| accounts.get(name).copied().unwrap_or(0);
@@ -229,6 +229,16 @@ fn target_of(event: &Event) -> Option<&str> {
         }
         _ => None,
     }
+}
+
+/// Returns the name of a namespace's budget. For an ID under a path prefix, that is its first segment with the slash.
+fn account_of(name: &str) -> &str {
+    let first_segment = || {
+        let rest = name.strip_prefix("spiffe://")?;
+        let path = rest.get(rest.find('/')?..)?;
+        path.get(..path.match_indices('/').nth(1).map_or(path.len(), |(end, _)| end))
+    };
+    Some(namespace_of(name)).filter(|namespace| !namespace.is_empty()).or_else(first_segment).unwrap_or_default()
 }
 
 /// Returns the namespace in a SPIFFE ID or a resource name, or an empty string.

@@ -126,6 +126,8 @@ pub(super) fn tenant(subject: &str) -> u64 {
     let mut parts = subject.split('/');
     match [parts.next(), parts.next(), parts.next(), parts.next(), parts.next()] {
         [Some("spiffe:"), _, Some(domain), Some("ns"), Some(namespace)] => hash(&[domain, namespace]),
+        // The detector does not know the path prefixes. Each has one first segment, which its tenant cannot change.
+        [Some("spiffe:"), _, Some(domain), Some(segment), _] => hash(&["spiffe:", domain, segment]),
         [Some("spiffe:"), _, Some(domain), ..] => hash(&["spiffe:", domain]),
         [Some("users"), Some(issuer), ..] => hash(&["users/", issuer]),
         [Some(kind), Some(_), ..] => hash(&[kind]),
@@ -155,6 +157,8 @@ mod tests {
     fn tenants_are_namespaces_and_issuers() {
         assert_eq!(tenant("spiffe://td/ns/a/x"), tenant("spiffe://td/ns/a/y/z"));
         assert_ne!(tenant("spiffe://td/ns/a/x"), tenant("spiffe://td/ns/b/x"));
+        assert_eq!(tenant("spiffe://td/billing/x"), tenant("spiffe://td/billing/y"));
+        assert_ne!(tenant("spiffe://td/billing/x"), tenant("spiffe://td/web/x"));
         assert_ne!(tenant("users/ci/x"), tenant("users/sso/x"));
     }
 }

@@ -26,8 +26,14 @@ pub(super) fn is_accountable(event: &Event) -> bool {
 pub(super) fn owner(source: &EvidenceSource, subject: &str) -> String {
     let segments = match source {
         EvidenceSource::Agent(_) | EvidenceSource::Unverified => return source.to_string(),
-        // `spiffe://{trust domain}/ns/{namespace}`
-        EvidenceSource::Node if subject.starts_with("spiffe://") => 5,
+        // `spiffe://{trust domain}/ns/{namespace}`, or the first segment of a path prefix.
+        EvidenceSource::Node if subject.starts_with("spiffe://") => {
+            if subject.split('/').nth(3) == Some("ns") {
+                5
+            } else {
+                4
+            }
+        }
         EvidenceSource::Node if subject.starts_with("users/") => 2,
         EvidenceSource::Node => return source.to_string(),
     };

@@ -99,7 +99,8 @@ pub(super) fn ca_fixture() -> &'static CaFixture {
         let mut authority = Authority::generated(NodeId(1), certificate, jwt_point(), &domain, NOW).unwrap();
         authority.advance(Step::Publish, NOW, 1).unwrap();
         authority.advance(Step::Activate, NOW, 1).unwrap();
-        let grant = NamespaceGrant { trust_domain: &domain, namespace: &namespace, dns_suffixes: &[] };
+        let grant =
+            NamespaceGrant { trust_domain: &domain, namespace: &namespace, path_prefixes: &[], dns_suffixes: &[] };
         let id = domain.workload("/ns/pay/api").unwrap();
         let spec = EntrySpec::new(&id, Parent::AnyAgent, [Selector::UnixUid(1000).into()]);
         let entry = Entry::new(spec, grant, NOW, Revision(1)).unwrap();
@@ -202,14 +203,14 @@ fn registration(input: &[u8]) {
     }
     let domain = TrustDomain::parse("example.org").unwrap();
     let (namespace, list) = (NamespaceName::parse("pay").unwrap(), [text.to_owned()]);
-    let grant = NamespaceGrant { trust_domain: &domain, namespace: &namespace, dns_suffixes: &[] };
+    let grant = NamespaceGrant { trust_domain: &domain, namespace: &namespace, path_prefixes: &[], dns_suffixes: &[] };
     for (selector, values) in [("unix:uid:1", vec![]), ("unix:path:/{a}", vec![("a".to_owned(), "x.y".to_owned())])] {
         let spec = EntrySpec::parse(&domain, text, Parent::AnyAgent, &[selector.to_owned()], &[]);
         let Ok(entry) = spec.and_then(|spec| Entry::new(spec, grant, NOW, Revision(1))) else { continue };
         // Invariant 13: the SPIFFE ID stays in the registration entry's namespace, whatever values the template
         // variables have.
         if let Ok(identity) = entry.identity(&TemplateValues::new(values.into_iter().collect()).unwrap()) {
-            assert!(identity.spiffe_id.is_owned_by(&namespace));
+            assert!(identity.spiffe_id.is_under_namespace_path(&namespace));
         }
     }
     let _ = EntrySpec::parse(&domain, "/ns/pay/api", Parent::AnyAgent, &list, &list);

@@ -82,8 +82,8 @@ fn spiffe_id(input: &[u8]) {
                 || path.starts_with('/') && path.split('/').skip(1).all(|part| !["", ".", ".."].contains(&part))
         );
         // Invariant 13: the path of an ID determines the namespace that owns it.
-        if let Some(namespace) = id.namespace() {
-            assert!(id.is_owned_by(&namespace) && path.starts_with(&format!("/ns/{namespace}/")));
+        if let Some(namespace) = id.namespace_in_path() {
+            assert!(id.is_under_namespace_path(&namespace) && path.starts_with(&format!("/ns/{namespace}/")));
         }
     }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::hash::Hash;
 use std::sync::Arc;
 
-use types::{Principal, TrustDomain};
+use types::{PathPrefixes, Principal, TrustDomain};
 
 use crate::attributes::Attributes;
 use crate::cache::{Cache, Key};
@@ -26,6 +26,7 @@ pub struct Authorizer {
     cluster: Arc<PolicySet>,
     namespace: Option<Arc<PolicySet>>,
     trust_domain: Option<TrustDomain>,
+    path_prefixes: PathPrefixes,
 }
 
 /// The statements whose scope matches a principal, action and resource.
@@ -42,14 +43,27 @@ impl Authorizer {
     /// Creates an authorizer for these policies and the built-in roles.
     #[must_use]
     pub fn new(cluster: Arc<PolicySet>, namespace: Option<Arc<PolicySet>>) -> Self {
-        Self { slices: Cache::new(), decisions: Cache::new(), cluster, namespace, trust_domain: None }
+        Self {
+            slices: Cache::new(),
+            decisions: Cache::new(),
+            cluster,
+            namespace,
+            trust_domain: None,
+            path_prefixes: PathPrefixes::default(),
+        }
     }
 
     /// Sets the cluster's trust domain, so that workloads of other trust domains are in no namespace. Without it, every
     /// workload counts as the cluster's own.
     #[must_use]
     pub fn with_trust_domain(self, trust_domain: TrustDomain) -> Self {
-        Self { trust_domain: Some(trust_domain), ..Self::new(self.cluster, self.namespace) }
+        Self { trust_domain: Some(trust_domain), slices: Cache::new(), decisions: Cache::new(), ..self }
+    }
+
+    /// Sets the cluster's path prefixes, so that the principals under them are in their namespaces.
+    #[must_use]
+    pub fn with_path_prefixes(self, path_prefixes: PathPrefixes) -> Self {
+        Self { path_prefixes, slices: Cache::new(), decisions: Cache::new(), ..self }
     }
 
     /// Decides a request. A request that the schema does not declare, such as a node's, is never permitted.
@@ -135,7 +149,7 @@ impl Authorizer {
         if let Some(failure) = self.sets_for(request).find_map(|set| set.failure.clone()) {
             return Err(failure);
         }
-        Parties::new(request, self.trust_domain.as_ref()).ok_or(Decision::NoPermit)
+        Parties::new(request, self.trust_domain.as_ref(), &self.path_prefixes).ok_or(Decision::NoPermit)
     }
 
     fn slice(&self, key: &Key, request: &Request) -> Arc<Slice> {
@@ -165,7 +179,7 @@ impl Authorizer {
 
     /// Returns `None` if the request cannot be converted for Cedar.
     fn evaluate(&self, request: &Request, rules: &[Arc<Rule>], reads: Attributes) -> Option<Decision> {
-        let parties = Parties::new(request, self.trust_domain.as_ref())?;
+        let parties = Parties::new(request, self.trust_domain.as_ref(), &self.path_prefixes)?;
         let input = Input::new(request, &parties, reads, rules.iter().any(|rule| rule.reads_tags))?;
         Some(combine(rules.iter().map(|rule| {
             let mut outcome = Ok(!rule.is_conditional);

@@ -158,7 +158,11 @@ impl Generator {
             1 => Resource::Namespace(namespace),
             2 => Resource::Alias(namespace, name.parse().expect("valid name")),
             3 => Resource::Entry { namespace, name: name.parse().expect("valid name"), labels },
-            4 => Resource::Service(SpiffeId::parse(&format!("spiffe://td/ns/{namespace}/{name}")).expect("valid ID")),
+            4 => Resource::Service(
+                SpiffeId::parse(&format!("spiffe://td/ns/{namespace}/{name}")).expect("valid ID"),
+                None,
+            )
+            .with_owner(&types::PathPrefixes::default()),
             _ => {
                 let algorithm = self.pick(&["aes-256-gcm", "ed25519"]).to_owned();
                 Resource::Key { namespace, name: name.parse().expect("valid name"), labels, algorithm }
@@ -244,7 +248,7 @@ impl Generator {
             self.change(&mut request, part);
         }
         request.action = action;
-        while Parties::new(&request, None).is_none() {
+        while Parties::new(&request, None, &types::PathPrefixes::default()).is_none() {
             self.change(&mut request, 0);
             self.change(&mut request, 4);
         }
@@ -349,7 +353,7 @@ fn requests_conform_to_the_schema() {
     let declared = Model::get().expect("valid schema").actions.keys().copied();
     for action in declared.chain(ACTIONS.repeat(15)) {
         let request = generator.request(action);
-        let parties = Parties::new(&request, None).expect("declared request");
+        let parties = Parties::new(&request, None, &types::PathPrefixes::default()).expect("declared request");
         let input = Input::new(&request, &parties, Attributes::for_action(parties.action), true);
         input.expect("converts").assert_conforms();
     }

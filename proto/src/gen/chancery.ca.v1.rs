@@ -31,7 +31,8 @@ pub struct Entry {
     /// Opaque value that changes with the resource. Send it in a request to detect concurrent changes (AIP-154).
     #[prost(string, tag = "9")]
     pub etag: ::prost::alloc::string::String,
-    /// Path of the SPIFFE ID, which must be under `/ns/{ns}/`. It must contain every selector variable, so that each
+    /// Path of the SPIFFE ID, under `/ns/{ns}/` or one of the namespace's `path_prefixes`.
+    /// It must contain every selector variable, so that each
     /// matching workload gets its own ID.
     #[prost(string, tag = "10")]
     pub path: ::prost::alloc::string::String,
@@ -607,7 +608,12 @@ pub struct DeleteAgentRequest {
 pub struct DeleteAgentResponse {}
 /// Request for `AgentService.Watch`.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct WatchRequest {}
+pub struct WatchRequest {
+    /// Whether the agent applies `WatchResponse.path_prefixes`. If not, it cannot enforce revocations outside `/ns/`, so
+    /// it receives no entries there.
+    #[prost(bool, tag = "1")]
+    pub supports_path_prefixes: bool,
+}
 /// Response for `AgentService.Watch`. A large update is split over several messages.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct WatchResponse {
@@ -642,6 +648,13 @@ pub struct WatchResponse {
     /// Bundles of federated trust domains.
     #[prost(message, repeated, tag = "10")]
     pub federated_bundles: ::prost::alloc::vec::Vec<FederatedBundle>,
+    /// The path prefixes of the agent's namespaces, each with the ID of its namespace. Replaced together with
+    /// `revocations`, and set only in the last message of the update.
+    #[prost(btree_map = "string, string", tag = "11")]
+    pub path_prefixes: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
 }
 /// The trust bundle of a federated trust domain.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -7,7 +7,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use audit::{Chunk, Frontier, LogName, Tenant};
-use types::Time;
+use types::{PathPrefixes, Time};
 
 use super::compressed::{COMPRESSION_LEVEL, SegmentBuilder};
 use super::files::{LogFiles, Segment, blocks, create_dir_durably, remove_if_present};
@@ -148,8 +148,11 @@ impl AuditStore {
     ///
     /// Reads blocks that are evenly spread over the stored bytes, and compresses each tenant's part of a block
     /// separately. Uncompressed sizes would blame a busy tenant for the space that another fills with random data.
-    pub(crate) async fn bytes_by_tenant(&self) -> Result<BTreeMap<Option<Tenant>, u64>, ReadError> {
-        self.run_blocking(|shared| {
+    pub(crate) async fn bytes_by_tenant(
+        &self,
+        prefixes: PathPrefixes,
+    ) -> Result<BTreeMap<Option<Tenant>, u64>, ReadError> {
+        self.run_blocking(move |shared| {
             let logs = shared.all_logs();
             let step = (logs.iter().map(|log| log.files.len()).sum::<u64>() / SAMPLE_BLOCKS).max(1);
             let (mut usage, mut offset) = (BTreeMap::new(), step / 2);
@@ -158,7 +161,7 @@ impl AuditStore {
                     let (Range { start, end }, len) = (segment.range(), segment.len());
                     while offset < len {
                         let block = log.files.reader().block(start + (end - start) * offset / len, end);
-                        let sizes = compressed_size_by_tenant(log.files.log, &block.unwrap_or_default());
+                        let sizes = compressed_size_by_tenant(log.files.log, &block.unwrap_or_default(), &prefixes);
                         let total = sizes.values().sum::<u64>().max(1);
                         for (tenant, size) in sizes {
                             *usage.entry(tenant).or_default() += step * size / total;
@@ -239,10 +242,10 @@ fn record_time(files: &LogFiles, index: u64) -> Option<Time> {
     Some(LeafFields::scan(files.reader().block(index, index + 1).ok()?.leaves.last()?)?.at)
 }
 
-fn compressed_size_by_tenant(log: LogName, block: &Chunk) -> BTreeMap<Option<Tenant>, u64> {
+fn compressed_size_by_tenant(log: LogName, block: &Chunk, prefixes: &PathPrefixes) -> BTreeMap<Option<Tenant>, u64> {
     let mut bytes = BTreeMap::<_, Vec<u8>>::new();
     for (index, leaf) in (block.start.size()..).zip(&block.leaves) {
-        let tenant = decode(log, index, leaf).ok().and_then(|record| Tenant::of(&record.event));
+        let tenant = decode(log, index, leaf).ok().and_then(|record| Tenant::of(&record.event, prefixes));
         bytes.entry(tenant).or_default().extend_from_slice(leaf);
     }
     let size = |bytes: &[u8]| zstd::bulk::compress(bytes, COMPRESSION_LEVEL).map_or(0, |bytes| bytes.len() as u64);

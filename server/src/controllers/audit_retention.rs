@@ -181,7 +181,8 @@ impl Retention {
             return AuditPressure::default();
         }
         if self.usage.as_ref().is_none_or(|(measured, _)| measured.elapsed() >= MEASURE_INTERVAL) {
-            self.usage = Some((Instant::now(), store.bytes_by_tenant().await.unwrap_or_default()));
+            let prefixes = self.unsealed.state().path_prefixes().clone();
+            self.usage = Some((Instant::now(), store.bytes_by_tenant(prefixes).await.unwrap_or_default()));
         }
         let usage = self.usage.iter().flat_map(|(_, usage)| usage);
         let (share, tenants) = over_fair_share(usage, self.budget_percent(TARGET_PERCENT));

@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock};
 use parking_lot::RwLock;
 use policy::{Authorizer, Document, PolicySet};
 use state::{State, rows};
-use types::{NamespaceName, Revision, TrustDomain};
+use types::{NamespaceName, PathPrefixes, Revision, TrustDomain};
 
 /// Maximum number of compiled namespaces. Each has its own decision cache, so this bounds their total memory.
 const COMPILED_NAMESPACES_MAX: usize = 1_024;
@@ -41,7 +41,9 @@ impl PolicyCache {
         let namespace_row = namespace_row.filter(|row| !row.documents.is_empty());
         let key = namespace_row.and(namespace).cloned();
         let is_current = |lazy: &&Arc<LazyAuthorizer>| {
-            lazy.cluster.is_current(cluster_row) && lazy.namespace.iter().all(|set| set.is_current(namespace_row))
+            lazy.path_prefixes.is_clone_of(state.path_prefixes())
+                && lazy.cluster.is_current(cluster_row)
+                && lazy.namespace.iter().all(|set| set.is_current(namespace_row))
         };
         if let Some(lazy) = self.authorizers.read().get(&key).filter(is_current) {
             return Arc::clone(lazy);
@@ -54,10 +56,14 @@ impl PolicyCache {
         }
         let unchanged = authorizers.get(&key).and_then(|lazy| lazy.namespace.clone());
         let unchanged = unchanged.filter(|set| set.is_current(namespace_row));
+        // A change of the path prefixes needs a new authorizer, but no compilation.
+        let compiled_cluster = authorizers.get(&None).map(|lazy| Arc::clone(&lazy.cluster));
+        let compiled_cluster = compiled_cluster.filter(|set| set.is_current(cluster_row));
         let lazy = Arc::new(LazyAuthorizer {
-            cluster: shared_cluster.unwrap_or_else(|| LazySet::new(None, cluster_row)),
+            cluster: shared_cluster.or(compiled_cluster).unwrap_or_else(|| LazySet::new(None, cluster_row)),
             namespace: unchanged.or_else(|| key.as_ref().map(|name| LazySet::new(Some(name), namespace_row))),
             trust_domain: state.trust_domain().cloned(),
+            path_prefixes: state.path_prefixes().clone(),
             authorizer: OnceLock::new(),
         });
         if authorizers.len() > COMPILED_NAMESPACES_MAX {
@@ -84,6 +90,7 @@ struct LazyAuthorizer {
     cluster: Arc<LazySet>,
     namespace: Option<Arc<LazySet>>,
     trust_domain: Option<TrustDomain>,
+    path_prefixes: PathPrefixes,
     authorizer: OnceLock<Arc<Authorizer>>,
 }
 
@@ -91,6 +98,7 @@ impl LazyAuthorizer {
     fn get(&self) -> &Arc<Authorizer> {
         self.authorizer.get_or_init(|| {
             let authorizer = Authorizer::new(self.cluster.get(), self.namespace.as_deref().map(LazySet::get));
+            let authorizer = authorizer.with_path_prefixes(self.path_prefixes.clone());
             Arc::new(match &self.trust_domain {
                 Some(trust_domain) => authorizer.with_trust_domain(trust_domain.clone()),
                 None => authorizer,

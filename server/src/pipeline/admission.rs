@@ -61,7 +61,8 @@ pub(super) fn admit(
         is_person && (matches!(action, Action::SearchRecords | Action::TailRecords) || removes_access(action));
     let target_namespace = target_namespace.filter(|_| !is_incident_response);
     // A role at cluster scope also authorizes calls in namespaces that do not exist, which must not each get a budget.
-    let namespace = match Tenant::of_call(principal, target_namespace.filter(|name| state.namespace(name).is_some())) {
+    let existing = target_namespace.filter(|name| state.namespace(name).is_some());
+    let namespace = match Tenant::of_call(principal, existing, state.path_prefixes()) {
         None => return Ok(()),
         Some(Tenant::Namespace(namespace)) => Some(namespace),
         Some(Tenant::Principal(_)) => None,

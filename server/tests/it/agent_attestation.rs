@@ -227,7 +227,8 @@ async fn node_selectors_restrict_svid_issuance() {
     set_attestor(&client, kubernetes_attestor(&platform)).await.expect("set");
     let agent = unenrolled_client(&nodes).await;
     join(&agent, platform.token("agent", "n1")).await.expect("attestation should succeed");
-    let mut stream = agent.agents().watch(ca::WatchRequest {}).await.expect("attested agent should be able to watch");
+    let mut stream =
+        agent.agents().watch(ca::WatchRequest::default()).await.expect("attested agent should be able to watch");
     assert_eq!(
         stream.next().await.expect("stream should not fail").expect("initial snapshot").node_selectors,
         ["node:node:n1"]

@@ -61,7 +61,7 @@ struct AgentWatch {
 
 impl AgentWatch {
     async fn open(agent: &Client) -> Self {
-        let stream = agent.agents().watch(ca::WatchRequest {}).await.expect("opens");
+        let stream = agent.agents().watch(ca::WatchRequest::default()).await.expect("opens");
         let mut watch = Self { stream, bundle: ca::Bundle::default(), entries: BTreeMap::new() };
         assert!(!watch.next().await, "the first update should be a full snapshot");
         watch

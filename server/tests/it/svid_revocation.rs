@@ -205,7 +205,7 @@ async fn agents_receive_revocations_and_federated_bundles() {
     let nodes = Cluster::form(1).await;
     let client = nodes.client().await;
     let agent = enroll_agent(&nodes, &client, "edge", &["default"]).await;
-    let mut updates = agent.agents().watch(ca::WatchRequest {}).await.expect("opens");
+    let mut updates = agent.agents().watch(ca::WatchRequest::default()).await.expect("opens");
     assert!(next_trust_update(&mut updates).await.revocations.is_empty());
     client.identities().revoke(revoke_request()).await.expect("revokes");
     let revocations = next_trust_update(&mut updates).await.revocations;
@@ -267,7 +267,7 @@ async fn banned_agent_receives_final_empty_snapshot() {
     let client = nodes.client().await;
     let banned = enroll_agent(&nodes, &client, "edge", &["default"]).await;
     client.entries().create(entry("default", "api", vec!["unix:uid:1".to_owned()])).await.expect("registers");
-    let mut updates = banned.agents().watch(ca::WatchRequest {}).await.expect("opens");
+    let mut updates = banned.agents().watch(ca::WatchRequest::default()).await.expect("opens");
     let first = updates.next().await.expect("stream should continue").expect("initial snapshot");
     assert_eq!(first.entries.len(), 1);
     let ban = ca::RevokeAgentRequest { name: "agents/edge".to_owned(), ..Default::default() };
@@ -285,7 +285,7 @@ async fn replaced_agent_is_rejected_without_final_snapshot() {
     let nodes = Cluster::form(1).await;
     let client = nodes.client().await;
     let replaced = enroll_agent(&nodes, &client, "edge", &["default"]).await;
-    let mut updates = replaced.agents().watch(ca::WatchRequest {}).await.expect("opens");
+    let mut updates = replaced.agents().watch(ca::WatchRequest::default()).await.expect("opens");
     updates.next().await.expect("stream should continue").expect("initial snapshot");
     enroll_agent(&nodes, &client, "edge", &[]).await;
     assert_eq!(updates.next().await.map(drop).map_err(|error| error.reason()), Err(Some(Reason::CredentialRejected)));

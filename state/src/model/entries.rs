@@ -48,7 +48,7 @@ pub enum EntryCommand {
 /// The contents of a registration entry. The `ca` crate validates them against the namespace.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct EntryBody {
-    /// Path of the SPIFFE ID, under `/ns/{ns}/`.
+    /// Path of the SPIFFE ID, under `/ns/{ns}/` or one of the namespace's path prefixes.
     pub path: String,
     /// The agent or agents that deliver the SVIDs.
     pub parent: Parent,

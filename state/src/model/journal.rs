@@ -100,6 +100,8 @@ pub enum RevokedItem {
     },
     /// A certificate was revoked, or a certificate profile or issuer was withdrawn.
     Pki(PkiEvent),
+    /// A path prefix was assigned to a namespace or removed from it.
+    PathPrefixChanged(NamespaceName, String),
 }
 
 impl From<AccessEvent> for RevokedItem {

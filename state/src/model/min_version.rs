@@ -61,7 +61,7 @@ impl Command {
             Self::Subject(_) | Self::Hold(_) => 2,
             Self::CertificateIssuer(_) | Self::CertificateProfile(_) | Self::Certificate(_) => 2,
             Self::Namespace(NamespaceCommand::Create { settings, .. } | NamespaceCommand::Update { settings, .. })
-                if settings.subjects_max.is_some() =>
+                if settings.subjects_max.is_some() || !settings.path_prefixes.is_empty() =>
             {
                 2
             }

@@ -122,6 +122,9 @@ pub struct NamespaceSettings {
     /// Maximum number of data subjects, excluding erased ones. Defaults to [`types::limits::SUBJECTS_QUOTA_DEFAULT`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub subjects_max: Option<u32>,
+    /// SPIFFE ID path prefixes that the namespace's entries may use in addition to `/ns/{ns}/`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub path_prefixes: Vec<String>,
 }
 
 impl Default for NamespaceSettings {
@@ -137,6 +140,7 @@ impl Default for NamespaceSettings {
             versions_max: None,
             limits: BTreeMap::new(),
             subjects_max: None,
+            path_prefixes: Vec::new(),
         }
     }
 }
@@ -164,6 +168,10 @@ pub struct Namespace {
     pub lifecycle: NamespaceLifecycle,
     /// Last change to the namespace's settings or role bindings.
     pub revision: Revision,
+    /// Path prefixes that were removed but not released yet, each with the time of its removal. The time is
+    /// [`Time::NEVER`] if a restore removed it.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub removed_path_prefixes: BTreeMap<String, Time>,
 }
 
 impl Namespace {
@@ -175,7 +183,20 @@ impl Namespace {
         created: Time,
         revision: Revision,
     ) -> Self {
-        Self { id, settings, kek_wrapped, created, lifecycle: NamespaceLifecycle::Active, revision }
+        Self {
+            id,
+            settings,
+            kek_wrapped,
+            created,
+            lifecycle: NamespaceLifecycle::Active,
+            revision,
+            removed_path_prefixes: BTreeMap::new(),
+        }
+    }
+
+    /// Returns the path prefixes whose IDs the namespace owns: the current and the removed ones.
+    pub(crate) fn owned_path_prefixes(&self) -> impl Iterator<Item = &String> {
+        self.settings.path_prefixes.iter().chain(self.removed_path_prefixes.keys())
     }
 }
 

@@ -2,6 +2,7 @@
 
 use imbl::{OrdMap, OrdSet};
 use types::detection::EvidenceSource;
+use types::path_prefixes::is_reserved;
 use types::{AgentName, IssuerName, NamespaceName, Principal, RuleName};
 
 use super::indexes::{edit_set, set_item};
@@ -23,6 +24,9 @@ pub(crate) enum FindingOwner {
     Unverified,
     /// The namespace of the workload that it is about.
     Namespace(NamespaceName),
+    /// The first path segment of a workload under a path prefix, for a finding about a canary, which does not store its
+    /// namespace.
+    FirstSegment(String),
     /// The issuer of the user that it is about.
     Issuer(IssuerName),
     /// Workloads that belong to none of our namespaces.
@@ -49,8 +53,14 @@ impl FindingOwner {
             (Some(EvidenceSource::Agent(name)), None) => Self::Agent(name.clone()),
             _ => match Principal::parse(&row.subject) {
                 Some(Principal::Workload(id)) => {
-                    let namespace = if row.is_about_canary() { id.namespace() } else { row.namespace.clone() };
-                    namespace.map_or(Self::OtherWorkloads, Self::Namespace)
+                    let namespace = if row.is_about_canary() { id.namespace_in_path() } else { row.namespace.clone() };
+                    match (namespace, id.path().split('/').nth(1)) {
+                        (Some(namespace), _) => Self::Namespace(namespace),
+                        (None, Some(segment)) if row.is_about_canary() && !is_reserved(id.path()) => {
+                            Self::FirstSegment(segment.to_owned())
+                        }
+                        (None, _) => Self::OtherWorkloads,
+                    }
                 }
                 Some(Principal::User(user)) => Self::Issuer(user.issuer().clone()),
                 _ => Self::Cluster,

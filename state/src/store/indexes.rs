@@ -5,8 +5,8 @@ use ca::Parent;
 use imbl::{OrdMap, OrdSet};
 use kms::{ScheduledDestruction, UsageLevel, VersionUsage};
 use types::{
-    AgentName, AttestorName, Binding, EntryName, GroupName, KeyId, KeyName, Member, Millis, NamespaceName, Principal,
-    RequestId, Revision, Role, Scope, SpkiHash, Time, TokenId,
+    AgentName, AttestorName, Binding, EntryName, GroupName, KeyId, KeyName, Member, Millis, NamespaceName,
+    PathPrefixes, Principal, RequestId, Revision, Role, Scope, SpkiHash, Time, TokenId,
 };
 
 use super::certificate_index::CertificateIndex;
@@ -49,6 +49,8 @@ pub(crate) struct Indexes {
     pub(crate) key_counts: OrdMap<NamespaceName, KeyCount>,
     /// Number of `later_versions` in each namespace.
     pub(crate) version_counts: OrdMap<NamespaceName, u64>,
+    /// The namespace of each SPIFFE ID path prefix, including removed ones.
+    pub(crate) path_prefixes: PathPrefixes,
     /// Number of entries in each namespace.
     pub(crate) entry_counts: OrdMap<NamespaceName, u64>,
     /// Number of aliases in each namespace.

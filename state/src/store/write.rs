@@ -38,6 +38,12 @@ impl State {
 
     pub(crate) fn put_namespace(&mut self, name: NamespaceName, row: Namespace) {
         let lifecycle = row.lifecycle;
+        let old_prefixes = self.namespaces.get(&name).into_iter().flat_map(|old| old.owned_path_prefixes());
+        if !old_prefixes.eq(row.owned_path_prefixes()) {
+            let others = self.indexes.path_prefixes.iter().filter(|(_, owner)| **owner != name);
+            let owners = others.chain(row.owned_path_prefixes().map(|prefix| (prefix, &name)));
+            self.indexes.path_prefixes = owners.map(|(prefix, owner)| (prefix.clone(), owner.clone())).collect();
+        }
         let old = self.namespaces.put(name.clone(), row);
         self.indexes.update_namespace(&name, old.map(|old| old.lifecycle), lifecycle);
     }

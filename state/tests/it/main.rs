@@ -20,6 +20,7 @@ mod journal;
 mod machine;
 mod membership;
 mod mesh;
+mod path_prefixes;
 mod peer_unseal;
 mod policies;
 mod recovery;

@@ -191,7 +191,12 @@ impl Cluster {
     fn put(&self, name: &str, spec: EntrySpec, created: u64) {
         let namespace = NamespaceName::parse("default").expect("invalid namespace name");
         let suffixes = suffixes();
-        let grant = NamespaceGrant { trust_domain: &self.trust_domain, namespace: &namespace, dns_suffixes: &suffixes };
+        let grant = NamespaceGrant {
+            trust_domain: &self.trust_domain,
+            namespace: &namespace,
+            path_prefixes: &[],
+            dns_suffixes: &suffixes,
+        };
         let entry = Entry::new(spec, grant, Time(created), Revision(1)).expect("invalid entry");
         let name = entry_name(name);
         self.change(|cluster| {
@@ -307,7 +312,12 @@ impl Cluster {
         let issuer = Issuer::new(authority, signer, now()).map_err(|error| to_error(&error))?;
         let namespace = NamespaceName::parse("default").expect("invalid namespace name");
         let suffixes = suffixes();
-        let grant = NamespaceGrant { trust_domain: &self.trust_domain, namespace: &namespace, dns_suffixes: &suffixes };
+        let grant = NamespaceGrant {
+            trust_domain: &self.trust_domain,
+            namespace: &namespace,
+            path_prefixes: &[],
+            dns_suffixes: &suffixes,
+        };
         let serial = Serial::from_random(crypto::entropy::array());
         let signing_request =
             SvidSigningRequest { identity: &identity, agent: None, grant, key: &key, serial, now: now() };
@@ -329,7 +339,12 @@ impl Cluster {
         let identity = state.identity(workload)?;
         let (authority, _, signer) = state.authorities.last().expect("cluster should have an authority");
         let namespace = NamespaceName::parse("default").expect("invalid namespace name");
-        let grant = NamespaceGrant { trust_domain: &self.trust_domain, namespace: &namespace, dns_suffixes: &[] };
+        let grant = NamespaceGrant {
+            trust_domain: &self.trust_domain,
+            namespace: &namespace,
+            path_prefixes: &[],
+            dns_suffixes: &[],
+        };
         let serial = Serial::from_random(crypto::entropy::array());
         let signing_request = ca::JwtSigningRequest {
             identity: &identity,

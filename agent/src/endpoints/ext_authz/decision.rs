@@ -213,7 +213,7 @@ fn authorize(
     if record.http.as_ref().is_some_and(|http| http.method.is_empty() || http.path.is_empty()) {
         return Err(Denial::AmbiguousRequest);
     }
-    let namespace = record.destination.namespace().ok_or(Denial::Policy(Decision::NoPermit))?;
+    let namespace = policy.owner(&record.destination).ok_or(Denial::Policy(Decision::NoPermit))?;
     let principal = Principal::Workload(peer.id.clone());
     let agent = peer.local.as_ref().and_then(|svid| svid.agent.clone());
     let authentication = Authentication { kind: CredentialKind::X509Svid, agent, ..Authentication::default() };
@@ -235,7 +235,7 @@ fn authorize(
         principal,
         roles: BTreeSet::new(),
         action: if record.http.is_some() { Action::HttpRequest } else { Action::TcpConnect },
-        resource: Resource::Service(record.destination.clone()),
+        resource: Resource::Service(record.destination.clone(), Some(namespace.clone())),
         context,
     };
     let decision = policy.authorizer(&namespace).decide(&request);

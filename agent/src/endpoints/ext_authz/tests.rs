@@ -121,7 +121,12 @@ impl Ca {
         let request = SvidSigningRequest {
             identity: &self.identity("gateway"),
             agent: Some(&agent),
-            grant: NamespaceGrant { trust_domain: &self.trust_domain, namespace: &shop(), dns_suffixes: &[] },
+            grant: NamespaceGrant {
+                trust_domain: &self.trust_domain,
+                namespace: &shop(),
+                path_prefixes: &[],
+                dns_suffixes: &[],
+            },
             key: &RequestedKey::from_csr(&csr).expect("valid CSR"),
             serial: serial(),
             now: START,
@@ -136,7 +141,12 @@ impl Ca {
         let request = JwtSigningRequest {
             identity: &self.identity("alice"),
             agent: None,
-            grant: NamespaceGrant { trust_domain: &self.trust_domain, namespace: &shop(), dns_suffixes: &[] },
+            grant: NamespaceGrant {
+                trust_domain: &self.trust_domain,
+                namespace: &shop(),
+                path_prefixes: &[],
+                dns_suffixes: &[],
+            },
             audience: &[audience.to_owned()],
             issuer: Some(issuer),
             serial: serial(),

@@ -9,14 +9,15 @@ use ca::{Revocation, RevocationSet, Serial};
 use imbl::{OrdMap, OrdSet};
 use policy::{Authorizer, Document, PolicySet};
 use types::{
-    AgentName, Authentication, GroupName, IssuerName, Member, NamespaceName, PostureReport, Principal, Scope, Signals,
-    SpiffeId, TrustDomain, UserId,
+    AgentName, Authentication, GroupName, IssuerName, Member, NamespaceName, PathPrefixes, PostureReport, Principal,
+    Scope, Signals, SpiffeId, TrustDomain, UserId,
 };
 
 /// The policies, and the facts that they read. Copies share their contents, so an update costs only what it changes.
 #[derive(Clone, Debug)]
 pub(crate) struct MeshPolicy {
     trust_domain: TrustDomain,
+    path_prefixes: PathPrefixes,
     /// Keyed by namespace, or by `None` for the cluster.
     policies: OrdMap<Option<NamespaceName>, Arc<CompiledPolicies>>,
     authorizers: OrdMap<NamespaceName, Arc<Authorizer>>,
@@ -49,6 +50,7 @@ impl MeshPolicy {
     pub(crate) fn new(trust_domain: TrustDomain) -> Self {
         Self {
             trust_domain,
+            path_prefixes: PathPrefixes::default(),
             policies: OrdMap::new(),
             authorizers: OrdMap::new(),
             deny_all: Arc::new(Authorizer::new(Arc::new(PolicySet::compile(None, &[])), None)),
@@ -76,6 +78,11 @@ impl MeshPolicy {
     /// the cluster and the namespace have arrived, because either may forbid what the other permits.
     pub(crate) fn authorizer(&self, namespace: &NamespaceName) -> &Authorizer {
         self.authorizers.get(namespace).unwrap_or(&self.deny_all)
+    }
+
+    /// Returns the namespace that owns an ID, or `None` for an ID of another trust domain.
+    pub(crate) fn owner(&self, id: &SpiffeId) -> Option<NamespaceName> {
+        self.path_prefixes.owner(id).filter(|_| *id.trust_domain() == self.trust_domain)
     }
 
     /// Returns the groups of a workload or user. `external_groups` are the values of a user's groups claim.
@@ -107,7 +114,7 @@ impl MeshPolicy {
 
     /// Returns why a peer with a valid SVID must be denied: `quarantined`, `revoked` or `namespace_closed`.
     pub(crate) fn peer_rejection(&self, id: &SpiffeId, serial: Option<&Serial>) -> Option<&'static str> {
-        let namespace = id.namespace().filter(|_| *id.trust_domain() == self.trust_domain)?;
+        let namespace = self.owner(id)?;
         let revocations = self.revocations.get(&namespace);
         let is_from_banned_agent = |serial: &Serial| {
             let agent = serial.agent();
@@ -139,13 +146,24 @@ impl MeshPolicy {
                 let revocation =
                     |(target, max_sequence)| Revocation { namespace: namespace.clone(), target, max_sequence };
                 let revocations: RevocationSet = items.into_iter().map(revocation).collect();
+                let revocations = revocations.with_path_prefixes(self.path_prefixes.clone());
                 set(&mut self.revocations, namespace, (!is_empty).then(|| Arc::new(revocations)));
             }
             MeshChange::Closed(namespace, true) => drop(self.closed_namespaces.insert(namespace)),
             MeshChange::Closed(namespace, false) => drop(self.closed_namespaces.remove(&namespace)),
             MeshChange::BannedAgents(agents) => self.banned_agents = Arc::new(agents.into_iter().collect()),
             MeshChange::Posture(agent, report) => set(&mut self.postures, agent, report.map(Arc::new)),
+            MeshChange::PathPrefixes(prefixes) => self.set_path_prefixes(prefixes),
         }
+    }
+
+    fn set_path_prefixes(&mut self, prefixes: PathPrefixes) {
+        for (namespace, revocations) in self.revocations.clone() {
+            let revocations = Arc::unwrap_or_clone(revocations).with_path_prefixes(prefixes.clone());
+            self.revocations.insert(namespace, Arc::new(revocations));
+        }
+        self.path_prefixes = prefixes;
+        self.rebuild_authorizers(None);
     }
 
     fn set_policies(&mut self, key: Option<NamespaceName>, source: Option<MeshPolicies>, previous: Option<&Self>) {
@@ -154,6 +172,11 @@ impl MeshPolicy {
             known.cloned().unwrap_or_else(|| Arc::new(CompiledPolicies::new(key.as_ref(), source)))
         });
         set(&mut self.policies, key.clone(), compiled);
+        self.rebuild_authorizers(key);
+    }
+
+    /// Rebuilds the authorizer of one namespace, or of all if `key` is `None`.
+    fn rebuild_authorizers(&mut self, key: Option<NamespaceName>) {
         let affected: Vec<NamespaceName> = match key {
             Some(namespace) => vec![namespace],
             None => self.policies.keys().flatten().cloned().collect(),
@@ -161,7 +184,8 @@ impl MeshPolicy {
         for namespace in affected {
             let get = |key: Option<NamespaceName>| self.policies.get(&key).map(|set| Arc::clone(&set.compiled));
             let authorizer = get(None).zip(get(Some(namespace.clone()))).map(|(cluster, own)| {
-                Arc::new(Authorizer::new(cluster, Some(own)).with_trust_domain(self.trust_domain.clone()))
+                let authorizer = Authorizer::new(cluster, Some(own)).with_trust_domain(self.trust_domain.clone());
+                Arc::new(authorizer.with_path_prefixes(self.path_prefixes.clone()))
             });
             set(&mut self.authorizers, namespace, authorizer);
         }

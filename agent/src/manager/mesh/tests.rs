@@ -94,7 +94,7 @@ fn namespace_whose_policies_have_not_arrived_is_denied() {
             groups: BTreeSet::new(),
             roles: BTreeSet::new(),
             action: Action::TcpConnect,
-            resource: Resource::Service(id(&format!("{namespace}/api"))),
+            resource: Resource::Service(id(&format!("{namespace}/api")), Some(ns(namespace))),
             context: Context::default(),
         };
         mesh.authorizer(&ns(namespace)).decide(&request).is_allowed()
@@ -128,6 +128,29 @@ fn peers_of_any_namespace_are_rejected() {
     }
     let released = mesh.updated(vec![MeshChange::Revocations(ns("web"), Vec::new())], None);
     assert_eq!(released.peer_rejection(&id("web/bad"), None), None);
+}
+
+#[test]
+fn path_prefixes_apply_to_existing_policies_and_revocations() {
+    let prefixed = |path: &str| SpiffeId::parse(&format!("spiffe://td/billing/{path}")).expect("valid SPIFFE ID");
+    let quarantine = vec![(RevocationTarget::Workloads((&prefixed("bad")).into()), None)];
+    let permit = r#"permit (principal in Namespace::"pay", action == Action::"TcpConnect", resource);"#;
+    let before = MeshPolicy::for_test("td", "", ("pay", permit), vec![MeshChange::Revocations(ns("pay"), quarantine)]);
+    let prefixes = [("/billing".to_owned(), ns("pay"))].into_iter().collect();
+    let after = before.clone().updated(vec![MeshChange::PathPrefixes(prefixes)], Some(&before));
+    for (mesh, is_owned) in [(before, false), (after, true)] {
+        let request = Request {
+            principal: Principal::Workload(prefixed("api")),
+            groups: BTreeSet::new(),
+            roles: BTreeSet::new(),
+            action: Action::TcpConnect,
+            resource: Resource::Service(prefixed("db"), Some(ns("pay"))),
+            context: Context::default(),
+        };
+        assert_eq!(mesh.authorizer(&ns("pay")).decide(&request).is_allowed(), is_owned);
+        assert_eq!(mesh.peer_rejection(&prefixed("bad"), None), is_owned.then_some("quarantined"));
+        assert_eq!(mesh.owner(&SpiffeId::parse("spiffe://other/billing/api").expect("valid SPIFFE ID")), None);
+    }
 }
 
 #[test]

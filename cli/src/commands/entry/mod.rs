@@ -165,7 +165,10 @@ pub(crate) async fn run(command: EntryCommand, context: &Context) -> Result<(), 
         EntryCommand::Prune(args) => prune::run(args, context).await,
     };
     result.map_err(|failure| {
-        let path_hint = format!("use a path under /ns/{}/", context.namespace());
+        let path_hint = format!(
+            "use a path under /ns/{0}/, or run `chancery namespace update {0} --path-prefix PREFIX` as an admin",
+            context.namespace()
+        );
         let suffix_hint =
             format!("chancery namespace update {} --dns-suffix SUFFIX (needs the admin role)", context.namespace());
         failure

@@ -124,6 +124,9 @@ pub(crate) struct CreateArgs {
     /// DNS suffix that the namespace's entries may use; may be repeated
     #[arg(long = "dns-suffix", value_name = "SUFFIX", value_parser = crate::input::values::parse_lowercase)]
     dns_suffixes: Vec<String>,
+    /// SPIFFE ID path prefix that the namespace owns in addition to /ns/NAME/, for example /billing; may be repeated
+    #[arg(long = "path-prefix", value_name = "PREFIX")]
+    path_prefixes: Vec<String>,
     /// Minimum delay between `key destroy` and the destruction, for example 7d [default: 24h]
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     min_waiting_period: Option<Millis>,
@@ -164,6 +167,12 @@ pub(crate) struct NamespaceChangeArgs {
     /// Remove this DNS suffix; may be repeated
     #[arg(long = "remove-dns-suffix", value_name = "SUFFIX", value_parser = crate::input::values::parse_lowercase)]
     removed: Vec<String>,
+    /// Add a SPIFFE ID path prefix that the namespace owns, for example /billing; may be repeated
+    #[arg(long = "path-prefix", value_name = "PREFIX")]
+    path_prefixes: Vec<String>,
+    /// Stop issuing under this path prefix; another namespace can have it after 28 hours; may be repeated
+    #[arg(long = "remove-path-prefix", value_name = "PREFIX")]
+    removed_path_prefixes: Vec<String>,
     /// Minimum delay between `key destroy` and the destruction, for example 7d
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     min_waiting_period: Option<Millis>,
@@ -237,12 +246,15 @@ impl NamespaceChangeArgs {
             };
         }
         let dns_suffixes = edit_list("DNS suffix", current.dns_suffixes, self.dns_suffixes, &self.removed)?;
+        let path_prefixes =
+            edit_list("path prefix", current.path_prefixes, self.path_prefixes, &self.removed_path_prefixes)?;
         let selectors = edit_list("selector", current.selectors, self.selectors, &self.removed_selectors)?;
         let denied_profiles =
             edit_list("denied profile", current.denied_profiles, self.denied_profiles, &self.allowed_profiles)?;
         let fields = [
             ("min_rotation_period", min_rotation_period.is_some()),
             ("dns_suffixes", dns_suffixes.is_some()),
+            ("path_prefixes", path_prefixes.is_some()),
             ("min_waiting_period", min_waiting_period.is_some()),
             ("max_keys", max_keys.is_some()),
             ("max_entries", max_entries.is_some()),
@@ -258,6 +270,7 @@ impl NamespaceChangeArgs {
             etag: current.etag,
             min_rotation_period: min_rotation_period.map(to_wire_duration),
             dns_suffixes: dns_suffixes.unwrap_or_default(),
+            path_prefixes: path_prefixes.unwrap_or_default(),
             selectors: selectors.unwrap_or_default(),
             denied_profiles: denied_profiles.unwrap_or_default(),
             min_waiting_period: min_waiting_period.map(to_wire_duration),
@@ -291,6 +304,7 @@ async fn create(args: CreateArgs, context: &Context) -> Result<(), Failure> {
     let namespace = Namespace {
         min_rotation_period: args.min_rotation_period.map(to_wire_duration),
         dns_suffixes: args.dns_suffixes,
+        path_prefixes: args.path_prefixes,
         min_waiting_period: args.min_waiting_period.map(to_wire_duration),
         max_keys: args.max_keys.and_then(|OptionalLimit(limit)| limit),
         max_entries: args.max_entries.and_then(|OptionalLimit(limit)| limit),

@@ -16,6 +16,10 @@ pub(crate) struct NamespaceView {
     pub(crate) name: String,
     pub(crate) min_rotation_period: Option<String>,
     pub(crate) dns_suffixes: Vec<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) path_prefixes: Vec<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) removed_path_prefixes: Vec<String>,
     pub(crate) selectors: Vec<String>,
     pub(crate) denied_profiles: Vec<String>,
     pub(crate) create_time: Option<String>,
@@ -60,6 +64,8 @@ impl From<cluster::Namespace> for NamespaceView {
             min_rotation_period: json_duration(wire.min_rotation_period.as_ref()),
             create_time: rfc3339(wire.create_time.as_ref()),
             dns_suffixes: wire.dns_suffixes.clone(),
+            path_prefixes: wire.path_prefixes.clone(),
+            removed_path_prefixes: wire.removed_path_prefixes.clone(),
             selectors: wire.selectors.clone(),
             denied_profiles: wire.denied_profiles.clone(),
             etag: wire.etag.clone(),
@@ -111,6 +117,8 @@ impl Show for NamespaceView {
             value => format!("{name}={value}"),
         };
         let limits: Vec<_> = self.limits.iter().map(format_limit).collect();
+        let removed = self.removed_path_prefixes.iter().map(|prefix| format!("{prefix} (removed)"));
+        let prefixes: Vec<String> = self.path_prefixes.iter().cloned().chain(removed).collect();
         let text = format_fields(&[
             ("name", self.name.clone()),
             ("state", self.state()),
@@ -122,6 +130,7 @@ impl Show for NamespaceView {
             ("min rotation period", table_duration(self.wire.min_rotation_period.as_ref())),
             ("min waiting period", table_duration(self.wire.min_waiting_period.as_ref())),
             ("dns suffixes", or_dash(&self.dns_suffixes.join(", "))),
+            ("path prefixes", or_dash(&prefixes.join(", "))),
             ("selectors", or_dash(&self.selectors.join(", "))),
             ("denied profiles", or_dash(&self.denied_profiles.join(", "))),
             ("created", table_time(self.wire.create_time.as_ref())),

@@ -98,11 +98,16 @@ pub(super) async fn run(args: ExplainArgs, context: &Context) -> Result<(), Fail
             .hint(format!("keys/{resource}, aliases/{resource}, entries/{resource} or namespaces/{resource}")));
     }
     let (principal, action, parsed) = hypothetical::parse(&args.principal, &args.action, &resource).map_err(invalid)?;
-    if context.explicit_namespace().is_some_and(|namespace| parsed.namespace().as_ref() != Some(namespace)) {
+    // Only the cluster knows the owner of a service under a path prefix, and it checks the parent.
+    let owner = match &parsed {
+        policy::Resource::Service(_, None) => context.explicit_namespace().cloned(),
+        other => other.namespace(),
+    };
+    if context.explicit_namespace().is_some_and(|namespace| owner.as_ref() != Some(namespace)) {
         let message = format!("`{resource}` is not in namespace `{}`", context.namespace());
         return Err(Failure::new(Exit::Usage, message).hint("remove `--namespace`"));
     }
-    let parent = parsed.namespace().filter(|_| !args.cluster_wide).map_or(Scope::Cluster, Scope::Namespace);
+    let parent = owner.filter(|_| !args.cluster_wide).map_or(Scope::Cluster, Scope::Namespace);
     let mut attributes = args.assume;
     attributes.extend(args.context.into_iter().map(|(key, value)| (format!("encryption_context.{key}"), value)));
     attributes.extend(args.method.map(|method| ("method".to_owned(), method)));

@@ -151,7 +151,12 @@ impl History {
                 self.unreadable = self.unreadable.saturating_add(count);
                 continue;
             };
-            if *parent == Scope::Cluster || resource.namespace().as_ref() == parent.namespace() {
+            let namespace = match resource {
+                // The record of traffic to a service under a path prefix names its namespace.
+                policy::Resource::Service(_, None) => crate::input::values::namespace_of(&record.resource),
+                other => other.namespace(),
+            };
+            if *parent == Scope::Cluster || namespace.as_ref() == parent.namespace() {
                 let minute = time.0 - time.0 % 60_000;
                 let (_, total) = self.calls.entry(call).or_default().entry((minute, login)).or_insert((time, 0));
                 *total = total.saturating_add(count);

@@ -9,7 +9,8 @@ use policy::hypothetical::{self, Attribute};
 use policy::{Authorizer, Decision, PolicySet, Request, Resource};
 use serde::Deserialize;
 use serde_json::Value;
-use types::{GroupName, Labels, NamespaceName, Scope, Time, TrustDomain};
+use types::path_prefixes::check_prefix;
+use types::{GroupName, Labels, NamespaceName, PathPrefixes, Scope, Time, TrustDomain};
 
 use super::explain::{qualify_resource, take_time};
 use super::files::Files;
@@ -43,6 +44,9 @@ pub(crate) struct TestArgs {
 struct TestFile {
     /// The cluster's trust domain. Without it, no workload is foreign.
     trust_domain: Option<TrustDomain>,
+    /// The namespace of each path prefix that the cases use.
+    #[serde(default)]
+    path_prefixes: PathPrefixes,
     tests: Vec<Case>,
 }
 
@@ -123,7 +127,7 @@ impl Suite {
             Ok(parsed) if parsed.tests.is_empty() => format!("{file}: `tests` is empty"),
             Ok(parsed) => {
                 let check = |case: &Case| {
-                    let error = self.check_case(case, parsed.trust_domain.as_ref()).err();
+                    let error = self.check_case(case, &parsed).err();
                     let errors = error.into_iter().map(|error| format!("{file}: {}: {error}", case.name)).collect();
                     Check { file: file.clone(), name: case.name.clone(), errors }
                 };
@@ -134,11 +138,20 @@ impl Suite {
         vec![Check { file, name: "the file is valid".to_owned(), errors: vec![error] }]
     }
 
-    fn check_case(&self, case: &Case, trust_domain: Option<&TrustDomain>) -> Result<(), String> {
-        let request = self.request(case)?;
+    fn check_case(&self, case: &Case, file: &TestFile) -> Result<(), String> {
+        file.path_prefixes
+            .iter()
+            .try_for_each(|(prefix, _)| check_prefix(prefix))
+            .map_err(|refusal| refusal.message)?;
+        let mut request = self.request(case)?;
+        request.resource = request.resource.with_owner(&file.path_prefixes);
+        if let Resource::Service(id, None) = &request.resource {
+            return Err(format!("no namespace owns `{id}`: add its prefix to `path_prefixes` at the top of the file"));
+        }
         let is_inside = request.resource.namespace().as_ref() == Some(&self.namespace);
-        let mut authorizer = Authorizer::new(Arc::clone(&self.cluster), self.own.clone().filter(|_| is_inside));
-        if let Some(trust_domain) = trust_domain {
+        let mut authorizer = Authorizer::new(Arc::clone(&self.cluster), self.own.clone().filter(|_| is_inside))
+            .with_path_prefixes(file.path_prefixes.clone());
+        if let Some(trust_domain) = &file.trust_domain {
             authorizer = authorizer.with_trust_domain(trust_domain.clone());
         }
         let decision = authorizer.decide(&request);

@@ -188,7 +188,7 @@ async fn space_is_attributed_by_compressed_size() {
         Event { resource, detail, ..event(n) }.into_record(COPY, n).to_leaf()
     };
     store.insert(COPY, Chunk { start: Frontier::new(), leaves: (0..256).map(leaf).collect() }).await.expect("inserts");
-    let usage = store.bytes_by_tenant().await.expect("measures");
+    let usage = store.bytes_by_tenant(types::PathPrefixes::default()).await.expect("measures");
     let bytes = |name| usage[&Some(Tenant::Namespace(NamespaceName::parse(name).expect("valid name")))];
     assert!(bytes("flood") > 2 * bytes("shop"), "{usage:?}");
 }

@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use state::{Command, FindingCommand, Reply};
 use tokio::time::sleep;
 use types::detection::{Alert, EvidenceSource};
-use types::{Reason, SpiffeId};
+use types::{PathPrefixes, Reason, SpiffeId};
 
 use crate::common::security_metrics::SecurityMetrics;
 use crate::node::unsealed::{ProposalError, UnsealedNode, node_proposal};
@@ -40,8 +40,8 @@ pub(super) struct AlertQueue {
 impl AlertQueue {
     /// Adds an alert. If the queue is full, the owner with the most alerts loses its newest one of the lowest severity,
     /// and the result is false.
-    pub(super) fn push(&mut self, alert: Alert) -> bool {
-        self.queues.entry(owner(&alert)).or_default().push_back(alert);
+    pub(super) fn push(&mut self, alert: Alert, prefixes: &PathPrefixes) -> bool {
+        self.queues.entry(owner(&alert, prefixes)).or_default().push_back(alert);
         if self.len < QUEUE_MAX {
             self.len += 1;
             return true;
@@ -123,11 +123,11 @@ async fn propose(unsealed: &UnsealedNode, metrics: &SecurityMetrics, alert: &Ale
 
 /// Returns the name of the alert's queue. Subjects share a queue if one party controls them: a tenant can create
 /// identities, and an agent or an unauthenticated client can invent them.
-fn owner(alert: &Alert) -> String {
+fn owner(alert: &Alert, prefixes: &PathPrefixes) -> String {
     if alert.source != EvidenceSource::Node {
         return alert.source.to_string();
     }
-    let namespace = SpiffeId::parse(&alert.subject).ok().and_then(|id| id.namespace());
+    let namespace = SpiffeId::parse(&alert.subject).ok().and_then(|id| prefixes.owner(&id));
     namespace.map_or_else(|| alert.subject.clone(), |namespace| format!("namespaces/{namespace}"))
 }
 
@@ -157,9 +157,14 @@ mod tests {
     #[test]
     fn noisy_tenant_neither_delays_nor_displaces_others() {
         let mut queue = AlertQueue::default();
-        assert!((0..QUEUE_MAX).all(|n| queue.push(alert(&format!("spiffe://td/ns/noisy/{n}"), Severity::Medium))));
+        assert!((0..QUEUE_MAX).all(|n| {
+            queue.push(alert(&format!("spiffe://td/ns/noisy/{n}"), Severity::Medium), &PathPrefixes::default())
+        }));
         let (quiet, urgent) = (alert("operators/eve", Severity::Low), alert("spiffe://td/ns/noisy/x", Severity::High));
-        assert!(!queue.push(quiet.clone()) && !queue.push(urgent.clone()));
+        assert!(
+            !queue.push(quiet.clone(), &PathPrefixes::default())
+                && !queue.push(urgent.clone(), &PathPrefixes::default())
+        );
         let order: Vec<_> = std::iter::from_fn(|| queue.advance()).collect();
         assert_eq!((order.len(), order.get(1), order.last()), (QUEUE_MAX, Some(&quiet), Some(&urgent)));
     }
@@ -167,7 +172,7 @@ mod tests {
     #[test]
     fn alert_stays_in_checkpoints_while_it_is_proposed() {
         let mut queue = AlertQueue::default();
-        queue.push(alert("operators/eve", Severity::Low));
+        queue.push(alert("operators/eve", Severity::Low), &PathPrefixes::default());
         let current = queue.advance().expect("has an alert");
         assert_eq!(queue.to_vec(), [current]);
         assert_eq!((queue.advance(), queue.to_vec()), (None, Vec::new()));

@@ -91,7 +91,7 @@ fn compute(state: &State, edges: &[Edge], agents: &Agents) -> Option<wire::Cover
             Ok(id) if state.is_quarantined(&id) => Some("is quarantined"),
             Ok(_) if has_invalid_svid => Some("last presented an expired or revoked SVID"),
             Ok(id) => {
-                let entries = id.namespace().map(|name| {
+                let entries = state.path_prefixes().owner(&id).map(|name| {
                     let registrations =
                         namespaces.entry(name).or_insert_with_key(|name| Registrations::new(state, name, agents));
                     registrations.enforcement(service, agents)

@@ -185,8 +185,9 @@ impl<'a> Term<'a> {
     }
 
     fn enqueue(&mut self, alerts: Vec<Alert>) {
+        let prefixes = self.unsealed.state().path_prefixes().clone();
         for alert in alerts {
-            let is_dropped = alert.last_event >= self.report_from && !self.alerts.lock().push(alert);
+            let is_dropped = alert.last_event >= self.report_from && !self.alerts.lock().push(alert, &prefixes);
             if is_dropped {
                 self.node.metrics.security.dropped_alerts.inc();
                 let text = "some alerts of the noisiest source were dropped: look for a rule that matches too often";

@@ -69,7 +69,7 @@ fn manual_containment(state: &State, finding: &Finding) -> Option<Time> {
         Principal::Operator(name) => state.operator(&name)?.revoked.filter(is_related),
         Principal::Agent(name) => state.agent(&name)?.revoked.filter(is_related),
         Principal::Workload(id) => {
-            let namespace = id.namespace()?;
+            let namespace = state.path_prefixes().owner(&id)?;
             let rows = state.revocations(&namespace).filter(|(target, _)| target.covers(None, &id, None));
             rows.map(|(_, row)| row.since).filter(is_related).min()
         }

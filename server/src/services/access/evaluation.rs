@@ -139,7 +139,7 @@ fn compile_proposal(
     proposal.retain(|document| !set.contains_key(&document.name) && !delete.contains(&document.name));
     proposal.extend(set.into_iter().map(|(name, text)| Document { name, text, forbid_only: false }));
     proposal.sort_by(|a, b| a.name.cmp(&b.name));
-    policy::validate(parent, &proposal).map_err(|errors| {
+    policy::validate_with_prefixes(parent, &proposal, Some(state.path_prefixes())).map_err(|errors| {
         let first = errors.first().map(ToString::to_string).unwrap_or_default();
         invalid(format!("the proposed policies are invalid: {first}"))
     })?;
@@ -165,6 +165,7 @@ fn proposed_authorizer(
         }
     };
     let authorizer = Authorizer::new(set_of(None), namespace.map(|name| set_of(Some(name))));
+    let authorizer = authorizer.with_path_prefixes(state.path_prefixes().clone());
     match state.trust_domain() {
         Some(trust_domain) => authorizer.with_trust_domain(trust_domain.clone()),
         None => authorizer,
@@ -179,15 +180,19 @@ fn build_request(
 ) -> Result<(Request, Target), Refusal> {
     let (principal, action, resource) =
         hypothetical::parse(&given.principal, &given.action, &given.resource).map_err(invalid)?;
+    let resource = resource.with_owner(state.path_prefixes());
     if let Some(namespace) = parent
         && resource.namespace().as_ref() != Some(namespace)
     {
         return Err(invalid(format!("`{}` is not in namespace `{namespace}`: change the parent", given.resource)));
     }
-    if let Resource::Service(id) = &resource
+    if let Resource::Service(id, _) = &resource
         && Some(id.trust_domain()) != state.trust_domain()
     {
         return Err(invalid(format!("`{id}` is in another trust domain: name a service of this cluster")));
+    }
+    if let Resource::Service(id, None) = &resource {
+        return Err(invalid(format!("no namespace owns `{id}`: name a service under /ns/ or under a path prefix")));
     }
     if given.groups.len() > ASSUMED_ATTRIBUTES_MAX {
         return Err(invalid(format!("a request can assume at most {ASSUMED_ATTRIBUTES_MAX} groups")));
@@ -225,7 +230,7 @@ fn build_request(
         let group = GroupName::parse(group).map_err(resource_name::invalid_name)?;
         request.groups.insert(group);
     }
-    if matches!(resource, Resource::Service(_)) {
+    if matches!(resource, Resource::Service(..)) {
         // Agents decide traffic, and they know no roles.
         request.resource = resource;
         request.roles.clear();

@@ -139,7 +139,7 @@ async fn validate(request: &wire::ApplyPoliciesRequest, unsealed: &UnsealedNode)
     // An admin must be able to replace the cluster's policies, and to delete a tenant's, however busy the queue is.
     let must_wait = namespace.is_some() && !change.set.is_empty();
     let turn = if must_wait { Some(POLICY_QUEUE.wait(namespace.as_ref()).await) } else { None };
-    let (documents, revision) = {
+    let (documents, revision, prefixes) = {
         let state = unsealed.fresh_state().await?;
         state.check_policy_change(namespace.as_ref(), &change.set, &change.delete)?;
         let current = state.policy_set(namespace.as_ref());
@@ -147,11 +147,11 @@ async fn validate(request: &wire::ApplyPoliciesRequest, unsealed: &UnsealedNode)
         if change.set.is_empty() {
             return Ok(revision);
         }
-        (change.result(current), revision)
+        (change.result(current), revision, state.path_prefixes().clone())
     };
     let task = tokio::task::spawn_blocking(move || {
         let _turn = turn;
-        policy::validate(namespace.as_ref(), &documents)
+        policy::validate_with_prefixes(namespace.as_ref(), &documents, Some(&prefixes))
     });
     let failed = |_| Refusal::new(Reason::Internal, "the validation of the policies failed unexpectedly");
     let Err(errors) = task.await.map_err(failed)? else { return Ok(revision) };

@@ -215,7 +215,11 @@ impl Query for wire::WatchRequest {
     async fn execute(self, context: &query::QueryContext<'_>) -> Result<(Self::Output, Detail), Refusal> {
         let agent = calling_agent(context.caller)?;
         let (sender, receiver) = mpsc::channel(1);
-        let mut watch = crate::services::identity::agent_watch::AgentWatch::new(agent, context.caller.clone());
+        let mut watch = crate::services::identity::agent_watch::AgentWatch::new(
+            agent,
+            context.caller.clone(),
+            self.supports_path_prefixes,
+        );
         let registration = context.caller.spki.map(|key| context.unsealed.connected_agents.register(key));
         let stream = WatchTask::new(context, sender)?.run(move |state| watch.next_messages(state));
         context.unsealed.tasks.spawn(async move {

@@ -101,7 +101,7 @@ impl Query for wire::IssueCertificateRequest {
                 purpose,
                 dns_names: &dns_names,
                 addresses: &addresses,
-                grant: NamespaceGrant { trust_domain, namespace: &ns, dns_suffixes: &suffixes },
+                grant: NamespaceGrant { trust_domain, namespace: &ns, path_prefixes: &[], dns_suffixes: &suffixes },
                 key: &key,
                 ttl,
                 serial: Serial::from_random(crypto::entropy::array()),

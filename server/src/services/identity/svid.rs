@@ -10,6 +10,7 @@ use audit::{Detail, DetailValue};
 use proto::ca::v1 as wire;
 use state::State;
 use types::limits::{AUDIENCE_BYTES_MAX, AUDIENCES_MAX, AUDIT_TEXT_BYTES_MAX, CSR_BYTES_MAX};
+use types::path_prefixes::is_under;
 use types::{
     Action, AgentName, NamespaceName, NodeId, Principal, Profile, Reason, Refusal, Revision, SpkiHash, TrustDomain,
 };
@@ -213,6 +214,7 @@ struct IssuableIdentity {
     ns: NamespaceName,
     identity: Identity,
     agent: Option<AgentName>,
+    path_prefixes: Vec<String>,
     dns_suffixes: Vec<DnsName>,
     trust_domain: TrustDomain,
     serial: Serial,
@@ -220,7 +222,12 @@ struct IssuableIdentity {
 
 impl IssuableIdentity {
     fn grant(&self) -> NamespaceGrant<'_> {
-        NamespaceGrant { trust_domain: &self.trust_domain, namespace: &self.ns, dns_suffixes: &self.dns_suffixes }
+        NamespaceGrant {
+            trust_domain: &self.trust_domain,
+            namespace: &self.ns,
+            path_prefixes: &self.path_prefixes,
+            dns_suffixes: &self.dns_suffixes,
+        }
     }
 }
 
@@ -256,6 +263,8 @@ fn check_issuable(
     let serial = Serial::for_svid(crypto::entropy::array(), sequence, &agent);
     let trust_domain = state.trust_domain().ok_or_else(|| Refusal::not_found("entry", &entry_name))?.clone();
     let dns_suffixes = dns_suffixes(state, &ns);
+    let assigned = state.namespace(&ns).into_iter().flat_map(|row| &row.settings.path_prefixes);
+    let path_prefixes = assigned.filter(|prefix| is_under(identity.spiffe_id.path(), prefix)).cloned().collect();
     let agent = super::agents::calling_agent(caller).ok();
-    Ok(IssuableIdentity { ns, identity, agent, dns_suffixes, trust_domain, serial })
+    Ok(IssuableIdentity { ns, identity, agent, path_prefixes, dns_suffixes, trust_domain, serial })
 }

@@ -127,7 +127,12 @@ fn accept(
                 check_node_selectors(&context.state, context.caller, namespace, entry, &values).is_ok()
             })
     })?;
-    let service = destination.path().strip_prefix(&format!("/ns/{namespace}/"))?;
+    // No path contains `~`, so the names of services under a path prefix differ from those under `/ns/`.
+    let service = match destination.path().strip_prefix(&format!("/ns/{namespace}/")) {
+        Some(service) => service.to_owned(),
+        None if context.state.path_prefixes().owns(namespace, &destination) => format!("~{}", destination.path()),
+        None => return None,
+    };
     let mut event = context.caller.event(if record.http { Action::HttpRequest } else { Action::TcpConnect });
     event.resource = Text::sanitize(&format!("namespaces/{namespace}/services/{service}"));
     let detail = describe(record)?;

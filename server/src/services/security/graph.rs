@@ -51,9 +51,13 @@ impl Query for wire::GetServiceGraphRequest {
         }
         let starting = || Refusal::new(Reason::NodeNotReady, "the detector is starting: try again in a moment");
         let progress = leader_progress(context.unsealed).await?.ok_or_else(starting)?;
-        let visible = progress.snapshot.activity.edges.iter().filter(|edge| {
-            edge.kind != EdgeKind::Api && namespace.is_none_or(|name| edge.target_namespace() == name.as_str())
-        });
+        let is_inside = |edge: &Edge, name: &NamespaceName| match edge.target_namespace() {
+            "" => types::SpiffeId::parse(&edge.target).is_ok_and(|id| context.state.path_prefixes().owns(name, &id)),
+            named => named == name.as_str(),
+        };
+        let edges = progress.snapshot.activity.edges.iter();
+        let visible =
+            edges.filter(|edge| edge.kind != EdgeKind::Api && namespace.is_none_or(|name| is_inside(edge, name)));
         let graph = wire::ServiceGraph {
             total_edge_count: visible.clone().count() as u64,
             edges: visible.take(max_edges).map(|edge| to_wire(&context.state, namespace, edge)).collect(),
@@ -65,7 +69,7 @@ impl Query for wire::GetServiceGraphRequest {
 /// Converts an edge. The graph of a namespace does not reveal responses to callers outside it.
 fn to_wire(state: &State, namespace: Option<&NamespaceName>, edge: &Edge) -> wire::ServiceEdge {
     let may_see = |caller: &Principal| {
-        namespace.is_none_or(|name| matches!(caller, Principal::Workload(id) if id.is_owned_by(name)))
+        namespace.is_none_or(|name| matches!(caller, Principal::Workload(id) if state.path_prefixes().owns(name, id)))
     };
     wire::ServiceEdge {
         caller: edge.caller.clone(),

@@ -23,6 +23,8 @@ pub(crate) fn namespace(state: &State, name: &NamespaceName, row: &rows::Namespa
         name: format!("namespaces/{name}"),
         min_rotation_period: Some(duration(row.settings.min_rotation_period)),
         dns_suffixes: row.settings.dns_suffixes.clone(),
+        path_prefixes: row.settings.path_prefixes.clone(),
+        removed_path_prefixes: row.removed_path_prefixes.keys().cloned().collect(),
         create_time: timestamp(row.created),
         etag: etag(state, row.revision),
         restore_quarantine: state.quarantine(name).map(|quarantine| wire::RestoreQuarantine {
@@ -64,6 +66,7 @@ pub(crate) fn parse_namespace_settings(wire: &wire::Namespace) -> Result<Namespa
         entries_max: wire.max_entries,
         versions_max: wire.max_versions,
         subjects_max: wire.max_subjects,
+        path_prefixes: wire.path_prefixes.clone(),
         limits: wire
             .limits
             .iter()
@@ -105,6 +108,7 @@ pub(crate) fn apply_settings_update(
             "max_entries" => updated.entries_max = requested.entries_max,
             "max_versions" => updated.versions_max = requested.versions_max,
             "max_subjects" => updated.subjects_max = requested.subjects_max,
+            "path_prefixes" => updated.path_prefixes.clone_from(&requested.path_prefixes),
             "limits" => updated.limits.clone_from(&requested.limits),
             "selectors" => updated.selectors.clone_from(&requested.selectors),
             "denied_profiles" => updated.denied_profiles.clone_from(&requested.denied_profiles),
@@ -119,7 +123,7 @@ pub(crate) fn apply_settings_update(
 }
 
 const UPDATABLE_FIELDS: &str = "`min_rotation_period`, `dns_suffixes`, `min_waiting_period`, `max_keys`, `max_entries`, \
-                          `max_versions`, `max_subjects`, `limits`, `selectors` and `denied_profiles`";
+                          `max_versions`, `max_subjects`, `limits`, `selectors`, `denied_profiles` and `path_prefixes`";
 
 /// Converts an operator to wire form.
 #[must_use]
@@ -220,6 +224,7 @@ mod tests {
             denied_profiles: BTreeSet::from([Profile::JwtSvid]),
             versions_max: Some(7),
             subjects_max: Some(3),
+            path_prefixes: vec!["/billing".to_owned()],
             limits: [(Limit::NamespaceCalls, 8)].into(),
         };
         let change = |paths: &[&str]| {

@@ -139,7 +139,8 @@ impl State {
         }
         // A workload may have roles outside its own namespace. Reject it once that namespace is destroyed or scheduled
         // for destruction, so that those roles stop working too.
-        id.namespace().is_some_and(|namespace| self.check_not_closed(&namespace).is_err()).then_some("namespace_closed")
+        let owner = self.path_prefixes().owner(id);
+        owner.is_some_and(|namespace| self.check_not_closed(&namespace).is_err()).then_some("namespace_closed")
     }
 
     /// Returns why a principal that was authenticated by `origin` is no longer accepted at `now`, as the cause in an
@@ -201,7 +202,7 @@ impl State {
         let rows = self.access_token_table().iter().map(|(_, row)| row);
         for row in rows.filter(|row| row.grant.kind() == kind && self.time() < row.prune_time()) {
             of_principal += usize::from(row.grant.principal == grant.principal);
-            of_tenant += usize::from(is_same_tenant(&row.grant.principal, &grant.principal));
+            of_tenant += usize::from(is_same_tenant(self, &row.grant.principal, &grant.principal));
             total += 1;
         }
         let (holder, max) = if of_principal >= max_count {
@@ -283,12 +284,11 @@ fn redeem_link(ctx: &mut ApplyContext<'_>, id: TokenId, code_hash: &[u8; 32]) ->
 }
 
 /// Returns whether both principals are users of one issuer, or workloads of one namespace.
-fn is_same_tenant(first: &Principal, second: &Principal) -> bool {
+fn is_same_tenant(state: &State, first: &Principal, second: &Principal) -> bool {
     match (first, second) {
         (Principal::User(first), Principal::User(second)) => first.issuer() == second.issuer(),
-        // The path is `/ns/{namespace}/…`.
         (Principal::Workload(first), Principal::Workload(second)) => {
-            first.path().split('/').nth(2) == second.path().split('/').nth(2)
+            state.path_prefixes().owner(first) == state.path_prefixes().owner(second)
         }
         _ => false,
     }

@@ -191,6 +191,10 @@ fn group_changes(old: &State, new: &State) -> Vec<MeshChange> {
 
 /// Adds the changes to what decides whether a peer's SVID or an end user's JWT is accepted.
 fn add_credential_changes(old: &State, new: &State, agent: Option<&AgentName>, changes: &mut Vec<MeshChange>) {
+    // An agent that does not know this change rejects the update. It could not enforce revocations under a prefix.
+    if new.path_prefixes() != old.path_prefixes() {
+        changes.push(MeshChange::PathPrefixes(new.path_prefixes().clone()));
+    }
     let for_mesh = |row: Option<&Issuer>| {
         row.filter(|row| !row.issuer.mesh_audiences.is_empty()).map(|row| Box::new(row.issuer.clone()))
     };
@@ -217,7 +221,7 @@ fn add_credential_changes(old: &State, new: &State, agent: Option<&AgentName>, c
         if let Principal::Workload(id) = subject
             && was_denied != is_denied
         {
-            namespaces.extend(id.namespace());
+            namespaces.extend(new.path_prefixes().owner(id));
         }
     }
     for principal in principals {

@@ -128,6 +128,7 @@ impl State {
             }
             RevokedItem::RoleRevoked(binding) => JournalEvent::RoleRevoked(binding),
             RevokedItem::EntryChanged(namespace, entry) => JournalEvent::EntryWithdrawn { namespace, entry },
+            RevokedItem::PathPrefixChanged(namespace, prefix) => JournalEvent::PathPrefixChanged { namespace, prefix },
             RevokedItem::SuffixRemoved(namespace, suffix) => JournalEvent::SuffixWithdrawn { namespace, suffix },
             RevokedItem::SelectorRequired(namespace, selector) => {
                 JournalEvent::SelectorRequired { namespace, selector }

@@ -125,6 +125,7 @@ impl Reconciler {
             | JournalEvent::RoleRevoked(_)
             | JournalEvent::EntryWithdrawn { .. }
             | JournalEvent::SuffixWithdrawn { .. }
+            | JournalEvent::PathPrefixChanged { .. }
             | JournalEvent::SelectorRequired { .. }
             | JournalEvent::ProfileDenied { .. }
             | JournalEvent::SvidsRevoked { .. }
@@ -147,6 +148,7 @@ impl Reconciler {
             JournalEvent::AgentEvicted { name, spki } => state.replay_agent_eviction(name, *spki, at),
             JournalEvent::RoleRevoked(binding) => state.replay_role_revocation(binding),
             JournalEvent::EntryWithdrawn { namespace, entry } => state.replay_entry_removal(namespace, entry, at.now),
+            JournalEvent::PathPrefixChanged { namespace, prefix } => state.replay_path_prefix(namespace, prefix, at),
             JournalEvent::SuffixWithdrawn { namespace, suffix } => {
                 state.replay_suffix_removal(namespace, suffix, at.revision)
             }

@@ -4,7 +4,9 @@ use std::collections::BTreeSet;
 use std::ops::Bound;
 
 use ca::{Parent, RevocationTarget};
-use types::{AgentName, Binding, EntryName, Member, NamespaceName, Principal, Role, Scope, Time, TrustDomain};
+use types::{
+    AgentName, Binding, EntryName, Member, NamespaceName, PathPrefixes, Principal, Role, Scope, Time, TrustDomain,
+};
 
 use crate::model::{Federation, FindingId, Namespace, Response, SvidRevocation};
 use crate::store::State;
@@ -22,6 +24,7 @@ pub struct DeliverySnapshot {
     pub(super) revocations: Table<(NamespaceName, RevocationTarget), SvidRevocation>,
     pub(super) federations: Table<TrustDomain, Federation>,
     pub(super) responses: Table<FindingId, Response>,
+    pub(super) path_prefixes: PathPrefixes,
 }
 
 /// How an agent's entries have changed since a snapshot.
@@ -131,6 +134,7 @@ impl State {
             revocations: self.revocation_table().clone(),
             federations: self.federation_table().clone(),
             responses: self.response_table().clone(),
+            path_prefixes: self.path_prefixes().clone(),
         }
     }
 

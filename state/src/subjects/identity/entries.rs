@@ -42,9 +42,10 @@ const CHANGE_FIELDS: [&str; ENTRY_BATCH_AUDIT_BYTES_MAX / AUDIT_TEXT_BYTES_MAX] 
     "changes_20",
 ];
 
-/// The trust domain and DNS suffixes that a namespace's entries may use.
+/// The trust domain, path prefixes and DNS suffixes that a namespace's entries may use.
 struct NamespaceScope<'a> {
     trust_domain: &'a types::TrustDomain,
+    path_prefixes: &'a [String],
     suffixes: Vec<DnsName>,
 }
 
@@ -56,11 +57,16 @@ impl<'a> NamespaceScope<'a> {
             .trust_domain()
             .ok_or_else(|| Refusal::new(Reason::NotInitialized, "the cluster is not initialized"))?;
         let suffixes = row.settings.dns_suffixes.iter().map(|text| DnsName::parse(text)).collect::<Result<_, _>>()?;
-        Ok(Self { trust_domain, suffixes })
+        Ok(Self { trust_domain, path_prefixes: &row.settings.path_prefixes, suffixes })
     }
 
     fn grant<'b>(&'b self, namespace: &'b NamespaceName) -> NamespaceGrant<'b> {
-        NamespaceGrant { trust_domain: self.trust_domain, namespace, dns_suffixes: &self.suffixes }
+        NamespaceGrant {
+            trust_domain: self.trust_domain,
+            namespace,
+            path_prefixes: self.path_prefixes,
+            dns_suffixes: &self.suffixes,
+        }
     }
 }
 

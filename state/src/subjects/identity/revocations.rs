@@ -110,7 +110,7 @@ impl State {
     /// # Errors
     /// Returns `Revoked` if the SVID is revoked, its identity is quarantined, or the agent it was issued to is banned.
     pub fn check_svid(&self, id: &SpiffeId, serial: Option<&Serial>) -> Result<(), CredentialError> {
-        let namespace = id.namespace();
+        let namespace = self.path_prefixes().owner(id);
         let mut revocations = namespace.iter().flat_map(|namespace| self.revocations(namespace));
         let from_banned_agent = serial.is_some_and(|serial| self.is_from_banned_agent(serial));
         let is_covered = from_banned_agent
@@ -122,7 +122,7 @@ impl State {
     /// Whether an identity is quarantined, by a person or an automated response, so that no SVIDs may be issued for it.
     #[must_use]
     pub fn is_quarantined(&self, id: &SpiffeId) -> bool {
-        let namespace = id.namespace();
+        let namespace = self.path_prefixes().owner(id);
         let mut revocations = namespace.iter().flat_map(|namespace| self.revocations(namespace));
         self.is_workload_quarantined_by_response(id)
             || revocations.any(|(target, row)| row.max_sequence.is_none() && target.covers(None, id, None))
@@ -147,16 +147,17 @@ impl State {
         })
     }
 
-    /// Whether revocations or federated bundles have changed since `snapshot`, so that the agent needs an update.
+    /// Whether revocations, path prefixes or federated bundles have changed since `snapshot`.
     #[must_use]
     pub fn trust_changed_since(&self, snapshot: &DeliverySnapshot) -> bool {
-        let DeliverySnapshot { revocations, federations, responses, .. } = snapshot;
+        let DeliverySnapshot { revocations, federations, responses, path_prefixes, .. } = snapshot;
         let have_quarantines_changed = || {
             self.response_table().changes_since(responses).any(|(_, old, new)| {
                 old.and_then(Response::quarantined_workload) != new.and_then(Response::quarantined_workload)
             })
         };
         self.revocation_table().sum() != revocations.sum()
+            || self.path_prefixes() != path_prefixes
             || self.federation_table().sum() != federations.sum()
             || (self.response_table().sum() != responses.sum() && have_quarantines_changed())
     }
@@ -165,7 +166,8 @@ impl State {
 fn check(ctx: &ApplyContext<'_>, command: &RevocationCommand) -> Result<(), Refusal> {
     let RevocationCommand { namespace, target, action, reason, .. } = command;
     let trust_domain = ctx.state.trust_domain().filter(|_| ctx.state.namespace(namespace).is_some());
-    target.check_owner(trust_domain.ok_or_else(|| Refusal::not_found("namespace", namespace))?, namespace)?;
+    let trust_domain = trust_domain.ok_or_else(|| Refusal::not_found("namespace", namespace))?;
+    target.check_owner(trust_domain, namespace, ctx.state.path_prefixes())?;
     if reason.len() > REVOCATION_REASON_BYTES_MAX || reason.chars().any(char::is_control) {
         let message = format!("the reason must be a single line of at most {REVOCATION_REASON_BYTES_MAX} bytes");
         return refuse(Reason::InvalidArgument, message);

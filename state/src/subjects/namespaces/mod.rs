@@ -1,6 +1,7 @@
 //! Creates and updates namespaces. Each namespace has its own key-encryption key and settings.
 
 pub(crate) mod destruction;
+mod path_prefixes;
 
 use std::ops::Bound;
 
@@ -212,6 +213,7 @@ pub(crate) fn create(
     if ctx.state.namespaces().any(|(_, other)| other.id == id) {
         return refuse(Reason::AlreadyExists, "the namespace ID is already in use: generate another");
     }
+    path_prefixes::change(ctx, name, &settings.path_prefixes)?;
     let row = Namespace::new(id, settings.clone(), kek_wrapped.to_vec(), ctx.now, ctx.revision);
     ctx.state.put_namespace(name.clone(), row);
     ctx.audit_changes(&Values::new(), &values(settings));
@@ -231,7 +233,8 @@ pub(crate) fn update(ctx: &mut ApplyContext<'_>, name: &NamespaceName, settings:
     let denied: Vec<Profile> = settings.denied_profiles.difference(&row.settings.denied_profiles).copied().collect();
     let old_values = values(&row.settings);
     let row = Namespace { settings: settings.clone(), revision: ctx.revision, ..row.clone() };
-    ctx.state.put_namespace(name.clone(), row);
+    let removed_path_prefixes = path_prefixes::change(ctx, name, &settings.path_prefixes)?;
+    ctx.state.put_namespace(name.clone(), Namespace { removed_path_prefixes, ..row });
     removed_suffixes
         .into_iter()
         .for_each(|suffix| ctx.add_to_journal(RevokedItem::SuffixRemoved(name.clone(), suffix)));
@@ -315,6 +318,7 @@ fn values(settings: &NamespaceSettings) -> Values {
         versions_max,
         limits,
         subjects_max,
+        path_prefixes,
     } = settings;
     Values::new()
         .count("min_rotation_period_ms", min_rotation_period.0)
@@ -325,6 +329,7 @@ fn values(settings: &NamespaceSettings) -> Values {
         .count("subjects_max", subjects_max.map(u64::from))
         .list("limits", limits.iter().map(|(limit, value)| format!("{limit}={value}")))
         .list("dns_suffixes", dns_suffixes)
+        .list("path_prefixes", path_prefixes)
         .list("selectors", selectors)
         .list("denied_profiles", denied_profiles)
 }

@@ -47,7 +47,7 @@ impl State {
     #[must_use]
     pub fn response_quarantines_for_agent(&self, agent: &AgentName) -> BTreeSet<(NamespaceName, &SpiffeId)> {
         let workloads = self.active_responses().filter_map(|(_, row)| row.quarantined_workload());
-        let workloads = workloads.filter_map(|id| Some((id.namespace()?, id)));
+        let workloads = workloads.filter_map(|id| Some((self.path_prefixes().owner(id)?, id)));
         workloads.filter(|(namespace, _)| self.may_deliver(agent, namespace)).collect()
     }
 
@@ -55,7 +55,9 @@ impl State {
     pub(crate) fn denied_peers(&self, namespace: &NamespaceName, agent: Option<&AgentName>) -> Vec<RevocationTarget> {
         let rows = self.active_responses().filter(|(_, row)| row.denies_traffic_at(agent));
         let targets = rows.filter_map(|(_, row)| match &row.subject {
-            Principal::Workload(id) if id.is_owned_by(namespace) => Some(RevocationTarget::Workloads(id.into())),
+            Principal::Workload(id) if self.path_prefixes().owns(namespace, id) => {
+                Some(RevocationTarget::Workloads(id.into()))
+            }
             _ => None,
         });
         targets.collect()

@@ -167,7 +167,8 @@ fn plausible(event: Time, now: Time) -> Time {
 
 fn namespace_of(state: &State, subject: &str) -> Option<NamespaceName> {
     let Principal::Workload(id) = Principal::parse(subject)? else { return None };
-    id.namespace().filter(|name| state.trust_domain() == Some(id.trust_domain()) && state.namespace(name).is_some())
+    let owner = state.path_prefixes().owner(&id);
+    owner.filter(|name| state.trust_domain() == Some(id.trust_domain()) && state.namespace(name).is_some())
 }
 
 /// Returns the finding with the alert merged into it, or `None` if the alert is a repeat.

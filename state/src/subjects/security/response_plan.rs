@@ -129,7 +129,7 @@ impl<'a> Planner<'a> {
             Principal::Workload(id) if state.trust_domain() != Some(id.trust_domain()) => {
                 "Workloads of other trust domains are never contained."
             }
-            Principal::Workload(id) if id.namespace().is_none() => {
+            Principal::Workload(id) if state.path_prefixes().owner(id).is_none() => {
                 "Identities outside a namespace are never contained."
             }
             Principal::Operator(name) if state.is_admin(name) => "Break-glass admins are never contained.",
@@ -162,7 +162,7 @@ impl<'a> Planner<'a> {
             reason = if occupancy.everywhere.len() >= max {
                 Some(format!("The limit of {max} contained identities is reached."))
             } else {
-                let full = tenant(&subject).filter(is_full);
+                let full = tenant(self.state, &subject).filter(is_full);
                 full.map(|name| format!("The limit of {share} contained identities for {name} is reached."))
             };
             if reason.is_some() {
@@ -170,10 +170,10 @@ impl<'a> Planner<'a> {
             }
         }
         // Tenants share hosts, so one of them must not use up an agent's cap either.
-        let own_tenant = tenant(&subject);
+        let own_tenant = tenant(self.state, &subject);
         plan.agents.retain(|agent| match occupancy.by_agent.get(agent) {
             Some(isolated) => {
-                let own = isolated.iter().filter(|other| tenant(other) == own_tenant).count();
+                let own = isolated.iter().filter(|other| tenant(self.state, other) == own_tenant).count();
                 (isolated.len() < max && own < share) || isolated.contains(&subject)
             }
             None => max > 0,
@@ -199,7 +199,7 @@ impl<'a> Planner<'a> {
             let plan = Plan::of(row);
             if !plan.everywhere.is_empty()
                 && occupancy.everywhere.insert(row.subject.lowercase())
-                && let Some(name) = tenant(&row.subject)
+                && let Some(name) = tenant(self.state, &row.subject)
             {
                 *occupancy.by_tenant.entry(name).or_default() += 1;
             }
@@ -242,9 +242,9 @@ impl Plan {
 }
 
 /// Returns the namespace or issuer that can create any number of principals like this one.
-fn tenant(principal: &Principal) -> Option<String> {
+fn tenant(state: &State, principal: &Principal) -> Option<String> {
     match principal {
-        Principal::Workload(id) => id.namespace().map(|name| format!("namespaces/{name}")),
+        Principal::Workload(id) => state.path_prefixes().owner(id).map(|name| format!("namespaces/{name}")),
         Principal::User(user) => Some(format!("issuers/{}", user.issuer())),
         _ => None,
     }

@@ -31,9 +31,8 @@ pub struct Entry {
     /// Opaque value that changes with the resource. Send it in a request to detect concurrent changes (AIP-154).
     #[prost(string, tag = "9")]
     pub etag: ::prost::alloc::string::String,
-    /// Path of the SPIFFE ID, under `/ns/{ns}/` or one of the namespace's `path_prefixes`.
-    /// It must contain every selector variable, so that each
-    /// matching workload gets its own ID.
+    /// Path of the SPIFFE ID, under `/ns/{ns}/` or one of the namespace's `path_prefixes`. It must contain every selector
+    /// variable, so that each matching workload gets its own ID.
     #[prost(string, tag = "10")]
     pub path: ::prost::alloc::string::String,
     /// Time after which no SVIDs are issued for the entry. The entry is deleted one day later. If unset, the entry does
@@ -609,8 +608,8 @@ pub struct DeleteAgentResponse {}
 /// Request for `AgentService.Watch`.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct WatchRequest {
-    /// Whether the agent applies `WatchResponse.path_prefixes`. If not, it cannot enforce revocations outside `/ns/`, so
-    /// it receives no entries there.
+    /// Whether the agent applies `WatchResponse.path_prefixes`. If not, it cannot enforce revocations outside `/ns/`,
+    /// so it receives no entries there.
     #[prost(bool, tag = "1")]
     pub supports_path_prefixes: bool,
 }

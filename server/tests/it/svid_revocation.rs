@@ -201,6 +201,32 @@ async fn next_trust_update(stream: &mut ResponseStream<ca::WatchResponse>) -> ca
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn svid_under_path_prefix_authenticates_until_revoked() {
+    let nodes = Cluster::form(1).await;
+    let client = nodes.client().await;
+    let agent = enroll_agent(&nodes, &client, "edge", &["default"]).await;
+    let mut create = entry("default", "api", vec!["unix:uid:1".to_owned()]);
+    create.entry.as_mut().expect("has an entry").path = "/billing/api".to_owned();
+    assert_eq!(reason(client.entries().create(create.clone()).await), Err(Some(Reason::OutsideNamespace)));
+    let settings = Namespace { path_prefixes: vec!["/billing".to_owned()], ..Default::default() };
+    update_namespace(&client, "path_prefixes", settings).await;
+    client.entries().create(create).await.expect("registers");
+
+    let spiffe_id = "spiffe://test.chancery/billing/api".to_owned();
+    let workload = Workload::issue(&agent).await.expect("signs");
+    assert_eq!(workload.who_am_i(&nodes).await.as_ref(), Some(&spiffe_id));
+    client.identities().revoke(ca::RevokeSvidsRequest { spiffe_id, ..revoke_request() }).await.expect("revokes");
+    assert_eq!(workload.who_am_i(&nodes).await, None);
+
+    // An agent of an earlier build gets no entry, and an additional revocation that it cannot parse.
+    for (supports_path_prefixes, expected) in [(true, (1, 1, 1)), (false, (0, 0, 2))] {
+        let mut updates = agent.agents().watch(ca::WatchRequest { supports_path_prefixes }).await.expect("opens");
+        let update = next_trust_update(&mut updates).await;
+        assert_eq!((update.entries.len(), update.path_prefixes.len(), update.revocations.len()), expected);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn agents_receive_revocations_and_federated_bundles() {
     let nodes = Cluster::form(1).await;
     let client = nodes.client().await;

@@ -8,7 +8,7 @@ use state::{
     EntryBody, EntryCommand, MeshFeed, NamespaceCommand, NamespaceSettings, RevocationAction, RevocationCommand,
     RoleCommand,
 };
-use types::limits::SVID_TTL_MAX;
+use types::limits::{CLOCK_JUMP_MAX, SVID_TTL_MAX};
 use types::{Binding, EntryName, KeyId, Millis, NamespaceName, Principal, Reason, Role, Scope, SpiffeId};
 
 use crate::common::{Cluster, INIT_TIME};
@@ -53,8 +53,10 @@ fn removed_prefix_is_released_only_when_nothing_is_inherited() {
     revoke(&mut cluster, "pay", RevocationAction::Quarantine).expect("quarantined");
     assert!(cluster.state.check_svid(&api(), None).is_err());
 
-    for hours in 1..=SVID_TTL_MAX.0 / Millis::from_hours(1).0 + 1 {
-        cluster.advance_to(INIT_TIME.after(Millis::from_hours(hours)));
+    // Small steps are not clock jumps.
+    let step = CLOCK_JUMP_MAX.0 / 2;
+    for count in 1..=SVID_TTL_MAX.0 / step + 1 {
+        cluster.advance_to(INIT_TIME.after(Millis(count * step)));
     }
     assert_eq!(assign(&mut cluster, "default", &["/billing"]), Err(Reason::PreconditionFailed), "quarantined");
     revoke(&mut cluster, "pay", RevocationAction::ReleaseQuarantine).expect("released");

@@ -58,7 +58,9 @@ pub(crate) fn check(command: &Command, before: &State, after: &State) -> CheckRe
     for subject in is.difference(&was) {
         ensure!(is.len() <= max, "{} identities are contained, but the cap is {max}", is.len());
         let Principal::Workload(id) = subject else { continue };
-        let is_neighbor = |other: &Principal| matches!(other, Principal::Workload(other) if after.path_prefixes().owner(other) == after.path_prefixes().owner(id));
+        let (prefixes, owner) = (after.path_prefixes(), after.path_prefixes().owner(id));
+        let is_neighbor =
+            |other: &Principal| matches!(other, Principal::Workload(other) if prefixes.owner(other) == owner);
         let neighbors = is.iter().filter(|other| is_neighbor(other)).count();
         ensure!(neighbors <= max.div_ceil(2), "the namespace of {id} uses more than half of the cap");
     }

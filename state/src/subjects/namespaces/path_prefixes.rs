@@ -169,6 +169,9 @@ fn release_obstacle(
     if now < expired {
         return Some(format!("its SVIDs may be valid until {}, so try again then", expired.to_rfc3339()));
     }
+    if state.pending_clock_jump().is_some() {
+        return Some("a clock jump is pending, so check `chancery cluster status`".to_owned());
+    }
     // The namespace keeps the IDs that one of its current prefixes covers.
     let is_kept = |path: &str| destroyed.is_none() && row.settings.path_prefixes.iter().any(|own| is_under(path, own));
     let mut candidates = references.range(prefix.to_owned()..).take_while(|(path, _)| path.starts_with(prefix));

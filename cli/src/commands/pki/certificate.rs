@@ -1,0 +1,168 @@
+//! `chancery pki certificate`: lists, exports and revokes the certificates in the inventory.
+
+use std::path::{Path, PathBuf};
+
+use chancery_client::api::Pki;
+use chancery_client::pki_file::PkiFile;
+use chancery_client::proto::ca::v1::{
+    Certificate, GetCertificateRequest, ListCertificatesRequest, RevocationReason, RevokeCertificateRequest,
+};
+use clap::{Args, Subcommand, ValueEnum};
+use types::{Millis, Reason};
+
+use super::files::{print_or_write, to_pem};
+use super::issue;
+use super::views::CertificateView;
+use crate::context::Context;
+use crate::failure::Failure;
+use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
+use crate::input::values::{from_wire_time, parse_duration, to_wire_duration};
+use crate::output::{List, printable};
+
+/// Subcommands of `pki certificate`.
+#[derive(Subcommand, Debug)]
+pub(crate) enum CertificateCommand {
+    /// Issue a certificate, for a key that is generated locally or for a certificate request
+    Issue(issue::IssueArgs),
+    /// List the certificates of a namespace, those that expire first at the top
+    List {
+        /// Only list valid certificates that expire within this time
+        #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+        expires_within: Option<Millis>,
+        #[command(flatten)]
+        filter: FilterArgs,
+    },
+    /// Show a certificate
+    Describe {
+        /// Serial number in hexadecimal, with or without colons
+        #[arg(value_parser = parse_serial)]
+        serial: String,
+    },
+    /// Print a certificate and its intermediate CAs as PEM
+    Export {
+        /// Serial number in hexadecimal, with or without colons
+        #[arg(value_parser = parse_serial)]
+        serial: String,
+        /// Write to this file instead of stdout
+        #[arg(long, value_name = "FILE")]
+        out: Option<PathBuf>,
+    },
+    /// Revoke a certificate permanently, and add it to its issuer's CRL
+    Revoke(RevokeArgs),
+}
+
+/// Arguments of `pki certificate revoke`.
+#[derive(Args, Debug)]
+pub(crate) struct RevokeArgs {
+    /// Serial number in hexadecimal, with or without colons
+    #[arg(value_parser = parse_serial, required_unless_present = "file", conflicts_with = "file")]
+    serial: Option<String>,
+    /// Revoke the first certificate in this file (PEM or DER), even if a restore removed it from the inventory
+    #[arg(long, short = 'f', value_name = "FILE")]
+    file: Option<PathBuf>,
+    /// Reason to put on the CRL
+    #[arg(long, value_name = "REASON", default_value = "unspecified")]
+    reason: ReasonArg,
+}
+
+#[derive(Clone, Copy, Debug, ValueEnum)]
+enum ReasonArg {
+    Unspecified,
+    KeyCompromise,
+    AffiliationChanged,
+    Superseded,
+    CessationOfOperation,
+    PrivilegeWithdrawn,
+}
+
+/// Runs a `pki certificate` subcommand.
+pub(super) async fn run(command: CertificateCommand, context: &Context) -> Result<(), Failure> {
+    let pki = context.client().await?.pki();
+    match command {
+        CertificateCommand::Issue(args) => issue::run(args, &pki, context).await,
+        CertificateCommand::List { expires_within, filter } => {
+            let fetch = async |page_token| {
+                let request = ListCertificatesRequest {
+                    parent: context.parent(),
+                    page_size: PAGE_SIZE,
+                    page_token,
+                    filter: filter.filter.clone(),
+                    expires_within: expires_within.map(to_wire_duration),
+                };
+                pki.list_certificates(request).await.map(|page| (page.certificates, page.next_page_token))
+            };
+            let mut certificates: Vec<Certificate> = fetch_all_pages(fetch).await?;
+            certificates.sort_by_key(|certificate| certificate.expire_time.as_ref().map(from_wire_time));
+            context.print(&List(certificates.into_iter().map(CertificateView::from).collect()))
+        }
+        CertificateCommand::Describe { serial } => {
+            context.print(&CertificateView::from(get(&serial, &pki, context).await?))
+        }
+        CertificateCommand::Export { serial, out } => {
+            let certificate = get(&serial, &pki, context).await?;
+            print_or_write("the certificate", &issue::full_chain(&certificate), out.as_deref(), context)
+        }
+        CertificateCommand::Revoke(args) => revoke(args, &pki, context).await,
+    }
+}
+
+async fn get(serial: &str, pki: &Pki, context: &Context) -> Result<Certificate, Failure> {
+    let request = GetCertificateRequest { name: format!("{}/certificates/{serial}", context.parent()) };
+    pki.get_certificate(request).await.map_err(with_list_hint)
+}
+
+async fn revoke(args: RevokeArgs, pki: &Pki, context: &Context) -> Result<(), Failure> {
+    let reason = match args.reason {
+        ReasonArg::Unspecified => RevocationReason::Unspecified,
+        ReasonArg::KeyCompromise => RevocationReason::KeyCompromise,
+        ReasonArg::AffiliationChanged => RevocationReason::AffiliationChanged,
+        ReasonArg::Superseded => RevocationReason::Superseded,
+        ReasonArg::CessationOfOperation => RevocationReason::CessationOfOperation,
+        ReasonArg::PrivilegeWithdrawn => RevocationReason::PrivilegeWithdrawn,
+    };
+    let request = RevokeCertificateRequest {
+        parent: context.parent(),
+        serial: args.serial.unwrap_or_default(),
+        certificate: args.file.as_deref().map(read_first_certificate).transpose()?.unwrap_or_default(),
+        reason: reason.into(),
+        validate_only: context.dry_run(),
+        request_id: String::new(),
+    };
+    let revoked = pki.revoke_certificate(request).await.map_err(with_list_hint)?;
+    let summary = format!("revoked certificate {} ({})", revoked.serial, printable(&revoked.names.join(", ")));
+    context.print_as(&CertificateView::from(revoked), &summary)
+}
+
+/// Returns only the certificate, because the file may also hold the private key.
+fn read_first_certificate(path: &Path) -> Result<Vec<u8>, Failure> {
+    let certificates = PkiFile::open(path)?.parse(crypto::pki_file::certificates)?;
+    Ok(to_pem("CERTIFICATE", certificates.first()).into_bytes())
+}
+
+fn with_list_hint(error: chancery_client::Error) -> Failure {
+    Failure::from(error).hint_for(Reason::NotFound, "chancery pki certificate list --namespace NAMESPACE")
+}
+
+/// Parses a serial number as `openssl x509` prints it with `-serial` or `-text`.
+fn parse_serial(text: &str) -> Result<String, String> {
+    let digits = text.trim().trim_start_matches("serial=").replace(':', "").to_ascii_lowercase();
+    if digits.is_empty() || !digits.bytes().all(|digit| digit.is_ascii_hexdigit()) {
+        return Err("a serial number is hexadecimal, with or without colons".to_owned());
+    }
+    Ok(digits)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn parses_serials_as_openssl_prints_them() {
+        for text in ["4a0bff", "serial=4A0BFF", "  4a:0b:ff\n"] {
+            assert_eq!(parse_serial(text).as_deref(), Ok("4a0bff"), "{text}");
+        }
+        for text in ["", "serial=", "cert.pem"] {
+            assert!(parse_serial(text).is_err(), "{text}");
+        }
+    }
+}

@@ -1,0 +1,77 @@
+//! Writes certificates, certificate requests and CRLs as PEM.
+
+use std::fs::Permissions;
+use std::io::Write as _;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::Path;
+
+use chancery_client::private_file;
+use serde_json::json;
+
+use crate::context::Context;
+use crate::exit::Exit;
+use crate::failure::Failure;
+
+/// Encodes each DER object as a PEM block with `label`.
+pub(super) fn to_pem<'a>(label: &str, objects: impl IntoIterator<Item = &'a Vec<u8>>) -> String {
+    let config = pem::EncodeConfig::new().set_line_ending(pem::LineEnding::LF);
+    objects.into_iter().map(|der| pem::encode_config(&pem::Pem::new(label, der.as_slice()), config)).collect()
+}
+
+/// Writes `pem` to `out`, or prints it if there is no path. `what` describes the content.
+pub(super) fn print_or_write(what: &str, pem: &str, out: Option<&Path>, context: &Context) -> Result<(), Failure> {
+    let Some(path) = out else { return context.print_as(&json!({ "pem": pem }), pem) };
+    write_public(path, pem)?;
+    context.print_as(&json!({ "pem": pem, "written_to": path }), &format!("wrote {what} → {}", path.display()))
+}
+
+/// Checks that `path` can be replaced without destroying a private key.
+pub(super) fn check_output(path: &Path) -> Result<(), Failure> {
+    private_file::check_replaceable(path)?;
+    if std::fs::read(path).is_ok_and(|content| has_private_key(&content)) {
+        let message = format!("`{}` contains a private key, so it was not replaced", path.display());
+        return Err(Failure::new(Exit::Conflict, message).hint("choose another `--out`"));
+    }
+    Ok(())
+}
+
+/// Replaces a file atomically, so that a server that reloads it never reads half of it. Other users can read the file.
+pub(super) fn write_public(path: &Path, content: &str) -> Result<(), Failure> {
+    check_output(path)?;
+    let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    let write = || -> std::io::Result<()> {
+        let mut file = tempfile::Builder::new().permissions(Permissions::from_mode(0o644)).tempfile_in(dir)?;
+        file.write_all(content.as_bytes())?;
+        file.as_file().sync_all()?;
+        file.persist(path).map(drop).map_err(|error| error.error)
+    };
+    write().map_err(|error| write_error(path, &error))
+}
+
+/// Returns whether a file has a private key in any form, including an encrypted one.
+pub(super) fn has_private_key(content: &[u8]) -> bool {
+    !matches!(crypto::pki_file::private_key(content), Err(crypto::pki_file::PkiFileError::Missing(_)))
+}
+
+pub(super) fn write_error(path: &Path, error: &std::io::Error) -> Failure {
+    Failure::new(Exit::Failed, format!("cannot write `{}`: {error}", path.display()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn public_file_never_replaces_a_private_key() {
+        let dir = tempfile::tempdir().expect("directory");
+        let path = dir.path().join("out.pem");
+        write_public(&path, "old").expect("creates");
+        write_public(&path, "new").expect("replaces");
+        assert_eq!(std::fs::read_to_string(&path).expect("reads"), "new");
+
+        let key = to_pem("PRIVATE KEY", [&crypto::sign::P256Signer::generate().to_pkcs8().dangerous_into_vec()]);
+        std::fs::write(&path, &key).expect("writes");
+        assert_eq!(write_public(&path, "new").map_err(|failure| failure.exit()), Err(Exit::Conflict));
+        assert_eq!(std::fs::read_to_string(&path).expect("reads"), key);
+    }
+}

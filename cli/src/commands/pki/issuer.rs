@@ -1,0 +1,358 @@
+//! `chancery pki issuer`: creates, renews and deletes certificate issuers, and imports their chains.
+
+use std::path::{Path, PathBuf};
+
+use chancery_client::api::Pki;
+use chancery_client::pki_file::PkiFile;
+use chancery_client::proto::ca::v1::{
+    CertificateIssuer, CertificateIssuerVersion, CertificateIssuerVersionState as VersionState,
+    CreateCertificateIssuerRequest, DeleteCertificateIssuerRequest, GetCertificateIssuerRequest,
+    ImportCertificateChainRequest, IssuerKeyType, ListCertificateIssuersRequest, RenewCertificateIssuerRequest,
+    UpdateCertificateIssuerRequest,
+};
+use clap::{Args, Subcommand, ValueEnum};
+use serde_json::json;
+use types::{CertificateIssuerName, Millis, Reason};
+
+use super::files::{check_output, has_private_key, print_or_write, to_pem, write_public};
+use super::views::CertificateIssuerView;
+use crate::context::Context;
+use crate::exit::Exit;
+use crate::failure::Failure;
+use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
+use crate::input::values::{parse_cluster_scoped_name, parse_duration, short_name, to_wire_duration};
+use crate::output::fields::table_date;
+use crate::output::{List, note, printable};
+
+/// Subcommands of `pki issuer`.
+#[derive(Subcommand, Debug)]
+pub(crate) enum IssuerCommand {
+    /// Create an issuer, and print the certificate request (CSR) for your company's CA to sign
+    Create(CreateArgs),
+    /// Print the CSR of the pending version or, to renew without a new key, of the active version
+    Csr(ExportArgs),
+    /// Import the signed CA certificate and its chain, and start signing with it
+    Import {
+        #[command(flatten)]
+        issuer: NameArg,
+        /// Files with the issuer's certificate, the root and any between them (PEM, DER or PKCS#7), in any order
+        #[arg(long, short = 'f', value_name = "FILE", required = true, num_args = 1..)]
+        file: Vec<PathBuf>,
+    },
+    /// Generate the issuer's next key and print its CSR; the current key signs until the new chain is imported
+    Renew {
+        #[command(flatten)]
+        issuer: NameArg,
+        #[command(flatten)]
+        key: KeyArgs,
+    },
+    /// Change an issuer's URL or CRL lifetime
+    Update(UpdateArgs),
+    /// List the issuers, and warn about those that expire soon
+    List(FilterArgs),
+    /// Show an issuer and its versions
+    Describe(NameArg),
+    /// Print the active version's chain as PEM, from its own certificate to the root
+    Chain(ExportArgs),
+    /// Delete an issuer and its keys permanently; its CRLs are no longer served
+    Delete {
+        #[command(flatten)]
+        issuer: NameArg,
+        /// Delete the issuer even if it has profiles or unexpired certificates
+        #[arg(long)]
+        force: bool,
+    },
+}
+
+/// The issuer that a command acts on.
+#[derive(Args, Debug)]
+pub(crate) struct NameArg {
+    /// Certificate issuer
+    #[arg(value_parser = parse_issuer)]
+    name: String,
+}
+
+/// Arguments of `pki issuer create`.
+#[derive(Args, Debug)]
+pub(crate) struct CreateArgs {
+    #[command(flatten)]
+    issuer: NameArg,
+    /// Subject of the CA certificate, such as 'CN=Example Issuing CA,O=Example'
+    #[arg(long, value_name = "NAME")]
+    subject: String,
+    /// Base URL at which clients reach the nodes' /pki/ paths; certificates name their CRL under it
+    #[arg(long, value_name = "URL")]
+    url: Option<String>,
+    /// How long a CRL is valid, from 1h to 30d [default: 3d]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    crl_lifetime: Option<Millis>,
+    #[command(flatten)]
+    key: KeyArgs,
+}
+
+/// Options for a new version of an issuer.
+#[derive(Args, Debug)]
+pub(crate) struct KeyArgs {
+    /// Type of the key [default: that of the newest version, or ecdsa-p256]
+    #[arg(long, value_name = "TYPE")]
+    key_type: Option<KeyType>,
+    /// Make a self-signed root that signs at once, if you have no company CA
+    #[arg(long, conflicts_with = "out")]
+    self_signed: bool,
+    /// Lifetime of the self-signed root [default: 3650d]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration, requires = "self_signed")]
+    ttl: Option<Millis>,
+    /// Write the CSR to this file instead of stdout
+    #[arg(long, value_name = "FILE")]
+    out: Option<PathBuf>,
+}
+
+/// Arguments of `pki issuer update`.
+#[derive(Args, Debug)]
+pub(crate) struct UpdateArgs {
+    #[command(flatten)]
+    issuer: NameArg,
+    /// Base URL for new certificates; those already issued keep the old one
+    #[arg(long, value_name = "URL")]
+    url: Option<String>,
+    /// Put no URLs in new certificates
+    #[arg(long, conflicts_with = "url")]
+    no_url: bool,
+    /// How long a CRL is valid, from 1h to 30d
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    crl_lifetime: Option<Millis>,
+}
+
+/// Arguments of `pki issuer csr` and `pki issuer chain`.
+#[derive(Args, Debug)]
+pub(crate) struct ExportArgs {
+    #[command(flatten)]
+    issuer: NameArg,
+    /// Write to this file instead of stdout
+    #[arg(long, value_name = "FILE")]
+    out: Option<PathBuf>,
+}
+
+/// The type of a generated key.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
+pub(crate) enum KeyType {
+    #[value(name = "ecdsa-p256")]
+    EcdsaP256,
+    #[value(name = "ecdsa-p384")]
+    EcdsaP384,
+    #[value(name = "rsa-2048")]
+    Rsa2048,
+    #[value(name = "rsa-3072")]
+    Rsa3072,
+    #[value(name = "rsa-4096")]
+    Rsa4096,
+}
+
+/// Parses an issuer's short or full name into the full name.
+pub(super) fn parse_issuer(text: &str) -> Result<String, String> {
+    parse_cluster_scoped_name(text, "certificateIssuers", CertificateIssuerName::parse)
+}
+
+/// Runs a `pki issuer` subcommand.
+pub(super) async fn run(command: IssuerCommand, context: &Context) -> Result<(), Failure> {
+    let client = context.client().await?;
+    let generates_key = matches!(command, IssuerCommand::Create(_) | IssuerCommand::Renew { .. });
+    let pki = if generates_key { client.with_timeout(context.rsa_timeout()) } else { client }.pki();
+    let result = match command {
+        IssuerCommand::Create(args) => create(args, &pki, context).await,
+        IssuerCommand::Renew { issuer, key } => renew(issuer.name, &key, &pki, context).await,
+        IssuerCommand::Import { issuer, file } => import(issuer.name, &file, &pki, context).await,
+        IssuerCommand::Update(args) => update(args, &pki, context).await,
+        IssuerCommand::Csr(args) => print_csr(args, &pki, context).await,
+        IssuerCommand::Chain(args) => print_chain(args, &pki, context).await,
+        IssuerCommand::List(args) => list(&args, &pki, context).await,
+        IssuerCommand::Describe(NameArg { name }) => describe(name, &pki, context).await,
+        IssuerCommand::Delete { issuer, force } => delete(issuer.name, force, &pki, context).await,
+    };
+    result.map_err(|failure| failure.or_hint_for(Reason::NotFound, "chancery pki issuer list"))
+}
+
+async fn create(args: CreateArgs, pki: &Pki, context: &Context) -> Result<(), Failure> {
+    args.key.out.as_deref().map(check_output).transpose()?;
+    let issuer = CertificateIssuer {
+        name: args.issuer.name,
+        subject: args.subject,
+        key_type: to_wire_key_type(args.key.key_type).into(),
+        url: args.url.unwrap_or_default(),
+        crl_lifetime: args.crl_lifetime.map(to_wire_duration),
+        ..CertificateIssuer::default()
+    };
+    let request = CreateCertificateIssuerRequest {
+        issuer: Some(issuer),
+        self_signed: args.key.self_signed,
+        ttl: args.key.ttl.map(to_wire_duration),
+        validate_only: context.dry_run(),
+        request_id: String::new(),
+    };
+    print_new_version("created", pki.create_issuer(request).await?, args.key.out.as_deref(), context)
+}
+
+async fn renew(name: String, key: &KeyArgs, pki: &Pki, context: &Context) -> Result<(), Failure> {
+    key.out.as_deref().map(check_output).transpose()?;
+    let request = RenewCertificateIssuerRequest {
+        name,
+        key_type: to_wire_key_type(key.key_type).into(),
+        self_signed: key.self_signed,
+        ttl: key.ttl.map(to_wire_duration),
+        validate_only: context.dry_run(),
+        ..RenewCertificateIssuerRequest::default()
+    };
+    print_new_version("renewed", pki.renew_issuer(request).await?, key.out.as_deref(), context)
+}
+
+/// Prints the result of `create` or `renew`. Without `out`, stdout has only the CSR, so that it can be redirected.
+fn print_new_version(
+    verb: &str,
+    issuer: CertificateIssuer,
+    out: Option<&Path>,
+    context: &Context,
+) -> Result<(), Failure> {
+    let (name, version) = (short_name(&issuer.name).to_owned(), issuer.versions.last().cloned().unwrap_or_default());
+    let view = CertificateIssuerView::from(issuer);
+    let summary = format!("{verb} certificate issuer {name}: version {}", version.version);
+    if version.state() != VersionState::Pending {
+        let expiry = table_date(version.expire_time.as_ref());
+        return context.print_as(&view, &format!("{summary} is a self-signed root, valid until {expiry}"));
+    }
+    let summary = format!("{summary} is pending");
+    if context.dry_run() {
+        return context.print_as(&view, &summary);
+    }
+    let csr = to_pem("CERTIFICATE REQUEST", [&version.csr]);
+    if let Some(path) = out {
+        let hint = format!("the key was generated; get its CSR with `chancery pki issuer csr {name}`");
+        write_public(path, &csr).map_err(|failure| failure.hint(hint))?;
+        context.print_as(&view, &format!("{summary}, CSR → {}", path.display()))?;
+    } else {
+        note(&summary);
+        context.print_as(&view, &csr)?;
+    }
+    note(&format!("next: have your CA sign the CSR, then run `chancery pki issuer import {name} --file CERT ROOT`"));
+    Ok(())
+}
+
+async fn import(name: String, paths: &[PathBuf], pki: &Pki, context: &Context) -> Result<(), Failure> {
+    let files = paths.iter().map(PathBuf::as_path).map(read_chain_file).collect::<Result<Vec<_>, _>>()?;
+    let request = ImportCertificateChainRequest {
+        name,
+        files,
+        validate_only: context.dry_run(),
+        ..ImportCertificateChainRequest::default()
+    };
+    let issuer = pki.import_chain(request).await?;
+    let summary = format!(
+        "imported the chain of {}: version {} is active until {}",
+        short_name(&issuer.name),
+        issuer.active_version,
+        table_date(issuer.expire_time.as_ref())
+    );
+    let warning = warning(&issuer);
+    context.print_as(&CertificateIssuerView::from(issuer), &summary)?;
+    warning.iter().for_each(|warning| note(warning));
+    Ok(())
+}
+
+/// Reads a file of certificates. A private key in the same file, such as the root's, must not leave this machine.
+fn read_chain_file(path: &Path) -> Result<Vec<u8>, Failure> {
+    let file = PkiFile::open(path)?;
+    if !has_private_key(file.bytes()) {
+        return Ok(file.bytes().to_vec());
+    }
+    Ok(to_pem("CERTIFICATE", &file.parse(crypto::pki_file::certificates)?).into_bytes())
+}
+
+async fn update(args: UpdateArgs, pki: &Pki, context: &Context) -> Result<(), Failure> {
+    let fields = [("url", args.url.is_some() || args.no_url), ("crl_lifetime", args.crl_lifetime.is_some())];
+    let paths = fields.into_iter().filter(|(_, is_set)| *is_set).map(|(path, _)| path.to_owned()).collect();
+    let summary = format!("updated certificate issuer {}", short_name(&args.issuer.name));
+    let request = UpdateCertificateIssuerRequest {
+        update_mask: Some(Failure::require_update_mask(paths, "pki issuer update")?),
+        issuer: Some(CertificateIssuer {
+            name: args.issuer.name,
+            url: args.url.unwrap_or_default(),
+            crl_lifetime: args.crl_lifetime.map(to_wire_duration),
+            ..CertificateIssuer::default()
+        }),
+        validate_only: context.dry_run(),
+        request_id: String::new(),
+    };
+    context.print_as(&CertificateIssuerView::from(pki.update_issuer(request).await?), &summary)
+}
+
+async fn print_csr(args: ExportArgs, pki: &Pki, context: &Context) -> Result<(), Failure> {
+    let issuer = pki.get_issuer(GetCertificateIssuerRequest { name: args.issuer.name }).await?;
+    let version = find_version(&issuer, VersionState::Pending).or_else(|| find_version(&issuer, VersionState::Active));
+    let version = version.filter(|version| !version.csr.is_empty()).ok_or_else(|| {
+        let name = short_name(&issuer.name);
+        Failure::new(Exit::Conflict, format!("`{name}` has no CSR")).hint(format!("chancery pki issuer renew {name}"))
+    })?;
+    let what = format!("the CSR of version {}", version.version);
+    print_or_write(&what, &to_pem("CERTIFICATE REQUEST", [&version.csr]), args.out.as_deref(), context)
+}
+
+async fn print_chain(args: ExportArgs, pki: &Pki, context: &Context) -> Result<(), Failure> {
+    let issuer = pki.get_issuer(GetCertificateIssuerRequest { name: args.issuer.name }).await?;
+    let version = find_version(&issuer, VersionState::Active).ok_or_else(|| {
+        let name = short_name(&issuer.name);
+        Failure::new(Exit::Conflict, format!("`{name}` has no chain yet"))
+            .hint(format!("chancery pki issuer import {name} --file CERT ROOT"))
+    })?;
+    let what = format!("the chain of version {}", version.version);
+    print_or_write(&what, &to_pem("CERTIFICATE", &version.chain), args.out.as_deref(), context)
+}
+
+async fn list(args: &FilterArgs, pki: &Pki, context: &Context) -> Result<(), Failure> {
+    let fetch = async |page_token| {
+        let request = ListCertificateIssuersRequest { page_size: PAGE_SIZE, page_token, filter: args.filter.clone() };
+        pki.list_issuers(request).await.map(|page| (page.issuers, page.next_page_token))
+    };
+    let issuers = fetch_all_pages(fetch).await?;
+    let warnings: Vec<String> = issuers.iter().filter_map(warning).collect();
+    context.print(&List(issuers.into_iter().map(CertificateIssuerView::from).collect()))?;
+    warnings.iter().for_each(|warning| note(warning));
+    Ok(())
+}
+
+async fn describe(name: String, pki: &Pki, context: &Context) -> Result<(), Failure> {
+    let issuer = pki.get_issuer(GetCertificateIssuerRequest { name }).await?;
+    let warning = warning(&issuer);
+    context.print(&CertificateIssuerView::from(issuer))?;
+    warning.iter().for_each(|warning| note(warning));
+    Ok(())
+}
+
+async fn delete(name: String, force: bool, pki: &Pki, context: &Context) -> Result<(), Failure> {
+    let request = DeleteCertificateIssuerRequest {
+        name: name.clone(),
+        force,
+        validate_only: context.dry_run(),
+        ..DeleteCertificateIssuerRequest::default()
+    };
+    pki.delete_issuer(request).await?;
+    context.print_as(&json!({ "name": name }), &format!("deleted certificate issuer {}", short_name(&name)))
+}
+
+fn find_version(issuer: &CertificateIssuer, state: VersionState) -> Option<&CertificateIssuerVersion> {
+    issuer.versions.iter().find(|version| version.state() == state)
+}
+
+fn warning(issuer: &CertificateIssuer) -> Option<String> {
+    let name = short_name(&issuer.name);
+    (!issuer.warning.is_empty()).then(|| format!("warning: {name}: {}", printable(&issuer.warning)))
+}
+
+const fn to_wire_key_type(key_type: Option<KeyType>) -> IssuerKeyType {
+    match key_type {
+        None => IssuerKeyType::Unspecified,
+        Some(KeyType::EcdsaP256) => IssuerKeyType::EcdsaP256,
+        Some(KeyType::EcdsaP384) => IssuerKeyType::EcdsaP384,
+        Some(KeyType::Rsa2048) => IssuerKeyType::Rsa2048,
+        Some(KeyType::Rsa3072) => IssuerKeyType::Rsa3072,
+        Some(KeyType::Rsa4096) => IssuerKeyType::Rsa4096,
+    }
+}

@@ -1,0 +1,281 @@
+//! `chancery pki profile`: manages the profiles that say what certificates a namespace may get.
+
+use chancery_client::api::Pki;
+use chancery_client::proto::ca::v1::{
+    CertificateKeyType, CertificateUsage, DeleteCertificateProfileRequest, GetCertificateProfileRequest,
+    ListCertificateProfilesRequest, PkiProfile, SetCertificateProfileRequest,
+};
+use clap::{ArgGroup, Args, Subcommand, ValueEnum};
+use serde_json::json;
+use types::{CertificateProfileName, Millis, Reason};
+
+use super::issuer::parse_issuer;
+use super::views::ProfileView;
+use crate::context::Context;
+use crate::exit::Exit;
+use crate::failure::Failure;
+use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
+use crate::input::values::{namespace_of, parse_duration, parse_lowercase, short_name, to_wire_duration};
+use crate::output::List;
+
+/// Subcommands of `pki profile`.
+#[derive(Subcommand, Debug)]
+pub(crate) enum ProfileCommand {
+    /// Create a profile (cluster admins only)
+    #[command(group(ArgGroup::new("names").args(["dns_suffix", "ip_range"]).required(true).multiple(true)))]
+    Create {
+        /// Profile name
+        name: String,
+        /// Certificate issuer that signs
+        #[arg(long, value_name = "ISSUER", value_parser = parse_issuer)]
+        issuer: String,
+        #[command(flatten)]
+        settings: SettingsArgs,
+    },
+    /// Change a profile (cluster admins only); certificates that were already issued are not affected
+    Update(UpdateArgs),
+    /// List the profiles of a namespace
+    List(FilterArgs),
+    /// Show a profile
+    Describe {
+        /// Profile name
+        name: String,
+    },
+    /// Delete a profile (cluster admins only); its certificates are not revoked
+    Delete {
+        /// Profile name
+        name: String,
+    },
+}
+
+/// Options of both `pki profile create` and `pki profile update`.
+#[derive(Args, Debug, Default)]
+pub(crate) struct SettingsArgs {
+    /// Allow this DNS name and its subdomains, within the namespace's suffixes; may be repeated
+    #[arg(long, value_name = "SUFFIX", value_parser = parse_lowercase)]
+    dns_suffix: Vec<String>,
+    /// Allow names such as *.example.org
+    #[arg(long)]
+    allow_wildcards: bool,
+    /// Allow the IP addresses in this range; may be repeated
+    #[arg(long, value_name = "CIDR", value_parser = parse_lowercase)]
+    ip_range: Vec<String>,
+    /// Extended key usage of every certificate; may be repeated, and replaces the list [default: server]
+    #[arg(long, value_name = "USAGE")]
+    usage: Vec<Usage>,
+    /// Accepted type of public key; may be repeated, and replaces the list [default: rsa, ecdsa]
+    #[arg(long, value_name = "TYPE")]
+    key_type: Vec<KeyFamily>,
+    /// Lifetime of a certificate whose request has none [default: 90d]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    ttl: Option<Millis>,
+    /// Longest lifetime, up to 398d [default: the same as --ttl]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    max_ttl: Option<Millis>,
+    /// Let ACME clients order certificates
+    #[arg(long)]
+    acme: bool,
+}
+
+/// Arguments of `pki profile update`.
+#[derive(Args, Debug)]
+pub(crate) struct UpdateArgs {
+    /// Profile name
+    name: String,
+    /// Certificate issuer that signs
+    #[arg(long, value_name = "ISSUER", value_parser = parse_issuer)]
+    issuer: Option<String>,
+    #[command(flatten)]
+    settings: SettingsArgs,
+    /// Stop allowing a DNS suffix; may be repeated
+    #[arg(long, value_name = "SUFFIX", value_parser = parse_lowercase)]
+    remove_dns_suffix: Vec<String>,
+    /// Stop allowing a range of IP addresses; may be repeated
+    #[arg(long, value_name = "CIDR", value_parser = parse_lowercase)]
+    remove_ip_range: Vec<String>,
+    /// Stop allowing wildcard names
+    #[arg(long, conflicts_with = "allow_wildcards")]
+    no_wildcards: bool,
+    /// Stop serving ACME clients
+    #[arg(long, conflicts_with = "acme")]
+    no_acme: bool,
+}
+
+#[derive(Clone, Copy, Debug, ValueEnum)]
+enum Usage {
+    Server,
+    Client,
+}
+
+#[derive(Clone, Copy, Debug, ValueEnum)]
+enum KeyFamily {
+    Rsa,
+    Ecdsa,
+    Ed25519,
+}
+
+/// Parses a profile's short or full name into the full name.
+pub(super) fn profile_name(text: &str, context: &Context) -> Result<String, Failure> {
+    context.namespaced_name(text, "certificateProfiles", CertificateProfileName::parse)
+}
+
+/// Runs a `pki profile` subcommand.
+pub(super) async fn run(command: ProfileCommand, context: &Context) -> Result<(), Failure> {
+    let pki = context.client().await?.pki();
+    match command {
+        ProfileCommand::Create { name, issuer, settings } => {
+            let name = profile_name(&name, context)?;
+            match pki.get_profile(GetCertificateProfileRequest { name: name.clone() }).await {
+                Err(error) if error.reason() == Some(Reason::NotFound) => {}
+                Err(error) => return Err(error.into()),
+                Ok(_) => {
+                    let failure = Failure::new(Exit::Conflict, format!("profile `{name}` already exists"));
+                    return Err(failure.hint(format!("chancery pki profile update {name}")));
+                }
+            }
+            set("created", settings.apply(PkiProfile { name, issuer, ..PkiProfile::default() }), &pki, context).await
+        }
+        ProfileCommand::Update(args) => {
+            if !UPDATE_FLAGS.iter().any(|flag| context.is_explicit(flag)) {
+                Failure::require_update_mask(Vec::new(), "pki profile update")?;
+            }
+            let current = get(&args.name, &pki, context).await?;
+            set("updated", args.apply(current)?, &pki, context).await
+        }
+        ProfileCommand::List(args) => {
+            let fetch = async |page_token| {
+                let (parent, filter) = (context.parent(), args.filter.clone());
+                let request = ListCertificateProfilesRequest { parent, page_size: PAGE_SIZE, page_token, filter };
+                pki.list_profiles(request).await.map(|page| (page.profiles, page.next_page_token))
+            };
+            context.print(&List(fetch_all_pages(fetch).await?.into_iter().map(ProfileView::from).collect()))
+        }
+        ProfileCommand::Describe { name } => context.print(&ProfileView::from(get(&name, &pki, context).await?)),
+        ProfileCommand::Delete { name } => {
+            let name = profile_name(&name, context)?;
+            let request = DeleteCertificateProfileRequest {
+                name: name.clone(),
+                validate_only: context.dry_run(),
+                ..DeleteCertificateProfileRequest::default()
+            };
+            pki.delete_profile(request).await?;
+            context.print_as(&json!({ "name": name }), &format!("deleted profile {}", short_name(&name)))
+        }
+    }
+}
+
+const UPDATE_FLAGS: [&str; 13] = [
+    "issuer",
+    "dns-suffix",
+    "allow-wildcards",
+    "ip-range",
+    "usage",
+    "key-type",
+    "ttl",
+    "max-ttl",
+    "acme",
+    "remove-dns-suffix",
+    "remove-ip-range",
+    "no-wildcards",
+    "no-acme",
+];
+
+impl SettingsArgs {
+    fn apply(self, mut profile: PkiProfile) -> PkiProfile {
+        for (list, added) in [(&mut profile.dns_suffixes, self.dns_suffix), (&mut profile.ip_ranges, self.ip_range)] {
+            list.extend(added);
+            list.sort();
+            list.dedup();
+        }
+        let usage = |usage: &Usage| match usage {
+            Usage::Server => CertificateUsage::Server,
+            Usage::Client => CertificateUsage::Client,
+        };
+        let key_type = |family: &KeyFamily| match family {
+            KeyFamily::Rsa => CertificateKeyType::Rsa,
+            KeyFamily::Ecdsa => CertificateKeyType::Ecdsa,
+            KeyFamily::Ed25519 => CertificateKeyType::Ed25519,
+        };
+        if !self.usage.is_empty() {
+            profile.usages = self.usage.iter().map(usage).map(i32::from).collect();
+        }
+        if !self.key_type.is_empty() {
+            profile.key_types = self.key_type.iter().map(key_type).map(i32::from).collect();
+        }
+        profile.default_ttl = self.ttl.map(to_wire_duration).or(profile.default_ttl);
+        profile.max_ttl = self.max_ttl.map(to_wire_duration).or(profile.max_ttl);
+        profile.allow_wildcards |= self.allow_wildcards;
+        profile.acme |= self.acme;
+        profile
+    }
+}
+
+impl UpdateArgs {
+    /// Returns the changed profile. It keeps its etag, so that a concurrent change is not overwritten.
+    fn apply(self, mut profile: PkiProfile) -> Result<PkiProfile, Failure> {
+        let removals =
+            [(&mut profile.dns_suffixes, self.remove_dns_suffix), (&mut profile.ip_ranges, self.remove_ip_range)];
+        for (list, removed) in removals {
+            if let Some(missing) = removed.iter().find(|item| !list.contains(item)) {
+                let failure = Failure::new(Exit::Invalid, format!("the profile does not list `{missing}`"));
+                return Err(failure.hint(format!("chancery pki profile describe {}", self.name)));
+            }
+            list.retain(|item| !removed.contains(item));
+        }
+        profile.issuer = self.issuer.unwrap_or(profile.issuer);
+        profile.allow_wildcards &= !self.no_wildcards;
+        profile.acme &= !self.no_acme;
+        Ok(self.settings.apply(profile))
+    }
+}
+
+async fn get(name: &str, pki: &Pki, context: &Context) -> Result<PkiProfile, Failure> {
+    let result = pki.get_profile(GetCertificateProfileRequest { name: profile_name(name, context)? }).await;
+    result.map_err(|error| Failure::from(error).hint_for(Reason::NotFound, "chancery pki profile list"))
+}
+
+async fn set(verb: &str, profile: PkiProfile, pki: &Pki, context: &Context) -> Result<(), Failure> {
+    let summary = format!("{verb} profile {}", short_name(&profile.name));
+    let namespace = namespace_of(&profile.name).unwrap_or_else(|| context.namespace().clone());
+    let hint = format!("chancery namespace update {namespace} --dns-suffix SUFFIX");
+    let request = SetCertificateProfileRequest {
+        profile: Some(profile),
+        validate_only: context.dry_run(),
+        request_id: String::new(),
+    };
+    let result = pki.set_profile(request).await;
+    let profile = result.map_err(|error| Failure::from(error).hint_for(Reason::OutsideNamespace, hint))?;
+    context.print_as(&ProfileView::from(profile), &summary)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn update_changes_only_what_is_given() {
+        let texts = |items: &[&str]| items.iter().map(|item| (*item).to_owned()).collect::<Vec<_>>();
+        let current = PkiProfile {
+            issuer: "certificateIssuers/corp".to_owned(),
+            dns_suffixes: texts(&["a.example", "b.example"]),
+            allow_wildcards: true,
+            acme: true,
+            max_ttl: Some(to_wire_duration(Millis::from_days(90))),
+            etag: "r7".to_owned(),
+            ..PkiProfile::default()
+        };
+        let args = |removed: &str| UpdateArgs {
+            name: "web".to_owned(),
+            issuer: None,
+            settings: SettingsArgs { dns_suffix: texts(&["c.example", "b.example"]), ..SettingsArgs::default() },
+            remove_dns_suffix: texts(&[removed]),
+            remove_ip_range: Vec::new(),
+            no_wildcards: true,
+            no_acme: false,
+        };
+        let expected =
+            PkiProfile { dns_suffixes: texts(&["b.example", "c.example"]), allow_wildcards: false, ..current.clone() };
+        assert_eq!(args("a.example").apply(current.clone()).ok(), Some(expected));
+        assert!(args("typo.example").apply(current).is_err());
+    }
+}

@@ -1,0 +1,320 @@
+//! Output forms of certificate issuers, profiles and certificates. Their JSON field names are those of the API.
+
+use chancery_client::proto::ca::v1::{
+    Certificate, CertificateIssuer, CertificateIssuerVersion, CertificateKeyType, CertificateUsage, IssuerKeyType,
+    PkiProfile,
+};
+use prost_types::{Duration, Timestamp};
+use serde::{Serialize, Serializer};
+
+use super::files::to_pem;
+use crate::input::values::short_name;
+use crate::output::fields::{format_fields, json_duration, or_dash, rfc3339, table_duration, table_time};
+use crate::output::{Row, Show, Table};
+
+/// Output form of a `CertificateIssuer`.
+#[derive(Serialize)]
+pub(super) struct CertificateIssuerView {
+    name: String,
+    subject: String,
+    status: String,
+    key_type: String,
+    active_version: u32,
+    expire_time: TimeField,
+    warning: String,
+    url: String,
+    crl_lifetime: DurationField,
+    versions: Vec<VersionView>,
+    create_time: TimeField,
+    etag: String,
+}
+
+/// Output form of a `PkiProfile`.
+#[derive(Serialize)]
+pub(super) struct ProfileView {
+    name: String,
+    issuer: String,
+    dns_suffixes: Vec<String>,
+    allow_wildcards: bool,
+    ip_ranges: Vec<String>,
+    usages: Vec<String>,
+    key_types: Vec<String>,
+    default_ttl: DurationField,
+    max_ttl: DurationField,
+    acme: bool,
+    etag: String,
+}
+
+/// Output form of a `Certificate`, without the certificate itself.
+#[derive(Serialize)]
+pub(super) struct CertificateView {
+    name: String,
+    serial: String,
+    names: Vec<String>,
+    state: String,
+    profile: String,
+    issuer: String,
+    issuer_version: u32,
+    requester: String,
+    create_time: TimeField,
+    expire_time: TimeField,
+    revoke_time: TimeField,
+    revocation_reason: Option<String>,
+}
+
+#[derive(Serialize)]
+struct VersionView {
+    version: u32,
+    state: String,
+    key_type: String,
+    subject: String,
+    root_subject: String,
+    create_time: TimeField,
+    expire_time: TimeField,
+    crl_url: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    csr: Option<String>,
+}
+
+struct TimeField(Option<Timestamp>);
+
+struct DurationField(Option<Duration>);
+
+impl From<CertificateIssuer> for CertificateIssuerView {
+    fn from(wire: CertificateIssuer) -> Self {
+        Self {
+            status: enum_name(wire.status().as_str_name(), "CERTIFICATE_ISSUER_STATUS_"),
+            key_type: key_type_name(wire.key_type()),
+            name: wire.name,
+            subject: wire.subject,
+            active_version: wire.active_version,
+            expire_time: TimeField(wire.expire_time),
+            warning: wire.warning,
+            url: wire.url,
+            crl_lifetime: DurationField(wire.crl_lifetime),
+            versions: wire.versions.into_iter().map(VersionView::from).collect(),
+            create_time: TimeField(wire.create_time),
+            etag: wire.etag,
+        }
+    }
+}
+
+impl From<CertificateIssuerVersion> for VersionView {
+    fn from(wire: CertificateIssuerVersion) -> Self {
+        Self {
+            state: enum_name(wire.state().as_str_name(), "CERTIFICATE_ISSUER_VERSION_STATE_"),
+            key_type: key_type_name(wire.key_type()),
+            csr: (!wire.csr.is_empty()).then(|| to_pem("CERTIFICATE REQUEST", [&wire.csr])),
+            version: wire.version,
+            subject: wire.subject,
+            root_subject: wire.root_subject,
+            create_time: TimeField(wire.create_time),
+            expire_time: TimeField(wire.expire_time),
+            crl_url: wire.crl_url,
+        }
+    }
+}
+
+impl Row for CertificateIssuerView {
+    fn table() -> Table {
+        Table::new(["NAME", "STATUS", "VERSION", "EXPIRES", "SUBJECT"])
+    }
+
+    fn add_to(&self, table: &mut Table) {
+        let active = self.versions.iter().find(|version| version.version == self.active_version);
+        table.row([
+            short_name(&self.name).to_owned(),
+            self.status.clone(),
+            active.map_or_else(|| "-".to_owned(), |active| active.version.to_string()),
+            self.expire_time.text(),
+            active.map_or(&self.subject, |active| &active.subject).clone(),
+        ]);
+    }
+}
+
+impl Show for CertificateIssuerView {
+    fn text(&self) -> String {
+        let active = self.versions.iter().find(|version| version.version == self.active_version);
+        let fields = format_fields(&[
+            ("name", self.name.clone()),
+            ("status", self.status.clone()),
+            ("subject", active.map_or(&self.subject, |active| &active.subject).clone()),
+            ("root", or_dash(active.map_or("", |active| active.root_subject.as_str()))),
+            ("expires", self.expire_time.text()),
+            ("url", or_dash(&self.url)),
+            ("CRL lifetime", self.crl_lifetime.text()),
+        ]);
+        let mut table = Table::new(["VERSION", "STATE", "KEY", "CREATED", "EXPIRES", "CRL"]);
+        for version in &self.versions {
+            table.row([
+                version.version.to_string(),
+                version.state.clone(),
+                version.key_type.clone(),
+                version.create_time.text(),
+                version.expire_time.text(),
+                or_dash(&version.crl_url),
+            ]);
+        }
+        format!("{fields}\n\n{}", table.text())
+    }
+}
+
+impl From<PkiProfile> for ProfileView {
+    fn from(wire: PkiProfile) -> Self {
+        let usage = |usage: CertificateUsage| enum_name(usage.as_str_name(), "CERTIFICATE_USAGE_");
+        let key_type = |key_type: CertificateKeyType| enum_name(key_type.as_str_name(), "CERTIFICATE_KEY_TYPE_");
+        let (usages, key_types) = (wire.usages().map(usage).collect(), wire.key_types().map(key_type).collect());
+        Self {
+            usages,
+            key_types,
+            name: wire.name,
+            issuer: wire.issuer,
+            dns_suffixes: wire.dns_suffixes,
+            allow_wildcards: wire.allow_wildcards,
+            ip_ranges: wire.ip_ranges,
+            default_ttl: DurationField(wire.default_ttl),
+            max_ttl: DurationField(wire.max_ttl),
+            acme: wire.acme,
+            etag: wire.etag,
+        }
+    }
+}
+
+impl Row for ProfileView {
+    fn table() -> Table {
+        Table::new(["NAME", "ISSUER", "TTL", "ACME", "ALLOWED NAMES"])
+    }
+
+    fn add_to(&self, table: &mut Table) {
+        table.row([
+            short_name(&self.name).to_owned(),
+            short_name(&self.issuer).to_owned(),
+            self.default_ttl.text(),
+            yes_or_no(self.acme),
+            [self.dns_suffixes.as_slice(), self.ip_ranges.as_slice()].concat().join(", "),
+        ]);
+    }
+}
+
+impl Show for ProfileView {
+    fn text(&self) -> String {
+        format_fields(&[
+            ("name", self.name.clone()),
+            ("issuer", short_name(&self.issuer).to_owned()),
+            ("DNS suffixes", or_dash(&self.dns_suffixes.join(", "))),
+            ("wildcards", yes_or_no(self.allow_wildcards)),
+            ("IP ranges", or_dash(&self.ip_ranges.join(", "))),
+            ("usages", self.usages.join(", ")),
+            ("key types", self.key_types.join(", ")),
+            ("default TTL", self.default_ttl.text()),
+            ("maximum TTL", self.max_ttl.text()),
+            ("ACME", yes_or_no(self.acme)),
+        ])
+    }
+}
+
+impl From<Certificate> for CertificateView {
+    fn from(wire: Certificate) -> Self {
+        let reason = enum_name(wire.revocation_reason().as_str_name(), "REVOCATION_REASON_");
+        Self {
+            state: enum_name(wire.state().as_str_name(), "CERTIFICATE_STATE_"),
+            revocation_reason: wire.revoke_time.is_some().then_some(reason),
+            name: wire.name,
+            serial: wire.serial,
+            names: wire.names,
+            profile: wire.profile,
+            issuer: wire.issuer,
+            issuer_version: wire.issuer_version,
+            requester: wire.requester,
+            create_time: TimeField(wire.create_time),
+            expire_time: TimeField(wire.expire_time),
+            revoke_time: TimeField(wire.revoke_time),
+        }
+    }
+}
+
+impl Row for CertificateView {
+    fn table() -> Table {
+        Table::new(["SERIAL", "STATE", "EXPIRES", "PROFILE", "NAMES"])
+    }
+
+    fn add_to(&self, table: &mut Table) {
+        table.row([
+            self.serial.clone(),
+            self.state.clone(),
+            self.expire_time.text(),
+            or_dash(short_name(&self.profile)),
+            or_dash(&self.names.join(", ")),
+        ]);
+    }
+}
+
+impl Show for CertificateView {
+    fn text(&self) -> String {
+        let mut fields = vec![
+            ("serial", self.serial.clone()),
+            ("names", or_dash(&self.names.join(", "))),
+            ("state", self.state.clone()),
+            ("profile", or_dash(short_name(&self.profile))),
+            ("issuer", format!("{}, version {}", short_name(&self.issuer), self.issuer_version)),
+            ("requester", or_dash(&self.requester)),
+            ("issued", self.create_time.text()),
+            ("expires", self.expire_time.text()),
+        ];
+        if let Some(reason) = &self.revocation_reason {
+            fields.push(("revoked", format!("{} ({reason})", self.revoke_time.text())));
+        }
+        format_fields(&fields)
+    }
+}
+
+impl TimeField {
+    fn text(&self) -> String {
+        table_time(self.0.as_ref())
+    }
+}
+
+impl Serialize for TimeField {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        rfc3339(self.0.as_ref()).serialize(serializer)
+    }
+}
+
+impl DurationField {
+    fn text(&self) -> String {
+        table_duration(self.0.as_ref())
+    }
+}
+
+impl Serialize for DurationField {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        json_duration(self.0.as_ref()).serialize(serializer)
+    }
+}
+
+/// Spells a protobuf enum value as the flags do, such as `key-compromise`.
+fn enum_name(name: &str, prefix: &str) -> String {
+    name.trim_start_matches(prefix).to_lowercase().replace('_', "-")
+}
+
+fn key_type_name(key_type: IssuerKeyType) -> String {
+    enum_name(key_type.as_str_name(), "ISSUER_KEY_TYPE_")
+}
+
+fn yes_or_no(value: bool) -> String {
+    if value { "yes" } else { "no" }.to_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::commands::tests::assert_fields_filterable;
+
+    #[test]
+    fn output_fields_are_filterable() {
+        let issuer = CertificateIssuerView::from(CertificateIssuer::default());
+        assert_fields_filterable("chancery.ca.v1.CertificateIssuer", &issuer);
+        assert_fields_filterable("chancery.ca.v1.PkiProfile", &ProfileView::from(PkiProfile::default()));
+        assert_fields_filterable("chancery.ca.v1.Certificate", &CertificateView::from(Certificate::default()));
+    }
+}

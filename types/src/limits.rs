@@ -343,6 +343,10 @@ pub const LEAF_TTL_MAX: Millis = Millis::from_days(398);
 pub const CERTIFICATE_NAMES_MAX: usize = 32;
 /// Maximum number of DNS suffixes in a certificate profile, and of IP ranges.
 pub const PROFILE_RULES_MAX: usize = 32;
+/// Maximum size of a certificate request or a certificate, in PEM or DER, in a call to `PkiService`.
+pub const CERTIFICATE_FILE_BYTES_MAX: usize = 64 * 1_024;
+/// Lifetime of a self-signed certificate issuer, unless the request sets another.
+pub const ISSUER_ROOT_TTL_DEFAULT: Millis = Millis::from_days(10 * 365);
 /// Minimum lifetime of a self-signed certificate issuer.
 pub const ISSUER_ROOT_TTL_MIN: Millis = Millis::from_hours(1);
 /// Maximum lifetime of a self-signed certificate issuer.

@@ -278,7 +278,8 @@ impl Context {
         passphrase::read_existing(self.passphrase_file(), "private key passphrase: ")
     }
 
-    fn namespaced_name<N: std::fmt::Display>(
+    /// Parses the short or full name of a resource in `collection` into its full resource name.
+    pub(crate) fn namespaced_name<N: std::fmt::Display>(
         &self,
         text: &str,
         collection: &'static str,

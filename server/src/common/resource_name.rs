@@ -1,9 +1,9 @@
 //! Parses resource names (AIP-122) into validated parts.
 
-use ca::Parent;
+use ca::{Parent, Serial};
 use types::name::NameError;
 use types::{
-    AgentName, AliasName, AttestorName, EntryName, GroupName, HoldName, IssuerName, KeyName, NamespaceName,
+    AgentName, AliasName, AttestorName, CertificateIssuerName, CertificateProfileName, EntryName, GroupName, HoldName, IssuerName, KeyName, NamespaceName,
     OperatorName, Reason, Refusal, SpkiHash, SubjectHash,
 };
 
@@ -135,6 +135,43 @@ pub(crate) fn group(name: &str) -> Result<GroupName, Refusal> {
 pub(crate) fn issuer(name: &str) -> Result<IssuerName, Refusal> {
     let id = name.strip_prefix("issuers/").ok_or_else(|| malformed(name, "issuers/{issuer}"))?;
     IssuerName::parse(id).map_err(invalid_name)
+}
+
+/// Parses `certificateIssuers/{name}`.
+///
+/// # Errors
+/// Returns `InvalidArgument` if the name is malformed.
+pub(crate) fn certificate_issuer(name: &str) -> Result<CertificateIssuerName, Refusal> {
+    let id = name.strip_prefix("certificateIssuers/").ok_or_else(|| malformed(name, "certificateIssuers/{issuer}"))?;
+    CertificateIssuerName::parse(id).map_err(invalid_name)
+}
+
+/// Parses `namespaces/{ns}/certificateProfiles/{profile}`.
+///
+/// # Errors
+/// Returns `InvalidArgument` if the name is malformed.
+pub(crate) fn certificate_profile(name: &str) -> Result<(NamespaceName, CertificateProfileName), Refusal> {
+    let (ns, id) = parse_child(name, "certificateProfiles", "namespaces/{namespace}/certificateProfiles/{profile}")?;
+    Ok((ns, CertificateProfileName::parse(id).map_err(invalid_name)?))
+}
+
+/// Parses `namespaces/{ns}/certificates/{serial}`.
+///
+/// # Errors
+/// Returns `InvalidArgument` if the name is malformed.
+pub(crate) fn certificate(name: &str) -> Result<(NamespaceName, Serial), Refusal> {
+    let (ns, id) = parse_child(name, "certificates", "namespaces/{namespace}/certificates/{serial}")?;
+    Ok((ns, serial(id)?))
+}
+
+/// Parses a certificate's serial number in either case, with or without colons.
+///
+/// # Errors
+/// Returns `InvalidArgument` unless it has 40 hexadecimal digits.
+pub(crate) fn serial(text: &str) -> Result<Serial, Refusal> {
+    Serial::from_hex(&text.replace(':', "").to_ascii_lowercase()).ok_or_else(|| {
+        Refusal::new(Reason::InvalidArgument, "the serial number of a certificate must be 40 hexadecimal digits")
+    })
 }
 
 /// Parses `authorities/{id}`.

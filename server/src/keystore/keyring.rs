@@ -199,6 +199,22 @@ impl Keyring {
         permit.map_err(|_| Refusal::new(Reason::Internal, "the node no longer accepts key operations"))
     }
 
+    /// Runs CPU-intensive work on a blocking thread, under a permit from [`Self::acquire_cpu_permit`].
+    ///
+    /// # Errors
+    /// Returns the error of `work`, or `Internal` if it panics.
+    pub(crate) async fn run_blocking<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> Result<T, Refusal> + Send + 'static,
+    ) -> Result<T, Refusal> {
+        let permit = self.acquire_cpu_permit().await?;
+        let task = tokio::task::spawn_blocking(move || {
+            let _permit = permit;
+            work()
+        });
+        task.await.map_err(|_| Refusal::new(Reason::Internal, "a key operation failed: see the node's log"))?
+    }
+
     /// Wraps a key version's material under its namespace key. Uses `pregenerated` if given, and otherwise generates
     /// the material.
     ///
@@ -297,6 +313,15 @@ impl Keyring {
     pub(crate) fn api_root_wrapping_key(&self, epoch: u32, cluster_key: &[u8]) -> Result<Secret<32>, Refusal> {
         let pkcs8 = self.cluster_key(epoch, cluster_key)?;
         Ok(kdf::extract_sha512(b"chancery cluster key v1", pkcs8.expose()).expand(&[b"api root"]))
+    }
+
+    /// Like [`Self::api_root_wrapping_key`], for the private keys of certificate issuers.
+    ///
+    /// # Errors
+    /// Fails if the cluster key cannot be unwrapped.
+    pub(crate) fn certificate_issuer_wrapping_key(&self, epoch: u32, cluster_key: &[u8]) -> Result<Secret<32>, Refusal> {
+        let pkcs8 = self.cluster_key(epoch, cluster_key)?;
+        Ok(kdf::extract_sha512(b"chancery cluster key v1", pkcs8.expose()).expand(&[b"certificate issuer"]))
     }
 
     /// Derives the Ed25519 seed of the key that signs audit checkpoints. `cluster_key` is the wrapped cluster key.

@@ -5,10 +5,11 @@
 //!
 //! - `keyring` wraps and unwraps the keys in the state, and `key_cache` holds those in use.
 //! - `storage_cipher` encrypts the Raft files.
-//! - `ca_keys` and `api_root` hold the keys that sign certificates.
+//! - `ca_keys`, `api_root` and `certificate_issuers` hold the keys that sign certificates.
 
 pub(crate) mod api_root;
 pub(crate) mod ca_keys;
+pub(crate) mod certificate_issuers;
 pub(crate) mod key_cache;
 pub(crate) mod key_transfer;
 pub(crate) mod keyring;

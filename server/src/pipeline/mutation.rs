@@ -71,6 +71,8 @@ pub(crate) struct Prepared {
     pub(crate) material: Option<Arc<kms::NewMaterial>>,
     /// The revision of the policies to which a validated change applies.
     pub(crate) validated_policies: types::Revision,
+    /// A whole command that was slow to build, such as one with a signed certificate.
+    pub(crate) command: Option<Arc<Command>>,
 }
 
 /// A request that changes state.

@@ -11,6 +11,7 @@ pub(crate) mod identity;
 mod keys;
 mod macros;
 mod mesh;
+mod pki;
 pub(crate) mod registry;
 mod seal;
 pub(crate) mod security;

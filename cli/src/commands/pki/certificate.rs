@@ -16,7 +16,7 @@ use super::views::CertificateView;
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
-use crate::input::values::{from_wire_time, parse_duration, to_wire_duration};
+use crate::input::values::{parse_duration, to_wire_duration};
 use crate::output::{List, printable};
 
 /// Subcommands of `pki certificate`.
@@ -91,9 +91,7 @@ pub(super) async fn run(command: CertificateCommand, context: &Context) -> Resul
                 };
                 pki.list_certificates(request).await.map(|page| (page.certificates, page.next_page_token))
             };
-            let mut certificates: Vec<Certificate> = fetch_all_pages(fetch).await?;
-            certificates.sort_by_key(|certificate| certificate.expire_time.as_ref().map(from_wire_time));
-            context.print(&List(certificates.into_iter().map(CertificateView::from).collect()))
+            context.print(&List(fetch_all_pages(fetch).await?.into_iter().map(CertificateView::from).collect()))
         }
         CertificateCommand::Describe { serial } => {
             context.print(&CertificateView::from(get(&serial, &pki, context).await?))

@@ -2,10 +2,11 @@
 
 mod certificate;
 mod crl;
+mod files;
 mod issue;
 mod issuer;
 mod profile;
-pub(crate) mod views;
+mod views;
 
 use clap::Subcommand;
 

@@ -69,7 +69,7 @@ pub(crate) struct SettingsArgs {
     /// Lifetime of a certificate whose request has none [default: 90d]
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     ttl: Option<Millis>,
-    /// Longest lifetime, up to 398d [default: the same as --ttl]
+    /// Longest lifetime, up to 398d [default: 398d]
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     max_ttl: Option<Millis>,
     /// Let ACME clients order certificates

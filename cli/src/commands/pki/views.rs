@@ -52,6 +52,7 @@ pub(super) struct CertificateView {
     serial: String,
     names: Vec<String>,
     state: String,
+    renewed: bool,
     profile: String,
     issuer: String,
     issuer_version: u32,
@@ -222,6 +223,7 @@ impl From<Certificate> for CertificateView {
             name: wire.name,
             serial: wire.serial,
             names: wire.names,
+            renewed: wire.renewed,
             profile: wire.profile,
             issuer: wire.issuer,
             issuer_version: wire.issuer_version,
@@ -233,6 +235,12 @@ impl From<Certificate> for CertificateView {
     }
 }
 
+impl CertificateView {
+    fn state_text(&self) -> String {
+        if self.renewed { format!("{}, renewed", self.state) } else { self.state.clone() }
+    }
+}
+
 impl Row for CertificateView {
     fn table() -> Table {
         Table::new(["SERIAL", "STATE", "EXPIRES", "PROFILE", "NAMES"])
@@ -241,7 +249,7 @@ impl Row for CertificateView {
     fn add_to(&self, table: &mut Table) {
         table.row([
             self.serial.clone(),
-            self.state.clone(),
+            self.state_text(),
             self.expire_time.text(),
             or_dash(short_name(&self.profile)),
             or_dash(&self.names.join(", ")),
@@ -254,7 +262,7 @@ impl Show for CertificateView {
         let mut fields = vec![
             ("serial", self.serial.clone()),
             ("names", or_dash(&self.names.join(", "))),
-            ("state", self.state.clone()),
+            ("state", self.state_text()),
             ("profile", or_dash(short_name(&self.profile))),
             ("issuer", format!("{}, version {}", short_name(&self.issuer), self.issuer_version)),
             ("requester", or_dash(&self.requester)),

@@ -7,4 +7,5 @@ pub(crate) mod ca;
 pub(crate) mod cluster;
 pub(crate) mod kms;
 pub(crate) mod page;
+pub(crate) mod pki;
 pub(crate) mod time;

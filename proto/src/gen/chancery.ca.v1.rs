@@ -7445,7 +7445,7 @@ pub struct PkiProfile {
     /// Lifetime of a certificate whose request has none. Defaults to 90 days, or to `max_ttl` if that is shorter.
     #[prost(message, optional, tag = "8")]
     pub default_ttl: ::core::option::Option<::prost_types::Duration>,
-    /// Longest lifetime, at most 398 days. Defaults to `default_ttl`.
+    /// Longest lifetime, at most 398 days. Defaults to that limit.
     #[prost(message, optional, tag = "9")]
     pub max_ttl: ::core::option::Option<::prost_types::Duration>,
     /// If true, ACME clients can order certificates with this profile.
@@ -7567,6 +7567,9 @@ pub struct Certificate {
     /// DER-encoded CA certificates, from the issuer's to the root. Empty if the issuer's version was deleted.
     #[prost(bytes = "vec", repeated, tag = "14")]
     pub chain: ::prost::alloc::vec::Vec<::prost::alloc::vec::Vec<u8>>,
+    /// Whether the namespace has an unrevoked certificate for the same names that expires later.
+    #[prost(bool, tag = "15")]
+    pub renewed: bool,
 }
 /// Request for `PkiService.CreateCertificate`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -7624,7 +7627,7 @@ pub struct ListCertificatesRequest {
 /// Response for `PkiService.ListCertificates`.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ListCertificatesResponse {
-    /// Certificates, ordered by serial number.
+    /// Certificates, ordered by expiry.
     #[prost(message, repeated, tag = "1")]
     pub certificates: ::prost::alloc::vec::Vec<Certificate>,
     /// Token for the next page. Empty on the last page. A page can be short or empty without being the last.
@@ -8411,7 +8414,7 @@ pub mod pki_service_client {
                 .insert(GrpcMethod::new("chancery.ca.v1.PkiService", "GetCertificate"));
             self.inner.unary(req, path, codec).await
         }
-        /// Lists the certificates in a namespace, ordered by serial number, without `certificate` and `chain`.
+        /// Lists the certificates in a namespace, ordered by expiry, without `certificate` and `chain`.
         pub async fn list_certificates(
             &mut self,
             request: impl tonic::IntoRequest<super::ListCertificatesRequest>,
@@ -8578,7 +8581,7 @@ pub mod pki_service_server {
             &self,
             request: tonic::Request<super::GetCertificateRequest>,
         ) -> std::result::Result<tonic::Response<super::Certificate>, tonic::Status>;
-        /// Lists the certificates in a namespace, ordered by serial number, without `certificate` and `chain`.
+        /// Lists the certificates in a namespace, ordered by expiry, without `certificate` and `chain`.
         async fn list_certificates(
             &self,
             request: tonic::Request<super::ListCertificatesRequest>,

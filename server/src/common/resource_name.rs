@@ -3,8 +3,8 @@
 use ca::{Parent, Serial};
 use types::name::NameError;
 use types::{
-    AgentName, AliasName, AttestorName, CertificateIssuerName, CertificateProfileName, EntryName, GroupName, HoldName, IssuerName, KeyName, NamespaceName,
-    OperatorName, Reason, Refusal, SpkiHash, SubjectHash,
+    AgentName, AliasName, AttestorName, CertificateIssuerName, CertificateProfileName, EntryName, GroupName, HoldName,
+    IssuerName, KeyName, NamespaceName, OperatorName, Reason, Refusal, SpkiHash, SubjectHash,
 };
 
 fn malformed(given: &str, shape: &str) -> Refusal {

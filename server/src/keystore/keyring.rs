@@ -319,7 +319,11 @@ impl Keyring {
     ///
     /// # Errors
     /// Fails if the cluster key cannot be unwrapped.
-    pub(crate) fn certificate_issuer_wrapping_key(&self, epoch: u32, cluster_key: &[u8]) -> Result<Secret<32>, Refusal> {
+    pub(crate) fn certificate_issuer_wrapping_key(
+        &self,
+        epoch: u32,
+        cluster_key: &[u8],
+    ) -> Result<Secret<32>, Refusal> {
         let pkcs8 = self.cluster_key(epoch, cluster_key)?;
         Ok(kdf::extract_sha512(b"chancery cluster key v1", pkcs8.expose()).expand(&[b"certificate issuer"]))
     }

@@ -238,7 +238,10 @@ fn verify_presented(state: &State, file: &[u8]) -> Result<SignedCertificate, Ref
     let mut versions = state.certificate_issuers().flat_map(|(_, issuer)| issuer.versions.values());
     let signer = versions.find(|version| version.chain.as_ref().is_some_and(|chain| chain.has_issued(&der)));
     let (Some(signer), Some(serial)) = (signer, info.serial) else {
-        return Err(Refusal::new(Reason::NotFound, "none of this cluster's certificate issuers signed the certificate"));
+        return Err(Refusal::new(
+            Reason::NotFound,
+            "none of this cluster's certificate issuers signed the certificate",
+        ));
     };
     Ok(SignedCertificate {
         serial,
@@ -266,7 +269,8 @@ fn replied_serial(reply: &Reply) -> Result<Serial, Refusal> {
 
 /// Returns a certificate with its DER and its chain.
 fn describe(state: &State, namespace: &NamespaceName, serial: Serial) -> Result<wire::Certificate, Refusal> {
-    let row = state.certificate(namespace, &serial).ok_or_else(|| Refusal::not_found("certificate", &serial.to_hex()))?;
+    let row =
+        state.certificate(namespace, &serial).ok_or_else(|| Refusal::not_found("certificate", &serial.to_hex()))?;
     Ok(wire::Certificate {
         certificate: row.der.clone(),
         chain: state.certificate_chain(row).map(|chain| chain.certificates().to_vec()).unwrap_or_default(),

@@ -157,7 +157,10 @@ pub(super) fn required(issuer: Option<&wire::CertificateIssuer>) -> Result<&wire
 }
 
 /// Looks up an issuer by its resource name.
-pub(super) fn find<'a>(state: &'a State, name: &str) -> Result<(CertificateIssuerName, &'a CertificateIssuer), Refusal> {
+pub(super) fn find<'a>(
+    state: &'a State,
+    name: &str,
+) -> Result<(CertificateIssuerName, &'a CertificateIssuer), Refusal> {
     let name = resource_name::certificate_issuer(name)?;
     let row = state.certificate_issuer(&name).ok_or_else(|| Refusal::not_found("certificate issuer", &name))?;
     Ok((name, row))

@@ -4,7 +4,9 @@ use ca::pki::{Chain, IpRange, IssuerKeyType, IssuerUrls, LeafKeyType, Profile, U
 use ca::{DnsName, Serial};
 use proto::ca::v1 as wire;
 use state::State;
-use state::rows::{Certificate, CertificateIssuer, CertificateIssuerState, CertificateIssuerVersion, CertificateProfile};
+use state::rows::{
+    Certificate, CertificateIssuer, CertificateIssuerState, CertificateIssuerVersion, CertificateProfile,
+};
 use types::limits::PROFILE_RULES_MAX;
 use types::{CertificateIssuerName, CertificateProfileName, NamespaceName, Reason, Refusal, Time};
 
@@ -21,7 +23,8 @@ pub(crate) fn issuer_summary(
     let expiry = row.active().and_then(|(_, version)| version.chain.as_ref()).map(Chain::not_after);
     let renewal = state.certificate_issuer_renewal_time(name);
     let (status, warning) = issuer_status(name, expiry.zip(renewal), row.pending().is_some(), clock::now());
-    let versions: Vec<_> = row.versions.iter().map(|(number, version)| issuer_version(name, row, *number, version)).collect();
+    let versions: Vec<_> =
+        row.versions.iter().map(|(number, version)| issuer_version(name, row, *number, version)).collect();
     wire::CertificateIssuer {
         name: format!("certificateIssuers/{name}"),
         subject: row.subject.to_string(),

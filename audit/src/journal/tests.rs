@@ -232,3 +232,17 @@ fn subject_events_match_the_vectors_in_the_spec() {
     let erased = ErasedSubject { namespace: namespace.clone(), namespace_id, subject, created, generation, revision };
     assert_eq!(events, [JournalEvent::SubjectErased(erased), hold(Some(subject)), hold(None)]);
 }
+
+#[test]
+fn pki_events_match_the_vectors_in_the_spec() {
+    let spec = include_str!("../../../docs/spec/revocation-journal.md");
+    let vectors: Vec<&str> = spec.lines().filter(|text| text.starts_with(r#"{"pki":"#)).collect();
+    assert_eq!(vectors.len(), 3, "one for each event");
+    let (mark, _) = line(JournalPosition::START, 1, JournalEvent::Mark).to_body();
+    for vector in vectors {
+        let body = mark.replace(r#"{"mark":{}}"#, vector);
+        let parsed = parse_body(&body).expect(vector);
+        assert!(matches!(parsed.event, JournalEvent::Pki(_)), "{vector}");
+        assert_eq!(parsed.to_body().0, body);
+    }
+}

@@ -55,6 +55,7 @@ struct JournalView {
     closed_namespaces: usize,
     erased_subjects: usize,
     placed_holds: usize,
+    revoked_certificates: usize,
     deactivated_users: usize,
     revoked_sessions: usize,
     changed_policies: usize,
@@ -71,6 +72,7 @@ impl Show for JournalView {
              entries removed: {}; DNS suffixes removed: {}; minimum versions raised: {}; \
              namespaces restricted: {}, closed or destroyed: {}\n\
              data subjects erased: {}; legal holds placed: {}\n\
+             certificates revoked: {}\n\
              access changes: {}, including user names deactivated: {}, sessions revoked: {}, policies changed: {}, \
              issuers changed: {}\n\
              last line: sha256 {}",
@@ -91,6 +93,7 @@ impl Show for JournalView {
             self.closed_namespaces,
             self.erased_subjects,
             self.placed_holds,
+            self.revoked_certificates,
             self.access_changes,
             self.deactivated_users,
             self.revoked_sessions,
@@ -160,6 +163,9 @@ fn summarize(journal: &VerifiedJournal) -> JournalView {
         closed_namespaces: count(|fact| matches!(fact, JournalEvent::NamespaceClosed { .. })),
         erased_subjects: count(|fact| matches!(fact, JournalEvent::SubjectErased(_))),
         placed_holds: count(|fact| matches!(fact, JournalEvent::HoldPlaced { .. })),
+        revoked_certificates: count(|fact| {
+            matches!(fact, JournalEvent::Pki(audit::PkiEvent::CertificateRevoked { .. }))
+        }),
         removed_dns_suffixes: count(|fact| matches!(fact, JournalEvent::SuffixWithdrawn { .. })),
         required_selectors: count(|fact| matches!(fact, JournalEvent::SelectorRequired { .. })),
         denied_profiles: count(|fact| matches!(fact, JournalEvent::ProfileDenied { .. })),

@@ -46,7 +46,8 @@ pub(crate) struct RoleArgs {
     #[arg(value_parser = parse_principal)]
     principal: Principal,
     /// admin, key-admin, key-user, key-encrypter, key-decrypter, key-signer, key-verifier, entry-admin, policy-admin or
-    /// auditor; masker, unmasker or partial-unmasker; subject-user or subject-admin; deliverer for agents
+    /// auditor; masker, unmasker or partial-unmasker; subject-user or subject-admin; certificate-requester or
+    /// certificate-admin; deliverer for agents
     #[arg(value_parser = parse_role)]
     role: Role,
     /// The role applies in the whole cluster; required for admin

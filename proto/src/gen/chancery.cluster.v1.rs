@@ -1594,7 +1594,7 @@ pub struct Binding {
     pub principal: ::prost::alloc::string::String,
     /// One of `admin`, `key-admin`, `key-user`, `key-encrypter`, `key-decrypter`, `key-signer`, `key-verifier`,
     /// `entry-admin`, `policy-admin`, `auditor`, `masker`, `unmasker`, `partial-unmasker`, `subject-user`,
-    /// `subject-admin` and `deliverer`.
+    /// `subject-admin`, `certificate-requester`, `certificate-admin` and `deliverer`.
     #[prost(string, tag = "2")]
     pub role: ::prost::alloc::string::String,
     /// `cluster`, `namespaces/{ns}`, `namespaces/{ns}/keys/{key}` or `namespaces/{ns}/labels/{key}={value},…`.

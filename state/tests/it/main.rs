@@ -22,6 +22,7 @@ mod membership;
 mod mesh;
 mod path_prefixes;
 mod peer_unseal;
+mod pki;
 mod policies;
 mod recovery;
 mod responses;

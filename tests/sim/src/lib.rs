@@ -24,6 +24,7 @@ pub mod certificates;
 mod data_subjects;
 mod keys;
 pub mod model;
+mod pki;
 pub mod propose;
 mod responses;
 mod revocations;

@@ -21,6 +21,7 @@ use crate::activity::ActivityModel;
 use crate::aliases::AliasModel;
 use crate::data_subjects;
 use crate::keys::{CheckContext, KeysModel};
+use crate::pki;
 use crate::responses;
 use crate::revocations::check_svids_still_trusted;
 use crate::root_keys::RootKeyModel;
@@ -88,6 +89,7 @@ impl Model {
         if outcome.reply.is_ok() && !is_repeat {
             self.check_preconditions(before, entry)?;
             data_subjects::check(&entry.proposal.command, before, after)?;
+            pki::check(&entry.proposal.command, before, after)?;
             if access::is_access_command(&entry.proposal.command) {
                 access::check(&entry.proposal.command, before, after)?;
                 // Whether these commands change a revision depends on rows that the model does not track.
@@ -96,7 +98,9 @@ impl Model {
             } else if responses::is_security_command(&entry.proposal.command) {
                 responses::check(&entry.proposal.command, before, after)?;
                 self.global_revision = after.global_revision().0;
-            } else if !matches!(entry.proposal.command, Command::Subject(_) | Command::Hold(_)) {
+            } else if !matches!(entry.proposal.command, Command::Subject(_) | Command::Hold(_))
+                && !pki::is_pki_command(&entry.proposal.command)
+            {
                 self.apply(before, entry, outcome, after)?;
             }
             self.activity.apply(&entry.proposal.command, before, after)?;

@@ -13,8 +13,8 @@ use crate::subjects::description::{Actor, Approval, Description, Impact, Target}
 use crate::subjects::values::Values;
 
 pub(crate) fn describe(command: &CertificateProfileCommand) -> Description<'_> {
-    // Issuance is checked in `apply`, so it needs no fence. These commands count as revoking access so that the response
-    // waits for the journal.
+    // Issuance is checked in `apply`, so it needs no fence. These commands count as revoking access so that the
+    // response waits for the journal.
     let (action, namespace, name, impact) = match command {
         CertificateProfileCommand::Set { namespace, name, .. } => {
             (Action::SetCertificateProfile, namespace, name, Impact::REVOKES_AND_GROWS)

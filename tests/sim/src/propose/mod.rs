@@ -3,9 +3,9 @@
 
 use kms::{Algorithm, KeyChange, KeySettings, Origin, RotationCause, VersionState, WrappedMaterial};
 use state::{
-    AgentCommand, AliasCommand, AttestorCommand, AuthorityCommand, AuthorityStep, ClusterCommand, Command,
-    DestructionDue, EntryCommand, FederationCommand, IdempotencyKey, JoinTokenCommand, KeyCommand, KeyTransfer,
-    NamespaceCommand, NamespaceSettings, NewCluster, NodeCommand, NodeInfo, NodeReport, OperatorCommand,
+    AgentCommand, AliasCommand, AttestorCommand, AuthorityCommand, AuthorityStep, CertificateCommand, ClusterCommand,
+    Command, DestructionDue, EntryCommand, FederationCommand, IdempotencyKey, JoinTokenCommand, KeyCommand,
+    KeyTransfer, NamespaceCommand, NamespaceSettings, NewCluster, NodeCommand, NodeInfo, NodeReport, OperatorCommand,
     PeerUnsealCommand, Proposal, RoleCommand, RootKeyCommand, SealProof, State, SubjectCommand, UsageCommand,
 };
 use types::{
@@ -21,6 +21,7 @@ use crate::activity;
 use crate::audit_logs;
 use crate::certificates::{AUTHORITIES, TRUST_DOMAIN, expires_at, generated_at, jwt_public_key};
 use crate::data_subjects;
+use crate::pki;
 use crate::responses;
 use crate::rng::Rng;
 use crate::root_keys::wrapped_under;
@@ -178,6 +179,7 @@ fn actor(rng: &mut Rng, view: &State, command: &Command) -> Principal {
         | Command::RootKey(RootKeyCommand::Confirm { node, .. }) => Principal::Node(*node),
         Command::Authority(AuthorityCommand::Advance { .. })
         | Command::Audit(_)
+        | Command::Certificate(CertificateCommand::RevokeDestroyed { .. } | CertificateCommand::Prune)
         | Command::Subject(SubjectCommand::CreateOnFirstUse { .. } | SubjectCommand::Prune { .. })
         | Command::Cluster(ClusterCommand::SettleLease { .. })
         | Command::Node(NodeCommand::SettleDeparture { .. })
@@ -231,6 +233,10 @@ fn command(world: &mut World, view: &State) -> Command {
     if world.rng.chance(5) {
         let namespace = namespace(&mut world.rng);
         return data_subjects::command(&mut world.rng, namespace);
+    }
+    if world.rng.chance(5) {
+        let namespace = namespace(&mut world.rng);
+        return pki::command(&mut world.rng, view, namespace);
     }
     match world.rng.below(100) {
         0..=8 => report(world, view),

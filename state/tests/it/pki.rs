@@ -1,0 +1,370 @@
+//! Tests of certificate issuers, profiles and the inventory. Keys, chains and certificates are placeholders, because
+//! `apply` never parses them.
+#![expect(clippy::expect_used, reason = "tests should panic if setup fails")]
+
+use ca::pki::{CertificateName, Chain, IpRange, IssuerKeyType, Profile, RevocationReason, Subject};
+use ca::{DnsName, Serial};
+use state::rows::{ApiRoot, CertificateIssuerKey, CertificateIssuerSettings};
+use state::{
+    ApiTlsCommand, CertificateCommand, CertificateIssuerCommand, CertificateProfileCommand, Command, NamespaceCommand,
+    NamespaceSettings, Reply, SignedCertificate, State,
+};
+use types::limits::{
+    CERTIFICATE_BATCH_MAX, CERTIFICATE_RETENTION, CRL_LIFETIME_DEFAULT, INVENTORY_BYTES_PER_NAMESPACE_MAX,
+};
+use types::{
+    CertificateIssuerName, CertificateProfileName, KeyId, Millis, NamespaceName, Principal, Reason, SpkiHash, Time,
+};
+
+use crate::common::{Cluster, INIT_TIME, proposal};
+use crate::journal::{build_journal, open_next_generation, reconcile};
+
+type Outcome = Result<Reply, Reason>;
+
+/// The ID of the first issuer key.
+const KEY: SpkiHash = SpkiHash([1; 32]);
+
+fn ns(name: &str) -> NamespaceName {
+    NamespaceName::parse(name).expect("valid name")
+}
+
+fn corp() -> CertificateIssuerName {
+    CertificateIssuerName::parse("corp").expect("valid name")
+}
+
+fn web() -> CertificateProfileName {
+    CertificateProfileName::parse("web").expect("valid name")
+}
+
+fn day(days: u64) -> Time {
+    INIT_TIME.after(Millis::from_days(days))
+}
+
+fn serial(number: usize) -> Serial {
+    Serial::from_hex(&format!("4{number:039x}")).expect("valid serial number")
+}
+
+fn run(cluster: &mut Cluster, command: impl Into<Command>) -> Outcome {
+    cluster.execute(command).map_err(|refusal| refusal.reason)
+}
+
+fn as_node(cluster: &mut Cluster, command: impl Into<Command>) -> Outcome {
+    let (node, _) = cluster.state.nodes().next().expect("has a node");
+    cluster.propose(proposal(Principal::Node(node), command.into())).reply.map_err(|refusal| refusal.reason)
+}
+
+fn chain(days: u64) -> Box<Chain> {
+    let fields = b"\x82\xaccertificates\x91\xc4\x01\x30\xa9not_after\xcf".as_slice();
+    Box::new(state::codec::decode(&[fields, &day(days).0.to_be_bytes()].concat()).expect("stored form of a chain"))
+}
+
+fn key(id: u8) -> Box<CertificateIssuerKey> {
+    // The size is that of a wrapped RSA key with 4,096 bits.
+    let (id, key_type, key_wrapped) = (SpkiHash([id; 32]), IssuerKeyType::Rsa4096, vec![id; 2_424]);
+    Box::new(CertificateIssuerKey { id, key_type, spki: vec![1], key_wrapped, csr: vec![1] })
+}
+
+fn settings(url: &str) -> CertificateIssuerSettings {
+    CertificateIssuerSettings { url: Some(url.to_owned()), crl_lifetime: CRL_LIFETIME_DEFAULT }
+}
+
+fn create_issuer(id: u8, chain: Option<Box<Chain>>) -> CertificateIssuerCommand {
+    let (subject, settings) = (Subject::parse("CN=Corp").expect("valid subject"), settings("http://pki.example.org"));
+    CertificateIssuerCommand::Create { name: corp(), subject, settings, key: key(id), chain }
+}
+
+fn renew(id: u8) -> CertificateIssuerCommand {
+    CertificateIssuerCommand::Renew { name: corp(), key: key(id), chain: None }
+}
+
+fn import(id: u8, days: u64) -> CertificateIssuerCommand {
+    CertificateIssuerCommand::Import { name: corp(), key: SpkiHash([id; 32]), chain: chain(days) }
+}
+
+fn delete_issuer(force: bool) -> CertificateIssuerCommand {
+    CertificateIssuerCommand::Delete { name: corp(), force }
+}
+
+fn grant(suffix: &str) -> NamespaceSettings {
+    NamespaceSettings { dns_suffixes: vec![suffix.to_owned()], min_waiting_period: Millis::ZERO, ..Default::default() }
+}
+
+fn create_namespace(name: &str, id: u8, suffix: &str) -> NamespaceCommand {
+    NamespaceCommand::Create { name: ns(name), id: KeyId([id; 16]), settings: grant(suffix), kek_wrapped: vec![6; 64] }
+}
+
+fn destroy_namespace(name: &str) -> NamespaceCommand {
+    NamespaceCommand::Destroy { name: ns(name), waiting_period: Some(Millis::ZERO), urgent: false, force: false }
+}
+
+fn set_profile(suffix: &str) -> CertificateProfileCommand {
+    let spec = Box::new(Profile {
+        dns_suffixes: vec![DnsName::parse(suffix).expect("valid name")],
+        allow_wildcards: true,
+        ip_ranges: vec![IpRange::parse("127.0.0.0/8").expect("valid range")],
+        max_ttl: Millis::from_days(100),
+        ..Profile::default()
+    });
+    CertificateProfileCommand::Set { namespace: ns("pay"), name: web(), issuer: corp(), spec }
+}
+
+/// Returns a certificate from the first key that expires after `days`.
+fn signed(number: usize, name: &str, days: u64) -> SignedCertificate {
+    let (serial, names) = (serial(number), vec![CertificateName::parse(name).expect("valid name")]);
+    SignedCertificate { serial, issuer_key: KEY, names, not_before: INIT_TIME, not_after: day(days), der: vec![0x30] }
+}
+
+fn issue(cluster: &mut Cluster, certificate: SignedCertificate) -> Result<(), Reason> {
+    let certificate = Box::new(certificate);
+    run(cluster, CertificateCommand::Create { namespace: ns("pay"), profile: web(), certificate }).map(drop)
+}
+
+fn revoke(namespace: &str, number: usize, presented: Option<SignedCertificate>) -> CertificateCommand {
+    let (namespace, serial, reason) = (ns(namespace), serial(number), RevocationReason::KeyCompromise);
+    CertificateCommand::Revoke { namespace, serial, reason, presented: presented.map(Box::new) }
+}
+
+/// Returns the first key's revocation count, and the serial numbers for its CRL.
+fn crl(state: &State) -> (u64, Vec<Serial>) {
+    let (_, _, version) = state.certificate_issuer_key(&KEY).expect("key exists");
+    (version.revocation_count, state.revoked_certificates(&KEY, Time(0)).map(|(serial, _)| serial).collect())
+}
+
+fn versions(state: &State) -> Vec<(u32, &'static str)> {
+    let issuer = state.certificate_issuer(&corp()).expect("issuer exists");
+    issuer.versions.iter().map(|(number, version)| (*number, version.state.as_str())).collect()
+}
+
+/// Returns a cluster in which `pay` has `example.org` and a profile, and `ops` has `ops.internal.example.org`.
+fn cluster() -> Cluster {
+    let mut cluster = Cluster::initialized();
+    run(&mut cluster, create_namespace("pay", 8, "example.org")).expect("created");
+    run(&mut cluster, create_namespace("ops", 9, "ops.internal.example.org")).expect("created");
+    run(&mut cluster, create_issuer(1, Some(chain(200)))).expect("created");
+    run(&mut cluster, set_profile("example.org")).expect("set");
+    cluster
+}
+
+/// Restores `backup` with the journal that `latest` would start.
+fn restore(backup: &State, latest: &Cluster, spki: u8) -> Cluster {
+    open_next_generation(reconcile(backup, build_journal(&latest.state, latest.index)), spki)
+}
+
+#[test]
+fn only_the_active_version_issues() {
+    let mut cluster = cluster();
+    assert_eq!(cluster.state.certificate_issuer_renewal_time(&corp()), Some(day(110)), "the default lifetime is 90d");
+    assert_eq!(run(&mut cluster, renew(1)), Err(Reason::AlreadyExists));
+    assert_eq!(
+        (run(&mut cluster, renew(2)), run(&mut cluster, renew(3))),
+        (Ok(Reply::Version(2)), Ok(Reply::Version(3)))
+    );
+    assert_eq!(run(&mut cluster, import(2, 300)), Err(Reason::PreconditionFailed), "the key was replaced");
+    let from_new_key = || SignedCertificate { issuer_key: SpkiHash([3; 32]), ..signed(2, "a.example.org", 90) };
+    assert_eq!(issue(&mut cluster, from_new_key()), Err(Reason::Conflict));
+
+    assert_eq!(run(&mut cluster, import(1, 50)), Ok(Reply::Version(1)));
+    assert_eq!(versions(&cluster.state), [(1, "active"), (3, "pending")]);
+    assert_eq!(issue(&mut cluster, signed(1, "a.example.org", 51)), Err(Reason::Conflict), "it outlives the chain");
+    assert_eq!(issue(&mut cluster, signed(1, "a.example.org", 50)), Ok(()));
+
+    assert_eq!(run(&mut cluster, import(3, 300)), Ok(Reply::Version(3)));
+    assert_eq!(versions(&cluster.state), [(1, "retired"), (3, "active")]);
+    assert_eq!(run(&mut cluster, import(1, 300)), Err(Reason::PreconditionFailed));
+    assert_eq!(issue(&mut cluster, signed(2, "a.example.org", 10)), Err(Reason::Conflict));
+    assert_eq!(issue(&mut cluster, from_new_key()), Ok(()));
+    assert_eq!(issue(&mut cluster, from_new_key()), Err(Reason::AlreadyExists));
+}
+
+#[test]
+fn issuer_needs_version_2_and_a_plain_url() {
+    assert_eq!(run(&mut Cluster::at_version(1), create_issuer(1, None)), Err(Reason::PreconditionFailed));
+    let mut cluster = cluster();
+    let update = |url| CertificateIssuerCommand::Update { name: corp(), settings: settings(url) };
+    assert_eq!(run(&mut cluster, update("https://[::1]:8080/ca")), Ok(Reply::Done));
+    for url in ["", "http://", "ldap://a", "http://a/", "http://a?b", "http://u@a", "http://ä", "http:///a"] {
+        assert_eq!(run(&mut cluster, update(url)), Err(Reason::InvalidArgument), "{url}");
+    }
+}
+
+#[test]
+fn apply_checks_names_against_the_current_state() {
+    let mut cluster = cluster();
+    let root = ApiRoot { id: KEY, certificate: vec![1], key_wrapped: vec![1], not_after: day(900) };
+    as_node(&mut cluster, ApiTlsCommand::Initialize(root)).expect("stored");
+    run(&mut cluster, ApiTlsCommand::SetNames(vec!["kms.lb.example.org".to_owned()])).expect("set");
+    let cases = [
+        ("example.org", Ok(())),
+        ("*.example.org", Ok(())),
+        ("127.0.0.2", Ok(())),
+        ("example.com", Err(Reason::PermissionDenied)),
+        ("10.0.0.1", Err(Reason::PermissionDenied)),
+        ("127.0.0.1", Err(Reason::PermissionDenied)),
+        ("kms.lb.example.org", Err(Reason::PermissionDenied)),
+        ("*.lb.example.org", Err(Reason::PermissionDenied)),
+        ("db.ops.internal.example.org", Err(Reason::OutsideNamespace)),
+        ("*.internal.example.org", Err(Reason::OutsideNamespace)),
+    ];
+    for (number, (name, expected)) in cases.into_iter().enumerate() {
+        assert_eq!(issue(&mut cluster, signed(number, name, 90)), expected, "{name}");
+    }
+    assert_eq!(issue(&mut cluster, signed(20, "example.org", 101)), Err(Reason::InvalidArgument));
+    for suffix in ["example.com", "org", "ops.internal.example.org"] {
+        assert_eq!(run(&mut cluster, set_profile(suffix)), Err(Reason::OutsideNamespace), "{suffix}");
+    }
+    run(&mut cluster, destroy_namespace("ops")).expect("destroyed");
+    assert_eq!(issue(&mut cluster, signed(20, "*.internal.example.org", 90)), Ok(()));
+    run(&mut cluster, NamespaceCommand::Update { name: ns("pay"), settings: grant("pay.example.org") }).expect("set");
+    assert_eq!(issue(&mut cluster, signed(21, "example.org", 90)), Err(Reason::OutsideNamespace));
+}
+
+#[test]
+fn revocation_is_permanent_and_limited_to_the_namespace() {
+    let mut cluster = cluster();
+    issue(&mut cluster, signed(1, "a.example.org", 90)).expect("issued");
+    let own_name = Some(signed(1, "ops.internal.example.org", 90));
+    assert_eq!(run(&mut cluster, revoke("ops", 1, own_name)), Err(Reason::NotFound));
+    assert_eq!(as_node(&mut cluster, revoke("pay", 1, None)), Err(Reason::PermissionDenied));
+    assert!(Command::from(revoke("pay", 1, None)).requires_fence());
+    for is_first in [true, false] {
+        assert_eq!(run(&mut cluster, revoke("pay", 1, None)), Ok(Reply::Certificate(serial(1))));
+        assert_eq!(cluster.state.has_journal_rows(cluster.index), is_first);
+        assert_eq!(crl(&cluster.state), (1, vec![serial(1)]));
+    }
+
+    assert_eq!(run(&mut cluster, revoke("pay", 2, None)), Err(Reason::NotFound));
+    for (number, name) in [(2, "a.example.org"), (3, "127.0.0.2")] {
+        let presented = || Some(signed(number, name, 90));
+        assert_eq!(run(&mut cluster, revoke("ops", number, presented())), Err(Reason::OutsideNamespace), "{name}");
+        run(&mut cluster, revoke("pay", number, presented())).expect("revoked");
+    }
+    assert_eq!(crl(&cluster.state), (3, vec![serial(1), serial(2), serial(3)]));
+    assert_eq!(cluster.state.check(), Ok(()));
+}
+
+#[test]
+fn inventory_size_is_limited_per_namespace() {
+    let mut cluster = cluster();
+    for number in 0..2 {
+        issue(&mut cluster, signed(number, "a.example.org", 90)).expect("issued");
+    }
+    let room = INVENTORY_BYTES_PER_NAMESPACE_MAX - 2;
+    assert_eq!(cluster.state.check_inventory_capacity(&ns("pay"), room), Ok(()));
+    assert_eq!(cluster.state.check_inventory_capacity(&ns("ops"), room + 1), Ok(()));
+    let large = SignedCertificate { der: vec![0; room + 1], ..signed(2, "a.example.org", 90) };
+    assert_eq!(issue(&mut cluster, large), Err(Reason::LimitExceeded));
+    assert!(!Command::from(revoke("pay", 1, None)).grows_state());
+}
+
+#[test]
+fn listing_is_by_expiry_and_knows_renewals() {
+    let mut cluster = cluster();
+    for (number, name, days) in [(1, "a.example.org", 90), (2, "a.example.org", 10), (3, "b.example.org", 20)] {
+        issue(&mut cluster, signed(number, name, days)).expect("issued");
+    }
+    let list = |state: &State, namespace: &str, after| -> Vec<(Serial, bool)> {
+        let rows = state.certificates_by_expiry(Some(&ns(namespace)), after);
+        rows.map(|(serial, row)| (serial, state.is_certificate_renewed(row))).collect()
+    };
+    assert_eq!(list(&cluster.state, "pay", None), [(serial(2), true), (serial(3), false), (serial(1), false)]);
+    assert_eq!(list(&cluster.state, "pay", Some((day(20), serial(3)))), [(serial(1), false)]);
+    assert_eq!(list(&cluster.state, "ops", None), []);
+    run(&mut cluster, revoke("pay", 1, None)).expect("revoked");
+    assert_eq!(list(&cluster.state, "pay", None).first(), Some(&(serial(2), false)));
+    let valid: Vec<_> = cluster.state.valid_certificates(&ns("pay"), day(11)).map(|(serial, _)| serial).collect();
+    assert_eq!(valid, [serial(3)]);
+}
+
+#[test]
+fn leader_removes_certificates_and_retired_versions_after_retention() {
+    let mut cluster = cluster();
+    issue(&mut cluster, signed(1, "a.example.org", 90)).expect("issued");
+    run(&mut cluster, revoke("pay", 1, None)).expect("revoked");
+    for command in [import(1, 50), renew(2), import(2, 60)] {
+        run(&mut cluster, command).expect("accepted");
+    }
+    let due = day(90).after(CERTIFICATE_RETENTION);
+    cluster.advance_to(due.before(Millis(1)));
+    assert_eq!(cluster.state.certificate_cleanup_due(), None, "the certificate keeps its version");
+    assert_eq!(as_node(&mut cluster, CertificateCommand::Prune), Err(Reason::NotDue));
+    cluster.advance_to(due);
+    assert_eq!(cluster.state.certificate_cleanup_due(), Some(CertificateCommand::Prune));
+    assert_eq!(as_node(&mut cluster, CertificateCommand::Prune), Ok(Reply::Count(1)));
+    assert_eq!((versions(&cluster.state), cluster.state.certificate_cleanup_due()), (vec![(2, "active")], None));
+    assert_eq!(restore(&cluster.state, &cluster, 0xe1).state.certificate_count(&ns("pay")), 0);
+    assert_eq!(cluster.state.check(), Ok(()));
+}
+
+#[test]
+fn destroying_a_namespace_revokes_its_certificates_in_batches() {
+    let mut cluster = cluster();
+    let backup = cluster.state.clone();
+    for number in 0..=CERTIFICATE_BATCH_MAX {
+        issue(&mut cluster, signed(number, "a.example.org", 90)).expect("issued");
+    }
+    let rest = CertificateCommand::RevokeDestroyed { namespace: ns("pay") };
+    assert_eq!(as_node(&mut cluster, rest.clone()), Err(Reason::NotDue));
+    run(&mut cluster, destroy_namespace("pay")).expect("destroyed");
+    assert_eq!(crl(&cluster.state).1.len(), CERTIFICATE_BATCH_MAX);
+    assert_eq!(cluster.state.certificate_cleanup_due(), Some(rest.clone()));
+    assert_eq!(as_node(&mut cluster, rest), Ok(Reply::Count(1)));
+    let restored = restore(&backup, &cluster, 0xe1).state;
+    assert_eq!(crl(&restored), crl(&cluster.state));
+    for state in [&cluster.state, &restored] {
+        assert_eq!((state.profiles_of_issuer(&corp()).count(), state.certificate_cleanup_due()), (0, None));
+    }
+}
+
+#[test]
+fn issuer_in_use_is_deleted_only_by_force() {
+    let mut cluster = cluster();
+    let backup = cluster.state.clone();
+    assert_eq!(run(&mut cluster, delete_issuer(false)), Err(Reason::PreconditionFailed), "it has a profile");
+    issue(&mut cluster, signed(1, "a.example.org", 90)).expect("issued");
+    run(&mut cluster, CertificateProfileCommand::Delete { namespace: ns("pay"), name: web() }).expect("deleted");
+    assert_eq!(run(&mut cluster, delete_issuer(false)), Err(Reason::PreconditionFailed), "it has a certificate");
+    run(&mut cluster, set_profile("example.org")).expect("set");
+    assert_eq!(run(&mut cluster, delete_issuer(true)), Ok(Reply::Done));
+    assert_eq!(restore(&backup, &cluster, 0xe1).state.certificate_issuers().count(), 0);
+
+    run(&mut cluster, create_issuer(2, Some(chain(200)))).expect("the name is reused");
+    run(&mut cluster, revoke("pay", 1, None)).expect("revoked");
+    let state = &cluster.state;
+    let old = state.certificate(&ns("pay"), &serial(1)).expect("the row is kept");
+    assert_eq!((state.certificate_chain(old), state.profiles_of_issuer(&corp()).count()), (None, 0));
+    assert_eq!(state.revoked_certificates(&SpkiHash([2; 32]), Time(0)).count(), 0);
+    assert_eq!(restore(state, &cluster, 0xe1).state.certificate_issuers().count(), 1);
+}
+
+#[test]
+fn restore_replays_revocations_even_without_the_certificate() {
+    let mut cluster = cluster();
+    issue(&mut cluster, signed(1, "a.example.org", 90)).expect("issued");
+    let backup = cluster.state.clone();
+    issue(&mut cluster, signed(2, "b.example.org", 90)).expect("issued");
+    for number in [1, 2] {
+        run(&mut cluster, revoke("pay", number, None)).expect("revoked");
+    }
+    let second = restore(&backup, &cluster, 0xe1);
+    let revocation = |state: &State| state.certificate(&ns("pay"), &serial(2)).and_then(|row| row.revocation);
+    assert_eq!((crl(&second.state), revocation(&second.state)), (crl(&cluster.state), revocation(&cluster.state)));
+    assert_eq!(crl(&restore(&backup, &second, 0xe2).state), (2, vec![serial(1), serial(2)]));
+    assert_eq!(crl(&restore(&cluster.state, &second, 0xe2).state).0, 2, "nothing is counted twice");
+    assert_eq!(restore(&Cluster::at_version(1).state, &cluster, 0xe1).state.version(), 2);
+    assert_eq!(second.state.check(), Ok(()));
+
+    let mut quarantined = open_next_generation(backup.reconcile_with_journals(&[]).expect("no journal"), 0xe1);
+    assert_eq!(issue(&mut quarantined, signed(3, "a.example.org", 90)), Err(Reason::RestoreQuarantine));
+    run(&mut quarantined, revoke("pay", 1, None)).expect("revoked");
+}
+
+#[test]
+fn restore_removes_a_profile_that_was_narrowed() {
+    let mut cluster = cluster();
+    let wide = cluster.state.clone();
+    run(&mut cluster, set_profile("a.example.org")).expect("narrowed");
+    let narrow = cluster.state.clone();
+    run(&mut cluster, set_profile("example.org")).expect("widened");
+    let has_profile = |backup| restore(backup, &cluster, 0xe1).state.certificate_profile(&ns("pay"), &web()).is_some();
+    assert_eq!((has_profile(&wide), has_profile(&narrow)), (false, true));
+}

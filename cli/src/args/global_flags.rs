@@ -185,6 +185,8 @@ const RULES: &[(&[&str], &[Flags])] = &[
             "pki certificate list",
             "pki certificate describe",
             "pki certificate export",
+            "pki acme-key list",
+            "pki acme-account list",
         ],
         &[CONNECT, OUTPUT, NAMESPACE, READ],
     ),

@@ -14,6 +14,7 @@ use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::{Registry, Unit};
 use types::Action;
 
+use super::acme_metrics::AcmeMetrics;
 use super::security_metrics::SecurityMetrics;
 
 /// The node's counters and gauges.
@@ -80,6 +81,7 @@ pub(crate) struct Metrics {
     rotations: Family<CauseLabels, Counter<u64, AtomicU64>>,
     pub(crate) usage: UsageCounters,
     pub(crate) security: SecurityMetrics,
+    pub(crate) acme: AcmeMetrics,
     sinks: SinkFamilies,
     polls: PollFamilies,
 }
@@ -247,6 +249,7 @@ impl Default for Metrics {
             polls.refused.clone(),
         );
         let security = SecurityMetrics::register(&mut registry);
+        let acme = AcmeMetrics::register(&mut registry);
         let clock_skew = Gauge::default();
         let help = "Offset of this node's clock from the cluster's median clock; negative if behind";
         registry.register_with_unit("clock_skew", help, Unit::Seconds, clock_skew.clone());
@@ -301,6 +304,7 @@ impl Default for Metrics {
             rotations,
             usage,
             security,
+            acme,
             sinks,
             polls,
             registry,

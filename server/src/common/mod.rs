@@ -1,5 +1,6 @@
 //! Building blocks that every layer uses: configuration, the clock, metrics and the data directory.
 
+pub(crate) mod acme_metrics;
 pub(crate) mod clock;
 pub mod config;
 pub(crate) mod data_dir;

@@ -3,6 +3,7 @@
 //! [`start`] lists every task. Short steps share a task: `node_loop` runs those of every node, and `leader_loop` those
 //! of the leader. A loop that only drives one component of the `node` layer is defined with that component.
 
+mod acme_validation;
 mod admin_expiry;
 mod audit_archive;
 mod audit_copies;
@@ -89,6 +90,7 @@ pub(crate) fn start(
     tasks.spawn("slow key rotation", key_rotation::run_slow_rotations(node(), unsealed()));
     tasks.spawn("federation", federation::run(node(), unsealed()));
     tasks.spawn("issuer key refresh", issuer_keys::run(node(), unsealed()));
+    tasks.spawn("ACME validation", acme_validation::run(node(), unsealed()));
     tasks.spawn("membership", membership::run(node(), unsealed()));
     tasks.spawn("responses", responses::run(node(), unsealed()));
     tasks.spawn("signal pruning", signal_pruning::run(unsealed()));

@@ -337,6 +337,15 @@ impl Keyring {
         Ok(kdf::extract_sha512(b"chancery cluster key v1", pkcs8.expose()).expand(&[b"checkpoint"]))
     }
 
+    /// Derives the key that authenticates ACME nonces. `cluster_key` is the wrapped cluster key.
+    ///
+    /// # Errors
+    /// Fails if the cluster key cannot be unwrapped.
+    pub(crate) fn acme_nonce_key(&self, epoch: u32, cluster_key: &[u8]) -> Result<Secret<32>, Refusal> {
+        let pkcs8 = self.cluster_key(epoch, cluster_key)?;
+        Ok(kdf::extract_sha512(b"chancery cluster key v1", pkcs8.expose()).expand(&[b"acme nonce"]))
+    }
+
     /// Derives the secret part of a join token or access token. Deriving it lets a retried request return the same
     /// token without storing a secret.
     ///

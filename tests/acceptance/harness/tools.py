@@ -35,6 +35,7 @@ BOUNCYCASTLE_VERSION = "1.87"
 CRYPTOGRAPHY_VERSION = "51.0.1"
 TRESTLE_VERSION = "5.2.0"
 CYCLONEDX_VERSION = "11.14.0"
+CERTBOT_VERSION = "5.9.0"
 INSTALL_TIMEOUT = 1800
 
 
@@ -210,6 +211,36 @@ def envoy():
 @functools.cache
 def nginx():
     return _installed("usr/sbin/nginx") or _unpack_debian("nginx", ["nginx"]) / "usr/sbin/nginx"
+
+
+@functools.cache
+def haproxy():
+    """HAProxy, and the environment that it needs."""
+    if installed := _installed("usr/sbin/haproxy"):
+        return installed, {}
+    root = _unpack_debian("haproxy", ["haproxy"])
+    libraries = [*root.glob("lib/*-linux-gnu"), *root.glob("usr/lib/*-linux-gnu")]
+    return root / "usr/sbin/haproxy", {"LD_LIBRARY_PATH": ":".join(map(str, libraries))}
+
+
+@functools.cache
+def certbot():
+    directory = TARGET / f"certbot-{CERTBOT_VERSION}"
+    if not (directory / "bin/certbot").exists():
+        run(sys.executable, "-m", "venv", directory)
+        run(directory / "bin/pip", "install", f"certbot=={CERTBOT_VERSION}", timeout=INSTALL_TIMEOUT)
+    return directory / "bin/certbot"
+
+
+@functools.cache
+def lego():
+    return _unpack_debian("lego", ["lego"]) / "usr/bin/lego"
+
+
+@functools.cache
+def challtestsrv():
+    """The DNS server that Let's Encrypt tests with."""
+    return _unpack_debian("pebble", ["pebble"]) / "usr/bin/pebble-challtestsrv"
 
 
 @functools.cache

@@ -27,6 +27,12 @@ fn every_rpc_has_an_sdk_method() {
 fn every_mutation_has_a_cli_command() {
     let is_mutation = |name: &str| Action::parse(name).is_some_and(|action| action.kind() == ActionKind::Mutate);
     expect![[r#"
+        AcmeService.CreateAcmeAccount
+        AcmeService.CreateAcmeOrder
+        AcmeService.FinalizeAcmeOrder
+        AcmeService.RevokeAcmeCertificate
+        AcmeService.UpdateAcmeAccount
+        AcmeService.UpdateAcmeAuthorization
         AgentService.AckBundle
         AgentService.Attest
         AgentService.RedeemToken

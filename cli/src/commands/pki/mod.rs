@@ -1,5 +1,7 @@
 //! `chancery pki`: manages certificate issuers, profiles, ordinary certificates and their CRLs.
 
+mod acme_account;
+mod acme_key;
 mod certificate;
 mod crl;
 mod files;
@@ -27,6 +29,12 @@ pub(crate) enum PkiCommand {
     Certificate(certificate::CertificateCommand),
     /// Print an issuer's certificate revocation lists (CRLs) as PEM
     Crl(crl::CrlArgs),
+    /// Manage the keys with which ACME clients, such as certbot, register
+    #[command(subcommand)]
+    AcmeKey(acme_key::AcmeKeyCommand),
+    /// List and deactivate the accounts of ACME clients
+    #[command(subcommand)]
+    AcmeAccount(acme_account::AcmeAccountCommand),
 }
 
 /// Runs a `pki` subcommand.
@@ -35,6 +43,8 @@ pub(crate) async fn run(command: PkiCommand, context: &Context) -> Result<(), Fa
         PkiCommand::Issuer(command) => Box::pin(issuer::run(command, context)).await,
         PkiCommand::Profile(command) => Box::pin(profile::run(command, context)).await,
         PkiCommand::Certificate(command) => Box::pin(certificate::run(command, context)).await,
+        PkiCommand::AcmeKey(command) => Box::pin(acme_key::run(command, context)).await,
+        PkiCommand::AcmeAccount(command) => Box::pin(acme_account::run(command, context)).await,
         PkiCommand::Crl(args) => crl::run(args, context).await,
     }
 }

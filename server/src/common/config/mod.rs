@@ -4,6 +4,7 @@
 //! Each source produces a [`Settings`] with optional fields. [`Config`] is the merged result with defaults applied. An
 //! unknown key is an error that reports the line and the expected keys.
 
+mod acme;
 mod audit;
 mod audit_archive;
 mod audit_sinks;
@@ -24,6 +25,7 @@ use crypto::recipients::{RECIPIENTS_MAX, Recipient};
 use serde::Deserialize;
 use types::Millis;
 
+pub use self::acme::{AcmeConfig, AcmeSettings};
 pub use self::audit::{AuditConfig, AuditSettings, WhenFull};
 pub use self::compliance::ComplianceSettings;
 pub use self::console::{ConsoleConfig, ConsoleSettings};
@@ -76,6 +78,8 @@ pub struct Settings {
     pub signals: SignalSettings,
     /// Continuous compliance.
     pub compliance: ComplianceSettings,
+    /// The validation of ACME challenges.
+    pub acme: AcmeSettings,
     /// Rate limits.
     pub limits: LimitSettings,
     /// Diagnostic logging.
@@ -175,6 +179,8 @@ pub struct Config {
     pub signal_polls: Vec<PollConfig>,
     /// Interval between the leader's compliance assessments.
     pub compliance_interval: Duration,
+    /// The validation of ACME challenges.
+    pub acme: AcmeConfig,
     /// The rate limits that the configuration sets. The others have their default values.
     pub limits: types::LimitValues,
     /// A `tracing` filter.
@@ -267,6 +273,9 @@ pub enum ConfigError {
     /// The compliance settings are invalid.
     #[error("invalid `[compliance]` settings: {0}")]
     Compliance(String),
+    /// The ACME settings are invalid.
+    #[error("invalid `[acme]` settings: {0}")]
+    Acme(String),
     /// The backup settings are invalid.
     #[error("invalid `[backup]` settings: {0}")]
     Backup(String),
@@ -370,6 +379,7 @@ impl Settings {
             journal: JournalSettings { file: lookup("CHANCERY_JOURNAL_FILE").map(PathBuf::from) },
             signals: SignalSettings::default(),
             compliance: ComplianceSettings { every: lookup("CHANCERY_COMPLIANCE_EVERY") },
+            acme: AcmeSettings::default(),
             limits: LimitSettings::default(),
             log: LogSettings {
                 level: lookup("CHANCERY_LOG_LEVEL"),
@@ -395,6 +405,7 @@ impl Settings {
             journal,
             signals,
             compliance,
+            acme,
             limits,
             log,
         } = self;
@@ -421,6 +432,7 @@ impl Settings {
             journal: JournalSettings { file: overrides.journal.file.or(journal.file) },
             signals: signals.overridden_by(overrides.signals),
             compliance: ComplianceSettings { every: overrides.compliance.every.or(compliance.every) },
+            acme: acme.overridden_by(overrides.acme),
             limits: limits.overridden_by(overrides.limits),
             log: LogSettings { level: overrides.log.level.or(log.level), format: overrides.log.format.or(log.format) },
         }
@@ -533,6 +545,7 @@ impl Config {
             journal,
             signals,
             compliance,
+            acme,
             limits,
             log,
         } = settings;
@@ -564,6 +577,7 @@ impl Config {
             backup: backup.resolve()?,
             signal_polls: signals.resolve()?,
             compliance_interval: compliance.resolve().map_err(ConfigError::Compliance)?,
+            acme: acme.resolve().map_err(ConfigError::Acme)?,
             limits: limits.resolve()?,
             log_level: log.level.unwrap_or_else(|| LOG_LEVEL_DEFAULT.to_owned()),
             log_format: log.format.unwrap_or_default(),
@@ -629,6 +643,7 @@ mod tests {
             journal,
             signals,
             compliance,
+            acme,
             limits,
             log,
         } = shipped;
@@ -639,6 +654,8 @@ mod tests {
         assert!(backup.dir.is_some() && backup.every.is_some() && backup.keep.is_some());
         assert!(backup.clone().resolve().is_ok_and(|backup| !backup.recipients.is_empty()));
         assert!(compliance.every.is_some() && compliance.resolve().is_ok());
+        assert!(acme.dns_resolvers.is_some() && acme.http_port.is_some() && acme.allowed_networks.is_some());
+        assert!(acme.resolve().is_ok());
         assert!(signals.resolve().is_ok_and(|streams| !streams.is_empty()));
         assert!(journal.file.is_some() && limits != LimitSettings::default());
         assert!(tls.resolve().is_ok_and(|files| files.is_some()));

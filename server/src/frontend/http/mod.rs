@@ -2,6 +2,7 @@
 //!
 //! It only translates. Authentication, authorization, limits and audit happen in the pipeline, as for gRPC.
 
+mod acme;
 mod connection;
 mod error;
 mod json;
@@ -46,6 +47,7 @@ struct HttpApi {
     routes: Vec<Route>,
     /// Generated on first use.
     openapi: OnceLock<Bytes>,
+    used_nonces: acme::UsedNonces,
 }
 
 /// Returns the router of the JSON API. Request bodies count against `budget` while they arrive.
@@ -53,9 +55,11 @@ struct HttpApi {
 /// # Errors
 /// Returns a description of the problem if an HTTP binding in the registry is invalid.
 pub(super) fn router(node: &Arc<Node>, budget: MemoryBudget) -> Result<Router, String> {
-    let api = HttpApi { node: Arc::clone(node), budget, routes: routes()?, openapi: OnceLock::new() };
+    let used_nonces = acme::UsedNonces::default();
+    let api = HttpApi { node: Arc::clone(node), budget, routes: routes()?, openapi: OnceLock::new(), used_nonces };
     Ok(Router::new()
         .route("/v1/openapi.json", get(serve_openapi))
+        .route("/acme/{*path}", any(acme::serve))
         .route("/scim/v2/{*path}", any(scim::serve))
         .route("/ssf/{issuer}/events", post(security_events::serve))
         .fallback(serve_operation)

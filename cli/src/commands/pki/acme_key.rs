@@ -1,0 +1,178 @@
+//! `chancery pki acme-key`: manages the keys with which ACME clients register (external account binding).
+
+use chancery_client::Address;
+use chancery_client::proto::ca::v1::{AcmeKey, CreateAcmeKeyRequest, DeleteAcmeKeyRequest, ListAcmeKeysRequest};
+use clap::{Args, Subcommand};
+use serde::Serialize;
+use types::{Millis, ProfileName, Reason};
+
+use crate::context::Context;
+use crate::exit::Exit;
+use crate::failure::Failure;
+use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
+use crate::input::values::{parse_duration, parse_lowercase, parse_namespaced_name, short_name, to_wire_duration};
+use crate::output::fields::{format_fields, or_dash, rfc3339};
+use crate::output::{List, Row, Table};
+
+/// Subcommands of `pki acme-key`.
+#[derive(Subcommand, Debug)]
+pub(crate) enum AcmeKeyCommand {
+    /// Create a key with which an ACME client can register, and print its secret once
+    Create(CreateArgs),
+    /// List the ACME keys in the namespace
+    List(FilterArgs),
+    /// Delete an ACME key; the accounts that registered with it keep working
+    Delete {
+        /// ID of the key
+        id: String,
+    },
+}
+
+/// Arguments of `pki acme-key create`.
+#[derive(Args, Debug)]
+pub(crate) struct CreateArgs {
+    /// Profile of the certificates; it must have been created or updated with --acme
+    #[arg(long, value_name = "NAME")]
+    profile: String,
+    /// Allow only names under this suffix; repeatable [default: all names of the profile]
+    #[arg(long = "dns-suffix", value_name = "SUFFIX", value_parser = parse_lowercase)]
+    dns_suffixes: Vec<String>,
+    /// How long clients can register with the key; accounts outlive it [default: 7d]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    ttl: Option<Millis>,
+    /// How many accounts may register with the key
+    #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
+    max_accounts: u32,
+}
+
+/// Output form of an `AcmeKey`.
+#[derive(Serialize, Debug)]
+struct KeyView {
+    name: String,
+    profile: String,
+    dns_suffixes: Vec<String>,
+    max_accounts: u32,
+    account_count: u32,
+    expire_time: Option<String>,
+    create_time: Option<String>,
+    created_by: String,
+}
+
+/// Output of `pki acme-key create`.
+#[derive(Serialize)]
+struct CreatedView {
+    #[serde(flatten)]
+    key: KeyView,
+    directory_url: String,
+    key_id: String,
+    hmac_key: String,
+}
+
+/// Runs a `pki acme-key` subcommand.
+pub(crate) async fn run(command: AcmeKeyCommand, context: &Context) -> Result<(), Failure> {
+    match command {
+        AcmeKeyCommand::Create(args) => create(args, context).await,
+        AcmeKeyCommand::List(args) => list(args, context).await,
+        AcmeKeyCommand::Delete { id } => delete(&id, context).await,
+    }
+}
+
+/// Returns the full name of an ACME key or account, given its ID or full name. The cluster validates the ID.
+pub(super) fn full_name(id: &str, collection: &'static str, context: &Context) -> Result<String, Failure> {
+    let name = parse_namespaced_name(id, context.namespace(), collection, |id| Ok(id.to_owned()));
+    name.map_err(|message| Failure::new(Exit::Invalid, message))
+}
+
+async fn create(args: CreateArgs, context: &Context) -> Result<(), Failure> {
+    let profile = parse_namespaced_name(&args.profile, context.namespace(), "certificateProfiles", ProfileName::parse);
+    let request = CreateAcmeKeyRequest {
+        profile: profile.map_err(|message| Failure::new(Exit::Invalid, message))?,
+        dns_suffixes: args.dns_suffixes,
+        ttl: args.ttl.map(to_wire_duration),
+        max_accounts: args.max_accounts,
+        validate_only: context.dry_run(),
+        ..CreateAcmeKeyRequest::default()
+    };
+    let client = context.client().await?;
+    let created = client.acme().create_key(request).await;
+    let created = created.map_err(|error| Failure::from(error).hint_for(Reason::NotFound, "chancery pki profile list"))?;
+    let address = context.addresses().first().or_else(|| client.addresses().next()).map_or("HOST", Address::as_str);
+    let view = CreatedView {
+        key: KeyView::from(created.key.clone().unwrap_or_default()),
+        directory_url: format!("https://{address}{}", created.directory_path),
+        key_id: created.key_id.clone(),
+        hmac_key: created.hmac_key.clone(),
+    };
+    let text = if context.dry_run() { format!("created an ACME key for {}", view.key.profile) } else { view.text() };
+    context.print_as(&view, &text)
+}
+
+async fn list(args: FilterArgs, context: &Context) -> Result<(), Failure> {
+    let acme = context.client().await?.acme();
+    let fetch = async |page_token| {
+        let (parent, filter) = (context.parent(), args.filter.clone());
+        let request = ListAcmeKeysRequest { parent, page_size: PAGE_SIZE, page_token, filter };
+        acme.list_keys(request).await.map(|page| (page.keys, page.next_page_token))
+    };
+    context.print(&List(fetch_all_pages(fetch).await?.into_iter().map(KeyView::from).collect()))
+}
+
+async fn delete(id: &str, context: &Context) -> Result<(), Failure> {
+    let name = full_name(id, "acmeKeys", context)?;
+    let request = DeleteAcmeKeyRequest { name: name.clone(), validate_only: context.dry_run(), ..Default::default() };
+    let deleted = context.client().await?.acme().delete_key(request).await;
+    deleted.map_err(|error| Failure::from(error).hint_for(Reason::NotFound, "chancery pki acme-key list"))?;
+    context.print_as(&serde_json::json!({ "name": name }), &format!("deleted ACME key {}", short_name(&name)))
+}
+
+impl CreatedView {
+    fn text(&self) -> String {
+        let Self { key, directory_url, key_id, hmac_key } = self;
+        let fields = format_fields(&[
+            ("directory", directory_url.clone()),
+            ("key ID", key_id.clone()),
+            ("HMAC key", hmac_key.clone()),
+            ("expires", key.expire_time.clone().unwrap_or_default()),
+        ]);
+        // The HMAC key may start with a hyphen, so it needs the `=`.
+        format!(
+            "{fields}\n\nThe HMAC key is shown only once. To get a certificate with certbot:\n\n  \
+             chancery ca root > chancery-ca.pem\n  \
+             REQUESTS_CA_BUNDLE=chancery-ca.pem certbot certonly --standalone --domains NAME \\\n    \
+             --server {directory_url} \\\n    \
+             --eab-kid={key_id} --eab-hmac-key={hmac_key}"
+        )
+    }
+}
+
+impl From<AcmeKey> for KeyView {
+    fn from(key: AcmeKey) -> Self {
+        Self {
+            name: key.name,
+            profile: key.profile,
+            dns_suffixes: key.dns_suffixes,
+            max_accounts: key.max_accounts,
+            account_count: key.account_count,
+            expire_time: rfc3339(key.expire_time.as_ref()),
+            create_time: rfc3339(key.create_time.as_ref()),
+            created_by: key.created_by,
+        }
+    }
+}
+
+impl Row for KeyView {
+    fn table() -> Table {
+        Table::new(["ID", "PROFILE", "DNS SUFFIXES", "ACCOUNTS", "EXPIRES", "CREATED BY"])
+    }
+
+    fn add_to(&self, table: &mut Table) {
+        table.row([
+            short_name(&self.name).to_owned(),
+            short_name(&self.profile).to_owned(),
+            or_dash(&self.dns_suffixes.join(",")),
+            format!("{} of {}", self.account_count, self.max_accounts),
+            or_dash(self.expire_time.as_deref().unwrap_or_default()),
+            self.created_by.clone(),
+        ]);
+    }
+}

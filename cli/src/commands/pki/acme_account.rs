@@ -63,7 +63,8 @@ async fn deactivate(id: &str, context: &Context) -> Result<(), Failure> {
     let account = context.client().await?.acme().deactivate_account(request).await;
     let hint = "chancery pki acme-account list";
     let view = AccountView::from(account.map_err(|error| Failure::from(error).hint_for(Reason::NotFound, hint))?);
-    let text = format!("deactivated ACME account {}; its certificates stay valid until revoked", short_name(&view.name));
+    let text =
+        format!("deactivated ACME account {}; its certificates stay valid until revoked", short_name(&view.name));
     context.print_as(&view, &text)
 }
 

@@ -95,7 +95,8 @@ async fn create(args: CreateArgs, context: &Context) -> Result<(), Failure> {
     };
     let client = context.client().await?;
     let created = client.acme().create_key(request).await;
-    let created = created.map_err(|error| Failure::from(error).hint_for(Reason::NotFound, "chancery pki profile list"))?;
+    let created =
+        created.map_err(|error| Failure::from(error).hint_for(Reason::NotFound, "chancery pki profile list"))?;
     let address = context.addresses().first().or_else(|| client.addresses().next()).map_or("HOST", Address::as_str);
     let view = CreatedView {
         key: KeyView::from(created.key.clone().unwrap_or_default()),

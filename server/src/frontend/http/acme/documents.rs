@@ -4,8 +4,8 @@ use axum::response::{IntoResponse as _, Response};
 use ca::acme::{ALGORITHMS, AcmePath, ChallengeKind, Problem, ProblemType, Resource};
 use http::StatusCode;
 use http::header::{CONTENT_TYPE, LINK, LOCATION, RETRY_AFTER};
-use proto::ca::v1::{AcmeAccount, AcmeAuthorization, AcmeChallenge, AcmeOrder, AcmeProblem, AcmeResponse};
 use prost_types::Timestamp;
+use proto::ca::v1::{AcmeAccount, AcmeAuthorization, AcmeChallenge, AcmeOrder, AcmeProblem, AcmeResponse};
 use serde_json::{Value, json};
 use types::{AcmeAccountId, AcmeOrderId};
 
@@ -96,7 +96,8 @@ pub(super) fn problem(urls: Option<&Urls>, problem: &Problem) -> Response {
 fn account(urls: &Urls, account: &AcmeAccount) -> Option<Response> {
     let id = AcmeAccountId::from_hex(&account.id)?;
     let orders = urls.of(Resource::Orders(id));
-    let mut response = respond(JSON, json!({ "status": account.status, "contact": account.contacts, "orders": orders }));
+    let mut response =
+        respond(JSON, json!({ "status": account.status, "contact": account.contacts, "orders": orders }));
     append_header(&mut response, LOCATION, &urls.of(Resource::Account(id)));
     Some(response)
 }

@@ -146,7 +146,8 @@ fn parse_url(head: &Parts) -> Result<Urls, Refusal> {
 fn nonce_key(api: &HttpApi) -> Result<Secret<32>, Refusal> {
     let unsealed = api.node.unsealed()?;
     let state = unsealed.state();
-    let cluster = state.cluster().ok_or_else(|| Refusal::new(Reason::NotInitialized, "the cluster is not initialized"))?;
+    let cluster =
+        state.cluster().ok_or_else(|| Refusal::new(Reason::NotInitialized, "the cluster is not initialized"))?;
     if let Some(version) = Action::ReadAcmeResource.since_version() {
         state.check_version(version).map_err(|refusal| Refusal::new(Reason::NotFound, refusal.message))?;
     }

@@ -40,6 +40,8 @@ pub use proto;
 pub use address::{API_PORT, Address, AddressError};
 pub use bearer::BearerToken;
 pub use ca::certificate_request;
+/// Generates the key and the certificate request for an ordinary certificate.
+pub use ca::pki::{IssuerKey as CertificateKey, IssuerKeyType as CertificateKeyType};
 pub use client::{Client, ResponseFuture, ResponseStream};
 pub use config::Config;
 /// A byte buffer for secrets that is zeroized on drop.

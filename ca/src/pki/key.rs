@@ -122,6 +122,16 @@ impl IssuerKey {
         self.sign(&der::sequence(&[&der::integer(&[0]), &subject.to_der(), &self.spki, &attributes]))
     }
 
+    /// Creates a CSR (PKCS#10, DER) with no subject and no extensions, for a client that uses this key in an ordinary
+    /// certificate and sends the names separately.
+    ///
+    /// # Errors
+    /// Fails if signing fails.
+    pub fn leaf_request(&self) -> Result<Vec<u8>, CaError> {
+        let attributes = encode_tlv(der::constructed(0), &[]);
+        self.sign(&der::sequence(&[&der::integer(&[0]), &der::sequence(&[]), &self.spki, &attributes]))
+    }
+
     /// Creates a root certificate with path length 0, and returns it as a chain.
     ///
     /// # Errors

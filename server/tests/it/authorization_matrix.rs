@@ -142,6 +142,8 @@ async fn set_up(admin: &JsonClient) -> (Vec<Group>, String) {
     admin.must("KeyService.CreateKey", &json!({"parent": NAMESPACE, "keyId": "orders"})).await;
     admin.must("KeyService.CreateAlias", &json!({"parent": NAMESPACE, "aliasId": "spare", "key": KEY})).await;
     admin.enroll_operator("spare").await;
+    let certificate_issuer = json!({"name": "certificateIssuers/spare", "subject": "CN=Spare"});
+    admin.must("PkiService.CreateCertificateIssuer", &json!({"issuer": certificate_issuer, "selfSigned": true})).await;
     let (agent, deliverer) = (admin.enroll_agent("idle", &[]).await, admin.enroll_agent("edge", &[NAMESPACE]).await);
     let (plain_entry, strong_entry) = (admin.create_entry("api").await, admin.create_entry("strong").await);
     let (plain_key, strong_key) = (admin.enroll_operator("plain").await, admin.enroll_operator("strong").await);
@@ -297,6 +299,7 @@ fn path_parameter(name: &str) -> &'static str {
         "agent" => "edge",
         "issuer" => "corp",
         "subject" => "00000000000000000000000000000000",
+        "certificate" => "4000000000000000000000000000000000000000",
         "relationship" => "other.example",
         "node" | "finding" | "slot" | "approval" | "response" => "99",
         _ => "spare",

@@ -32,6 +32,7 @@ mod masking;
 mod mass_key_rotation;
 mod mesh;
 mod peer_unseal;
+mod pki;
 mod policy_enforcement;
 mod rate_limits;
 mod read_consistency;

@@ -18,6 +18,23 @@ use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
 use crate::input::values::{namespace_of, parse_duration, parse_lowercase, short_name, to_wire_duration};
 use crate::output::List;
 
+/// The options of `pki profile update`, of which it needs at least one.
+const UPDATE_FLAGS: [&str; 13] = [
+    "issuer",
+    "dns-suffix",
+    "allow-wildcards",
+    "ip-range",
+    "usage",
+    "key-type",
+    "ttl",
+    "max-ttl",
+    "acme",
+    "remove-dns-suffix",
+    "remove-ip-range",
+    "no-wildcards",
+    "no-acme",
+];
+
 /// Subcommands of `pki profile`.
 #[derive(Subcommand, Debug)]
 pub(crate) enum ProfileCommand {
@@ -163,22 +180,6 @@ pub(super) async fn run(command: ProfileCommand, context: &Context) -> Result<()
         }
     }
 }
-
-const UPDATE_FLAGS: [&str; 13] = [
-    "issuer",
-    "dns-suffix",
-    "allow-wildcards",
-    "ip-range",
-    "usage",
-    "key-type",
-    "ttl",
-    "max-ttl",
-    "acme",
-    "remove-dns-suffix",
-    "remove-ip-range",
-    "no-wildcards",
-    "no-acme",
-];
 
 impl SettingsArgs {
     fn apply(self, mut profile: PkiProfile) -> PkiProfile {

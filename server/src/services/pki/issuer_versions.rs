@@ -6,9 +6,9 @@ use ca::Serial;
 use ca::pki::{Chain, IssuerKey, IssuerKeyType, Subject};
 use kms::Algorithm;
 use proto::ca::v1 as wire;
-use state::rows::{CertificateIssuerKey, CertificateIssuerState, CertificateIssuerVersion};
+use state::rows::{CertificateIssuer, CertificateIssuerKey, CertificateIssuerState, CertificateIssuerVersion};
 use state::{CertificateIssuerCommand, Command, Reply, State};
-use types::limits::{CHAIN_CANDIDATES_MAX, ISSUER_ROOT_TTL_DEFAULT};
+use types::limits::{CHAIN_CANDIDATES_MAX, ISSUER_ROOT_TTL_DEFAULT, RSA_GENERATION_COST};
 use types::{Action, Millis, Reason, Refusal, Time};
 
 use super::issuers::{describe, find, parse_settings, required, target};
@@ -20,6 +20,7 @@ use crate::keystore::keyring::Keyring;
 use crate::node::Node;
 use crate::node::authority::issue_error_to_refusal;
 use crate::node::key_generation::generate_material;
+use crate::node::rate_limits::Cost;
 use crate::node::unsealed::UnsealedNode;
 use crate::pipeline::authn::Caller;
 use crate::pipeline::mutation::{ExecuteError, Mutation, MutationContext, Prepared};
@@ -36,6 +37,10 @@ impl Mutation for wire::CreateCertificateIssuerRequest {
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
         target(&required(self.issuer.as_ref())?.name)
+    }
+
+    fn cost(&self, _state: &State) -> Cost {
+        generation_cost(self.issuer.as_ref().and_then(|issuer| parse_issuer_key_type(issuer.key_type).ok()?))
     }
 
     async fn prepare(&self, _node: &Arc<Node>, unsealed: &UnsealedNode) -> Result<Prepared, ExecuteError> {
@@ -58,6 +63,11 @@ impl Mutation for wire::RenewCertificateIssuerRequest {
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
         target(&self.name)
+    }
+
+    fn cost(&self, state: &State) -> Cost {
+        let newest = || find(state, &self.name).ok().and_then(|(_, row)| newest_key_type(row));
+        generation_cost(parse_issuer_key_type(self.key_type).ok().flatten().or_else(newest))
     }
 
     async fn prepare(&self, _node: &Arc<Node>, unsealed: &UnsealedNode) -> Result<Prepared, ExecuteError> {
@@ -119,14 +129,8 @@ impl NewVersion {
             (false, None) => None,
             (false, Some(_)) => return Err(invalid("`ttl` requires `self_signed`: otherwise the upstream CA sets it")),
         };
-        let slow_algorithm = match key_type {
-            IssuerKeyType::EcdsaP256 | IssuerKeyType::EcdsaP384 => None,
-            IssuerKeyType::Rsa2048 => Some(Algorithm::RsaPkcs12048Sha256),
-            IssuerKeyType::Rsa3072 => Some(Algorithm::RsaPkcs13072Sha256),
-            IssuerKeyType::Rsa4096 => Some(Algorithm::RsaPkcs14096Sha256),
-        };
         // RSA keys share the bounded queue of the key service, which keeps the key of a call that timed out.
-        let key = match slow_algorithm {
+        let key = match rsa_algorithm(key_type) {
             Some(algorithm) => {
                 let material = generate_material(unsealed, algorithm).await?;
                 IssuerKey::from_pkcs8(key_type, material.secret.expose())
@@ -173,7 +177,7 @@ async fn renew(
     let (name, subject, newest_type) = {
         let state = unsealed.fresh_state().await?;
         let (name, row) = find(&state, &request.name)?;
-        (name, row.subject.clone(), row.versions.values().next_back().map(|version| version.key.key_type))
+        (name, row.subject.clone(), newest_key_type(row))
     };
     let key_type = parse_issuer_key_type(request.key_type)?.or(newest_type).unwrap_or_default();
     let version = NewVersion::generate(unsealed, key_type, request.self_signed, request.ttl.as_ref()).await?;
@@ -182,6 +186,24 @@ async fn renew(
         Ok(Command::CertificateIssuer(CertificateIssuerCommand::Renew { name, key, chain }))
     };
     Ok(Box::new(build))
+}
+
+fn newest_key_type(issuer: &CertificateIssuer) -> Option<IssuerKeyType> {
+    issuer.versions.last_key_value().map(|(_, version)| version.key.key_type)
+}
+
+/// Returns the key service's algorithm for an RSA key of the same size.
+const fn rsa_algorithm(key_type: IssuerKeyType) -> Option<Algorithm> {
+    match key_type {
+        IssuerKeyType::EcdsaP256 | IssuerKeyType::EcdsaP384 => None,
+        IssuerKeyType::Rsa2048 => Some(Algorithm::RsaPkcs12048Sha256),
+        IssuerKeyType::Rsa3072 => Some(Algorithm::RsaPkcs13072Sha256),
+        IssuerKeyType::Rsa4096 => Some(Algorithm::RsaPkcs14096Sha256),
+    }
+}
+
+fn generation_cost(key_type: Option<IssuerKeyType>) -> Cost {
+    Cost { rsa_operations: key_type.and_then(rsa_algorithm).map_or(0, |_| RSA_GENERATION_COST), ..Cost::default() }
 }
 
 /// Validates a chain for the newest version whose key it certifies, and checks that it suits the issuer's profiles.

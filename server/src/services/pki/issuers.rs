@@ -5,10 +5,11 @@ use proto::ca::v1 as wire;
 use state::rows::{CertificateIssuer, CertificateIssuerSettings};
 use state::{CertificateIssuerCommand, Command, Reply, State};
 use types::limits::CRL_LIFETIME_DEFAULT;
-use types::{Action, CertificateIssuerName, Reason, Refusal};
+use types::{Action, CertificateIssuerName, Refusal};
 
 use super::invalid;
 use crate::common::resource_name;
+use crate::node::crls;
 use crate::node::unsealed::StateView;
 use crate::pipeline::authn::Caller;
 use crate::pipeline::mutation::{Mutation, MutationContext};
@@ -19,6 +20,9 @@ use crate::services::macros::request_fields;
 use crate::services::wire::page;
 use crate::services::wire::pki::{issuer_summary, issuer_with_chains};
 use crate::services::wire::time::parse_duration;
+
+/// The number of fields that can be updated.
+const UPDATE_PATHS_MAX: usize = 2;
 
 impl Mutation for wire::UpdateCertificateIssuerRequest {
     const ACTION: Action = Action::UpdateCertificateIssuer;
@@ -116,7 +120,6 @@ impl Query for wire::ListCertificateIssuersRequest {
 
 impl Query for wire::GetCrlRequest {
     const ACTION: Action = Action::GetCrl;
-    const REQUIRES_LEASE: bool = true;
     type Output = wire::GetCrlResponse;
 
     fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
@@ -124,28 +127,13 @@ impl Query for wire::GetCrlRequest {
     }
 
     async fn execute(self, context: &QueryContext<'_>) -> Result<(Self::Output, Detail), Refusal> {
-        let (name, row) = find(&context.state, &self.name)?;
-        let with_chain = row.versions.iter().filter(|(_, version)| version.chain.is_some()).map(|(number, _)| *number);
-        let versions: Vec<u32> = with_chain.filter(|number| self.version == 0 || self.version == *number).collect();
-        if versions.is_empty() && self.version != 0 {
-            let message = format!("certificate issuer `{name}` has no CRL for version {}", self.version);
-            return Err(Refusal::new(Reason::NotFound, message));
-        }
-        if versions.is_empty() {
-            let message = format!("certificate issuer `{name}` has no CRL yet: import its chain first");
-            return Err(Refusal::new(Reason::PreconditionFailed, message));
-        }
-        let mut crls = Vec::new();
-        for version in versions {
-            crls.push(wire::Crl { version, der: CRL_CALL });
-        }
+        let name = resource_name::certificate_issuer(&self.name)?;
+        let signed = crls::current(context.unsealed, &name, (self.version != 0).then_some(self.version)).await?;
+        let crls: Vec<_> = signed.iter().map(|crl| wire::Crl { version: crl.version, der: crl.der.to_vec() }).collect();
         let detail = Detail::new().count("items", crls.len() as u64);
         Ok((wire::GetCrlResponse { crls }, detail))
     }
 }
-
-/// The number of fields that can be updated.
-const UPDATE_PATHS_MAX: usize = 2;
 
 /// Returns the target of a request for the issuer with the resource name `name`.
 pub(super) fn target(name: &str) -> Result<Target, Refusal> {

@@ -4,7 +4,7 @@ use chancery_client::Address;
 use chancery_client::proto::ca::v1::{AcmeKey, CreateAcmeKeyRequest, DeleteAcmeKeyRequest, ListAcmeKeysRequest};
 use clap::{Args, Subcommand};
 use serde::Serialize;
-use types::{Millis, ProfileName, Reason};
+use types::{CertificateProfileName, Millis, Reason};
 
 use crate::context::Context;
 use crate::exit::Exit;
@@ -84,7 +84,8 @@ pub(super) fn full_name(id: &str, collection: &'static str, context: &Context) -
 }
 
 async fn create(args: CreateArgs, context: &Context) -> Result<(), Failure> {
-    let profile = parse_namespaced_name(&args.profile, context.namespace(), "certificateProfiles", ProfileName::parse);
+    let profile =
+        parse_namespaced_name(&args.profile, context.namespace(), "certificateProfiles", CertificateProfileName::parse);
     let request = CreateAcmeKeyRequest {
         profile: profile.map_err(|message| Failure::new(Exit::Invalid, message))?,
         dns_suffixes: args.dns_suffixes,

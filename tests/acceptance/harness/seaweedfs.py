@@ -36,6 +36,10 @@ class SeaweedFS:
         for key in listing.iterfind("{*}Contents/{*}Key"):
             self._request(f"/{key.text}", "--create-dirs", "--output", directory / key.text)
 
+    def upload(self, path, key):
+        """Creates or replaces an object."""
+        self._request(f"/{key}", "--upload-file", path)
+
     def _request(self, path, *options):
         signature = ["--aws-sigv4", f"aws:amz:{REGION}:s3", "--user", f"{ACCESS_KEY}:{SECRET_KEY}"]
         signature += ["--header", "x-amz-content-sha256: UNSIGNED-PAYLOAD"]

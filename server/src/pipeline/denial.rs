@@ -102,6 +102,9 @@ fn scope_to_report(action: Action, target: &Target) -> Option<String> {
         | A::CreateAlias
         | A::CreateEntry
         | A::IssueCertificate
+        | A::CreateCertificate
+        | A::ListCertificates
+        | A::ListCertificateProfiles
         | A::ListKeys
         | A::ListAliases
         | A::ListEntries

@@ -7,10 +7,9 @@ use serde::Serialize;
 use types::{CertificateProfileName, Millis, Reason};
 
 use crate::context::Context;
-use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
-use crate::input::values::{parse_duration, parse_lowercase, parse_namespaced_name, short_name, to_wire_duration};
+use crate::input::values::{parse_duration, parse_lowercase, short_name, to_wire_duration};
 use crate::output::fields::{format_fields, or_dash, rfc3339};
 use crate::output::{List, Row, Table};
 
@@ -79,15 +78,12 @@ pub(crate) async fn run(command: AcmeKeyCommand, context: &Context) -> Result<()
 
 /// Returns the full name of an ACME key or account, given its ID or full name. The cluster validates the ID.
 pub(super) fn full_name(id: &str, collection: &'static str, context: &Context) -> Result<String, Failure> {
-    let name = parse_namespaced_name(id, context.namespace(), collection, |id| Ok(id.to_owned()));
-    name.map_err(|message| Failure::new(Exit::Invalid, message))
+    context.namespaced_name(id, collection, |id| Ok(id.to_owned()))
 }
 
 async fn create(args: CreateArgs, context: &Context) -> Result<(), Failure> {
-    let profile =
-        parse_namespaced_name(&args.profile, context.namespace(), "certificateProfiles", CertificateProfileName::parse);
     let request = CreateAcmeKeyRequest {
-        profile: profile.map_err(|message| Failure::new(Exit::Invalid, message))?,
+        profile: context.namespaced_name(&args.profile, "certificateProfiles", CertificateProfileName::parse)?,
         dns_suffixes: args.dns_suffixes,
         ttl: args.ttl.map(to_wire_duration),
         max_accounts: args.max_accounts,

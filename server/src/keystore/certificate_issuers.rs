@@ -2,6 +2,8 @@
 //!
 //! An RSA signature takes milliseconds, so call these functions on a blocking thread.
 
+use std::ops::Range;
+
 use ca::pki::{self, CertificateName, Chain, IssuerKey, IssuerUrls, LeafRequest, Subject};
 use ca::{IssueError, RequestedKey, Serial};
 use crypto::Secret;
@@ -87,7 +89,7 @@ pub(crate) fn check_certificate(state: &State, request: &SigningRequest<'_>) -> 
 fn with_issuer(
     state: &State,
     request: &SigningRequest<'_>,
-    sign: impl FnOnce(&CertificateIssuerKey, &Chain, &LeafRequest<'_>) -> Result<(std::ops::Range<Time>, Vec<u8>), Refusal>,
+    sign: impl FnOnce(&CertificateIssuerKey, &Chain, &LeafRequest<'_>) -> Result<(Range<Time>, Vec<u8>), Refusal>,
 ) -> Result<SignedCertificate, Refusal> {
     let SigningRequest { namespace, profile, key, names, ttl, now } = *request;
     state.check_certificate_names(namespace, profile, names)?;

@@ -98,6 +98,7 @@ async fn run_node(mut config: Config, join_token: Option<String>, stop: Cancella
         None => None,
     };
     let console = config.console.listen.map(|address| frontend::bind("console", address)).transpose()?;
+    let pki = config.pki_listen.map(|address| frontend::bind("pki", address)).transpose()?;
     // Login links need the real port if it was chosen automatically.
     config.console.listen = console.as_ref().map(TcpListener::local_addr).transpose()?;
     let api_address = advertised_address("api", config.api.advertise.as_ref(), &api)?;
@@ -109,6 +110,7 @@ async fn run_node(mut config: Config, join_token: Option<String>, stop: Cancella
         "health": health.local_addr()?,
         "web": web_address,
         "console": config.console.listen,
+        "pki": pki.as_ref().map(TcpListener::local_addr).transpose()?,
     });
     data_dir.write_json(ADDRESSES_FILE, &addresses)?;
     let phase = membership.map_or(Phase::Empty, |membership| initial_phase(&data_dir, membership));
@@ -133,7 +135,7 @@ async fn run_node(mut config: Config, join_token: Option<String>, stop: Cancella
     tests::inject_failure(&node);
     tokio::spawn(node.supervisor.supervise("shutdown", stop_gracefully(stop, Arc::clone(&node))));
     tokio::spawn(node.supervisor.supervise("reload", forward_hangups(hangups, Arc::clone(&node))));
-    let serving = serve(Arc::clone(&node), api, health, web, console);
+    let serving = serve(Arc::clone(&node), api, health, web, console, pki);
     let startup = join_and_unseal(&node, join_token);
     tokio::pin!(serving);
     let served = tokio::select! {
@@ -349,6 +351,7 @@ async fn serve(
     health_listener: TcpListener,
     web_listener: Option<TcpListener>,
     console_listener: Option<TcpListener>,
+    pki_listener: Option<TcpListener>,
 ) -> Result<(), RunError> {
     let health = async { Ok(health::serve(health_listener, Arc::clone(&node), node.stop.clone()).await?) };
     let web = async {
@@ -363,8 +366,15 @@ async fn serve(
             None => Ok(()),
         }
     };
+    let pki = async {
+        match pki_listener {
+            Some(listener) => frontend::pki::serve(listener, &node).await.map_err(RunError::from),
+            None => Ok(()),
+        }
+    };
     // Any listener failure stops the node. Otherwise it would go unnoticed until that listener was needed.
-    tokio::try_join!(serve_api(Arc::clone(&node), api), serve_admin(Arc::clone(&node)), health, web, console).map(drop)
+    tokio::try_join!(serve_api(Arc::clone(&node), api), serve_admin(Arc::clone(&node)), health, web, console, pki)
+        .map(drop)
 }
 
 async fn serve_api(node: Arc<Node>, listener: TcpListener) -> Result<(), RunError> {

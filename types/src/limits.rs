@@ -359,6 +359,10 @@ pub const CHAIN_CANDIDATES_MAX: usize = 32;
 pub const ISSUER_CHAIN_LENGTH_MAX: usize = 6;
 /// Maximum total size of a certificate issuer's chain in DER encoding.
 pub const ISSUER_CHAIN_BYTES_MAX: usize = 32 * 1_024;
+/// How often a CRL is signed again if nothing changes: a quarter of the shortest CRL lifetime.
+pub const CRL_PERIOD: Millis = Millis::from_secs(15 * 60);
+/// How long a revoked certificate stays on the CRL after it has expired (RFC 5280 §3.3).
+pub const CRL_EXPIRED_RETENTION: Millis = Millis::from_days(1);
 
 /// Maximum number of idempotency records across all principals. When the table is full, the principal with the most
 /// records loses one. That principal's request IDs up to the evicted one are then refused as expired.

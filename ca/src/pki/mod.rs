@@ -17,6 +17,8 @@ mod profile;
 mod request;
 mod scope;
 mod subject;
+#[cfg(test)]
+mod tests;
 
 pub use chain::Chain;
 pub use crl::{CrlContents, RevocationReason, RevokedCertificate, crl_pem, sign_crl};

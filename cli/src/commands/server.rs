@@ -9,8 +9,8 @@ use chancery_client::join_token::JoinToken;
 use chancery_client::private_file;
 use clap::{Args, ValueEnum};
 use server::config::{
-    Config, ConsoleSettings, Listener, LogFormat, LogSettings, SealKind, SealSettings, Settings, TlsSettings,
-    WebSettings,
+    Config, ConsoleSettings, Listener, LogFormat, LogSettings, PkiSettings, SealKind, SealSettings, Settings,
+    TlsSettings, WebSettings,
 };
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
@@ -108,6 +108,9 @@ pub(crate) struct AddressArgs {
     /// Loopback address that also serves the console, without TLS; disabled if omitted
     #[arg(long, value_name = "IP:PORT")]
     console_listen: Option<SocketAddr>,
+    /// Address that serves CRLs and CA certificates over plain HTTP; disabled if omitted
+    #[arg(long, value_name = "IP:PORT")]
+    pki_listen: Option<SocketAddr>,
 }
 
 /// Values of `--seal`.
@@ -232,6 +235,7 @@ impl NodeArgs {
             console_enabled,
             console_url,
             console_listen,
+            pki_listen,
         } = self.ports;
         let kind = self.seal.map(|seal| match seal {
             SealArg::File => SealKind::File,
@@ -246,6 +250,7 @@ impl NodeArgs {
             health: Listener { listen: health_listen, advertise: None },
             web: WebSettings { listen: web_listen, issuer: web_issuer, ..WebSettings::default() },
             console: ConsoleSettings { enabled: console_enabled, url: console_url, listen: console_listen },
+            pki: PkiSettings { listen: pki_listen },
             seal: SealSettings { kind, passphrase_file: self.seal_passphrase_file, ..SealSettings::default() },
             ..Settings::default()
         }

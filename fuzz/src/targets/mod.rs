@@ -15,6 +15,7 @@ mod crypto;
 mod data_set;
 mod detect;
 mod kms;
+mod pki;
 mod policy;
 mod policy_context;
 mod proto;
@@ -55,6 +56,9 @@ pub const ALL: &[Target] = &[
     ca::BUNDLE,
     ca::JWT,
     ca::TEXT,
+    pki::CHAIN,
+    pki::REQUEST,
+    pki::TEXT,
     attest::TOKEN,
     attest::CLAIMS,
     attest::USER_CLAIMS,

@@ -9,6 +9,7 @@ pub(crate) mod health;
 pub(crate) mod http;
 mod listener;
 mod memory_budget;
+pub(crate) mod pki;
 mod plain;
 pub(crate) mod web;
 
@@ -38,6 +39,7 @@ pub(crate) async fn serve_api(node: &Arc<Node>, listener: TcpListener) -> io::Re
 
     let budget = MemoryBudget::default();
     let json_api = http::router(node, budget.clone()).map_err(io::Error::other)?;
+    let json_api = json_api.merge(pki::router(node));
     let json_api = self::console::mount(node, json_api, budget.clone());
     let router = Router::for_node(node, FrontEnd::Grpc, budget)?.with_health_and_reflection(node)?;
 

@@ -1,4 +1,4 @@
-//! The listeners without TLS: the health port and the admin socket.
+//! The listeners without TLS: the health port, the `[pki]` port and the admin socket.
 
 use std::io;
 use std::net::SocketAddr;

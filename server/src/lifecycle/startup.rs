@@ -25,6 +25,7 @@ use crate::node::Node;
 use crate::node::audit_logs::AuditLogs;
 use crate::node::clock_skew::ClockMonitor;
 use crate::node::compliance::AssessmentProgress;
+use crate::node::crls::CrlCache;
 use crate::node::detection::Detection;
 use crate::node::fence::LeaseTracker;
 use crate::node::issuer_keys::KeyRefreshRequests;
@@ -149,6 +150,7 @@ impl StartedRaft {
             storage_cipher,
             seals: SealStore::new(Arc::clone(&node.data_dir), node.config.hsm.clone(), record),
             trust_cache: TrustDocumentCache::default(),
+            crls: CrlCache::default(),
             discovered_peers,
             journal: RevocationJournal::new(node.config.journal.clone(), &node.metrics),
             quotas: usage,

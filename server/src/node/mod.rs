@@ -9,7 +9,7 @@
 //! - Other nodes: `peers`, `peer_auth`, `peer_discovery`, `status`, `key_transfers` and `manual_seal`.
 //! - Keys: `key_generation`, `key_activity`, `quota` and `backup`.
 //! - Threats and controls: `detection` and `compliance`.
-//! - Certificates: `authority`, `issuing`, `serving` and `trust_document`.
+//! - Certificates: `authority`, `crls`, `issuing`, `serving` and `trust_document`.
 //! - Clients: `policies`, `connection_limits`, `rate_limits`, `connected_agents`, `mesh_agents` and `authn_failures`.
 
 pub(crate) mod audit_handover;
@@ -22,6 +22,7 @@ pub(crate) mod clock_skew;
 pub(crate) mod compliance;
 pub(crate) mod connected_agents;
 pub(crate) mod connection_limits;
+pub(crate) mod crls;
 pub(crate) mod detection;
 pub(crate) mod fence;
 pub(crate) mod issuer_keys;

@@ -29,6 +29,7 @@ use crate::node::audit_logs::AuditLogs;
 use crate::node::clock_skew::ClockMonitor;
 use crate::node::compliance::AssessmentProgress;
 use crate::node::connected_agents::ConnectedAgents;
+use crate::node::crls::CrlCache;
 use crate::node::detection::Detection;
 use crate::node::fence::{GrantId, LeaseTracker};
 use crate::node::issuer_keys::KeyRefreshRequests;
@@ -82,6 +83,7 @@ pub(crate) struct UnsealedNode {
     /// This node's own seals.
     pub(crate) seals: SealStore,
     pub(crate) trust_cache: TrustDocumentCache,
+    pub(crate) crls: CrlCache,
     /// Peers learned from other nodes, used until our log catches up.
     pub(crate) discovered_peers: Arc<DiscoveredPeers>,
     pub(crate) journal: RevocationJournal,

@@ -23,6 +23,7 @@ pub mod exec;
 pub mod federation;
 pub mod key_lifecycle;
 pub mod openssl;
+pub mod pki;
 pub mod proxies;
 pub mod python;
 pub mod quarantine;

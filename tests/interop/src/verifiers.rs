@@ -29,7 +29,7 @@ pub fn lint_certificates(dev: &DevCluster, files: &Path) {
 }
 
 /// Runs a Python script and returns its stdout, or `None` if Python is unavailable.
-fn run_script(name: &str, arguments: &[&str], input: &str, dir: &Path) -> Option<String> {
+pub(crate) fn run_script(name: &str, arguments: &[&str], input: &str, dir: &Path) -> Option<String> {
     let mut child = Command::new(python::interpreter(name)?)
         .arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("scripts").join(name))
         .args(arguments)

@@ -60,3 +60,8 @@ async fn openssl_verifies_chain_and_completes_mutual_tls() {
     .await
     .expect("spawn_blocking should succeed");
 }
+
+#[test]
+fn third_party_verifiers_accept_company_certificates_and_crls() {
+    interop::pki::check_certificates_and_crls();
+}

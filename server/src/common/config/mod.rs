@@ -13,6 +13,7 @@ mod console;
 mod journal;
 mod limits;
 mod pkcs11;
+mod pki;
 mod signals;
 mod tls;
 mod web;
@@ -29,6 +30,7 @@ pub use self::acme::{AcmeConfig, AcmeSettings};
 pub use self::audit::{AuditConfig, AuditSettings, WhenFull};
 pub use self::compliance::ComplianceSettings;
 pub use self::console::{ConsoleConfig, ConsoleSettings};
+pub use self::pki::PkiSettings;
 pub use audit_archive::{ArchiveConfig, ArchiveLocation, ArchiveSettings};
 pub use audit_sinks::{SinkConfig, SinkKind, SinkSettings, SinkTarget, SinkTls};
 pub use journal::JournalSettings;
@@ -66,6 +68,8 @@ pub struct Settings {
     pub web: WebSettings,
     /// The web console.
     pub console: ConsoleSettings,
+    /// The plain HTTP listener for CRLs and CA certificates.
+    pub pki: PkiSettings,
     /// The seal that protects the root key on this node's disk.
     pub seal: SealSettings,
     /// The audit log.
@@ -163,6 +167,8 @@ pub struct Config {
     pub web: WebConfig,
     /// The web console.
     pub console: ConsoleConfig,
+    /// The address that serves CRLs and CA certificates over plain HTTP, if any.
+    pub pki_listen: Option<SocketAddr>,
     /// The seal type for a node that has no seal yet. There is no default: `init` or the joined cluster decides.
     pub seal: Option<SealKind>,
     /// File from which the passphrase seal reads its passphrase at startup.
@@ -352,6 +358,7 @@ impl Settings {
                 listen: parse_variable("CHANCERY_WEB_LISTEN", lookup("CHANCERY_WEB_LISTEN"))?,
                 ..WebSettings::from_variables(&lookup)
             },
+            pki: PkiSettings { listen: parse_variable("CHANCERY_PKI_LISTEN", lookup("CHANCERY_PKI_LISTEN"))? },
             console: ConsoleSettings {
                 enabled: lookup("CHANCERY_CONSOLE_ENABLED").map(|text| parse_console_enabled(&text)).transpose()?,
                 url: lookup("CHANCERY_CONSOLE_URL"),
@@ -399,6 +406,7 @@ impl Settings {
             health,
             web,
             console,
+            pki,
             seal,
             audit,
             backup,
@@ -417,6 +425,7 @@ impl Settings {
             health: health.overridden_by(overrides.health),
             web: web.overridden_by(overrides.web),
             console: console.overridden_by(overrides.console),
+            pki: PkiSettings { listen: overrides.pki.listen.or(pki.listen) },
             seal: SealSettings {
                 kind: overrides.seal.kind.or(seal.kind),
                 passphrase_file: overrides.seal.passphrase_file.or(seal.passphrase_file),
@@ -539,6 +548,7 @@ impl Config {
             health,
             web,
             console,
+            pki,
             seal,
             audit,
             backup,
@@ -571,6 +581,7 @@ impl Config {
             health: health.resolve(([127, 0, 0, 1], 7445)),
             web: web.resolve().map_err(ConfigError::Web)?,
             console: console.resolve().map_err(ConfigError::Console)?,
+            pki_listen: pki.listen,
             seal: kind,
             passphrase_file: seal.passphrase_file,
             hsm,
@@ -637,6 +648,7 @@ mod tests {
             health,
             web,
             console,
+            pki,
             seal,
             audit,
             backup,
@@ -651,6 +663,7 @@ mod tests {
         assert!(web.listen.is_some() && web.issuer.is_some() && web.certificate.is_some() && web.authorities.is_some());
         assert!(console.enabled.is_some() && console.url.is_some() && console.listen.is_some());
         assert!(console.resolve().is_ok());
+        assert!(pki.listen.is_some());
         assert!(backup.dir.is_some() && backup.every.is_some() && backup.keep.is_some());
         assert!(backup.clone().resolve().is_ok_and(|backup| !backup.recipients.is_empty()));
         assert!(compliance.every.is_some() && compliance.resolve().is_ok());

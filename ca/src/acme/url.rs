@@ -1,6 +1,6 @@
 //! The layout of ACME URLs: `https://HOST/acme/{namespace}/{profile}/…` (`docs/spec/acme.md`).
 
-use types::{AcmeAccountId, AcmeOrderId, NamespaceName, ProfileName};
+use types::{AcmeAccountId, AcmeOrderId, NamespaceName, CertificateProfileName};
 
 use super::ChallengeKind;
 use crate::Serial;
@@ -11,7 +11,7 @@ pub struct AcmePath {
     /// The namespace of the profile.
     pub namespace: NamespaceName,
     /// The certificate profile whose directory contains the resource.
-    pub profile: ProfileName,
+    pub profile: CertificateProfileName,
     /// The resource.
     pub resource: Resource,
 }
@@ -71,7 +71,7 @@ impl AcmePath {
             ["certificate", serial] => Resource::Certificate(Serial::from_hex(serial)?),
             _ => return None,
         };
-        let (namespace, profile) = (NamespaceName::parse(namespace).ok()?, ProfileName::parse(profile).ok()?);
+        let (namespace, profile) = (NamespaceName::parse(namespace).ok()?, CertificateProfileName::parse(profile).ok()?);
         Some(Self { namespace, profile, resource }).filter(|path| path.to_string() == text)
     }
 

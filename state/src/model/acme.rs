@@ -1,0 +1,352 @@
+//! ACME keys, accounts and orders (`docs/spec/acme.md`).
+//!
+//! The leader verifies signatures and parses CSRs before it proposes a command. `apply` only compares keys.
+
+use ca::acme::{AccountKey, ChallengeKind, ProblemType, Thumbprint};
+use ca::pki::{CertificateName, RevocationReason};
+use ca::{DnsName, Serial};
+use serde::{Deserialize, Serialize};
+use types::{AcmeAccountId, AcmeKeyId, AcmeOrderId, CertificateProfileName, NamespaceName, Principal, Time};
+
+use super::SignedCertificate;
+
+/// A change to ACME keys, accounts or orders.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum AcmeCommand {
+    /// Creates a key for external account binding.
+    CreateKey {
+        /// Namespace name.
+        namespace: NamespaceName,
+        /// Key ID.
+        id: AcmeKeyId,
+        /// What the key allows.
+        settings: AcmeKeySettings,
+    },
+    /// Deletes a key. The accounts that it has bound are not affected.
+    DeleteKey {
+        /// Namespace name.
+        namespace: NamespaceName,
+        /// Key ID.
+        id: AcmeKeyId,
+    },
+    /// Creates an account, unless its key already has one. Replies with the number of accounts created.
+    CreateAccount {
+        /// Namespace name.
+        namespace: NamespaceName,
+        /// The profile in whose directory the account is.
+        profile: CertificateProfileName,
+        /// Account ID.
+        id: AcmeAccountId,
+        /// The account's key, which signed the request.
+        key: AccountKey,
+        /// The ACME key whose MAC the leader has verified. `None` if the leader found an existing account.
+        binding: Option<AcmeKeyId>,
+        /// `mailto:` URLs.
+        contacts: Vec<String>,
+    },
+    /// Deactivates an account for an admin.
+    RevokeAccount {
+        /// Namespace name.
+        namespace: NamespaceName,
+        /// Account ID.
+        id: AcmeAccountId,
+    },
+    /// Executes a request that an account signed.
+    Signed {
+        /// Namespace name.
+        namespace: NamespaceName,
+        /// Account ID.
+        account: AcmeAccountId,
+        /// The key that signed the request. It must still be the account's.
+        signer: Thumbprint,
+        /// What the account asks for.
+        change: AcmeChange,
+    },
+    /// Revokes a certificate whose own key signed the request.
+    RevokeByKey {
+        /// Namespace name.
+        namespace: NamespaceName,
+        /// Serial number.
+        serial: Serial,
+        /// The reason for the CRL.
+        reason: RevocationReason,
+    },
+    /// Stores the result of a challenge's validation. Proposed by the leader.
+    RecordValidation {
+        /// Namespace name.
+        namespace: NamespaceName,
+        /// Order ID.
+        order: AcmeOrderId,
+        /// The position of the authorization in the order.
+        index: usize,
+        /// `None` if the challenge is valid.
+        failure: Option<AcmeFailure>,
+    },
+    /// Removes one batch of expired orders and keys, and of deactivated and unused accounts. Proposed by the leader.
+    Prune,
+}
+
+/// What an account asks for. An `index` is the position of an authorization in its order.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum AcmeChange {
+    /// Replaces the account's contacts.
+    SetContacts(Vec<String>),
+    /// Replaces the account's key. The new key has signed the change too.
+    ChangeKey(AccountKey),
+    /// Deactivates the account.
+    Deactivate,
+    /// Creates an order with one authorization for each name.
+    CreateOrder {
+        /// Order ID.
+        order: AcmeOrderId,
+        /// DNS names and wildcards.
+        names: Vec<CertificateName>,
+        /// Random bytes from which the challenge tokens are derived.
+        seed: [u8; 32],
+    },
+    /// Starts the validation of a challenge. Changes nothing unless the authorization is waiting for a response.
+    Respond {
+        /// Order ID.
+        order: AcmeOrderId,
+        /// The authorization.
+        index: usize,
+        /// The chosen challenge.
+        kind: ChallengeKind,
+    },
+    /// Gives up an authorization.
+    DeactivateAuthorization {
+        /// Order ID.
+        order: AcmeOrderId,
+        /// The authorization.
+        index: usize,
+    },
+    /// Completes a ready order. The certificate must not leave the leader unless this change is accepted.
+    Finalize {
+        /// Order ID.
+        order: AcmeOrderId,
+        /// The certificate that the leader has signed. `None` if the leader found the order valid, with a certificate
+        /// for the same CSR.
+        certificate: Option<Box<SignedCertificate>>,
+    },
+    /// Revokes a certificate that the account ordered, or for all of whose names it has valid authorizations.
+    Revoke {
+        /// Serial number.
+        serial: Serial,
+        /// The reason for the CRL.
+        reason: RevocationReason,
+    },
+}
+
+/// A key for external account binding. Its HMAC secret is derived from the cluster key, and is not stored.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct AcmeKey {
+    /// What it allows.
+    pub settings: AcmeKeySettings,
+    /// How many accounts it has bound, including those that no longer exist.
+    pub account_count: u32,
+    /// The principal that created it.
+    pub actor: Principal,
+    /// When it was created.
+    pub created: Time,
+}
+
+/// What an ACME key allows.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct AcmeKeySettings {
+    /// The profile in whose directory it binds accounts.
+    pub profile: CertificateProfileName,
+    /// If not empty, its accounts may order only names under these suffixes.
+    pub dns_suffixes: Vec<DnsName>,
+    /// How many accounts it may bind.
+    pub max_accounts: u32,
+    /// When it stops binding accounts.
+    pub expires: Time,
+}
+
+/// An ACME account.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct AcmeAccount {
+    /// The profile in whose directory it is.
+    pub profile: CertificateProfileName,
+    /// The key that signs its requests. No other account of the profile has it.
+    pub key: AccountKey,
+    /// How often the key was replaced.
+    pub key_changes: u32,
+    /// Whether it may send requests.
+    pub status: AcmeAccountStatus,
+    /// `mailto:` URLs.
+    pub contacts: Vec<String>,
+    /// The ACME key that bound it.
+    pub binding: AcmeKeyId,
+    /// That key's suffixes.
+    pub dns_suffixes: Vec<DnsName>,
+    /// When it was created.
+    pub created: Time,
+    /// When it last changed or created an order.
+    pub last_used: Time,
+}
+
+/// The status of an account (RFC 8555 §7.1.6). An account never becomes valid again.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum AcmeAccountStatus {
+    /// It may send requests.
+    Valid,
+    /// The client deactivated it.
+    Deactivated,
+    /// An admin or a restore deactivated it.
+    Revoked,
+}
+
+/// An order with its authorizations, which no other order shares.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct AcmeOrder {
+    /// The account that created it. It exists and is valid, because deactivation removes its orders.
+    pub account: AcmeAccountId,
+    /// One authorization for each name.
+    pub authorizations: Vec<AcmeAuthorization>,
+    /// Random bytes from which the challenge tokens are derived. They prove nothing without the account's key.
+    pub seed: [u8; 32],
+    /// When the order and its authorizations expire.
+    pub expires: Time,
+    /// Set once the order is finalized.
+    pub certificate: Option<Serial>,
+}
+
+/// An account's proof, or attempt to prove, that it controls a name.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct AcmeAuthorization {
+    /// A DNS name or a wildcard.
+    pub name: CertificateName,
+    /// The challenge to which the client has responded.
+    pub challenge: Option<AcmeChallenge>,
+    /// Whether the client has given it up.
+    pub is_deactivated: bool,
+}
+
+/// A challenge to which the client has responded.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct AcmeChallenge {
+    /// The challenge type.
+    pub kind: ChallengeKind,
+    /// How far its validation has come.
+    pub state: AcmeChallengeState,
+    /// When it entered that state.
+    pub since: Time,
+}
+
+/// The progress of a challenge's validation.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum AcmeChallengeState {
+    /// The leader has yet to validate it.
+    Processing,
+    /// The client controls the name.
+    Valid,
+    /// Validation failed.
+    Invalid(AcmeFailure),
+}
+
+/// Why a challenge is invalid.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct AcmeFailure {
+    /// The problem type.
+    pub kind: ProblemType,
+    /// An explanation for the client.
+    pub detail: String,
+}
+
+/// The status of an order, an authorization or a challenge (RFC 8555 §7.1.6). It is computed, never stored.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum AcmeStatus {
+    /// It waits for the client or for a validation.
+    Pending,
+    /// The challenge is being validated.
+    Processing,
+    /// The order can be finalized.
+    Ready,
+    /// It has succeeded.
+    Valid,
+    /// It has failed.
+    Invalid,
+    /// The client gave up the authorization.
+    Deactivated,
+    /// The authorization has expired.
+    Expired,
+}
+
+impl AcmeOrder {
+    /// Returns the names that the order asks for.
+    #[must_use]
+    pub fn names(&self) -> Vec<CertificateName> {
+        self.authorizations.iter().map(|authorization| authorization.name.clone()).collect()
+    }
+
+    /// Returns the order's status at `now`.
+    #[must_use]
+    pub fn status(&self, now: Time) -> AcmeStatus {
+        let mut statuses = self.authorizations.iter().map(|authorization| self.status_of(authorization, now));
+        if self.certificate.is_some() {
+            AcmeStatus::Valid
+        } else if statuses.clone().all(|status| status == AcmeStatus::Valid) {
+            AcmeStatus::Ready
+        } else if statuses.all(|status| matches!(status, AcmeStatus::Pending | AcmeStatus::Valid)) {
+            AcmeStatus::Pending
+        } else {
+            AcmeStatus::Invalid
+        }
+    }
+
+    /// Returns the status of one of the order's authorizations at `now`.
+    #[must_use]
+    pub fn status_of(&self, authorization: &AcmeAuthorization, now: Time) -> AcmeStatus {
+        match authorization.challenge.as_ref().map(|challenge| &challenge.state) {
+            Some(AcmeChallengeState::Invalid(_)) => AcmeStatus::Invalid,
+            _ if authorization.is_deactivated => AcmeStatus::Deactivated,
+            _ if now >= self.expires => AcmeStatus::Expired,
+            Some(AcmeChallengeState::Valid) => AcmeStatus::Valid,
+            Some(AcmeChallengeState::Processing) | None => AcmeStatus::Pending,
+        }
+    }
+}
+
+impl AcmeAuthorization {
+    /// Returns the challenge types that can prove control of the name.
+    #[must_use]
+    pub const fn offered(&self) -> &'static [ChallengeKind] {
+        ChallengeKind::offered(matches!(self.name, CertificateName::Wildcard(_)))
+    }
+
+    /// Returns the challenge that the leader has to validate, if there is one.
+    #[must_use]
+    pub fn processing(&self) -> Option<&AcmeChallenge> {
+        let challenge = self.challenge.as_ref().filter(|_| !self.is_deactivated);
+        challenge.filter(|challenge| challenge.state == AcmeChallengeState::Processing)
+    }
+}
+
+impl AcmeAccountStatus {
+    /// Returns the name that ACME uses.
+    #[must_use]
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Valid => "valid",
+            Self::Deactivated => "deactivated",
+            Self::Revoked => "revoked",
+        }
+    }
+}
+
+impl AcmeStatus {
+    /// Returns the name that ACME uses.
+    #[must_use]
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Pending => "pending",
+            Self::Processing => "processing",
+            Self::Ready => "ready",
+            Self::Valid => "valid",
+            Self::Invalid => "invalid",
+            Self::Deactivated => "deactivated",
+            Self::Expired => "expired",
+        }
+    }
+}

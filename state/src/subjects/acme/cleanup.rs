@@ -1,0 +1,79 @@
+//! Removes expired ACME orders and keys, deactivated and unused accounts, and those of destroyed namespaces.
+//!
+//! Finding them reads whole tables, so the leader looks only every few minutes.
+
+use types::limits::{ACME_ACCOUNT_IDLE_MAX, ACME_RETENTION};
+use types::{AcmeAccountId, AcmeKeyId, AcmeOrderId, NamespaceName, Reason};
+
+use crate::model::{AcmeAccount, AcmeAccountStatus, NamespaceLifecycle, Reply};
+use crate::store::State;
+use crate::subjects::checks;
+use crate::subjects::context::{ApplyContext, HandlerResult, refuse};
+
+/// Maximum number of rows that one entry removes.
+const PRUNED_PER_ENTRY: usize = 2_000;
+
+/// A row that is due for removal.
+enum Due {
+    Order((NamespaceName, AcmeOrderId)),
+    Account((NamespaceName, AcmeAccountId)),
+    Key((NamespaceName, AcmeKeyId)),
+}
+
+impl State {
+    /// Returns whether [`AcmeCommand::Prune`](crate::AcmeCommand::Prune) would remove anything.
+    #[must_use]
+    pub fn acme_prune_due(&self) -> bool {
+        checks::no_clock_jump(self).is_ok() && due(self).next().is_some()
+    }
+}
+
+pub(super) fn prune(ctx: &mut ApplyContext<'_>) -> HandlerResult {
+    // After a jump of years, every account would look unused.
+    checks::no_clock_jump(ctx.state)?;
+    let rows: Vec<Due> = due(ctx.state).take(PRUNED_PER_ENTRY).collect();
+    if rows.is_empty() {
+        return refuse(Reason::NotDue, "no ACME order, account or key is due for removal");
+    }
+    let (mut orders, mut accounts, mut keys) = (0, 0, 0);
+    for row in &rows {
+        match row {
+            Due::Order(key) => {
+                ctx.state.remove_acme_order(key);
+                orders += 1;
+            }
+            Due::Account(key) => {
+                ctx.state.remove_acme_account(key);
+                accounts += 1;
+            }
+            Due::Key(key) => keys += u64::from(ctx.state.remove_acme_key(key)),
+        }
+    }
+    ctx.audit_count("orders_removed", orders);
+    ctx.audit_count("accounts_removed", accounts);
+    ctx.audit_count("keys_removed", keys);
+    Ok(Reply::Count(rows.len() as u64))
+}
+
+pub(super) fn is_destroyed(state: &State, namespace: &NamespaceName) -> bool {
+    state.namespace(namespace).is_none_or(|row| matches!(row.lifecycle, NamespaceLifecycle::Destroyed { .. }))
+}
+
+/// Returns the rows to remove. Orders come first, so that none outlives its account.
+fn due(state: &State) -> impl Iterator<Item = Due> {
+    let now = state.time();
+    let is_unused = move |row: &AcmeAccount| {
+        let is_valid = row.status == AcmeAccountStatus::Valid;
+        now.since(row.last_used) > if is_valid { ACME_ACCOUNT_IDLE_MAX } else { ACME_RETENTION }
+    };
+    let orders = state.acme_order_table().iter();
+    let orders = orders.filter(move |(key, row)| row.expires <= now || is_destroyed(state, &key.0));
+    let accounts = state.acme_account_table().iter();
+    let accounts = accounts.filter(move |(key, row)| is_unused(row) || is_destroyed(state, &key.0));
+    let keys = state.acme_key_table().iter();
+    let keys = keys.filter(move |(key, row)| now.since(row.settings.expires) > ACME_RETENTION || is_destroyed(state, &key.0));
+    orders
+        .map(|(key, _)| Due::Order(key.clone()))
+        .chain(accounts.map(|(key, _)| Due::Account(key.clone())))
+        .chain(keys.map(|(key, _)| Due::Key(key.clone())))
+}

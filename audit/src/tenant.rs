@@ -36,6 +36,7 @@ impl Tenant {
         let namespace = match principal {
             Principal::Node(_) | Principal::LocalAdmin | Principal::Seal => return None,
             Principal::Workload(id) => prefixes.owner(id),
+            Principal::AcmeAccount(own, _) | Principal::CertificateHolder(own) => Some(own.clone()),
             Principal::Operator(_)
             | Principal::User(_)
             | Principal::Group(_)

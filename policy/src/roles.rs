@@ -65,6 +65,8 @@ pub const NODE: &[Action] = &[
     Action::RecordCheckStatuses,
     Action::RevokeCertificate,
     Action::PruneCertificates,
+    Action::RecordAcmeValidation,
+    Action::PruneAcme,
 ];
 
 /// Actions that an agent may perform for itself without a role.
@@ -90,6 +92,21 @@ pub const ISSUER: &[Action] = &[
     Action::ListScimGroups,
     Action::ReceiveSecurityEvent,
 ];
+
+/// Actions that an ACME account may perform in its own namespace. Their requests are signed, and need no other
+/// credential.
+pub const ACME_ACCOUNT: &[Action] = &[
+    Action::CreateAcmeAccount,
+    Action::UpdateAcmeAccount,
+    Action::CreateAcmeOrder,
+    Action::UpdateAcmeAuthorization,
+    Action::FinalizeAcmeOrder,
+    Action::RevokeAcmeCertificate,
+    Action::ReadAcmeResource,
+];
+
+/// Actions allowed to an ACME client that has signed its request with a certificate's key.
+pub const CERTIFICATE_HOLDER: &[Action] = &[Action::RevokeAcmeCertificate];
 
 /// Actions that no policy can deny to an admin with an enrolled key, so that a bad policy can always be replaced.
 pub const BREAK_GLASS: &[Action] = &[

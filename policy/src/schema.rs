@@ -168,7 +168,7 @@ impl Model {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::roles::{AGENT, ANY_AUTHENTICATED, ISSUER, JOIN_TOKEN, LOCAL_ADMIN, NODE, SEAL};
+    use crate::roles::{ACME_ACCOUNT, AGENT, ANY_AUTHENTICATED, ISSUER, JOIN_TOKEN, LOCAL_ADMIN, NODE, SEAL};
 
     #[test]
     fn every_action_is_in_the_schema_or_a_fixed_table() {
@@ -182,7 +182,7 @@ mod tests {
             Action::Unseal,
             Action::GetSealStatus,
         ];
-        let tables = [AGENT, ANY_AUTHENTICATED, ISSUER, JOIN_TOKEN, LOCAL_ADMIN, NODE, SEAL, exceptions].concat();
+        let tables = [ACME_ACCOUNT, AGENT, ANY_AUTHENTICATED, ISSUER, JOIN_TOKEN, LOCAL_ADMIN, NODE, SEAL, exceptions].concat();
         let model = Model::get().expect("valid schema");
         for &action in Action::ALL {
             let is_declared = model.actions.contains_key(&canonical_action(action));

@@ -17,11 +17,13 @@ env=prod. After the columns come the fixed tables that list the action. BatchWri
 
 ";
 
-const TABLES: [(&str, &[Action]); 9] = [
+const TABLES: [(&str, &[Action]); 11] = [
     ("any-authenticated", roles::ANY_AUTHENTICATED),
     ("node", roles::NODE),
     ("agent", roles::AGENT),
     ("issuer", roles::ISSUER),
+    ("acme-account", roles::ACME_ACCOUNT),
+    ("certificate-holder", roles::CERTIFICATE_HOLDER),
     ("join-token", roles::JOIN_TOKEN),
     ("local-admin", roles::LOCAL_ADMIN),
     ("seal", roles::SEAL),

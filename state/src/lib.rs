@@ -29,6 +29,7 @@ pub use model::{
     RoleCommand, RootKeyCommand, ScimCommand, SealKind, SealProof, SignalCommand, StateHash, TokenGrant, TokenOrigin,
     UsageCommand, VERSION_FIRST, VERSION_NEWEST,
 };
+pub use model::{AcmeChange, AcmeCommand, AcmeFailure};
 pub use model::{CertificateCommand, CertificateIssuerCommand, CertificateProfileCommand, SignedCertificate};
 pub use model::{ComplianceCommand, DetectionCommand, FindingCommand, FindingId, ResponseCommand};
 pub use model::{HoldCommand, SubjectCommand};
@@ -37,6 +38,7 @@ pub use store::snapshot::{SnapshotError, read_snapshot, write_snapshot};
 pub use store::{State, codec};
 pub use subjects::access::credentials::CredentialError;
 pub use subjects::access::mesh::MeshFeed;
+pub use subjects::acme::orders::AcmeValidation;
 pub use subjects::backup::access::PendingReview;
 pub use subjects::backup::journal::PendingJournalRecord;
 pub use subjects::backup::reconcile::ReconciledBackup;
@@ -58,6 +60,7 @@ pub mod rows {
         RoleGrant, RootKeys, ScimGroup, ScimUser, Settings, Signals, Signature, StagedRoot, SvidRevocation, Token,
         UnsealGrant, Version,
     };
+    pub use crate::model::{AcmeAccount, AcmeAccountStatus, AcmeAuthorization, AcmeChallenge, AcmeChallengeState, AcmeKey, AcmeKeySettings, AcmeOrder, AcmeStatus};
     pub use crate::model::{Authored, Finding, Resolution, Response, ResponseState, SecuritySettings, SourceReport};
     pub use crate::model::{
         Certificate, CertificateIssuer, CertificateIssuerKey, CertificateIssuerSettings, CertificateIssuerState,

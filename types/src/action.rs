@@ -584,6 +584,34 @@ actions! {
     RevokeCertificate = "PkiService"."RevokeCertificate", Mutate, since 2;
     /// Remove certificates and issuer versions that expired long ago. Called by the leader.
     PruneCertificates = "PkiService"."PruneCertificates", Mutate, since 2;
+    /// Create a key for ACME external account binding.
+    CreateAcmeKey = "AcmeService"."CreateAcmeKey", Mutate, since 2;
+    /// List the ACME keys of a namespace.
+    ListAcmeKeys = "AcmeService"."ListAcmeKeys", Read, since 2;
+    /// Delete an ACME key.
+    DeleteAcmeKey = "AcmeService"."DeleteAcmeKey", Mutate, since 2;
+    /// List the ACME accounts of a namespace.
+    ListAcmeAccounts = "AcmeService"."ListAcmeAccounts", Read, since 2;
+    /// Deactivate an ACME account as an admin.
+    DeactivateAcmeAccount = "AcmeService"."DeactivateAcmeAccount", Mutate, since 2;
+    /// Register an ACME account with an external account binding.
+    CreateAcmeAccount = "AcmeService"."CreateAcmeAccount", Mutate, since 2;
+    /// Change the calling ACME account's contacts or key, or deactivate it.
+    UpdateAcmeAccount = "AcmeService"."UpdateAcmeAccount", Mutate, since 2;
+    /// Create an ACME order.
+    CreateAcmeOrder = "AcmeService"."CreateAcmeOrder", Mutate, since 2;
+    /// Respond to an ACME challenge, or deactivate an authorization.
+    UpdateAcmeAuthorization = "AcmeService"."UpdateAcmeAuthorization", Mutate, since 2;
+    /// Issue the certificate of a ready ACME order.
+    FinalizeAcmeOrder = "AcmeService"."FinalizeAcmeOrder", Mutate, since 2;
+    /// Revoke a certificate with an ACME account or with the certificate's key.
+    RevokeAcmeCertificate = "AcmeService"."RevokeAcmeCertificate", Mutate, since 2;
+    /// Read the calling ACME account, or one of its orders, authorizations or certificates.
+    ReadAcmeResource = "AcmeService"."ReadAcmeResource", Read, since 2;
+    /// Store the result of an ACME challenge. Called by the leader.
+    RecordAcmeValidation = "AcmeService"."RecordAcmeValidation", Mutate, since 2;
+    /// Remove expired ACME orders and keys, and old accounts. Called by the leader.
+    PruneAcme = "AcmeService"."PruneAcme", Mutate, since 2;
 }
 
 #[cfg(test)]

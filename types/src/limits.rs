@@ -895,3 +895,41 @@ pub const INDICATORS_PER_LIST_MAX: usize = 10_000;
 pub const INDICATOR_LISTS_MAX: usize = 32;
 /// How long a new identity is observed before deviations from its baseline are reported, unless configured.
 pub const LEARNING_PERIOD_DEFAULT: Millis = Millis::from_hours(48);
+/// Maximum size of the body of an ACME request.
+pub const ACME_REQUEST_BYTES_MAX: usize = 64 * 1_024;
+/// How long an ACME nonce is valid.
+pub const ACME_NONCE_TTL: Millis = Millis::from_secs(300);
+/// How long an ACME key binds accounts, unless its creator chooses.
+pub const ACME_KEY_TTL_DEFAULT: Millis = Millis::from_days(7);
+/// The longest time for which an ACME key binds accounts.
+pub const ACME_KEY_TTL_MAX: Millis = Millis::from_days(365);
+/// Maximum number of DNS suffixes of an ACME key.
+pub const ACME_KEY_SUFFIXES_MAX: usize = 8;
+/// Maximum number of ACME keys in a namespace.
+pub const ACME_KEYS_PER_NAMESPACE_MAX: usize = 2_000;
+/// Maximum number of ACME keys.
+pub const ACME_KEYS_MAX: usize = 20_000;
+/// Maximum number of ACME accounts in a namespace, including deactivated ones.
+pub const ACME_ACCOUNTS_PER_NAMESPACE_MAX: usize = 5_000;
+/// Maximum number of ACME accounts.
+pub const ACME_ACCOUNTS_MAX: usize = 50_000;
+/// Maximum number of contacts of an ACME account.
+pub const ACME_CONTACTS_MAX: usize = 4;
+/// Maximum length of a contact URL.
+pub const ACME_CONTACT_BYTES_MAX: usize = 256;
+/// How often an ACME account can replace its key.
+pub const ACME_ACCOUNT_KEY_CHANGES_MAX: u32 = 100;
+/// How long an unused ACME account is kept. It is longer than any certificate's lifetime.
+pub const ACME_ACCOUNT_IDLE_MAX: Millis = Millis::from_days(450);
+/// How long an expired ACME key or a deactivated account stays listed.
+pub const ACME_RETENTION: Millis = Millis::from_days(1);
+/// How long an ACME order and its authorizations last.
+pub const ACME_ORDER_TTL: Millis = Millis::from_days(1);
+/// Maximum number of names in all orders of an ACME account.
+pub const ACME_AUTHORIZATIONS_PER_ACCOUNT_MAX: usize = 2_000;
+/// Maximum number of names in all ACME orders of a namespace.
+pub const ACME_AUTHORIZATIONS_PER_NAMESPACE_MAX: usize = 10_000;
+/// Maximum number of names in all ACME orders.
+pub const ACME_AUTHORIZATIONS_MAX: usize = 100_000;
+/// The explanation of a failed ACME challenge is cut to this length.
+pub const ACME_FAILURE_CHARS_MAX: usize = 512;

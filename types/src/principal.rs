@@ -3,7 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{AgentName, GroupName, IssuerName, NodeId, OperatorName, SpiffeId, UserId};
+use crate::{AcmeAccountId, NamespaceName, AgentName, GroupName, IssuerName, NodeId, OperatorName, SpiffeId, UserId};
 
 /// An authenticated caller.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
@@ -32,6 +32,11 @@ pub enum Principal {
     Group(GroupName),
     /// A trusted issuer that sends SCIM requests or security events about its own users, `issuers/{name}`.
     Issuer(IssuerName),
+    /// An ACME client that signed its request with an account's key, `namespaces/{ns}/acmeAccounts/{id}`.
+    AcmeAccount(NamespaceName, AcmeAccountId),
+    /// An ACME client that signed its request with the key of one of a namespace's certificates,
+    /// `namespaces/{ns}/certificateHolder`. It may only revoke that certificate.
+    CertificateHolder(NamespaceName),
 }
 
 impl Principal {
@@ -47,6 +52,14 @@ impl Principal {
             Some(("users", user)) => Self::User(UserId::parse(user)?),
             Some(("groups", name)) => Self::Group(GroupName::parse(name).ok()?),
             Some(("issuers", name)) => Self::Issuer(IssuerName::parse(name).ok()?),
+            Some(("namespaces", rest)) => {
+                let (namespace, child) = rest.split_once('/')?;
+                let namespace = NamespaceName::parse(namespace).ok()?;
+                match child.strip_prefix("acmeAccounts/") {
+                    Some(id) => Self::AcmeAccount(namespace, AcmeAccountId::from_hex(id)?),
+                    None => Self::CertificateHolder(namespace),
+                }
+            }
             Some(_) => Self::Workload(SpiffeId::parse(text).ok()?),
             None if text == "local-admin" => Self::LocalAdmin,
             None if text == "join-token" => Self::JoinToken,
@@ -80,6 +93,8 @@ impl std::fmt::Display for Principal {
             Self::User(user) => write!(f, "users/{user}"),
             Self::Group(name) => write!(f, "groups/{name}"),
             Self::Issuer(name) => write!(f, "issuers/{name}"),
+            Self::AcmeAccount(namespace, id) => write!(f, "namespaces/{namespace}/acmeAccounts/{id}"),
+            Self::CertificateHolder(namespace) => write!(f, "namespaces/{namespace}/certificateHolder"),
         }
     }
 }
@@ -95,6 +110,10 @@ mod tests {
         for text in known.into_iter().chain(["local-admin", "join-token", "unauthenticated", "seal"]) {
             assert_eq!(Principal::parse(text).map(|p| p.to_string()).as_deref(), Some(text));
         }
+        for text in [format!("namespaces/a/acmeAccounts/{}", "0".repeat(32)), "namespaces/a/certificateHolder".to_owned()] {
+            assert_eq!(Principal::parse(&text).map(|p| p.to_string()), Some(text));
+        }
+        assert_eq!(Principal::parse("namespaces/a/keys/b"), None);
         for text in ["", "root", "operators/", "operators/A", "nodes/03", "nodes/-1", "SPIFFE://td/a", "users/x"] {
             assert_eq!(Principal::parse(text), None, "{text}");
         }

@@ -1,4 +1,4 @@
-//! Journal events about users, groups, issuers and policies.
+//! Journal events about users, groups, issuers, policies and ACME accounts.
 
 use serde::{Deserialize, Serialize};
 use types::{GroupName, IssuerName, KeyName, Member, NamespaceName, OperatorName, PolicyName, RiskLevel};
@@ -115,6 +115,29 @@ pub enum AccessEvent {
         principal: String,
         /// When the status changed, in Unix milliseconds.
         time_ms: u64,
+    },
+    /// An ACME key was deleted.
+    AcmeKeyDeleted {
+        /// The key's namespace.
+        namespace: NamespaceName,
+        /// The key's ID.
+        id: String,
+    },
+    /// An ACME account was deactivated.
+    AcmeAccountDeactivated {
+        /// The account's namespace.
+        namespace: NamespaceName,
+        /// The account's ID.
+        id: String,
+    },
+    /// An ACME account replaced its key.
+    AcmeAccountKeyChanged {
+        /// The account's namespace.
+        namespace: NamespaceName,
+        /// The account's ID.
+        id: String,
+        /// How often it had done so, including this time.
+        key_changes: u32,
     },
 }
 

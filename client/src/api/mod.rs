@@ -14,6 +14,7 @@
 //! - `stream`: opens a response stream, and is never hedged.
 
 mod access;
+mod acme;
 mod ca;
 mod cluster;
 mod compliance;
@@ -27,6 +28,7 @@ mod streams;
 mod subjects;
 
 pub use access::{Evaluations, Groups, Issuers, Policies, Tokens};
+pub use acme::Acme;
 pub use ca::{Agents, Authorities, Bundles, Entries, Federations, Identities, Svids};
 pub use cluster::{Approvals, Audit, Backups, Cluster, Namespaces, Operators, Seal};
 pub use compliance::Compliance;

@@ -4,7 +4,8 @@ permit (
     principal in Role::"certificate-admin",
     action in [
         Action::"manage-certificates", Action::"GetCertificate", Action::"ListCertificates",
-        Action::"GetCertificateProfile", Action::"ListCertificateProfiles"
+        Action::"GetCertificateProfile", Action::"ListCertificateProfiles", Action::"ListAcmeKeys",
+        Action::"ListAcmeAccounts"
     ],
     resource
 );

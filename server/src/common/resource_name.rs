@@ -3,7 +3,7 @@
 use ca::{Parent, Serial};
 use types::name::NameError;
 use types::{
-    AgentName, AliasName, AttestorName, CertificateIssuerName, CertificateProfileName, EntryName, GroupName, HoldName,
+    AcmeAccountId, AcmeKeyId,     AgentName, AliasName, AttestorName, CertificateIssuerName, CertificateProfileName, EntryName, GroupName, HoldName,
     IssuerName, KeyName, NamespaceName, OperatorName, Reason, Refusal, SpkiHash, SubjectHash,
 };
 
@@ -43,6 +43,26 @@ pub(crate) fn key(name: &str) -> Result<(NamespaceName, KeyName), Refusal> {
 pub(crate) fn alias(name: &str) -> Result<(NamespaceName, AliasName), Refusal> {
     let (ns, alias) = parse_child(name, "aliases", "namespaces/{namespace}/aliases/{alias}")?;
     Ok((ns, AliasName::parse(alias).map_err(invalid_name)?))
+}
+
+/// Parses `namespaces/{ns}/acmeKeys/{id}`.
+///
+/// # Errors
+/// Returns `InvalidArgument` if the name is malformed.
+pub(crate) fn acme_key(name: &str) -> Result<(NamespaceName, AcmeKeyId), Refusal> {
+    let shape = "namespaces/{namespace}/acmeKeys/{32 hexadecimal digits}";
+    let (ns, id) = parse_child(name, "acmeKeys", shape)?;
+    Ok((ns, AcmeKeyId::from_hex(id).ok_or_else(|| malformed(name, shape))?))
+}
+
+/// Parses `namespaces/{ns}/acmeAccounts/{id}`.
+///
+/// # Errors
+/// Returns `InvalidArgument` if the name is malformed.
+pub(crate) fn acme_account(name: &str) -> Result<(NamespaceName, AcmeAccountId), Refusal> {
+    let shape = "namespaces/{namespace}/acmeAccounts/{32 hexadecimal digits}";
+    let (ns, id) = parse_child(name, "acmeAccounts", shape)?;
+    Ok((ns, AcmeAccountId::from_hex(id).ok_or_else(|| malformed(name, shape))?))
 }
 
 /// Parses `namespaces/{ns}/subjects/{hash}`.

@@ -346,6 +346,22 @@ impl Keyring {
         Ok(kdf::extract_sha512(b"chancery cluster key v1", pkcs8.expose()).expand(&[b"acme nonce"]))
     }
 
+    /// Derives the HMAC secret of an ACME key. `cluster_key` is the wrapped cluster key.
+    ///
+    /// # Errors
+    /// Fails if the cluster key cannot be unwrapped.
+    pub(crate) fn acme_key_secret(
+        &self,
+        epoch: u32,
+        cluster_key: &[u8],
+        namespace: &NamespaceName,
+        id: types::AcmeKeyId,
+    ) -> Result<Secret<32>, Refusal> {
+        let pkcs8 = self.cluster_key(epoch, cluster_key)?;
+        let info: [&[u8]; 3] = [b"acme key", &id.0, namespace.as_str().as_bytes()];
+        Ok(kdf::extract_sha512(b"chancery cluster key v1", pkcs8.expose()).expand(&info))
+    }
+
     /// Derives the secret part of a join token or access token. Deriving it lets a retried request return the same
     /// token without storing a secret.
     ///

@@ -8,6 +8,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use audit::{Event, Text};
+use ca::acme::Thumbprint;
 use ca::issuer::VerifiedUser;
 use ca::{AuthorityState, Bundle, Bundles};
 use http::HeaderMap;
@@ -112,6 +113,12 @@ impl Caller {
     pub(crate) fn for_issuer(name: IssuerName, credentials: &Credentials) -> Self {
         let authentication = Authentication { kind: CredentialKind::Jwt, ..Authentication::default() };
         Self { authentication, is_from_message: true, ..Self::new(Principal::Issuer(name), None, credentials) }
+    }
+
+    /// Returns the caller of an ACME request whose signature by `key` has been verified.
+    pub(crate) fn for_acme(principal: Principal, key: Thumbprint, credentials: &Credentials) -> Self {
+        let credential = Text::sanitize(&format!("jwk:{key}"));
+        Self { is_from_message: true, ..Self::new(principal, Some(credential), credentials) }
     }
 
     /// Returns the origin of an access token that the caller creates, and when the caller's credential expires. Returns

@@ -4,7 +4,7 @@ use std::sync::{Arc, LazyLock};
 
 use audit::Detail;
 use policy::roles::{
-    AGENT, ANY_AUTHENTICATED, BREAK_GLASS, ISSUER, JOIN_TOKEN, LOCAL_ADMIN, NODE, SEAL, SUSPENDED_APPROVER,
+    ACME_ACCOUNT, AGENT, ANY_AUTHENTICATED, BREAK_GLASS, CERTIFICATE_HOLDER, ISSUER, JOIN_TOKEN, LOCAL_ADMIN, NODE, SEAL, SUSPENDED_APPROVER,
 };
 use policy::{Authorizer, Context, Decision, RecordedContext, Request};
 use state::State;
@@ -110,7 +110,8 @@ pub(crate) fn request(
 }
 
 /// Decides a request. Cedar governs operators, users, workloads and the delivery of SVIDs. Fixed tables govern the
-/// calls of nodes, issuers and joining machines, and an agent's calls about itself, so that no policy can break them.
+/// calls of nodes, issuers, ACME clients and joining machines, and an agent's calls about itself, so that no policy can
+/// break them.
 pub(crate) fn decide(authorizer: &Authorizer, state: &State, request: &Request) -> Decision {
     let built_in = |actions: &[Action]| match actions.contains(&request.action) {
         true => Decision::Permit(Arc::clone(&BUILT_IN)),
@@ -120,6 +121,8 @@ pub(crate) fn decide(authorizer: &Authorizer, state: &State, request: &Request) 
         Principal::LocalAdmin => built_in(LOCAL_ADMIN),
         Principal::JoinToken => built_in(JOIN_TOKEN),
         Principal::Seal => built_in(SEAL),
+        Principal::AcmeAccount(..) => built_in(ACME_ACCOUNT),
+        Principal::CertificateHolder(_) => built_in(CERTIFICATE_HOLDER),
         Principal::Unauthenticated | Principal::Group(_) => Decision::NoPermit,
         _ if ANY_AUTHENTICATED.contains(&request.action) => built_in(ANY_AUTHENTICATED),
         // Only a verified ID token authenticates the caller of this action.
@@ -256,7 +259,8 @@ fn build_request(
     Request { principal: principal.clone(), groups, roles, action, resource, context }
 }
 
-/// Confines an agent to itself and the entries that it delivers (invariant 13), and an issuer to itself.
+/// Confines an agent to itself and the entries that it delivers (invariant 13), an issuer to itself, and an ACME client
+/// to its namespace.
 pub(crate) fn is_within_reach(state: &State, principal: &Principal, access: &Access) -> bool {
     match (principal, &access.target) {
         (Principal::Agent(agent), Target::Agent(name)) => agent == name,
@@ -264,6 +268,7 @@ pub(crate) fn is_within_reach(state: &State, principal: &Principal, access: &Acc
             state.entry(ns, name).is_some_and(|entry| state.is_parent(agent, ns, entry))
         }
         (Principal::Issuer(issuer), Target::Issuer(name)) => issuer == name,
+        (Principal::AcmeAccount(own, _) | Principal::CertificateHolder(own), target) => target.containing_namespace() == Some(own),
         (Principal::Agent(_) | Principal::Issuer(_), _) => ANY_AUTHENTICATED.contains(&access.action),
         _ => true,
     }
@@ -286,7 +291,7 @@ fn audit_detail(request: &Request, decision: &Decision) -> Detail {
 /// Keeps a created access token from obtaining a credential that would outlive it.
 fn check_token_restrictions(caller: &Caller, action: Action) -> Result<(), Refusal> {
     if caller.authentication.is_token
-        && matches!(action, Action::EnrollOperator | Action::RenewOperator | Action::CreateJoinToken)
+        && matches!(action, Action::EnrollOperator | Action::RenewOperator | Action::CreateJoinToken | Action::CreateAcmeKey)
     {
         let text = "an access token cannot create or extend other credentials: use the credential that created it";
         return Err(Refusal::new(Reason::PermissionDenied, text));

@@ -118,6 +118,9 @@ fn scope_to_report(action: Action, target: &Target) -> Option<String> {
         | A::RevokeRole
         | A::ListBindings
         | A::ListFindings
+        | A::CreateAcmeKey
+        | A::ListAcmeKeys
+        | A::ListAcmeAccounts
         | A::ListRevocations => target.namespace().ok().map(|namespace| format!("namespace `{namespace}`")),
         _ => None,
     }

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use chancery_client::journal_header::{JOURNAL_HEADER, JOURNAL_NONE};
 use http::HeaderValue;
+use policy::roles::ACME_ACCOUNT;
 use prost::Message as _;
 use state::{Command, Entry as LogEntry, IdempotencyKey, Proposal, Reply, State};
 use tonic::Request;
@@ -85,6 +86,17 @@ pub(crate) trait Mutation: prost::Message + Default + Clone + 'static {
     /// Authenticates the caller. The default uses [`authenticate`].
     fn caller(&self, state: &StateView, credentials: &Credentials) -> Result<Caller, Refusal> {
         authenticate(state, credentials)
+    }
+
+    /// Authenticates a caller whose credential can be verified only with a secret of the cluster. The default uses
+    /// [`Mutation::caller`].
+    fn caller_with_keyring(
+        &self,
+        _keyring: &Keyring,
+        state: &StateView,
+        credentials: &Credentials,
+    ) -> Result<Caller, Refusal> {
+        self.caller(state, credentials)
     }
 
     /// Returns the JWT in the message, if [`Mutation::caller`] verifies one. If its key is unknown, the issuer's keys
@@ -295,13 +307,13 @@ pub(crate) async fn authenticate_fresh<M: Mutation>(
     credentials: &Credentials,
 ) -> Result<Caller, Refusal> {
     let token = message.jwt().or_else(|| credentials.bearer.as_ref().map(|bearer| bearer.expose()));
-    let has_credential = credentials.spki.is_some() || token.is_some() || M::ACTION == Action::RedeemLoginLink;
-    match message.caller(&unsealed.state(), credentials) {
+    let has_credential = credentials.spki.is_some() || token.is_some() || M::ACTION == Action::RedeemLoginLink || ACME_ACCOUNT.contains(&M::ACTION);
+    match message.caller_with_keyring(&unsealed.keyring, &unsealed.state(), credentials) {
         Err(_) if has_credential && node.rate_limits.allow_unknown_caller_read() => {
             if let Some(token) = token {
                 Box::pin(crate::node::issuer_keys::refresh_if_unknown(unsealed, token)).await;
             }
-            message.caller(&unsealed.fresh_state().await?, credentials)
+            message.caller_with_keyring(&unsealed.keyring, &unsealed.fresh_state().await?, credentials)
         }
         caller => caller,
     }

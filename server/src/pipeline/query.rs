@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use audit::Detail;
+use policy::roles::ACME_ACCOUNT;
 use types::action::ActionKind;
 use types::{Action, Refusal};
 
@@ -56,6 +57,11 @@ pub(crate) trait Query: Send + Sized + 'static {
     const REQUIRES_LEASE: bool = matches!(Self::ACTION.kind(), ActionKind::Use);
     /// The response message.
     type Output: Send;
+
+    /// Authenticates the caller. The default uses [`authenticate`].
+    fn caller(&self, state: &StateView, credentials: &Credentials) -> Result<Caller, Refusal> {
+        authenticate(state, credentials)
+    }
 
     /// Truncates oversized lists before the first await, because many small items take far more memory than their
     /// encoding. The truncated request must still fail validation.
@@ -126,7 +132,7 @@ pub(crate) async fn execute<Q: Query>(
 async fn execute_with_options<Q: Query>(
     node: &Arc<Node>,
     unsealed: &UnsealedNode,
-    query: Q,
+    mut query: Q,
     credentials: &Credentials,
     options: Result<ReadOptions, Refusal>,
 ) -> Result<Response<Q::Output>, Refusal> {
@@ -134,7 +140,7 @@ async fn execute_with_options<Q: Query>(
         AuditScope { node, action: Q::ACTION, started: Instant::now(), denied_versions: DeniedVersions::default() };
     let (_in_flight, _signing_request) =
         (node.in_flight_requests.token(), Q::ACTION.is_issuance().then(|| unsealed.audit.track_issuance()));
-    let authn_result = read_and_authenticate::<Q>(node, unsealed, credentials, &options).await;
+    let authn_result = read_and_authenticate(node, unsealed, &mut query, credentials, &options).await;
     let stale = options.is_ok_and(|options| options.stale) && Q::CONSISTENCY == Consistency::Linearizable;
     let (mut caller, mut state, read_result) = authn_result.inspect_err(|refusal| {
         scope.count_authn_failure(credentials, refusal);
@@ -192,21 +198,22 @@ async fn execute_with_options<Q: Query>(
 ///
 /// A client without a credential never causes a call to the leader, and clients with unknown credentials cause only a
 /// limited number. Without a quorum, the caller is authenticated against the local state, so that the audit record of
-/// the failure can name it.
+/// the failure can name it. `query` is borrowed mutably only because it may not be `Sync`.
 async fn read_and_authenticate<Q: Query>(
     node: &Node,
     unsealed: &UnsealedNode,
+    query: &mut Q,
     credentials: &Credentials,
     options: &Result<ReadOptions, Refusal>,
 ) -> Result<(Caller, StateView, Result<(), Refusal>), Refusal> {
     credentials.catch_up_with_bearer(node, unsealed).await;
     let read_result = match (options, Q::CONSISTENCY) {
-        _ if credentials.is_empty() => Ok(unsealed.state()),
+        _ if credentials.is_empty() && !ACME_ACCOUNT.contains(&Q::ACTION) => Ok(unsealed.state()),
         (Err(refusal), _) => Err(refusal.clone()),
         (Ok(options), consistency) => match options.await_min_index(unsealed).await {
             Err(refusal) => Err(refusal),
             Ok(()) if consistency == Consistency::Linearizable && !options.stale => {
-                if let Err(refusal) = authenticate(&unsealed.state(), credentials)
+                if let Err(refusal) = query.caller(&unsealed.state(), credentials)
                     && !node.rate_limits.allow_unknown_caller_read()
                 {
                     return Err(refusal);
@@ -217,7 +224,7 @@ async fn read_and_authenticate<Q: Query>(
         },
     };
     let state = read_result.as_ref().map_or_else(|_| unsealed.state(), Clone::clone);
-    Ok((authenticate(&state, credentials)?, state, read_result.map(drop)))
+    Ok((query.caller(&state, credentials)?, state, read_result.map(drop)))
 }
 
 fn authorize_query<Q: Query>(

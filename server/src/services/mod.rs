@@ -2,6 +2,7 @@
 //! [`Mutation`](crate::pipeline::mutation::Mutation), and is listed in [`registry`]. The pipeline does the rest.
 
 pub(crate) mod access;
+pub(crate) mod acme;
 mod audit;
 mod cluster;
 mod compliance;

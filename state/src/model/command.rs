@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use types::{AgentName, NodeId, Preconditions, Principal, Revision, Time};
 
 use super::{
-    AccessTokenCommand, AgentCommand, AliasCommand, ApiTlsCommand, ApprovalCommand, AttestorCommand, AuditCommand,
+    AccessTokenCommand, AcmeCommand, AgentCommand, AliasCommand, ApiTlsCommand, ApprovalCommand, AttestorCommand, AuditCommand,
     AuthorityCommand, CertificateCommand, CertificateIssuerCommand, CertificateProfileCommand, ClusterCommand,
     ComplianceCommand, DetectionCommand, EntryCommand, FederationCommand, FindingCommand, GroupCommand, HoldCommand,
     IdempotencyKey, IssuerCommand, JoinTokenCommand, KeyCommand, NamespaceCommand, NodeCommand, OperatorCommand,
@@ -153,6 +153,8 @@ commands! {
     CertificateProfile(CertificateProfileCommand),
     /// The inventory of certificates.
     Certificate(CertificateCommand),
+    /// ACME keys, accounts and orders.
+    Acme(AcmeCommand),
 }
 
 /// The result of an accepted command. Together with the applied state, it is enough to respond to the caller and to

@@ -60,6 +60,7 @@ impl Command {
             Self::Detection(_) | Self::Finding(_) | Self::Response(_) => 2,
             Self::Subject(_) | Self::Hold(_) => 2,
             Self::CertificateIssuer(_) | Self::CertificateProfile(_) | Self::Certificate(_) => 2,
+            Self::Acme(_) => 2,
             Self::Namespace(NamespaceCommand::Create { settings, .. } | NamespaceCommand::Update { settings, .. })
                 if settings.subjects_max.is_some() || !settings.path_prefixes.is_empty() =>
             {

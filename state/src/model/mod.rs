@@ -5,6 +5,7 @@
 //! registration entries and authorities are defined in `kms` and `ca`.
 
 mod access_tokens;
+mod acme;
 mod agents;
 mod aliases;
 mod api_tls;
@@ -45,6 +46,7 @@ mod signals;
 mod usage;
 
 pub use access_tokens::*;
+pub use acme::*;
 pub use agents::*;
 pub use aliases::*;
 pub use api_tls::*;

@@ -76,6 +76,9 @@ impl State {
             (TableId::CertificateIssuers, self.certificate_issuers.recompute_sum()),
             (TableId::CertificateProfiles, self.certificate_profiles.recompute_sum()),
             (TableId::Certificates, self.certificates.recompute_sum()),
+            (TableId::AcmeKeys, self.acme_keys.recompute_sum()),
+            (TableId::AcmeAccounts, self.acme_accounts.recompute_sum()),
+            (TableId::AcmeOrders, self.acme_orders.recompute_sum()),
         ];
         for (stored, actual) in self.sums().into_iter().zip(recomputed) {
             if stored != actual {
@@ -130,6 +133,7 @@ impl State {
             active_responses,
             subjects,
             certificates,
+            acme,
         } = &self.indexes;
         let expected = &rebuilt.indexes;
         let comparisons = [
@@ -167,6 +171,7 @@ impl State {
             ("active_responses", *active_responses == expected.active_responses),
             ("subjects", *subjects == expected.subjects),
             ("certificates", *certificates == expected.certificates),
+            ("acme", *acme == expected.acme),
         ];
         match comparisons.iter().find(|(_, same)| !same) {
             Some((name, _)) => Err(format!("index {name} does not match its table")),

@@ -47,7 +47,7 @@ impl State {
     }
 
     /// Returns the incrementally maintained sum of each table.
-    pub(super) fn sums(&self) -> [(TableId, RowSum); 62] {
+    pub(super) fn sums(&self) -> [(TableId, RowSum); 65] {
         [
             (self.cluster.id(), *self.cluster.sum()),
             (self.namespaces.id(), *self.namespaces.sum()),
@@ -111,6 +111,9 @@ impl State {
             (self.certificate_issuers.id(), *self.certificate_issuers.sum()),
             (self.certificate_profiles.id(), *self.certificate_profiles.sum()),
             (self.certificates.id(), *self.certificates.sum()),
+            (self.acme_keys.id(), *self.acme_keys.sum()),
+            (self.acme_accounts.id(), *self.acme_accounts.sum()),
+            (self.acme_orders.id(), *self.acme_orders.sum()),
         ]
     }
 

@@ -9,6 +9,7 @@ use types::{
     PathPrefixes, Principal, RequestId, Revision, Role, Scope, SpkiHash, Time, TokenId,
 };
 
+use super::acme::AcmeIndex;
 use super::certificate_index::CertificateIndex;
 use super::finding_index::FindingIndex;
 use super::request_shares::RequestShares;
@@ -90,6 +91,8 @@ pub(crate) struct Indexes {
     pub(crate) subjects: SubjectIndex,
     /// Certificates by expiry.
     pub(crate) certificates: CertificateIndex,
+    /// ACME orders.
+    pub(crate) acme: AcmeIndex,
 }
 
 /// Counts of a namespace's keys that are not destroyed.

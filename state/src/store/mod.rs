@@ -3,6 +3,7 @@
 //! Only this module can write to the tables, through the functions in `write.rs`, so an index cannot drift from its
 //! table. Cloning is O(1). Queries are in `subjects`, and changes go through `engine`.
 
+mod acme;
 pub(crate) mod certificate_index;
 mod check;
 pub mod codec;
@@ -21,7 +22,7 @@ use audit::LogName;
 use ca::{RevocationTarget, Serial};
 use types::detection::Window;
 use types::{
-    AgentName, AliasName, AttestorName, Binding, CertificateIssuerName, CertificateProfileName, CheckName, EntryName,
+    AcmeAccountId, AcmeKeyId, AcmeOrderId,     AgentName, AliasName, AttestorName, Binding, CertificateIssuerName, CertificateProfileName, CheckName, EntryName,
     ExceptionName, GroupName, HoldName, IndicatorListName, IssuerName, KeyId, KeyName, NamespaceName, NodeId,
     OperatorName, PostureReport, Principal, RequestId, Revision, RuleName, Scope, SpkiHash, SubjectHash, TokenId,
     TrustDomain, WindowName,
@@ -30,7 +31,7 @@ use types::{
 use self::indexes::Indexes;
 use self::table::{Table, TableId};
 use crate::model::{
-    AccessToken, ActivityCoverage, ActivityCursor, Agent, Alias, ApiTls, ApprovalRules, Attestor, AuditLog, AuditSink,
+    AccessToken, AcmeAccount, AcmeKey, AcmeOrder, ActivityCoverage, ActivityCursor, Agent, Alias, ApiTls, ApprovalRules, Attestor, AuditLog, AuditSink,
     Authored, Certificate, CertificateIssuer, CertificateProfile, CheckStatus, Cluster, ComplianceException,
     Destruction, ErasureReport, Federation, Finding, FindingId, GenerationHistory, Group, Hold, IdempotencyRecord,
     Issuer, JournalRow, LastUse, Namespace, Node, Operator, PeerUnseal, PendingChange, PolicySet, Progress, Quarantine,
@@ -131,6 +132,9 @@ pub struct State {
     certificate_issuers: Table<CertificateIssuerName, CertificateIssuer>,
     certificate_profiles: Table<(NamespaceName, CertificateProfileName), CertificateProfile>,
     certificates: Table<Serial, Certificate>,
+    acme_keys: Table<(NamespaceName, AcmeKeyId), AcmeKey>,
+    acme_accounts: Table<(NamespaceName, AcmeAccountId), AcmeAccount>,
+    acme_orders: Table<(NamespaceName, AcmeOrderId), AcmeOrder>,
     indexes: Indexes,
 }
 
@@ -202,6 +206,9 @@ impl State {
             certificate_issuers: Table::new(TableId::CertificateIssuers),
             certificate_profiles: Table::new(TableId::CertificateProfiles),
             certificates: Table::new(TableId::Certificates),
+            acme_keys: Table::new(TableId::AcmeKeys),
+            acme_accounts: Table::new(TableId::AcmeAccounts),
+            acme_orders: Table::new(TableId::AcmeOrders),
             indexes: Indexes::default(),
         }
     }
@@ -303,4 +310,7 @@ tables! {
     certificate_issuer_table = certificate_issuers: CertificateIssuerName => CertificateIssuer;
     certificate_profile_table = certificate_profiles: (NamespaceName, CertificateProfileName) => CertificateProfile;
     certificate_table = certificates: Serial => Certificate;
+    acme_key_table = acme_keys: (NamespaceName, AcmeKeyId) => AcmeKey;
+    acme_account_table = acme_accounts: (NamespaceName, AcmeAccountId) => AcmeAccount;
+    acme_order_table = acme_orders: (NamespaceName, AcmeOrderId) => AcmeOrder;
 }

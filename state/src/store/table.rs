@@ -89,6 +89,9 @@ pub(crate) enum TableId {
     CertificateIssuers = 61,
     CertificateProfiles = 62,
     Certificates = 63,
+    AcmeKeys = 64,
+    AcmeAccounts = 65,
+    AcmeOrders = 66,
 }
 
 impl TableId {
@@ -159,6 +162,9 @@ impl TableId {
             T::CertificateIssuers,
             T::CertificateProfiles,
             T::Certificates,
+            T::AcmeKeys,
+            T::AcmeAccounts,
+            T::AcmeOrders,
         ]
         .into_iter()
         .find(|id| *id as u8 == byte)

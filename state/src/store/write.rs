@@ -692,6 +692,9 @@ impl State {
             TableId::CertificateIssuers => row(table, bytes).map(|(key, row)| self.put_certificate_issuer(key, row)),
             TableId::CertificateProfiles => row(table, bytes).map(|(key, row)| self.put_certificate_profile(key, row)),
             TableId::Certificates => row(table, bytes).map(|(key, row)| self.put_certificate(key, row)),
+            TableId::AcmeKeys => row(table, bytes).map(|(key, row)| self.put_acme_key(key, row)),
+            TableId::AcmeAccounts => row(table, bytes).map(|(key, row)| self.put_acme_account(key, row)),
+            TableId::AcmeOrders => row(table, bytes).map(|(key, row)| self.put_acme_order(key, row)),
         }
     }
 }
@@ -773,6 +776,9 @@ pub(crate) fn write_rows<E>(state: &State, sink: &mut impl FnMut(&[u8]) -> Resul
         certificate_issuers,
         certificate_profiles,
         certificates,
+        acme_keys,
+        acme_accounts,
+        acme_orders,
         indexes: _,
     } = state;
     macro_rules! tables {
@@ -787,7 +793,7 @@ pub(crate) fn write_rows<E>(state: &State, sink: &mut impl FnMut(&[u8]) -> Resul
         federations last_uses api_tls audit_logs audit_sinks policy_sets groups issuers access_tokens
         scim_users scim_groups signals postures
         rules indicator_lists canaries windows security_settings findings responses subjects holds
-        exceptions check_statuses certificate_issuers certificate_profiles certificates
+        exceptions check_statuses certificate_issuers certificate_profiles certificates acme_keys acme_accounts acme_orders
     }
     Ok(())
 }

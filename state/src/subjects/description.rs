@@ -1,7 +1,7 @@
 //! The classification of a command: its audit fields, preconditions, actor, approval and impact.
 
 use types::approvals::ApprovalKind;
-use types::{Action, AgentName, IssuerName, NamespaceName, NodeId, OperatorName, Principal, Revision, Time, TokenId};
+use types::{AcmeAccountId, Action, AgentName, IssuerName, NamespaceName, NodeId, OperatorName, Principal, Revision, Time, TokenId};
 
 use crate::model::Proposal;
 use crate::store::State;
@@ -101,6 +101,10 @@ pub(crate) enum Actor<'a> {
     Agent(&'a AgentName),
     /// Only this issuer.
     Issuer(&'a IssuerName),
+    /// Only this ACME account.
+    AcmeAccount(&'a NamespaceName, AcmeAccountId),
+    /// The holder of the key of one of this namespace's certificates.
+    CertificateHolder(&'a NamespaceName),
     /// A node or agent that is not enrolled yet.
     Joiner,
     /// A user of a node's local socket.
@@ -124,6 +128,8 @@ impl Actor<'_> {
             Self::Node(node) => *actor == Principal::Node(node),
             Self::Agent(name) => matches!(actor, Principal::Agent(agent) if agent == name),
             Self::Issuer(name) => matches!(actor, Principal::Issuer(issuer) if issuer == name),
+            Self::AcmeAccount(namespace, id) => *actor == Principal::AcmeAccount(namespace.clone(), id),
+            Self::CertificateHolder(namespace) => *actor == Principal::CertificateHolder(namespace.clone()),
             Self::Joiner => *actor == Principal::JoinToken,
             Self::LocalAdmin => *actor == Principal::LocalAdmin,
             Self::SealHolder => *actor == Principal::Seal && request.is_some(),

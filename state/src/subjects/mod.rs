@@ -10,6 +10,7 @@
 //! proposes each result as an ordinary command; the handlers refuse duplicates.
 
 pub(crate) mod access;
+pub(crate) mod acme;
 pub(crate) mod backup;
 mod checks;
 pub(crate) mod cluster;
@@ -94,6 +95,7 @@ pub(crate) fn describe(command: &Command) -> Description<'_> {
         Command::CertificateIssuer(command) => pki::issuers::describe(command),
         Command::CertificateProfile(command) => pki::profiles::describe(command),
         Command::Certificate(command) => pki::certificates::describe(command),
+        Command::Acme(command) => acme::describe(command),
     }
 }
 
@@ -136,6 +138,7 @@ pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &Command) -> HandlerRes
         Command::CertificateIssuer(command) => pki::issuers::apply(ctx, command),
         Command::CertificateProfile(command) => pki::profiles::apply(ctx, command),
         Command::Certificate(command) => pki::certificates::apply(ctx, command),
+        Command::Acme(command) => acme::apply(ctx, command),
     }
 }
 

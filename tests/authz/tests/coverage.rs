@@ -11,10 +11,18 @@ use prost_types::FileDescriptorSet;
 use types::Action;
 use types::action::ActionKind;
 
-/// The exceptions are served only on the admin socket, or are called before there is a client.
+/// The exceptions are served only on the admin socket, are called before there is a client, or carry the requests of
+/// ACME clients.
 #[test]
 fn every_rpc_has_an_sdk_method() {
     expect![[r#"
+        AcmeService.CreateAcmeAccount
+        AcmeService.CreateAcmeOrder
+        AcmeService.FinalizeAcmeOrder
+        AcmeService.ReadAcmeResource
+        AcmeService.RevokeAcmeCertificate
+        AcmeService.UpdateAcmeAccount
+        AcmeService.UpdateAcmeAuthorization
         ClusterService.GetTrustDocument
         ClusterService.Init
         SealService.RecoverOperator

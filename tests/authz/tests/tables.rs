@@ -14,6 +14,12 @@ fn every_endpoint_has_an_action() {
 #[test]
 fn mutations_support_request_id_and_dry_run() {
     expect![[r#"
+        AcmeService.CreateAcmeAccount validate_only
+        AcmeService.UpdateAcmeAccount validate_only
+        AcmeService.CreateAcmeOrder validate_only
+        AcmeService.UpdateAcmeAuthorization validate_only
+        AcmeService.FinalizeAcmeOrder validate_only
+        AcmeService.RevokeAcmeCertificate validate_only
         AgentService.Attest validate_only
         AgentService.RedeemToken validate_only
         AgentService.AckBundle validate_only

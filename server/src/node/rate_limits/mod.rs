@@ -330,6 +330,8 @@ pub(crate) const fn removes_access(action: Action) -> bool {
             | A::RevokeAccessTokens
             | A::DeleteEntry
             | A::RevokeRole
+            | A::DeleteAcmeKey
+            | A::DeactivateAcmeAccount
             | A::DisableKey
             | A::ApplyPolicies
     )

@@ -122,7 +122,7 @@ pub(super) fn create(
         ctx.audit_text("existing_account", &existing.to_hex());
         return Ok(Reply::Count(0));
     }
-    ctx.state.check_namespace_usable(namespace)?;
+    ctx.state.check_usable(namespace)?;
     let binding = binding.ok_or_else(Binding::rejected)?;
     let acme_key = ctx.state.usable_acme_key(namespace, profile, binding, ctx.leader_time)?.clone();
     if ctx.state.acme_account(namespace, id).is_some() {

@@ -5,7 +5,7 @@
 use types::limits::{ACME_ACCOUNT_IDLE_MAX, ACME_RETENTION};
 use types::{AcmeAccountId, AcmeKeyId, AcmeOrderId, NamespaceName, Reason};
 
-use crate::model::{AcmeAccount, AcmeAccountStatus, NamespaceLifecycle, Reply};
+use crate::model::{AcmeAccount, AcmeAccountStatus, Reply};
 use crate::store::State;
 use crate::subjects::checks;
 use crate::subjects::context::{ApplyContext, HandlerResult, refuse};
@@ -56,7 +56,7 @@ pub(super) fn prune(ctx: &mut ApplyContext<'_>) -> HandlerResult {
 }
 
 pub(super) fn is_destroyed(state: &State, namespace: &NamespaceName) -> bool {
-    state.namespace(namespace).is_none_or(|row| matches!(row.lifecycle, NamespaceLifecycle::Destroyed { .. }))
+    state.check_not_destroyed(namespace).is_err()
 }
 
 /// Returns the rows to remove. Orders come first, so that none outlives its account.

@@ -39,7 +39,7 @@ pub(super) fn create(
     settings: &AcmeKeySettings,
 ) -> HandlerResult {
     let AcmeKeySettings { profile, dns_suffixes, max_accounts, expires } = settings;
-    ctx.state.check_namespace_usable(namespace)?;
+    ctx.state.check_usable(namespace)?;
     let spec = &ctx.state.find_certificate_profile(namespace, profile)?.spec;
     if !spec.acme {
         let message = format!("profile `{profile}` does not allow ACME: an admin can update it with `--acme`");

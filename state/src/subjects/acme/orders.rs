@@ -100,9 +100,10 @@ pub(super) fn create(
     seed: [u8; 32],
 ) -> HandlerResult {
     ctx.state.acme_profile(namespace, &owner.profile)?;
-    ctx.state.check_namespace_usable(namespace)?;
     ctx.state.check_certificate_names(namespace, &owner.profile, names).map_err(|refusal| match refusal.reason {
-        Reason::InvalidArgument => ProblemType::RejectedIdentifier.refusal(&refusal.message),
+        Reason::InvalidArgument | Reason::PermissionDenied => {
+            Refusal { reason: refusal.reason, ..ProblemType::RejectedIdentifier.refusal(&refusal.message) }
+        }
         _ => refusal,
     })?;
     let is_allowed = |name: &&CertificateName| {

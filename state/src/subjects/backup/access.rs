@@ -5,15 +5,16 @@
 
 use audit::AccessEvent;
 use kms::key::ChangeStamp;
-use types::{GroupName, IssuerName, KeyName, NamespaceName, PolicyName, Principal, Scope, Time, TokenId};
+use types::{AcmeAccountId, AcmeKeyId, GroupName, IssuerName, KeyName, NamespaceName, PolicyName, Principal, Scope, Time, TokenId};
 
 use crate::model::{
-    AccessToken, Group, Issuer, IssuerCommand, Operator, PolicySet, Quarantine, QuarantineReason, RevokedItem,
+    AccessToken, AcmeAccountStatus, Group, Issuer, IssuerCommand, Operator, PolicySet, Quarantine, QuarantineReason, RevokedItem,
     ScimAttribute, ScimUser, Signals,
 };
 use crate::store::State;
 use crate::store::scim_index::issuer_of;
 use crate::subjects::access::{access_tokens, issuers};
+use crate::subjects::acme::accounts::replay_key_change;
 use crate::subjects::context::ApplyContext;
 
 /// What an admin has to review after a restore.
@@ -158,6 +159,16 @@ fn replay(ctx: &mut ApplyContext<'_>, event: &AccessEvent) -> Option<bool> {
                 row.device_compliant = Some(false);
                 row.device_changed_at = row.device_changed_at.max(Time(*time_ms));
             });
+        }
+        AccessEvent::AcmeKeyDeleted { namespace, id } => {
+            return Some(ctx.state.remove_acme_key(&(namespace.clone(), AcmeKeyId::from_hex(id)?)));
+        }
+        AccessEvent::AcmeAccountDeactivated { namespace, id } => {
+            let id = AcmeAccountId::from_hex(id)?;
+            return Some(ctx.state.close_acme_account(namespace, id, AcmeAccountStatus::Revoked, ctx.now));
+        }
+        AccessEvent::AcmeAccountKeyChanged { namespace, id, key_changes } => {
+            return Some(replay_key_change(ctx, namespace, AcmeAccountId::from_hex(id)?, *key_changes));
         }
     }
     Some(true)

@@ -1,0 +1,185 @@
+//! Parses an ACME request, and authenticates its sender by the request's signature.
+
+use ca::Serial;
+use ca::acme::{AccountKey, AcmePath, Binding, Operation, ProblemType, SignedRequest, Signer};
+use state::State;
+use types::{AcmeAccountId, AcmeKeyId, Action, NamespaceName, Principal, Reason, Refusal};
+
+use super::{derive_id, key_secret};
+use crate::keystore::keyring::Keyring;
+use crate::node::unsealed::effective_time;
+use crate::pipeline::authn::{Caller, Credentials};
+use crate::pipeline::target::Target;
+
+/// A well-formed request, which is not authenticated yet.
+pub(super) struct AcmeRequest {
+    pub(super) signed: SignedRequest,
+    pub(super) operation: Operation,
+}
+
+/// The verified sender of a request.
+pub(super) struct Sender {
+    pub(super) principal: Principal,
+    /// The key that signed the request.
+    pub(super) key: AccountKey,
+    /// For an account that does not exist yet, the ACME key that binds it and its contacts.
+    pub(super) registration: Option<(AcmeKeyId, Vec<String>)>,
+}
+
+/// Authenticates the caller of the RPC `action`. Without a `keyring`, only existing accounts are accepted.
+///
+/// # Errors
+/// Returns `CredentialRejected` with the problem type if the request is invalid or belongs to another RPC.
+pub(super) fn authenticate(
+    action: Action,
+    (url, jws): (&str, &[u8]),
+    keyring: Option<&Keyring>,
+    state: &State,
+    credentials: &Credentials,
+) -> Result<Caller, Refusal> {
+    let sender = AcmeRequest::parse(url, jws).and_then(|request| {
+        let is_read = request.mutation().is_none() || request.is_repeat(state);
+        if request.mutation() == Some(action) || (is_read && action == Action::ReadAcmeResource) {
+            return request.verify(keyring, state);
+        }
+        Err(ProblemType::Malformed.refusal(&format!("the signed request is not one for {}", action.name())))
+    });
+    match sender {
+        Ok(sender) => Ok(Caller::for_acme(sender.principal, sender.key.thumbprint(), credentials)),
+        Err(refusal) if matches!(refusal.reason, Reason::NotFound | Reason::Internal) => Err(refusal),
+        Err(refusal) => Err(Refusal::new(Reason::CredentialRejected, refusal.message)),
+    }
+}
+
+/// Returns the namespace of the directory that `url` is in.
+pub(super) fn target(url: &str) -> Result<Target, Refusal> {
+    let path = AcmePath::from_url(url).ok_or_else(|| ProblemType::Malformed.refusal("the URL is not an ACME resource"))?;
+    Ok(Target::Namespace(path.namespace))
+}
+
+/// Returns the account of an authenticated caller.
+pub(super) fn account_of(caller: &Caller) -> Result<AcmeAccountId, Refusal> {
+    match &caller.principal {
+        Principal::AcmeAccount(_, id) => Ok(*id),
+        _ => Err(Refusal::new(Reason::Internal, "the caller is not an ACME account")),
+    }
+}
+
+/// Returns the serial number and the public key of a certificate that is in the namespace's inventory byte for byte.
+pub(super) fn find_certificate(
+    state: &State,
+    namespace: &NamespaceName,
+    der: &[u8],
+) -> Result<(Serial, Vec<u8>), Refusal> {
+    let info = ca::pki::inspect(der).map_err(|refusal| ProblemType::Malformed.refusal(&refusal.message))?;
+    let serial = info.serial.filter(|serial| state.certificate(namespace, serial).is_some_and(|row| row.der == der));
+    let detail = "the certificate is not in this namespace's inventory: an admin can revoke it with `chancery pki \
+                  certificate revoke --file`";
+    Ok((serial.ok_or_else(|| ProblemType::Unauthorized.refusal(detail))?, info.spki))
+}
+
+impl AcmeRequest {
+    /// Parses a request that was sent to `url`.
+    pub(super) fn parse(url: &str, jws: &[u8]) -> Result<Self, Refusal> {
+        let signed = SignedRequest::parse(jws)?;
+        if signed.url != url {
+            let detail = format!("the JWS's `url` is not `{url}`, to which the request was sent");
+            return Err(ProblemType::Unauthorized.refusal(&detail));
+        }
+        Ok(Self { operation: signed.operation()?, signed })
+    }
+
+    pub(super) const fn namespace(&self) -> &NamespaceName {
+        &self.signed.path.namespace
+    }
+
+    /// Returns the only mutation that accepts the request, or `None` for a read.
+    pub(super) const fn mutation(&self) -> Option<Action> {
+        Some(match &self.operation {
+            Operation::Read | Operation::FindAccount => return None,
+            Operation::NewAccount => Action::CreateAcmeAccount,
+            Operation::SetContacts(_) | Operation::DeactivateAccount | Operation::ChangeKey { .. } => {
+                Action::UpdateAcmeAccount
+            }
+            Operation::NewOrder(_) => Action::CreateAcmeOrder,
+            Operation::Respond(..) | Operation::DeactivateAuthorization(..) => Action::UpdateAcmeAuthorization,
+            Operation::Finalize(..) => Action::FinalizeAcmeOrder,
+            Operation::Revoke(..) => Action::RevokeAcmeCertificate,
+        })
+    }
+
+    /// Returns whether the request asks for a step that has already been taken, and that cannot be taken again.
+    pub(super) fn is_repeat(&self, state: &State) -> bool {
+        let AcmePath { namespace, profile, .. } = &self.signed.path;
+        match (&self.operation, &self.signed.signer) {
+            (Operation::NewAccount, Signer::Key(key)) => state.acme_account_with_key(namespace, profile, key).is_some(),
+            (Operation::Respond(order, index, _), Signer::Account(account)) => state
+                .acme_order(namespace, *account, *order)
+                .and_then(|order| order.authorization(*index))
+                .is_ok_and(|authorization| authorization.challenge.is_some()),
+            (Operation::Finalize(order, _), Signer::Account(account)) => {
+                state.acme_order(namespace, *account, *order).is_ok_and(|order| order.certificate.is_some())
+            }
+            _ => false,
+        }
+    }
+
+    /// Verifies the signature, the nonce's age and, for a new account, the external account binding.
+    pub(super) fn verify(&self, keyring: Option<&Keyring>, state: &State) -> Result<Sender, Refusal> {
+        let AcmePath { namespace, profile, .. } = &self.signed.path;
+        state.acme_profile(namespace, profile)?;
+        let key = match &self.signed.signer {
+            Signer::Account(id) => return self.verify_account(state, *id),
+            Signer::Key(key) => key,
+        };
+        self.signed.verify(key, effective_time(state))?;
+        if let Operation::Revoke(der, _) = &self.operation {
+            if !key.matches_spki(&find_certificate(state, namespace, der)?.1) {
+                return Err(ProblemType::Unauthorized.refusal("the JWK is not the certificate's key"));
+            }
+            let principal = Principal::CertificateHolder(namespace.clone());
+            return Ok(Sender { principal, key: key.clone(), registration: None });
+        }
+        match (state.acme_account_with_key(namespace, profile, key), &self.operation, keyring) {
+            (Some(id), ..) => {
+                state.valid_acme_account(namespace, id)?;
+                Ok(Sender { principal: Principal::AcmeAccount(namespace.clone(), id), key: key.clone(), registration: None })
+            }
+            (None, Operation::NewAccount, Some(keyring)) => self.verify_registration(keyring, state, key),
+            (None, ..) => Err(ProblemType::AccountDoesNotExist.refusal("no account has this key")),
+        }
+    }
+
+    fn verify_account(&self, state: &State, id: AcmeAccountId) -> Result<Sender, Refusal> {
+        let AcmePath { namespace, profile, .. } = &self.signed.path;
+        let account = state.acme_account(namespace, id).filter(|account| account.profile == *profile);
+        let account = account
+            .ok_or_else(|| ProblemType::AccountDoesNotExist.refusal("the account does not exist: register again"))?;
+        let principal = Principal::AcmeAccount(namespace.clone(), id);
+        let was_applied =
+            || self.signed.request_id().is_some_and(|request| state.idempotency_record(&principal, request).is_some());
+        let key = match &self.operation {
+            // A node retries a key change whose outcome it does not know. An error would make the client discard the
+            // new key. The old key gets only the stored result, because `apply` accepts nothing that it has signed.
+            Operation::ChangeKey { old, new } if *new == account.key && was_applied() => old,
+            _ => &account.key,
+        };
+        self.signed.verify(key, effective_time(state))?;
+        state.valid_acme_account(namespace, id)?;
+        Ok(Sender { principal, key: key.clone(), registration: None })
+    }
+
+    /// Checks everything about the ACME key here, so that a used or expired one cannot cause a log entry.
+    fn verify_registration(&self, keyring: &Keyring, state: &State, key: &AccountKey) -> Result<Sender, Refusal> {
+        let AcmePath { namespace, profile, .. } = &self.signed.path;
+        let (binding, contacts) = self.signed.new_account(key)?;
+        if !binding.is_signed_with(key_secret(keyring, state, namespace, binding.key)?.expose()) {
+            return Err(Binding::rejected());
+        }
+        state.usable_acme_key(namespace, profile, binding.key, effective_time(state))?;
+        let request_id = self.signed.request_id().ok_or_else(|| ProblemType::BadNonce.refusal("the nonce is invalid"))?;
+        let id = AcmeAccountId(derive_id(&key.thumbprint().to_string(), request_id));
+        let principal = Principal::AcmeAccount(namespace.clone(), id);
+        Ok(Sender { principal, key: key.clone(), registration: Some((binding.key, contacts)) })
+    }
+}

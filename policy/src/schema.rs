@@ -182,7 +182,8 @@ mod tests {
             Action::Unseal,
             Action::GetSealStatus,
         ];
-        let tables = [ACME_ACCOUNT, AGENT, ANY_AUTHENTICATED, ISSUER, JOIN_TOKEN, LOCAL_ADMIN, NODE, SEAL, exceptions].concat();
+        let tables =
+            [ACME_ACCOUNT, AGENT, ANY_AUTHENTICATED, ISSUER, JOIN_TOKEN, LOCAL_ADMIN, NODE, SEAL, exceptions].concat();
         let model = Model::get().expect("valid schema");
         for &action in Action::ALL {
             let is_declared = model.actions.contains_key(&canonical_action(action));

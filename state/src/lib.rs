@@ -60,7 +60,10 @@ pub mod rows {
         RoleGrant, RootKeys, ScimGroup, ScimUser, Settings, Signals, Signature, StagedRoot, SvidRevocation, Token,
         UnsealGrant, Version,
     };
-    pub use crate::model::{AcmeAccount, AcmeAccountStatus, AcmeAuthorization, AcmeChallenge, AcmeChallengeState, AcmeKey, AcmeKeySettings, AcmeOrder, AcmeStatus};
+    pub use crate::model::{
+        AcmeAccount, AcmeAccountStatus, AcmeAuthorization, AcmeChallenge, AcmeChallengeState, AcmeKey, AcmeKeySettings,
+        AcmeOrder, AcmeStatus,
+    };
     pub use crate::model::{Authored, Finding, Resolution, Response, ResponseState, SecuritySettings, SourceReport};
     pub use crate::model::{
         Certificate, CertificateIssuer, CertificateIssuerKey, CertificateIssuerSettings, CertificateIssuerState,

@@ -3,7 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{AcmeAccountId, NamespaceName, AgentName, GroupName, IssuerName, NodeId, OperatorName, SpiffeId, UserId};
+use crate::{AcmeAccountId, AgentName, GroupName, IssuerName, NamespaceName, NodeId, OperatorName, SpiffeId, UserId};
 
 /// An authenticated caller.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
@@ -110,7 +110,9 @@ mod tests {
         for text in known.into_iter().chain(["local-admin", "join-token", "unauthenticated", "seal"]) {
             assert_eq!(Principal::parse(text).map(|p| p.to_string()).as_deref(), Some(text));
         }
-        for text in [format!("namespaces/a/acmeAccounts/{}", "0".repeat(32)), "namespaces/a/certificateHolder".to_owned()] {
+        for text in
+            [format!("namespaces/a/acmeAccounts/{}", "0".repeat(32)), "namespaces/a/certificateHolder".to_owned()]
+        {
             assert_eq!(Principal::parse(&text).map(|p| p.to_string()), Some(text));
         }
         assert_eq!(Principal::parse("namespaces/a/keys/b"), None);

@@ -173,7 +173,11 @@ const fn user_type(principal: &Principal) -> u8 {
         Principal::Operator(_) | Principal::User(_) => 1,
         Principal::LocalAdmin | Principal::Seal => 2,
         Principal::Node(_) => 3,
-        Principal::Agent(_) | Principal::Workload(_) | Principal::Issuer(_) | Principal::AcmeAccount(..) | Principal::CertificateHolder(_) => 4,
+        Principal::Agent(_)
+        | Principal::Workload(_)
+        | Principal::Issuer(_)
+        | Principal::AcmeAccount(..)
+        | Principal::CertificateHolder(_) => 4,
     }
 }
 

@@ -28,7 +28,8 @@ impl AccountKey {
     /// # Errors
     /// Returns `badPublicKey` if the key is malformed, or of an unsupported type or size.
     pub fn from_jwk(jwk: &Value) -> Result<Self, Refusal> {
-        let detail = "the JWK is malformed or unsupported: use RSA with 2048 to 8192 bits, P-256, P-384, P-521 or Ed25519";
+        let detail =
+            "the JWK is malformed or unsupported: use RSA with 2048 to 8192 bits, P-256, P-384, P-521 or Ed25519";
         decode(jwk).map(|(_, canonical)| Self(canonical)).ok_or_else(|| ProblemType::BadPublicKey.refusal(detail))
     }
 
@@ -48,7 +49,8 @@ impl AccountKey {
             }
             PublicKey::Rsa { modulus, exponent } => {
                 let Ok(x509_parser::public_key::PublicKey::RSA(rsa)) = spki.parsed() else { return false };
-                let is_equal = |integer: &[u8], expected: &[u8]| integer.iter().skip_while(|byte| **byte == 0).eq(expected);
+                let is_equal =
+                    |integer: &[u8], expected: &[u8]| integer.iter().skip_while(|byte| **byte == 0).eq(expected);
                 is_equal(rsa.modulus, &modulus) && is_equal(rsa.exponent, &exponent)
             }
         }
@@ -79,7 +81,8 @@ fn decode(jwk: &Value) -> Option<(PublicKey, String)> {
     match text("kty")? {
         "RSA" => {
             let exponent = integer("e").filter(|exponent| exponent.len() <= RSA_EXPONENT_BYTES_MAX)?;
-            let key = Some(PublicKey::Rsa { modulus: integer("n")?, exponent }).filter(PublicKey::has_supported_size)?;
+            let key =
+                Some(PublicKey::Rsa { modulus: integer("n")?, exponent }).filter(PublicKey::has_supported_size)?;
             Some((key, format!(r#"{{"e":"{}","kty":"RSA","n":"{}"}}"#, text("e")?, text("n")?)))
         }
         "EC" => {

@@ -18,6 +18,9 @@ macro_rules! problem_types {
         }
 
         impl ProblemType {
+            /// Every type.
+            pub const ALL: &[Self] = &[$(Self::$variant,)*];
+
             /// The start of every type's URN.
             pub const URN_PREFIX: &str = "urn:ietf:params:acme:error:";
 

@@ -1,6 +1,6 @@
 //! The layout of ACME URLs: `https://HOST/acme/{namespace}/{profile}/…` (`docs/spec/acme.md`).
 
-use types::{AcmeAccountId, AcmeOrderId, NamespaceName, CertificateProfileName};
+use types::{AcmeAccountId, AcmeOrderId, CertificateProfileName, NamespaceName};
 
 use super::ChallengeKind;
 use crate::Serial;
@@ -71,7 +71,8 @@ impl AcmePath {
             ["certificate", serial] => Resource::Certificate(Serial::from_hex(serial)?),
             _ => return None,
         };
-        let (namespace, profile) = (NamespaceName::parse(namespace).ok()?, CertificateProfileName::parse(profile).ok()?);
+        let (namespace, profile) =
+            (NamespaceName::parse(namespace).ok()?, CertificateProfileName::parse(profile).ok()?);
         Some(Self { namespace, profile, resource }).filter(|path| path.to_string() == text)
     }
 

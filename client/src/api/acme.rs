@@ -3,7 +3,8 @@
 use proto::ca::v1::acme_service_client::AcmeServiceClient;
 use proto::ca::v1::{
     AcmeAccount, CreateAcmeKeyRequest, CreateAcmeKeyResponse, DeactivateAcmeAccountRequest, DeleteAcmeKeyRequest,
-    DeleteAcmeKeyResponse, ListAcmeAccountsRequest, ListAcmeAccountsResponse, ListAcmeKeysRequest, ListAcmeKeysResponse,
+    DeleteAcmeKeyResponse, ListAcmeAccountsRequest, ListAcmeAccountsResponse, ListAcmeKeysRequest,
+    ListAcmeKeysResponse,
 };
 
 use super::service;

@@ -4,6 +4,7 @@
 //! user-supplied file) or comes from disk. Chancery's own formats have targets even if they are parsed only after AEAD
 //! authentication, as defense in depth.
 
+mod acme;
 mod agent;
 mod attest;
 mod audit;
@@ -75,6 +76,7 @@ pub const ALL: &[Target] = &[
     audit::JOURNAL,
     audit::ARCHIVE,
     compliance::MANIFEST,
+    acme::REQUEST,
     policy::DOCUMENT,
     detect::EVENT,
     detect::RULE,

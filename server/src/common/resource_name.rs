@@ -3,8 +3,9 @@
 use ca::{Parent, Serial};
 use types::name::NameError;
 use types::{
-    AcmeAccountId, AcmeKeyId,     AgentName, AliasName, AttestorName, CertificateIssuerName, CertificateProfileName, EntryName, GroupName, HoldName,
-    IssuerName, KeyName, NamespaceName, OperatorName, Reason, Refusal, SpkiHash, SubjectHash,
+    AcmeAccountId, AcmeKeyId, AgentName, AliasName, AttestorName, CertificateIssuerName, CertificateProfileName,
+    EntryName, GroupName, HoldName, IssuerName, KeyName, NamespaceName, OperatorName, Reason, Refusal, SpkiHash,
+    SubjectHash,
 };
 
 fn malformed(given: &str, shape: &str) -> Refusal {

@@ -3,6 +3,7 @@
 //! [`start`] lists every task. Short steps share a task: `node_loop` runs those of every node, and `leader_loop` those
 //! of the leader. A loop that only drives one component of the `node` layer is defined with that component.
 
+mod acme_pruning;
 mod acme_validation;
 mod admin_expiry;
 mod audit_archive;
@@ -95,6 +96,7 @@ pub(crate) fn start(
     tasks.spawn("responses", responses::run(node(), unsealed()));
     tasks.spawn("signal pruning", signal_pruning::run(unsealed()));
     tasks.spawn("finding pruning", finding_pruning::run(unsealed()));
+    tasks.spawn("ACME pruning", acme_pruning::run(unsealed()));
     tasks.spawn("compliance", compliance::run(node(), unsealed()));
     for stream in streams {
         tasks.spawn("signal poll", signal_poll::run(node(), unsealed(), stream));

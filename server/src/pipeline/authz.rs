@@ -4,7 +4,8 @@ use std::sync::{Arc, LazyLock};
 
 use audit::Detail;
 use policy::roles::{
-    ACME_ACCOUNT, AGENT, ANY_AUTHENTICATED, BREAK_GLASS, CERTIFICATE_HOLDER, ISSUER, JOIN_TOKEN, LOCAL_ADMIN, NODE, SEAL, SUSPENDED_APPROVER,
+    ACME_ACCOUNT, AGENT, ANY_AUTHENTICATED, BREAK_GLASS, CERTIFICATE_HOLDER, ISSUER, JOIN_TOKEN, LOCAL_ADMIN, NODE,
+    SEAL, SUSPENDED_APPROVER,
 };
 use policy::{Authorizer, Context, Decision, RecordedContext, Request};
 use state::State;
@@ -268,7 +269,9 @@ pub(crate) fn is_within_reach(state: &State, principal: &Principal, access: &Acc
             state.entry(ns, name).is_some_and(|entry| state.is_parent(agent, ns, entry))
         }
         (Principal::Issuer(issuer), Target::Issuer(name)) => issuer == name,
-        (Principal::AcmeAccount(own, _) | Principal::CertificateHolder(own), target) => target.containing_namespace() == Some(own),
+        (Principal::AcmeAccount(own, _) | Principal::CertificateHolder(own), target) => {
+            target.containing_namespace() == Some(own)
+        }
         (Principal::Agent(_) | Principal::Issuer(_), _) => ANY_AUTHENTICATED.contains(&access.action),
         _ => true,
     }
@@ -291,7 +294,10 @@ fn audit_detail(request: &Request, decision: &Decision) -> Detail {
 /// Keeps a created access token from obtaining a credential that would outlive it.
 fn check_token_restrictions(caller: &Caller, action: Action) -> Result<(), Refusal> {
     if caller.authentication.is_token
-        && matches!(action, Action::EnrollOperator | Action::RenewOperator | Action::CreateJoinToken | Action::CreateAcmeKey)
+        && matches!(
+            action,
+            Action::EnrollOperator | Action::RenewOperator | Action::CreateJoinToken | Action::CreateAcmeKey
+        )
     {
         let text = "an access token cannot create or extend other credentials: use the credential that created it";
         return Err(Refusal::new(Reason::PermissionDenied, text));

@@ -307,7 +307,10 @@ pub(crate) async fn authenticate_fresh<M: Mutation>(
     credentials: &Credentials,
 ) -> Result<Caller, Refusal> {
     let token = message.jwt().or_else(|| credentials.bearer.as_ref().map(|bearer| bearer.expose()));
-    let has_credential = credentials.spki.is_some() || token.is_some() || M::ACTION == Action::RedeemLoginLink || ACME_ACCOUNT.contains(&M::ACTION);
+    let has_credential = credentials.spki.is_some()
+        || token.is_some()
+        || M::ACTION == Action::RedeemLoginLink
+        || ACME_ACCOUNT.contains(&M::ACTION);
     match message.caller_with_keyring(&unsealed.keyring, &unsealed.state(), credentials) {
         Err(_) if has_credential && node.rate_limits.allow_unknown_caller_read() => {
             if let Some(token) = token {

@@ -298,7 +298,7 @@ fn path_parameter(name: &str) -> &'static str {
         "entry" => "api",
         "agent" => "edge",
         "issuer" => "corp",
-        "subject" => "00000000000000000000000000000000",
+        "subject" | "acmeKey" | "acmeAccount" => "00000000000000000000000000000000",
         "certificate" => "4000000000000000000000000000000000000000",
         "relationship" => "other.example",
         "node" | "finding" | "slot" | "approval" | "response" => "99",

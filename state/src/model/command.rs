@@ -7,12 +7,12 @@ use serde::{Deserialize, Serialize};
 use types::{AgentName, NodeId, Preconditions, Principal, Revision, Time};
 
 use super::{
-    AccessTokenCommand, AcmeCommand, AgentCommand, AliasCommand, ApiTlsCommand, ApprovalCommand, AttestorCommand, AuditCommand,
-    AuthorityCommand, CertificateCommand, CertificateIssuerCommand, CertificateProfileCommand, ClusterCommand,
-    ComplianceCommand, DetectionCommand, EntryCommand, FederationCommand, FindingCommand, GroupCommand, HoldCommand,
-    IdempotencyKey, IssuerCommand, JoinTokenCommand, KeyCommand, NamespaceCommand, NodeCommand, OperatorCommand,
-    PeerUnsealCommand, PolicyCommand, PostureCommand, ResponseCommand, RevocationCommand, RoleCommand, RootKeyCommand,
-    ScimCommand, SignalCommand, SubjectCommand, UsageCommand,
+    AccessTokenCommand, AcmeCommand, AgentCommand, AliasCommand, ApiTlsCommand, ApprovalCommand, AttestorCommand,
+    AuditCommand, AuthorityCommand, CertificateCommand, CertificateIssuerCommand, CertificateProfileCommand,
+    ClusterCommand, ComplianceCommand, DetectionCommand, EntryCommand, FederationCommand, FindingCommand, GroupCommand,
+    HoldCommand, IdempotencyKey, IssuerCommand, JoinTokenCommand, KeyCommand, NamespaceCommand, NodeCommand,
+    OperatorCommand, PeerUnsealCommand, PolicyCommand, PostureCommand, ResponseCommand, RevocationCommand, RoleCommand,
+    RootKeyCommand, ScimCommand, SignalCommand, SubjectCommand, UsageCommand,
 };
 
 /// An entry of the replicated log, as passed to `apply`.

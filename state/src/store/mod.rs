@@ -22,21 +22,22 @@ use audit::LogName;
 use ca::{RevocationTarget, Serial};
 use types::detection::Window;
 use types::{
-    AcmeAccountId, AcmeKeyId, AcmeOrderId,     AgentName, AliasName, AttestorName, Binding, CertificateIssuerName, CertificateProfileName, CheckName, EntryName,
-    ExceptionName, GroupName, HoldName, IndicatorListName, IssuerName, KeyId, KeyName, NamespaceName, NodeId,
-    OperatorName, PostureReport, Principal, RequestId, Revision, RuleName, Scope, SpkiHash, SubjectHash, TokenId,
-    TrustDomain, WindowName,
+    AcmeAccountId, AcmeKeyId, AcmeOrderId, AgentName, AliasName, AttestorName, Binding, CertificateIssuerName,
+    CertificateProfileName, CheckName, EntryName, ExceptionName, GroupName, HoldName, IndicatorListName, IssuerName,
+    KeyId, KeyName, NamespaceName, NodeId, OperatorName, PostureReport, Principal, RequestId, Revision, RuleName,
+    Scope, SpkiHash, SubjectHash, TokenId, TrustDomain, WindowName,
 };
 
 use self::indexes::Indexes;
 use self::table::{Table, TableId};
 use crate::model::{
-    AccessToken, AcmeAccount, AcmeKey, AcmeOrder, ActivityCoverage, ActivityCursor, Agent, Alias, ApiTls, ApprovalRules, Attestor, AuditLog, AuditSink,
-    Authored, Certificate, CertificateIssuer, CertificateProfile, CheckStatus, Cluster, ComplianceException,
-    Destruction, ErasureReport, Federation, Finding, FindingId, GenerationHistory, Group, Hold, IdempotencyRecord,
-    Issuer, JournalRow, LastUse, Namespace, Node, Operator, PeerUnseal, PendingChange, PolicySet, Progress, Quarantine,
-    Recovery, RemovedNode, Report, Response, RoleGrant, RootKeys, ScimGroup, ScimUser, SecuritySettings, Settings,
-    Signals, Subject, SvidRevocation, Token, Version, VersionKey,
+    AccessToken, AcmeAccount, AcmeKey, AcmeOrder, ActivityCoverage, ActivityCursor, Agent, Alias, ApiTls,
+    ApprovalRules, Attestor, AuditLog, AuditSink, Authored, Certificate, CertificateIssuer, CertificateProfile,
+    CheckStatus, Cluster, ComplianceException, Destruction, ErasureReport, Federation, Finding, FindingId,
+    GenerationHistory, Group, Hold, IdempotencyRecord, Issuer, JournalRow, LastUse, Namespace, Node, Operator,
+    PeerUnseal, PendingChange, PolicySet, Progress, Quarantine, Recovery, RemovedNode, Report, Response, RoleGrant,
+    RootKeys, ScimGroup, ScimUser, SecuritySettings, Settings, Signals, Subject, SvidRevocation, Token, Version,
+    VersionKey,
 };
 
 /// The complete replicated state of the cluster.

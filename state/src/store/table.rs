@@ -282,10 +282,10 @@ mod tests {
 
     #[test]
     fn table_numbers_round_trip() {
-        for byte in 1..=63 {
+        for byte in 1..=66 {
             assert_eq!(TableId::from_byte(byte).map(|id| id as u8), Some(byte));
         }
         assert_eq!(TableId::from_byte(0), None);
-        assert_eq!(TableId::from_byte(64), None);
+        assert_eq!(TableId::from_byte(67), None);
     }
 }

@@ -1,7 +1,10 @@
 //! The classification of a command: its audit fields, preconditions, actor, approval and impact.
 
 use types::approvals::ApprovalKind;
-use types::{AcmeAccountId, Action, AgentName, IssuerName, NamespaceName, NodeId, OperatorName, Principal, Revision, Time, TokenId};
+use types::{
+    AcmeAccountId, Action, AgentName, IssuerName, NamespaceName, NodeId, OperatorName, Principal, Revision, Time,
+    TokenId,
+};
 
 use crate::model::Proposal;
 use crate::store::State;

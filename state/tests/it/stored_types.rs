@@ -106,6 +106,7 @@ fn stored_types_are_unchanged() {
     }
     definitions.insert(("types", "Action".to_owned()), variants(Action::ALL));
     definitions.insert(("types", "Reason".to_owned()), variants(Reason::ALL));
+    definitions.insert(("ca", "ProblemType".to_owned()), variants(ca::acme::ProblemType::ALL));
     definitions.insert(("kms", "Algorithm".to_owned()), variants(kms::Algorithm::ALL));
     let text: String = definitions
         .iter()

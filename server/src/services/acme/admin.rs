@@ -132,12 +132,16 @@ impl Query for wire::ListAcmeAccountsRequest {
     async fn execute(self, context: &QueryContext<'_>) -> Result<(Self::Output, Detail), Refusal> {
         let namespace = context.target.namespace()?;
         context.state.namespace(namespace).ok_or_else(|| Refusal::not_found("namespace", namespace))?;
-        let (after, size) = (page::parse_token(&self.page_token, AcmeAccountId::from_hex)?, page::size(self.page_size)?);
+        let (after, size) =
+            (page::parse_token(&self.page_token, AcmeAccountId::from_hex)?, page::size(self.page_size)?);
         let result = list_page((&self.filter, "chancery.ca.v1.AcmeAccount"), size, after, |after, size| {
             context.state.acme_accounts(namespace, after, size).map(|(id, row)| resources::account(namespace, id, row))
         })?;
         let detail = Detail::new().count("items", result.items.len() as u64);
-        Ok((wire::ListAcmeAccountsResponse { accounts: result.items, next_page_token: page::token(result.next) }, detail))
+        Ok((
+            wire::ListAcmeAccountsResponse { accounts: result.items, next_page_token: page::token(result.next) },
+            detail,
+        ))
     }
 }
 

@@ -71,7 +71,10 @@ pub(super) fn check_repeats_finalization(
 ) -> Result<(), Refusal> {
     let request = parse_csr(csr, &order.names())?;
     let certificate = order.certificate.and_then(|serial| state.certificate(&path.namespace, &serial));
-    if certificate.and_then(|row| ca::pki::inspect(&row.der).ok()).is_some_and(|info| info.spki == request.key.spki_der()) {
+    if certificate
+        .and_then(|row| ca::pki::inspect(&row.der).ok())
+        .is_some_and(|info| info.spki == request.key.spki_der())
+    {
         return Ok(());
     }
     Err(ProblemType::OrderNotReady.refusal("the order was already finalized with another key: create a new order"))
@@ -93,7 +96,8 @@ fn build_command(request: &AcmeRequest, context: &MutationContext<'_>) -> Result
         }
         Operation::NewAccount => {
             let (binding, contacts) = sender.registration.unzip();
-            let (profile, id, contacts) = (path.profile.clone(), account_of(context.caller)?, contacts.unwrap_or_default());
+            let (profile, id, contacts) =
+                (path.profile.clone(), account_of(context.caller)?, contacts.unwrap_or_default());
             return Ok(AcmeCommand::CreateAccount { namespace, profile, id, key: sender.key, binding, contacts });
         }
         Operation::SetContacts(contacts) => AcmeChange::SetContacts(contacts.clone()),
@@ -104,7 +108,11 @@ fn build_command(request: &AcmeRequest, context: &MutationContext<'_>) -> Result
         Operation::ChangeKey { new, .. } => AcmeChange::ChangeKey(new.clone()),
         Operation::NewOrder(names) => {
             check_name_constraints(state, path, names)?;
-            AcmeChange::CreateOrder { order: new_order_id(context), names: names.clone(), seed: crypto::entropy::array() }
+            AcmeChange::CreateOrder {
+                order: new_order_id(context),
+                names: names.clone(),
+                seed: crypto::entropy::array(),
+            }
         }
         Operation::Respond(order, index, kind) => AcmeChange::Respond { order: *order, index: *index, kind: *kind },
         Operation::DeactivateAuthorization(order, index) => {

@@ -53,7 +53,8 @@ pub(super) fn authenticate(
 
 /// Returns the namespace of the directory that `url` is in.
 pub(super) fn target(url: &str) -> Result<Target, Refusal> {
-    let path = AcmePath::from_url(url).ok_or_else(|| ProblemType::Malformed.refusal("the URL is not an ACME resource"))?;
+    let path =
+        AcmePath::from_url(url).ok_or_else(|| ProblemType::Malformed.refusal("the URL is not an ACME resource"))?;
     Ok(Target::Namespace(path.namespace))
 }
 
@@ -143,7 +144,11 @@ impl AcmeRequest {
         match (state.acme_account_with_key(namespace, profile, key), &self.operation, keyring) {
             (Some(id), ..) => {
                 state.valid_acme_account(namespace, id)?;
-                Ok(Sender { principal: Principal::AcmeAccount(namespace.clone(), id), key: key.clone(), registration: None })
+                Ok(Sender {
+                    principal: Principal::AcmeAccount(namespace.clone(), id),
+                    key: key.clone(),
+                    registration: None,
+                })
             }
             (None, Operation::NewAccount, Some(keyring)) => self.verify_registration(keyring, state, key),
             (None, ..) => Err(ProblemType::AccountDoesNotExist.refusal("no account has this key")),
@@ -177,7 +182,8 @@ impl AcmeRequest {
             return Err(Binding::rejected());
         }
         state.usable_acme_key(namespace, profile, binding.key, effective_time(state))?;
-        let request_id = self.signed.request_id().ok_or_else(|| ProblemType::BadNonce.refusal("the nonce is invalid"))?;
+        let request_id =
+            self.signed.request_id().ok_or_else(|| ProblemType::BadNonce.refusal("the nonce is invalid"))?;
         let id = AcmeAccountId(derive_id(&key.thumbprint().to_string(), request_id));
         let principal = Principal::AcmeAccount(namespace.clone(), id);
         Ok(Sender { principal, key: key.clone(), registration: Some((binding.key, contacts)) })

@@ -26,7 +26,8 @@ pub(super) fn read(state: &State, request: &SignedRequest) -> Result<wire::AcmeR
             response.account = Some(account(namespace, owner, row));
         }
         Resource::Orders(_) => {
-            let orders = state.acme_orders_of(namespace, owner).filter(|(_, row)| row.status(now) != AcmeStatus::Invalid);
+            let orders =
+                state.acme_orders_of(namespace, owner).filter(|(_, row)| row.status(now) != AcmeStatus::Invalid);
             response.order_ids = orders.map(|(id, _)| id.to_hex()).collect();
         }
         Resource::Order(id) | Resource::Finalize(id) => {
@@ -43,7 +44,9 @@ pub(super) fn read(state: &State, request: &SignedRequest) -> Result<wire::AcmeR
             }
             response.challenge = Some(challenge(found, kind, challenge_token(&row.seed, index)));
         }
-        Resource::Certificate(serial) => response.certificate_chain = certificate_chain(state, namespace, owner, serial)?,
+        Resource::Certificate(serial) => {
+            response.certificate_chain = certificate_chain(state, namespace, owner, serial)?
+        }
         Resource::Directory | Resource::NewNonce | Resource::NewOrder | Resource::RevokeCertificate => {
             return Err(ProblemType::Malformed.refusal("this resource cannot be read"));
         }
@@ -113,7 +116,6 @@ fn problem(state: &AcmeChallengeState) -> Option<wire::AcmeProblem> {
     Some(wire::AcmeProblem { kind: failure.kind.as_str().to_owned(), detail: failure.detail.clone() })
 }
 
-/// The issuer's certificate is included even if it is a root, because certbot rejects a chain of one certificate.
 fn certificate_chain(
     state: &State,
     namespace: &NamespaceName,
@@ -124,6 +126,5 @@ fn certificate_chain(
     let requester = Some(Principal::AcmeAccount(namespace.clone(), owner));
     let row = state.certificate(namespace, &serial).filter(|row| row.requester == requester).ok_or_else(not_found)?;
     let chain = state.certificate_chain(row).ok_or_else(not_found)?;
-    let issuers = chain.certificates().iter().take(chain.intermediates().len().max(1));
-    Ok(std::iter::once(&row.der).chain(issuers).map(|der| ca::certificate_pem(der)).collect())
+    Ok(std::iter::once(&row.der).chain(chain.intermediates()).map(|der| ca::certificate_pem(der)).collect())
 }

@@ -68,7 +68,8 @@ impl State {
             | Principal::User(_)
             | Principal::Group(_)
             | Principal::Issuer(_)
-| Principal::AcmeAccount(..) | Principal::CertificateHolder(_)
+            | Principal::AcmeAccount(..)
+            | Principal::CertificateHolder(_)
             | Principal::LocalAdmin
             | Principal::JoinToken
             | Principal::Seal

@@ -269,7 +269,8 @@ pub(crate) fn check_grantee(state: &State, principal: &Principal) -> Result<(), 
         | Principal::Workload(_) => Ok(()),
         Principal::Node(_)
         | Principal::Issuer(_)
-| Principal::AcmeAccount(..) | Principal::CertificateHolder(_)
+        | Principal::AcmeAccount(..)
+        | Principal::CertificateHolder(_)
         | Principal::LocalAdmin
         | Principal::JoinToken
         | Principal::Seal

@@ -189,7 +189,11 @@ pub(super) fn change_key(
     let key_changes = row.key_changes.saturating_add(1);
     let row = AcmeAccount { key: key.clone(), key_changes, last_used: ctx.leader_time, ..row };
     ctx.state.put_acme_account((namespace.clone(), id), row);
-    ctx.add_to_journal(AccessEvent::AcmeAccountKeyChanged { namespace: namespace.clone(), id: id.to_hex(), key_changes });
+    ctx.add_to_journal(AccessEvent::AcmeAccountKeyChanged {
+        namespace: namespace.clone(),
+        id: id.to_hex(),
+        key_changes,
+    });
     Ok(Reply::Done)
 }
 

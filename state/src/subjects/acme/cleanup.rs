@@ -71,7 +71,8 @@ fn due(state: &State) -> impl Iterator<Item = Due> {
     let accounts = state.acme_account_table().iter();
     let accounts = accounts.filter(move |(key, row)| is_unused(row) || is_destroyed(state, &key.0));
     let keys = state.acme_key_table().iter();
-    let keys = keys.filter(move |(key, row)| now.since(row.settings.expires) > ACME_RETENTION || is_destroyed(state, &key.0));
+    let keys =
+        keys.filter(move |(key, row)| now.since(row.settings.expires) > ACME_RETENTION || is_destroyed(state, &key.0));
     orders
         .map(|(key, _)| Due::Order(key.clone()))
         .chain(accounts.map(|(key, _)| Due::Account(key.clone())))

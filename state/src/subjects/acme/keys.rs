@@ -2,7 +2,8 @@
 
 use audit::AccessEvent;
 use types::limits::{
-    ACME_ACCOUNTS_PER_NAMESPACE_MAX, ACME_KEY_SUFFIXES_MAX, ACME_KEY_TTL_MAX, ACME_KEYS_MAX, ACME_KEYS_PER_NAMESPACE_MAX,
+    ACME_ACCOUNTS_PER_NAMESPACE_MAX, ACME_KEY_SUFFIXES_MAX, ACME_KEY_TTL_MAX, ACME_KEYS_MAX,
+    ACME_KEYS_PER_NAMESPACE_MAX,
 };
 use types::{AcmeKeyId, NamespaceName, Reason, Refusal};
 
@@ -67,7 +68,8 @@ pub(super) fn create(
     }
     checks::capacity("ACME keys", ctx.state.acme_key_table().len(), ACME_KEYS_MAX)?;
     ctx.audit_changes(&Values::new(), &values(settings));
-    let row = AcmeKey { settings: settings.clone(), account_count: 0, actor: ctx.actor.clone(), created: ctx.leader_time };
+    let row =
+        AcmeKey { settings: settings.clone(), account_count: 0, actor: ctx.actor.clone(), created: ctx.leader_time };
     ctx.state.put_acme_key((namespace.clone(), id), row);
     Ok(Reply::Done)
 }
@@ -80,7 +82,10 @@ pub(super) fn delete(ctx: &mut ApplyContext<'_>, namespace: &NamespaceName, id: 
     Ok(Reply::Done)
 }
 
-fn keys_in<'a>(state: &'a State, namespace: &NamespaceName) -> impl Iterator<Item = (AcmeKeyId, &'a AcmeKey)> + use<'a> {
+fn keys_in<'a>(
+    state: &'a State,
+    namespace: &NamespaceName,
+) -> impl Iterator<Item = (AcmeKeyId, &'a AcmeKey)> + use<'a> {
     let range = (namespace.clone(), AcmeKeyId([0; 16]))..=(namespace.clone(), AcmeKeyId([0xff; 16]));
     state.acme_key_table().range(range).map(|((_, id), row)| (*id, row))
 }

@@ -91,7 +91,9 @@ fn describe_change(account: AcmeAccountId, change: &AcmeChange) -> (Action, Stri
     match change {
         AcmeChange::SetContacts(_) => (Action::UpdateAcmeAccount, own, Impact::GROWS),
         AcmeChange::ChangeKey(_) | AcmeChange::Deactivate => (Action::UpdateAcmeAccount, own, Impact::REVOKES),
-        AcmeChange::CreateOrder { order, .. } => (Action::CreateAcmeOrder, format!("acmeOrders/{order}"), Impact::GROWS),
+        AcmeChange::CreateOrder { order, .. } => {
+            (Action::CreateAcmeOrder, format!("acmeOrders/{order}"), Impact::GROWS)
+        }
         // Only `apply` acts on an authorization, so deactivating one needs no fence.
         AcmeChange::Respond { order, .. } | AcmeChange::DeactivateAuthorization { order, .. } => {
             (Action::UpdateAcmeAuthorization, format!("acmeOrders/{order}"), Impact::NONE)

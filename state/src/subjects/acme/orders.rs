@@ -121,7 +121,8 @@ pub(super) fn create(
         ctx.state.remove_acme_order(&(namespace.clone(), evicted));
     }
     ctx.detail = std::mem::take(&mut ctx.detail).merge(&Values::new().list("names", names).0);
-    let pending = |name: &CertificateName| AcmeAuthorization { name: name.clone(), challenge: None, is_deactivated: false };
+    let pending =
+        |name: &CertificateName| AcmeAuthorization { name: name.clone(), challenge: None, is_deactivated: false };
     let (authorizations, expires) = (names.iter().map(pending).collect(), ctx.leader_time.after(ACME_ORDER_TTL));
     let row = AcmeOrder { account, authorizations, seed, expires, certificate: None };
     ctx.state.put_acme_order((namespace.clone(), id), row);

@@ -5,11 +5,14 @@
 
 use audit::AccessEvent;
 use kms::key::ChangeStamp;
-use types::{AcmeAccountId, AcmeKeyId, GroupName, IssuerName, KeyName, NamespaceName, PolicyName, Principal, Scope, Time, TokenId};
+use types::{
+    AcmeAccountId, AcmeKeyId, GroupName, IssuerName, KeyName, NamespaceName, PolicyName, Principal, Scope, Time,
+    TokenId,
+};
 
 use crate::model::{
-    AccessToken, AcmeAccountStatus, Group, Issuer, IssuerCommand, Operator, PolicySet, Quarantine, QuarantineReason, RevokedItem,
-    ScimAttribute, ScimUser, Signals,
+    AccessToken, AcmeAccountStatus, Group, Issuer, IssuerCommand, Operator, PolicySet, Quarantine, QuarantineReason,
+    RevokedItem, ScimAttribute, ScimUser, Signals,
 };
 use crate::store::State;
 use crate::store::scim_index::issuer_of;

@@ -1,8 +1,9 @@
 //! SPIFFE identity logic: registration entries and selectors, authorities and their rotation, issuance, certificate
 //! linting, trust bundles, and `verify_peer`, the single place where a peer's X.509-SVID is verified.
+//! `pki` issues ordinary certificates under a company's CA.
 //!
-//! The behavior is specified in `docs/spec/identities.md`. This crate does no I/O, reads no clock and generates no
-//! randomness: time, serial numbers and keys are passed as arguments. Authorization is left to `policy` and `state`.
+//! The behavior is specified in `docs/spec/identities.md`. This crate does no I/O and reads no clock: time and serial
+//! numbers are passed as arguments, and keys come from `crypto`. Authorization is left to `policy` and `state`.
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
 pub mod acme;

@@ -146,7 +146,7 @@ impl<'a> CaCertificate<'a> {
         format!("`{}`", excerpt(&self.x509.subject().to_string()))
     }
 
-    /// Returns true if the DER certificate is not a CA's, names this certificate as its issuer and is signed by its key.
+    /// Returns true if the DER certificate is a leaf that names this certificate as its issuer and is signed by it.
     pub(super) fn has_issued_leaf(&self, der: &[u8]) -> bool {
         CaCertificate::parse(der)
             .is_ok_and(|leaf| !leaf.x509.is_ca() && leaf.names_issuer(self) && leaf.verify(self) == Some(true))

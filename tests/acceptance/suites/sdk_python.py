@@ -40,7 +40,7 @@ def python(packages=CURRENT):
     directory = tools.TARGET / f"python-sdk-{'current' if packages == CURRENT else 'oldest'}"
     if not (directory / "bin/pip").exists():
         run(sys.executable, "-m", "venv", directory)
-    run(directory / "bin/pip", "install", "--no-compile", *packages.split(), SDK, timeout=tools.INSTALL_TIMEOUT)
+    run(directory / "bin/pip", "install", *packages.split(), SDK, timeout=tools.INSTALL_TIMEOUT)
     return directory / "bin/python"
 
 
@@ -78,15 +78,25 @@ class PythonClient(unittest.TestCase):
     def setUpClass(cls):
         python()
         cls.cluster = cluster = Cluster()
-        cls.addClassCleanup(cluster.__exit__, None, None, None)
+        # A failure makes the cluster keep its logs.
+        cls.failure = "the setup failed"
+        cls.addClassCleanup(lambda: cluster.__exit__(None, cls.failure, None))
         cluster.form()
         cls.socket = cluster.add_agent("host")
         cluster.cli("key", "create", "orders")
         cluster.cli("key", "create", "releases", "--algorithm", "ed25519")
+        cluster.cli("alias", "create", "current", "--key", "orders")
         cls.register("app")
         addresses = ",".join(node.address for node in cluster.nodes)
         cls.env = {"CHANCERY_ADDR": addresses, "SPIFFE_ENDPOINT_SOCKET": f"unix://{cls.socket}"}
         cls.ca_file = cluster.write("ca.pem", cluster.cli("ca", "root"))
+        cls.failure = None
+
+    def run(self, result):
+        before = len(result.failures + result.errors)
+        super().run(result)
+        if len(result.failures + result.errors) > before:
+            type(self).failure = f"{self} failed"
 
     @classmethod
     def register(cls, name):
@@ -157,6 +167,7 @@ class PythonClient(unittest.TestCase):
         self.round_trip(running)
         command = [tools.chancery(), "agent", "run", "--data-dir", self.cluster.directory / "host"]
         self.cluster.agents["host"] = self.cluster.spawn("host", [*command, "--socket", self.socket])
+        wait_for("the agent", lambda: self.cluster.cli("agent", "health", "--socket", self.socket))
         self.round_trip(self.driver())
 
         # Only a client that has reconnected to the agent learns of the withdrawal and of the new SVID.

@@ -30,8 +30,9 @@ def other_calls():
         batch = messages.BatchEncryptRequest(name=f"{KEYS}/orders", items=[{"plaintext": b"a"}, {"plaintext": b"b"}])
         results = client.crypto.batch_encrypt(batch).results
         expect.assertEqual([client.decrypt(result.response.ciphertext) for result in results], [b"a", b"b"])
+        expect.assertEqual(client.decrypt(client.encrypt("aliases/current", b"c")), b"c")
         expect.assertRaisesRegex(chancery.Error, "NOT_FOUND", client.encrypt, "missing", b"")
-    with chancery.Client(spiffe_id="spiffe://example.org/other", timeout=2) as client:
+    with chancery.Client(spiffe_id="spiffe://example.org/other", timeout=5) as client:
         expect.assertRaisesRegex(chancery.Error, "does not issue", client.encrypt, "orders", b"")
 
 
@@ -63,7 +64,7 @@ def fork():
 
 
 def untrusted_node():
-    client = chancery.Client(timeout=3)
+    client = chancery.Client(timeout=5)
     expect.assertRaisesRegex(chancery.Error, "(?i)verif|not in peer certificate", client.encrypt, "orders", b"")
 
 

@@ -1,6 +1,7 @@
 //! Integration tests of the state machine's public API, built as one binary.
 
 mod access_tokens;
+mod acme;
 mod activity;
 mod aliases;
 mod approvals;

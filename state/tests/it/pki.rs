@@ -24,23 +24,23 @@ type Outcome = Result<Reply, Reason>;
 /// The ID of the first issuer key.
 const KEY: SpkiHash = SpkiHash([1; 32]);
 
-fn ns(name: &str) -> NamespaceName {
+pub(crate) fn ns(name: &str) -> NamespaceName {
     NamespaceName::parse(name).expect("valid name")
 }
 
-fn corp() -> CertificateIssuerName {
+pub(crate) fn corp() -> CertificateIssuerName {
     CertificateIssuerName::parse("corp").expect("valid name")
 }
 
-fn web() -> CertificateProfileName {
+pub(crate) fn web() -> CertificateProfileName {
     CertificateProfileName::parse("web").expect("valid name")
 }
 
-fn day(days: u64) -> Time {
+pub(crate) fn day(days: u64) -> Time {
     INIT_TIME.after(Millis::from_days(days))
 }
 
-fn serial(number: usize) -> Serial {
+pub(crate) fn serial(number: usize) -> Serial {
     Serial::from_hex(&format!("4{number:039x}")).expect("valid serial number")
 }
 
@@ -109,7 +109,7 @@ fn set_profile(suffix: &str) -> CertificateProfileCommand {
 }
 
 /// Returns a certificate from the first key that expires after `days`.
-fn signed(number: usize, name: &str, days: u64) -> SignedCertificate {
+pub(crate) fn signed(number: usize, name: &str, days: u64) -> SignedCertificate {
     let (serial, names) = (serial(number), vec![CertificateName::parse(name).expect("valid name")]);
     SignedCertificate { serial, issuer_key: KEY, names, not_before: INIT_TIME, not_after: day(days), der: vec![0x30] }
 }
@@ -136,7 +136,7 @@ fn versions(state: &State) -> Vec<(u32, &'static str)> {
 }
 
 /// Returns a cluster in which `pay` has `example.org` and a profile, and `ops` has `ops.internal.example.org`.
-fn cluster() -> Cluster {
+pub(crate) fn cluster() -> Cluster {
     let mut cluster = Cluster::initialized();
     run(&mut cluster, create_namespace("pay", 8, "example.org")).expect("created");
     run(&mut cluster, create_namespace("ops", 9, "ops.internal.example.org")).expect("created");
@@ -146,7 +146,7 @@ fn cluster() -> Cluster {
 }
 
 /// Restores `backup` with the journal that `latest` would start.
-fn restore(backup: &State, latest: &Cluster, spki: u8) -> Cluster {
+pub(crate) fn restore(backup: &State, latest: &Cluster, spki: u8) -> Cluster {
     open_next_generation(reconcile(backup, build_journal(&latest.state, latest.index)), spki)
 }
 

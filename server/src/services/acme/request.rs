@@ -189,3 +189,45 @@ impl AcmeRequest {
         Ok(Sender { principal, key: key.clone(), registration: Some((binding.key, contacts)) })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use base64::Engine as _;
+    use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+    use policy::roles::ACME_ACCOUNT;
+    use serde_json::json;
+    use types::FrontEnd;
+
+    use super::*;
+
+    /// Returns the RPCs that get as far as looking for the directory, which the empty state does not have.
+    fn accepting(sent_to: &str, signed_for: &str, payload: &str) -> Vec<Action> {
+        let url = |rest: &str| format!("https://node/acme/shop/web/{}", rest.replace("ID", &"ab".repeat(16)));
+        let header = json!({"alg": "ES256", "url": url(signed_for), "kid": url("account/ID")}).to_string();
+        let (protected, payload) = (URL_SAFE_NO_PAD.encode(header), URL_SAFE_NO_PAD.encode(payload));
+        let jws = json!({"protected": protected, "payload": payload, "signature": ""}).to_string();
+        let (url, state, credentials) = (url(sent_to), State::new(), Credentials::anonymous(FrontEnd::Grpc));
+        let is_accepted = |action: &Action| {
+            let result = authenticate(*action, (url.as_str(), jws.as_bytes()), None, &state, &credentials);
+            result.is_err_and(|refusal| refusal.reason == Reason::NotFound)
+        };
+        ACME_ACCOUNT.iter().copied().filter(is_accepted).collect()
+    }
+
+    #[test]
+    fn signed_request_is_accepted_by_one_rpc_at_one_url() {
+        let deactivate = r#"{"status":"deactivated"}"#;
+        for (path, payload, action) in [
+            ("account/ID", "", Action::ReadAcmeResource),
+            ("account/ID", deactivate, Action::UpdateAcmeAccount),
+            ("authz/ID/0", deactivate, Action::UpdateAcmeAuthorization),
+            ("challenge/ID/0/dns-01", "{}", Action::UpdateAcmeAuthorization),
+            ("new-order", r#"{"identifiers":[{"type":"dns","value":"a.example"}]}"#, Action::CreateAcmeOrder),
+            ("order/ID/finalize", r#"{"csr":""}"#, Action::FinalizeAcmeOrder),
+            ("revoke-cert", r#"{"certificate":""}"#, Action::RevokeAcmeCertificate),
+        ] {
+            assert_eq!(accepting(path, path, payload), [action], "{path} {payload}");
+        }
+        assert!(accepting("account/ID", "authz/ID/0", deactivate).is_empty());
+    }
+}

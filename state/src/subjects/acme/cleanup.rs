@@ -24,13 +24,11 @@ impl State {
     /// Returns whether [`AcmeCommand::Prune`](crate::AcmeCommand::Prune) would remove anything.
     #[must_use]
     pub fn acme_prune_due(&self) -> bool {
-        checks::no_clock_jump(self).is_ok() && due(self).next().is_some()
+        due(self).next().is_some()
     }
 }
 
 pub(super) fn prune(ctx: &mut ApplyContext<'_>) -> HandlerResult {
-    // After a jump of years, every account would look unused.
-    checks::no_clock_jump(ctx.state)?;
     let rows: Vec<Due> = due(ctx.state).take(PRUNED_PER_ENTRY).collect();
     if rows.is_empty() {
         return refuse(Reason::NotDue, "no ACME order, account or key is due for removal");
@@ -62,9 +60,11 @@ pub(super) fn is_destroyed(state: &State, namespace: &NamespaceName) -> bool {
 /// Returns the rows to remove. Orders come first, so that none outlives its account.
 fn due(state: &State) -> impl Iterator<Item = Due> {
     let now = state.time();
-    let is_unused = move |row: &AcmeAccount| {
-        let is_valid = row.status == AcmeAccountStatus::Valid;
-        now.since(row.last_used) > if is_valid { ACME_ACCOUNT_IDLE_MAX } else { ACME_RETENTION }
+    // After a jump of years, every account would look unused.
+    let is_time_trusted = checks::no_clock_jump(state).is_ok();
+    let is_unused = move |row: &AcmeAccount| match row.status {
+        AcmeAccountStatus::Valid => is_time_trusted && now.since(row.last_used) > ACME_ACCOUNT_IDLE_MAX,
+        AcmeAccountStatus::Deactivated | AcmeAccountStatus::Revoked => now.since(row.last_used) > ACME_RETENTION,
     };
     let orders = state.acme_order_table().iter();
     let orders = orders.filter(move |(key, row)| row.expires <= now || is_destroyed(state, &key.0));

@@ -10,20 +10,20 @@ fn every_endpoint_has_an_action() {
 
 /// The exceptions to `validate_only` are calls that programs make for themselves and calls that initialize, seal,
 /// unseal or recover, for which a dry run has no use. Leadership transfer and draining are idempotent without a request
-/// ID.
+/// ID. ACME has no dry runs.
 #[test]
 fn mutations_support_request_id_and_dry_run() {
     expect![[r#"
+        AgentService.Attest validate_only
+        AgentService.RedeemToken validate_only
+        AgentService.AckBundle validate_only
+        MeshService.ReportPosture validate_only
         AcmeService.CreateAcmeAccount validate_only
         AcmeService.UpdateAcmeAccount validate_only
         AcmeService.CreateAcmeOrder validate_only
         AcmeService.UpdateAcmeAuthorization validate_only
         AcmeService.FinalizeAcmeOrder validate_only
         AcmeService.RevokeAcmeCertificate validate_only
-        AgentService.Attest validate_only
-        AgentService.RedeemToken validate_only
-        AgentService.AckBundle validate_only
-        MeshService.ReportPosture validate_only
         ClusterService.Init request_id validate_only
         ClusterService.RedeemNodeToken validate_only
         ClusterService.TransferLeader request_id

@@ -55,8 +55,8 @@ impl State {
         page(accounts_in(self, namespace).filter(|(id, _)| Some(id) > after), size, |(id, _)| *id)
     }
 
-    /// Returns an ACME key that can bind one more account of a profile at `now`. Call it only for a binding whose MAC is
-    /// valid, because the error describes the key.
+    /// Returns an ACME key that can bind one more account of a profile at `now`. Call it only for a binding whose MAC
+    /// is valid, because the error describes the key.
     ///
     /// # Errors
     /// Returns `unauthorized` if the key is missing, belongs to another profile, has expired or is used up.
@@ -130,8 +130,8 @@ pub(super) fn create(
     }
     if accounts_in(ctx.state, namespace).count() >= ACME_ACCOUNTS_PER_NAMESPACE_MAX {
         let message = format!(
-            "namespace `{namespace}` has {ACME_ACCOUNTS_PER_NAMESPACE_MAX} ACME accounts: deactivate unused ones, which \
-             are removed a day later"
+            "namespace `{namespace}` has {ACME_ACCOUNTS_PER_NAMESPACE_MAX} ACME accounts: deactivate unused ones, \
+             which are removed a day later"
         );
         return refuse(Reason::LimitExceeded, message);
     }

@@ -141,8 +141,8 @@ fn apply_signed(
             });
             if !is_entitled {
                 return Err(ProblemType::Unauthorized.refusal(
-                    "the account did not order the certificate, and has no valid authorizations for all its names: sign \
-                     the request with the certificate's key",
+                    "the account did not order the certificate, and has no valid authorizations for all its names: \
+                     sign the request with the certificate's key",
                 ));
             }
             orders::revoke(ctx, namespace, *serial, *reason)

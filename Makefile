@@ -95,12 +95,15 @@ interop:
 		cargo test --workspace --locked --test in_process --test proxies --test dev_cluster -- --nocapture
 
 # Runs one end-to-end suite on real processes against third-party software (tests/acceptance/README.md). Set
-# CHANCERY_BIN to use an existing binary, and CHANCERY_BENCH_BIN for the load generator of `audit` and `soak`.
+# CHANCERY_BIN to use an existing binary, CHANCERY_BENCH_BIN for the load generator of `audit` and `soak`, and
+# CHANCERY_RUST_DRIVER for the Rust SDK's driver in `sdk`.
 acceptance:
 	@test -f "tests/acceptance/suites/$(SUITE).py" || { echo "set SUITE to one of: $(basename $(notdir $(wildcard tests/acceptance/suites/[a-z]*.py)))" >&2; exit 2; }
 	$(if $(CHANCERY_BIN),,$(BUILD) --bin chancery)
 	$(if $(CHANCERY_BENCH_BIN),,$(if $(filter audit soak,$(SUITE)),$(BUILD) --bin chancery --bin bench))
+	$(if $(CHANCERY_RUST_DRIVER),,$(if $(filter sdk,$(SUITE)),$(BUILD) --package chancery-client --example json_driver))
 	CHANCERY_BIN=$(or $(CHANCERY_BIN),$(BUILT)/chancery) CHANCERY_BENCH_BIN=$(or $(CHANCERY_BENCH_BIN),$(BUILT)/bench) \
+		CHANCERY_RUST_DRIVER=$(or $(CHANCERY_RUST_DRIVER),$(BUILT)/examples/json_driver) \
 		CHANCERY_PROFILE=$(PROFILE) PYTHONPATH=tests/acceptance \
 		python3 -m unittest --verbose $(ACCEPTANCE_ARGS) suites.$(SUITE)
 

@@ -12,6 +12,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tonic::metadata::MetadataMap;
 use tonic::transport::Channel;
 use tonic::{Extensions, Request, Response, Status};
+use types::Reason;
 
 use crate::Address;
 use crate::bootstrap::{self, FetchOutcome};
@@ -28,6 +29,8 @@ use crate::trust::TrustDocument;
 const UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Minimum timeout of one attempt, regardless of how many nodes share the call's timeout.
 const MIN_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a call waits for the agent to replace an SVID that a node rejected.
+const REPLACEMENT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A client for a Chancery cluster, created with [`Client::connect`]. Clones are cheap and share connections.
 #[derive(Clone)]
@@ -311,9 +314,21 @@ impl Client {
 
     async fn run_with_retries<'a>(&self, hedging: Hedging, attempt: &AttemptFn<'a>) -> Result<(), Error> {
         let mut retry = RetryState::new(self.timeout);
+        let identity = &self.shared.config.identity;
         loop {
-            if self.try_each_node(hedging, attempt, &mut retry).await? {
-                return Ok(());
+            let presented = identity.certified_key();
+            match self.try_each_node(hedging, attempt, &mut retry).await {
+                Ok(true) => return Ok(()),
+                Ok(false) => {}
+                // Nodes reject the SVIDs of a tainted authority before the agent has replaced them.
+                Err(error) if error.reason() == Some(Reason::CredentialRejected) => {
+                    let deadline = retry.deadline.min(Instant::now() + REPLACEMENT_TIMEOUT);
+                    if !identity.wait_for_replacement(&presented, deadline).await {
+                        return Err(error);
+                    }
+                    retry.refusal = most_informative(retry.refusal.take(), Some(error));
+                }
+                Err(error) => return Err(error),
             }
             retry.wait_for_retry().await?;
         }

@@ -4,7 +4,7 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use tokio::sync::watch;
-use types::SpiffeId;
+use types::{Reason, SpiffeId};
 
 use crate::retry_policy::backoff;
 use crate::tls::{Credential, Identity};
@@ -17,15 +17,18 @@ impl Identity {
     /// A background task picks up renewals until the last clone is dropped, and reconnects if the agent restarts. While
     /// the agent is down, the last SVID is used; nodes reject it once it expires or is revoked.
     ///
+    /// If a node rejects the SVID, for example after `ca taint`, the call waits up to 10 seconds for its replacement.
+    ///
     /// # Errors
     /// Fails if the agent is unreachable or has no matching SVID for this process.
     pub async fn from_workload_api(socket: &Path, id: Option<&SpiffeId>) -> Result<Self, WorkloadError> {
         let mut source = SvidSource { socket: socket.to_owned(), id: id.map(ToString::to_string), stream: None };
         let (identity, renewals) = Self::renewable(source.next().await?);
+        let (identity, refusals) = identity.renewed_by_agent();
         tokio::spawn(async move {
             tokio::select! {
                 () = renewals.closed() => {}
-                () = source.watch_renewals(&renewals) => {}
+                () = source.watch_renewals(&renewals, &refusals) => {}
             }
         });
         Ok(identity)
@@ -42,10 +45,12 @@ struct SvidSource {
 }
 
 impl SvidSource {
-    async fn watch_renewals(&mut self, renewals: &watch::Sender<Credential>) {
+    async fn watch_renewals(&mut self, renewals: &watch::Sender<Credential>, refusals: &watch::Sender<bool>) {
         let mut failures = 0_u32;
         loop {
-            match self.next().await {
+            let update = self.next().await;
+            refusals.send_replace(update.as_ref().is_err_and(is_refusal));
+            match update {
                 Ok(credential) => {
                     failures = 0;
                     // The agent resends the SVID when a bundle changes. Skip duplicates, which would force new
@@ -81,5 +86,14 @@ impl SvidSource {
         };
         self.id = Some(svid.spiffe_id);
         Credential::new(svid.key.expose(), svid.chain).map_err(|error| WorkloadError::Malformed(error.to_string()))
+    }
+}
+
+/// Returns whether the agent has no SVID for this process, for example after a quarantine, as opposed to being down.
+fn is_refusal(error: &WorkloadError) -> bool {
+    match error {
+        WorkloadError::Refused(error) => error.reason() == Some(Reason::PermissionDenied),
+        WorkloadError::SvidNotFound(_) => true,
+        WorkloadError::Address(_) | WorkloadError::AgentUnreachable { .. } | WorkloadError::Malformed(_) => false,
     }
 }

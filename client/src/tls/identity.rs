@@ -10,6 +10,7 @@ use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::{CertifiedKey, Signer, SigningKey};
 use rustls::{SignatureAlgorithm, SignatureScheme};
 use tokio::sync::watch;
+use tokio::time::{Instant, sleep_until};
 use types::{Millis, SpkiHash, Time};
 
 use crate::BearerToken;
@@ -39,6 +40,8 @@ pub enum TlsIdentityError {
 pub struct Identity {
     credential: watch::Receiver<Credential>,
     token: Option<BearerToken>,
+    /// Whether the agent currently refuses this process an SVID. `None` if no agent renews the identity.
+    agent_refuses: Option<watch::Receiver<bool>>,
 }
 
 /// The current key and certificate of an identity. Renewing a workload's SVID replaces both.
@@ -104,7 +107,32 @@ impl Identity {
     /// last clone is dropped.
     pub(crate) fn renewable(initial: Credential) -> (Self, watch::Sender<Credential>) {
         let (renewals, current) = watch::channel(initial);
-        (Self { credential: current, token: None }, renewals)
+        (Self { credential: current, token: None, agent_refuses: None }, renewals)
+    }
+
+    /// Marks the identity as renewed by an agent. Send `true` on the returned channel while the agent refuses this
+    /// process an SVID.
+    pub(crate) fn renewed_by_agent(self) -> (Self, watch::Sender<bool>) {
+        let (refusals, agent_refuses) = watch::channel(false);
+        (Self { agent_refuses: Some(agent_refuses), ..self }, refusals)
+    }
+
+    /// Waits until the agent has replaced the certificate `rejected`. Returns `false` at `deadline`, or as soon as it
+    /// is clear that no replacement is coming.
+    pub(crate) async fn wait_for_replacement(&self, rejected: &Arc<CertifiedKey>, deadline: Instant) -> bool {
+        let Some(mut agent_refuses) = self.agent_refuses.clone() else {
+            return false;
+        };
+        let mut credential = self.credential.clone();
+        let is_new = |current: &Credential| !Arc::ptr_eq(&current.certified_key, rejected);
+        let replaced = async { credential.wait_for(is_new).await.is_ok() };
+        let refused = async { agent_refuses.wait_for(|refuses| *refuses).await.is_ok() };
+        tokio::select! {
+            biased;
+            is_replaced = replaced => is_replaced,
+            _ = refused => false,
+            () = sleep_until(deadline) => false,
+        }
     }
 
     /// Returns the hash of the public key, which identifies nodes, operators and agents.
@@ -210,5 +238,44 @@ impl Signer for HandshakeKey {
 
     fn scheme(&self) -> SignatureScheme {
         SignatureScheme::ECDSA_NISTP256_SHA256
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    const LIMIT: Duration = Duration::from_secs(10);
+
+    fn new_credential() -> Credential {
+        let identity = Identity::anonymous();
+        Credential { certified_key: identity.certified_key(), spki: identity.spki() }
+    }
+
+    /// Returns whether the current certificate was replaced, and whether the wait lasted until its deadline.
+    async fn wait(identity: &Identity) -> (bool, bool) {
+        let deadline = Instant::now() + LIMIT;
+        let is_replaced = identity.wait_for_replacement(&identity.certified_key(), deadline).await;
+        (is_replaced, Instant::now() >= deadline)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn rejected_svid_waits_only_while_a_replacement_may_come() {
+        let (identity, renewals) = Identity::renewable(new_credential());
+        assert_eq!(wait(&identity).await, (false, false));
+
+        let (identity, refusals) = identity.renewed_by_agent();
+        assert_eq!(wait(&identity).await, (false, true));
+
+        let renew = async {
+            tokio::time::sleep(LIMIT / 2).await;
+            renewals.send_replace(new_credential());
+        };
+        assert_eq!(tokio::join!(wait(&identity), renew).0, (true, false));
+
+        refusals.send_replace(true);
+        assert_eq!(wait(&identity).await, (false, false));
     }
 }

@@ -1,11 +1,13 @@
 """A cluster of real nodes and agents on loopback, administered through the command line."""
 
 import contextlib
+import hashlib
 import http.client
 import json
 import re
 import shutil
 import tempfile
+from base64 import b64decode
 from pathlib import Path
 
 from . import tools
@@ -168,6 +170,17 @@ class Cluster:
         """Waits until a running node is the leader, and returns it."""
         running = [node for node in self.nodes if node.process.child.poll() is None]
         return wait_for("a leader", lambda: next((node for node in running if node.metric("raft_leader")), None))
+
+    def authority_of(self, certificate):
+        """The ID of the CA in the bundle that signed a certificate, which is the SHA-256 of its public key."""
+        openssl = tools.require("openssl")
+        wanted = run(openssl, "x509", "-noout", "-ext", "authorityKeyIdentifier", input=certificate).split()[-1]
+        for root in re.findall(r"-----BEGIN.*?-----END CERTIFICATE-----", self.cli("bundle", "show"), re.DOTALL):
+            described = run(openssl, "x509", "-noout", "-ext", "subjectKeyIdentifier", "-pubkey", input=root)
+            if wanted in described:
+                key = re.search(r"BEGIN PUBLIC KEY-----(.*)-----END", described, re.DOTALL)[1]
+                return hashlib.sha256(b64decode(key)).hexdigest()
+        raise AssertionError(f"no CA in the bundle signed this certificate:\n{certificate}")
 
     def set_clock_offset(self, seconds):
         """Moves the clock of every process, running or not."""

@@ -131,6 +131,26 @@ def go_workload():
 
 
 @functools.cache
+def go_driver():
+    """The Go SDK's driver. Its module uses the SDK as an application does."""
+    program = TARGET / "go/driver"
+    _go("build", "-o", program, ".", module="sdk/go")
+    return program
+
+
+def go_in_sdk(*arguments, **variables):
+    """Runs `go` in sdk/go."""
+    _go(*arguments, module=REPOSITORY / "sdk/go", BUF=buf(), **variables)
+
+
+def rust_driver():
+    """The Rust SDK's driver."""
+    if "CHANCERY_RUST_DRIVER" not in os.environ:
+        raise RuntimeError("CHANCERY_RUST_DRIVER is not set: use `make acceptance SUITE=sdk`")
+    return require(os.environ["CHANCERY_RUST_DRIVER"])
+
+
+@functools.cache
 def audit_client(name):
     """A program in workloads/audit: `otlp` or `tlog`."""
     program = TARGET / "go" / name
@@ -320,13 +340,19 @@ def rsyslog():
 
 
 @functools.cache
-def java_workload():
-    """The command that starts the java-spiffe workload."""
+def java_with_stubs():
+    """The `java` command with the class path of sdk/examples/java: java-spiffe, the gRPC stubs and the example."""
     architecture = platform.machine().replace("aarch64", "aarch_64")
     options = [f"-Dmaven.repo.local={TARGET / 'maven'}", f"-Dprotoc.platform=linux-{architecture}"]
-    run(require("mvn"), "--batch-mode", "--quiet", *options, "compile", cwd=WORKLOADS / "java", timeout=INSTALL_TIMEOUT)
+    options += [f"-Doutput.directory={TARGET / 'java'}", "--file", REPOSITORY / "sdk/examples/java"]
+    run(require("mvn"), "--batch-mode", "--quiet", *options, "compile", timeout=INSTALL_TIMEOUT)
     classpath = f"{TARGET / 'java/classes'}:{(TARGET / 'java/classpath').read_text()}"
-    return [require("java"), "-XX:TieredStopAtLevel=1", "-cp", classpath, "Workload"]
+    return [require("java"), "-XX:TieredStopAtLevel=1", "-cp", classpath]
+
+
+def java_workload():
+    """The command that starts the java-spiffe workload."""
+    return [*java_with_stubs(), WORKLOADS / "java/Workload.java"]
 
 
 @functools.cache

@@ -3,13 +3,12 @@
 docs/operate/clients.md describes the same setup for users.
 """
 
-import hashlib
 import json
 import os
 import re
 import shutil
 import unittest
-from base64 import b64decode, b64encode
+from base64 import b64encode
 from concurrent.futures import ThreadPoolExecutor
 
 from harness import tools
@@ -188,7 +187,7 @@ class Workloads(unittest.TestCase):
     def taint(self):
         """Taints every CA that signed an SVID in use. The clients must recover, and the old SVIDs must stop working."""
         stolen = shutil.copy(self.app_files / "identity.pem", self.cluster.directory / "stolen.pem")
-        tainted = self.issuers() | {self.issuer(stolen.read_text())}
+        tainted = self.issuers() | {self.cluster.authority_of(stolen.read_text())}
         self.assertEqual(self.log_in(stolen), DATABASE_ROLE)
         for authority in tainted:
             self.cluster.cli("ca", "taint", authority, "--wait", "4m", timeout=300)
@@ -210,20 +209,7 @@ class Workloads(unittest.TestCase):
     def issuers(self):
         """The IDs of the CAs that signed the SVIDs now in use."""
         certificates = [self.go.certificate(), self.java.certificate(), self.database.certificate()]
-        return {self.issuer(one) for one in [*certificates, (self.app_files / "svid.pem").read_text()]}
-
-    def issuer(self, certificate):
-        """The ID of the CA in the bundle that signed a certificate, which is the SHA-256 of its public key."""
-        openssl = tools.require("openssl")
-        wanted = run(openssl, "x509", "-noout", "-ext", "authorityKeyIdentifier", input=certificate).split()[-1]
-        for root in re.findall(
-            r"-----BEGIN.*?-----END CERTIFICATE-----", self.cluster.cli("bundle", "show"), re.DOTALL
-        ):
-            described = run(openssl, "x509", "-noout", "-ext", "subjectKeyIdentifier", "-pubkey", input=root)
-            if wanted in described:
-                key = re.search(r"BEGIN PUBLIC KEY-----(.*)-----END", described, re.DOTALL)[1]
-                return hashlib.sha256(b64decode(key)).hexdigest()
-        raise AssertionError(f"no CA in the bundle signed this certificate:\n{certificate}")
+        return {self.cluster.authority_of(one) for one in [*certificates, (self.app_files / "svid.pem").read_text()]}
 
     def log_in(self, identity, role=DATABASE_ROLE):
         return self.database.query("SELECT current_user", role, identity, self.app_files / "bundle.pem")

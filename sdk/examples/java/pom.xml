@@ -1,19 +1,21 @@
 <?xml version="1.0" encoding="UTF-8"?>
+<!-- Generates the CryptoService stubs, compiles the example, and writes its class path to target/classpath. -->
 <project>
   <modelVersion>4.0.0</modelVersion>
-  <groupId>chancery.acceptance</groupId>
-  <artifactId>workload</artifactId>
+  <groupId>org.example</groupId>
+  <artifactId>encrypt-field</artifactId>
   <version>0</version>
 
   <properties>
     <maven.compiler.release>17</maven.compiler.release>
     <project.build.sourceEncoding>UTF-8</project.build.sourceEncoding>
-    <repository.root>${project.basedir}/../../../..</repository.root>
+    <chancery.protos>${project.basedir}/../../../proto</chancery.protos>
+    <output.directory>${project.basedir}/target</output.directory>
     <spiffe.version>0.8.17</spiffe.version>
     <!-- The versions that java-spiffe itself depends on. -->
     <grpc.version>1.80.0</grpc.version>
     <protobuf.version>3.25.8</protobuf.version>
-    <!-- harness/tools.py overrides this on other architectures. -->
+    <!-- On ARM, pass -Dprotoc.platform=linux-aarch_64. -->
     <protoc.platform>linux-x86_64</protoc.platform>
   </properties>
 
@@ -36,14 +38,14 @@
   </dependencies>
 
   <build>
-    <directory>${repository.root}/target/acceptance/java</directory>
+    <directory>${output.directory}</directory>
     <plugins>
       <plugin>
         <groupId>org.xolstice.maven.plugins</groupId>
         <artifactId>protobuf-maven-plugin</artifactId>
         <version>0.6.1</version>
         <configuration>
-          <protoSourceRoot>${repository.root}/proto</protoSourceRoot>
+          <protoSourceRoot>${chancery.protos}</protoSourceRoot>
           <includes>
             <include>chancery/kms/v1/*.proto</include>
           </includes>

@@ -1,0 +1,162 @@
+// Package ciphertext reads and writes envelope files, as specified in docs/spec/ciphertext.md.
+//
+// It imports only the standard library, so its tests run without downloading or compiling gRPC.
+package ciphertext
+
+import (
+	"bytes"
+	"crypto/aes"
+	"crypto/cipher"
+	"crypto/hkdf"
+	"crypto/sha512"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"unicode/utf8"
+)
+
+const (
+	// MaxUnaryPlaintext is the most that a node encrypts in one call, in bytes.
+	MaxUnaryPlaintext = 64 * 1024
+	// DataKeySize is the length of a data key in bytes.
+	DataKeySize = 32
+
+	magic              = "CHCY"
+	suiteOffset        = 4
+	flagsOffset        = 5
+	keyIDOffset        = 6
+	versionOffset      = 22
+	saltOffset         = 26
+	commitmentOffset   = 58
+	headerSize         = 90
+	tagSize            = 16
+	segmentSize        = 64 * 1024
+	wrappedKeySize     = headerSize + DataKeySize + tagSize
+	envelopeHeaderSize = headerSize + 4 + wrappedKeySize
+
+	suiteAES    = 1
+	suiteChaCha = 2
+
+	kindUnary    = 0
+	kindStream   = 1
+	kindEnvelope = 3
+
+	maxContextPairs = 32
+	maxContextText  = 1024
+	maxAAD          = 16 * 1024
+)
+
+var (
+	// ErrInvalid reports every authentication failure. It deliberately does not say which check failed.
+	ErrInvalid = errors.New("ciphertext or context does not verify")
+	// ErrServerStream reports a ciphertext that only a node can decrypt.
+	ErrServerStream = errors.New("this ciphertext was produced by EncryptStream: decrypt it with DecryptStream")
+)
+
+// Codec encrypts and decrypts envelope files.
+type Codec struct {
+	// NewChaCha20Poly1305 creates the cipher of suite 2, which the standard library does not export.
+	NewChaCha20Poly1305 func(key []byte) (cipher.AEAD, error)
+}
+
+// DataKey is a data key from a node.
+type DataKey struct {
+	Plaintext []byte
+	// Wrapped is the unary ciphertext of Plaintext.
+	Wrapped []byte
+}
+
+// Binding is the canonical encoding of the namespace, context and additional authenticated data of a ciphertext.
+type Binding string
+
+// NewBinding checks the limits of its arguments and encodes them.
+func NewBinding(namespace string, context map[string]string, aad []byte) (Binding, error) {
+	if len(context) > maxContextPairs {
+		return "", fmt.Errorf("the encryption context has %d pairs: use at most %d", len(context), maxContextPairs)
+	}
+	if len(aad) > maxAAD {
+		return "", fmt.Errorf("the additional authenticated data has %d bytes: use at most %d", len(aad), maxAAD)
+	}
+	var pairs []byte
+	for _, name := range slices.Sorted(maps.Keys(context)) {
+		if name == "" || !isContextText(name) || !isContextText(context[name]) {
+			return "", fmt.Errorf(
+				"the encryption context needs UTF-8 names of 1 to %d bytes and values of up to %[1]d", maxContextText)
+		}
+		pairs = appendPrefixed(appendPrefixed(pairs, []byte(name)), []byte(context[name]))
+	}
+	return Binding(appendPrefixed(appendPrefixed(appendPrefixed(nil, []byte(namespace)), pairs), aad)), nil
+}
+
+func isContextText(text string) bool {
+	return len(text) <= maxContextText && utf8.ValidString(text)
+}
+
+// appendPrefixed appends LP(data).
+func appendPrefixed(to, data []byte) []byte {
+	return append(binary.BigEndian.AppendUint32(to, uint32(len(data))), data...)
+}
+
+// isHeader reports whether data starts with a well-formed header.
+func isHeader(data []byte) bool {
+	return len(data) >= headerSize && string(data[:suiteOffset]) == magic &&
+		slices.Contains([]byte{suiteAES, suiteChaCha}, data[suiteOffset]) &&
+		slices.Contains([]byte{kindUnary, kindStream, kindEnvelope}, data[flagsOffset]) &&
+		binary.BigEndian.Uint32(data[versionOffset:]) != 0
+}
+
+// isWrappedKey reports whether data has the form of a wrapped data key.
+func isWrappedKey(data []byte) bool {
+	return len(data) == wrappedKeySize && isHeader(data) && data[flagsOffset] == kindUnary
+}
+
+// namesSameKey reports whether two headers have the same suite, key ID and version.
+func namesSameKey(a, b []byte) bool {
+	return a[suiteOffset] == b[suiteOffset] && bytes.Equal(a[keyIDOffset:saltOffset], b[keyIDOffset:saltOffset])
+}
+
+// derive returns the cipher and the commitment of one message. The header must include the salt, and bound is the input
+// of the binding digest.
+func (c Codec) derive(material, header, bound []byte) (cipher.AEAD, []byte, error) {
+	digest := sha512.Sum512(bound)
+	info := string(header[:saltOffset]) + string(digest[:])
+	prk, err := hkdf.Extract(sha512.New, material, header[saltOffset:commitmentOffset])
+	if err != nil {
+		return nil, nil, err
+	}
+	defer clear(prk)
+	commitment, err := hkdf.Expand(sha512.New, prk, "commit"+info, headerSize-commitmentOffset)
+	if err != nil {
+		return nil, nil, err
+	}
+	key, err := hkdf.Expand(sha512.New, prk, "enc"+info, 32)
+	if err != nil {
+		return nil, nil, err
+	}
+	defer clear(key)
+	newCipher := newAESGCM
+	if header[suiteOffset] == suiteChaCha {
+		newCipher = c.NewChaCha20Poly1305
+	}
+	aead, err := newCipher(key)
+	return aead, commitment, err
+}
+
+func newAESGCM(key []byte) (cipher.AEAD, error) {
+	block, err := aes.NewCipher(key)
+	if err != nil {
+		return nil, err
+	}
+	return cipher.NewGCM(block)
+}
+
+func segmentNonce(index uint32, last bool) []byte {
+	nonce := make([]byte, 12)
+	binary.BigEndian.PutUint32(nonce[7:], index)
+	if last {
+		nonce[11] = 1
+	}
+	return nonce
+}

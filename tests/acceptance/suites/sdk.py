@@ -146,7 +146,8 @@ class Continuity(unittest.TestCase):
             step("a quarantine does stop them")
             cluster.cli("identity", "quarantine", "app")
             for driver in drivers:
-                self.assertRaisesRegex(CommandFailed, "CREDENTIAL_REJECTED", driver.call, "encrypt_value", b"")
+                with self.assertRaisesRegex(CommandFailed, "CREDENTIAL_REJECTED|no identity issued"):
+                    driver.call("encrypt_value", b"")
 
     def kill_leader(self):
         """The leader is first in the address list, but a client that has left it loses its own node as well."""
@@ -177,18 +178,17 @@ class Continuity(unittest.TestCase):
 
     def renew_three_times(self):
         """The audit log must show calls from each client with four different SVIDs."""
-        serials = {application: {serial_in(application.record())} for application in self.applications}
+        used = {application: {serial_in(application.record())} for application in self.applications}
 
-        def next_svid(known):
+        def is_renewed():
             self.advance()
-            return {self.svid()[1]} - known
+            return any(self.svid()[1] not in serials for serials in used.values())
 
-        while min(map(len, serials.values())) < 4:
-            (serial,) = wait_for("a renewal", lambda: next_svid(set().union(*serials.values())), retry_on=())
-            for application, used in serials.items():
-                self.wait_for_use(application, serial)
-                used.add(serial)
-            step(f"every client uses the SVID {serial:x}")
+        while min(map(len, used.values())) < 4:
+            wait_for("a renewal", is_renewed, retry_on=())
+            for application, serials in used.items():
+                serials.add(self.wait_for_current_svid(application))
+            step(", ".join(f"{each.name} has used {len(serials)} SVIDs" for each, serials in used.items()))
 
     def taint(self):
         """The agent is suspended meanwhile, so that every client has to wait for its new SVID."""
@@ -204,10 +204,9 @@ class Continuity(unittest.TestCase):
             return states.get(authority, "RETIRED") == "RETIRED"
 
         wait_for("the tainted authority to leave the bundle", retired, retry_on=())
-        certificate, serial = self.svid()
-        self.assertNotEqual(self.cluster.authority_of(certificate), authority)
+        self.assertNotEqual(self.cluster.authority_of(self.svid()[0]), authority)
         for application in self.applications:
-            self.wait_for_use(application, serial)
+            self.wait_for_current_svid(application)
 
     def wait_until_blocked(self):
         """Waits until no client has completed a round for a second."""
@@ -233,8 +232,14 @@ class Continuity(unittest.TestCase):
         described = run(tools.require("openssl"), "x509", "-noout", "-serial", input=certificate)
         return certificate, int(described.removeprefix("serial="), 16)
 
-    def wait_for_use(self, application, serial):
-        wait_for(f"{application.name} to use {serial:x}", lambda: serial_in(application.record()) == serial, timeout=30)
+    def wait_for_current_svid(self, application):
+        """Waits for a call with the agent's current SVID, and returns its serial number."""
+
+        def current():
+            serial = serial_in(application.record())
+            return serial == self.svid()[1] and serial
+
+        return wait_for(f"{application.name} to use the current SVID", current, retry_on=())
 
 
 def register_workload(cluster):

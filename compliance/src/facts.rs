@@ -9,6 +9,8 @@ use types::{MeshMode, Millis, Time};
 pub const INACTIVITY_MAX: Millis = Millis::from_days(90);
 /// Maximum age of the newest backup. It allows a daily schedule to miss one run.
 pub const BACKUP_AGE_MAX: Millis = Millis::from_days(2);
+/// A certificate that has at least this long left is not late for renewal.
+pub const CERTIFICATE_NOTICE: Millis = Millis::from_days(14);
 
 /// The input of [`assess`](crate::assess). The default describes an empty cluster, which fails several checks.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -47,6 +49,12 @@ pub struct Facts {
     pub open_findings: Vec<Finding>,
     /// Whether the state has a record of destroyed key material.
     pub has_destructions: bool,
+    /// The certificate issuers that have an active version.
+    pub certificate_issuers: Vec<CertificateIssuer>,
+    /// The number of certificates in the inventory that are neither expired nor revoked.
+    pub valid_certificate_count: usize,
+    /// Those of them that expire within [`CERTIFICATE_NOTICE`] and were not renewed.
+    pub unrenewed_certificates: Vec<Certificate>,
 }
 
 /// The node that gathered the facts. Other nodes may be configured differently.
@@ -222,6 +230,32 @@ pub struct Entry {
     pub svid_ttl: Millis,
     /// The mesh mode, if the entry registers a proxy.
     pub mesh: Option<MeshMode>,
+}
+
+/// A certificate issuer.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct CertificateIssuer {
+    /// `certificateIssuers/{name}`.
+    pub resource: String,
+    /// The time from which it is due for renewal.
+    pub renewal_due: Time,
+    /// When its active chain expires.
+    pub expires: Time,
+    /// Whether new certificates get the URL of the CRL.
+    pub has_url: bool,
+}
+
+/// A certificate in the inventory.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Certificate {
+    /// `namespaces/{namespace}/certificates/{serial}`.
+    pub resource: String,
+    /// Its first DNS name or IP address.
+    pub name: String,
+    /// When it was issued.
+    pub issued: Time,
+    /// When it expires.
+    pub expires: Time,
 }
 
 /// An unresolved finding.

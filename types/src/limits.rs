@@ -791,6 +791,8 @@ pub const CRL_LIFETIME_DEFAULT: Millis = Millis::from_days(3);
 pub const CRL_LIFETIME_MIN: Millis = Millis::from_hours(1);
 /// The longest setting for the lifetime of a CRL.
 pub const CRL_LIFETIME_MAX: Millis = Millis::from_days(30);
+/// A certificate that was not renewed is reported as expiring this long before it expires.
+pub const CERTIFICATE_EXPIRY_WARNING: Millis = Millis::from_days(30);
 /// Maximum number of certificate profiles in the cluster.
 pub const CERTIFICATE_PROFILES_MAX: usize = 2_000;
 /// Maximum number of certificates in the inventory, including expired and revoked ones.

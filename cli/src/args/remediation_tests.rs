@@ -8,6 +8,7 @@ use super::global_flags;
 /// A value for each placeholder.
 const PLACEHOLDERS: &[(&str, &str)] = &[
     ("ADDRESS", "kms-1.example.org:7443"),
+    ("CHAIN", "chain.pem"),
     ("DIR", "shares"),
     ("ENTRY", "billing"),
     ("FILE", "node.token"),
@@ -21,10 +22,12 @@ const PLACEHOLDERS: &[(&str, &str)] = &[
     ("OPERATOR", "alice"),
     ("OWNER", "payments"),
     ("PRINCIPAL", "operators/alice"),
+    ("PROFILE", "web"),
     ("REASON", "PAY-142"),
     ("ROLE", "key-user"),
     ("RULE", "probing"),
     ("SLOT", "1"),
+    ("URL", "http://pki.example.org"),
     ("VERDICT", "benign"),
 ];
 

@@ -5,7 +5,7 @@ use std::path::Path;
 use super::dev_cluster::DevCluster;
 use super::report::Reporter;
 use super::steps::{
-    audit, cluster, comply, create, decrypt, drill, encrypt, erase, failover, grant, mask, mesh, mtls, refuse,
+    audit, cluster, comply, create, decrypt, drill, encrypt, erase, failover, grant, mask, mesh, mtls, pki, refuse,
     register, rewrap, rotate, schedule, unseal,
 };
 
@@ -31,6 +31,7 @@ pub(crate) async fn run(cluster: &mut DevCluster, reporter: &mut Reporter, file:
     reporter.step("mesh", mesh::run(cluster)).await;
     reporter.step("drill", drill::run(cluster)).await;
     reporter.step("schedule", schedule::run(cluster)).await;
+    reporter.step("pki", pki::run(cluster)).await;
     reporter.step("failover", failover::run(cluster)).await;
     reporter.step("comply", comply::run(cluster)).await;
     reporter.step("audit", audit::run(cluster)).await;

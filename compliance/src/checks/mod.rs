@@ -2,6 +2,7 @@
 
 mod access;
 mod audit;
+mod certificates;
 mod cluster;
 mod keys;
 mod personal_data;
@@ -45,9 +46,17 @@ pub(crate) struct Outcome {
 impl Check {
     /// Returns all checks, grouped by area.
     pub fn all() -> impl Iterator<Item = &'static Self> {
-        [keys::CHECKS, cluster::CHECKS, access::CHECKS, audit::CHECKS, threats::CHECKS, personal_data::CHECKS]
-            .into_iter()
-            .flatten()
+        [
+            keys::CHECKS,
+            cluster::CHECKS,
+            access::CHECKS,
+            audit::CHECKS,
+            threats::CHECKS,
+            certificates::CHECKS,
+            personal_data::CHECKS,
+        ]
+        .into_iter()
+        .flatten()
     }
 
     /// Returns the check with this ID.

@@ -7,7 +7,8 @@ use types::{MeshMode, Millis, Time};
 
 use super::{Check, DAY};
 use crate::facts::{
-    Entry, Finding, Integrity, Key, KeyBinding, KeyKind, LocalNode, Log, LoginIssuer, Node, Operator, Search, Sink,
+    Certificate, CertificateIssuer, Entry, Finding, Integrity, Key, KeyBinding, KeyKind, LocalNode, Log, LoginIssuer,
+    Node, Operator, Search, Sink,
 };
 use crate::{Exception, Facts, Framework, Status, VIOLATIONS_LISTED_MAX, assess};
 
@@ -59,6 +60,10 @@ const BREAKS: &[(&str, Change)] = &[
     ("automated-response", |f| f.enforces_responses = false),
     ("open-findings", |f| f.open_findings[0].severity = Severity::High),
     ("open-findings", |f| f.open_findings[0].created = days_ago(31)),
+    ("certificate-issuer-renewal", |f| f.certificate_issuers[0].renewal_due = NOW),
+    ("certificate-renewal", |f| f.unrenewed_certificates[0].expires = NOW.after(Millis::from_days(13))),
+    ("certificate-renewal", |f| f.unrenewed_certificates[1].expires = NOW.after(Millis::from_hours(12))),
+    ("certificate-crl-url", |f| f.certificate_issuers[0].has_url = false),
     ("erasure-on-time", |f| f.nodes[0].unerased_since = Some(days_ago(2))),
     ("revocation-journal", |f| f.local.has_journal = false),
     ("revocation-journal", |f| f.local.journal_failing_since = Some(days_ago(1))),
@@ -110,6 +115,12 @@ fn compliant() -> Facts {
         svid_ttl: Millis::from_hours(12),
         mesh,
     };
+    let certificate = |age: u64, days_left: u64| Certificate {
+        resource: format!("namespaces/pay/certificates/{age}"),
+        name: "www.pay.example.org".into(),
+        issued: days_ago(age),
+        expires: NOW.after(Millis::from_days(days_left)),
+    };
     Facts {
         time: NOW,
         local: LocalNode {
@@ -154,6 +165,14 @@ fn compliant() -> Facts {
             created: days_ago(4),
         }],
         has_destructions: true,
+        certificate_issuers: vec![CertificateIssuer {
+            resource: "certificateIssuers/corp".into(),
+            renewal_due: NOW.after(DAY),
+            expires: NOW.after(Millis::from_days(91)),
+            has_url: true,
+        }],
+        valid_certificate_count: 2,
+        unrenewed_certificates: vec![certificate(76, 14), certificate(4, 2)],
     }
 }
 
@@ -199,7 +218,7 @@ fn every_check_has_a_unique_id_and_a_row_that_breaks_it() {
 
 #[test]
 fn missing_data_is_not_a_pass() {
-    let table: [(&str, Change); 9] = [
+    let table: [(&str, Change); 11] = [
         ("audit-forwarding", |f| f.local.remote_sinks[0].has_received = false),
         ("audit-forwarding", |f| f.local.remote_sinks[0].oldest_undelivered = Some(NOW.before(Millis::from_secs(601)))),
         ("backup-recent", |f| f.recent_backup = Search::Unknown),
@@ -207,6 +226,8 @@ fn missing_data_is_not_a_pass() {
         ("audit-integrity", |f| f.logs[0].integrity = Integrity::UnavailableSince(NOW)),
         ("state-integrity", |f| f.nodes.iter_mut().for_each(|node| node.has_same_state = None)),
         ("erasure-on-time", |f| f.has_destructions = false),
+        ("certificate-issuer-renewal certificate-crl-url", |f| f.certificate_issuers.clear()),
+        ("certificate-renewal", |f| f.valid_certificate_count = 0),
         ("login-mfa user-deprovisioning", |f| f.login_issuers.clear()),
         ("mesh-coverage mesh-enforcement svid-lifetime", |f| f.entries.clear()),
     ];

@@ -144,6 +144,7 @@ impl Context {
             && (check.is_empty() || CheckName::parse(check).is_ok())
             && (exception.is_empty() || ExceptionName::parse(exception).is_ok())
             && (id.is_empty() || id.parse::<u64>().is_ok())
+            && self.param("serial").bytes().all(|digit| digit.is_ascii_hexdigit())
     }
 }
 

@@ -4,6 +4,7 @@
 mod access;
 mod approvals;
 mod audit;
+mod certificates;
 mod compliance;
 mod context;
 mod failure;
@@ -24,6 +25,7 @@ mod view;
 use axum::Router;
 use axum::routing::get;
 
+use self::certificates::{detail, issuers, profiles};
 use self::compliance::exceptions;
 use crate::Console;
 use crate::public::{assets, not_found};
@@ -39,6 +41,12 @@ pub(crate) fn routes() -> Router<Console> {
         .route("/console/keys/{ns}/{key}/{change}", get(keys::change::confirm).post(keys::change::confirm))
         .route("/console/identities", get(identities::list_entries))
         .route("/console/agents", get(identities::list_agents))
+        .route("/console/certificates", get(certificates::list))
+        .route("/console/certificates/profiles", get(profiles::list))
+        .route("/console/certificates/acme-accounts", get(profiles::list_accounts))
+        .route("/console/certificates/{ns}/{serial}", get(detail::show))
+        .route("/console/certificates/{ns}/{serial}/revoke", get(detail::revoke).post(detail::revoke))
+        .route("/console/certificate-issuers", get(issuers::list))
         .route("/console/graph", get(graph::show))
         .route("/console/policies", get(policies::list))
         .route("/console/policies/explain", get(policies::explain))

@@ -103,6 +103,22 @@ pub(crate) const AGENTS: Area = Area {
     action: Action::ListAgents,
     extent: Extent::Cluster,
 };
+pub(crate) const CERTIFICATES: Area = Area {
+    label: "Certificates",
+    path: "/console/certificates",
+    shortcut: 'e',
+    icon: "M17 9a5 5 0 1 1-10 0 5 5 0 0 1 10 0zM9 13l-1 8 4-2 4 2-1-8",
+    action: Action::ListCertificates,
+    extent: Extent::Namespace,
+};
+pub(crate) const CERTIFICATE_ISSUERS: Area = Area {
+    label: "Certificate issuers",
+    path: "/console/certificate-issuers",
+    shortcut: 't',
+    icon: "M3 9l9-5 9 5zM6 12v5M12 12v5M18 12v5M3 20h18",
+    action: Action::ListCertificateIssuers,
+    extent: Extent::Cluster,
+};
 pub(crate) const POLICIES: Area = Area {
     label: "Policies",
     path: "/console/policies",
@@ -159,7 +175,7 @@ pub(crate) fn sidebar(context: &Context, current: Area) -> Vec<Group> {
     let groups = [
         group("", &[OVERVIEW]),
         group("Security", &[FINDINGS, RESPONSES, GRAPH, RULES]),
-        group("Resources", &[KEYS, SUBJECTS, IDENTITIES, AGENTS]),
+        group("Resources", &[KEYS, SUBJECTS, IDENTITIES, AGENTS, CERTIFICATES, CERTIFICATE_ISSUERS]),
         group("Governance", &[POLICIES, APPROVALS, COMPLIANCE, AUDIT]),
     ];
     groups.into_iter().filter(|group| !group.items.is_empty()).collect()

@@ -9,6 +9,10 @@ use http::request::Builder;
 use http::{HeaderMap, Request, StatusCode};
 use parking_lot::Mutex;
 use prost::Message;
+use proto::ca::v1::{
+    Certificate, CertificateIssuer, CertificateState, ListCertificateIssuersResponse, ListCertificatesRequest,
+    ListCertificatesResponse, RevocationReason, RevokeCertificateRequest,
+};
 use proto::cluster::v1::{Binding, WhoAmIResponse};
 use proto::compliance::v1::{CheckEvidence, CheckResult, ComplianceStatus, CreateExceptionRequest};
 use proto::kms::v1::{
@@ -129,11 +133,15 @@ async fn every_page_renders_and_get_changes_nothing() {
     let admin = Browser::with_role("admin", "cluster");
     let overview = admin.get("/console/").await;
     assert_eq!(overview.html.matches("No data").count(), 7);
-    assert_eq!(overview.sidebar().len(), 13);
+    assert_eq!(overview.sidebar().len(), 15);
     let others = [
         "/console/keys/new?name=a&algorithm=ed25519",
         "/console/keys/pay/cards",
         "/console/keys/pay/cards/disable",
+        "/console/certificates/profiles",
+        "/console/certificates/acme-accounts",
+        "/console/certificates/pay/4a",
+        "/console/certificates/pay/4a/revoke?reason=superseded",
         "/console/policies/explain",
         "/console/approvals/4",
         "/console/approvals/4/delete",
@@ -152,6 +160,7 @@ async fn every_page_renders_and_get_changes_nothing() {
         "/console/missing",
         "/console/keys?ns=a;reboot",
         "/console/keys/pay/cards/burn",
+        "/console/certificates/pay/4a;reboot",
         "/console/compliance/checks/a;b",
     ] {
         assert_eq!(admin.get(path).await.status, StatusCode::NOT_FOUND, "{path}");
@@ -218,6 +227,45 @@ async fn subjects_page_shows_counts_and_holds() {
     let html = admin.get("/console/subjects?ns=pay").await.html;
     assert!(["12,345", "All subjects", "alert(1)", "No erasures"].iter().all(|text| html.contains(text)));
     assert!(!html.contains("<script>"));
+}
+
+#[tokio::test]
+async fn certificate_pages_search_and_revoke() {
+    let certificate = Certificate {
+        name: "namespaces/pay/certificates/4a".to_owned(),
+        names: vec![HOSTILE.to_owned()],
+        state: CertificateState::Valid.into(),
+        renewed: true,
+        ..Default::default()
+    };
+    let tenant = Browser::with_role("certificate-admin", "namespaces/pay");
+    let list = ListCertificatesResponse { certificates: vec![certificate.clone()], ..Default::default() };
+    tenant.reply(Action::ListCertificates, &list);
+    let page = tenant.get("/console/certificates?q=4A:0B&show=expiring").await;
+    assert_eq!(page.sidebar(), ["/console/", "/console/certificates"]);
+    assert!(["alert(1)", "Renewed", "ACME accounts"].iter().all(|text| page.html.contains(text)));
+    assert!(!page.html.contains("<script>"));
+    let request: ListCertificatesRequest = tenant.request(Action::ListCertificates);
+    assert_eq!(request.filter, r#"(names:"4a:0b" OR serial:"4a0b") AND renewed = false"#);
+    assert_eq!(request.expires_within.map(|within| within.seconds), Some(30 * 86_400));
+
+    let path = "/console/certificates/pay/4a/revoke";
+    let requester = Browser::with_role("certificate-requester", "namespaces/pay");
+    for (user, may_revoke) in [(&tenant, true), (&requester, false)] {
+        user.reply(Action::GetCertificate, &certificate);
+        assert_eq!(user.get("/console/certificates/pay/4a").await.html.contains(path), may_revoke);
+    }
+    let form = tenant.get(path).await;
+    assert_eq!(tenant.submit(path, &form, "reason=other").await.status, StatusCode::UNPROCESSABLE_ENTITY);
+    let revoked = tenant.submit(path, &form, "reason=key-compromise").await;
+    assert_eq!(revoked.headers["location"], "/console/certificates/pay/4a");
+    let request: RevokeCertificateRequest = tenant.request(Action::RevokeCertificate);
+    assert_eq!((request.serial.as_str(), request.reason()), ("4a", RevocationReason::KeyCompromise));
+
+    let admin = Browser::with_role("admin", "cluster");
+    let issuers = vec![CertificateIssuer { warning: "its chain expires".to_owned(), ..Default::default() }];
+    admin.reply(Action::ListCertificateIssuers, &ListCertificateIssuersResponse { issuers, ..Default::default() });
+    assert!(admin.get("/console/certificate-issuers").await.html.contains("Its chain expires."));
 }
 
 #[tokio::test]

@@ -2709,6 +2709,11 @@ pub struct ClusterStatus {
     /// then.
     #[prost(message, optional, tag = "25")]
     pub unconfirmed_clock_jump: ::core::option::Option<ClockJump>,
+    /// A human-readable warning for each certificate issuer that is due for renewal.
+    #[prost(string, repeated, tag = "26")]
+    pub certificate_issuer_warnings: ::prost::alloc::vec::Vec<
+        ::prost::alloc::string::String,
+    >,
 }
 /// One or more forward jumps in cluster time of more than one hour each.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

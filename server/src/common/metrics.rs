@@ -15,6 +15,7 @@ use prometheus_client::registry::{Registry, Unit};
 use types::Action;
 
 use super::acme_metrics::AcmeMetrics;
+use super::pki_metrics::PkiMetrics;
 use super::security_metrics::SecurityMetrics;
 
 /// The node's counters and gauges.
@@ -82,6 +83,7 @@ pub(crate) struct Metrics {
     pub(crate) usage: UsageCounters,
     pub(crate) security: SecurityMetrics,
     pub(crate) acme: AcmeMetrics,
+    pub(crate) pki: PkiMetrics,
     sinks: SinkFamilies,
     polls: PollFamilies,
 }
@@ -250,6 +252,7 @@ impl Default for Metrics {
         );
         let security = SecurityMetrics::register(&mut registry);
         let acme = AcmeMetrics::register(&mut registry);
+        let pki = PkiMetrics::register(&mut registry);
         let clock_skew = Gauge::default();
         let help = "Offset of this node's clock from the cluster's median clock; negative if behind";
         registry.register_with_unit("clock_skew", help, Unit::Seconds, clock_skew.clone());
@@ -305,6 +308,7 @@ impl Default for Metrics {
             usage,
             security,
             acme,
+            pki,
             sinks,
             polls,
             registry,

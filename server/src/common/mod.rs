@@ -11,6 +11,7 @@ pub(crate) mod grpc_status;
 pub(crate) mod limiter;
 pub(crate) mod metrics;
 pub(crate) mod node_file;
+pub(crate) mod pki_metrics;
 pub(crate) mod resource_name;
 pub(crate) mod security_metrics;
 pub(crate) mod wake_batch;

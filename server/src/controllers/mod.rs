@@ -15,6 +15,7 @@ mod audit_threads;
 mod authn_failures;
 mod authority;
 mod backup_schedule;
+mod certificate_expiry;
 mod clock_skew;
 mod compliance;
 mod destruction;
@@ -78,6 +79,7 @@ pub(crate) fn start(
     tasks.spawn("erasure", erasure::run(unsealed()));
     tasks.spawn("usage quota", quota::run_fetches(unsealed(), quota_fetches));
     tasks.spawn("key activity", key_activity::run(unsealed()));
+    tasks.spawn("certificate expiry", certificate_expiry::run(node(), unsealed()));
     tasks.spawn("detection", detection::run(node(), unsealed()));
     tasks.spawn("root key rotation", RootKeyRotator { node: node(), unsealed: unsealed() }.run());
 

@@ -75,7 +75,15 @@ async fn serve_file(Shared(node): Shared<Arc<Node>>, Path((issuer, file)): Path<
     let (Ok(issuer), Some(file)) = (CertificateIssuerName::parse(&issuer), File::parse(&file)) else {
         return not_found();
     };
-    let parts = match read(&node, &issuer, file).await {
+    let result = read(&node, &issuer, file).await;
+    if matches!(file, File::CrlDer(_) | File::CrlPem(_)) {
+        node.metrics.pki.count_crl_request(match &result {
+            Ok(_) => "served",
+            Err(refusal) if refusal.reason == Reason::NotFound => "not_found",
+            Err(_) => "unavailable",
+        });
+    }
+    let parts = match result {
         Ok(parts) => parts,
         Err(refusal) if refusal.reason == Reason::NotFound => return not_found(),
         Err(_) => {

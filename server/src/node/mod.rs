@@ -405,6 +405,7 @@ impl Node {
         let Ok(unsealed) = self.unsealed() else {
             self.metrics.sealed.set(1);
             self.metrics.security.set_gauges(Vec::new());
+            self.metrics.pki.set_sample(None);
             return;
         };
         let status = unsealed.raft.status();

@@ -177,6 +177,21 @@ fn only_the_active_version_issues() {
 }
 
 #[test]
+fn expiry_queries_skip_renewed_revoked_and_expired_certificates() {
+    let mut cluster = cluster();
+    let rows = [("a", 5), ("b", 5), ("c", 20), ("c", 90), ("d", 20), ("e", 40), ("f", 41)];
+    for (number, (host, days)) in rows.into_iter().enumerate() {
+        issue(&mut cluster, signed(number, &format!("{host}.example.org"), days)).expect("issued");
+    }
+    for number in [1, 4] {
+        run(&mut cluster, revoke("pay", number, None)).expect("revoked");
+    }
+    assert_eq!(cluster.state.certificate_counts(day(10)), (4, 1, 2));
+    let unrenewed = cluster.state.unrenewed_certificates(day(10), Millis::from_days(30));
+    assert_eq!(unrenewed.map(|(serial, _)| serial).collect::<Vec<_>>(), [serial(5)]);
+}
+
+#[test]
 fn issuer_needs_version_2_and_a_plain_url() {
     assert_eq!(run(&mut Cluster::at_version(1), create_issuer(1, None)), Err(Reason::PreconditionFailed));
     let mut cluster = cluster();

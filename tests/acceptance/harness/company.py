@@ -1,4 +1,4 @@
-"""Fills a cluster with what a small company has: keys, services, traffic, policies, approvals and incidents."""
+"""Fills a cluster with a small company's keys, certificates, services, traffic, policies, approvals and incidents."""
 
 import contextlib
 import http.client
@@ -10,11 +10,13 @@ import ssl
 from concurrent.futures import ThreadPoolExecutor
 
 from . import tools
+from .acme import Account, Binding
 from .cluster import TRUST_DOMAIN
 from .mesh import EXAMPLE, GREETING, NAMESPACE, Issuer, Mesh, send, shop_id
 from .process import TIMEOUT, CommandFailed, run, wait_for
 
 CANARY = "master-backup"
+DNS_SUFFIX = "shop.example.org"
 KEYS = """
 owner: team-shop
 keys:
@@ -51,7 +53,8 @@ class Company(contextlib.ExitStack):
 
     def start(self):
         cluster = self.cluster
-        cluster.cli("namespace", "create", NAMESPACE)
+        cluster.cli("namespace", "create", NAMESPACE, "--dns-suffix", DNS_SUFFIX)
+        self._add_certificates()
         self.cli("key", "apply", "--file", cluster.write("keys.yaml", KEYS))
         self.cli("detect", "canary", "create", CANARY)
         cluster.cli("response", "mode", "enforce", "--max-contained", "50")
@@ -93,6 +96,11 @@ class Company(contextlib.ExitStack):
             self.mesh.fetch_svid("frontend")
         with contextlib.closing(self.mesh.connect(service, svid)) as connection:
             return send(connection, "GET", path, self._issuer.token()).status
+
+    def issue(self, host, ttl="90d"):
+        """Issues a certificate for a host under DNS_SUFFIX, and returns its serial number."""
+        options = ["--dns", f"{host}.{DNS_SUFFIX}", "--ttl", ttl, "--out", self.cluster.directory / self.unique("tls")]
+        return self.cli("pki", "certificate", "issue", "web", *options)["serial"]
 
     def encrypt(self, agent_socket, key, namespace=NAMESPACE):
         """Encrypts as an agent's workload, and returns the file with the ciphertext."""
@@ -160,6 +168,21 @@ class Company(contextlib.ExitStack):
 
         with ThreadPoolExecutor(32) as pool:
             list(pool.map(create, (names[start::32] for start in range(32))))
+
+    def _add_certificates(self):
+        """Adds two issuers, of which `legacy` is due for renewal, a profile, certificates and an ACME account."""
+        cluster = self.cluster
+        for name, *options in (("corp", "--url", "http://pki.example.org"), ("legacy", "--ttl", "20d")):
+            cluster.cli("pki", "issuer", "create", name, "--subject", f"CN={name},O=Example", "--self-signed", *options)
+        self.cli("pki", "profile", "create", "web", "--issuer", "corp", "--dns-suffix", DNS_SUFFIX, "--acme")
+        for host, ttl in (("www", "10d"), ("wiki", "20d"), ("www", "90d")):
+            self.issue(host, ttl)
+        self.cli("pki", "certificate", "revoke", self.issue("old", "60d"), "--reason", "superseded")
+        key = self.cli("pki", "acme-key", "create", "--profile", "web")
+        directory = f"https://{cluster.leader().address}/acme/{NAMESPACE}/web/directory"
+        ca_file = cluster.write("acme-ca.pem", cluster.cli("ca", "root"))
+        reply = Account(cluster, Binding(directory, ca_file, key["key_id"], key["hmac_key"])).register()
+        assert reply.status == 201, reply.body
 
     def _reaches_inventory(self):
         with socket.create_connection(("127.0.0.1", self.mesh.ports["orders-outbound"]), TIMEOUT) as connection:

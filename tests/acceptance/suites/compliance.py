@@ -453,6 +453,7 @@ class Reports(SharedClusterTest):
         for algorithm in ("chacha20-poly1305", "hmac-sha-256", "ed25519", "rsa-oaep-2048-sha-256", "ml-dsa-65"):
             cluster.cli("key", "create", f"report-{algorithm}", "--algorithm", algorithm)
         cluster.cli("subject", "create", "customer-2")
+        cluster.cli("pki", "issuer", "create", "corp", "--subject", "CN=Corp", "--self-signed")
         exception = ["--check", "key-strength", "--owner", "pay", "--reason", "<b>PAY-1</b>", "--duration", "30d"]
         cluster.cli("compliance", "exception", "create", "old-rsa", *exception)
         cls.reports = [cluster.directory / "report", cluster.directory / "report-hipaa"]
@@ -481,6 +482,7 @@ class Reports(SharedClusterTest):
         document = json.loads(path.read_text())
         components = {component["bom-ref"]: component for component in document["components"]}
         self.assertTrue(any(name.startswith("authorities/") for name in components))
+        self.assertIn("certificateIssuers/corp/versions/1", components)
         components["namespaces/default/keys/retired"]["cryptoProperties"]["unknownField"] = 1
         with self.assertRaisesRegex(CommandFailed, "invalid CycloneDX"):
             run(*validate, cluster.write("corrupted-inventory.json", json.dumps(document)))
@@ -597,6 +599,19 @@ class Checks(AcceptanceTest):
         self.fix("automated-response")
         self.wait_for_status("automated-response", "pass")
 
+    def test_certificates(self):
+        self.cluster.init()
+        create = "pki issuer create corp --subject CN=Corp --self-signed --ttl 20d"
+        self.break_and_fix("certificate-crl-url", create, ISSUER="corp", URL="http://pki.example.org")
+        self.wait_for_status("certificate-issuer-renewal", "fail")
+        self.cli("pki issuer renew corp --self-signed")
+        self.wait_for_status("certificate-issuer-renewal", "pass")
+        self.wait_for_status("certificate-renewal", "not-assessed")
+        self.cli("namespace create web --dns-suffix web.example.org")
+        self.cli("pki profile create web --issuer corp --dns-suffix web.example.org --namespace web")
+        self.cli("pki certificate issue web --dns web.example.org --ttl 1d --out tls --namespace web")
+        self.wait_for_status("certificate-renewal", "pass")
+
     def test_access(self):
         self.cluster.init()
         web = spiffe_id("web")
@@ -682,7 +697,7 @@ class Checks(AcceptanceTest):
         self.assertGreaterEqual(len(results), 25)
         expected = {
             "fail": "seal-storage seal-split-knowledge cluster-redundancy dual-control audit-archive audit-forwarding "
-            "backup-recent revocation-journal",
+            "backup-recent revocation-journal certificate-crl-url",
             "pass": "key-strength key-export key-age root-key-age admin-count audit-completeness detection-rules",
             "not-assessed": "login-mfa user-deprovisioning",
         }

@@ -15,7 +15,7 @@ from urllib.parse import quote
 from harness import tools
 from harness.browser import DESKTOP, PHONE, SCREENSHOTS, Tab, chromium
 from harness.cluster import Cluster
-from harness.company import CANARY, Company
+from harness.company import CANARY, DNS_SUFFIX, Company
 from harness.keycloak import LOGIN_CLIENT, PASSWORD, Keycloak
 from harness.mesh import shop_id
 from harness.process import CommandFailed, free_port, step, wait_for
@@ -149,6 +149,7 @@ class AllPages(ConsoleTest):
     def test_pages_of_an_admin(self):
         explain = f"principal={shop_id('reports')}&action=Decrypt&resource=namespaces/shop/keys/cards"
         record = cluster.json("finding", "describe", incident)["evidence"][0]["record"]
+        serial = shop.cli("pki", "certificate", "list")[0]["serial"]
         # The name, the path, and text that the page shows only if it has loaded the cluster's data.
         pages = [
             ("overview", "", "All nodes are healthy"),
@@ -168,6 +169,13 @@ class AllPages(ConsoleTest):
             ("key-enable", "keys/default/retired/enable", "again"),
             ("identities", "identities?ns=shop", "unix:uid:"),
             ("agents", "agents", "inventory"),
+            ("certificates", "certificates?ns=shop", f"wiki.{DNS_SUFFIX}"),
+            ("certificates-empty", "certificates?ns=default", "No current certificates"),
+            ("certificate", f"certificates/shop/{serial}", "operators/root"),
+            ("certificate-revoke", f"certificates/shop/{serial}/revoke", f"www.{DNS_SUFFIX}"),
+            ("certificate-profiles", "certificates/profiles?ns=shop", DNS_SUFFIX),
+            ("acme-accounts", "certificates/acme-accounts?ns=shop", "Valid"),
+            ("certificate-issuers", "certificate-issuers", "chancery pki issuer renew legacy"),
             ("policies", "policies?ns=shop", "only-orders"),
             ("policies-empty", "policies?ns=default", "No policies here"),
             ("explain", f"policies/explain?{explain}", "only-orders"),
@@ -234,6 +242,45 @@ class AllPages(ConsoleTest):
             wait_for(problem, lambda: tab.text() and problem in str(tab.problems))
         tab.page.close()
         tab.problems.clear()
+
+
+class Certificates(ConsoleTest):
+    def test_inventory_is_ordered_by_expiry_and_can_be_searched(self):
+        tab = self.new_tab(self.add_operator("erin", "shop", "certificate-requester"))
+        tab.click("Certificates")
+        hosts = lambda: [name.removesuffix(f".{DNS_SUFFIX}") for name in tab.column("Certificates")]
+        rows = list(zip(hosts(), tab.column("Certificates", 1)))
+        self.assertEqual(rows[:4], [("www", "Renewed"), ("wiki", "Expiring"), ("old", "Revoked"), ("www", "Valid")])
+        serial = tab.column("Certificates", 4)[2]
+        for search, show, expected in (
+            ("WWW", "all", ["www", "www"]),
+            (serial.upper(), "revoked", ["old"]),
+            ("", "expiring", ["wiki"]),
+        ):
+            tab.submit("Apply", {"Search": search, "Show": show})
+            self.assertEqual(hosts(), expected)
+        tab.click(f"wiki.{DNS_SUFFIX}")
+        self.assertNotIn("Revoke", tab.text())
+
+    def test_revoke_a_certificate(self):
+        user, serial = self.add_operator("frank", "shop", "certificate-admin"), shop.issue("leaked")
+        describe = lambda: shop.cli("pki", "certificate", "describe", serial)
+        tab = self.new_tab(user)
+        for control in ("Certificates", f"leaked.{DNS_SUFFIX}", "Revoke"):
+            tab.click(control)
+        self.assertIsNone(describe()["revocation_reason"])
+        tab.submit("Revoke certificate", {"Reason": "key-compromise"})
+        self.assert_shows(tab, f"Revoked certificate {serial}.", "key-compromise")
+        self.assertEqual(describe()["revocation_reason"], "key-compromise")
+        self.assert_audited(f"operators/{user}", "RevokeCertificate")
+
+    def test_metrics_and_status_agree_with_the_pages(self):
+        for node in cluster.nodes:
+            wait_for("the expiring certificate", lambda: node.metric("certificates_expiring") == 1)
+            wait_for("the valid certificates", lambda: (node.metric('certificates{state="valid"}') or 0) >= 3)
+            due = lambda name: node.metric(f'certificate_issuer_renewal_timestamp_seconds{{issuer="{name}"}}')
+            self.assertTrue(due("legacy") < time.time() < due("corp"))
+        self.assertIn("warning: certificate issuer legacy", cluster.cli("cluster", "status"))
 
 
 class Changes(ConsoleTest):
@@ -628,7 +675,7 @@ class SingleSignOn(ConsoleTest):
 
 class Tenant(ConsoleTest):
     # Text that only the pages of the namespace `shop` have.
-    FOREIGN = "customer-data|image-resizer|only-orders|data=pci|/ns/shop/(frontend|gateway)"
+    FOREIGN = "customer-data|image-resizer|only-orders|data=pci|/ns/shop/(frontend|gateway)|wiki\\.shop"
 
     @classmethod
     def setUpClass(cls):
@@ -673,6 +720,9 @@ class Tenant(ConsoleTest):
         tab = self.new_tab(self.add_operator("mallory", self.namespace, "key-admin", "entry-admin", "auditor"))
         record = cluster.json("finding", "describe", incident)["evidence"][0]["record"]
         lists = [f"{area}?ns=shop" for area in "keys identities policies graph findings responses audit".split()]
+        lists += [f"certificates{page}?ns=shop" for page in ("", "/profiles", "/acme-accounts")]
+        serial = shop.cli("pki", "certificate", "list")[1]["serial"]
+        lists += ["certificate-issuers", f"certificates/shop/{serial}"]
         for path in (*lists, "agents", "approvals", f"approvals/{approval}", f"findings/{incident}", f"audit/{record}"):
             with self.subTest(path=path):
                 tab.open(path)
@@ -684,6 +734,7 @@ class Tenant(ConsoleTest):
         self.check_page(tab, "denied")
         for path, button in (
             ("keys/shop/cards/disable", "Disable key"),
+            (f"certificates/shop/{serial}/revoke", "Revoke certificate"),
             (f"responses/{incident}/undo", "Undo response"),
         ):
             tab.open(path)

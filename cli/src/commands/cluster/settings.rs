@@ -12,8 +12,8 @@ use crate::commands::operator::views::OperatorView;
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::input::values::{from_wire_duration, parse_duration, to_wire_duration};
-use crate::output::Show;
 use crate::output::fields::{json_duration, rfc3339, table_duration, table_time};
+use crate::output::{Show, printable};
 
 /// Subcommands of `cluster lease`.
 #[derive(Subcommand, Debug)]
@@ -48,6 +48,8 @@ pub(crate) struct SettingsView {
     unconfirmed_clock_jump: Option<ClockJumpView>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     recovered_operators: Vec<OperatorView>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    certificate_issuer_warnings: Vec<String>,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     peer_unseal_enabled: bool,
 }
@@ -93,6 +95,7 @@ impl SettingsView {
             unconfirmed_clock_jump: wire.unconfirmed_clock_jump.as_ref().map(ClockJumpView::from_wire),
             peer_unseal_enabled: wire.peer_unseal_enabled,
             recovered_operators: wire.recovered_operators.iter().cloned().map(OperatorView::from).collect(),
+            certificate_issuer_warnings: wire.certificate_issuer_warnings.clone(),
         }
     }
 
@@ -110,6 +113,7 @@ impl SettingsView {
             .chain(step)
             .chain(peers)
             .chain(self.recovered_operators.iter().filter_map(recovered_admin_warning))
+            .chain(self.certificate_issuer_warnings.iter().map(|text| format!("warning: {}", printable(text))))
             .collect()
     }
 }

@@ -14,6 +14,7 @@ mod load;
 pub(crate) mod mask;
 pub(crate) mod mesh;
 pub(crate) mod mtls;
+pub(crate) mod pki;
 pub(crate) mod refuse;
 pub(crate) mod register;
 pub(crate) mod rewrap;

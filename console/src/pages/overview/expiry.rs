@@ -12,10 +12,11 @@ use proto::kms::v1::{ListKeysRequest, ListKeysResponse};
 use types::{Action, Millis, Time};
 
 use super::NAMESPACES_MAX;
+use crate::pages::certificates::issuers;
 use crate::pages::context::Context;
 use crate::pages::failure::Failure;
 use crate::pages::keys;
-use crate::pages::navigation::{AGENTS, KEYS, parent};
+use crate::pages::navigation::{AGENTS, CERTIFICATE_ISSUERS, KEYS, parent};
 use crate::pages::view::{Cell, Part, Section, Tone, short_name, time};
 
 /// How far ahead keys, operators and agents are listed.
@@ -36,14 +37,15 @@ pub(super) async fn fetch(context: &Context) -> Option<Deadlines> {
         return None;
     }
     let horizon = context.session.now.after(HORIZON);
-    let (keys, operators, agents, root) = futures::join!(
+    let (keys, operators, agents, root, issuers) = futures::join!(
         all_keys(context, horizon),
         operators(context, horizon),
         agents(context, horizon),
-        api_root(context)
+        api_root(context),
+        certificate_issuers(context)
     );
     let mut all = Deadlines::default();
-    for result in [keys, operators, agents, root] {
+    for result in [keys, operators, agents, root, issuers] {
         all.merge(result);
     }
     Some(all)
@@ -166,6 +168,17 @@ async fn api_root(context: &Context) -> Result<Deadlines, Failure> {
         let tls: ApiTls = context.call(Action::GetApiTls, GetApiTlsRequest {}).await?;
         let root = tls.active_root.unwrap_or_default();
         deadlines.add(root.expire_time, "API root expires", Cell::name(root.id.chars().take(16).collect::<String>()));
+    }
+    Ok(deadlines)
+}
+
+async fn certificate_issuers(context: &Context) -> Result<Deadlines, Failure> {
+    let mut deadlines = Deadlines::default();
+    if CERTIFICATE_ISSUERS.is_offered(context) {
+        for issuer in issuers::fetch(context).await? {
+            let subject = Cell::name(&issuer.name).link(CERTIFICATE_ISSUERS.path.to_owned());
+            deadlines.add(issuer.expire_time, "Certificate issuer expires", subject);
+        }
     }
     Ok(deadlines)
 }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use compliance::facts::{self, Facts, INACTIVITY_MAX, KeyKind, LocalNode, Log, Search};
+use compliance::facts::{self, CERTIFICATE_NOTICE, Facts, INACTIVITY_MAX, KeyKind, LocalNode, Log, Search};
 use crypto::asymmetric::KeyType;
 use kms::masking::Template;
 use kms::{Algorithm, Purpose};
@@ -53,6 +53,9 @@ pub(super) fn gather(state: &State, authorizer: &Authorizer, observed: Observati
         enforces_responses: settings.mode == ResponseMode::Enforce,
         open_findings: open_findings(state),
         has_destructions: state.destructions().next().is_some(),
+        certificate_issuers: certificate_issuers(state),
+        valid_certificate_count: state.certificate_counts(now).0,
+        unrenewed_certificates: unrenewed_certificates(state, now),
         local: observed.local,
         logs: observed.logs,
     }
@@ -216,6 +219,28 @@ fn entries(state: &State, now: Time) -> Vec<facts::Entry> {
         }));
     }
     entries
+}
+
+fn certificate_issuers(state: &State) -> Vec<facts::CertificateIssuer> {
+    let issuers = state.certificate_issuers().filter_map(|(name, row)| {
+        Some(facts::CertificateIssuer {
+            resource: format!("certificateIssuers/{name}"),
+            renewal_due: state.certificate_issuer_renewal_time(name)?,
+            expires: row.active()?.1.chain.as_ref()?.not_after(),
+            has_url: row.settings.url.is_some(),
+        })
+    });
+    issuers.collect()
+}
+
+fn unrenewed_certificates(state: &State, now: Time) -> Vec<facts::Certificate> {
+    let certificates = state.unrenewed_certificates(now, CERTIFICATE_NOTICE).map(|(serial, row)| facts::Certificate {
+        resource: format!("namespaces/{}/certificates/{}", row.namespace, serial.to_hex()),
+        name: row.names.first().map(ToString::to_string).unwrap_or_default(),
+        issued: row.created,
+        expires: row.not_after,
+    });
+    certificates.collect()
 }
 
 fn open_findings(state: &State) -> Vec<facts::Finding> {

@@ -291,6 +291,7 @@ impl Query for wire::GetStatusRequest {
             pending_clock_jump: pending_clock_jump(&context.state),
             unconfirmed_clock_jump: unconfirmed_clock_jump(&context.state),
             recovered_operators: recovered_admins(&context.state),
+            certificate_issuer_warnings: crate::services::wire::pki::renewal_warnings(&context.state),
             peer_unseal_enabled: context.state.peer_unseal().is_some_and(|row| row.enabled),
         };
         Ok((response, Detail::new()))

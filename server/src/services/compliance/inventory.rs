@@ -2,13 +2,14 @@
 //!
 //! It reads neither labels nor use counts nor the list of canary keys, so a canary looks like any other key.
 
+use ::ca::pki::IssuerKeyType;
 use ::ca::{Authority, AuthorityState};
 use ::compliance::report::{Algorithm as Description, Asset, CertificateAsset, KeyAsset, KeyState};
 use ::crypto::hash::sha256;
 use ::crypto::wrap::OVERHEAD_BYTES;
 use ::kms::{Algorithm, Key, Origin, VersionState};
 use state::State;
-use state::rows::{Namespace, NamespaceLifecycle};
+use state::rows::{CertificateIssuerState, Namespace, NamespaceLifecycle};
 use types::{KeyName, NamespaceName};
 
 /// Returns every asset, one at a time.
@@ -17,7 +18,7 @@ pub(super) fn assets(state: &State) -> impl Iterator<Item = Asset> {
         [namespace_key(name, namespace), subject_keys(state, name, namespace)].into_iter().flatten()
     });
     let keys = state.all_keys().filter_map(move |((namespace, name), key)| named_key(state, namespace, name, key));
-    let keys = cluster_keys(state).into_iter().chain(namespace_keys).chain(keys);
+    let keys = cluster_keys(state).into_iter().chain(issuer_keys(state)).chain(namespace_keys).chain(keys);
     keys.map(Asset::Key).chain(certificates(state).into_iter().map(Asset::Certificate))
 }
 
@@ -41,6 +42,39 @@ fn jwt_key(authority: &Authority) -> Option<KeyAsset> {
         activate_time: authority.activated,
         ..new_key(format!("authorities/{}/jwt-key", authority.key.to_hex()), Algorithm::EcdsaP256Sha256)?
     })
+}
+
+/// Returns the key of each version of each certificate issuer.
+fn issuer_keys(state: &State) -> Vec<KeyAsset> {
+    let mut assets = Vec::new();
+    for (name, issuer) in state.certificate_issuers() {
+        for (number, version) in &issuer.versions {
+            let algorithm = match version.key.key_type {
+                IssuerKeyType::EcdsaP256 => Algorithm::EcdsaP256Sha256,
+                IssuerKeyType::EcdsaP384 => Algorithm::EcdsaP384Sha384,
+                IssuerKeyType::Rsa2048 => Algorithm::RsaPkcs12048Sha256,
+                IssuerKeyType::Rsa3072 => Algorithm::RsaPkcs13072Sha256,
+                IssuerKeyType::Rsa4096 => Algorithm::RsaPkcs14096Sha256,
+            };
+            let key_state = match version.state {
+                CertificateIssuerState::Pending => KeyState::PreActivation,
+                CertificateIssuerState::Active => KeyState::Active,
+                CertificateIssuerState::Retired => KeyState::Deactivated,
+            };
+            let chain = version.chain.iter();
+            let properties: Vec<_> = chain
+                .flat_map(|chain| [("subject", chain.subject()), ("expire-time", chain.not_after().to_rfc3339())])
+                .collect();
+            let key = new_key(format!("certificateIssuers/{name}/versions/{number}"), algorithm);
+            assets.extend(key.map(|key| KeyAsset {
+                state: key_state,
+                create_time: Some(version.created),
+                properties,
+                ..key
+            }));
+        }
+    }
+    assets
 }
 
 /// Returns the namespace's key-encryption key.

@@ -55,6 +55,15 @@ pub(crate) fn issuer_with_chains(
     issuer
 }
 
+/// Returns the warning of each issuer that is due for renewal.
+pub(crate) fn renewal_warnings(state: &State) -> Vec<String> {
+    let now = clock::now();
+    let is_due =
+        |name: &CertificateIssuerName| state.certificate_issuer_renewal_time(name).is_some_and(|due| now >= due);
+    let due = state.certificate_issuers().filter(|(name, _)| is_due(name));
+    due.map(|(name, row)| format!("certificate issuer {name}: {}", issuer_summary(state, name, row).warning)).collect()
+}
+
 /// Parses an `IssuerKeyType`. Returns `None` if it is unspecified.
 ///
 /// # Errors

@@ -138,6 +138,27 @@ impl State {
         self.indexes().certificates.unrevoked_by_names.range(later).next().is_some_and(|(other, _, _)| *other == names)
     }
 
+    /// Returns the cluster's valid certificates that expire within `period` of `now` and were not renewed, ordered by
+    /// expiry. It reads every certificate that expires in that period.
+    pub fn unrenewed_certificates(&self, now: Time, period: Millis) -> impl Iterator<Item = (Serial, &Certificate)> {
+        let rows = self.certificates_by_expiry(None, Some((now, Serial::MIN)));
+        rows.take_while(move |(_, row)| row.not_after <= now.after(period))
+            .filter(move |(_, row)| row.revocation.is_none() && !self.is_certificate_renewed(row))
+    }
+
+    /// Returns the numbers of valid, expired and revoked certificates in the cluster. An expired certificate that was
+    /// revoked counts as revoked. It reads the index entries of the expired ones.
+    #[must_use]
+    pub fn certificate_counts(&self, now: Time) -> (usize, usize, usize) {
+        let index = &self.indexes().certificates;
+        let (mut unrevoked, mut expired) = (0, 0);
+        for set in index.unrevoked_by_namespace.values() {
+            unrevoked += set.len();
+            expired += set.iter().take_while(|(not_after, _)| *not_after < now).count();
+        }
+        (unrevoked - expired, expired, index.all.len() - unrevoked)
+    }
+
     /// Returns the certificates that an issuer key signed and that expire at or after `since`, ordered by expiry.
     pub fn certificates_of_issuer_key<'a>(
         &'a self,

@@ -1,0 +1,54 @@
+//! Step 17: creates a self-signed certificate issuer and a profile, issues a certificate and revokes it. Checks that
+//! the CRL lists it only after the revocation.
+
+use chancery_client::proto::ca::v1::{
+    CertificateIssuer, CreateCertificateIssuerRequest, CreateCertificateRequest, GetCrlRequest, PkiProfile,
+    RevokeCertificateRequest, SetCertificateProfileRequest,
+};
+use chancery_client::proto::cluster::v1::{CreateNamespaceRequest, Namespace};
+use chancery_client::{CertificateKey, CertificateKeyType, Client};
+
+use super::super::dev_cluster::DevCluster;
+use super::super::report::StepOutcome;
+use super::super::step_error::{StepError, allow_existing};
+
+const NAMESPACE: &str = "intranet";
+const ISSUER: &str = "certificateIssuers/dev";
+const DNS_SUFFIX: &str = "intranet.test";
+
+pub(crate) async fn run(cluster: &DevCluster) -> Result<StepOutcome, StepError> {
+    let (client, parent) = (cluster.client()?, format!("namespaces/{NAMESPACE}"));
+    let (profile, host) = (format!("{parent}/certificateProfiles/web"), format!("wiki.{DNS_SUFFIX}"));
+    set_up(client, &profile).await?;
+    let csr = CertificateKey::generate(CertificateKeyType::EcdsaP256)?.leaf_request()?;
+    let request = CreateCertificateRequest { profile, csr, dns_names: vec![host.clone()], ..Default::default() };
+    let serial = client.pki().create_certificate(request).await?.serial;
+    StepError::ensure(!is_on_crl(client, &serial).await?, || format!("the CRL lists the new certificate {serial}"))?;
+
+    let request = RevokeCertificateRequest { parent, serial: serial.clone(), ..Default::default() };
+    client.pki().revoke_certificate(request).await?;
+    StepError::ensure(is_on_crl(client, &serial).await?, || format!("the CRL lacks the revoked certificate {serial}"))?;
+    Ok(StepOutcome::Passed(format!("{host} issued, revoked and on the CRL")))
+}
+
+/// Creates the namespace, the issuer and the profile, unless an earlier run has.
+async fn set_up(client: &Client, profile: &str) -> Result<(), StepError> {
+    let dns_suffixes = vec![DNS_SUFFIX.to_owned()];
+    let namespace = Some(Namespace { dns_suffixes: dns_suffixes.clone(), ..Default::default() });
+    let request = CreateNamespaceRequest { namespace_id: NAMESPACE.to_owned(), namespace, ..Default::default() };
+    allow_existing(client.namespaces().create(request).await)?;
+    let subject = "CN=Chancery Development CA".to_owned();
+    let issuer = Some(CertificateIssuer { name: ISSUER.to_owned(), subject, ..Default::default() });
+    let request = CreateCertificateIssuerRequest { issuer, self_signed: true, ..Default::default() };
+    allow_existing(client.pki().create_issuer(request).await)?;
+    let profile =
+        PkiProfile { name: profile.to_owned(), issuer: ISSUER.to_owned(), dns_suffixes, ..Default::default() };
+    client.pki().set_profile(SetCertificateProfileRequest { profile: Some(profile), ..Default::default() }).await?;
+    Ok(())
+}
+
+/// Searches the issuer's CRLs for a serial number. It has 20 mostly random bytes, so it cannot occur by chance.
+async fn is_on_crl(client: &Client, serial: &str) -> Result<bool, StepError> {
+    let crls = client.pki().get_crl(GetCrlRequest { name: ISSUER.to_owned(), version: 0 }).await?.crls;
+    Ok(crls.iter().any(|crl| hex::encode(&crl.der).contains(serial)))
+}

@@ -7,9 +7,8 @@ use chancery_client::Client;
 use chancery_client::proto::cluster::v1::GetNamespaceRequest;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use types::Reason;
+use types::{NamespaceName, Reason};
 
-use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::input::manifest::Change;
@@ -33,12 +32,12 @@ pub(crate) async fn check_quota(
     client: &Client,
     new_count: usize,
     kind: QuotaKind,
-    context: &Context,
+    name: &NamespaceName,
 ) -> Result<(), Failure> {
     if new_count < 2 {
         return Ok(());
     }
-    let namespace = match client.namespaces().get(GetNamespaceRequest { name: context.parent() }).await {
+    let namespace = match client.namespaces().get(GetNamespaceRequest { name: format!("namespaces/{name}") }).await {
         // A caller that may create resources is not always allowed to read the namespace's quota.
         Err(error) if matches!(error.reason(), Some(Reason::PermissionDenied | Reason::NotFound)) => return Ok(()),
         namespace => namespace?,
@@ -49,7 +48,6 @@ pub(crate) async fn check_quota(
     };
     match max.map(|max| u64::from(max).saturating_sub(used)) {
         Some(remaining) if new_count as u64 > remaining => {
-            let name = context.namespace();
             let message = format!(
                 "cannot create {new_count} {noun}: the quota of namespace `{name}` allows only {remaining} more; nothing was changed"
             );
@@ -106,20 +104,28 @@ impl Show for ApplyReport {
 
 /// Reads a YAML or JSON manifest. The path `-` means stdin.
 pub(crate) fn read_manifest<T: DeserializeOwned>(path: &Path) -> Result<T, Failure> {
+    serde_saphyr::from_str(&read_text(path)?).map_err(|error| unreadable(path, &error.to_string()))
+}
+
+/// Reads a text file of limited size. The path `-` means stdin.
+pub(crate) fn read_text(path: &Path) -> Result<String, Failure> {
     let mut bytes = Vec::new();
     let source: std::io::Result<Box<dyn std::io::Read>> = match path.to_str() {
         Some("-") => Ok(Box::new(std::io::stdin())),
         _ => std::fs::File::open(path).map(|file| Box::new(file) as Box<dyn std::io::Read>),
     };
     let read_result = source.and_then(|reader| reader.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes));
-    let failed = |reason: String| Failure::new(Exit::Invalid, format!("cannot read `{}`: {reason}", path.display()));
+    let failed = |reason: String| unreadable(path, &reason);
     match read_result {
         Err(error) => Err(failed(error.to_string())),
         Ok(length) if length as u64 > FILE_BYTES_MAX => Err(failed("the file is larger than 16 MiB".to_owned())),
         Ok(_) => {
             let text = crypto::pki_file::to_utf8(&bytes);
-            let text = str::from_utf8(text.expose()).map_err(|error| failed(error.to_string()))?;
-            serde_saphyr::from_str(text).map_err(|error| failed(error.to_string()))
+            str::from_utf8(text.expose()).map(str::to_owned).map_err(|error| failed(error.to_string()))
         }
     }
+}
+
+fn unreadable(path: &Path, reason: &str) -> Failure {
+    Failure::new(Exit::Invalid, format!("cannot read `{}`: {reason}", path.display()))
 }

@@ -1,17 +1,18 @@
-//! Entry points for `fuzz/` into the manifest handling of `key apply` and `entry apply`, and into the
+//! Entry points for `fuzz/` into the manifest handling of `key apply`, `entry apply` and `entry import`, and into the
 //! parsers of `mask`.
 
 use std::path::Path;
 
 use chancery_client::proto::ca::v1::{CreateEntryRequest, Entry};
 use chancery_client::proto::kms::v1::{CreateKeyRequest, Key};
-use types::NamespaceName;
+use types::{NamespaceName, Time, TrustDomain};
 
 use super::apply::read_manifest;
 use super::masking::reader::{Reader, Syntax};
 use super::masking::rules::Rules;
 use crate::failure::Failure;
 use crate::input::manifest;
+use crate::input::values::short_name;
 
 /// Plans `key apply --prune` and returns one item per step, which is `Some` for a create. Returns `None` if the file is
 /// invalid.
@@ -31,6 +32,33 @@ pub fn entries(
 ) -> Option<Vec<Option<CreateEntryRequest>>> {
     use manifest::entries::{Manifest, Step, plan};
     let steps = plan(&read_manifest::<Manifest>(file).ok()?, namespace, existing, true).ok()?;
+    Some(steps.into_iter().map(|step| if let Step::Create(request) = step { Some(*request) } else { None }).collect())
+}
+
+/// Plans `entry import --from spire`, with the same result shape as [`keys`]. In the trust domain `example.org`, the
+/// namespace owns `/billing`, and `agents/web-1` replaces the parent `/web`.
+#[must_use]
+pub fn spire_entries(
+    text: &str,
+    namespace: &NamespaceName,
+    existing: &[Entry],
+) -> Option<Vec<Option<CreateEntryRequest>>> {
+    use manifest::entries::Step;
+    use manifest::entries::spire::{Destination, Export, Mapping, map};
+    let destination = Destination {
+        trust_domain: TrustDomain::parse("example.org").ok()?,
+        namespaces: [namespace.clone()].into(),
+        has_all_namespaces: true,
+        prefixes: [("/billing".to_owned(), namespace.clone())].into_iter().collect(),
+        parents: [("spiffe://example.org/web".to_owned(), "agents/web-1".to_owned())].into(),
+        now: Time(1_000),
+    };
+    let mut steps = Vec::new();
+    for item in map(&Export::parse(text).ok()?, &destination) {
+        let Mapping::Entry(entry) = item.mapping else { continue };
+        let current = existing.iter().find(|current| short_name(&current.name) == entry.name);
+        steps.extend(entry.plan(current.cloned()).ok()?);
+    }
     Some(steps.into_iter().map(|step| if let Step::Create(request) = step { Some(*request) } else { None }).collect())
 }
 

@@ -49,6 +49,7 @@ struct JournalView {
     revoked_roles: usize,
     removed_entries: usize,
     removed_dns_suffixes: usize,
+    changed_path_prefixes: usize,
     required_selectors: usize,
     denied_profiles: usize,
     raised_min_versions: usize,
@@ -69,7 +70,7 @@ impl Show for JournalView {
         let mut text = format!(
             "verified the revocation journal of cluster {}: {}, up to log index {} of generation {}\n\
              destroyed: {}, {}; disabled: {}; revoked: {}, {}, {}; \
-             entries removed: {}; DNS suffixes removed: {}; minimum versions raised: {}; \
+             entries removed: {}; DNS suffixes removed: {}; path prefixes changed: {}; minimum versions raised: {}; \
              namespaces restricted: {}, closed or destroyed: {}\n\
              data subjects erased: {}; legal holds placed: {}\n\
              certificates revoked: {}\n\
@@ -88,6 +89,7 @@ impl Show for JournalView {
             counted(self.revoked_roles as u64, "role"),
             self.removed_entries,
             self.removed_dns_suffixes,
+            self.changed_path_prefixes,
             self.raised_min_versions,
             self.required_selectors.saturating_add(self.denied_profiles),
             self.closed_namespaces,
@@ -167,6 +169,7 @@ fn summarize(journal: &VerifiedJournal) -> JournalView {
             matches!(fact, JournalEvent::Pki(audit::PkiEvent::CertificateRevoked { .. }))
         }),
         removed_dns_suffixes: count(|fact| matches!(fact, JournalEvent::SuffixWithdrawn { .. })),
+        changed_path_prefixes: count(|fact| matches!(fact, JournalEvent::PathPrefixChanged { .. })),
         required_selectors: count(|fact| matches!(fact, JournalEvent::SelectorRequired { .. })),
         denied_profiles: count(|fact| matches!(fact, JournalEvent::ProfileDenied { .. })),
         deactivated_users: count(|fact| matches!(fact, JournalEvent::Access(AccessEvent::UserDeactivated { .. }))),

@@ -5,6 +5,7 @@ use proto::ca::v1::{
     Agent, Entry, EntryState, ListAgentsRequest, ListAgentsResponse, ListEntriesRequest, ListEntriesResponse,
     ListRevocationsRequest, ListRevocationsResponse, Revocation,
 };
+use proto::cluster::v1::{GetNamespaceRequest, Namespace};
 use types::{Action, Time};
 
 use super::context::Context;
@@ -24,8 +25,12 @@ pub(crate) async fn list_entries(context: Context) -> Response {
             Ok(Listing { items: list.entries, next: list.next_page_token })
         }
     });
-    let (switcher, listing, revocations) =
-        futures::join!(IDENTITIES.switcher(context, ""), fetch, revocations(context, &namespace));
+    let (switcher, listing, revocations, prefixes) = futures::join!(
+        IDENTITIES.switcher(context, ""),
+        fetch,
+        revocations(context, &namespace),
+        path_prefixes(context, &namespace)
+    );
     let empty = if search.is_empty() {
         let command = format!(
             "chancery entry create billing --parent agents/web-1 --selector unix:uid:1000 --namespace {namespace}"
@@ -40,6 +45,7 @@ pub(crate) async fn list_entries(context: Context) -> Response {
         .filters(Form::filters(IDENTITIES.path, "Apply").field(switcher).field(search_field))
         .section(Section::new("Registration entries", parts).live_if(search.is_empty()))
         .sections(revocations.map(|section| section.live_if(search.is_empty())))
+        .sections(prefixes)
         .render(context)
 }
 
@@ -91,6 +97,27 @@ async fn revocations(context: &Context, namespace: &str) -> Option<Section> {
     };
     let description = "Set by admins. Automated containment is listed under Responses.";
     Some(Section::new("Quarantines and revocations", parts).description(description))
+}
+
+/// Lists the namespace's path prefixes, if it has any.
+async fn path_prefixes(context: &Context, namespace: &str) -> Option<Section> {
+    if context.is_refresh || !context.access.allows(Action::GetNamespace, namespace) {
+        return None;
+    }
+    let request = GetNamespaceRequest { name: parent(namespace) };
+    let parts = match context.call::<Namespace>(Action::GetNamespace, request).await {
+        Err(failure) => failure.parts(),
+        Ok(row) if row.path_prefixes.is_empty() && row.removed_path_prefixes.is_empty() => return None,
+        Ok(row) => {
+            let assigned = row.path_prefixes.iter().map(|path| [Cell::name(path), Cell::badge(Tone::Good, "assigned")]);
+            let removed = row.removed_path_prefixes.iter().map(|path| {
+                [Cell::name(path), Cell::badge(Tone::Neutral, "removed").note("No SVIDs are issued under it")]
+            });
+            vec![Part::table("Path prefixes", ["Prefix", "State"], assigned.chain(removed))]
+        }
+    };
+    let description = format!("The namespace owns the SPIFFE IDs under these paths, and under /ns/{namespace}/.");
+    Some(Section::new("Path prefixes", parts).description(&description))
 }
 
 fn revocation_row(revocation: &Revocation) -> [Cell; 5] {

@@ -7,6 +7,7 @@ use std::path::PathBuf;
 
 use ::types::NamespaceName;
 use ::types::limits::SVID_TTL_DEFAULT;
+use ::types::path_prefixes::is_under;
 use chancery_client::proto::ca::v1::{CreateEntryRequest, Entry};
 use chancery_client::proto::kms::v1::{CreateKeyRequest, Key};
 
@@ -34,6 +35,16 @@ pub(super) const ENTRIES: Target = Target::new("cli-entries", entries, || {
 })
 .tokens(YAML_TOKENS)
 .spare_bytes(ALIAS_EXPANSION_BYTES);
+
+/// The input file of `entry import --from spire`.
+pub(super) const SPIRE: Target = Target::new("cli-spire", spire, || {
+    let steps = ::cli::fuzzing::spire_entries(SPIRE_FILE, &namespace(), &[]);
+    assert_eq!(steps.map(|steps| steps.len()), Some(1), "seed should be imported");
+    text_seeds(&[SPIRE_FILE])
+})
+.tokens(&[b"{a}", b"/ns/pay/", b"/spire/server", b"gid:", b"sha256:", b"systemd", b"id:", b"true", b"4294967295"])
+// Each `{},` is an entry with its own report.
+.spare_bytes(4 << 20);
 
 const PARENT: &str = "namespaces/pay";
 /// Extra memory allowance: a short YAML alias expands to a full copy of its anchor.
@@ -88,6 +99,12 @@ entries:
     expire_time: 2027-01-01T00:00:00Z
 ";
 
+const SPIRE_FILE: &str = r#"{"entries":[{"id":"prod.0a1b","admin":false,"created_at":"1","expires_at":"4000000000",
+"spiffe_id":{"trust_domain":"example.org","path":"/billing/api"},"dns_names":["api.pay.example"],"hint":"main",
+"parent_id":{"trust_domain":"example.org","path":"/web"},"federates_with":["other.example"],"x509_svid_ttl":600,
+"selectors":[{"type":"unix","value":"uid:1000"},{"type":"k8s","value":"pod-label:app:api"}],"jwt_svid_ttl":0,
+"additional_attributes":{"jwt_svid_include_jti":true}}],"next_page_token":""}"#;
+
 fn namespace() -> NamespaceName {
     NamespaceName::parse("pay").unwrap()
 }
@@ -136,6 +153,21 @@ fn entries(input: &[u8]) {
     existing.push(Entry { name: format!("{PARENT}/entries/no name"), ..Entry::default() });
     let second_plan = ::cli::fuzzing::entries(&path, &namespace(), existing).expect("file should parse a second time");
     assert!(second_plan.is_empty(), "applying the file twice is not idempotent");
+}
+
+fn spire(input: &[u8]) {
+    let Ok(text) = str::from_utf8(input) else { return };
+    let Some(steps) = ::cli::fuzzing::spire_entries(text, &namespace(), &[]) else { return };
+    let created: Vec<Entry> =
+        steps.into_iter().map(|step| entry_from_request(step.expect("every step should be a create"))).collect();
+    for Entry { path, parent_agent, selectors, .. } in &created {
+        assert!(is_under(path, "/billing") || path.starts_with("/ns/pay/"), "{path} is outside the namespace");
+        assert_eq!(parent_agent, "agents/web-1");
+        assert!(!selectors.is_empty() && !selectors.iter().any(|selector| selector.starts_with("unix:gid:")));
+        assert!(!selectors.iter().chain([path]).any(|text| text.contains('{')), "an entry became a template");
+    }
+    let second_plan = ::cli::fuzzing::spire_entries(text, &namespace(), &created).expect("file should parse again");
+    assert!(second_plan.is_empty(), "importing the file twice is not idempotent");
 }
 
 /// Returns the entry that a cluster would create for this request.

@@ -98,6 +98,7 @@ pub const ALL: &[Target] = &[
     agent::PATH,
     cli::KEYS,
     cli::ENTRIES,
+    cli::SPIRE,
     data_set::DATA_SET,
     raft::PAYLOAD,
     raft::MESSAGE,

@@ -2,9 +2,11 @@
 
 use std::path::PathBuf;
 
+use chancery_client::Client;
 use chancery_client::api::Entries;
 use chancery_client::proto::ca::v1::BatchWriteEntriesRequest;
 use clap::Args;
+use types::NamespaceName;
 
 use super::fetch_entries;
 use crate::commands::apply::{AppliedStep, ApplyReport, QuotaKind, check_quota, read_manifest};
@@ -36,26 +38,30 @@ pub(super) async fn run(args: ApplyArgs, context: &Context) -> Result<(), Failur
     let existing = fetch_entries(&FilterArgs::default(), context).await?;
     let steps = plan(&declared, context.namespace(), existing, args.prune)
         .map_err(|problems| Failure::new(Exit::Invalid, format!("nothing was changed: {}", problems.join("\n  "))))?;
-    validate_and_apply(&steps, context).await?;
+    validate_and_apply(&context.client().await?, context.namespace(), &steps, context.dry_run()).await?;
     let changed = steps.iter().filter(|step| !matches!(step, Step::Delete(_))).count();
     let unchanged = declared.entries.len().saturating_sub(changed);
     context.print(&ApplyReport { steps: steps.into_iter().map(AppliedStep::from).collect(), unchanged })
 }
 
 /// Validates all steps, then applies them unless this is a dry run. A validation error changes nothing.
-pub(super) async fn validate_and_apply(steps: &[Step], context: &Context) -> Result<(), Failure> {
-    let batches = batches(context.namespace(), steps);
-    let client = context.client().await?;
+pub(super) async fn validate_and_apply(
+    client: &Client,
+    namespace: &NamespaceName,
+    steps: &[Step],
+    dry_run: bool,
+) -> Result<(), Failure> {
+    let batches = batches(namespace, steps);
     if batches.len() > 1 {
         // The server validates each batch separately, so check the quota for all batches together.
         let new_count = steps.iter().filter(|step| matches!(step, Step::Create(_))).count();
-        check_quota(&client, new_count, QuotaKind::Entries, context).await?;
+        check_quota(client, new_count, QuotaKind::Entries, namespace).await?;
         let (changes, batches) = (steps.len(), batches.len());
         note(&format!("note: {changes} changes are split into {batches} batches; each batch is atomic"));
     }
     let entries = client.entries();
     write_batches(&entries, &batches, true).await.map_err(|(_, failure)| failure.append("nothing was changed"))?;
-    if !context.dry_run() {
+    if !dry_run {
         let progress = |completed| {
             format!(
                 "at least {completed} of {} changes were applied; repeat the command to apply the rest",
@@ -70,7 +76,7 @@ pub(super) async fn validate_and_apply(steps: &[Step], context: &Context) -> Res
 }
 
 /// Sends the batches in order. On failure, also returns the number of changes in the batches that succeeded.
-async fn write_batches(
+pub(super) async fn write_batches(
     entries: &Entries,
     batches: &[BatchWriteEntriesRequest],
     validate_only: bool,

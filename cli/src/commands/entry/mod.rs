@@ -1,17 +1,18 @@
 //! `chancery entry`: manages workload registration entries. Entries are validated by the server.
 
 mod apply;
+mod import;
 mod prune;
 pub(crate) mod views;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use chancery_client::ResponseStream;
 use chancery_client::proto::ca::v1::{
     CreateEntryRequest, DeleteEntryRequest, Entry, GetEntryRequest, ListEntriesRequest, UpdateEntryRequest,
     WatchEntriesRequest, WatchEntriesResponse,
 };
+use chancery_client::{Client, ResponseStream};
 use clap::{Args, Subcommand};
 use serde::Serialize;
 use types::{EntryName, Millis, NamespaceName, Reason, Time, TrustDomain};
@@ -46,6 +47,12 @@ pub(crate) enum EntryCommand {
     Watch,
     /// Create and update the namespace's entries to match a file
     Apply(apply::ApplyArgs),
+    /// Import SPIRE's entries, each into the namespace that owns its SPIFFE ID
+    ///
+    /// An entry that cannot be mapped is skipped and listed with the reason. The others are imported, and the exit code
+    /// is then 6. It is safe to import again. With `--namespace`, only that namespace's entries are imported. See
+    /// docs/operate/spire-migration.md.
+    Import(import::ImportArgs),
     /// Delete orphaned entries, which no agent serves
     ///
     /// Orphaned entries are never deleted automatically, because their agent may join later. `--dry-run` lists what
@@ -162,6 +169,8 @@ pub(crate) async fn run(command: EntryCommand, context: &Context) -> Result<(), 
         EntryCommand::Delete(args) => delete(&args.entry, context).await,
         EntryCommand::Watch => watch(context).await,
         EntryCommand::Apply(args) => apply::run(args, context).await,
+        // The hints below are for a single namespace.
+        EntryCommand::Import(args) => return Box::pin(import::run(args, context)).await,
         EntryCommand::Prune(args) => prune::run(args, context).await,
     };
     result.map_err(|failure| {
@@ -230,13 +239,17 @@ async fn list(args: FilterArgs, context: &Context) -> Result<(), Failure> {
 }
 
 pub(crate) async fn fetch_entries(args: &FilterArgs, context: &Context) -> Result<Vec<Entry>, Failure> {
-    let entries = context.client().await?.entries();
+    fetch_entries_of(&context.client().await?, context.namespace(), &args.filter).await
+}
+
+async fn fetch_entries_of(client: &Client, namespace: &NamespaceName, filter: &str) -> Result<Vec<Entry>, Failure> {
+    let entries = client.entries();
     let fetch = async |page_token| {
         let request = ListEntriesRequest {
-            parent: context.parent(),
+            parent: format!("namespaces/{namespace}"),
             page_size: PAGE_SIZE,
             page_token,
-            filter: args.filter.clone(),
+            filter: filter.to_owned(),
         };
         entries.list(request).await.map(|page| (page.entries, page.next_page_token))
     };

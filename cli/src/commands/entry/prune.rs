@@ -29,7 +29,7 @@ pub(crate) struct PruneArgs {
 pub(super) async fn run(args: PruneArgs, context: &Context) -> Result<(), Failure> {
     let orphans = orphans(fetch_entries(&FilterArgs::default(), context).await?, now().before(args.older_than));
     let steps: Vec<Step> = orphans.iter().cloned().map(Step::delete).collect();
-    validate_and_apply(&steps, context).await?;
+    validate_and_apply(&context.client().await?, context.namespace(), &steps, context.dry_run()).await?;
     context.print(&List(orphans.into_iter().map(EntryView::from).collect()))?;
     let label = if context.dry_run() { "entries that would be deleted" } else { "deleted entries" };
     note(&format!("{label}: {}", steps.len()));

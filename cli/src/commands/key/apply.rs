@@ -51,7 +51,7 @@ pub(crate) async fn run(args: ApplyArgs, context: &Context) -> Result<(), Failur
     let client = context.client().await?;
     let keys = client.keys();
     let new_count = steps.iter().filter(|step| matches!(step, Step::Create(_))).count();
-    check_quota(&client, new_count, QuotaKind::Keys, context).await?;
+    check_quota(&client, new_count, QuotaKind::Keys, context.namespace()).await?;
     // Validate every step first, so that a file with an error changes nothing.
     for step in &steps {
         execute_step(&keys, step, true, args.force).await.map_err(|failure| failure.append("nothing was changed"))?;

@@ -1,5 +1,7 @@
 //! Parses the manifest of `entry apply` and plans the changes that it requires.
 
+pub(crate) mod spire;
+
 use std::collections::BTreeMap;
 
 use chancery_client::proto::ca::v1::{

@@ -1,0 +1,108 @@
+//! The output of `spire-server entry show -output json`: the message `ListEntriesResponse` of SPIRE's API, in the
+//! protobuf JSON mapping with the original field names.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Deserializer, de::Error as _};
+use serde_json::Value;
+
+/// A list of SPIRE's registration entries.
+#[derive(Deserialize, Debug)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Export {
+    pub(super) entries: Vec<SpireEntry>,
+    #[serde(default)]
+    next_page_token: String,
+}
+
+impl Export {
+    /// Parses an export.
+    ///
+    /// # Errors
+    /// Fails if the text is not a complete list of entries.
+    pub(crate) fn parse(text: &str) -> Result<Self, String> {
+        let export: Self = serde_json::from_str(text).map_err(|error| error.to_string())?;
+        if export.next_page_token.is_empty() { Ok(export) } else { Err("it is one page of a longer list".to_owned()) }
+    }
+}
+
+/// The message `spire.api.types.Entry`. TTLs are in seconds, and zero means the server's default.
+#[derive(Deserialize, Default, Debug)]
+#[serde(default)]
+pub(super) struct SpireEntry {
+    pub(super) id: String,
+    pub(super) spiffe_id: SpireId,
+    pub(super) parent_id: SpireId,
+    pub(super) selectors: Vec<SpireSelector>,
+    pub(super) x509_svid_ttl: u32,
+    pub(super) jwt_svid_ttl: u32,
+    pub(super) federates_with: Vec<String>,
+    pub(super) dns_names: Vec<String>,
+    pub(super) hint: String,
+    /// Seconds since the Unix epoch, or zero if the entry does not expire.
+    #[serde(deserialize_with = "deserialize_seconds")]
+    pub(super) expires_at: u64,
+    pub(super) admin: bool,
+    pub(super) downstream: bool,
+    pub(super) store_svid: bool,
+    pub(super) additional_attributes: BTreeMap<String, Value>,
+    #[serde(flatten)]
+    pub(super) other: BTreeMap<String, Value>,
+}
+
+impl SpireEntry {
+    /// Returns the names of the fields that have a value and are not members of this struct.
+    pub(super) fn other_fields(&self) -> impl Iterator<Item = &str> {
+        let fields = self.other.iter().chain(&self.additional_attributes);
+        fields.filter(|(_, value)| !is_default(value)).map(|(name, _)| name.as_str())
+    }
+
+    /// Returns whether the entry names agents instead of workloads. `token generate -spiffeID` creates the second kind.
+    pub(super) fn is_node_alias(&self) -> bool {
+        self.parent_id.path == "/spire/server" || self.selectors.iter().any(|selector| selector.plugin == "spiffe_id")
+    }
+}
+
+/// A SPIFFE ID that has not been validated.
+#[derive(Deserialize, Default, Debug)]
+#[serde(deny_unknown_fields, default)]
+pub(super) struct SpireId {
+    pub(super) trust_domain: String,
+    pub(super) path: String,
+}
+
+impl std::fmt::Display for SpireId {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "spiffe://{}{}", self.trust_domain, self.path)
+    }
+}
+
+/// A selector, such as the value `uid:1000` of the plugin `unix`.
+#[derive(Deserialize, Debug)]
+#[serde(deny_unknown_fields)]
+pub(super) struct SpireSelector {
+    #[serde(rename = "type")]
+    pub(super) plugin: String,
+    pub(super) value: String,
+}
+
+/// Reads a 64-bit integer, which the JSON mapping writes as a string and also accepts as a number.
+fn deserialize_seconds<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error> {
+    let seconds = match Value::deserialize(deserializer)? {
+        Value::String(text) => text.parse().ok(),
+        other => other.as_u64(),
+    };
+    seconds.ok_or_else(|| D::Error::custom("`expires_at` must be a number of seconds"))
+}
+
+/// Returns whether a value is how SPIRE prints a field that is not set.
+fn is_default(value: &Value) -> bool {
+    match value {
+        Value::Null => true,
+        Value::Bool(is_set) => !is_set,
+        Value::Number(number) => number.as_u64() == Some(0),
+        Value::String(text) => text.is_empty() || text == "0",
+        Value::Array(items) => items.is_empty(),
+        Value::Object(fields) => fields.values().all(is_default),
+    }
+}

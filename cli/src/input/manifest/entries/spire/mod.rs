@@ -1,0 +1,269 @@
+//! Maps SPIRE's registration entries to declared entries (docs/operate/spire-migration.md).
+//!
+//! An entry is mapped only if the result gives its identity to no more processes, and for no longer, than SPIRE did.
+//! Limits and grants are left to the cluster, which validates each result.
+
+mod export;
+mod selectors;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use chancery_client::proto::ca::v1::Entry;
+use serde::Serialize;
+use types::limits::{JWT_SVID_TTL, SVID_TTL_MAX, SVID_TTL_MIN};
+use types::path_prefixes::{check_prefix, is_reserved, overlap};
+use types::{EntryName, Millis, NamespaceName, PathPrefixes, SpiffeId, Time, TrustDomain};
+
+pub(crate) use self::export::Export;
+use self::export::SpireEntry;
+use super::{DeclaredEntry, Manifest, Step};
+use crate::input::manifest::DeclaredDuration;
+use crate::input::values::to_wire_time;
+
+/// The value of the owner label of imported entries.
+const OWNER: &str = "spire-import";
+
+/// The cluster that entries are mapped for.
+#[derive(Debug)]
+pub(crate) struct Destination {
+    pub(crate) trust_domain: TrustDomain,
+    /// The namespaces that may receive entries.
+    pub(crate) namespaces: BTreeSet<NamespaceName>,
+    /// Whether `namespaces` lists all of the cluster's.
+    pub(crate) has_all_namespaces: bool,
+    /// The path prefixes of `namespaces`, without removed ones.
+    pub(crate) prefixes: PathPrefixes,
+    /// The resource name of the agent that replaces each of SPIRE's parent IDs.
+    pub(crate) parents: BTreeMap<String, String>,
+    pub(crate) now: Time,
+}
+
+/// One of SPIRE's entries, and what becomes of it.
+#[derive(Debug)]
+pub(crate) struct Item {
+    pub(crate) spire_id: String,
+    pub(crate) spiffe_id: String,
+    pub(crate) parent_id: String,
+    pub(crate) mapping: Mapping,
+}
+
+/// The result of mapping an entry.
+#[derive(Debug)]
+pub(crate) enum Mapping {
+    Entry(MappedEntry),
+    /// A node alias that [`Destination::parents`] replaces.
+    ReplacedAlias,
+    Skipped(Vec<Problem>),
+}
+
+/// An entry to import.
+#[derive(Debug)]
+pub(crate) struct MappedEntry {
+    pub(crate) namespace: NamespaceName,
+    /// Unique within an export.
+    pub(crate) name: String,
+    /// The differences from SPIRE's entry.
+    pub(crate) warnings: Vec<String>,
+    declared: DeclaredEntry,
+}
+
+impl MappedEntry {
+    /// Returns the step that creates the entry or updates `current`, or `None` if it already matches.
+    ///
+    /// # Errors
+    /// Fails if a manifest manages `current`.
+    pub(crate) fn plan(&self, current: Option<Entry>) -> Result<Option<Step>, String> {
+        let manifest = Manifest { owner: Some(OWNER.to_owned()), parent_agent: None, entries: BTreeMap::new() };
+        match current {
+            None => self.declared.create(&manifest, &self.namespace, &self.name).map(Some),
+            Some(current) => self.declared.update(&manifest, current),
+        }
+    }
+}
+
+/// Why an entry is not imported.
+#[derive(Serialize, Clone, Debug)]
+pub(crate) struct Problem {
+    pub(crate) reason: String,
+    /// `None` if the reason says what to do.
+    pub(crate) fix: Option<String>,
+}
+
+impl Problem {
+    fn new(reason: impl Into<String>, fix: impl Into<String>) -> Self {
+        Self { reason: reason.into(), fix: Some(fix.into()) }
+    }
+}
+
+/// Maps the entries of an export, in order.
+pub(crate) fn map(export: &Export, destination: &Destination) -> Vec<Item> {
+    let mut name_counts = BTreeMap::<String, usize>::new();
+    for entry in &export.entries {
+        *name_counts.entry(entry_name(&entry.id)).or_default() += 1;
+    }
+    let item = |entry: &SpireEntry| {
+        let name = entry_name(&entry.id);
+        let mapping = if entry.id.is_empty() || name_counts.get(&name) != Some(&1) {
+            Mapping::Skipped(vec![Problem::new("its `id` is missing or not unique", "give each entry its own `id`")])
+        } else if entry.is_node_alias() {
+            map_alias(entry, destination)
+        } else {
+            map_workload(entry, name, destination)
+        };
+        let (spiffe_id, parent_id) = (entry.spiffe_id.to_string(), entry.parent_id.to_string());
+        Item { spire_id: entry.id.clone(), spiffe_id, parent_id, mapping }
+    };
+    export.entries.iter().map(item).collect()
+}
+
+/// Derives a name from SPIRE's entry ID. If the ID has to be altered, a hash of it keeps the names distinct.
+fn entry_name(id: &str) -> String {
+    let name = format!("spire-{id}");
+    if EntryName::parse(&name).is_ok() {
+        return name;
+    }
+    let plain = |c: char| if c.is_ascii_alphanumeric() { c.to_ascii_lowercase() } else { '-' };
+    let start: String = id.chars().take(40).map(plain).collect();
+    let hash: String = hex::encode(crypto::hash::sha256(id.as_bytes())).chars().take(16).collect();
+    format!("spire-{start}-{hash}")
+}
+
+fn map_alias(entry: &SpireEntry, destination: &Destination) -> Mapping {
+    let id = entry.spiffe_id.to_string();
+    if destination.parents.contains_key(&id) {
+        return Mapping::ReplacedAlias;
+    }
+    let fix = format!("--parent {id}=agents/NAME");
+    Mapping::Skipped(vec![Problem::new("it is a node alias, which Chancery does not have", fix)])
+}
+
+fn map_workload(entry: &SpireEntry, name: String, destination: &Destination) -> Mapping {
+    let (mut problems, mut warnings) = (Vec::new(), Vec::new());
+    let namespace = owner(entry, destination).map_err(|problem| problems.push(problem)).ok();
+    let parent_id = entry.parent_id.to_string();
+    let parent_agent = destination.parents.get(&parent_id).cloned();
+    if parent_agent.is_none() {
+        problems.push(Problem::new("no agent replaces its parent", format!("--parent {parent_id}=agents/NAME")));
+    }
+    let mut selectors = BTreeSet::new();
+    for selector in &entry.selectors {
+        selectors.extend(selectors::translate(selector).map_err(|problem| problems.push(problem)).ok());
+    }
+    if entry.selectors.is_empty() {
+        problems.push(Problem::new("it has no selectors", "add one, such as `unix:uid`"));
+    }
+    let uses = |prefix: &str| selectors.iter().any(|selector: &String| selector.starts_with(prefix));
+    if uses("unix:path:") && uses("k8s:") {
+        warnings.push("`unix:path` does not match an executable that exists only inside a container".to_owned());
+    }
+    let svid_ttl = check_ttls(entry, &mut problems, &mut warnings);
+    let expires = (entry.expires_at != 0).then(|| Time(entry.expires_at.saturating_mul(1_000)));
+    if let Some(past) = expires.filter(|expires| *expires <= destination.now) {
+        problems.push(Problem::new(format!("it expired at {}", past.to_rfc3339()), "remove it from the file"));
+    }
+    check_other_fields(entry, &mut problems, &mut warnings);
+    let Some(namespace) = namespace.filter(|_| problems.is_empty()) else { return Mapping::Skipped(problems) };
+
+    let trust_domains = entry.federates_with.iter().map(|name| name.trim_start_matches("spiffe://").to_owned());
+    let declared = DeclaredEntry {
+        path: Some(entry.spiffe_id.path.clone()),
+        parent_agent,
+        selectors: Some(selectors.into_iter().collect()),
+        svid_ttl: Some(DeclaredDuration(svid_ttl)),
+        dns_names: Some(entry.dns_names.iter().map(|name| name.to_ascii_lowercase()).collect()),
+        hint: Some(entry.hint.clone()),
+        expire_time: Some(expires.map(to_wire_time)),
+        federates_with: Some(trust_domains.map(|name| name.to_ascii_lowercase()).collect()),
+        // SPIRE has neither, so a later import keeps what an operator has set.
+        labels: None,
+        mesh: None,
+    };
+    Mapping::Entry(MappedEntry { namespace, name, warnings, declared })
+}
+
+/// Returns the namespace that owns the entry's SPIFFE ID.
+fn owner(entry: &SpireEntry, destination: &Destination) -> Result<NamespaceName, Problem> {
+    const NEW_ID: &str = "give the workload another SPIFFE ID";
+    let Destination { trust_domain, namespaces, prefixes, .. } = destination;
+    if entry.spiffe_id.trust_domain != trust_domain.as_str() {
+        let fix = format!("use a cluster that was initialized with `--trust-domain {}`", entry.spiffe_id.trust_domain);
+        return Err(Problem::new(format!("the cluster's trust domain is `{trust_domain}`"), fix));
+    }
+    let id = trust_domain.workload(&entry.spiffe_id.path).map_err(|error| Problem::new(error.to_string(), NEW_ID))?;
+    match prefixes.owner(&id) {
+        Some(namespace) if namespaces.contains(&namespace) => Ok(namespace),
+        None if is_reserved(id.path()) => {
+            Err(Problem::new("its path is reserved, or has no valid namespace name after /ns/", NEW_ID))
+        }
+        _ if !destination.has_all_namespaces => Err(Problem::new(
+            "the selected namespace does not own its path",
+            "import it as an admin, without `--namespace`",
+        )),
+        Some(namespace) => Err(Problem::new(
+            format!("namespace `{namespace}` does not exist"),
+            format!("chancery namespace create {namespace}"),
+        )),
+        None => Err(match free_prefix(&id, prefixes) {
+            Some(prefix) => Problem::new(
+                "no namespace owns its path",
+                format!("chancery namespace update NAMESPACE --path-prefix {prefix}"),
+            ),
+            None => Problem::new("each prefix of its path is too long or overlaps an assigned one", NEW_ID),
+        }),
+    }
+}
+
+/// Returns the shortest prefix of an ID's path that can be assigned.
+fn free_prefix<'a>(id: &'a SpiffeId, assigned: &PathPrefixes) -> Option<&'a str> {
+    let path = id.path();
+    let ends = path.match_indices('/').map(|(end, _)| end).skip(1).chain([path.len()]);
+    let is_free =
+        |prefix: &str| check_prefix(prefix).is_ok() && !assigned.iter().any(|(other, _)| overlap(other, prefix));
+    ends.filter_map(|end| path.get(..end)).find(|prefix| is_free(prefix))
+}
+
+/// Returns the lifetime of the entry's X.509-SVIDs, or zero for the default. Lifetimes are shortened, never extended.
+fn check_ttls(entry: &SpireEntry, problems: &mut Vec<Problem>, warnings: &mut Vec<String>) -> Millis {
+    let [x509, jwt] = [entry.x509_svid_ttl, entry.jwt_svid_ttl].map(|seconds| Millis::from_secs(seconds.into()));
+    for (field, ttl, min, max) in
+        [("x509_svid_ttl", x509, SVID_TTL_MIN, SVID_TTL_MAX), ("jwt_svid_ttl", jwt, JWT_SVID_TTL, JWT_SVID_TTL)]
+    {
+        if ttl > max {
+            warnings.push(format!("`{field}` is shortened from {ttl} to {max}"));
+        } else if ttl != Millis::ZERO && ttl < min {
+            let reason = format!("`{field}` is {ttl}, but Chancery's minimum is {min}");
+            problems.push(Problem::new(reason, format!("to accept that, set it to {} in the file", min.0 / 1_000)));
+        }
+    }
+    x509.min(SVID_TTL_MAX)
+}
+
+fn check_other_fields(entry: &SpireEntry, problems: &mut Vec<Problem>, warnings: &mut Vec<String>) {
+    if entry.admin {
+        warnings.push("`admin` is not imported: grant the ID a role with `chancery role grant`".to_owned());
+    }
+    if entry.downstream {
+        let reason = "it is for a `downstream` server, and Chancery does not sign CAs";
+        problems.push(Problem::new(reason, "import that server's entries instead"));
+    }
+    if entry.store_svid {
+        let reason = "it has `store_svid`, and Chancery does not write SVIDs to secret stores";
+        problems.push(Problem::new(reason, "deliver the SVID as files (docs/operate/agent.md)"));
+    }
+    for field in entry.other_fields() {
+        match field {
+            "created_at" | "revision_number" | "disable_x509_svid_prefetch" => {}
+            "wit_svid_ttl" => warnings.push("`wit_svid_ttl` is not imported: Chancery has no WIT-SVIDs".to_owned()),
+            "jwt_svid_include_jti" => {
+                warnings.push("JWT-SVIDs have a `jti`, but the agent may return the same token again".to_owned());
+            }
+            _ => problems.push(Problem::new(
+                format!("field `{field}` is unknown, and may restrict the entry"),
+                "if it does not, remove it from the file",
+            )),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

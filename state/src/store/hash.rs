@@ -119,7 +119,7 @@ impl State {
 
     /// Adds up the table sums and the progress row. That row changes with every entry, so it is hashed on demand
     /// instead of on every write.
-    pub(super) fn total_sum(&self, sums: [(TableId, RowSum); 62]) -> RowSum {
+    pub(super) fn total_sum(&self, sums: [(TableId, RowSum); 65]) -> RowSum {
         let mut total = RowSum::default();
         for (_, sum) in sums {
             total.merge(&sum);

@@ -2,9 +2,8 @@
 
 use std::future::Future;
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
-use chancery_client::join_token::JoinToken;
 use chancery_client::join_token::JoinToken;
 use chancery_client::private_file;
 use clap::{Args, ValueEnum};

@@ -114,7 +114,10 @@ pub(super) mod tests {
     async fn one_txt_record_must_equal_the_digest() {
         let record = |parts: &[&str]| {
             let parts = parts.iter().map(|part| (*part).to_owned()).collect();
-            ("_acme-challenge.a.example.org.", RData::TXT(TXT::new(parts)))
+            (
+                "_acme-challenge.a.example.org.",
+                RData::TXT(TXT::try_new(parts.into_iter().map(String::into_bytes)).expect("short strings")),
+            )
         };
         let resolver = resolver_with(vec![record(&["private"]), record(&["dig", "est"])]).await;
         assert_eq!(resolver.validate("a.example.org", "digest").await, Ok(()));

@@ -159,7 +159,7 @@ mod tests {
         assert_eq!(parse(&others[0]), Err(ShareError::OtherSeal));
         assert_eq!(quorum.parse_share(ClusterId([4; 16]), &texts[0]).map(drop), Err(ShareError::OtherSeal));
         // Changing any character invalidates the share.
-        for at in PREFIX.len()..texts[0].len() {
+        for at in "chs1.".len()..texts[0].len() {
             let mut changed = texts[0].clone().into_bytes();
             changed[at] = if changed[at] == b'A' { b'B' } else { b'A' };
             let changed = String::from_utf8(changed).expect("text");

@@ -113,7 +113,7 @@ pub(super) mod tests {
     #[tokio::test]
     async fn one_txt_record_must_equal_the_digest() {
         let record = |parts: &[&str]| {
-            let parts = parts.iter().map(|part| (*part).to_owned()).collect();
+            let parts: Vec<String> = parts.iter().map(|part| (*part).to_owned()).collect();
             (
                 "_acme-challenge.a.example.org.",
                 RData::TXT(TXT::try_new(parts.into_iter().map(String::into_bytes)).expect("short strings")),

@@ -114,8 +114,12 @@ impl MeshPolicy {
 
     /// Returns why a peer with a valid SVID must be denied: `quarantined`, `revoked` or `namespace_closed`.
     pub(crate) fn peer_rejection(&self, id: &SpiffeId, serial: Option<&Serial>) -> Option<&'static str> {
-        let namespace = self.owner(id)?;
-        let revocations = self.revocations.get(&namespace);
+        if *id.trust_domain() != self.trust_domain {
+            return None;
+        }
+        // A ban also covers an ID that has no owner, as when a restore has lost the namespace of its path prefix.
+        let namespace = self.owner(id);
+        let revocations = namespace.as_ref().and_then(|namespace| self.revocations.get(namespace));
         let is_from_banned_agent = |serial: &Serial| {
             let agent = serial.agent();
             self.banned_agents.range((agent, serial.sequence())..=(agent, u64::MAX)).next().is_some()
@@ -125,7 +129,7 @@ impl MeshPolicy {
         } else if revocations.is_some_and(|set| set.covers(id, serial)) || serial.is_some_and(is_from_banned_agent) {
             Some("revoked")
         } else {
-            self.closed_namespaces.contains(&namespace).then_some("namespace_closed")
+            namespace.is_some_and(|namespace| self.closed_namespaces.contains(&namespace)).then_some("namespace_closed")
         }
     }
 

@@ -126,6 +126,9 @@ fn peers_of_any_namespace_are_rejected() {
         let serial = Serial::for_svid([7; 32], sequence, &SpkiHash([agent; 32]));
         assert_eq!(mesh.peer_rejection(&id(path), Some(&serial)), expected, "{path} at {sequence}");
     }
+    let unowned = SpiffeId::parse("spiffe://td/billing/api").expect("valid SPIFFE ID");
+    let from_banned_agent = Serial::for_svid([7; 32], 10, &SpkiHash([9; 32]));
+    assert_eq!(mesh.peer_rejection(&unowned, Some(&from_banned_agent)), Some("revoked"));
     let released = mesh.updated(vec![MeshChange::Revocations(ns("web"), Vec::new())], None);
     assert_eq!(released.peer_rejection(&id("web/bad"), None), None);
 }

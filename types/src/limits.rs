@@ -919,7 +919,7 @@ pub const ACME_ACCOUNTS_MAX: usize = 50_000;
 pub const ACME_CONTACTS_MAX: usize = 4;
 /// Maximum length of a contact URL.
 pub const ACME_CONTACT_BYTES_MAX: usize = 256;
-/// How often an ACME account can replace its key.
+/// Maximum number of times that an ACME account can replace its key.
 pub const ACME_ACCOUNT_KEY_CHANGES_MAX: u32 = 100;
 /// How long an unused ACME account is kept. It is longer than any certificate's lifetime.
 pub const ACME_ACCOUNT_IDLE_MAX: Millis = Millis::from_days(450);

@@ -136,7 +136,7 @@ pub enum AccessEvent {
         namespace: NamespaceName,
         /// The account's ID.
         id: String,
-        /// How often it had done so, including this time.
+        /// How many times it has replaced its key, including this time.
         key_changes: u32,
     },
 }

@@ -1,4 +1,4 @@
-//! What a signed request asks for. The signed URL and payload decide that, never the RPC that carries them.
+//! Parses the operation of a signed request. The signed URL and payload select it, never the RPC that carries them.
 //!
 //! Unknown members of a payload are ignored, as RFC 8555 §7.3 requires.
 
@@ -50,7 +50,7 @@ impl SignedRequest {
     /// Returns what the request asks for.
     ///
     /// # Errors
-    /// Fails if the payload or the way in which the key is named does not fit the URL.
+    /// Fails if the payload, or the choice between `jwk` and `kid`, is wrong for the URL.
     pub fn operation(&self) -> Result<Operation, Refusal> {
         let payload = self.jws.payload.as_slice();
         match (self.path.resource, &self.signer) {

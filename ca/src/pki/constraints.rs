@@ -59,7 +59,7 @@ impl NameConstraints {
 
     /// Returns true if some DNS name or IP address satisfies all the constraints.
     pub(super) fn allow_any_name(all: &[&Self]) -> bool {
-        // Two subtrees are nested or disjoint, so what they all permit is one of them, or everything.
+        // Subtrees are nested or disjoint, so it is enough to try each permitted subtree, and an arbitrary name.
         let domains = all.iter().flat_map(|one| &one.permitted.dns).map(|subtree| subtree.trim_start_matches('.'));
         let mut domains = domains.chain(["example"]).map(|domain| format!("*.{domain}"));
         let every_address = ["0.0.0.0/0", "::/0"].into_iter().filter_map(|range| range.parse::<IpNet>().ok());

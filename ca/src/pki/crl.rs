@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use types::{Refusal, Time};
 
-use super::{Chain, IssuerKey, der, parse_choice};
+use super::{Chain, IssuerKey, der, excerpt, invalid};
 use crate::parsed::encode_tlv;
 use crate::{CaError, Serial};
 
@@ -126,7 +126,8 @@ impl RevocationReason {
 impl std::str::FromStr for RevocationReason {
     type Err = Refusal;
     fn from_str(text: &str) -> Result<Self, Refusal> {
-        parse_choice("revocation reason", text, &Self::ALL, Self::as_str)
+        let found = Self::ALL.into_iter().find(|reason| reason.as_str() == text);
+        found.ok_or_else(|| invalid(format!("unknown revocation reason `{}`", excerpt(text))))
     }
 }
 

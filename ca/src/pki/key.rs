@@ -5,10 +5,10 @@ use crypto::asymmetric::{KeyType, SignatureInput, SignatureScheme};
 use crypto::hash::HashFunction;
 use serde::{Deserialize, Serialize};
 use types::limits::{ISSUER_ROOT_TTL_MAX, ISSUER_ROOT_TTL_MIN, SVID_BACKDATE};
-use types::{Millis, Refusal, Time};
+use types::{Millis, Time};
 
 use super::der::{self, CertificateFields};
-use super::{Chain, Subject, invalid, parse_choice};
+use super::{Chain, Subject, invalid};
 use crate::parsed::{ECDSA_SHA256, encode_signed, encode_tlv};
 use crate::{CaError, IssueError, Serial};
 
@@ -36,9 +36,6 @@ pub struct IssuerKey {
 }
 
 impl IssuerKeyType {
-    /// Every type.
-    pub const ALL: [Self; 5] = [Self::EcdsaP256, Self::EcdsaP384, Self::Rsa2048, Self::Rsa3072, Self::Rsa4096];
-
     /// Returns the name, such as `ecdsa-p256`.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
@@ -177,22 +174,9 @@ impl IssuerKey {
     }
 }
 
-/// Encodes a DER certificate request as PEM.
-#[must_use]
-pub fn certificate_request_pem(der: &[u8]) -> String {
-    der::to_pem("CERTIFICATE REQUEST", der)
-}
-
 impl std::fmt::Debug for IssuerKey {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "IssuerKey({}, redacted)", self.key_type)
-    }
-}
-
-impl std::str::FromStr for IssuerKeyType {
-    type Err = Refusal;
-    fn from_str(text: &str) -> Result<Self, Refusal> {
-        parse_choice("key type", text, &Self::ALL, Self::as_str)
     }
 }
 

@@ -23,7 +23,7 @@ mod tests;
 pub use chain::Chain;
 pub use crl::{CrlContents, RevocationReason, RevokedCertificate, crl_pem, sign_crl};
 pub use inspect::{CertificateInfo, inspect};
-pub use key::{IssuerKey, IssuerKeyType, certificate_request_pem};
+pub use key::{IssuerKey, IssuerKeyType};
 pub use leaf::{IssuerUrls, Leaf, LeafRequest, check_issuance, issue};
 pub use name::{CertificateName, IpRange};
 pub use profile::{LeafKeyType, Profile, Usage};
@@ -35,14 +35,6 @@ use types::{Reason, Refusal};
 
 fn invalid(message: impl Into<String>) -> Refusal {
     Refusal::new(Reason::InvalidArgument, message.into())
-}
-
-/// Returns the value in `all` that is named `text`, or an error that lists the names.
-fn parse_choice<T: Copy>(what: &str, text: &str, all: &[T], name: fn(T) -> &'static str) -> Result<T, Refusal> {
-    all.iter().copied().find(|value| name(*value) == text).ok_or_else(|| {
-        let names: Vec<_> = all.iter().copied().map(name).collect();
-        invalid(format!("unknown {what} `{}`: use one of {}", excerpt(text), names.join(", ")))
-    })
 }
 
 /// Shortens untrusted text for an error message, and drops its control characters.

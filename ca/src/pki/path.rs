@@ -37,7 +37,7 @@ pub(super) struct CaCertificate<'a> {
     path_length: Option<u32>,
     /// The key usage, or `None` if the extension is absent.
     key_usage: Option<x509_parser::extensions::KeyUsage>,
-    /// Why its extensions make it unusable, as the predicate of a sentence.
+    /// Why its extensions make it unusable, worded to follow its name: "repeats the extension …".
     defect: Option<String>,
 }
 
@@ -56,7 +56,8 @@ pub(super) fn build(certificates: &[Vec<u8>], spki: &[u8], now: Time) -> Result<
                 problem = (progress, message);
             }
         };
-        // A wrong certificate explains more than a wrong link to it.
+        // The problem with the highest score is reported. A bad signature scores above a missing issuer, and below a
+        // defect in the next certificate.
         let progress = 2 * path.len();
         if let Err(message) = last.check(path.len() - 1, now) {
             fail(progress, message);
@@ -182,8 +183,9 @@ impl<'a> CaCertificate<'a> {
         Err(format!("{} {problem}", self.label()))
     }
 
-    /// Clients do not verify a root's own signature, and many company roots still have one that uses SHA-1. That is
-    /// accepted if the root has signed another certificate of the path.
+    /// Returns true if the certificate is self-signed. Clients do not verify a root's own signature, and many company
+    /// roots still use SHA-1 for it, so an unsupported algorithm is accepted if the root has signed the path's
+    /// previous certificate.
     fn is_root(&self, has_signed: bool) -> bool {
         self.names_issuer(self) && self.verify(self).unwrap_or(has_signed)
     }

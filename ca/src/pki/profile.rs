@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use types::limits::{CERTIFICATE_NAMES_MAX, LEAF_TTL_DEFAULT, LEAF_TTL_MAX, LEAF_TTL_MIN, PROFILE_RULES_MAX};
 use types::{Millis, Reason, Refusal};
 
-use super::{CertificateName, IpRange, invalid, parse_choice};
+use super::{CertificateName, IpRange, invalid};
 use crate::parsed::KeyKind;
 use crate::{DnsName, RequestedKey};
 
@@ -173,23 +173,9 @@ impl LeafKeyType {
     }
 }
 
-impl std::str::FromStr for Usage {
-    type Err = Refusal;
-    fn from_str(text: &str) -> Result<Self, Refusal> {
-        parse_choice("usage", text, &Self::ALL, Self::as_str)
-    }
-}
-
 impl std::fmt::Display for Usage {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(self.as_str())
-    }
-}
-
-impl std::str::FromStr for LeafKeyType {
-    type Err = Refusal;
-    fn from_str(text: &str) -> Result<Self, Refusal> {
-        parse_choice("key type", text, &Self::ALL, Self::as_str)
     }
 }
 

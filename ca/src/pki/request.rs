@@ -9,6 +9,8 @@ use x509_parser::prelude::FromDer;
 use super::{CertificateName, invalid};
 use crate::RequestedKey;
 
+const ASKS_FOR_CA: &str = "it asks for a CA certificate, which profiles do not issue";
+
 /// The parts of a CSR that are used for issuance.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct CertificateRequest {
@@ -45,9 +47,9 @@ impl CertificateRequest {
                             }
                         }
                     }
-                    ParsedExtension::BasicConstraints(basic) if basic.ca => return Err(refuse(NO_CA)),
+                    ParsedExtension::BasicConstraints(basic) if basic.ca => return Err(refuse(ASKS_FOR_CA)),
                     ParsedExtension::KeyUsage(usage) if usage.key_cert_sign() || usage.crl_sign() => {
-                        return Err(refuse(NO_CA));
+                        return Err(refuse(ASKS_FOR_CA));
                     }
                     ParsedExtension::ParseError { .. } => return Err(refuse("one of its extensions is malformed")),
                     _ => {}
@@ -62,5 +64,3 @@ impl CertificateRequest {
         Ok(Self { key, names, common_name })
     }
 }
-
-const NO_CA: &str = "it asks for a CA certificate, which profiles do not issue";

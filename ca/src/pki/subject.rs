@@ -52,13 +52,6 @@ impl std::fmt::Display for Subject {
     }
 }
 
-impl std::str::FromStr for Subject {
-    type Err = Refusal;
-    fn from_str(text: &str) -> Result<Self, Refusal> {
-        Self::parse(text)
-    }
-}
-
 impl TryFrom<String> for Subject {
     type Error = Refusal;
     fn try_from(text: String) -> Result<Self, Refusal> {

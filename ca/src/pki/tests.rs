@@ -22,7 +22,7 @@ fn chain_is_built_from_any_order_and_format() {
         expected.to_vec(),
         vec![fixture("pki/chain.p7b")],
         vec![der::to_pem("PKCS7", &fixture("pki/chain.p7b")).into_bytes()],
-        // An expired certificate for the same key, and one that expires sooner, are passed over.
+        // An expired certificate for the same key, and one that expires sooner, are ignored.
         files("bad-expired short issuer policy root"),
     ];
     for input in inputs {

@@ -45,7 +45,7 @@ service! {
     mutate create_certificate(CreateCertificateRequest) -> Certificate = create_certificate;
     /// Returns a certificate with its chain.
     read get_certificate(GetCertificateRequest) -> Certificate = get_certificate;
-    /// Lists the certificates in a namespace, ordered by serial number.
+    /// Lists the certificates in a namespace, ordered by expiry.
     read list_certificates(ListCertificatesRequest) -> ListCertificatesResponse = list_certificates;
     /// Revokes a certificate permanently.
     mutate revoke_certificate(RevokeCertificateRequest) -> Certificate = revoke_certificate;

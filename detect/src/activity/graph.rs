@@ -200,8 +200,8 @@ impl Usage {
     /// namespace, because anyone can name another namespace's keys in calls that are denied.
     fn try_charge(&mut self, caller: &str, target: &str, agent: Option<&str>) -> bool {
         let (reporter, namespace) = match agent {
-            Some(agent) => (agent, account_of(target)),
-            None => (caller, account_of(caller)),
+            Some(agent) => (agent, budget_of(target)),
+            None => (caller, budget_of(caller)),
         };
         let bytes = EDGE_BYTES + caller.len() + target.len() + reporter.len();
         let used = |accounts: &BTreeMap<String, usize>, name: &str| accounts.get(name).copied().unwrap_or(0);
@@ -231,8 +231,9 @@ fn target_of(event: &Event) -> Option<&str> {
     }
 }
 
-/// Returns the name of a namespace's budget. For an ID under a path prefix, that is its first segment with the slash.
-fn account_of(name: &str) -> &str {
+/// Returns whose memory budget is charged for a name: its namespace or, for an ID under a path prefix, the first
+/// segment of its path, such as `/billing`.
+fn budget_of(name: &str) -> &str {
     let first_segment = || {
         let rest = name.strip_prefix("spiffe://")?;
         let path = rest.get(rest.find('/')?..)?;

@@ -126,7 +126,7 @@ pub(super) fn tenant(subject: &str) -> u64 {
     let mut parts = subject.split('/');
     match [parts.next(), parts.next(), parts.next(), parts.next(), parts.next()] {
         [Some("spiffe:"), _, Some(domain), Some("ns"), Some(namespace)] => hash(&[domain, namespace]),
-        // The detector does not know the path prefixes. Each has one first segment, which its tenant cannot change.
+        // The detector does not know the path prefixes, so it uses the first segment, which a tenant cannot choose.
         [Some("spiffe:"), _, Some(domain), Some(segment), _] => hash(&["spiffe:", domain, segment]),
         [Some("spiffe:"), _, Some(domain), ..] => hash(&["spiffe:", domain]),
         [Some("users"), Some(issuer), ..] => hash(&["users/", issuer]),

@@ -81,7 +81,7 @@ fn spiffe_id(input: &[u8]) {
             path.is_empty()
                 || path.starts_with('/') && path.split('/').skip(1).all(|part| !["", ".", ".."].contains(&part))
         );
-        // Invariant 13: the path of an ID determines the namespace that owns it.
+        // Invariant 13: a path under `/ns/` names the namespace that owns the ID.
         if let Some(namespace) = id.namespace_in_path() {
             assert!(id.is_under_namespace_path(&namespace) && path.starts_with(&format!("/ns/{namespace}/")));
         }

@@ -46,7 +46,7 @@ pub(super) async fn run(node: Arc<Node>, unsealed: Arc<UnsealedNode>) {
 
 fn take_sample(state: &State, now: Time) -> PkiSample {
     let issuers = state.certificate_issuers().filter_map(|(name, row)| {
-        let expiry = row.active()?.1.chain.as_ref()?.not_after();
+        let expiry = row.active_chain()?.not_after();
         Some((name.clone(), state.certificate_issuer_renewal_time(name)?, expiry))
     });
     let (valid, expired, revoked) = state.certificate_counts(now);

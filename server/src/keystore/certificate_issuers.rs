@@ -68,7 +68,7 @@ pub(crate) fn sign_certificate(
     state: &State,
     request: &SigningRequest<'_>,
 ) -> Result<SignedCertificate, Refusal> {
-    with_issuer(state, request, |key, chain, leaf| {
+    build_certificate(state, request, |key, chain, leaf| {
         let signed = pki::issue(&load(keyring, state, key)?, chain, leaf).map_err(|error| match error {
             IssueError::Refused(refusal) => refusal,
             IssueError::Internal(fault) => log_internal(fault),
@@ -82,11 +82,11 @@ pub(crate) fn sign_certificate(
 /// # Errors
 /// Refuses what [`sign_certificate`] refuses.
 pub(crate) fn check_certificate(state: &State, request: &SigningRequest<'_>) -> Result<SignedCertificate, Refusal> {
-    with_issuer(state, request, |_, chain, leaf| Ok((pki::check_issuance(chain, leaf)?, Vec::new())))
+    build_certificate(state, request, |_, chain, leaf| Ok((pki::check_issuance(chain, leaf)?, Vec::new())))
 }
 
 /// Checks the names, finds the active issuer version, and calls `sign`, which returns the validity period and the DER.
-fn with_issuer(
+fn build_certificate(
     state: &State,
     request: &SigningRequest<'_>,
     sign: impl FnOnce(&CertificateIssuerKey, &Chain, &LeafRequest<'_>) -> Result<(Range<Time>, Vec<u8>), Refusal>,

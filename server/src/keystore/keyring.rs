@@ -311,8 +311,7 @@ impl Keyring {
     /// # Errors
     /// Fails if the cluster key cannot be unwrapped.
     pub(crate) fn api_root_wrapping_key(&self, epoch: u32, cluster_key: &[u8]) -> Result<Secret<32>, Refusal> {
-        let pkcs8 = self.cluster_key(epoch, cluster_key)?;
-        Ok(kdf::extract_sha512(b"chancery cluster key v1", pkcs8.expose()).expand(&[b"api root"]))
+        self.derive_from_cluster_key(epoch, cluster_key, &[b"api root"])
     }
 
     /// Like [`Self::api_root_wrapping_key`], for the private keys of certificate issuers.
@@ -324,8 +323,7 @@ impl Keyring {
         epoch: u32,
         cluster_key: &[u8],
     ) -> Result<Secret<32>, Refusal> {
-        let pkcs8 = self.cluster_key(epoch, cluster_key)?;
-        Ok(kdf::extract_sha512(b"chancery cluster key v1", pkcs8.expose()).expand(&[b"certificate issuer"]))
+        self.derive_from_cluster_key(epoch, cluster_key, &[b"certificate issuer"])
     }
 
     /// Derives the Ed25519 seed of the key that signs audit checkpoints. `cluster_key` is the wrapped cluster key.
@@ -333,8 +331,7 @@ impl Keyring {
     /// # Errors
     /// Fails if the cluster key cannot be unwrapped.
     pub(crate) fn audit_signing_seed(&self, epoch: u32, cluster_key: &[u8]) -> Result<Secret<32>, Refusal> {
-        let pkcs8 = self.cluster_key(epoch, cluster_key)?;
-        Ok(kdf::extract_sha512(b"chancery cluster key v1", pkcs8.expose()).expand(&[b"checkpoint"]))
+        self.derive_from_cluster_key(epoch, cluster_key, &[b"checkpoint"])
     }
 
     /// Derives the key that authenticates ACME nonces. `cluster_key` is the wrapped cluster key.
@@ -342,8 +339,7 @@ impl Keyring {
     /// # Errors
     /// Fails if the cluster key cannot be unwrapped.
     pub(crate) fn acme_nonce_key(&self, epoch: u32, cluster_key: &[u8]) -> Result<Secret<32>, Refusal> {
-        let pkcs8 = self.cluster_key(epoch, cluster_key)?;
-        Ok(kdf::extract_sha512(b"chancery cluster key v1", pkcs8.expose()).expand(&[b"acme nonce"]))
+        self.derive_from_cluster_key(epoch, cluster_key, &[b"acme nonce"])
     }
 
     /// Derives the HMAC secret of an ACME key. `cluster_key` is the wrapped cluster key.
@@ -357,9 +353,8 @@ impl Keyring {
         namespace: &NamespaceName,
         id: types::AcmeKeyId,
     ) -> Result<Secret<32>, Refusal> {
-        let pkcs8 = self.cluster_key(epoch, cluster_key)?;
         let info: [&[u8]; 3] = [b"acme key", &id.0, namespace.as_str().as_bytes()];
-        Ok(kdf::extract_sha512(b"chancery cluster key v1", pkcs8.expose()).expand(&info))
+        self.derive_from_cluster_key(epoch, cluster_key, &info)
     }
 
     /// Derives the secret part of a join token or access token. Deriving it lets a retried request return the same
@@ -389,11 +384,16 @@ impl Keyring {
         } else {
             // Derived from the cluster key because the root key is discarded after a rotation, which would make older
             // records unsearchable. HKDF separates this use of the cluster key from signing.
-            let pkcs8 = self.cluster_key(epoch, cluster_key)?;
-            let derived = kdf::extract_sha512(b"chancery cluster key v1", pkcs8.expose()).expand(&[b"audit"]);
+            let derived = self.derive_from_cluster_key(epoch, cluster_key, &[b"audit"])?;
             self.pseudonym_key.get_or_init(|| derived)
         };
         Ok(crypto::mac::hmac_sha256(key.expose(), parts))
+    }
+
+    /// Unwraps `cluster_key`, and derives from it the key for the purpose that `info` names.
+    fn derive_from_cluster_key(&self, epoch: u32, cluster_key: &[u8], info: &[&[u8]]) -> Result<Secret<32>, Refusal> {
+        let pkcs8 = self.cluster_key(epoch, cluster_key)?;
+        Ok(kdf::extract_sha512(b"chancery cluster key v1", pkcs8.expose()).expand(info))
     }
 
     fn wrap_namespace_key(&self, epoch: u32, namespace: &NamespaceName, kek: &[u8; 32]) -> Result<Vec<u8>, Refusal> {

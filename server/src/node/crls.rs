@@ -47,7 +47,7 @@ pub(crate) async fn current(
     let cached: Option<Vec<Crl>> = {
         let (issuer, versions) = select(&state, name, version)?;
         let lookup = |row: &CertificateIssuerVersion| {
-            cache.get(&row.key.id).filter(|crl| crl.number == Edition::of(issuer, row, now).number).cloned()
+            cache.get(&row.key.id).filter(|crl| crl.number == CrlId::of(issuer, row, now).number).cloned()
         };
         versions.into_iter().map(|(_, row)| lookup(row)).collect()
     };
@@ -62,7 +62,7 @@ pub(crate) async fn current(
         let mut crls = Vec::new();
         for (version, row) in versions {
             let crl = match cache.get(&row.key.id) {
-                Some(crl) if crl.number == Edition::of(issuer, row, now).number => crl.clone(),
+                Some(crl) if crl.number == CrlId::of(issuer, row, now).number => crl.clone(),
                 _ => sign(&keyring, &state, issuer, (version, row), now)?,
             };
             cache.insert(row.key.id, crl.clone());
@@ -75,12 +75,12 @@ pub(crate) async fn current(
 
 /// The fields that identify a CRL. Nodes with the same state compute the same ones throughout a period.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-struct Edition {
+struct CrlId {
     this_update: Time,
     number: u128,
 }
 
-impl Edition {
+impl CrlId {
     fn of(issuer: &CertificateIssuer, row: &CertificateIssuerVersion, now: Time) -> Self {
         Self::new(issuer.revision, row.revocation_count, row.last_revoked, now)
     }
@@ -120,7 +120,7 @@ fn sign(
     (version, row): Version<'_>,
     now: Time,
 ) -> Result<Crl, Refusal> {
-    let Edition { this_update, number } = Edition::of(issuer, row, now);
+    let CrlId { this_update, number } = CrlId::of(issuer, row, now);
     let listed = state.revoked_certificates(&row.key.id, this_update.before(CRL_EXPIRED_RETENTION));
     let revoked = listed.filter_map(|(serial, certificate)| {
         let revocation = certificate.revocation?;
@@ -145,7 +145,7 @@ mod tests {
 
     #[test]
     fn nodes_agree_throughout_a_period() {
-        let at = |now: Time| Edition::new(Revision(7), 0, None, now);
+        let at = |now: Time| CrlId::new(Revision(7), 0, None, now);
         let first = PERIOD_START.after(SVID_BACKDATE);
         assert_eq!(at(first).this_update, PERIOD_START);
         assert_eq!(at(first), at(first.after(CRL_PERIOD).before(Millis(1))));
@@ -155,14 +155,14 @@ mod tests {
     #[test]
     fn number_grows_with_every_change() {
         let now = PERIOD_START.after(Millis::from_secs(300));
-        let editions = [
-            Edition::new(Revision(7), 0, None, now),
-            Edition::new(Revision(7), 1, Some(now), now),
-            Edition::new(Revision(7), 2, Some(now), now),
-            Edition::new(Revision(1 << 52), 2, Some(now), now),
-            Edition::new(Revision(1 << 52), 2, Some(now), now.after(CRL_PERIOD)),
+        let ids = [
+            CrlId::new(Revision(7), 0, None, now),
+            CrlId::new(Revision(7), 1, Some(now), now),
+            CrlId::new(Revision(7), 2, Some(now), now),
+            CrlId::new(Revision(1 << 52), 2, Some(now), now),
+            CrlId::new(Revision(1 << 52), 2, Some(now), now.after(CRL_PERIOD)),
         ];
-        assert!(editions.is_sorted_by(|a, b| a.number < b.number && a.this_update <= b.this_update));
-        assert_eq!(editions[1].this_update, now);
+        assert!(ids.is_sorted_by(|a, b| a.number < b.number && a.this_update <= b.this_update));
+        assert_eq!(ids[1].this_update, now);
     }
 }

@@ -44,7 +44,7 @@ pub enum AcmeCommand {
         /// `mailto:` URLs.
         contacts: Vec<String>,
     },
-    /// Deactivates an account for an admin.
+    /// Deactivates an account at an admin's request. Its status becomes `revoked`.
     RevokeAccount {
         /// Namespace name.
         namespace: NamespaceName,
@@ -113,7 +113,7 @@ pub enum AcmeChange {
         /// The chosen challenge.
         kind: ChallengeKind,
     },
-    /// Gives up an authorization.
+    /// Deactivates an authorization.
     DeactivateAuthorization {
         /// Order ID.
         order: AcmeOrderId,
@@ -170,7 +170,7 @@ pub struct AcmeAccount {
     pub profile: CertificateProfileName,
     /// The key that signs its requests. No other account of the profile has it.
     pub key: AccountKey,
-    /// How often the key was replaced.
+    /// How many times the key was replaced.
     pub key_changes: u32,
     /// Whether it may send requests.
     pub status: AcmeAccountStatus,
@@ -219,7 +219,7 @@ pub struct AcmeAuthorization {
     pub name: CertificateName,
     /// The challenge to which the client has responded.
     pub challenge: Option<AcmeChallenge>,
-    /// Whether the client has given it up.
+    /// Whether the client has deactivated it.
     pub is_deactivated: bool,
 }
 
@@ -228,7 +228,7 @@ pub struct AcmeAuthorization {
 pub struct AcmeChallenge {
     /// The challenge type.
     pub kind: ChallengeKind,
-    /// How far its validation has come.
+    /// The progress of its validation.
     pub state: AcmeChallengeState,
     /// When it entered that state.
     pub since: Time,
@@ -237,7 +237,7 @@ pub struct AcmeChallenge {
 /// The progress of a challenge's validation.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum AcmeChallengeState {
-    /// The leader has yet to validate it.
+    /// The leader has not finished validating it.
     Processing,
     /// The client controls the name.
     Valid,
@@ -267,7 +267,7 @@ pub enum AcmeStatus {
     Valid,
     /// It has failed.
     Invalid,
-    /// The client gave up the authorization.
+    /// The client deactivated the authorization.
     Deactivated,
     /// The authorization has expired.
     Expired,

@@ -267,6 +267,12 @@ impl CertificateIssuer {
         self.find(|version| version.state == CertificateIssuerState::Active)
     }
 
+    /// Returns the chain of the active version.
+    #[must_use]
+    pub fn active_chain(&self) -> Option<&Chain> {
+        self.active()?.1.chain.as_ref()
+    }
+
     /// Returns the version that waits for its chain, with its number.
     #[must_use]
     pub fn pending(&self) -> Option<(u32, &CertificateIssuerVersion)> {

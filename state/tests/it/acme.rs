@@ -217,7 +217,7 @@ fn replaced_keys_and_deactivated_accounts_stay_rejected_after_a_restore() {
 }
 
 #[test]
-fn full_account_gives_up_finished_orders_but_not_pending_ones() {
+fn full_account_evicts_finished_orders_but_not_pending_ones() {
     let mut cluster = cluster("example.org");
     let names: Vec<String> = (0..CERTIFICATE_NAMES_MAX).map(|number| format!("h{number}.example.org")).collect();
     let fitting = u8::try_from(ACME_AUTHORIZATIONS_PER_ACCOUNT_MAX / CERTIFICATE_NAMES_MAX).expect("few orders");

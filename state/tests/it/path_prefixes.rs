@@ -18,7 +18,7 @@ const API: &str = "spiffe://example.org/billing/api";
 
 #[test]
 fn prefixes_need_version_2_and_cannot_overlap() {
-    assert!(assign(&mut Cluster::at_version(1), "default", &["/billing"]).is_err());
+    assert_eq!(assign(&mut Cluster::at_version(1), "default", &["/billing"]), Err(Reason::PreconditionFailed));
     let mut cluster = two_namespaces();
     assign(&mut cluster, "pay", &["/billing/eu"]).expect("assigned");
     for prefix in ["/billing", "/billing/eu", "/billing/eu/api"] {

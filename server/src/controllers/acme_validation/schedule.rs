@@ -44,7 +44,7 @@ impl Schedule {
         }
         let free = RUNNING_MAX.saturating_sub(turns.values().sum());
 
-        // A challenge's turn is the number of attempts that its namespace would then have running.
+        // Rank each due challenge by how many attempts its namespace would have running if it started.
         let mut due = Vec::new();
         for id in processing {
             if self.0.get(id).is_none_or(|attempts| attempts.next.is_some_and(|next| next <= now)) {

@@ -226,7 +226,7 @@ fn certificate_issuers(state: &State) -> Vec<facts::CertificateIssuer> {
         Some(facts::CertificateIssuer {
             resource: format!("certificateIssuers/{name}"),
             renewal_due: state.certificate_issuer_renewal_time(name)?,
-            expires: row.active()?.1.chain.as_ref()?.not_after(),
+            expires: row.active_chain()?.not_after(),
             has_url: row.settings.url.is_some(),
         })
     });

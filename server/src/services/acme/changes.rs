@@ -164,7 +164,7 @@ fn new_order_id(context: &MutationContext<'_>) -> AcmeOrderId {
 /// Refuses names that the issuer's chain forbids now, so that the client does not complete challenges in vain.
 fn check_name_constraints(state: &State, path: &AcmePath, names: &[CertificateName]) -> Result<(), Refusal> {
     let issuer = state.certificate_issuer(&state.acme_profile(&path.namespace, &path.profile)?.issuer);
-    let Some(chain) = issuer.and_then(|issuer| issuer.active()?.1.chain.as_ref()) else { return Ok(()) };
+    let Some(chain) = issuer.and_then(|issuer| issuer.active_chain()) else { return Ok(()) };
     chain.check_names(names).map_err(|refusal| ProblemType::RejectedIdentifier.refusal(&refusal.message))
 }
 

@@ -114,8 +114,9 @@ fn messages(state: &State, agent: &AgentName, sent: Option<&SentState>) -> Resul
     Ok(messages)
 }
 
-/// Makes an update safe for an agent that ignores revocations outside `/ns/`. It gets no entries there. If a revocation
-/// may apply there, it also gets one that it cannot parse, which makes it refuse to validate JWT-SVIDs.
+/// Adapts an update for an older agent, which ignores revocations under path prefixes. The agent gets no entries under
+/// them. If a revocation may apply to such an ID, the agent also gets a revocation that it cannot parse, which makes it
+/// refuse to validate JWT-SVIDs.
 fn withhold_prefixed_identities(messages: &mut [wire::WatchResponse]) {
     let prefixes = messages.last_mut().map(|last| std::mem::take(&mut last.path_prefixes)).unwrap_or_default();
     let parents: BTreeSet<String> = prefixes.values().map(|namespace| format!("namespaces/{namespace}")).collect();

@@ -41,8 +41,7 @@ impl Mutation for wire::SetCertificateProfileRequest {
         let (namespace, name) = resource_name::certificate_profile(&profile.name)?;
         let issuer = resource_name::certificate_issuer(&profile.issuer)?;
         let spec = Box::new(pki::parse_profile(profile)?);
-        let active = context.state.certificate_issuer(&issuer).and_then(|row| row.active());
-        if let Some(chain) = active.and_then(|(_, version)| version.chain.as_ref()) {
+        if let Some(chain) = context.state.certificate_issuer(&issuer).and_then(|row| row.active_chain()) {
             chain.check_profile(&spec)?;
         }
         let command = CertificateProfileCommand::Set { namespace, name, issuer, spec };

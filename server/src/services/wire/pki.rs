@@ -20,7 +20,7 @@ pub(crate) fn issuer_summary(
     name: &CertificateIssuerName,
     row: &CertificateIssuer,
 ) -> wire::CertificateIssuer {
-    let expiry = row.active().and_then(|(_, version)| version.chain.as_ref()).map(Chain::not_after);
+    let expiry = row.active_chain().map(Chain::not_after);
     let renewal = state.certificate_issuer_renewal_time(name);
     let (status, warning) = issuer_status(name, expiry.zip(renewal), row.pending().is_some(), clock::now());
     let versions: Vec<_> =

@@ -14,7 +14,7 @@ use crate::subjects::context::{ApplyContext, HandlerResult, refuse};
 const PRUNED_PER_ENTRY: usize = 2_000;
 
 /// A row that is due for removal.
-enum Due {
+enum DueRow {
     Order((NamespaceName, AcmeOrderId)),
     Account((NamespaceName, AcmeAccountId)),
     Key((NamespaceName, AcmeKeyId)),
@@ -29,22 +29,22 @@ impl State {
 }
 
 pub(super) fn prune(ctx: &mut ApplyContext<'_>) -> HandlerResult {
-    let rows: Vec<Due> = due(ctx.state).take(PRUNED_PER_ENTRY).collect();
+    let rows: Vec<DueRow> = due(ctx.state).take(PRUNED_PER_ENTRY).collect();
     if rows.is_empty() {
         return refuse(Reason::NotDue, "no ACME order, account or key is due for removal");
     }
     let (mut orders, mut accounts, mut keys) = (0, 0, 0);
     for row in &rows {
         match row {
-            Due::Order(key) => {
+            DueRow::Order(key) => {
                 ctx.state.remove_acme_order(key);
                 orders += 1;
             }
-            Due::Account(key) => {
+            DueRow::Account(key) => {
                 ctx.state.remove_acme_account(key);
                 accounts += 1;
             }
-            Due::Key(key) => keys += u64::from(ctx.state.remove_acme_key(key)),
+            DueRow::Key(key) => keys += u64::from(ctx.state.remove_acme_key(key)),
         }
     }
     ctx.audit_count("orders_removed", orders);
@@ -58,9 +58,9 @@ pub(super) fn is_destroyed(state: &State, namespace: &NamespaceName) -> bool {
 }
 
 /// Returns the rows to remove. Orders come first, so that none outlives its account.
-fn due(state: &State) -> impl Iterator<Item = Due> {
+fn due(state: &State) -> impl Iterator<Item = DueRow> {
     let now = state.time();
-    // After a jump of years, every account would look unused.
+    // After a clock jump of years, every account would look unused.
     let is_time_trusted = checks::no_clock_jump(state).is_ok();
     let is_unused = move |row: &AcmeAccount| match row.status {
         AcmeAccountStatus::Valid => is_time_trusted && now.since(row.last_used) > ACME_ACCOUNT_IDLE_MAX,
@@ -74,7 +74,7 @@ fn due(state: &State) -> impl Iterator<Item = Due> {
     let keys =
         keys.filter(move |(key, row)| now.since(row.settings.expires) > ACME_RETENTION || is_destroyed(state, &key.0));
     orders
-        .map(|(key, _)| Due::Order(key.clone()))
-        .chain(accounts.map(|(key, _)| Due::Account(key.clone())))
-        .chain(keys.map(|(key, _)| Due::Key(key.clone())))
+        .map(|(key, _)| DueRow::Order(key.clone()))
+        .chain(accounts.map(|(key, _)| DueRow::Account(key.clone())))
+        .chain(keys.map(|(key, _)| DueRow::Key(key.clone())))
 }

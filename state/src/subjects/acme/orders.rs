@@ -1,4 +1,4 @@
-//! Takes an ACME order from its creation through validation to its certificate, and revokes that.
+//! Creates ACME orders, stores the results of their challenges, finalizes them, and revokes their certificates.
 
 use ca::acme::{ChallengeKind, ProblemType, challenge_token};
 use ca::pki::{CertificateName, RevocationReason};
@@ -117,7 +117,7 @@ pub(super) fn create(
     if ctx.state.acme_order_table().contains(&(namespace.clone(), id)) {
         return Err(ProblemType::BadNonce.refusal("the nonce was already used: retry with a new one"));
     }
-    for evicted in make_room(ctx.state, (namespace, account), names.len(), ctx.leader_time)? {
+    for evicted in orders_to_evict(ctx.state, (namespace, account), names.len(), ctx.leader_time)? {
         ctx.state.remove_acme_order(&(namespace.clone(), evicted));
     }
     ctx.detail = std::mem::take(&mut ctx.detail).merge(&Values::new().list("names", names).0);
@@ -146,7 +146,7 @@ pub(super) fn respond(
         check_active(&order, &authorization, ctx.leader_time)?;
         let state = AcmeChallengeState::Processing;
         authorization.challenge = Some(AcmeChallenge { kind, state, since: ctx.leader_time });
-        store(ctx, (namespace, id), order, index, authorization);
+        put_authorization(ctx, (namespace, id), order, index, authorization);
     }
     Ok(Reply::Done)
 }
@@ -161,7 +161,13 @@ pub(super) fn deactivate_authorization(
     let authorization = order.authorization(index)?.clone();
     if !authorization.is_deactivated {
         check_active(&order, &authorization, ctx.leader_time)?;
-        store(ctx, (namespace, id), order, index, AcmeAuthorization { is_deactivated: true, ..authorization });
+        put_authorization(
+            ctx,
+            (namespace, id),
+            order,
+            index,
+            AcmeAuthorization { is_deactivated: true, ..authorization },
+        );
     }
     Ok(Reply::Done)
 }
@@ -188,7 +194,7 @@ pub(super) fn record_validation(
     };
     ctx.audit_text("acme_account", &order.account.to_hex());
     authorization.challenge = Some(AcmeChallenge { kind, state, since: ctx.leader_time });
-    store(ctx, (namespace, id), order, index, authorization);
+    put_authorization(ctx, (namespace, id), order, index, authorization);
     Ok(Reply::Done)
 }
 
@@ -246,7 +252,7 @@ pub(super) fn is_authorized_for(
 }
 
 /// Returns the orders to remove so that `needed` more authorizations fit: the account's oldest valid and invalid ones.
-fn make_room(
+fn orders_to_evict(
     state: &State,
     (namespace, account): AccountRef<'_>,
     needed: usize,
@@ -297,7 +303,7 @@ fn check_active(order: &AcmeOrder, authorization: &AcmeAuthorization, now: Time)
 }
 
 /// Replaces one authorization of an order, and audits its new status.
-fn store(
+fn put_authorization(
     ctx: &mut ApplyContext<'_>,
     (namespace, id): (&NamespaceName, AcmeOrderId),
     mut order: AcmeOrder,

@@ -7,7 +7,7 @@ use types::{HoldName, KeyId, NamespaceName, Principal, SubjectHash};
 use crate::model::{Destruction, Hold, RevokedItem, Subject, SubjectState, Version};
 use crate::store::State;
 
-/// The cluster version that introduced subjects, holds and certificates.
+/// The cluster version that introduced subjects, holds, certificates and path prefixes.
 const MIN_VERSION: u32 = 2;
 
 impl State {

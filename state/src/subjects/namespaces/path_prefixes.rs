@@ -11,12 +11,9 @@ use types::limits::{PATH_PREFIXES_MAX, SVID_TTL_MAX};
 use types::path_prefixes::{check_prefix, is_under, overlap};
 use types::{Member, NamespaceName, PathPrefixes, Principal, Reason, Refusal, Time};
 
-use crate::model::{Namespace, RevokedItem, Version};
+use crate::model::{Namespace, RevokedItem};
 use crate::store::State;
 use crate::subjects::context::{ApplyContext, refuse};
-
-/// The cluster version that introduced path prefixes.
-const MIN_VERSION: u32 = 2;
 
 /// The paths that stored rows name, each with the advice for removing one such row.
 type References = BTreeMap<String, &'static str>;
@@ -54,9 +51,7 @@ impl State {
         if self.namespace_table().sum() == before.sum() {
             return None;
         }
-        if self.version() < MIN_VERSION {
-            self.put_version_number(Version { number: MIN_VERSION, since: at.now, revision: at.revision });
-        }
+        self.raise_version_for_replay(at);
         Some(RevokedItem::PathPrefixChanged(name.clone(), prefix.to_owned()))
     }
 
@@ -68,7 +63,7 @@ impl State {
     }
 }
 
-/// Prepares for `prefixes` to become those of the namespace, and returns its new `removed_path_prefixes`. The caller
+/// Checks and journals a namespace's new `prefixes`, and returns its new `removed_path_prefixes`. The caller
 /// must store both. Also releases the unused prefixes of all namespaces.
 pub(super) fn change(
     ctx: &mut ApplyContext<'_>,
@@ -179,7 +174,7 @@ fn release_obstacle(
     Some(format!("`{path}` {advice}"))
 }
 
-/// Returns the paths under prefixes that have access or are contained.
+/// Returns the paths under prefixes that have a role, a group, an access token, a quarantine or a response.
 fn references(state: &State) -> References {
     let mut references = References::new();
     let mut add = |id: &str, advice: &'static str| {

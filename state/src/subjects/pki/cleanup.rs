@@ -45,7 +45,8 @@ impl State {
         })
     }
 
-    /// A certificate can outlive its issuer's chain if a shorter chain was imported later, so it keeps the version.
+    /// A version is kept while the inventory has its certificates, which outlive its chain if a shorter one was
+    /// imported later.
     fn is_version_removable(&self, version: &CertificateIssuerVersion) -> bool {
         version.state == CertificateIssuerState::Retired
             && version.chain.as_ref().is_some_and(|chain| self.is_past_retention(chain.not_after()))

@@ -222,7 +222,7 @@ fn values(row: &CertificateIssuer) -> Values {
     let label = |(number, version): (u32, &CertificateIssuerVersion)| {
         format!("{number} {} {}", version.key.key_type.as_str(), version.key.id)
     };
-    let chain = row.active().and_then(|(_, version)| version.chain.as_ref());
+    let chain = row.active_chain();
     Values::new()
         .text("subject", &String::from(row.subject.clone()))
         .list("url", url)

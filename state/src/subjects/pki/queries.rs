@@ -48,7 +48,7 @@ impl State {
     /// than the longest default lifetime of its profiles. Returns `None` if it has no active version.
     #[must_use]
     pub fn certificate_issuer_renewal_time(&self, name: &CertificateIssuerName) -> Option<Time> {
-        let chain = self.certificate_issuer(name)?.active()?.1.chain.as_ref()?;
+        let chain = self.certificate_issuer(name)?.active_chain()?;
         let lifetimes = self.profiles_of_issuer(name).map(|(_, _, row)| row.spec.default_ttl);
         let lead = lifetimes.fold(CERTIFICATE_ISSUER_WARNING, Millis::max);
         Some(chain.not_after().before(lead))

@@ -1,7 +1,7 @@
 //! The ACME endpoint (RFC 8555), `/acme/{namespace}/{profile}/`.
 //!
 //! It serves directories and nonces itself, and passes signed requests to `AcmeService`, which verifies them. Only
-//! those check that the profile exists, so a directory needs neither a current state nor a call to the leader.
+//! signed requests check that the profile exists, so a directory needs no current state and no call to the leader.
 
 mod documents;
 mod nonce;

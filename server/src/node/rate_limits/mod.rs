@@ -332,6 +332,7 @@ pub(crate) const fn removes_access(action: Action) -> bool {
             | A::RevokeRole
             | A::DeleteAcmeKey
             | A::DeactivateAcmeAccount
+            | A::RevokeCertificate
             | A::DisableKey
             | A::ApplyPolicies
     )

@@ -7,7 +7,7 @@ import unittest
 from pathlib import Path
 from unittest.mock import patch
 
-from chancery import Client, Error
+from chancery import Client, Error, _wire
 from chancery._client import _parse_addresses
 from chancery._workload import WorkloadIdentity
 
@@ -53,6 +53,22 @@ class Configuration(unittest.TestCase):
         self.assertEqual(credential.headers, (("authorization", "Bearer secret"),))
         self.assertNotIn("secret", repr(credential))
         self.assertIsInstance(Client(agent_socket="/agent.sock")._transport._credentials, WorkloadIdentity)
+
+    def test_default_identity_is_never_replaced_by_another(self):
+        identity = WorkloadIdentity("/agent.sock", None)
+
+        def deliver(*names):
+            response = _wire.X509SVIDResponse()
+            for name in names:
+                der = b"\x04\x01" + name.encode()
+                response.svids.add(spiffe_id=f"spiffe://td/{name}", x509_svid=der, x509_svid_key=der, bundle=der)
+            identity._update(response)
+            return identity._credential
+
+        first = deliver("a")
+        self.assertEqual(deliver("b", "a"), first)
+        self.assertIsNone(deliver("b"))
+        self.assertEqual(deliver("a"), first)
 
     def test_missing_agent_is_named(self):
         with Client(agent_socket="unix:///missing.sock", timeout=0.05) as client:

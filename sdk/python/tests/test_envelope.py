@@ -3,6 +3,7 @@
 import io
 import os
 import unittest
+from unittest.mock import patch
 
 from fake_node import DIRECTORY, VECTORS, FakeNode, reference
 
@@ -106,6 +107,11 @@ class Streams(unittest.TestCase):
         self.assertEqual(stream.read(SEGMENT), bytes(SEGMENT))
         for _ in range(2):
             self.assertRaisesRegex(chancery.Error, "INVALID_CIPHERTEXT", stream.read, 1)
+
+    def test_forked_process_cannot_continue_an_encryption(self):
+        stream = self.client.encrypt_stream("k", io.BytesIO(bytes(3 * SEGMENT)))
+        with patch("os.getpid", return_value=os.getpid() + 1):
+            self.assertRaisesRegex(chancery.Error, "before a fork", stream.read)
 
     def test_input_is_read_on_demand(self):
         source = io.BytesIO(bytes(50 * SEGMENT))

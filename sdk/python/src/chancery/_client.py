@@ -50,7 +50,7 @@ class Client:
             addresses: Every node's `host:port`, as a list or separated by commas. Default: CHANCERY_ADDR.
             namespace: Default: CHANCERY_NAMESPACE, or `default`.
             agent_socket: The Workload API. Default: SPIFFE_ENDPOINT_SOCKET, or /run/chancery/agent.sock.
-            spiffe_id: The SVID to use if the process has several. Default: the agent's first.
+            spiffe_id: The SVID to use if the process has several. Default: the agent's first, which is then kept.
             token: A bearer token, used instead of an SVID. Default: CHANCERY_TOKEN.
             token_file: A file with a bearer token, read for every call. Default: CHANCERY_TOKEN_FILE.
             ca_file: The output of `chancery ca root`, required with a token. Default: CHANCERY_CA_FILE.

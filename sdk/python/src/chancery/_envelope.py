@@ -100,7 +100,16 @@ class Envelope:
 
 
 def _encrypt_locally(key: DataKey, binding: Binding, read: _format.Read) -> Iterator[bytes]:
-    return _format.encrypt_envelope(key.plaintext, key.wrapped, binding, os.urandom(_format.SALT_BYTES), read)
+    pid = os.getpid()
+
+    def read_unless_forked(count: int) -> bytes:
+        # Two processes that continued one stream would encrypt different data with the same key and nonces.
+        if os.getpid() != pid:
+            raise Error("this stream was created before a fork: call `encrypt_stream` in the process that reads it")
+        return read(count)
+
+    salt = os.urandom(_format.SALT_BYTES)
+    return _format.encrypt_envelope(key.plaintext, key.wrapped, binding, salt, read_unless_forked)
 
 
 def _checked(plaintext: bytes, wrapped: bytes) -> DataKey:

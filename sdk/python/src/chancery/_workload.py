@@ -101,6 +101,8 @@ class WorkloadIdentity:
             return
         # Federated bundles are left out, because another trust domain must not be able to impersonate a node.
         roots, chain = _to_pem("CERTIFICATE", svid.bundle), _to_pem("CERTIFICATE", svid.x509_svid)
+        # Keep this ID, or another tenant could replace it by making an older entry match this process.
+        self._spiffe_id = svid.spiffe_id
         self._publish(Credential(Tls(roots, _to_pem("PRIVATE KEY", svid.x509_svid_key), chain, SERVER_NAME)), "")
 
     def _publish(self, credential: Credential | None, problem: str) -> None:

@@ -170,9 +170,8 @@ class PythonClient(unittest.TestCase):
         wait_for("the agent", lambda: self.cluster.cli("agent", "health", "--socket", self.socket))
         self.round_trip(self.driver())
 
-        # Only a client that has reconnected to the agent learns of the withdrawal and of the new SVID.
-        self.register("successor")
-        self.cluster.cli("identity", "quarantine", "app")
+        # Only a client that has reconnected to the agent gets the SVID that replaces a revoked one.
+        self.cluster.cli("identity", "revoke", "app")
         self.round_trip(running)
 
     def test_hung_node_is_skipped(self):

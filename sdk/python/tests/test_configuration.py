@@ -40,6 +40,7 @@ class Configuration(unittest.TestCase):
             ({"token_file": "/missing", "ca_file": self.ca}, "cannot read the token file"),
             ({"token": "secret", "spiffe_id": "spiffe://example.org/a"}, "only one of"),
             ({"ca_file": self.ca}, "only to tokens"),
+            ({"cache": True}, "CacheLimits"),
             ({"timeout": 0}, "greater than 0"),
         ]:
             with self.subTest(arguments), self.assertRaisesRegex(Error, message) as caught:

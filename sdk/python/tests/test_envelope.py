@@ -124,6 +124,10 @@ class Streams(unittest.TestCase):
         with open(reader, "rb", buffering=0) as source, open(writer, "wb"):
             self.assertRaises(BlockingIOError, self.client.encrypt_stream, "k", source)
 
+    def test_key_names_are_spelled_as_in_the_cli(self):
+        for key, name in [("k", "keys/k"), ("alias/a", "aliases/a"), ("namespaces/default/aliases/a", "aliases/a")]:
+            self.assertEqual(self.client._envelope._key_name(key), f"namespaces/default/{name}")
+
     def test_invalid_arguments_are_rejected_without_a_call(self):
         self.assertRaisesRegex(chancery.Error, "is not in", self.client.encrypt, "namespaces/default2/keys/k", b"")
         self.assertRaisesRegex(chancery.Error, "LIMIT_EXCEEDED", self.client.encrypt, "k", b"", aad=bytes(16_385))

@@ -59,6 +59,8 @@ class Client:
         """
         if not 0 < timeout <= 24 * 60 * 60:
             raise Error("`timeout` must be greater than 0 seconds and at most a day")
+        if not isinstance(cache, (CacheLimits, type(None))):
+            raise Error("`cache` is not valid: pass `chancery.CacheLimits()`, or None for no cache")
         self.namespace = (_variable("CHANCERY_NAMESPACE") or "default") if namespace is None else namespace
         if not self.namespace or "/" in self.namespace:
             raise Error(f"`{self.namespace}` is not a namespace name: use, for example, `default`")
@@ -71,7 +73,7 @@ class Client:
     def encrypt(
         self, key: str, plaintext: bytes, *, context: Mapping[str, str] | None = None, aad: bytes = b""
     ) -> bytes:
-        """Encrypts a value of any length with `key`, which is a name such as `orders` or `aliases/current`.
+        """Encrypts a value of any length with `key`, which is a name such as `orders` or `alias/current`.
 
         The `context` and `aad` are authenticated but not stored, and must be supplied again to decrypt.
         """

@@ -71,8 +71,10 @@ class Envelope:
                 cache.clear()
 
     def _key_name(self, key: str) -> str:
+        if key.startswith("alias/"):
+            return f"{self._parent}/aliases/{key.removeprefix('alias/')}"
         if not key.startswith("namespaces/"):
-            return f"{self._parent}/{key}" if "/" in key else f"{self._parent}/keys/{key}"
+            return f"{self._parent}/keys/{key}"
         # A node binds a data key to its key's namespace, so with another one the output could never be decrypted.
         if not key.startswith(f"{self._parent}/"):
             message = f"key `{key}` is not in `{self._parent}`: create a client for the key's namespace"

@@ -30,7 +30,7 @@ def other_calls():
         batch = messages.BatchEncryptRequest(name=f"{KEYS}/orders", items=[{"plaintext": b"a"}, {"plaintext": b"b"}])
         results = client.crypto.batch_encrypt(batch).results
         expect.assertEqual([client.decrypt(result.response.ciphertext) for result in results], [b"a", b"b"])
-        expect.assertEqual(client.decrypt(client.encrypt("aliases/current", b"c")), b"c")
+        expect.assertEqual(client.decrypt(client.encrypt("alias/current", b"c")), b"c")
         expect.assertRaisesRegex(chancery.Error, "NOT_FOUND", client.encrypt, "missing", b"")
     with chancery.Client(spiffe_id="spiffe://example.org/other", timeout=5) as client:
         expect.assertRaisesRegex(chancery.Error, "does not issue", client.encrypt, "orders", b"")

@@ -1,5 +1,6 @@
 //! Server integration tests. They share one test binary, and run nodes in-process with real sockets and files.
 
+mod acme;
 mod admin_recovery;
 mod agent_attestation;
 mod approvals;

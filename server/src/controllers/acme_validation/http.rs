@@ -20,6 +20,8 @@ use super::dns::Resolver;
 use crate::common::config::AcmeConfig;
 
 const REDIRECTS_MAX: usize = 10;
+/// A failure names the host of a redirect, and is written to the Raft log.
+const LOCATION_BYTES_MAX: usize = 2_048;
 /// A key authorization has less than 100 bytes.
 const BODY_BYTES_MAX: usize = 1_024;
 /// Divided between the addresses of a host.
@@ -45,6 +47,9 @@ pub(super) async fn validate(
             200 => return check_body(response, domain, key_authorization).await,
             301 | 302 | 303 | 307 | 308 => {
                 let location = response.headers().get(LOCATION).and_then(|value| value.to_str().ok());
+                if location.is_some_and(|location| location.len() > LOCATION_BYTES_MAX) {
+                    return Err(Failure::connection(format!("`{domain}` redirected to a URL that is too long")));
+                }
                 let target = location.and_then(|location| url.join(location).ok());
                 url = target.filter(|target| is_allowed_redirect(config, target)).ok_or_else(|| {
                     Failure::connection(format!("`{domain}` must redirect only to HTTP port 80 or HTTPS port 443"))
@@ -223,6 +228,7 @@ mod tests {
             .route("/moved", redirect("good"))
             .route("/loop", redirect("loop"))
             .route("/port", redirect("http://a.example.org:22/"))
+            .route("/huge", routing::get(|| async { Redirect::temporary(&format!("http://{}/", "a".repeat(9_000))) }))
             .route("/blocked", redirect("http://127.0.0.2/"));
         let routes = Router::new().nest("/.well-known/acme-challenge", files);
         tokio::spawn(async move { axum::serve(listener, routes).await });
@@ -238,6 +244,7 @@ mod tests {
             (&allowed, "a.example.org", "missing", "status 404"),
             (&allowed, "a.example.org", "loop", "more than 10 times"),
             (&allowed, "a.example.org", "port", "must redirect only"),
+            (&allowed, "a.example.org", "huge", "too long"),
             (&allowed, "a.example.org", "blocked", "only loopback"),
             (&allowed, "b.example.org", "good", "no A or AAAA record"),
             (&allowed, "0x7f.1", "good", "not a valid host name"),

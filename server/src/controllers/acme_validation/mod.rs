@@ -7,6 +7,7 @@ mod dns;
 mod http;
 mod schedule;
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -16,7 +17,7 @@ use futures::stream::FuturesUnordered;
 use state::{AcmeCommand, AcmeFailure, AcmeValidation, Command};
 
 use self::dns::Resolver;
-use self::schedule::{ChallengeId, Schedule};
+use self::schedule::{ChallengeId, Schedule, interleave_accounts};
 use super::leader_tick::{TICK_INTERVAL, next_leader_tick};
 use crate::common::config::AcmeConfig;
 use crate::node::Node;
@@ -37,15 +38,17 @@ pub(super) async fn run(node: Arc<Node>, unsealed: Arc<UnsealedNode>) {
     let mut schedule = Schedule::default();
     let mut in_flight = FuturesUnordered::new();
     loop {
-        tokio::select! {
-            running = next_leader_tick(&unsealed, TICK_INTERVAL) => if !running { return },
-            Some(id) = in_flight.next() => {
-                schedule.finish(&id, Instant::now());
-                continue;
+        // A client chooses when its attempts end, so their end must not restart the timer.
+        let mut tick = pin!(next_leader_tick(&unsealed, TICK_INTERVAL));
+        loop {
+            tokio::select! {
+                running = &mut tick => if running { break } else { return },
+                Some(id) = in_flight.next() => schedule.finish(&id, Instant::now()),
             }
         }
         let mut challenges: Vec<AcmeValidation> = unsealed.state().processing_acme_challenges().collect();
         challenges.sort_by_key(|challenge| challenge.since);
+        let challenges = interleave_accounts(challenges, |challenge| challenge.account);
         let ids: Vec<ChallengeId> = challenges.iter().map(challenge_id).collect();
         let started = schedule.start_due(&ids, Instant::now());
         for (challenge, id) in challenges.into_iter().zip(&ids) {

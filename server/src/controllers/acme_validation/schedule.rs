@@ -1,9 +1,9 @@
-//! Decides which challenges to attempt next. Attempts are limited, and shared fairly between namespaces.
+//! Decides which challenges to attempt next. Attempts are limited, and shared fairly between namespaces and accounts.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use types::{AcmeOrderId, NamespaceName};
+use types::{AcmeAccountId, AcmeOrderId, NamespaceName};
 
 /// Concurrent attempts, in total and for one namespace.
 const RUNNING_MAX: usize = 64;
@@ -34,7 +34,7 @@ struct Attempts {
 
 impl Schedule {
     /// Chooses the challenges to attempt now, and returns whether each attempt is the last. `processing` lists all
-    /// unfinished challenges, oldest first.
+    /// unfinished challenges, in the order of their priority.
     pub(super) fn start_due(&mut self, processing: &[ChallengeId], now: Instant) -> BTreeMap<ChallengeId, bool> {
         let unfinished: BTreeSet<&ChallengeId> = processing.iter().collect();
         self.0.retain(|id, attempts| attempts.next.is_none() || unfinished.contains(id));
@@ -73,6 +73,20 @@ impl Schedule {
     }
 }
 
+/// Puts each account's first challenge before any account's second, and so on, and otherwise keeps the order. An
+/// account with many slow challenges then does not delay the rest of its namespace.
+pub(super) fn interleave_accounts<T>(challenges: Vec<T>, account_of: fn(&T) -> AcmeAccountId) -> Vec<T> {
+    let mut counts: BTreeMap<AcmeAccountId, usize> = BTreeMap::new();
+    let mut ranked = Vec::with_capacity(challenges.len());
+    for challenge in challenges {
+        let count = counts.entry(account_of(&challenge)).or_default();
+        *count += 1;
+        ranked.push((*count, challenge));
+    }
+    ranked.sort_by_key(|(rank, _)| *rank);
+    ranked.into_iter().map(|(_, challenge)| challenge).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -96,6 +110,14 @@ mod tests {
         }
         assert_eq!(attempts, [(0, false), (2, false), (6, false), (14, false), (30, true)]);
         assert!(schedule.start_due(&[], start).is_empty() && schedule.0.is_empty());
+    }
+
+    #[test]
+    fn busy_account_does_not_starve_another() {
+        let account_of = |id: &ChallengeId| AcmeAccountId([u8::from(id.index == 99); 16]);
+        let processing = interleave_accounts(challenges("shop", 100), account_of);
+        let started = Schedule::default().start_due(&processing, Instant::now());
+        assert!(started.keys().map(|id| id.index).eq((0..15).chain([99])));
     }
 
     #[test]

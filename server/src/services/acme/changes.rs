@@ -1,22 +1,27 @@
 //! The ACME requests that change the state. All six RPCs share one implementation, which follows the signed operation.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use ca::acme::{AccountKey, AcmePath, Operation, ProblemType, SignedRequest};
 use ca::pki::{CertificateName, CertificateRequest};
 use proto::ca::v1 as wire;
 use state::rows::AcmeOrder;
 use state::{AcmeChange, AcmeCommand, Command, Reply, SignedCertificate, State};
-use types::{AcmeOrderId, Action, Principal, Reason, Refusal};
+use types::{AcmeOrderId, Action, Principal, Reason, Refusal, Time};
 
-use super::request::{AcmeRequest, account_of, authenticate, find_certificate, target};
+use super::request::{AcmeRequest, account_of, authenticate, check_not_revoked, cost, find_certificate, target};
 use super::{derive_id, resources};
+use crate::common::errors::internal;
 use crate::keystore::certificate_issuers::{SigningRequest, sign_certificate};
 use crate::keystore::keyring::Keyring;
-use crate::node::unsealed::{StateView, effective_time};
+use crate::node::Node;
+use crate::node::rate_limits::Cost;
+use crate::node::unsealed::{StateView, UnsealedNode, effective_time};
 use crate::pipeline::authn::{Caller, Credentials};
-use crate::pipeline::mutation::{Mutation, MutationContext};
+use crate::pipeline::mutation::{ExecuteError, Mutation, MutationContext, Prepared};
 use crate::pipeline::target::Target;
+use crate::services::pki::{prepare_command, prepared_command};
 
 macro_rules! signed_mutations {
     ($($request:ident => $action:ident,)*) => {$(
@@ -42,8 +47,16 @@ macro_rules! signed_mutations {
                 target(&self.url)
             }
 
+            fn cost(&self, _state: &State) -> Cost {
+                cost(&self.url)
+            }
+
+            async fn prepare(&self, _node: &Arc<Node>, unsealed: &UnsealedNode) -> Result<Prepared, ExecuteError> {
+                Box::pin(prepare_finalization(unsealed, &self.url, &self.jws)).await
+            }
+
             fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
-                build_command(&AcmeRequest::parse(&self.url, &self.jws)?, context).map(Command::Acme)
+                build_command(&AcmeRequest::parse(&self.url, &self.jws)?, context)
             }
 
             fn response(&self, context: &MutationContext<'_>, reply: &Reply) -> Result<wire::AcmeResponse, Refusal> {
@@ -85,7 +98,17 @@ fn nonce_id(jws: &[u8]) -> String {
     SignedRequest::parse(jws).ok().and_then(|request| request.request_id()).map(|id| id.to_string()).unwrap_or_default()
 }
 
-fn build_command(request: &AcmeRequest, context: &MutationContext<'_>) -> Result<AcmeCommand, Refusal> {
+/// Builds the command of a finalization on a blocking thread. Other requests need no preparation.
+async fn prepare_finalization(unsealed: &UnsealedNode, url: &str, jws: &[u8]) -> Result<Prepared, ExecuteError> {
+    let request = AcmeRequest::parse(url, jws).map_err(ExecuteError::Refused)?;
+    if request.mutation() != Some(Action::FinalizeAcmeOrder) {
+        return Ok(Prepared::default());
+    }
+    let now = unsealed.clock_monitor.signing_time().map_err(ExecuteError::Refused)?;
+    prepare_command(unsealed, Box::new(move |keyring, state| finalize(keyring, state, &request, now))).await
+}
+
+fn build_command(request: &AcmeRequest, context: &MutationContext<'_>) -> Result<Command, Refusal> {
     let (state, path) = (context.state, &request.signed.path);
     // Verify again, because the account or the ACME key may have changed since authentication.
     let sender = request.verify(Some(context.keyring), state)?;
@@ -98,7 +121,14 @@ fn build_command(request: &AcmeRequest, context: &MutationContext<'_>) -> Result
             let (binding, contacts) = sender.registration.unzip();
             let (profile, id, contacts) =
                 (path.profile.clone(), account_of(context.caller)?, contacts.unwrap_or_default());
-            return Ok(AcmeCommand::CreateAccount { namespace, profile, id, key: sender.key, binding, contacts });
+            return Ok(Command::Acme(AcmeCommand::CreateAccount {
+                namespace,
+                profile,
+                id,
+                key: sender.key,
+                binding,
+                contacts,
+            }));
         }
         Operation::SetContacts(contacts) => AcmeChange::SetContacts(contacts.clone()),
         Operation::DeactivateAccount => AcmeChange::Deactivate,
@@ -119,21 +149,26 @@ fn build_command(request: &AcmeRequest, context: &MutationContext<'_>) -> Result
             AcmeChange::DeactivateAuthorization { order: *order, index: *index }
         }
         Operation::Finalize(order, csr) => {
-            AcmeChange::Finalize { order: *order, certificate: finalize(context, path, *order, csr, &sender.key)? }
+            // Another attempt may have finalized the order since this one signed.
+            let row = state.acme_order(&namespace, account_of(context.caller)?, *order)?;
+            if row.certificate.is_none() {
+                return prepared_command(context);
+            }
+            check_repeats_finalization(state, path, row, csr)?;
+            AcmeChange::Finalize { order: *order, certificate: None }
         }
         Operation::Revoke(der, reason) => {
-            let (serial, reason) = (find_certificate(state, &namespace, der)?.0, *reason);
+            let (serial, reason) = (find_certificate(state, &namespace, der)?, *reason);
             // `apply` checks this too, but a leaked certificate key must not cause more than one log entry.
-            if state.certificate(&namespace, &serial).is_some_and(|row| row.revocation.is_some()) {
-                return Err(ProblemType::AlreadyRevoked.refusal("the certificate is already revoked"));
-            }
+            check_not_revoked(state, &namespace, serial)?;
             if matches!(sender.principal, Principal::CertificateHolder(_)) {
-                return Ok(AcmeCommand::RevokeByKey { namespace, serial, reason });
+                return Ok(Command::Acme(AcmeCommand::RevokeByKey { namespace, serial, reason }));
             }
             AcmeChange::Revoke { serial, reason }
         }
     };
-    Ok(AcmeCommand::Signed { namespace, account: account_of(context.caller)?, signer: sender.key.thumbprint(), change })
+    let (account, signer) = (account_of(context.caller)?, sender.key.thumbprint());
+    Ok(Command::Acme(AcmeCommand::Signed { namespace, account, signer, change }))
 }
 
 fn build_response(
@@ -168,20 +203,35 @@ fn check_name_constraints(state: &State, path: &AcmePath, names: &[CertificateNa
     chain.check_names(names).map_err(|refusal| ProblemType::RejectedIdentifier.refusal(&refusal.message))
 }
 
-/// Signs the certificate of a ready order. Returns `None` if the request repeats the order's finalization.
-fn finalize(
-    context: &MutationContext<'_>,
-    path: &AcmePath,
-    id: AcmeOrderId,
+/// Builds the command that finalizes an order. It has no certificate if the request repeats the finalization.
+fn finalize(keyring: &Keyring, state: &State, request: &AcmeRequest, now: Time) -> Result<Command, Refusal> {
+    let (path, sender) = (&request.signed.path, request.verify(None, state)?);
+    let (Operation::Finalize(id, csr), Principal::AcmeAccount(namespace, account)) =
+        (&request.operation, &sender.principal)
+    else {
+        return Err(internal("the request is not a finalization"));
+    };
+    let order = state.acme_order(namespace, *account, *id)?;
+    let certificate = if order.certificate.is_some() {
+        check_repeats_finalization(state, path, order, csr)?;
+        None
+    } else {
+        Some(Box::new(sign(keyring, state, (path, order), csr, &sender.key, now)?))
+    };
+    let (signer, change) = (sender.key.thumbprint(), AcmeChange::Finalize { order: *id, certificate });
+    Ok(Command::Acme(AcmeCommand::Signed { namespace: namespace.clone(), account: *account, signer, change }))
+}
+
+/// Signs the certificate of a ready order.
+fn sign(
+    keyring: &Keyring,
+    state: &State,
+    (path, order): (&AcmePath, &AcmeOrder),
     csr: &[u8],
     account_key: &AccountKey,
-) -> Result<Option<Box<SignedCertificate>>, Refusal> {
-    let (state, now) = (context.state, effective_time(context.state));
+    now: Time,
+) -> Result<SignedCertificate, Refusal> {
     let AcmePath { namespace, profile, .. } = path;
-    let order = state.acme_order(namespace, account_of(context.caller)?, id)?;
-    if order.certificate.is_some() {
-        return check_repeats_finalization(state, path, order, csr).map(|()| None);
-    }
     order.check_ready(now)?;
     let names = order.names();
     let key = parse_csr(csr, &names)?.key;
@@ -190,7 +240,7 @@ fn finalize(
     }
     state.acme_profile(namespace, profile)?.spec.check_key(&key).map_err(|refusal| bad_csr(&refusal))?;
     let request = SigningRequest { namespace, profile, key: &key, names: &names, ttl: None, now };
-    sign_certificate(context.keyring, state, &request).map(|certificate| Some(Box::new(certificate)))
+    sign_certificate(keyring, state, &request)
 }
 
 /// Parses a CSR, whose common name and alternative names together must be exactly `names` (RFC 8555 §7.4).

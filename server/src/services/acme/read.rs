@@ -6,8 +6,9 @@ use proto::ca::v1 as wire;
 use types::{Action, Refusal};
 
 use super::changes::check_repeats_finalization;
-use super::request::{AcmeRequest, account_of, authenticate, target};
+use super::request::{AcmeRequest, account_of, authenticate, cost, target};
 use super::resources;
+use crate::node::rate_limits::Cost;
 use crate::node::unsealed::StateView;
 use crate::pipeline::authn::{Caller, Credentials};
 use crate::pipeline::query::{Query, QueryContext};
@@ -19,6 +20,10 @@ impl Query for wire::ReadAcmeResourceRequest {
 
     fn caller(&self, state: &StateView, credentials: &Credentials) -> Result<Caller, Refusal> {
         authenticate(Self::ACTION, (&self.url, &self.jws), None, state, credentials)
+    }
+
+    fn cost(&self) -> Cost {
+        cost(&self.url)
     }
 
     fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {

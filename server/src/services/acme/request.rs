@@ -1,12 +1,14 @@
 //! Parses an ACME request, and authenticates its sender by the request's signature.
 
 use ca::Serial;
-use ca::acme::{AccountKey, AcmePath, Binding, Operation, ProblemType, SignedRequest, Signer};
+use ca::acme::{AccountKey, AcmePath, Binding, Operation, ProblemType, Resource, SignedRequest, Signer};
+use ca::pki::CertificateInfo;
 use state::State;
 use types::{AcmeAccountId, AcmeKeyId, Action, NamespaceName, Principal, Reason, Refusal};
 
 use super::{derive_id, key_secret};
 use crate::keystore::keyring::Keyring;
+use crate::node::rate_limits::Cost;
 use crate::node::unsealed::effective_time;
 use crate::pipeline::authn::{Caller, Credentials};
 use crate::pipeline::target::Target;
@@ -46,7 +48,9 @@ pub(super) fn authenticate(
     });
     match sender {
         Ok(sender) => Ok(Caller::for_acme(sender.principal, sender.key.thumbprint(), credentials)),
-        Err(refusal) if matches!(refusal.reason, Reason::NotFound | Reason::Internal) => Err(refusal),
+        Err(refusal) if matches!(refusal.reason, Reason::NotFound | Reason::LimitExceeded | Reason::Internal) => {
+            Err(refusal)
+        }
         Err(refusal) => Err(Refusal::new(Reason::CredentialRejected, refusal.message)),
     }
 }
@@ -58,6 +62,13 @@ pub(super) fn target(url: &str) -> Result<Target, Refusal> {
     Ok(Target::Namespace(path.namespace))
 }
 
+/// Returns the work that a request to `url` is charged for. A finalization verifies a CSR, and costs as much as
+/// `CreateCertificate`.
+pub(super) fn cost(url: &str) -> Cost {
+    let is_finalization = AcmePath::from_url(url).is_some_and(|path| matches!(path.resource, Resource::Finalize(_)));
+    Cost { rsa_operations: u64::from(is_finalization), ..Cost::default() }
+}
+
 /// Returns the account of an authenticated caller.
 pub(super) fn account_of(caller: &Caller) -> Result<AcmeAccountId, Refusal> {
     match &caller.principal {
@@ -66,17 +77,21 @@ pub(super) fn account_of(caller: &Caller) -> Result<AcmeAccountId, Refusal> {
     }
 }
 
-/// Returns the serial number and the public key of a certificate that is in the namespace's inventory byte for byte.
-pub(super) fn find_certificate(
-    state: &State,
-    namespace: &NamespaceName,
-    der: &[u8],
-) -> Result<(Serial, Vec<u8>), Refusal> {
-    let info = ca::pki::inspect(der).map_err(|refusal| ProblemType::Malformed.refusal(&refusal.message))?;
-    let serial = info.serial.filter(|serial| state.certificate(namespace, serial).is_some_and(|row| row.der == der));
+/// Returns the serial number of a certificate that is in the namespace's inventory byte for byte.
+pub(super) fn find_certificate(state: &State, namespace: &NamespaceName, der: &[u8]) -> Result<Serial, Refusal> {
+    let serial =
+        inspect(der)?.serial.filter(|serial| state.certificate(namespace, serial).is_some_and(|row| row.der == der));
     let detail = "the certificate is not in this namespace's inventory: an admin can revoke it with `chancery pki \
                   certificate revoke --file`";
-    Ok((serial.ok_or_else(|| ProblemType::Unauthorized.refusal(detail))?, info.spki))
+    serial.ok_or_else(|| ProblemType::Unauthorized.refusal(detail))
+}
+
+/// Checks that a certificate of the inventory is not revoked yet.
+pub(super) fn check_not_revoked(state: &State, namespace: &NamespaceName, serial: Serial) -> Result<(), Refusal> {
+    if state.certificate(namespace, &serial).is_some_and(|row| row.revocation.is_some()) {
+        return Err(ProblemType::AlreadyRevoked.refusal("the certificate is already revoked"));
+    }
+    Ok(())
 }
 
 impl AcmeRequest {
@@ -127,19 +142,21 @@ impl AcmeRequest {
 
     /// Verifies the signature, the nonce's age and, for a new account, the external account binding.
     pub(super) fn verify(&self, keyring: Option<&Keyring>, state: &State) -> Result<Sender, Refusal> {
+        let sender = self.verify_sender(keyring, state)?;
+        // Only an authenticated client may learn whether the directory exists (invariant 10).
+        state.acme_profile(self.namespace(), &self.signed.path.profile)?;
+        Ok(sender)
+    }
+
+    fn verify_sender(&self, keyring: Option<&Keyring>, state: &State) -> Result<Sender, Refusal> {
         let AcmePath { namespace, profile, .. } = &self.signed.path;
-        state.acme_profile(namespace, profile)?;
         let key = match &self.signed.signer {
             Signer::Account(id) => return self.verify_account(state, *id),
             Signer::Key(key) => key,
         };
         self.signed.verify(key, effective_time(state))?;
         if let Operation::Revoke(der, _) = &self.operation {
-            if !key.matches_spki(&find_certificate(state, namespace, der)?.1) {
-                return Err(ProblemType::Unauthorized.refusal("the JWK is not the certificate's key"));
-            }
-            let principal = Principal::CertificateHolder(namespace.clone());
-            return Ok(Sender { principal, key: key.clone(), registration: None });
+            return self.verify_holder(state, key, der);
         }
         match (state.acme_account_with_key(namespace, profile, key), &self.operation, keyring) {
             (Some(id), ..) => {
@@ -155,18 +172,30 @@ impl AcmeRequest {
         }
     }
 
+    fn verify_holder(&self, state: &State, key: &AccountKey, der: &[u8]) -> Result<Sender, Refusal> {
+        // Check the key first. A certificate is public, but the namespace that has it is not.
+        if !key.matches_spki(&inspect(der)?.spki) {
+            return Err(ProblemType::Unauthorized.refusal("the JWK is not the certificate's key"));
+        }
+        let serial = find_certificate(state, self.namespace(), der)?;
+        let principal = Principal::CertificateHolder(self.namespace().clone());
+        // The key of a revoked certificate may be stolen, so it must not use up the namespace's limits and audit log.
+        if !self.was_applied(state, &principal) {
+            check_not_revoked(state, self.namespace(), serial)?;
+        }
+        Ok(Sender { principal, key: key.clone(), registration: None })
+    }
+
     fn verify_account(&self, state: &State, id: AcmeAccountId) -> Result<Sender, Refusal> {
         let AcmePath { namespace, profile, .. } = &self.signed.path;
         let account = state.acme_account(namespace, id).filter(|account| account.profile == *profile);
         let account = account
             .ok_or_else(|| ProblemType::AccountDoesNotExist.refusal("the account does not exist: register again"))?;
         let principal = Principal::AcmeAccount(namespace.clone(), id);
-        let was_applied =
-            || self.signed.request_id().is_some_and(|request| state.idempotency_record(&principal, request).is_some());
         let key = match &self.operation {
             // A node retries a key change whose outcome it does not know. An error would make the client discard the
             // new key. The old key gets only the stored result, because `apply` accepts nothing that it has signed.
-            Operation::ChangeKey { old, new } if *new == account.key && was_applied() => old,
+            Operation::ChangeKey { old, new } if *new == account.key && self.was_applied(state, &principal) => old,
             _ => &account.key,
         };
         self.signed.verify(key, effective_time(state))?;
@@ -174,7 +203,8 @@ impl AcmeRequest {
         Ok(Sender { principal, key: key.clone(), registration: None })
     }
 
-    /// Checks everything about the ACME key here, so that a used or expired one cannot cause a log entry.
+    /// Makes all checks of `apply`, so that a refused registration causes no log entry. Each attempt is a new principal,
+    /// and would get its own rate limits and its own share of the idempotency table.
     fn verify_registration(&self, keyring: &Keyring, state: &State, key: &AccountKey) -> Result<Sender, Refusal> {
         let AcmePath { namespace, profile, .. } = &self.signed.path;
         let (binding, contacts) = self.signed.new_account(key)?;
@@ -182,12 +212,21 @@ impl AcmeRequest {
             return Err(Binding::rejected());
         }
         state.usable_acme_key(namespace, profile, binding.key, effective_time(state))?;
+        state.check_can_add_acme_account(namespace)?;
         let request_id =
             self.signed.request_id().ok_or_else(|| ProblemType::BadNonce.refusal("the nonce is invalid"))?;
         let id = AcmeAccountId(derive_id(&key.thumbprint().to_string(), request_id));
         let principal = Principal::AcmeAccount(namespace.clone(), id);
         Ok(Sender { principal, key: key.clone(), registration: Some((binding.key, contacts)) })
     }
+
+    fn was_applied(&self, state: &State, principal: &Principal) -> bool {
+        self.signed.request_id().is_some_and(|request| state.idempotency_record(principal, request).is_some())
+    }
+}
+
+fn inspect(der: &[u8]) -> Result<CertificateInfo, Refusal> {
+    ca::pki::inspect(der).map_err(|refusal| ProblemType::Malformed.refusal(&refusal.message))
 }
 
 #[cfg(test)]
@@ -200,7 +239,7 @@ mod tests {
 
     use super::*;
 
-    /// Returns the RPCs that get as far as looking for the directory, which the empty state does not have.
+    /// Returns the RPCs that get as far as looking for the account, which the empty state does not have.
     fn accepting(sent_to: &str, signed_for: &str, payload: &str) -> Vec<Action> {
         let url = |rest: &str| format!("https://node/acme/shop/web/{}", rest.replace("ID", &"ab".repeat(16)));
         let header = json!({"alg": "ES256", "url": url(signed_for), "kid": url("account/ID")}).to_string();
@@ -209,7 +248,7 @@ mod tests {
         let (url, state, credentials) = (url(sent_to), State::new(), Credentials::anonymous(FrontEnd::Grpc));
         let is_accepted = |action: &Action| {
             let result = authenticate(*action, (url.as_str(), jws.as_bytes()), None, &state, &credentials);
-            result.is_err_and(|refusal| refusal.reason == Reason::NotFound)
+            result.is_err_and(|refusal| refusal.message.starts_with("accountDoesNotExist"))
         };
         ACME_ACCOUNT.iter().copied().filter(is_accepted).collect()
     }

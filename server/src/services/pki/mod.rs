@@ -19,10 +19,10 @@ use crate::node::unsealed::UnsealedNode;
 use crate::pipeline::mutation::{ExecuteError, MutationContext, Prepared};
 
 /// A function that builds a command, and may take milliseconds of CPU time.
-type CommandBuilder = Box<dyn FnOnce(&Keyring, &State) -> Result<Command, Refusal> + Send>;
+pub(super) type CommandBuilder = Box<dyn FnOnce(&Keyring, &State) -> Result<Command, Refusal> + Send>;
 
 /// Runs `build` on a blocking thread. [`prepared_command`] returns its result.
-async fn prepare_command(unsealed: &UnsealedNode, build: CommandBuilder) -> Result<Prepared, ExecuteError> {
+pub(super) async fn prepare_command(unsealed: &UnsealedNode, build: CommandBuilder) -> Result<Prepared, ExecuteError> {
     // A refusal from here is final, so a new leader must not base it on a stale state.
     let state = unsealed.fresh_state().await.map_err(ExecuteError::Refused)?;
     let keyring = Arc::clone(&unsealed.keyring);
@@ -30,7 +30,7 @@ async fn prepare_command(unsealed: &UnsealedNode, build: CommandBuilder) -> Resu
     Ok(Prepared { command: Some(Arc::new(command.map_err(ExecuteError::Refused)?)), ..Prepared::default() })
 }
 
-fn prepared_command(context: &MutationContext<'_>) -> Result<Command, Refusal> {
+pub(super) fn prepared_command(context: &MutationContext<'_>) -> Result<Command, Refusal> {
     context.prepared.command.as_deref().cloned().ok_or_else(|| internal("the command was not prepared"))
 }
 

@@ -44,6 +44,7 @@ pub(crate) struct ClusterOptions {
     pub(crate) sinks: Vec<SinkSettings>,
     pub(crate) signals: server::config::SignalSettings,
     pub(crate) compliance: server::config::ComplianceSettings,
+    pub(crate) acme: server::config::AcmeSettings,
     /// Overrides of the default rate limits.
     pub(crate) limits: LimitValues,
     /// Changes the resolved audit settings, which allows values below the limits of the configuration file.
@@ -63,6 +64,7 @@ impl Default for ClusterOptions {
             sinks: Vec::new(),
             signals: Default::default(),
             compliance: Default::default(),
+            acme: Default::default(),
             limits: LimitValues::new(),
             configure_audit: |_| {},
         }
@@ -127,6 +129,7 @@ impl Cluster {
             sinks,
             signals,
             compliance,
+            acme,
             limits,
             configure_audit,
         } = options;
@@ -142,6 +145,7 @@ impl Cluster {
             node.sinks = sinks.clone();
             node.signals = signals.clone();
             node.compliance = compliance.clone();
+            node.acme = acme.clone();
             node.limits = limits.clone();
             node.configure_audit = configure_audit;
             node.journal = journal_dir.map(|dir| dir.join(format!("{n}.journal")));

@@ -23,6 +23,7 @@ pub(super) struct Node {
     pub(super) sinks: Vec<SinkSettings>,
     pub(super) signals: server::config::SignalSettings,
     pub(super) compliance: server::config::ComplianceSettings,
+    pub(super) acme: server::config::AcmeSettings,
     pub(super) limits: LimitValues,
     pub(super) configure_audit: fn(&mut AuditConfig),
     /// Whether the node joins as a learner.
@@ -58,6 +59,7 @@ impl Node {
             sinks: Vec::new(),
             signals: Default::default(),
             compliance: Default::default(),
+            acme: Default::default(),
             limits: LimitValues::new(),
             configure_audit: |_| {},
             learner: false,
@@ -92,6 +94,7 @@ impl Node {
         settings.audit.sinks = self.sinks.clone();
         settings.signals = self.signals.clone();
         settings.compliance = self.compliance.clone();
+        settings.acme = self.acme.clone();
         settings.backup = self.backup.clone();
         settings.journal.file = self.journal.clone();
         if let Some(web) = &self.web {

@@ -80,6 +80,22 @@ impl State {
         Err(ProblemType::Unauthorized.refusal(&detail))
     }
 
+    /// Checks that a namespace can get one more ACME account.
+    ///
+    /// # Errors
+    /// Fails if the namespace is closed or quarantined, or if it or the cluster has too many accounts.
+    pub fn check_can_add_acme_account(&self, namespace: &NamespaceName) -> Result<(), Refusal> {
+        self.check_usable(namespace)?;
+        if accounts_in(self, namespace).count() >= ACME_ACCOUNTS_PER_NAMESPACE_MAX {
+            let message = format!(
+                "namespace `{namespace}` has {ACME_ACCOUNTS_PER_NAMESPACE_MAX} ACME accounts: deactivate unused ones, \
+                 which are removed a day later"
+            );
+            return refuse(Reason::LimitExceeded, message);
+        }
+        checks::capacity("ACME accounts", self.acme_account_table().len(), ACME_ACCOUNTS_MAX)
+    }
+
     /// Deactivates a valid account and removes its orders. Returns whether there was such an account.
     pub(crate) fn close_acme_account(
         &mut self,
@@ -122,20 +138,12 @@ pub(super) fn create(
         ctx.audit_text("existing_account", &existing.to_hex());
         return Ok(Reply::Count(0));
     }
-    ctx.state.check_usable(namespace)?;
+    ctx.state.check_can_add_acme_account(namespace)?;
     let binding = binding.ok_or_else(Binding::rejected)?;
     let acme_key = ctx.state.usable_acme_key(namespace, profile, binding, ctx.leader_time)?.clone();
     if ctx.state.acme_account(namespace, id).is_some() {
         return Err(ProblemType::BadNonce.refusal("the nonce was already used: retry with a new one"));
     }
-    if accounts_in(ctx.state, namespace).count() >= ACME_ACCOUNTS_PER_NAMESPACE_MAX {
-        let message = format!(
-            "namespace `{namespace}` has {ACME_ACCOUNTS_PER_NAMESPACE_MAX} ACME accounts: deactivate unused ones, \
-             which are removed a day later"
-        );
-        return refuse(Reason::LimitExceeded, message);
-    }
-    checks::capacity("ACME accounts", ctx.state.acme_account_table().len(), ACME_ACCOUNTS_MAX)?;
     ctx.audit_text("acme_key", &binding.to_hex());
     ctx.audit_text("certificate_profile", profile.as_str());
     ctx.audit_text("thumbprint", &key.thumbprint().to_string());

@@ -24,6 +24,8 @@ use crate::subjects::values::Values;
 pub struct AcmeValidation {
     /// The namespace of the order.
     pub namespace: NamespaceName,
+    /// The account that created the order.
+    pub account: AcmeAccountId,
     /// The order.
     pub order: AcmeOrderId,
     /// The position of the authorization in the order.
@@ -328,7 +330,8 @@ fn validations(state: &State, key: &(NamespaceName, AcmeOrderId)) -> Option<Vec<
         let (challenge, name) = (authorization.processing()?, authorization.name.dns_name()?.clone());
         let (kind, since, token) = (challenge.kind, challenge.since, challenge_token(&order.seed, index));
         let expected = kind.expected_response(&token, thumbprint);
-        Some(AcmeValidation { namespace: key.0.clone(), order: key.1, index, kind, name, token, expected, since })
+        let (namespace, account) = (key.0.clone(), order.account);
+        Some(AcmeValidation { namespace, account, order: key.1, index, kind, name, token, expected, since })
     });
     Some(validations.collect())
 }

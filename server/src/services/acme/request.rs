@@ -203,8 +203,8 @@ impl AcmeRequest {
         Ok(Sender { principal, key: key.clone(), registration: None })
     }
 
-    /// Makes all checks of `apply`, so that a refused registration causes no log entry. Each attempt is a new principal,
-    /// and would get its own rate limits and its own share of the idempotency table.
+    /// Makes all checks of `apply`, so that a refused registration causes no log entry. Each attempt is a new
+    /// principal, and would get its own rate limits and its own share of the idempotency table.
     fn verify_registration(&self, keyring: &Keyring, state: &State, key: &AccountKey) -> Result<Sender, Refusal> {
         let AcmePath { namespace, profile, .. } = &self.signed.path;
         let (binding, contacts) = self.signed.new_account(key)?;

@@ -145,13 +145,40 @@ async fn jwt_attestation_enrolls_agents_and_respects_bans() {
     nodes.stop_all().await;
 }
 
+/// Gets a client certificate for `key` from a new certificate issuer. Returns the issuer's root and the certificate.
+async fn issue_ordinary_certificate(client: &Client, key: &P256Signer, name: &str) -> (Vec<Vec<u8>>, Vec<u8>) {
+    let (issuer_name, profile_name) = ("certificateIssuers/corp", "namespaces/default/certificateProfiles/clients");
+    let issuer =
+        ca::CertificateIssuer { name: issuer_name.to_owned(), subject: "CN=Corp".to_owned(), ..Default::default() };
+    let request = ca::CreateCertificateIssuerRequest { issuer: Some(issuer), self_signed: true, ..Default::default() };
+    client.pki().create_issuer(request).await.expect("create issuer");
+    let profile = ca::PkiProfile {
+        name: profile_name.to_owned(),
+        issuer: issuer_name.to_owned(),
+        dns_suffixes: vec![name.to_owned()],
+        usages: vec![i32::from(ca::CertificateUsage::Client)],
+        ..Default::default()
+    };
+    let request = ca::SetCertificateProfileRequest { profile: Some(profile), ..Default::default() };
+    client.pki().set_profile(request).await.expect("set profile");
+    let request = ca::CreateCertificateRequest {
+        profile: profile_name.to_owned(),
+        csr: ::ca::certificate_request(key).expect("build CSR"),
+        dns_names: vec![name.to_owned()],
+        ..Default::default()
+    };
+    let issued = client.pki().create_certificate(request).await.expect("issue certificate");
+    (issued.chain, issued.certificate)
+}
+
 /// The machine's certificate and signature are not secret: neither can be replayed to enroll a different agent key.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn certificate_attestation_binds_proof_to_agent_key() {
     let nodes = Cluster::form(1).await;
     let client = nodes.client().await;
     let machine = issue_certificate(&client, ca::CertificateProfile::Client, "web-1.dc.example").await;
-    let roots = client.bundles().get(ca::GetBundleRequest {}).await.expect("get bundle").x509_authorities;
+    let (mut roots, ordinary) = issue_ordinary_certificate(&client, &machine.key, "web-1.dc.example").await;
+    roots.extend(client.bundles().get(ca::GetBundleRequest {}).await.expect("get bundle").x509_authorities);
     let attestor = ca::Attestor {
         name: "attestors/machines".to_owned(),
         trust_source: Some(ca::attestor::TrustSource::Roots(ca::X509PopRoots { certificates: roots })),
@@ -181,6 +208,13 @@ async fn certificate_attestation_binds_proof_to_agent_key() {
         reason(join(&attacker, signed.clone()).await),
         Err(Some(Reason::TokenRejected)),
         "proof is bound to a different agent key"
+    );
+    let x509_pop = Some(ca::X509Pop { chain: vec![ordinary], signature: signed.clone() });
+    let request = ca::AttestRequest { attestor: "attestors/machines".to_owned(), x509_pop, ..Default::default() };
+    assert_eq!(
+        reason(agent.agents().attest(request).await),
+        Err(Some(Reason::TokenRejected)),
+        "certificate is from a certificate issuer"
     );
     let enrolled = join(&agent, signed).await.expect("attestation should succeed");
     assert_eq!((enrolled.name.as_str(), enrolled.attestor.as_str()), ("agents/web-1", "attestors/machines"));

@@ -1,7 +1,7 @@
 //! Attestor management and node attestation, which enrolls an agent without a join token (`docs/spec/attestation.md`).
 
 use ::ca::attest::{MachineRoots, TokenIssuer};
-use ::ca::{AgentCandidate, AttestedAgent, Attestor, Evidence, Template, TrustSource};
+use ::ca::{AgentCandidate, AttestedAgent, Attestor, Evidence, Serial, Template, TrustSource};
 use audit::Detail;
 use proto::ca::v1 as wire;
 use proto::ca::v1::attestor;
@@ -189,7 +189,19 @@ fn verify_evidence(
         None => Evidence::Token(&request.token),
     };
     let attested = row.attestor.attest(&evidence, &applicant, now).map_err(reject)?;
+    // An attestor may trust the root above a certificate issuer. A namespace must not enroll agents that way.
+    if request.x509_pop.as_ref().and_then(|proof| proof.chain.first()).is_some_and(|leaf| is_issued_here(state, leaf)) {
+        return Err(reject("the certificate is from one of this cluster's certificate issuers".to_owned()));
+    }
     Ok(VerifiedApplicant { name, row: row.clone(), applicant, attested })
+}
+
+/// Whether one of the cluster's certificate issuers signed a certificate. The inventory has those of deleted issuers,
+/// but lacks those that were issued after a restored backup.
+fn is_issued_here(state: &State, der: &[u8]) -> bool {
+    let mut versions = state.certificate_issuers().flat_map(|(_, issuer)| issuer.versions.values());
+    Serial::from_certificate(der).is_some_and(|serial| state.has_certificate(&serial))
+        || versions.any(|version| version.chain.as_ref().is_some_and(|chain| chain.has_issued(der)))
 }
 
 struct VerifiedApplicant {

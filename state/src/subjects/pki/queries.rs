@@ -96,6 +96,12 @@ impl State {
         self.certificate_table().get(serial).filter(|row| row.namespace == *namespace)
     }
 
+    /// Whether any namespace has a certificate with this serial number.
+    #[must_use]
+    pub fn has_certificate(&self, serial: &Serial) -> bool {
+        self.certificate_table().contains(serial)
+    }
+
     /// Returns the chain of the issuer version that signed a certificate, unless that version was removed.
     #[must_use]
     pub fn certificate_chain(&self, certificate: &Certificate) -> Option<&Chain> {
@@ -169,7 +175,7 @@ impl State {
     }
 
     /// Returns the revoked certificates that an issuer key signed and that expire at or after `since`, ordered by
-    /// expiry. Removing old rows does not change the result while `since` is less than 30 days ago.
+    /// expiry. Removing old rows does not change the result while `since` is less than 2 days ago.
     pub fn revoked_certificates<'a>(
         &'a self,
         key: &SpkiHash,

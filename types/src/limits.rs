@@ -363,6 +363,8 @@ pub const ISSUER_CHAIN_BYTES_MAX: usize = 32 * 1_024;
 pub const CRL_PERIOD: Millis = Millis::from_secs(15 * 60);
 /// How long a revoked certificate stays on the CRL after it has expired (RFC 5280 §3.3).
 pub const CRL_EXPIRED_RETENTION: Millis = Millis::from_days(1);
+/// Maximum memory of a node's CRLs, including outdated ones that clients are still downloading.
+pub const CRL_MEMORY_BYTES_MAX: usize = 512 * 1_024 * 1_024;
 
 /// Maximum number of idempotency records across all principals. When the table is full, the principal with the most
 /// records loses one. That principal's request IDs up to the evicted one are then refused as expired.
@@ -805,6 +807,9 @@ pub const INVENTORY_BYTES_MAX: usize = 640 * 1_024 * 1_024;
 pub const INVENTORY_BYTES_PER_NAMESPACE_MAX: usize = 64 * 1_024 * 1_024;
 /// How long a certificate or a retired issuer version is kept after it expires.
 pub const CERTIFICATE_RETENTION: Millis = Millis::from_days(30);
+/// How long an expired certificate is kept while its namespace or the cluster uses more than a quarter of an inventory
+/// limit. It is longer than [`CRL_EXPIRED_RETENTION`].
+pub const CERTIFICATE_RETENTION_MIN: Millis = Millis::from_days(2);
 /// Maximum number of certificates that one log entry removes or revokes.
 pub const CERTIFICATE_BATCH_MAX: usize = 250;
 

@@ -7521,7 +7521,7 @@ pub struct ListCertificateProfilesResponse {
     #[prost(string, tag = "2")]
     pub next_page_token: ::prost::alloc::string::String,
 }
-/// A certificate in the inventory. It is removed 30 days after it expires.
+/// A certificate in the inventory. It is removed at most 30 days after it expires.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Certificate {
     /// Resource name: `namespaces/{ns}/certificates/{serial}`.

@@ -113,7 +113,8 @@ pub enum KeyCommand {
 /// removed together with the key's tombstone.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Destruction {
-    /// ID of the key or namespace. For erased data subjects, the ID of their namespace.
+    /// ID of the key or namespace. For erased data subjects, the ID of their namespace. A fixed value for the keys of
+    /// certificate issuers.
     pub key: KeyId,
     /// The destroyed key versions. Empty for a namespace and for data subjects.
     pub versions: Vec<u32>,

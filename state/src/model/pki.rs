@@ -155,7 +155,7 @@ pub struct CertificateIssuerVersion {
     /// When the version was created.
     pub created: Time,
     /// The number of certificates of this version that were ever revoked. It never decreases, so a cached CRL is
-    /// current while this number and the issuer's revision are unchanged.
+    /// current while these numbers of all versions and the issuer's revision are unchanged.
     pub revocation_count: u64,
     /// The time of the latest of those revocations.
     pub last_revoked: Option<Time>,

@@ -10,10 +10,11 @@ use state::{
     NamespaceSettings, Reply, SignedCertificate, State,
 };
 use types::limits::{
-    CERTIFICATE_BATCH_MAX, CERTIFICATE_RETENTION, CRL_LIFETIME_DEFAULT, INVENTORY_BYTES_PER_NAMESPACE_MAX,
+    CERTIFICATE_BATCH_MAX, CERTIFICATE_RETENTION, CERTIFICATE_RETENTION_MIN, CERTIFICATES_PER_NAMESPACE_MAX,
+    CRL_LIFETIME_DEFAULT, INVENTORY_BYTES_PER_NAMESPACE_MAX,
 };
 use types::{
-    CertificateIssuerName, CertificateProfileName, KeyId, Millis, NamespaceName, Principal, Reason, SpkiHash, Time,
+    CertificateIssuerName, CertificateProfileName, KeyId, Millis, NamespaceName, Principal, Reason, Revision, SpkiHash, Time,
 };
 
 use crate::common::{Cluster, INIT_TIME, proposal};
@@ -308,6 +309,32 @@ fn leader_removes_certificates_and_retired_versions_after_retention() {
     assert_eq!((versions(&cluster.state), cluster.state.certificate_cleanup_due()), (vec![(2, "active")], None));
     assert_eq!(restore(&cluster.state, &cluster, 0xe1).state.certificate_count(&ns("pay")), 0);
     assert_eq!(cluster.state.check(), Ok(()));
+}
+
+#[test]
+fn large_inventory_removes_expired_certificates_sooner() {
+    let mut cluster = cluster();
+    for number in 0..=CERTIFICATES_PER_NAMESPACE_MAX / 4 {
+        issue(&mut cluster, signed(number, "a.example.org", 1)).expect("issued");
+    }
+    let due = day(1).after(CERTIFICATE_RETENTION_MIN);
+    cluster.advance_to(due.before(Millis(1)));
+    assert_eq!(cluster.state.certificate_cleanup_due(), None);
+    cluster.advance_to(due);
+    assert_eq!(as_node(&mut cluster, CertificateCommand::Prune), Ok(Reply::Count(CERTIFICATE_BATCH_MAX as u64)));
+    assert_eq!(cluster.state.certificate_cleanup_due(), None, "the others are kept for the usual time");
+}
+
+#[test]
+fn nodes_erase_discarded_issuer_keys_at_once() {
+    let mut cluster = cluster();
+    let (node, _) = cluster.state.nodes().next().expect("has a node");
+    for (command, discards_key) in [(renew(2), false), (renew(3), true), (delete_issuer(true), true)] {
+        run(&mut cluster, command).expect("accepted");
+        let due = cluster.state.erasure_due(node, cluster.state.time());
+        assert_eq!(due, discards_key.then_some(Revision(cluster.index)));
+    }
+    assert_eq!((cluster.state.destructions().count(), cluster.state.check()), (1, Ok(())));
 }
 
 #[test]

@@ -6,7 +6,7 @@ use audit::PkiEvent;
 use ca::Serial;
 use ca::pki::RevocationReason;
 use types::limits::{
-    CERTIFICATE_RETENTION, CERTIFICATES_MAX, CERTIFICATES_PER_NAMESPACE_MAX, INVENTORY_BYTES_MAX,
+    CERTIFICATE_RETENTION_MIN, CERTIFICATES_MAX, CERTIFICATES_PER_NAMESPACE_MAX, INVENTORY_BYTES_MAX,
     INVENTORY_BYTES_PER_NAMESPACE_MAX,
 };
 use types::{Action, CertificateProfileName, NamespaceName, Reason, Refusal, Revision};
@@ -137,7 +137,7 @@ impl State {
         };
         let message = format!(
             "{owner} has reached its limit of {count_max} certificates or {} MiB: a certificate is removed \
-             {CERTIFICATE_RETENTION} after it expires, so renew less often, and use SVIDs for short lifetimes",
+             {CERTIFICATE_RETENTION_MIN} after it expires, so renew less often, and use SVIDs for short lifetimes",
             bytes_max >> 20
         );
         refuse(Reason::LimitExceeded, message)

@@ -3,8 +3,11 @@
 
 use ca::Serial;
 use ca::pki::RevocationReason;
-use types::limits::{CERTIFICATE_BATCH_MAX, CERTIFICATE_RETENTION};
-use types::{CertificateIssuerName, NamespaceName, Reason, Time};
+use types::limits::{
+    CERTIFICATE_BATCH_MAX, CERTIFICATE_RETENTION, CERTIFICATE_RETENTION_MIN, CERTIFICATES_MAX,
+    CERTIFICATES_PER_NAMESPACE_MAX, INVENTORY_BYTES_MAX, INVENTORY_BYTES_PER_NAMESPACE_MAX,
+};
+use types::{CertificateIssuerName, Millis, NamespaceName, Reason};
 
 use crate::model::{
     CertificateCommand, CertificateIssuerState, CertificateIssuerVersion, CertificateRevocation, Reply, RevokedItem,
@@ -29,13 +32,25 @@ impl State {
         self.check_not_destroyed(namespace).is_err() && self.valid_certificates(namespace, self.time()).next().is_some()
     }
 
-    fn is_past_retention(&self, not_after: Time) -> bool {
-        not_after.after(CERTIFICATE_RETENTION) <= self.time()
+    fn removable_certificates(&self) -> impl Iterator<Item = Serial> {
+        self.indexes().certificates.by_namespace.iter().flat_map(move |(namespace, rows)| {
+            let (retention, now) = (self.certificate_retention(namespace), self.time());
+            rows.iter().take_while(move |(not_after, _)| not_after.after(retention) <= now).map(|(_, serial)| *serial)
+        })
     }
 
-    fn removable_certificates(&self) -> impl Iterator<Item = Serial> {
-        let all = self.indexes().certificates.all.iter();
-        all.take_while(move |(not_after, _)| self.is_past_retention(*not_after)).map(|(_, serial)| *serial)
+    /// Returns how long a namespace's expired certificates are kept. The time is short in a large inventory, or
+    /// short-lived certificates would fill it with expired rows and block their own renewal.
+    fn certificate_retention(&self, namespace: &NamespaceName) -> Millis {
+        let index = &self.indexes().certificates;
+        let usage = [
+            (self.certificate_count(namespace), CERTIFICATES_PER_NAMESPACE_MAX),
+            (index.bytes.get(namespace).copied().unwrap_or(0), INVENTORY_BYTES_PER_NAMESPACE_MAX),
+            (index.all.len(), CERTIFICATES_MAX),
+            (index.total_bytes, INVENTORY_BYTES_MAX),
+        ];
+        let is_large = usage.into_iter().any(|(used, limit)| used > limit / 4);
+        if is_large { CERTIFICATE_RETENTION_MIN } else { CERTIFICATE_RETENTION }
     }
 
     fn removable_versions(&self) -> impl Iterator<Item = (&CertificateIssuerName, u32)> {
@@ -49,7 +64,7 @@ impl State {
     /// imported later.
     fn is_version_removable(&self, version: &CertificateIssuerVersion) -> bool {
         version.state == CertificateIssuerState::Retired
-            && version.chain.as_ref().is_some_and(|chain| self.is_past_retention(chain.not_after()))
+            && version.chain.as_ref().is_some_and(|chain| chain.not_after().after(CERTIFICATE_RETENTION) <= self.time())
             && !self.indexes().certificates.by_issuer_key.contains_key(&version.key.id)
     }
 }

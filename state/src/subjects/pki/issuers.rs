@@ -9,7 +9,7 @@ use types::limits::{
     CERTIFICATE_ISSUER_URL_BYTES_MAX, CERTIFICATE_ISSUER_VERSIONS_MAX, CERTIFICATE_ISSUERS_MAX, CRL_LIFETIME_MAX,
     CRL_LIFETIME_MIN,
 };
-use types::{Action, CertificateIssuerName, Reason, Refusal, SpkiHash};
+use types::{Action, CertificateIssuerName, KeyId, Reason, Refusal, Revision, SpkiHash};
 
 use crate::model::{
     CertificateIssuer, CertificateIssuerCommand, CertificateIssuerKey, CertificateIssuerSettings,
@@ -19,7 +19,11 @@ use crate::store::State;
 use crate::subjects::checks;
 use crate::subjects::context::{ApplyContext, HandlerResult, refuse};
 use crate::subjects::description::{Actor, Approval, Description, Impact, Target};
+use crate::subjects::keys::erasure::begin_receipt;
 use crate::subjects::values::Values;
+
+/// The ID under which the destruction of any issuer's keys is recorded.
+const ERASURE_ID: KeyId = KeyId(*b"certificate keys");
 
 pub(crate) fn describe(command: &CertificateIssuerCommand) -> Description<'_> {
     use CertificateIssuerCommand as C;
@@ -109,6 +113,7 @@ fn add_version(
         return refuse(Reason::AlreadyExists, "the key is already in use: generate another");
     }
     let number = row.versions.last_key_value().map_or(1, |(last, _)| last.saturating_add(1));
+    let discards_key = row.pending().is_some();
     row.versions.retain(|_, version| version.state != CertificateIssuerState::Pending);
     if row.versions.len() >= CERTIFICATE_ISSUER_VERSIONS_MAX {
         let message = format!(
@@ -128,6 +133,10 @@ fn add_version(
     row.versions.insert(number, version);
     if let Some(chain) = chain {
         activate(&mut row, number, chain);
+    }
+    // The upstream CA may already have certified the pending key.
+    if discards_key {
+        erase_removed_keys(ctx);
     }
     put(ctx, name, row);
     Ok(Reply::Version(number))
@@ -182,8 +191,17 @@ fn delete(ctx: &mut ApplyContext<'_>, name: &CertificateIssuerName, force: bool)
     ctx.audit_count("profiles_deleted", profiles as u64);
     ctx.audit_count("unexpired_certificates", certificates as u64);
     ctx.state.remove_issuer_with_profiles(name);
+    erase_removed_keys(ctx);
     ctx.add_to_journal(RevokedItem::Pki(PkiEvent::IssuerDeleted { issuer: name.clone() }));
     Ok(Reply::Done)
+}
+
+/// Makes every node erase its log and snapshots up to this entry now, because they hold the wrapped keys. That covers
+/// the keys that were removed earlier too, so only the newest receipt is kept.
+fn erase_removed_keys(ctx: &mut ApplyContext<'_>) {
+    let earlier: Vec<Revision> = ctx.state.receipts_of(&ERASURE_ID, 1).iter().map(|receipt| receipt.revision).collect();
+    earlier.into_iter().for_each(|revision| ctx.state.remove_destruction(revision));
+    begin_receipt(ctx, ERASURE_ID, Vec::new(), true);
 }
 
 fn check_settings(CertificateIssuerSettings { url, crl_lifetime }: &CertificateIssuerSettings) -> Result<(), Refusal> {

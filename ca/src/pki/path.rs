@@ -4,6 +4,7 @@
 //! say which certificate is wrong.
 
 use std::cmp::Reverse;
+use std::collections::BTreeSet;
 use std::ops::Range;
 
 use types::Time;
@@ -96,7 +97,7 @@ impl<'a> CaCertificate<'a> {
         };
         let (mut key_id, mut issuer_key_id): (&[u8], &[u8]) = (&[], &[]);
         let (mut usages, mut constraints) = (Usage::ALL.to_vec(), Some(NameConstraints::default()));
-        let (mut path_length, mut key_usage, mut defect, mut seen) = (None, None, None, Vec::new());
+        let (mut path_length, mut key_usage, mut defect, mut seen) = (None, None, None, BTreeSet::<Vec<u8>>::new());
         for extension in x509.tbs_certificate.extensions() {
             let oid = encode_tlv(der::OID, extension.oid.as_bytes());
             match extension.parsed_extension() {
@@ -130,7 +131,7 @@ impl<'a> CaCertificate<'a> {
                 }
                 _ => {}
             }
-            seen.push(oid);
+            seen.insert(oid);
         }
         if constraints.is_none() {
             defect = Some("has malformed name constraints".to_owned());

@@ -1,6 +1,7 @@
 //! Certificate signing requests for ordinary certificates. Only the public key and the names are used.
 
 use types::Refusal;
+use types::limits::{CERTIFICATE_NAMES_MAX, CSR_BYTES_MAX};
 use x509_parser::certification_request::X509CertificationRequest;
 use x509_parser::cri_attributes::ParsedCriAttribute;
 use x509_parser::extensions::ParsedExtension;
@@ -26,41 +27,61 @@ impl CertificateRequest {
     /// Parses a CSR (PKCS#10, DER) and verifies its signature.
     ///
     /// # Errors
-    /// Returns `InvalidArgument` if the CSR is invalid, asks for a CA certificate, or has a subject alternative name
-    /// that is neither a DNS name nor an IP address.
+    /// Returns `InvalidArgument` if the CSR is invalid, asks for a CA certificate, has too many names, or has a subject
+    /// alternative name that is neither a DNS name nor an IP address.
     pub fn from_csr(der: &[u8]) -> Result<Self, Refusal> {
-        let refuse = |problem: &str| invalid(format!("invalid certificate request: {problem}"));
         let key = RequestedKey::from_csr(der)?;
-        let (_, request) = X509CertificationRequest::from_der(der).map_err(|_| refuse("it is malformed"))?;
-        let info = &request.certification_request_info;
-        let mut names = Vec::new();
-        for attribute in info.iter_attributes() {
-            let ParsedCriAttribute::ExtensionRequest(requested) = attribute.parsed_attribute() else { continue };
-            for extension in &requested.extensions {
-                match extension.parsed_extension() {
-                    ParsedExtension::SubjectAlternativeName(alternative) => {
-                        for name in &alternative.general_names {
-                            let name = CertificateName::from_general_name(name);
-                            let name = name.map_err(|refusal| refuse(&refusal.message))?;
-                            if !names.contains(&name) {
-                                names.push(name);
-                            }
-                        }
-                    }
-                    ParsedExtension::BasicConstraints(basic) if basic.ca => return Err(refuse(ASKS_FOR_CA)),
-                    ParsedExtension::KeyUsage(usage) if usage.key_cert_sign() || usage.crl_sign() => {
-                        return Err(refuse(ASKS_FOR_CA));
-                    }
-                    ParsedExtension::ParseError { .. } => return Err(refuse("one of its extensions is malformed")),
-                    _ => {}
-                }
-            }
-        }
-        let common_name = info.subject.iter_common_name().next().and_then(|name| name.as_str().ok());
-        let common_name = common_name.and_then(|text| CertificateName::parse(text).ok());
-        if names.is_empty() {
-            names.extend(common_name.clone());
-        }
+        let (names, common_name) = parse_names(der)?;
         Ok(Self { key, names, common_name })
     }
+
+    /// Returns the names that [`Self::from_csr`] would return, without the cost of verifying the signature.
+    ///
+    /// # Errors
+    /// Fails like [`Self::from_csr`], except that the key and the signature are not checked.
+    pub fn unverified_names(der: &[u8]) -> Result<Vec<CertificateName>, Refusal> {
+        parse_names(der).map(|(names, _)| names)
+    }
+}
+
+/// Returns the names and the common name.
+fn parse_names(der: &[u8]) -> Result<(Vec<CertificateName>, Option<CertificateName>), Refusal> {
+    let refuse = |problem: &str| invalid(format!("invalid certificate request: {problem}"));
+    if der.len() > CSR_BYTES_MAX {
+        return Err(refuse(&format!("it is longer than {CSR_BYTES_MAX} bytes")));
+    }
+    let (_, request) = X509CertificationRequest::from_der(der).map_err(|_| refuse("it is malformed"))?;
+    let info = &request.certification_request_info;
+    let mut names = Vec::new();
+    for attribute in info.iter_attributes() {
+        let ParsedCriAttribute::ExtensionRequest(requested) = attribute.parsed_attribute() else { continue };
+        for extension in &requested.extensions {
+            match extension.parsed_extension() {
+                ParsedExtension::SubjectAlternativeName(alternative) => {
+                    for name in &alternative.general_names {
+                        let name = CertificateName::from_general_name(name);
+                        let name = name.map_err(|refusal| refuse(&refusal.message))?;
+                        if !names.contains(&name) {
+                            names.push(name);
+                        }
+                        if names.len() > CERTIFICATE_NAMES_MAX {
+                            return Err(refuse(&format!("it has more than {CERTIFICATE_NAMES_MAX} names")));
+                        }
+                    }
+                }
+                ParsedExtension::BasicConstraints(basic) if basic.ca => return Err(refuse(ASKS_FOR_CA)),
+                ParsedExtension::KeyUsage(usage) if usage.key_cert_sign() || usage.crl_sign() => {
+                    return Err(refuse(ASKS_FOR_CA));
+                }
+                ParsedExtension::ParseError { .. } => return Err(refuse("one of its extensions is malformed")),
+                _ => {}
+            }
+        }
+    }
+    let common_name = info.subject.iter_common_name().next().and_then(|name| name.as_str().ok());
+    let common_name = common_name.and_then(|text| CertificateName::parse(text).ok());
+    if names.is_empty() {
+        names.extend(common_name.clone());
+    }
+    Ok((names, common_name))
 }

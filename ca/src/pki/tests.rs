@@ -167,6 +167,10 @@ fn request_yields_only_supported_names() {
     let request = parse("pki/names.csr").expect("valid CSR");
     assert_eq!(request.names, names("db.example.org *.example.org 10.0.0.1"));
     assert_eq!(request.common_name, names("www.example.org").pop());
+    let mut forged = pki_file::certificate_request(&fixture("pki/names.csr")).expect("a CSR");
+    *forged.last_mut().expect("a signature") ^= 1;
+    assert!(CertificateRequest::from_csr(&forged).is_err());
+    assert_eq!(CertificateRequest::unverified_names(&forged).expect("valid names"), request.names);
     assert_eq!(parse("openssl/rsa2048.csr").expect("valid CSR").names, names("db.example.org"));
     let cases = [
         ("uri", "spiffe://"),

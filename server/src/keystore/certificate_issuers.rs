@@ -93,6 +93,8 @@ fn build_certificate(
 ) -> Result<SignedCertificate, Refusal> {
     let SigningRequest { namespace, profile, key, names, ttl, now } = *request;
     state.check_certificate_names(namespace, profile, names)?;
+    // A certificate that `apply` refuses would still be in the Raft log.
+    state.check_inventory_capacity(namespace, 0)?;
     let rules = state.certificate_profile(namespace, profile);
     let rules = rules.ok_or_else(|| Refusal::not_found("certificate profile", profile))?;
     let inactive = || {

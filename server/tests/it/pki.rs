@@ -108,6 +108,9 @@ async fn issues_revokes_and_renews_under_a_company_root() {
     assert_eq!(requester.must(ISSUE, &request).await["certificate"], first["certificate"], "a retry signs nothing");
     assert_eq!(root.verify(&requester, &first).await, Ok(()));
 
+    let self_signed = json!({"name": ISSUER, "selfSigned": true});
+    assert_eq!(reason(&admin, "PkiService.RenewCertificateIssuer", &self_signed).await, Reason::PreconditionFailed);
+
     // The old key signs until the new chain is imported. Both keys must survive a root key rotation.
     let renewed = admin.must("PkiService.RenewCertificateIssuer", &json!({"name": ISSUER})).await;
     assert_eq!(renewed["activeVersion"], 1);
@@ -142,6 +145,10 @@ async fn issues_revokes_and_renews_under_a_company_root() {
     assert_eq!(root.verify(&requester, &first).await, Err(CertificateError::Revoked.into()));
     assert_eq!(root.verify(&requester, &second).await, Ok(()));
     assert!(serials(&requester, &expiring).await.is_empty());
+    // Both versions have the same subject, so a client may use either CRL.
+    let newer = requester.must("PkiService.GetCrl", &json!({"name": ISSUER, "version": 2})).await;
+    let serial = ca::Serial::from_hex(text(&first["serial"])).expect("valid serial number");
+    assert!(bytes(&newer["crls"][0]["der"]).windows(20).any(|window| window == serial.as_bytes().as_slice()));
 
     let delete = json!({"name": ISSUER});
     assert_eq!(reason(&admin, "PkiService.DeleteCertificateIssuer", &delete).await, Reason::PreconditionFailed);

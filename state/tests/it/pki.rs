@@ -14,7 +14,8 @@ use types::limits::{
     CRL_LIFETIME_DEFAULT, INVENTORY_BYTES_PER_NAMESPACE_MAX,
 };
 use types::{
-    CertificateIssuerName, CertificateProfileName, KeyId, Millis, NamespaceName, Principal, Reason, Revision, SpkiHash, Time,
+    CertificateIssuerName, CertificateProfileName, KeyId, Millis, NamespaceName, Principal, Reason, Revision, SpkiHash,
+    Time,
 };
 
 use crate::common::{Cluster, INIT_TIME, proposal};

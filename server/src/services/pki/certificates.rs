@@ -45,13 +45,15 @@ impl Mutation for wire::CreateCertificateRequest {
     }
 
     /// Policies see the names and the lifetime that the certificate would get, even if the request leaves them to the
-    /// CSR and the profile.
+    /// CSR and the profile. This runs before the rate limits, so it verifies no signature.
     fn settings(&self, state: &State) -> policy::Settings {
         let Ok((namespace, profile)) = resource_name::certificate_profile(&self.profile) else {
             return policy::Settings::default();
         };
         let names = match requested_names(self) {
-            Ok(names) if names.is_empty() => parse_csr(&self.csr).map(|csr| csr.names),
+            Ok(names) if names.is_empty() => {
+                decode_csr(&self.csr).and_then(|der| CertificateRequest::unverified_names(&der))
+            }
             other => other,
         };
         let default_ttl = || state.certificate_profile(&namespace, &profile).map(|row| row.spec.default_ttl);
@@ -99,6 +101,11 @@ impl Mutation for wire::RevokeCertificateRequest {
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
         resource_name::namespace(&self.parent).map(Target::Namespace)
+    }
+
+    /// A presented certificate is verified on the threads that RSA operations use.
+    fn cost(&self, _state: &State) -> Cost {
+        Cost { rsa_operations: u64::from(!self.certificate.is_empty()), ..Cost::default() }
     }
 
     async fn prepare(&self, _node: &Arc<Node>, unsealed: &UnsealedNode) -> Result<Prepared, ExecuteError> {
@@ -172,7 +179,8 @@ fn create(
     now: Time,
 ) -> Result<Command, Refusal> {
     let (namespace, profile) = resource_name::certificate_profile(&request.profile)?;
-    let (requested, csr, ttl) = (requested_names(request)?, parse_csr(&request.csr)?, requested_ttl(request)?);
+    let (requested, ttl) = (requested_names(request)?, requested_ttl(request)?);
+    let csr = CertificateRequest::from_csr(&decode_csr(&request.csr)?)?;
     let names = if requested.is_empty() { &csr.names } else { &requested };
     let signing = SigningRequest { namespace: &namespace, profile: &profile, key: &csr.key, names, ttl, now };
     let certificate = if request.validate_only {
@@ -207,10 +215,9 @@ fn requested_ttl(request: &wire::CreateCertificateRequest) -> Result<Option<Mill
     request.ttl.as_ref().map(|ttl| parse_duration("ttl", ttl)).transpose()
 }
 
-fn parse_csr(file: &[u8]) -> Result<CertificateRequest, Refusal> {
+fn decode_csr(file: &[u8]) -> Result<Vec<u8>, Refusal> {
     check_size("csr", file)?;
-    let der = crypto::pki_file::certificate_request(file);
-    CertificateRequest::from_csr(&der.map_err(|error| invalid(format!("cannot use `csr`: {error}")))?)
+    crypto::pki_file::certificate_request(file).map_err(|error| invalid(format!("cannot use `csr`: {error}")))
 }
 
 fn revoke(state: &State, request: &wire::RevokeCertificateRequest) -> Result<Command, Refusal> {

@@ -177,6 +177,15 @@ async fn renew(
     let (name, subject, newest_type) = {
         let state = unsealed.fresh_state().await?;
         let (name, row) = find(&state, &request.name)?;
+        let chain = row.active().and_then(|(_, version)| version.chain.as_ref());
+        // The active version would be retired for good, and no client would trust the next certificates.
+        if request.self_signed && chain.is_some_and(|chain| chain.certificates().len() > 1) {
+            let message = format!(
+                "certificate issuer `{name}` is under an upstream CA, so it cannot become self-signed: renew it \
+                 without that option, or create another issuer"
+            );
+            return Err(Refusal::new(Reason::PreconditionFailed, message));
+        }
         (name, row.subject.clone(), newest_key_type(row))
     };
     let key_type = parse_issuer_key_type(request.key_type)?.or(newest_type).unwrap_or_default();

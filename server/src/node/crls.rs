@@ -77,8 +77,8 @@ pub(crate) async fn current(
     tokio::task::spawn_blocking(refresh).await.map_err(log_internal)?
 }
 
-/// Counts the memory of CRLs. A client that stops reading keeps its CRL in memory, and a tenant gets a new CRL for each
-/// revocation, so the cache alone does not bound it.
+/// Counts the memory of CRLs. A client that stops reading keeps its CRL in memory, and each revocation causes a new
+/// CRL, so the cache alone does not bound it.
 #[derive(Clone, Debug, Default)]
 struct CrlMemory(Arc<AtomicUsize>);
 
@@ -169,7 +169,7 @@ fn sign(
     // A CRL covers all certificates with its issuer name, whichever key signed them (RFC 5280 §5). A client may
     // therefore check a certificate with the CRL of another version.
     let since = this_update.before(CRL_EXPIRED_RETENTION);
-    let listed = issuer.versions.values().flat_map(|any| state.revoked_certificates(&any.key.id, since));
+    let listed = issuer.versions.values().flat_map(|version| state.revoked_certificates(&version.key.id, since));
     let revoked = listed.filter_map(|(serial, certificate)| {
         let revocation = certificate.revocation?;
         // Java ignores an entry until its date.

@@ -60,10 +60,10 @@ async fn client_registers_orders_and_revokes() {
     // Without a valid binding, a directory that exists looks like one that does not.
     let mut refusals = Vec::new();
     for directory in ["shop/web", "shop/missing", "missing/web"] {
-        let mut stranger = Client::new(&cluster, directory, P256Signer::generate());
-        let forged = stranger.register(key_id, b"wrong").await;
-        stranger.account = Some(stranger.url(&format!("account/{key_id}")));
-        let unknown = stranger.post(&stranger.url(&format!("order/{key_id}")), None).await;
+        let mut unregistered = Client::new(&cluster, directory, P256Signer::generate());
+        let forged = unregistered.register(key_id, b"wrong").await;
+        unregistered.account = Some(unregistered.url(&format!("account/{key_id}")));
+        let unknown = unregistered.post(&unregistered.url(&format!("order/{key_id}")), None).await;
         assert_eq!((forged.problem(), unknown.problem()), ("unauthorized", "accountDoesNotExist"));
         refusals.push((forged.body, unknown.body));
     }
@@ -71,8 +71,8 @@ async fn client_registers_orders_and_revokes() {
 
     let mut client = Client::new(&cluster, "shop/web", key);
     client.account = Some(client.register(key_id, &secret).await.created());
-    let stranger = Client::new(&cluster, "shop/web", P256Signer::generate());
-    assert_eq!(stranger.register(key_id, &secret).await.problem(), "unauthorized", "the ACME key is used up");
+    let unregistered = Client::new(&cluster, "shop/web", P256Signer::generate());
+    assert_eq!(unregistered.register(key_id, &secret).await.problem(), "unauthorized", "the ACME key is used up");
 
     let new_order = client.url("new-order");
     let identifiers = |name: &str| Some(json!({"identifiers": [{"type": "dns", "value": name}]}));
@@ -110,7 +110,7 @@ async fn client_registers_orders_and_revokes() {
     assert_eq!(info.names.iter().map(ToString::to_string).collect::<Vec<_>>(), [HOST]);
 
     let (revoke, revocation) = (holder.url("revoke-cert"), Some(json!({"certificate": encode(&leaf), "reason": 1})));
-    assert_eq!(stranger.post(&revoke, revocation.clone()).await.problem(), "unauthorized");
+    assert_eq!(unregistered.post(&revoke, revocation.clone()).await.problem(), "unauthorized");
     assert_eq!(holder.post(&revoke, revocation.clone()).await.status, 200);
     assert_eq!(client.post(&revoke, revocation.clone()).await.problem(), "alreadyRevoked");
     assert_eq!(holder.post(&revoke, revocation.clone()).await.problem(), "alreadyRevoked");

@@ -113,6 +113,7 @@ async fn audit_pressure_throttles_one_tenant_or_refuses_all() {
     limits.set_audit_pressure(AuditPressure { refuse_all: true, ..AuditPressure::default() });
     assert_eq!(encrypt("web").err(), Some("audit_full"));
     assert_eq!(admit(&limits, ("operators/ann", "pay"), Action::DisableKey).err(), None);
+    assert_eq!(admit(&limits, ("operators/ann", "pay"), Action::RevokeCertificate).err(), None);
     limits.set_audit_pressure(AuditPressure::default());
     assert_eq!(encrypt("pay").err(), None);
 }

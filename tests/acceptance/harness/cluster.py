@@ -7,6 +7,7 @@ import json
 import re
 import shutil
 import tempfile
+import unittest
 from base64 import b64decode
 from pathlib import Path
 
@@ -225,6 +226,8 @@ class Node:
         self.data = parent / str(self)
         self.address, self._peer, self._health = (f"127.0.0.1:{free_port()}" for _ in range(3))
         self.process = None
+        # Tables (TOML) that follow the cluster's configuration from this node's next start.
+        self.config = ""
         self._cluster = cluster
 
     def __str__(self):
@@ -233,7 +236,8 @@ class Node:
     def flags(self):
         """The node's settings, as flags of `server` and `backup restore`."""
         listen = ["--api-listen", self.address, "--peer-listen", self._peer, "--health-listen", self._health]
-        config = ["--config", self._cluster.write(f"{self}.toml", self._cluster.config)] if self._cluster.config else []
+        settings = self._cluster.config + self.config
+        config = ["--config", self._cluster.write(f"{self}.toml", settings)] if settings else []
         return ["--data-dir", self.data, "--seal", "file", *listen, *config]
 
     def start(self, *flags):
@@ -264,3 +268,20 @@ class Node:
             connection.request("GET", path)
             response = connection.getresponse()
             return response.status, response.read().decode()
+
+
+class ClusterCase(unittest.TestCase):
+    """Tests that share a `cluster`, which `prepare` sets up. Its logs are kept if that or a test fails."""
+
+    @classmethod
+    def setUpClass(cls):
+        cls.cluster, cls._failure = Cluster(), "the setup failed"
+        cls.addClassCleanup(lambda: cls.cluster.__exit__(None, cls._failure, None))
+        cls.prepare()
+        cls._failure = None
+
+    def run(self, result):
+        before = len(result.failures + result.errors)
+        super().run(result)
+        if len(result.failures + result.errors) > before:
+            type(self)._failure = f"{self} failed"

@@ -1,12 +1,10 @@
 """Runs the proxies of deploy/mesh with their agents and backends, and provides clients for them."""
 
 import contextlib
-import grp
 import http.client
 import http.server
 import json
 import os
-import pwd
 import socket
 import socketserver
 import ssl
@@ -18,6 +16,7 @@ from urllib.parse import quote
 
 from . import tools
 from .cluster import TRUST_DOMAIN
+from .nginx import start_nginx
 from .process import TIMEOUT, free_port, run, wait_for
 
 EXAMPLE = tools.REPOSITORY / "deploy/mesh"
@@ -88,16 +87,7 @@ class Mesh(contextlib.ExitStack):
             proxies.append(self.cluster.spawn(f"envoy-{name}", [tools.envoy(), *flags, "-c", config]))
         wait_for("nginx's SVID", (directory / "nginx-identity/identity.pem").exists)
         site = self.cluster.write("reports.conf", self._render("reports.conf", "reports"))
-        kinds = ("client_body", "proxy", "fastcgi", "uwsgi", "scgi")
-        temporary = " ".join(f"{kind}_temp_path {directory}/nginx-temp;" for kind in kinds)
-        config = f"""
-            user {pwd.getpwuid(os.getuid()).pw_name} {grp.getgrgid(os.getgid()).gr_name};
-            daemon off; pid {directory}/nginx.pid; error_log stderr;
-            events {{}}
-            http {{ access_log off; {temporary} include {site}; }}
-        """
-        command = [tools.nginx(), "-e", "stderr", "-c", self.cluster.write("nginx.conf", config)]
-        proxies.append(self.cluster.spawn("nginx", command))
+        proxies.append(start_nginx(self.cluster, site))
 
         def are_listening():
             for proxy in proxies:

@@ -36,6 +36,7 @@ CRYPTOGRAPHY_VERSION = "51.0.1"
 TRESTLE_VERSION = "5.2.0"
 CYCLONEDX_VERSION = "11.14.0"
 CERTBOT_VERSION = "5.9.0"
+PKILINT_VERSION = "0.13.3"
 INSTALL_TIMEOUT = 1800
 
 
@@ -261,6 +262,22 @@ def lego():
 def challtestsrv():
     """The DNS server that Let's Encrypt tests with."""
     return _unpack_debian("pebble", ["pebble"]) / "usr/bin/pebble-challtestsrv"
+
+
+@functools.cache
+def certificate_verifiers():
+    """The commands that check directories of certificates and CRLs, by name. The first also runs OpenSSL."""
+    directory, program = TARGET / f"pkilint-{PKILINT_VERSION}", TARGET / "go/verify_chain"
+    if not (directory / "installed").exists():
+        run(sys.executable, "-m", "venv", directory)
+        run(directory / "bin/python", "-m", "pip", "install", f"pkilint=={PKILINT_VERSION}", timeout=INSTALL_TIMEOUT)
+        (directory / "installed").touch()
+    _go("build", "-o", program, "verify_chain.go", module="pki")
+    return {
+        "pkilint": [directory / "bin/python", REPOSITORY / "tests/interop/scripts/check_company_pki.py"],
+        "Go": [program],
+        "Java": [require("java"), "-XX:TieredStopAtLevel=1", WORKLOADS / "pki/VerifyChain.java"],
+    }
 
 
 @functools.cache

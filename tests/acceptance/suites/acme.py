@@ -5,11 +5,10 @@ docs/operate/acme.md describes the same setup for users. The classes are also pa
 
 import re
 import ssl
-import unittest
 
 from harness import tools
 from harness.acme import PROBLEM, Account, Binding, Certbot, Dns, Lego, Responder, digest, encode, start_load_balancer
-from harness.cluster import Cluster
+from harness.cluster import ClusterCase
 from harness.process import CommandFailed, free_port, run, step, wait_for
 
 SUFFIX = "shop.example.org"
@@ -18,16 +17,15 @@ NODE_NAME = f"kms.{SUFFIX}"
 FOREIGN_SUFFIX = f"pay.{SUFFIX}"
 
 
-class AcmeCase(unittest.TestCase):
+class AcmeCase(ClusterCase):
     """Gives each class a cluster with the issuer `internal`, and the profile `web` in the namespace `shop`."""
 
     @classmethod
-    def setUpClass(cls):
+    def prepare(cls):
         step("install the tools")
         for tool in (tools.certbot, tools.lego, tools.challtestsrv, tools.haproxy):
             tool()
-        cluster = cls.cluster = Cluster().__enter__()
-        cls.addClassCleanup(cluster.__exit__, None, None, None)
+        cluster = cls.cluster
         cls.dns, cls.http_port = Dns(cluster), free_port()
         cluster.config = f"""
             [acme]

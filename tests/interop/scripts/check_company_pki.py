@@ -2,7 +2,9 @@
 
 usage: check_company_pki.py UNIX_TIME DIRECTORY...
 
-Each directory has the files that src/pki.rs writes. Prints the number of directories checked.
+Each directory has chain.pem, from the issuer to the root, the leaves valid.pem and revoked.pem, and the CRLs empty.crl
+and full.crl, of which only the second lists revoked.pem. Prints the number of directories checked. The `pki` acceptance
+suite also runs this script.
 """
 import contextlib
 import io
@@ -28,7 +30,10 @@ def lint(linter, *arguments):
 
 
 def verify(case, leaf, crl):
-    command = ["openssl", "verify", "-x509_strict", "-auth_level", "2", "-purpose", "sslserver", "-attime", sys.argv[1]]
+    extensions = x509.load_pem_x509_certificate((case / leaf).read_bytes()).extensions
+    usages = extensions.get_extension_for_class(x509.ExtendedKeyUsage).value
+    purpose = "sslserver" if x509.ExtendedKeyUsageOID.SERVER_AUTH in usages else "sslclient"
+    command = ["openssl", "verify", "-x509_strict", "-auth_level", "2", "-purpose", purpose, "-attime", sys.argv[1]]
     command += ["-trusted", "root.pem", "-untrusted", "chain.pem", "-crl_check", "-CRLfile", crl, leaf]
     return subprocess.run(command, cwd=case, text=True, stdout=subprocess.PIPE, stderr=subprocess.STDOUT).stdout
 

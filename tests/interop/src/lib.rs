@@ -1,5 +1,5 @@
 //! Interoperability tests with third-party software: rust-spiffe, py-spiffe, OpenSSL, grpcio, Envoy, nginx, HAProxy,
-//! PyJWT, pkilint, and the X.509 libraries of Go and Java.
+//! PyJWT and pkilint.
 //!
 //! The same checks run against an agent backed by an in-process CA (`tests/in_process.rs`) and against a real cluster
 //! (`tests/dev_cluster.rs`). The latter also runs the Rust client's examples, because users copy them.

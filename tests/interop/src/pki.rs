@@ -1,7 +1,6 @@
-//! Checks the certificates and CRLs of certificate issuers with pkilint, OpenSSL, Go and Java.
+//! Checks the certificates and CRLs of certificate issuers with pkilint and OpenSSL.
 
 use std::path::Path;
-use std::process::Command;
 
 use ca::pki::{
     self, CertificateName, Chain, CrlContents, IpRange, IssuerKey, IssuerKeyType, IssuerUrls, LeafKeyType, LeafRequest,
@@ -39,19 +38,8 @@ pub fn check_certificates_and_crls() {
     write_case(&dir.join("self-signed"), &(key, chain), [("p256-sha512", "example.org"), ("rsa2048", "example.org")]);
 
     let time = NOW.as_unix_seconds().to_string();
-    let Some(count) = run_script("check_company_pki.py", &[&time, "ecdsa", "rsa", "self-signed"], "", dir) else {
-        return;
-    };
-    assert_eq!(count, "3");
-    let scripts = Path::new(env!("CARGO_MANIFEST_DIR")).join("scripts");
-    for (program, options, source) in [("go", &["run"][..], "verify_chain.go"), ("java", &[][..], "VerifyChain.java")] {
-        let mut command = Command::new(program);
-        command.args(options).arg(scripts.join(source)).args([time.as_str(), "ecdsa", "rsa", "self-signed"]);
-        match command.current_dir(dir).output() {
-            Ok(output) => assert!(output.status.success(), "{source}: {}", String::from_utf8_lossy(&output.stderr)),
-            Err(error) => crate::report_skipped(source, &error.to_string()),
-        }
-    }
+    let stdout = run_script("check_company_pki.py", &[&time, "ecdsa", "rsa", "self-signed"], "", dir);
+    assert!(stdout.is_none_or(|count| count == "3"));
 }
 
 /// Writes a chain, two certificates for the given CSRs and names, an empty CRL and one that revokes the second.

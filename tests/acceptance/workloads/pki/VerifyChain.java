@@ -1,4 +1,4 @@
-// Verifies certificates and CRLs with Java's PKIX validator. Each directory has the files that src/pki.rs writes.
+// Verifies certificates and CRLs with Java's PKIX validator. The directories are those of check_company_pki.py.
 //
 // usage: java VerifyChain.java UNIX_TIME DIRECTORY...
 

@@ -1,4 +1,4 @@
-// Verifies certificates and CRLs with crypto/x509. Each directory has the files that src/pki.rs writes.
+// Verifies certificates and CRLs with crypto/x509. The directories are those of check_company_pki.py.
 //
 // usage: go run verify_chain.go UNIX_TIME DIRECTORY...
 package main
@@ -27,6 +27,7 @@ func main() {
 		must(crl, crl.CheckSignatureFrom(chain[0]))
 		for _, name := range []string{"valid.pem", "revoked.pem"} {
 			leaf := must(x509.ParseCertificate(read(dir, name)))
+			options.KeyUsages = leaf.ExtKeyUsage
 			must(leaf.Verify(options))
 			listed := slices.ContainsFunc(crl.RevokedCertificateEntries, func(entry x509.RevocationListEntry) bool {
 				return entry.SerialNumber.Cmp(leaf.SerialNumber) == 0

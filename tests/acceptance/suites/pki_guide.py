@@ -1,0 +1,135 @@
+"""Runs the commands of docs/operate/pki.md, and checks the result with nginx and OpenSSL. Part of the `pki` suite."""
+
+import os
+import re
+import signal
+import ssl
+import textwrap
+
+from harness import tools
+from harness.acme import start_load_balancer
+from harness.cluster import DAY, ClusterCase
+from harness.nginx import start_nginx
+from harness.pki import validity, x509
+from harness.process import CommandFailed, free_port, run, step, wait_for
+
+HOST = "www.pay.example.org"
+GUIDE = (tools.REPOSITORY / "docs/operate/pki.md").read_text()
+
+
+class Guide(ClusterCase):
+    @classmethod
+    def prepare(cls):
+        for tool in (tools.nginx, tools.haproxy):
+            tool()
+        cls.cluster.form()
+        cls.cluster.add_history()
+        cls.cluster.add_operator("alice", "key-user")
+        cls.work = cls.cluster.directory / "work"
+        (cls.work / "bin").mkdir(parents=True)
+        (cls.work / "bin/chancery").symlink_to(tools.chancery())
+        cls.listeners = {node: f"127.0.0.1:{free_port()}" for node in cls.cluster.nodes}
+        cls.url = f"http://127.0.0.1:{start_load_balancer(cls.cluster, cls.listeners.values())}"
+        cls.address = f"127.0.0.1:{free_port()}"
+
+    def test_nginx_is_accepted_until_its_certificate_is_revoked(self):
+        cluster, certificate = self.cluster, self.work / "tls/cert.pem"
+        self.follow("Create an issuer")
+        self.follow("Let a namespace request certificates")
+        self.follow("Issue a certificate for nginx", identity="alice")
+        self.assertRegex(x509(certificate, "-text"), r"rsaEncryption\s+Public-Key: \(2048 bit\)")
+        start, end = validity(certificate)
+        self.assertEqual(end - start + 1, 90 * DAY)
+        self.assertEqual((self.work / "tls/key.pem").stat().st_mode & 0o777, 0o600)
+        site = blocks("Issue a certificate for nginx", "nginx")[0][0].replace("443", self.address)
+        nginx = start_nginx(cluster, cluster.write("site.conf", site.replace("/etc/nginx", str(self.work))))
+
+        for node, address in self.listeners.items():
+            node.config = blocks("Publish CRLs", "toml")[0][0].replace("0.0.0.0:8080", address)
+            node.restart()
+        self.follow("Publish CRLs")
+
+        step("the client accepts nginx, with the CRL from the certificate's URL and from every node")
+        self.assertIn(f"URI:{self.url}/pki/corp/1.crl", x509(certificate, "-ext", "crlDistributionPoints"))
+        wait_for("nginx", self.connect)
+        for options in self.crl_sources():
+            self.connect("-crl_check", *options)
+        self.assertRaisesRegex(CommandFailed, "unable to get certificate CRL", self.connect, "-crl_check")
+        issuer_url = x509(certificate, "-ext", "authorityInfoAccess").split("URI:")[1]
+        self.assertEqual(self.download(issuer_url).read_bytes(), der(self.work / "corp.pem"))
+        for address in self.listeners.values():
+            self.assertRaisesRegex(CommandFailed, "error: 404", self.download, f"http://{address}/v1/whoami")
+
+        self.follow("Find certificates that expire soon", identity="alice")
+        listing = ["pki", "certificate", "list", "--namespace", "pay", "--expires-within"]
+        self.assertEqual(cluster.json(*listing, "30d"), [])
+        self.assertEqual([row["requester"] for row in cluster.json(*listing, "91d")], ["operators/alice"])
+
+        with self.assertRaisesRegex(CommandFailed, "exited with 4:"):
+            self.follow("Revoke a certificate", identity="alice")
+        self.follow("Revoke a certificate")
+        step("the client rejects nginx at once, with each of the CRLs")
+        for options in self.crl_sources():
+            self.assertRaisesRegex(CommandFailed, "certificate revoked", self.connect, "-crl_check", *options)
+
+        step("renew the issuer and the certificate, and reload nginx")
+        renew, import_chain = blocks("Renew the issuer", "sh")
+        for block in (renew, blocks("Create an issuer", "sh")[2], import_chain):
+            self.run_block(*block)
+        self.assertRaisesRegex(CommandFailed, "certificate revoked", self.connect, "-crl_check", "-crl_download")
+        issue, output = blocks("Issue a certificate for nginx", "sh")[0]
+        self.assertRaisesRegex(CommandFailed, "already exists", self.run_block, issue, output, "alice")
+        self.run_block(f"{issue.strip()} --replace-key", output, "alice")
+        self.assertIn("/pki/corp/2.crl", x509(certificate, "-ext", "crlDistributionPoints"))
+        nginx.child.send_signal(signal.SIGHUP)
+        wait_for("the new certificate", lambda: self.connect("-crl_check", "-crl_download"))
+
+    def follow(self, section, identity="root"):
+        step(f"{section}, as {identity}")
+        for script, output in blocks(section, "sh"):
+            self.run_block(script, output, identity)
+
+    def run_block(self, script, expected, identity="root"):
+        """Runs a block of commands, and compares its output with the guide's."""
+        env = self.cluster.cli_environment(identity) | {"PATH": f"{self.work}/bin:{os.environ['PATH']}", "no_proxy": "*"}
+        script = "exec 2>&1\n" + script.replace("http://pki.example.org", self.url)
+        command = ["bash", "-e", "-o", "pipefail", "-c", script]
+        if expected.startswith("error"):
+            with self.assertRaises(CommandFailed) as caught:
+                run(*command, env=env, cwd=self.work)
+            output = caught.exception.done.stdout
+        else:
+            output = run(*command, env=env, cwd=self.work)
+        self.assertRegex(output, re.escape(expected).replace("SERIAL", "[0-9a-f]{40}").replace("DATE", r"\d{4}-.*"))
+
+    def connect(self, *options):
+        """Completes a TLS handshake with nginx, as a client that trusts only the company's root."""
+        trust = ["-CAfile", self.work / "root.pem", "-no-CApath", "-no-CAstore", "-x509_strict"]
+        checks = ["-verify_return_error", "-verify_hostname", HOST, "-servername", HOST]
+        output = run("openssl", "s_client", "-connect", self.address, *trust, *checks, *options, env={"no_proxy": "*"})
+        self.assertIn("Verification: OK", output)
+        return True
+
+    def crl_sources(self):
+        """Yields the client's options for the distribution point, and then for both ports of every node."""
+        yield ["-crl_download"]
+        for node, address in self.listeners.items():
+            yield ["-CRLform", "DER", "-CRL", self.download(f"http://{address}/pki/corp/1.crl")]
+            yield ["-CRL", self.download(f"https://{node.address}/pki/corp/crls.pem")]
+
+    def download(self, url):
+        path, ca_file = self.work / "download", self.cluster.write("api-ca.pem", self.cluster.cli("ca", "root"))
+        run("curl", "--silent", "--show-error", "--fail", "--noproxy", "*", "--cacert", ca_file, "--output", path, url)
+        return path
+
+
+def blocks(section, language):
+    """The code blocks of a section in one language, each with the output that follows it or an empty string."""
+    text = GUIDE.split(f"\n## {section}\n")[1].split("\n## ")[0]
+    found = re.findall(rf"```{language}\n(.*?) *```(?:\s*```text\n(.*?) *```)?", text, re.DOTALL)
+    assert found, f"`{section}` has no {language} block"
+    return [(textwrap.dedent(code), textwrap.dedent(output)) for code, output in found]
+
+
+def der(path):
+    return ssl.PEM_cert_to_DER_cert(path.read_text())

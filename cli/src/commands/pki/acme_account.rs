@@ -61,7 +61,7 @@ async fn deactivate(id: &str, context: &Context) -> Result<(), Failure> {
     let name = full_name(id, "acmeAccounts", context)?;
     let request = DeactivateAcmeAccountRequest { name, validate_only: context.dry_run(), ..Default::default() };
     let account = context.client().await?.acme().deactivate_account(request).await;
-    let hint = "chancery pki acme-account list";
+    let hint = "chancery pki acme-account list --namespace NAMESPACE";
     let view = AccountView::from(account.map_err(|error| Failure::from(error).hint_for(Reason::NotFound, hint))?);
     let text =
         format!("deactivated ACME account {}; its certificates stay valid until revoked", short_name(&view.name));

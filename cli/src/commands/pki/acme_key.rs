@@ -92,8 +92,9 @@ async fn create(args: CreateArgs, context: &Context) -> Result<(), Failure> {
     };
     let client = context.client().await?;
     let created = client.acme().create_key(request).await;
-    let created =
-        created.map_err(|error| Failure::from(error).hint_for(Reason::NotFound, "chancery pki profile list"))?;
+    let created = created.map_err(|error| {
+        Failure::from(error).hint_for(Reason::NotFound, "chancery pki profile list --namespace NAMESPACE")
+    })?;
     let address = context.addresses().first().or_else(|| client.addresses().next()).map_or("HOST", Address::as_str);
     let view = CreatedView {
         key: KeyView::from(created.key.clone().unwrap_or_default()),
@@ -119,7 +120,9 @@ async fn delete(id: &str, context: &Context) -> Result<(), Failure> {
     let name = full_name(id, "acmeKeys", context)?;
     let request = DeleteAcmeKeyRequest { name: name.clone(), validate_only: context.dry_run(), ..Default::default() };
     let deleted = context.client().await?.acme().delete_key(request).await;
-    deleted.map_err(|error| Failure::from(error).hint_for(Reason::NotFound, "chancery pki acme-key list"))?;
+    deleted.map_err(|error| {
+        Failure::from(error).hint_for(Reason::NotFound, "chancery pki acme-key list --namespace NAMESPACE")
+    })?;
     context.print_as(&serde_json::json!({ "name": name }), &format!("deleted ACME key {}", short_name(&name)))
 }
 

@@ -17,7 +17,7 @@ use crate::context::Context;
 use crate::failure::Failure;
 use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
 use crate::input::values::{parse_duration, to_wire_duration};
-use crate::output::{List, printable};
+use crate::output::{List, note, printable};
 
 /// Subcommands of `pki certificate`.
 #[derive(Subcommand, Debug)]
@@ -127,6 +127,9 @@ async fn revoke(args: RevokeArgs, pki: &Pki, context: &Context) -> Result<(), Fa
         request_id: String::new(),
     };
     let revoked = pki.revoke_certificate(request).await.map_err(with_list_hint)?;
+    if revoked.revocation_reason() != reason {
+        note("warning: the certificate was already revoked with another reason, which cannot be changed");
+    }
     let summary = format!("revoked certificate {} ({})", revoked.serial, printable(&revoked.names.join(", ")));
     context.print_as(&CertificateView::from(revoked), &summary)
 }

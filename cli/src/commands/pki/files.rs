@@ -48,13 +48,13 @@ pub(super) fn write_public(path: &Path, content: &str) -> Result<(), Failure> {
     write().map_err(|error| write_error(path, &error))
 }
 
-/// Returns whether a file has a private key in any form, including an encrypted one.
-pub(super) fn has_private_key(content: &[u8]) -> bool {
-    !matches!(crypto::pki_file::private_key(content), Err(crypto::pki_file::PkiFileError::Missing(_)))
-}
-
 pub(super) fn write_error(path: &Path, error: &std::io::Error) -> Failure {
     Failure::new(Exit::Failed, format!("cannot write `{}`: {error}", path.display()))
+}
+
+/// Returns whether a file has a private key in any form, including an encrypted one.
+fn has_private_key(content: &[u8]) -> bool {
+    !matches!(crypto::pki_file::private_key(content), Err(crypto::pki_file::PkiFileError::Missing(_)))
 }
 
 #[cfg(test)]

@@ -49,7 +49,7 @@ pub(crate) struct IssueArgs {
     /// Use the key in this certificate request (PEM or DER) and, without --dns and --ip, its names
     #[arg(long, value_name = "FILE", conflicts_with_all = ["key_type", "replace_key"])]
     csr: Option<PathBuf>,
-    /// Type of the key that is generated on this machine [default: ecdsa-p256]
+    /// Type of the key that is generated on this machine [default: that of the replaced key, or ecdsa-p256]
     #[arg(long, value_name = "TYPE")]
     key_type: Option<KeyType>,
     /// Replace an existing key.pem, to renew a certificate in place
@@ -68,7 +68,7 @@ pub(super) async fn run(args: IssueArgs, pki: &Pki, context: &Context) -> Result
         // The file may also hold the private key, which must not leave this machine.
         Some(path) => (PkiFile::open(path)?.parse(crypto::pki_file::certificate_request)?, None),
         None => {
-            let key = LocalKey::load_or_generate(dir, args.key_type.unwrap_or(KeyType::EcdsaP256), args.replace_key)?;
+            let key = LocalKey::load_or_generate(dir, args.key_type, args.replace_key)?;
             (key.key.leaf_request().map_err(|error| Failure::new(Exit::Failed, error.to_string()))?, Some(key))
         }
     };
@@ -86,7 +86,8 @@ pub(super) async fn run(args: IssueArgs, pki: &Pki, context: &Context) -> Result
         request_id: String::new(),
     };
     let issued = pki.create_certificate(request).await.map_err(|error| {
-        let failure = Failure::from(error).hint_for(Reason::NotFound, "chancery pki profile list");
+        let failure =
+            Failure::from(error).hint_for(Reason::NotFound, "chancery pki profile list --namespace NAMESPACE");
         key.iter().filter(|_| !context.dry_run()).for_each(|key| key.abandon(failure.exit()));
         failure
     })?;
@@ -124,7 +125,7 @@ struct LocalKey<'a> {
 
 impl<'a> LocalKey<'a> {
     /// Returns the directory's pending key, or else a new one. Writes nothing.
-    fn load_or_generate(dir: &'a Path, key_type: KeyType, may_replace: bool) -> Result<Self, Failure> {
+    fn load_or_generate(dir: &'a Path, key_type: Option<KeyType>, may_replace: bool) -> Result<Self, Failure> {
         let (path, pending) = (dir.join(KEY_FILE), dir.join(PENDING_KEY_FILE));
         private_file::check_replaceable(&path)?;
         if !may_replace && path.exists() {
@@ -132,11 +133,12 @@ impl<'a> LocalKey<'a> {
             return Err(failure.hint("pass `--replace-key` to replace it, or `--csr` to keep it"));
         }
         let key_type = match key_type {
-            KeyType::EcdsaP256 => CertificateKeyType::EcdsaP256,
-            KeyType::EcdsaP384 => CertificateKeyType::EcdsaP384,
-            KeyType::Rsa2048 => CertificateKeyType::Rsa2048,
-            KeyType::Rsa3072 => CertificateKeyType::Rsa3072,
-            KeyType::Rsa4096 => CertificateKeyType::Rsa4096,
+            None => read_key_type(&path).unwrap_or(CertificateKeyType::EcdsaP256),
+            Some(KeyType::EcdsaP256) => CertificateKeyType::EcdsaP256,
+            Some(KeyType::EcdsaP384) => CertificateKeyType::EcdsaP384,
+            Some(KeyType::Rsa2048) => CertificateKeyType::Rsa2048,
+            Some(KeyType::Rsa3072) => CertificateKeyType::Rsa3072,
+            Some(KeyType::Rsa4096) => CertificateKeyType::Rsa4096,
         };
         let (key, is_left_over) = match private_file::read(&pending).map(Zeroizing::new) {
             Ok(content) => {
@@ -186,6 +188,20 @@ impl<'a> LocalKey<'a> {
     }
 }
 
+/// Returns the type of the key in a file. A renewal keeps it, because the server's clients may support no other.
+fn read_key_type(path: &Path) -> Option<CertificateKeyType> {
+    let content = Zeroizing::new(std::fs::read(path).ok()?);
+    let pkcs8 = crypto::pki_file::private_key(&content).ok()?;
+    let key_types = [
+        CertificateKeyType::EcdsaP256,
+        CertificateKeyType::EcdsaP384,
+        CertificateKeyType::Rsa2048,
+        CertificateKeyType::Rsa3072,
+        CertificateKeyType::Rsa4096,
+    ];
+    key_types.into_iter().find(|key_type| CertificateKey::from_pkcs8(*key_type, pkcs8.expose()).is_ok())
+}
+
 fn write_files(dir: &Path, issued: &Certificate, key: Option<&LocalKey<'_>>) -> Result<(), Failure> {
     let contents = [
         to_pem("CERTIFICATE", [&issued.certificate]),
@@ -218,7 +234,7 @@ mod tests {
     use super::*;
 
     fn saved_key(dir: &Path, may_replace: bool) -> LocalKey<'_> {
-        let key = LocalKey::load_or_generate(dir, KeyType::EcdsaP256, may_replace).expect("a key");
+        let key = LocalKey::load_or_generate(dir, None, may_replace).expect("a key");
         key.save_pending().expect("saves");
         key
     }
@@ -228,11 +244,20 @@ mod tests {
         let dir = tempfile::tempdir().expect("directory");
         let first = saved_key(dir.path(), false);
         first.abandon(Exit::Unavailable);
-        assert!(LocalKey::load_or_generate(dir.path(), KeyType::EcdsaP384, false).is_err());
+        assert!(LocalKey::load_or_generate(dir.path(), Some(KeyType::EcdsaP384), false).is_err());
         let second = saved_key(dir.path(), false);
         assert_eq!(second.key.spki_der(), first.key.spki_der());
         second.abandon(Exit::Denied);
         assert!(dir.path().join(PENDING_KEY_FILE).exists(), "the first call may have issued a certificate");
+    }
+
+    #[test]
+    fn renewal_keeps_the_key_type() {
+        let dir = tempfile::tempdir().expect("directory");
+        let first = LocalKey::load_or_generate(dir.path(), Some(KeyType::EcdsaP384), false).expect("a key");
+        first.save_pending().expect("saves");
+        first.install().expect("installs");
+        assert_eq!(saved_key(dir.path(), true).key.key_type(), CertificateKeyType::EcdsaP384);
     }
 
     #[test]
@@ -241,7 +266,7 @@ mod tests {
         let read = || std::fs::read_to_string(dir.path().join(KEY_FILE)).expect("reads");
         saved_key(dir.path(), false).install().expect("installs");
         let original = read();
-        assert!(LocalKey::load_or_generate(dir.path(), KeyType::EcdsaP256, false).is_err());
+        assert!(LocalKey::load_or_generate(dir.path(), None, false).is_err());
 
         saved_key(dir.path(), true).abandon(Exit::Denied);
         assert!(read() == original && !dir.path().join(PENDING_KEY_FILE).exists());

@@ -14,7 +14,7 @@ use clap::{Args, Subcommand, ValueEnum};
 use serde_json::json;
 use types::{CertificateIssuerName, Millis, Reason};
 
-use super::files::{check_output, has_private_key, print_or_write, to_pem, write_public};
+use super::files::{check_output, print_or_write, to_pem, write_public};
 use super::views::CertificateIssuerView;
 use crate::context::Context;
 use crate::exit::Exit;
@@ -251,19 +251,24 @@ async fn import(name: String, paths: &[PathBuf], pki: &Pki, context: &Context) -
         issuer.active_version,
         table_date(issuer.expire_time.as_ref())
     );
-    let warning = warning(&issuer);
+    let warnings = [still_pending_warning(&issuer), warning(&issuer)];
     context.print_as(&CertificateIssuerView::from(issuer), &summary)?;
-    warning.iter().for_each(|warning| note(warning));
+    warnings.iter().flatten().for_each(|warning| note(warning));
     Ok(())
+}
+
+/// Warns after an import that did not complete a renewal, which usually means that the old certificate was passed.
+fn still_pending_warning(issuer: &CertificateIssuer) -> Option<String> {
+    let (name, pending) = (short_name(&issuer.name), find_version(issuer, VersionState::Pending)?.version);
+    Some(format!(
+        "warning: version {pending} is still pending, because this chain is for the current key: have the output of \
+         `chancery pki issuer csr {name}` signed"
+    ))
 }
 
 /// Reads a file of certificates. A private key in the same file, such as the root's, must not leave this machine.
 fn read_chain_file(path: &Path) -> Result<Vec<u8>, Failure> {
-    let file = PkiFile::open(path)?;
-    if !has_private_key(file.bytes()) {
-        return Ok(file.bytes().to_vec());
-    }
-    Ok(to_pem("CERTIFICATE", &file.parse(crypto::pki_file::certificates)?).into_bytes())
+    Ok(to_pem("CERTIFICATE", &PkiFile::open(path)?.parse(crypto::pki_file::certificates)?).into_bytes())
 }
 
 async fn update(args: UpdateArgs, pki: &Pki, context: &Context) -> Result<(), Failure> {
@@ -354,5 +359,24 @@ const fn to_wire_key_type(key_type: Option<KeyType>) -> IssuerKeyType {
         Some(KeyType::Rsa2048) => IssuerKeyType::Rsa2048,
         Some(KeyType::Rsa3072) => IssuerKeyType::Rsa3072,
         Some(KeyType::Rsa4096) => IssuerKeyType::Rsa4096,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn import_warns_if_a_renewal_is_still_pending() {
+        let version = |version: u32, state: VersionState| CertificateIssuerVersion {
+            version,
+            state: state.into(),
+            ..CertificateIssuerVersion::default()
+        };
+        let mut issuer =
+            CertificateIssuer { versions: vec![version(1, VersionState::Active)], ..CertificateIssuer::default() };
+        assert_eq!(still_pending_warning(&issuer), None);
+        issuer.versions.push(version(2, VersionState::Pending));
+        assert!(still_pending_warning(&issuer).is_some_and(|text| text.contains("version 2 is still pending")));
     }
 }

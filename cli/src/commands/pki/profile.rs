@@ -15,7 +15,7 @@ use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
-use crate::input::values::{namespace_of, parse_duration, parse_lowercase, short_name, to_wire_duration};
+use crate::input::values::{parse_duration, parse_lowercase, short_name, to_wire_duration};
 use crate::output::List;
 
 /// The options of `pki profile update`, of which it needs at least one.
@@ -232,21 +232,19 @@ impl UpdateArgs {
 
 async fn get(name: &str, pki: &Pki, context: &Context) -> Result<PkiProfile, Failure> {
     let result = pki.get_profile(GetCertificateProfileRequest { name: profile_name(name, context)? }).await;
-    result.map_err(|error| Failure::from(error).hint_for(Reason::NotFound, "chancery pki profile list"))
+    result.map_err(|error| {
+        Failure::from(error).hint_for(Reason::NotFound, "chancery pki profile list --namespace NAMESPACE")
+    })
 }
 
 async fn set(verb: &str, profile: PkiProfile, pki: &Pki, context: &Context) -> Result<(), Failure> {
     let summary = format!("{verb} profile {}", short_name(&profile.name));
-    let namespace = namespace_of(&profile.name).unwrap_or_else(|| context.namespace().clone());
-    let hint = format!("chancery namespace update {namespace} --dns-suffix SUFFIX");
     let request = SetCertificateProfileRequest {
         profile: Some(profile),
         validate_only: context.dry_run(),
         request_id: String::new(),
     };
-    let result = pki.set_profile(request).await;
-    let profile = result.map_err(|error| Failure::from(error).hint_for(Reason::OutsideNamespace, hint))?;
-    context.print_as(&ProfileView::from(profile), &summary)
+    context.print_as(&ProfileView::from(pki.set_profile(request).await?), &summary)
 }
 
 #[cfg(test)]

@@ -22,7 +22,8 @@ pub(crate) fn issuer_summary(
 ) -> wire::CertificateIssuer {
     let expiry = row.active_chain().map(Chain::not_after);
     let renewal = state.certificate_issuer_renewal_time(name);
-    let (status, warning) = issuer_status(name, expiry.zip(renewal), row.pending().is_some(), clock::now());
+    let is_root = row.active_chain().is_some_and(|chain| chain.certificates().len() == 1);
+    let (status, warning) = issuer_status(name, expiry.zip(renewal), row.pending().is_some(), is_root, clock::now());
     let versions: Vec<_> =
         row.versions.iter().map(|(number, version)| issuer_version(name, row, *number, version)).collect();
     wire::CertificateIssuer {
@@ -213,6 +214,7 @@ fn issuer_status(
     name: &CertificateIssuerName,
     active: Option<(Time, Time)>,
     has_pending: bool,
+    is_root: bool,
     now: Time,
 ) -> (wire::CertificateIssuerStatus, String) {
     use wire::CertificateIssuerStatus as Status;
@@ -227,6 +229,8 @@ fn issuer_status(
     };
     let next_step = if has_pending {
         format!("have its CSR signed, and run `chancery pki issuer import {name}`")
+    } else if is_root {
+        format!("run `chancery pki issuer renew {name} --self-signed`, and give the new root to your clients")
     } else {
         format!("run `chancery pki issuer renew {name}`")
     };
@@ -273,10 +277,11 @@ mod tests {
             (active, true, 1_999, Status::Expiring, "issuer import corp`"),
             (active, false, 2_000, Status::Expired, "issuer renew corp`"),
         ] {
-            let (status, warning) = issuer_status(&name, active, has_pending, Time(now));
+            let (status, warning) = issuer_status(&name, active, has_pending, false, Time(now));
             assert!(status == expected && warning.ends_with(step), "{status:?}: {warning}");
         }
-        assert_eq!(issuer_status(&name, active, true, Time(999)), (Status::Active, String::new()));
+        assert!(issuer_status(&name, active, false, true, Time(1_000)).1.contains("renew corp --self-signed"));
+        assert_eq!(issuer_status(&name, active, true, false, Time(999)), (Status::Active, String::new()));
     }
 
     #[test]

@@ -181,8 +181,9 @@ fn delete(ctx: &mut ApplyContext<'_>, name: &CertificateIssuerName, force: bool)
         row.versions.values().map(|version| state.certificates_of_issuer_key(&version.key.id, now).count()).sum();
     if !force && (profiles > 0 || certificates > 0) {
         let message = format!(
-            "certificate issuer `{name}` has {profiles} profiles and {certificates} unexpired certificates: delete the \
-             profiles and wait for the certificates to expire, or use `force` to delete it with its profiles and CRLs"
+            "certificate issuer `{name}` is in use (profiles: {profiles}, unexpired certificates: {certificates}): \
+             delete the profiles and wait for the certificates to expire, or pass `--force` to delete it with its \
+             profiles and CRLs"
         );
         return refuse(Reason::PreconditionFailed, message);
     }

@@ -237,39 +237,36 @@ class Boundaries(PkiCase):
                 run("openssl", "verify", *trust, certificate)
 
     def test_svids_need_no_raft_write(self):
+        # Nodes write a report every second, so a count of writes proves little. Without a quorum, none can commit.
         cluster, files = self.cluster, self.cluster.directory / "svid"
+        survivor, *others = cluster.nodes
+        cluster.cli("cluster", "lease", "set", "10m")
+        survivor.restart()
         socket = ["--socket", cluster.add_agent("host")]
         selector = f"unix:uid:{os.geteuid()}"
         cluster.cli("entry", "create", "app", "--parent", "agents/host", "--selector", selector, "--ttl", "60s")
-        numbers = itertools.count()
 
         def fetch():
             cluster.cli("svid", "fetch", *socket, "--out", files)
             return x509(files / "svid.pem", "-serial")
 
-        def renew_svid():
-            serial = fetch()
-            wait_for("a renewal", lambda: fetch() != serial)
-
-        def get_jwt_svid():
-            cluster.cli("svid", "token", *socket, "--audience", f"new-{next(numbers)}")
-
-        def get_short_lived_certificate():
-            out = cluster.directory / f"short-{next(numbers)}"
-            cluster.cli("ca", "issue", "server", "--dns", f"www.{SUFFIX}", "--namespace", "pay", "--out", out)
-
-        def count_writes(action):
-            leader = cluster.leader()
-            before = leader.metric("raft_applied_index")
-            action()
-            return leader.metric("raft_applied_index") - before
-
         wait_for("the first SVID", fetch)
-        # The leader also writes on its own, so one issuance without any write is the proof.
-        for action in (renew_svid, get_jwt_svid, get_short_lived_certificate):
-            wait_for(f"{action.__name__} to make no write", lambda: count_writes(action) == 0)
-        for _ in range(3):
-            self.assertGreater(count_writes(lambda: self.issue("wide")), 0)
+        self.issue("wide", node=survivor)
+        for node in others:
+            node.process.kill()
+            self.addCleanup(node.wait_until_ready)
+        for node in others:
+            self.addCleanup(node.start)
+
+        step("without a quorum, an ordinary certificate is unavailable, but SVIDs and `ca issue` work")
+        with self.assertRaisesRegex(CommandFailed, "exited with 8:"):
+            self.issue("wide", "--timeout", "5s", node=survivor)
+        index, serial = survivor.metric("raft_applied_index"), wait_for("an SVID", fetch)
+        wait_for("a renewed SVID", lambda: fetch() != serial)
+        cluster.cli("svid", "token", *socket, "--audience", "billing")
+        short_lived = ["server", "--dns", f"www.{SUFFIX}", "--namespace", "pay", "--out", cluster.directory / "short"]
+        cluster.cli("ca", "issue", *short_lived, node=survivor)
+        self.assertEqual(survivor.metric("raft_applied_index"), index)
 
 
 class Verifiers(PkiCase):

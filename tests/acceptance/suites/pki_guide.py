@@ -91,7 +91,8 @@ class Guide(ClusterCase):
 
     def run_block(self, script, expected, identity="root"):
         """Runs a block of commands, and compares its output with the guide's."""
-        env = self.cluster.cli_environment(identity) | {"PATH": f"{self.work}/bin:{os.environ['PATH']}", "no_proxy": "*"}
+        env = self.cluster.cli_environment(identity) | {"PATH": f"{self.work}/bin:{os.environ['PATH']}"}
+        env["no_proxy"] = "*"
         script = "exec 2>&1\n" + script.replace("http://pki.example.org", self.url)
         command = ["bash", "-e", "-o", "pipefail", "-c", script]
         if expected.startswith("error"):
@@ -100,7 +101,8 @@ class Guide(ClusterCase):
             output = caught.exception.done.stdout
         else:
             output = run(*command, env=env, cwd=self.work)
-        self.assertRegex(output, re.escape(expected).replace("SERIAL", "[0-9a-f]{40}").replace("DATE", r"\d{4}-.*"))
+        if expected:
+            self.assertRegex(output, re.escape(expected).replace("SERIAL", "[0-9a-f]{40}").replace("DATE", r"\d{4}-.*"))
 
     def connect(self, *options):
         """Completes a TLS handshake with nginx, as a client that trusts only the company's root."""

@@ -1,4 +1,4 @@
-"""ACME with certbot and lego, through HAProxy in front of three nodes, with challenges that are really validated.
+"""ACME with certbot and lego, through HAProxy in front of a cluster, with challenges that are really validated.
 
 docs/operate/acme.md describes the same setup for users. The classes are also part of the `pki` suite.
 """
@@ -34,6 +34,7 @@ class AcmeCase(ClusterCase):
             allowed_networks = ["127.0.0.1/32"]
         """
         cluster.form()
+        cluster.add_history()
         cluster.cli("ca", "root", "set-names", NODE_NAME)
         cluster.cli("namespace", "create", "shop", "--dns-suffix", SUFFIX)
         cluster.cli("namespace", "create", "pay", "--dns-suffix", FOREIGN_SUFFIX)
@@ -143,7 +144,17 @@ class AcmeFailover(AcmeCase):
 
     def test_certbot_does_not_notice_a_leader_kill_during_its_order(self):
         certbot, name, leader = Certbot(self.cluster, self.binding()), f"b.{SUFFIX}", self.cluster.leader()
-        hook = f"{self.dns.hook} && kill -9 {leader.process.child.pid}"
+        # certbot does not repeat a request that was sent to a dying node. The hook therefore returns once the leader's
+        # last thread has exited and HAProxy has handled another connection, but without waiting for an election.
+        script = f"""#!/bin/sh -e
+            {self.dns.hook}
+            kill -9 {leader.process.child.pid}
+            status=/proc/{leader.process.child.pid}/status
+            until grep -q '^State:.Z' $status && grep -qx 'Threads:.1' $status; do sleep 0.01; done
+            curl --silent --noproxy '*' --cacert {self.ca_file} --output /dev/null {self.directory}
+        """
+        hook = self.cluster.write("kill-hook", script)
+        hook.chmod(0o755)
         certbot.issue([name], "--manual", "--preferred-challenges", "dns", "--manual-auth-hook", hook)
         self.assertEqual(leader.process.child.poll(), -9)
         self.verify(certbot.chain, name)

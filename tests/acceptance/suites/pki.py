@@ -293,7 +293,7 @@ class Verifiers(PkiCase):
         policy = CompanyCa(self.cluster, "/DC=org/DC=example/CN=Policy CA", self.root, CA + constraints)
         issuers = ["ecdsa-p256", "ecdsa-p384", "rsa-2048", "rsa-3072", "rsa-4096"]
         for name, ca in zip(issuers, itertools.cycle([policy, self.root])):
-            subject = ["-subj", f"/DC=org/DC=example/CN={name}"] if ca is policy else []
+            subject = ["-subj", f"/DC=org/DC=example/CN={name} Issuing CA"] if ca is policy else []
             certificate = ca.sign(self.create_issuer(name, "--key-type", name, *url), CA, *subject)
             self.pki("issuer", "import", name, "--file", certificate, *ca.chain)
         for name, *flags in (["ecdsa-root", *url], ["rsa-root", "--key-type", "rsa-2048"]):

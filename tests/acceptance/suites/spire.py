@@ -39,7 +39,7 @@ def spire_entry(id, path, selectors=(UID,), parent="/hosts/web", **fields):
 
 
 class SpireImport(unittest.TestCase):
-    """Each test has its own node, with a namespace `pay` that owns `/billing` and an agent that serves it."""
+    """Each test has its own cluster, with a namespace `pay` that owns `/billing` and an agent that serves it."""
 
     def test_import_skips_only_what_it_cannot_map(self):
         with Cluster() as cluster:
@@ -143,6 +143,9 @@ class SpireImport(unittest.TestCase):
     def start(self, cluster):
         self.cluster = cluster
         self.cluster_key = cluster.init()["cluster_key_hash"]
+        cluster.add_node()
+        cluster.add_node()
+        cluster.add_history()
         cluster.cli("namespace", "create", "pay", "--path-prefix", "/billing")
         self.socket = cluster.add_agent("web", namespace="pay")
 

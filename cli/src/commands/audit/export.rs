@@ -1,7 +1,7 @@
 //! `chancery audit export`: downloads all logs into a directory in the C2SP tlog-tiles format.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File};
+use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -163,7 +163,7 @@ pub(crate) fn resolve_target(out: &Path) -> Result<PathBuf, Failure> {
 /// Syncs a finished directory and renames it to `target`.
 pub(crate) fn publish(staging: &Path, target: &Path) -> io::Result<()> {
     #[cfg(target_os = "linux")]
-    rustix::fs::syncfs(File::open(staging)?)?;
+    rustix::fs::syncfs(fs::File::open(staging)?)?;
     #[cfg(not(target_os = "linux"))]
     rustix::fs::sync();
     fs::rename(staging, target)

@@ -102,7 +102,7 @@ class Guide(ClusterCase):
         else:
             output = run(*command, env=env, cwd=self.work)
         if expected:
-            self.assertRegex(output, re.escape(expected).replace("SERIAL", "[0-9a-f]{40}").replace("DATE", r"\d{4}-.*"))
+            self.assertIn(without_serials_and_dates(expected), without_serials_and_dates(output))
 
     def connect(self, *options):
         """Completes a TLS handshake with nginx, as a client that trusts only the company's root."""
@@ -131,6 +131,10 @@ def blocks(section, language):
     found = re.findall(rf"```{language}\n(.*?) *```(?:\s*```text\n(.*?) *```)?", text, re.DOTALL)
     assert found, f"`{section}` has no {language} block"
     return [(textwrap.dedent(code), textwrap.dedent(output)) for code, output in found]
+
+
+def without_serials_and_dates(text):
+    return re.sub(r"\b[0-9a-f]{40}\b|\d{4}-\d\d-\d\d(T\d\d:\d\dZ)?", "…", text)
 
 
 def der(path):

@@ -95,7 +95,7 @@ class Guide(ClusterCase):
         env["no_proxy"] = "*"
         script = "exec 2>&1\n" + script.replace("http://pki.example.org", self.url)
         command = ["bash", "-e", "-o", "pipefail", "-c", script]
-        if expected.startswith("error"):
+        if re.search("^error", expected, re.MULTILINE):
             with self.assertRaises(CommandFailed) as caught:
                 run(*command, env=env, cwd=self.work)
             output = caught.exception.done.stdout

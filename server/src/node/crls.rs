@@ -58,7 +58,7 @@ pub(crate) async fn current(
     if let Some(crls) = cached {
         return Ok(crls);
     }
-    // The task keeps the lock even if the caller disconnects, so unauthenticated clients cannot multiply the work.
+    // The signing task holds the lock even if the caller disconnects, so repeated requests sign each CRL only once.
     let (keyring, memory, name) = (Arc::clone(&unsealed.keyring), unsealed.crls.memory.clone(), name.clone());
     let refresh = move || -> Result<Vec<Crl>, Refusal> {
         cache.retain(|key, _| state.certificate_issuer_key(key).is_some());

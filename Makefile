@@ -86,6 +86,16 @@ sim-build:
 programs:
 	$(BUILD) --package cli --package bench --package chaos --bins
 
+# Builds a tarball, a .deb and an OCI image named IMAGE in DIST_DIR (docs/operate/packages.md). Requires Debian or
+# Ubuntu and Python 3. Set CHANCERY_BIN to package an existing binary.
+DIST_DIR ?= target/packages
+IMAGE ?= chancery
+.PHONY: dist
+dist:
+	$(if $(CHANCERY_BIN),,cargo build --locked --profile dist --package cli)
+	SOURCE_DATE_EPOCH=$${SOURCE_DATE_EPOCH:-$$(git log -1 --format=%ct 2>/dev/null || echo 0)} \
+		python3 deploy/package/dist.py $(or $(CHANCERY_BIN),target/dist/chancery) $(DIST_DIR) $(IMAGE)
+
 # Tests third-party clients against a real cluster and agent. Installs them under target/: py-spiffe, grpcio, Envoy,
 # PyJWT, pkilint, and Debian's nginx and HAProxy. On other systems, install nginx and HAProxy first. A missing tool
 # fails this target, whereas `cargo test` only reports a skip.

@@ -29,6 +29,7 @@ pub(crate) async fn dispatch(cli: Cli) -> Result<(), Failure> {
         Command::Dev(args) => dev::run(args, context.format()).await,
         #[cfg(feature = "server")]
         Command::DevWorkload(args) => dev::workload::run(args).await,
+        Command::Kubernetes(command) => crate::commands::kubernetes::run(command, &context).await,
         Command::Key(command) => key::run(command, &context).await,
         Command::Alias(command) => alias::run(command, &context).await,
         Command::Encrypt(args) => crypto::encrypt::run(args, &context).await,

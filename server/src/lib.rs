@@ -29,5 +29,6 @@ mod services;
 pub use common::config::{self, Config};
 pub use common::node_file::belongs_to_a_cluster;
 pub use lifecycle::addresses::set_peer_addresses;
+pub use lifecycle::join_socket::{JOIN_ACCEPTED, JOIN_SOCKET};
 pub use lifecycle::{quorum_recovery, restore};
 pub use run::{RunError, run};

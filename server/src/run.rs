@@ -22,7 +22,7 @@ use crate::common::node_file::{IDENTITY_FILE, Membership, check_not_removed, pen
 use crate::frontend;
 use crate::frontend::{health, web};
 use crate::keystore::seal;
-use crate::lifecycle::{NodeLifecycle, join, peer_unseal, sealed_peer_port};
+use crate::lifecycle::{NodeLifecycle, join, join_socket, peer_unseal, sealed_peer_port};
 use crate::node::connection_limits::Limiters;
 use crate::node::issuing::Signers;
 use crate::node::leadership::transfer_leadership;
@@ -256,6 +256,11 @@ impl UnsealMode {
 async fn join_and_unseal(node: &Arc<Node>, join_token: Option<String>) -> Result<(), Refusal> {
     if let Some(token) = join_token {
         join::redeem(node, &token).await?;
+    } else if node.config.waits_for_token
+        && matches!(node.phase(), Phase::Empty)
+        && !Box::pin(join_socket::wait(node)).await?
+    {
+        return Ok(());
     }
     if !matches!(node.phase(), Phase::Empty) {
         sealed_peer_port::start(node).await.map_err(log_internal)?;

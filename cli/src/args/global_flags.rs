@@ -43,6 +43,8 @@ const RULES: &[(&[&str], &[Flags])] = &[
     (&["seal status --socket", "seal unseal --socket", "seal seal --socket"], &[OUTPUT]),
     (&["cluster set-addresses", "cluster recover"], &[OUTPUT]),
     (&["init", "operator recover"], &[OUTPUT, &["addr", "identity", "passphrase-file"]]),
+    (&["kubernetes"], &[OUTPUT]),
+    (&["kubernetes init"], &[OUTPUT, &["identity", "passphrase-file", "timeout", "dry-run"]]),
     (&["operator key create"], &[OUTPUT, &["identity", "passphrase-file"]]),
     (&["operator key join", "login"], &[OUTPUT, &["addr", "identity", "cluster-key", "timeout"]]),
     (&["logout"], &[OUTPUT, &["addr", "identity", "cluster-key", "timeout", "dry-run"]]),

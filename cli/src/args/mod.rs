@@ -47,6 +47,9 @@ pub(crate) enum Command {
     /// Run the workload agent, or manage the enrolled agents
     #[command(subcommand)]
     Agent(agent::AgentCommand),
+    /// Set up a cluster that the Helm chart installed, or run a plugin for Kubernetes
+    #[command(subcommand)]
+    Kubernetes(crate::commands::kubernetes::KubernetesCommand),
     /// Run a local cluster and a tour of its features; for development only
     #[cfg(feature = "server")]
     Dev(dev::DevArgs),

@@ -28,6 +28,7 @@ pub(crate) mod init;
 pub(crate) mod issuer;
 pub(crate) mod journal;
 pub(crate) mod key;
+pub(crate) mod kubernetes;
 pub(crate) mod login;
 pub(crate) mod man;
 pub(crate) mod masking;

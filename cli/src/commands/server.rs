@@ -36,6 +36,13 @@ pub(crate) struct ServerArgs {
     /// promote`
     #[arg(long, requires = "join")]
     learner: bool,
+    /// If the node belongs to no cluster, wait for `chancery kubernetes init` to pass it a join token
+    #[arg(long, conflicts_with = "join")]
+    wait_for_token: bool,
+    /// If the node belongs to no cluster, and `chancery backup restore` has written this directory, make it the data
+    /// directory; both must be on one file system
+    #[arg(long, value_name = "DIR", conflicts_with = "join")]
+    restored_dir: Option<PathBuf>,
     /// Exit when standard input closes, so that the node does not outlive its parent process
     #[arg(long, hide = true)]
     until_stdin_closes: bool,
@@ -149,10 +156,14 @@ pub(crate) async fn run(args: ServerArgs) -> Result<(), Failure> {
     let initial = load()?;
     let mut config = initial.clone();
     config.join_as_learner = args.learner;
+    config.waits_for_token = args.wait_for_token;
     // A join token is single-use, so its file may be missing once the node has joined.
     let is_needed = |path: &&PathBuf| path.exists() || !server::belongs_to_a_cluster(&config.data_dir);
     let join = args.join.as_ref().filter(is_needed).map(|path| read_join_token(path)).transpose()?;
     let filter = start_logging(&config.log_level, config.log_format)?;
+    if let Some(restored) = &args.restored_dir {
+        server::restore::adopt(restored, &config.data_dir).map_err(|reason| Failure::new(Exit::Failed, reason))?;
+    }
     let reloading = log_reload::log_level_on_sighup(filter, move || {
         let reloaded = load()?;
         if (Config { log_level: initial.log_level.clone(), ..reloaded.clone() }) != initial {

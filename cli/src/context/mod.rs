@@ -159,6 +159,11 @@ impl Context {
         self.connect(config).await
     }
 
+    /// Returns the configuration that [`Self::client`] would connect with.
+    pub(crate) async fn client_config(&self) -> Result<Config, Failure> {
+        Ok(self.credential().await?.config)
+    }
+
     /// Like [`Self::client`], but also returns the private key. Fails unless the credential is an enrolled key.
     pub(crate) async fn client_and_key(&self) -> Result<(Client, P256Signer), Failure> {
         let Credential { config, signer, .. } = self.credential().await?;

@@ -1,8 +1,8 @@
 //! Changes the phase of the node itself.
 //!
-//! - A running node: `init` creates a cluster and `join` joins one. `unseal` and `peer_unseal` obtain the root keys,
-//!   from which `startup` builds the unsealed node. `decommission` shuts down a removed node, and `operator_recovery`
-//!   enrolls an admin with a seal.
+//! - A running node: `init` creates a cluster and `join` joins one, with a token that may arrive on `join_socket`.
+//!   `unseal` and `peer_unseal` obtain the root keys, from which `startup` builds the unsealed node. `decommission`
+//!   shuts down a removed node, and `operator_recovery` enrolls an admin with a seal.
 //! - The peer port: `peer_api` implements the calls between nodes, and `sealed_peer_port` serves them while sealed.
 //! - A stopped node: `restore` and `quorum_recovery` write a new data directory through `staging`, and `addresses`
 //!   edits the peer addresses.
@@ -11,6 +11,7 @@ pub(crate) mod addresses;
 mod decommission;
 mod init;
 pub(crate) mod join;
+pub(crate) mod join_socket;
 mod operator_recovery;
 mod peer_api;
 pub(crate) mod peer_unseal;

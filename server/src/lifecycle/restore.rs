@@ -122,6 +122,32 @@ pub fn restore(options: &RestoreOptions, on_step: StepCallback<'_>) -> Result<Re
     restored
 }
 
+/// Makes `restored`, which [`restore`] wrote while the node was running without a cluster, the node's data directory.
+/// Does nothing if there is no complete restore, or if the node belongs to a cluster.
+///
+/// # Errors
+/// Fails if the data directory is in use, has the files of a former node, or cannot be replaced.
+pub fn adopt(restored: &Path, data: &Path) -> Result<(), String> {
+    if !crate::belongs_to_a_cluster(restored) {
+        return Ok(());
+    }
+    if crate::belongs_to_a_cluster(data) {
+        tracing::warn!(dir = %restored.display(), "this node belongs to a cluster, so the restore is not used");
+        return Ok(());
+    }
+    let dir = DataDir::open(data).map_err(|error| error.to_string())?;
+    if dir.join("audit").exists() {
+        return Err(format!("`{}` has the files of a former node: restore to an empty volume", data.display()));
+    }
+    let parent = data.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    let moved = fs::remove_dir_all(data).and_then(|()| fs::rename(restored, data));
+    moved
+        .and_then(|()| File::open(parent)?.sync_all())
+        .map_err(|error| format!("cannot move `{}` to `{}`: {error}", restored.display(), data.display()))?;
+    tracing::info!(dir = %restored.display(), "moved the restored files to the data directory");
+    Ok(())
+}
+
 /// Like [`restore`], but leaves the staging directory behind on failure, as a crash would.
 pub(crate) fn restore_into(
     options: &RestoreOptions,

@@ -196,6 +196,8 @@ pub struct Config {
     /// Joins the cluster as a learner. It can be set only on the command line, because it applies once, when the join
     /// token is redeemed.
     pub join_as_learner: bool,
+    /// Whether a node without a cluster accepts a join token on a socket. It can be set only on the command line.
+    pub waits_for_token: bool,
     /// The newest state machine version that this node advertises. Tests override it to simulate another build.
     pub state_version: u32,
 }
@@ -593,6 +595,7 @@ impl Config {
             log_level: log.level.unwrap_or_else(|| LOG_LEVEL_DEFAULT.to_owned()),
             log_format: log.format.unwrap_or_default(),
             join_as_learner: false,
+            waits_for_token: false,
             state_version: state::VERSION_NEWEST,
         })
     }

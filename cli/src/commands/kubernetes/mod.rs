@@ -1,0 +1,36 @@
+//! `chancery kubernetes`: sets up a cluster that the Helm chart installed, and runs the plugins for Kubernetes.
+
+mod first_node;
+mod init;
+mod kubectl;
+mod plan;
+#[cfg(feature = "server")]
+mod pod;
+
+use clap::Subcommand;
+
+use crate::context::Context;
+use crate::failure::Failure;
+
+/// Subcommands of `kubernetes`.
+#[derive(Subcommand, Debug)]
+pub(crate) enum KubernetesCommand {
+    /// Initialize the cluster that the Helm chart installed, join its nodes and enroll its agents
+    ///
+    /// Runs `kubectl`. The first operator's key is generated on this machine and never leaves it. The command is
+    /// idempotent: run it again to finish an interrupted installation, or to join the nodes after scaling or a restore.
+    Init(init::InitArgs),
+    /// Perform a step of `kubernetes init` inside a node's pod; for internal use
+    #[cfg(feature = "server")]
+    #[command(hide = true)]
+    Pod(pod::PodArgs),
+}
+
+/// Runs a `kubernetes` subcommand.
+pub(crate) async fn run(command: KubernetesCommand, context: &Context) -> Result<(), Failure> {
+    match command {
+        KubernetesCommand::Init(args) => Box::pin(init::run(args, context)).await,
+        #[cfg(feature = "server")]
+        KubernetesCommand::Pod(args) => Box::pin(pod::run(args)).await,
+    }
+}

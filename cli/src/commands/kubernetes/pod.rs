@@ -1,0 +1,95 @@
+//! `chancery kubernetes pod`: the steps of `kubernetes init` that `kubectl exec` runs inside a node's pod.
+//!
+//! Each step reads stdin, calls a socket in the node's data directory and writes stdout, so secrets appear in no
+//! argument and on no disk.
+
+use std::path::{Path, PathBuf};
+
+use chancery_client::Error;
+use chancery_client::proto::cluster::v1::cluster_service_client::ClusterServiceClient;
+use chancery_client::proto::cluster::v1::seal_service_client::SealServiceClient;
+use chancery_client::proto::cluster::v1::{GetTrustDocumentRequest, InitRequest, SealServiceGetStatusRequest};
+use clap::{Args, ValueEnum};
+use prost::Message as _;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::UnixStream;
+use zeroize::Zeroizing;
+
+use crate::commands::init::admin_channel;
+use crate::exit::Exit;
+use crate::failure::Failure;
+use crate::output::write_bytes;
+
+/// Maximum size of the input, which is a join token or an `InitRequest`.
+const INPUT_BYTES_MAX: u64 = 16 * 1_024;
+
+/// Arguments of `kubernetes pod`.
+#[derive(Args, Debug)]
+pub(crate) struct PodArgs {
+    /// The step to perform
+    step: Step,
+    /// The node's data directory
+    #[arg(long, env = "CHANCERY_DATA_DIR", value_name = "DIR")]
+    data_dir: PathBuf,
+}
+
+#[derive(Clone, Copy, Debug, ValueEnum)]
+enum Step {
+    /// Write the node's `SealStatus`
+    Status,
+    /// Write the cluster's `TrustDocument`
+    TrustDocument,
+    /// Read an `InitRequest` and write the `InitResponse`
+    Init,
+    /// Read a join token and pass it to the waiting node
+    Join,
+}
+
+/// Performs one step. Messages are in the binary protobuf encoding.
+pub(super) async fn run(PodArgs { step, data_dir }: PodArgs) -> Result<(), Failure> {
+    let channel = admin_channel(&data_dir.join("admin.sock")).await?;
+    let response = match step {
+        Step::Status => {
+            let response = SealServiceClient::new(channel).get_status(SealServiceGetStatusRequest {}).await;
+            response.map(|response| response.into_inner().encode_to_vec())
+        }
+        Step::TrustDocument => {
+            let response = ClusterServiceClient::new(channel).get_trust_document(GetTrustDocumentRequest {}).await;
+            response.map(|response| response.into_inner().encode_to_vec())
+        }
+        Step::Init => {
+            let request = InitRequest::decode(read_input().await?.as_slice())
+                .map_err(|_| Failure::new(Exit::Invalid, "the input is not an InitRequest"))?;
+            let response = ClusterServiceClient::new(channel).init(request).await;
+            response.map(|response| response.into_inner().encode_to_vec())
+        }
+        Step::Join => return join(&data_dir.join(server::JOIN_SOCKET)).await,
+    };
+    write_bytes(&Zeroizing::new(response.map_err(|status| Error::from_status(&status))?))
+}
+
+async fn join(socket: &Path) -> Result<(), Failure> {
+    let token = read_input().await?;
+    let exchange = async {
+        let mut stream = UnixStream::connect(socket).await?;
+        stream.write_all(&token).await?;
+        stream.shutdown().await?;
+        let mut reply = String::new();
+        stream.read_to_string(&mut reply).await.map(|_| reply)
+    };
+    match exchange.await {
+        Ok(reply) if reply == server::JOIN_ACCEPTED => Ok(()),
+        Ok(reply) => Err(Failure::new(Exit::Failed, format!("the node was not admitted: {reply}"))),
+        Err(error) => {
+            let message = format!("the node is not waiting for a join token at `{}`: {error}", socket.display());
+            Err(Failure::new(Exit::Unavailable, message))
+        }
+    }
+}
+
+async fn read_input() -> Result<Zeroizing<Vec<u8>>, Failure> {
+    let mut input = Zeroizing::new(Vec::new());
+    let read = tokio::io::stdin().take(INPUT_BYTES_MAX).read_to_end(&mut input).await;
+    read.map_err(|error| Failure::new(Exit::Failed, format!("cannot read stdin: {error}")))?;
+    Ok(input)
+}

@@ -1,0 +1,45 @@
+"""Installs Kubernetes, Helm and a container runtime under target/acceptance. No service is started on the host."""
+
+import functools
+
+from . import tools
+from .process import run
+
+KUBERNETES_VERSION = "1.34.3"
+HELM_VERSION = "3.19"
+RUNTIME_PACKAGES = ["containerd", "runc", "containernetworking-plugins", "catatonit", "busybox", "iptables"]
+
+
+@functools.cache
+def kubernetes():
+    """The directory with the programs of Kubernetes, etcd and CoreDNS."""
+    packages = [f"kubernetes-{part}={KUBERNETES_VERSION}" for part in ("server", "node", "client")]
+    return _conda(f"kubernetes-{KUBERNETES_VERSION}", [*packages, "etcd", "coredns"])
+
+
+@functools.cache
+def helm():
+    return _conda(f"helm-{HELM_VERSION}", [f"kubernetes-helm={HELM_VERSION}"]) / "helm"
+
+
+@functools.cache
+def runtime():
+    """The root under which the container runtime, the network plugins and iptables are unpacked."""
+    root = tools._unpack_debian("container-runtime", RUNTIME_PACKAGES)
+    libraries = next(root.glob("usr/lib/*-linux-gnu"))
+    (root / "wrappers").mkdir(exist_ok=True)
+    for name in (f"{family}tables{suffix}" for family in ("ip", "ip6") for suffix in ("", "-save", "-restore")):
+        wrapper = root / "wrappers" / name
+        variables = f"LD_LIBRARY_PATH={libraries} XTABLES_LIBDIR={libraries}/xtables"
+        wrapper.write_text(f'#!/bin/sh\n{variables} exec {root}/usr/sbin/xtables-nft-multi {name} "$@"\n')
+        wrapper.chmod(0o755)
+    return root
+
+
+def _conda(name, packages):
+    directory = tools.TARGET / name
+    if not (directory / "installed").exists():
+        command = [tools.require("micromamba"), "create", "--yes", "--prefix", directory, "-c", "conda-forge"]
+        run(*command, *packages, timeout=tools.INSTALL_TIMEOUT)
+        (directory / "installed").touch()
+    return directory / "bin"

@@ -1,5 +1,6 @@
 //! Agent configuration.
 
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -41,6 +42,8 @@ pub struct Config {
     pub mesh: MeshConfig,
     /// Reporting of the host's posture.
     pub posture: PostureConfig,
+    /// The address that serves `/metrics` over plain HTTP, if any.
+    pub metrics_listen: Option<SocketAddr>,
 }
 
 /// The configuration of the services that an agent provides to local workloads.
@@ -60,6 +63,8 @@ pub struct ServeConfig {
     pub mesh: MeshConfig,
     /// Reporting of the host's posture.
     pub posture: PostureConfig,
+    /// The address that serves `/metrics` over plain HTTP, if any.
+    pub metrics_listen: Option<SocketAddr>,
 }
 
 impl ServeConfig {
@@ -74,6 +79,7 @@ impl ServeConfig {
             limits: Limits::default(),
             mesh: MeshConfig::default(),
             posture: PostureConfig::default(),
+            metrics_listen: None,
         }
     }
 }

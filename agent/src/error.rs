@@ -1,6 +1,7 @@
 //! The agent's error type.
 
 use std::io;
+use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use chancery_client::credentials::CredentialsError;
@@ -104,6 +105,14 @@ pub enum AgentError {
     Socket {
         /// The path of the socket.
         path: PathBuf,
+        /// The underlying error.
+        source: io::Error,
+    },
+    /// The metrics port cannot be bound.
+    #[error("cannot serve metrics on {address}: {source}; change `metrics_listen` (--metrics-listen)")]
+    MetricsPort {
+        /// The configured address.
+        address: SocketAddr,
         /// The underlying error.
         source: io::Error,
     },

@@ -4,10 +4,12 @@ use std::future::Future;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use daemon::Supervisor;
 use futures::future::BoxFuture;
+use tokio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
@@ -23,6 +25,7 @@ use crate::endpoints::ext_authz::Enforcer;
 use crate::endpoints::ext_authz::forward_auth::serve_forward_auth;
 use crate::endpoints::files::{FileWriter, run_delivery};
 use crate::endpoints::health::{Health, report_health, set_health};
+use crate::endpoints::metrics::Metrics;
 use crate::endpoints::router::router;
 use crate::endpoints::socket::{Socket, connection_limiter};
 use crate::error::AgentError;
@@ -63,7 +66,8 @@ pub async fn serve<U: Upstream>(
     config: ServeConfig,
     shutdown: impl Future<Output = ()> + Send,
 ) -> Result<(), AgentError> {
-    let ServeConfig { socket_path, deliveries, kubelet, cache, limits, mesh: mesh_config, posture } = config;
+    let ServeConfig { socket_path, deliveries, kubelet, cache, limits, mesh: mesh_config, posture, metrics_listen } =
+        config;
     peer::check_kernel_support().map_err(AgentError::Kernel)?;
     let sockets = 1 + usize::from(mesh_config.forward_auth_socket.is_some());
     let limiter = connection_limiter("workload socket", sockets)?;
@@ -82,7 +86,9 @@ pub async fn serve<U: Upstream>(
     let supervisor = Supervisor::new(cancel.clone());
     let mut tasks = JoinSet::new();
     let cached = cache.as_deref().and_then(cached_state::load);
-    tasks.spawn(supervisor.supervise("cluster watch", watch_cluster(Arc::clone(&upstream), events_tx, cache.clone())));
+    let is_connected = Arc::new(AtomicBool::new(false));
+    let cluster_watch = watch_cluster(Arc::clone(&upstream), events_tx, cache.clone(), Arc::clone(&is_connected));
+    tasks.spawn(supervisor.supervise("cluster watch", cluster_watch));
     let manager = SvidManager::new(Arc::clone(&upstream), events, svid_requests, view_tx, cached);
     tasks.spawn(supervisor.supervise("SVID renewal", manager.run()));
     tasks
@@ -92,6 +98,12 @@ pub async fn serve<U: Upstream>(
         tasks.spawn(supervisor.supervise("mesh watch", watch_mesh(Arc::clone(&upstream), mesh.clone())));
         let reporter = report_traffic(Arc::clone(&upstream), mesh.clone());
         tasks.spawn(supervisor.supervise("traffic reporting", reporter));
+    }
+    if let Some(address) = metrics_listen {
+        let listener =
+            TcpListener::bind(address).await.map_err(|source| AgentError::MetricsPort { address, source })?;
+        let metrics = Metrics::new(view.clone(), is_connected, mesh.clone());
+        tasks.spawn(supervisor.supervise("metrics", metrics.serve(listener)));
     }
     let jwt_upstream = Arc::clone(&upstream);
     tasks.spawn(
@@ -177,6 +189,7 @@ async fn run_inner(mut config: Config, mut shutdown: BoxFuture<'_, ()>) -> Resul
         limits: config.limits,
         mesh: config.mesh,
         posture: config.posture,
+        metrics_listen: config.metrics_listen,
     };
     serve(GrpcUpstream::new(enrollment), serve_config, shutdown).await
 }

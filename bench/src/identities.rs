@@ -311,6 +311,7 @@ fn config(dir: &Path, token: &str, deliveries: Vec<FileDelivery>) -> Result<agen
         limits: agent::Limits::default(),
         mesh: agent::MeshConfig::default(),
         posture: agent::PostureConfig::default(),
+        metrics_listen: None,
     })
 }
 

@@ -135,6 +135,7 @@ async fn run_node(mut config: Config, join_token: Option<String>, stop: Cancella
     tests::inject_failure(&node);
     tokio::spawn(node.supervisor.supervise("shutdown", stop_gracefully(stop, Arc::clone(&node))));
     tokio::spawn(node.supervisor.supervise("reload", forward_hangups(hangups, Arc::clone(&node))));
+    node.spawn_finite("trace export", crate::controllers::trace_export::run(Arc::clone(&node)));
     let serving = serve(Arc::clone(&node), api, health, web, console, pki);
     let startup = join_and_unseal(&node, join_token);
     tokio::pin!(serving);

@@ -519,6 +519,13 @@ pub const APPROVAL_BYTES_PER_OPERATOR_MAX: usize = 4 * APPROVAL_REQUEST_BYTES_MA
 /// Maximum total size of all pending approval requests.
 pub const APPROVAL_BYTES_MAX: usize = 16 * APPROVAL_BYTES_PER_OPERATOR_MAX;
 
+/// Maximum number of finished spans that wait for export. Further spans are dropped and counted.
+pub const TRACE_QUEUE_SPANS_MAX: usize = 4_096;
+/// Maximum rate at which a node traces requests because their `traceparent` header asks for it.
+pub const TRACES_REQUESTED_PER_SECOND_MAX: u64 = 100;
+/// Maximum number of connections to an agent's metrics port.
+pub const AGENT_METRICS_CONNECTIONS_MAX: usize = 8;
+
 /// Free space on the log's disk below which a leader rejects changes and transfers leadership to a node with more
 /// space.
 pub const DISK_LOW_BYTES: u64 = 64 * 1_024 * 1_024;

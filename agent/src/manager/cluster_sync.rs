@@ -2,6 +2,7 @@
 //! other acknowledges each bundle once every subscribed workload has it.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use futures::StreamExt;
 use tokio::sync::{mpsc, watch};
@@ -13,15 +14,19 @@ use crate::manager::svid_manager::ClusterEvent;
 use crate::manager::view::{SvidStatus, View};
 use crate::upstream::{BundleProgress, Snapshot, Trust, Upstream, UpstreamError};
 
-/// Forwards every snapshot from the cluster to the SVID manager, until the manager stops.
+/// Forwards every snapshot from the cluster to the SVID manager, until the manager stops. `is_connected` is true
+/// from the first snapshot of a stream until its end.
 pub(crate) async fn watch_cluster<U: Upstream>(
     upstream: Arc<U>,
     events: mpsc::Sender<ClusterEvent>,
     cache: Option<Arc<Cache>>,
+    is_connected: Arc<AtomicBool>,
 ) {
     let mut backoff = Backoff::new();
     loop {
-        match watch_once(&*upstream, &events, &mut backoff, cache.as_deref()).await {
+        let result = watch_once(&*upstream, &events, &mut backoff, cache.as_deref(), &is_connected).await;
+        is_connected.store(false, Ordering::Relaxed);
+        match result {
             Ok(()) if events.is_closed() => return,
             Ok(()) => tracing::info!("the cluster closed the watch stream; reconnecting"),
             Err(error) => {
@@ -43,10 +48,12 @@ async fn watch_once<U: Upstream>(
     events: &mpsc::Sender<ClusterEvent>,
     backoff: &mut Backoff,
     cache: Option<&Cache>,
+    is_connected: &AtomicBool,
 ) -> Result<(), UpstreamError> {
     let mut snapshots = upstream.watch().await?;
     while let Some(snapshot) = snapshots.next().await {
         let snapshot = snapshot?;
+        is_connected.store(true, Ordering::Relaxed);
         cache.iter().for_each(|cache| cache.enable());
         if events.send(ClusterEvent::Snapshot(snapshot)).await.is_err() {
             return Ok(());

@@ -15,6 +15,7 @@ use prometheus_client::registry::{Registry, Unit};
 use types::Action;
 
 use super::acme_metrics::AcmeMetrics;
+use super::health_metrics::HealthMetrics;
 use super::pki_metrics::PkiMetrics;
 use super::security_metrics::SecurityMetrics;
 
@@ -84,6 +85,7 @@ pub(crate) struct Metrics {
     pub(crate) security: SecurityMetrics,
     pub(crate) acme: AcmeMetrics,
     pub(crate) pki: PkiMetrics,
+    pub(crate) health: HealthMetrics,
     sinks: SinkFamilies,
     polls: PollFamilies,
 }
@@ -253,6 +255,7 @@ impl Default for Metrics {
         let security = SecurityMetrics::register(&mut registry);
         let acme = AcmeMetrics::register(&mut registry);
         let pki = PkiMetrics::register(&mut registry);
+        let health = HealthMetrics::register(&mut registry);
         let clock_skew = Gauge::default();
         let help = "Offset of this node's clock from the cluster's median clock; negative if behind";
         registry.register_with_unit("clock_skew", help, Unit::Seconds, clock_skew.clone());
@@ -309,6 +312,7 @@ impl Default for Metrics {
             security,
             acme,
             pki,
+            health,
             sinks,
             polls,
             registry,

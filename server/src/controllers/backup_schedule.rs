@@ -48,6 +48,7 @@ impl BackupScheduler {
         let lookup = tokio::task::spawn_blocking(move || store::newest_time(&task_dir, &cluster, node)).await;
         let mut newest = lookup.ok().flatten();
         loop {
+            self.node.metrics.health.set_last_backup(newest);
             let mut pause = CHECK_INTERVAL;
             if is_due(newest, interval) {
                 match self.back_up(&dir).await {

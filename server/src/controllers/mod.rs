@@ -40,6 +40,7 @@ mod responses;
 mod root_key_rotation;
 mod signal_poll;
 mod signal_pruning;
+pub(crate) mod trace_export;
 
 use std::sync::Arc;
 

@@ -10,10 +10,11 @@ use axum::http::{StatusCode, header};
 use axum::response::IntoResponse;
 use axum::routing::get;
 use tokio::net::TcpListener;
+use tokio::sync::Mutex;
 use tokio_util::sync::CancellationToken;
 
 use crate::frontend::LimitedListener;
-use crate::node::Node;
+use crate::node::{Node, gauges};
 
 /// Serves the endpoints until `stop` is canceled.
 ///
@@ -21,10 +22,11 @@ use crate::node::Node;
 /// Fails if the listener fails.
 pub(crate) async fn serve(listener: TcpListener, node: Arc<Node>, stop: CancellationToken) -> io::Result<()> {
     let listener = LimitedListener { listener, limiter: node.limiters.health.clone() };
+    let scrapes = Arc::new(Mutex::new(()));
     let routes = Router::new()
         .route("/healthz", get(liveness))
         .route("/readyz", get(readiness))
-        .route("/metrics", get(metrics))
+        .route("/metrics", get(move |Shared(node): Shared<Arc<Node>>| metrics(node, Arc::clone(&scrapes))))
         .with_state(node);
     axum::serve(listener, routes).with_graceful_shutdown(stop.cancelled_owned()).await
 }
@@ -42,13 +44,18 @@ async fn readiness(Shared(node): Shared<Arc<Node>>) -> (StatusCode, String) {
     }
 }
 
-async fn metrics(Shared(node): Shared<Arc<Node>>) -> impl IntoResponse {
-    node.refresh_metrics();
-    match node.metrics.render() {
-        Ok(text) => {
+/// Renders the metrics on a blocking thread, one scrape at a time.
+async fn metrics(node: Arc<Node>, scrapes: Arc<Mutex<()>>) -> impl IntoResponse {
+    let turn = scrapes.lock_owned().await;
+    let scrape = tokio::task::spawn_blocking(move || {
+        let _turn = turn;
+        gauges::scrape(&node)
+    });
+    match scrape.await {
+        Ok(Ok(text)) => {
             let content_type = "application/openmetrics-text; version=1.0.0; charset=utf-8";
             (StatusCode::OK, [(header::CONTENT_TYPE, content_type)], text)
         }
-        Err(_) => (StatusCode::INTERNAL_SERVER_ERROR, [(header::CONTENT_TYPE, "text/plain")], String::new()),
+        _ => (StatusCode::INTERNAL_SERVER_ERROR, [(header::CONTENT_TYPE, "text/plain")], String::new()),
     }
 }

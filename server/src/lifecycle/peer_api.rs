@@ -254,15 +254,26 @@ impl PeerService {
         request: Request<wire::ForwardRequest>,
     ) -> Result<Response<wire::ForwardResponse>, Status> {
         let (unsealed, _) = self.authenticate_peer(&request).map_err(|refusal| status(&refusal))?;
-        let request = request.into_inner();
-        let execute = services::registry::find(&request.action).and_then(|operation| operation.forwarded);
-        let execute = execute.ok_or_else(|| {
+        let (metadata, _, request) = request.into_parts();
+        let operation = services::registry::find(&request.action);
+        let operation = operation.and_then(|operation| Some((operation.name, operation.forwarded?)));
+        let (name, execute) = operation.ok_or_else(|| {
             status(&Refusal::new(
                 Reason::Unimplemented,
                 "the node that received the forwarded request does not support this call",
             ))
         })?;
-        match execute(&self.node, &unsealed, &Credentials::from_forwarded(&request), &request.request).await {
+        let credentials = Credentials::from_forwarded(&request);
+        let span = self.node.tracer.as_ref().and_then(|tracer| tracer.start_forwarded(name, metadata.as_ref()));
+        let call = execute(&self.node, &unsealed, &credentials, &request.request);
+        let call = match span {
+            Some(span) => span.wrap(call, |error: &ExecuteError| match error {
+                ExecuteError::Refused(refusal) => refusal.reason.as_str(),
+                ExecuteError::NotLeader => "NOT_LEADER",
+            }),
+            None => call,
+        };
+        match call.await {
             Ok((response, index)) => {
                 let mut reply = Response::new(wire::ForwardResponse { response, index });
                 if unsealed.is_unjournaled(index) {

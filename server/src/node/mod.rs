@@ -9,6 +9,7 @@
 //! - Other nodes: `peers`, `peer_auth`, `peer_discovery`, `status`, `key_transfers` and `manual_seal`.
 //! - Keys: `key_generation`, `key_activity`, `quota` and `backup`.
 //! - Threats and controls: `detection` and `compliance`.
+//! - Monitoring: `gauges`.
 //! - Certificates: `authority`, `crls`, `issuing`, `serving` and `trust_document`.
 //! - Clients: `policies`, `connection_limits`, `rate_limits`, `connected_agents`, `mesh_agents` and `authn_failures`.
 
@@ -25,6 +26,7 @@ pub(crate) mod connection_limits;
 pub(crate) mod crls;
 pub(crate) mod detection;
 pub(crate) mod fence;
+pub(crate) mod gauges;
 pub(crate) mod issuer_keys;
 pub(crate) mod issuing;
 pub(crate) mod journal;
@@ -71,6 +73,7 @@ use crate::common::data_dir::DataDir;
 use crate::common::limiter::ConcurrencyLimiter;
 use crate::common::metrics::Metrics;
 use crate::common::node_file::Membership;
+use crate::common::trace::Tracer;
 use crate::keystore::seal::{SealContext, ShareCollector};
 use crate::node::authn_failures::AuthnFailureCounter;
 use crate::node::connection_limits::Limiters;
@@ -110,6 +113,8 @@ pub(crate) struct Node {
     pub(crate) rate_limits: RateLimits,
     /// The Prometheus metrics.
     pub metrics: Metrics,
+    /// Samples requests and queues their spans, if tracing is configured.
+    pub(crate) tracer: Option<Arc<Tracer>>,
     /// Stops the node when canceled.
     pub stop: CancellationToken,
     /// Cancels `stop` when a background task fails.
@@ -193,6 +198,11 @@ impl Node {
             stop,
         } = parts;
         let peer_unseal_allowed = AtomicBool::new(!manual_seal::is_marked(&data_dir));
+        let metrics = Metrics::default();
+        let tracer = config
+            .tracing
+            .as_ref()
+            .map(|traces| Tracer::new(traces.sample_ratio, metrics.health.spans_dropped.clone()));
         Arc::new(Self {
             certificates: ServingCertificates::new(&identity),
             web_certificate: CertificateSlot::new(&identity),
@@ -206,7 +216,8 @@ impl Node {
             peer_listener,
             pins: PinSet::new([]),
             authn_failures: AuthnFailureCounter::default(),
-            metrics: Metrics::default(),
+            metrics,
+            tracer,
             supervisor: Supervisor::new(stop.clone()),
             reload: watch::Sender::new(()),
             limiters,

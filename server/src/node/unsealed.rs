@@ -21,6 +21,7 @@ use types::{ClusterId, NodeId, Principal, Reason, Refusal, Time, limits};
 use crate::audit_store::AuditStore;
 use crate::common::clock;
 use crate::common::grpc_status;
+use crate::common::trace;
 use crate::keystore::ca_keys::CaKeyStore;
 use crate::keystore::keyring::Keyring;
 use crate::keystore::seal::SealStore;
@@ -213,6 +214,7 @@ impl UnsealedNode {
     /// # Errors
     /// Returns [`Reason::NoQuorum`] if no quorum confirms the leader in time.
     pub(crate) async fn fresh_state(&self) -> Result<StateView, Refusal> {
+        let _span = trace::child("read index");
         // Rarely awaited futures are boxed. Otherwise they would enlarge the future of every request and make it
         // costlier to move.
         let read = Box::pin(self.raft.read_index(limits::CALL_TIMEOUT.to_std())).await;
@@ -304,6 +306,7 @@ impl UnsealedNode {
         self.state().check_version(proposal.command.min_version())?;
         let payload = state::codec::encode(proposal);
         check_decodable(&payload)?;
+        let _span = trace::child("commit");
         let deadline = limits::CALL_TIMEOUT.to_std();
         let proposed = if proposal.command.grows_state() {
             self.raft.propose(payload, deadline).await

@@ -10,6 +10,7 @@ use super::authn::{Caller, Credentials, identify_rejected};
 use super::denied_versions::DeniedVersions;
 use super::issuer_jwts::describe_rejected;
 use super::target::Target;
+use crate::common::trace;
 use crate::node::Node;
 
 /// The audit and metrics context of a request in progress.
@@ -40,7 +41,9 @@ impl AuditScope<'_> {
                 (Err(refusal), audit_outcome)
             }
         };
+        let span = trace::child("audit sync");
         self.record(unsealed, caller, target, request_id, audit_outcome).map(|recorded| {
+            drop(span);
             self.record_metrics(&result);
             recorded.and(result)
         })

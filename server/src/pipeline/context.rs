@@ -5,6 +5,7 @@ use types::Refusal;
 
 use super::authn::Credentials;
 use super::freshness::ReadOptions;
+use crate::common::trace::TraceParent;
 
 /// The protocol-independent description of a request. The front end enforces the deadline by dropping the call.
 #[derive(Clone, Debug)]
@@ -13,12 +14,18 @@ pub(crate) struct RequestContext {
     pub(crate) credentials: Credentials,
     /// The requested consistency. An invalid value is reported after authentication, so that it is audited.
     pub(crate) read_options: Result<ReadOptions, Refusal>,
+    /// The client's span, if it sent a valid `traceparent` header.
+    pub(crate) trace_parent: Option<TraceParent>,
 }
 
 impl RequestContext {
     /// Creates the context from the request's HTTP headers or gRPC metadata.
     pub(crate) fn new(credentials: Credentials, headers: &HeaderMap) -> Self {
-        Self { credentials: credentials.with_bearer(headers), read_options: ReadOptions::from_headers(headers) }
+        Self {
+            credentials: credentials.with_bearer(headers),
+            read_options: ReadOptions::from_headers(headers),
+            trace_parent: TraceParent::from_headers(headers),
+        }
     }
 
     /// Returns whether the request came through the node's admin socket, which only the node's own user can open.

@@ -29,6 +29,7 @@ use super::{approval, freshness};
 use crate::common::clock;
 use crate::common::etag::check_etag;
 use crate::common::grpc_status::refusal;
+use crate::common::trace;
 use crate::keystore::keyring::Keyring;
 use crate::node::Node;
 use crate::node::fence::FenceTerm;
@@ -340,6 +341,7 @@ async fn forward<M: Mutation>(
     let mut leader = unsealed.leader_client().map_err(ForwardError::OutcomeUnknown)?;
     let mut request = Request::new(credentials.forward(M::ACTION, message.encode_to_vec()));
     request.set_timeout(limits::CALL_TIMEOUT.to_std());
+    let _span = trace::forward(request.metadata_mut());
     let response = leader.forward(request).await;
     let response = response.map_err(|error| match refusal(&error) {
         Some(refusal) => ForwardError::Refused(refusal),

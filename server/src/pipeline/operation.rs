@@ -18,6 +18,7 @@ use super::mutation::{self, ExecuteError, Mutation};
 use super::query::{self, Query};
 use super::relay::{self, RelayedQuery};
 use super::stream::{MessageStream, StreamRequest};
+use crate::common::trace::Span;
 use crate::node::Node;
 use crate::node::unsealed::UnsealedNode;
 
@@ -103,12 +104,12 @@ impl Operation {
         context: RequestContext,
         request: &[u8],
     ) -> Instrumented<ResponseFuture<'a, Vec<u8>>> {
-        let span = self.span(&context);
-        match self.handler {
+        let (span, trace) = (self.span(&context), self.start_trace(node, &context));
+        let call: ResponseFuture<'a, Vec<u8>> = match self.handler {
             Handler::Unary(handler) => handler(node, context, request),
             Handler::Streaming(_) => Box::pin(ready(Err(wrong_kind()))),
-        }
-        .instrument(span)
+        };
+        traced(trace, call).instrument(span)
     }
 
     /// Calls a streaming operation with encoded requests, and returns the encoded responses.
@@ -119,8 +120,13 @@ impl Operation {
         requests: MessageStream<Bytes>,
     ) -> Result<Response<MessageStream<Vec<u8>>>, Refusal> {
         let Handler::Streaming(handler) = self.handler else { return Err(wrong_kind()) };
-        let span = self.span(&context);
-        handler(node, context, requests).instrument(span).await
+        let (span, trace) = (self.span(&context), self.start_trace(node, &context));
+        traced(trace, handler(node, context, requests)).instrument(span).await
+    }
+
+    /// Starts the request's OpenTelemetry span, if it is sampled.
+    fn start_trace(&self, node: &Node, context: &RequestContext) -> Option<Span> {
+        node.tracer.as_ref()?.start_request(self.name, context.credentials.front_end.as_str(), context.trace_parent)
     }
 
     fn span(&self, context: &RequestContext) -> tracing::Span {
@@ -191,6 +197,13 @@ where
         })
     };
     Operation::new::<M, Output>(<StreamRequest<M>>::ACTION.as_str(), Handler::Streaming(handler))
+}
+
+fn traced<'a, T: Send + 'a>(trace: Option<Span>, call: ResponseFuture<'a, T>) -> ResponseFuture<'a, T> {
+    match trace {
+        Some(span) => span.wrap(call, |refusal: &Refusal| refusal.reason.as_str()),
+        None => call,
+    }
 }
 
 /// Decodes the request at once, so that the front end can free its buffer, and encodes the response of `serve`.

@@ -18,6 +18,7 @@ use super::context::{RequestContext, Response};
 use super::denied_versions::DeniedVersions;
 use super::query::{self, Query};
 use crate::common::grpc_status::refusal;
+use crate::common::trace;
 use crate::node::Node;
 use crate::node::unsealed::UnsealedNode;
 
@@ -125,6 +126,7 @@ async fn relay_to<Q: RelayedQuery>(
     let mut client = unsealed.peer_client(peer).map_err(Some)?;
     let mut request = Request::new(credentials.forward(Q::ACTION, query.encode_to_vec()));
     request.set_timeout(RELAY_TIMEOUT);
+    let _span = trace::forward(request.metadata_mut());
     let response = tokio::time::timeout(RELAY_TIMEOUT, client.forward(request)).await.map_err(|_| None)?;
     let response = response.map_err(|error| refusal(&error))?.into_inner();
     <Q::Output as prost::Message>::decode(response.response.as_slice()).map_err(|_| None)

@@ -1,5 +1,6 @@
 //! The settings of `chancery agent run`, from flags and the configuration file.
 
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use chancery_client::Address;
@@ -55,6 +56,9 @@ pub(super) struct Settings {
     /// File with the bearer token for the kubelet [default: the pod's service account token]
     #[arg(long, value_name = "FILE")]
     kubelet_token: Option<PathBuf>,
+    /// Serve Prometheus metrics at /metrics on this address, over plain HTTP, for example 127.0.0.1:7450
+    #[arg(long, value_name = "ADDR", env = "CHANCERY_AGENT_METRICS_LISTEN")]
+    metrics_listen: Option<SocketAddr>,
     /// API addresses of nodes, from the global `--addr` flag or the file.
     #[arg(skip)]
     pub(super) addr: Vec<Address>,
@@ -91,6 +95,7 @@ impl Settings {
             kubelet: self.kubelet.or(file.kubelet),
             kubelet_ca: self.kubelet_ca.or(file.kubelet_ca),
             kubelet_token: self.kubelet_token.or(file.kubelet_token),
+            metrics_listen: self.metrics_listen.or(file.metrics_listen),
             addr: if self.addr.is_empty() { file.addr } else { self.addr },
             log: LogSettings { level: self.log.level.or(file.log.level), format: file.log.format },
             limits: file.limits,
@@ -147,6 +152,7 @@ impl Settings {
             limits: self.limits,
             mesh: self.mesh,
             posture: self.posture,
+            metrics_listen: self.metrics_listen,
         })
     }
 

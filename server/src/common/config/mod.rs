@@ -16,6 +16,7 @@ mod pkcs11;
 mod pki;
 mod signals;
 mod tls;
+mod traces;
 mod web;
 
 use std::net::SocketAddr;
@@ -39,6 +40,7 @@ pub use pkcs11::{Pkcs11Config, Pkcs11Settings, TokenSelector};
 pub use signals::{PollConfig, PollCredentials, PollSettings, SignalSettings};
 pub use state::SealKind;
 pub use tls::TlsSettings;
+pub use traces::{SampleRatio, TracingConfig, TracingSettings};
 pub use web::{WebConfig, WebSettings};
 
 /// Logs Chancery at `info`, and dependencies only for warnings or errors.
@@ -86,6 +88,8 @@ pub struct Settings {
     pub acme: AcmeSettings,
     /// Rate limits.
     pub limits: LimitSettings,
+    /// The export of request traces.
+    pub tracing: TracingSettings,
     /// Diagnostic logging.
     pub log: LogSettings,
 }
@@ -189,6 +193,8 @@ pub struct Config {
     pub acme: AcmeConfig,
     /// The rate limits that the configuration sets. The others have their default values.
     pub limits: types::LimitValues,
+    /// Where request traces are sent, if anywhere.
+    pub tracing: Option<TracingConfig>,
     /// A `tracing` filter.
     pub log_level: String,
     /// The log format.
@@ -281,6 +287,9 @@ pub enum ConfigError {
     /// The compliance settings are invalid.
     #[error("invalid `[compliance]` settings: {0}")]
     Compliance(String),
+    /// The tracing settings are invalid.
+    #[error("invalid `[tracing]` settings: {0}")]
+    Tracing(&'static str),
     /// The ACME settings are invalid.
     #[error("invalid `[acme]` settings: {0}")]
     Acme(String),
@@ -390,6 +399,7 @@ impl Settings {
             compliance: ComplianceSettings { every: lookup("CHANCERY_COMPLIANCE_EVERY") },
             acme: AcmeSettings::default(),
             limits: LimitSettings::default(),
+            tracing: TracingSettings::default(),
             log: LogSettings {
                 level: lookup("CHANCERY_LOG_LEVEL"),
                 format: parse_variable("CHANCERY_LOG_FORMAT", lookup("CHANCERY_LOG_FORMAT"))?,
@@ -417,6 +427,7 @@ impl Settings {
             compliance,
             acme,
             limits,
+            tracing,
             log,
         } = self;
         Self {
@@ -445,6 +456,7 @@ impl Settings {
             compliance: ComplianceSettings { every: overrides.compliance.every.or(compliance.every) },
             acme: acme.overridden_by(overrides.acme),
             limits: limits.overridden_by(overrides.limits),
+            tracing: tracing.overridden_by(overrides.tracing),
             log: LogSettings { level: overrides.log.level.or(log.level), format: overrides.log.format.or(log.format) },
         }
     }
@@ -559,6 +571,7 @@ impl Config {
             compliance,
             acme,
             limits,
+            tracing,
             log,
         } = settings;
         let kind = match (seal.kind, &seal.passphrase_file) {
@@ -592,6 +605,7 @@ impl Config {
             compliance_interval: compliance.resolve().map_err(ConfigError::Compliance)?,
             acme: acme.resolve().map_err(ConfigError::Acme)?,
             limits: limits.resolve()?,
+            tracing: tracing.resolve().map_err(ConfigError::Tracing)?,
             log_level: log.level.unwrap_or_else(|| LOG_LEVEL_DEFAULT.to_owned()),
             log_format: log.format.unwrap_or_default(),
             join_as_learner: false,
@@ -660,6 +674,7 @@ mod tests {
             compliance,
             acme,
             limits,
+            tracing,
             log,
         } = shipped;
         let web = web.resolve().expect("web settings are complete");
@@ -667,6 +682,8 @@ mod tests {
         assert!(console.enabled.is_some() && console.url.is_some() && console.listen.is_some());
         assert!(console.resolve().is_ok());
         assert!(pki.listen.is_some());
+        assert!(tracing.sample_ratio.is_some() && tracing.headers_file.is_some() && tracing.ca_file.is_some());
+        assert!(tracing.key.is_some() && tracing.resolve().is_ok());
         assert!(backup.dir.is_some() && backup.every.is_some() && backup.keep.is_some());
         assert!(backup.clone().resolve().is_ok_and(|backup| !backup.recipients.is_empty()));
         assert!(compliance.every.is_some() && compliance.resolve().is_ok());

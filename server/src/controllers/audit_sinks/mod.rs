@@ -6,7 +6,7 @@
 
 mod delivery;
 mod file;
-mod otlp;
+pub(super) mod otlp;
 mod sink;
 mod syslog;
 mod webhook;

@@ -1,4 +1,4 @@
-//! The OTLP sink: OpenTelemetry log records over HTTP, in the JSON encoding.
+//! The OTLP sink: OpenTelemetry log records over HTTP, in the JSON encoding. Traces use its exporter too.
 
 use std::error::Error as _;
 use std::path::Path;
@@ -24,7 +24,7 @@ const REQUEST_START: &str = concat!(
     r#"{"resourceLogs":[{"resource":{"attributes":[{"key":"service.name","value":{"stringValue":"chancery"}}]},"#,
     r#""scopeLogs":[{"scope":{"name":"chancery.audit"},"logRecords":["#
 );
-/// The rest of the request after its last log record.
+/// The rest of the request after its last log record or span.
 const REQUEST_END: &str = "]}]}]}";
 /// Maximum size of a response body.
 const RESPONSE_BYTES_MAX: usize = 64 * 1_024;
@@ -47,23 +47,28 @@ pub(super) fn encode(event: OcsfEvent) -> Vec<u8> {
 }
 
 /// An HTTP client for one receiver.
-pub(super) struct Exporter {
+pub(crate) struct Exporter {
     client: Client,
     url: Url,
 }
 
 impl Exporter {
     /// Reads the headers and the TLS files. Blocks.
-    pub(super) fn new(url: Url, headers_file: Option<&Path>, tls: Option<&SinkTls>) -> Result<Self, SinkError> {
+    pub(crate) fn new(url: Url, headers_file: Option<&Path>, tls: Option<&SinkTls>) -> Result<Self, SinkError> {
         Ok(Self { client: http_client(headers_file, tls)?, url })
     }
 
     /// Sends log records in order, and returns how many the receiver rejected. OTLP forbids sending those again.
     pub(super) async fn send(&self, records: &[Vec<u8>]) -> Result<u64, SinkError> {
+        self.send_items(REQUEST_START, records).await
+    }
+
+    /// Sends log records or spans, like [`Self::send`]. `start` is the request up to the first of them.
+    pub(crate) async fn send_items(&self, start: &str, records: &[Vec<u8>]) -> Result<u64, SinkError> {
         let (mut pending, mut limit, mut rejected) = (records, records.len(), 0);
         while !pending.is_empty() {
             let (part, rest) = pending.split_at(limit.min(pending.len()));
-            let body = [REQUEST_START.as_bytes(), part.join(&b',').as_slice(), REQUEST_END.as_bytes()].concat();
+            let body = [start.as_bytes(), part.join(&b',').as_slice(), REQUEST_END.as_bytes()].concat();
             let request = self.client.post(self.url.clone()).header(CONTENT_TYPE, "application/json").body(body);
             let response = request.send().await.map_err(request_error)?;
             let status = response.status();
@@ -133,7 +138,7 @@ async fn read_body(mut response: Response) -> Result<Vec<u8>, SinkError> {
     Ok(body)
 }
 
-/// Returns the number of rejected records in an `ExportLogsServiceResponse`, and logs the receiver's explanation.
+/// Returns the number of log records or spans that a response rejects, and logs the receiver's explanation.
 fn rejected_records(body: &[u8]) -> u64 {
     let response: Value = serde_json::from_slice(body).unwrap_or_default();
     let explanation = response.pointer("/partialSuccess/errorMessage").and_then(Value::as_str).unwrap_or_default();
@@ -143,6 +148,7 @@ fn rejected_records(body: &[u8]) -> u64 {
     }
     // Protobuf's JSON mapping allows a 64-bit integer to be a number or a string.
     let count = response.pointer("/partialSuccess/rejectedLogRecords");
+    let count = count.or_else(|| response.pointer("/partialSuccess/rejectedSpans"));
     count.and_then(|count| count.as_u64().or_else(|| count.as_str()?.parse().ok())).unwrap_or(0)
 }
 
@@ -173,6 +179,7 @@ mod tests {
             (r#"{"partialSuccess":{}}"#, 0),
             (r#"{"partialSuccess":{"rejectedLogRecords":"2","errorMessage":"too old"}}"#, 2),
             (r#"{"partialSuccess":{"rejectedLogRecords":3}}"#, 3),
+            (r#"{"partialSuccess":{"rejectedSpans":"4"}}"#, 4),
         ] {
             assert_eq!(rejected_records(body.as_bytes()), expected, "{body}");
         }

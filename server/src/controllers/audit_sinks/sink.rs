@@ -48,8 +48,8 @@ impl Encoder {
 
 /// A failure to deliver. The unconfirmed records are sent again.
 #[derive(Debug)]
-pub(super) struct SinkError {
-    pub(super) reason: String,
+pub(crate) struct SinkError {
+    pub(crate) reason: String,
     /// The delay that the receiver asked for, or zero.
     pub(super) retry_after: Duration,
 }

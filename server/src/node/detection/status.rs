@@ -13,6 +13,8 @@ use crate::node::unsealed::{UnsealedNode, effective_time};
 
 /// The detector counts as stalled if it has not completed a round for this long.
 const STALL_TIMEOUT: Duration = Duration::from_secs(15);
+/// The name of the gauge for compliance checks.
+const CHECK_GAUGE: &str = "compliance_check";
 
 /// Returns the security status. `progress` is `None` while the detector is starting.
 pub(crate) fn build(state: &State, progress: Option<Progress>) -> wire::SecurityStatus {
@@ -42,12 +44,34 @@ pub(crate) fn samples(unsealed: &UnsealedNode) -> Vec<Sample> {
     }
 }
 
+/// Returns the name of every gauge that [`samples`] can return.
+#[cfg(test)]
+pub(crate) fn sample_names() -> Vec<&'static str> {
+    let latency = || Some(wire::Latency { median: Some(Default::default()), ..Default::default() });
+    let metrics = || wire::IncidentMetrics {
+        time_to_detect_by_rules: latency(),
+        time_to_respond: latency(),
+        automated_responses: Some(Default::default()),
+        ..Default::default()
+    };
+    let status = wire::SecurityStatus {
+        detector: Some(Default::default()),
+        drills: Some(metrics()),
+        events_monitored: Some(0),
+        access_violations: Some(0),
+        coverage: Some(Default::default()),
+        false_positives: Some(Default::default()),
+        ..Default::default()
+    };
+    to_samples(&status).iter().map(|sample| sample.name).chain([CHECK_GAUGE]).collect()
+}
+
 /// Returns a gauge for each status of each compliance check that has been assessed.
 fn check_samples(state: &State) -> Vec<Sample> {
     let known = state.check_statuses().filter_map(|(name, status)| Some((Check::find(name.as_str())?.id, *status)));
     let samples = known.flat_map(|(check, current)| {
         CheckStatus::ALL.map(|status| Sample {
-            name: "compliance_check",
+            name: CHECK_GAUGE,
             help: "1 if the check had this status at the leader's last assessment",
             labels: vec![("check", check), ("status", status.as_str())],
             value: f64::from(u8::from(status == current)),

@@ -15,6 +15,7 @@ use tokio::time::Instant;
 use types::{NodeId, Reason, Refusal, Revision};
 
 use crate::common::grpc_status::refusal;
+use crate::common::trace;
 use crate::node::journal::MarkPolicy;
 use crate::node::lease::ClockReading;
 use crate::node::unsealed::{ProposalError, UnsealedNode};
@@ -64,6 +65,7 @@ impl UnsealedNode {
     /// # Errors
     /// Returns [`Reason::PropagationPending`] on timeout, or `NotLeader` if this node is no longer the leader.
     pub(crate) async fn fence(&self, index: u64, fence_term: FenceTerm) -> Result<(), ProposalError> {
+        let _span = trace::child("fence");
         let deadline = Instant::now() + FENCE_WAIT_TIMEOUT;
         let min_term = match fence_term {
             FenceTerm::AtLeast(term) => term,
@@ -96,6 +98,7 @@ impl UnsealedNode {
     /// Returns the errors of [`UnsealedNode::fence`] and [`UnsealedNode::sync_journal`].
     pub(crate) async fn complete_revocation(&self, index: u64, fence_term: FenceTerm) -> Result<(), ProposalError> {
         self.fence(index, fence_term).await?;
+        let _span = if self.journal.is_enabled() { trace::child("journal") } else { None };
         self.sync_journal(MarkPolicy::WithFacts).await.map_err(ProposalError::Refused)
     }
 

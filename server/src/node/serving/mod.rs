@@ -22,6 +22,7 @@ use types::limits::SVID_BACKDATE;
 use types::{Millis, NodeId, Reason, Refusal, SpkiHash, Time};
 
 use crate::common::errors::internal;
+use crate::common::health_metrics::Expiry;
 
 pub(crate) use crate::node::serving::renewal::CertificateRenewer;
 
@@ -86,6 +87,13 @@ impl ServingCertificates {
             return Ok(());
         };
         Err(Refusal::new(Reason::NoAuthority, message))
+    }
+
+    /// Returns when the certificates that the cluster issued to this node expire.
+    pub(crate) fn expiries(&self) -> Vec<Expiry> {
+        let current = self.current();
+        let issued = [("node_certificate", current.under_api_root), ("node_svid", current.svid)].into_iter();
+        issued.filter_map(|(kind, cert)| Some(Expiry { kind, name: String::new(), at: cert?.not_after })).collect()
     }
 
     fn current(&self) -> CertificateSet {

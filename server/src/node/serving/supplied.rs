@@ -80,6 +80,9 @@ impl Port {
     }
 
     fn install(self, node: &Node, certified: Arc<CertifiedKey>) {
+        if let Ok(valid) = validity(&certified) {
+            node.metrics.health.supplied_certificates.lock().insert(self.setting(), valid.end);
+        }
         match self {
             Self::Api => node.certificates.update(|current| current.supplied = Some(certified)),
             Self::Web => node.web_certificate.replace(certified),

@@ -34,6 +34,7 @@ fn config(dir: &Path) -> Config {
         // The fake node has no `MeshService`. The agent must serve SVIDs although those calls fail.
         mesh: agent::MeshConfig { enabled: true, ..agent::MeshConfig::default() },
         posture: agent::PostureConfig::default(),
+        metrics_listen: None,
         endpoints: Vec::new(),
         join_token: None,
         attestation: None,

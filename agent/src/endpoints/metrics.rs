@@ -1,0 +1,188 @@
+//! The agent's Prometheus metrics, served at `/metrics` over plain HTTP (docs/reference/metrics.md). They name no
+//! workload, so their number does not depend on the host's processes.
+
+use std::convert::Infallible;
+use std::fmt;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use axum::body::Body;
+use ca::Bundle;
+use daemon::{ConnectionLimiter, Source};
+use hyper::body::Incoming;
+use hyper::header::{CONTENT_TYPE, HeaderValue};
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper::{Request, Response, StatusCode};
+use hyper_util::rt::{TokioIo, TokioTimer};
+use prometheus_client::collector::Collector;
+use prometheus_client::encoding::{DescriptorEncoder, text};
+use prometheus_client::metrics::MetricType;
+use prometheus_client::registry::Registry;
+use tokio::net::TcpListener;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use types::Time;
+use types::limits::{AGENT_METRICS_CONNECTIONS_MAX, CONNECTION_IDLE_TIMEOUT};
+
+use crate::common::clock;
+use crate::manager::mesh::MeshHandle;
+use crate::manager::view::{SvidStatus, View};
+
+const OPENMETRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+/// The pause after a failed accept, which usually means that the process has too many open files.
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
+
+/// The parts of the agent that each scrape reads.
+#[derive(Debug)]
+pub(crate) struct Metrics {
+    view: watch::Receiver<Arc<View>>,
+    is_connected: Arc<AtomicBool>,
+    mesh: Option<MeshHandle>,
+    started: Time,
+}
+
+impl Metrics {
+    /// Creates the metrics. `is_connected` is true while the watch of the cluster is open.
+    pub(crate) fn new(
+        view: watch::Receiver<Arc<View>>,
+        is_connected: Arc<AtomicBool>,
+        mesh: Option<MeshHandle>,
+    ) -> Self {
+        Self { view, is_connected, mesh, started: clock::now() }
+    }
+
+    /// Serves the metrics until the future is dropped, which also closes its connections.
+    pub(crate) async fn serve(self, listener: TcpListener) {
+        let registry = Arc::new(self.into_registry());
+        let (capacity, idle) = (AGENT_METRICS_CONNECTIONS_MAX, CONNECTION_IDLE_TIMEOUT.to_std());
+        let limiter = ConnectionLimiter::new("metrics", capacity, capacity, idle);
+        let mut connections = JoinSet::new();
+        loop {
+            let Ok((stream, address)) = listener.accept().await else {
+                tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
+                continue;
+            };
+            let stream = limiter.admit(Source::from_ip(address.ip()), stream).await;
+            let registry = Arc::clone(&registry);
+            let service = service_fn(move |request: Request<Incoming>| {
+                std::future::ready(Ok::<_, Infallible>(respond(&registry, request.uri().path())))
+            });
+            let connection = http1::Builder::new()
+                .timer(TokioTimer::new())
+                .header_read_timeout(idle)
+                .serve_connection(TokioIo::new(stream), service);
+            while connections.try_join_next().is_some() {}
+            connections.spawn(connection);
+        }
+    }
+
+    fn into_registry(self) -> Registry {
+        let mut registry = Registry::with_prefix("chancery_agent");
+        registry.register_collector(Box::new(self));
+        registry
+    }
+}
+
+impl Collector for Metrics {
+    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
+        let view = Arc::clone(&self.view.borrow());
+        let snapshot = view.snapshot.as_deref();
+        let (mut ready, mut pending, mut replacing, mut failed) = (0_u64, 0_u64, 0_u64, 0_u64);
+        let mut expiries = Vec::new();
+        for status in view.svids.values() {
+            match status {
+                SvidStatus::Ready(_) => ready += 1,
+                SvidStatus::Pending => pending += 1,
+                SvidStatus::Replacing(_) => replacing += 1,
+                SvidStatus::Failed(_) => failed += 1,
+            }
+            if let SvidStatus::Ready(svid) | SvidStatus::Replacing(svid) = status {
+                expiries.push(svid.expires().as_unix_seconds());
+            }
+        }
+
+        let (started, first_expiry) = (self.started.as_unix_seconds(), expiries.into_iter().min());
+        let is_connected = self.is_connected.load(Ordering::Relaxed);
+        let entries = snapshot.map_or(0, |snapshot| snapshot.registrations().len() as u64);
+        let bundle_expiry = snapshot.and_then(|snapshot| last_expiry(snapshot.bundle()));
+        let has_policy = self.mesh.as_ref().map(|mesh| u64::from(mesh.current().is_ok()));
+        for (name, help, value) in [
+            ("start_timestamp_seconds", "When the agent started serving.", Some(started)),
+            ("ready", "1 once the agent can serve workloads.", Some(u64::from(snapshot.is_some()))),
+            ("connected", "1 while the agent receives updates from a node.", Some(u64::from(is_connected))),
+            ("entries", "Registration entries that the agent serves.", Some(entries)),
+            ("renewal_overdue", "1 while an SVID's renewal is overdue.", Some(u64::from(view.is_renewal_overdue))),
+            ("svid_expiry_timestamp_seconds", "When the first X.509-SVID expires.", first_expiry),
+            ("bundle_expiry_timestamp_seconds", "When the last root in the bundle expires.", bundle_expiry),
+            ("mesh_policy_current", "1 while the agent has policies to decide traffic by.", has_policy),
+        ] {
+            let mut metric = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
+            if let Some(value) = value {
+                metric.encode_gauge(&value)?;
+            }
+        }
+        let mut metric = encoder.encode_descriptor("svids", "X.509-SVIDs by state.", None, MetricType::Gauge)?;
+        for (state, count) in [("ready", ready), ("pending", pending), ("replacing", replacing), ("failed", failed)] {
+            metric.encode_family(&[("state", state)])?.encode_gauge(&count)?;
+        }
+        let help = "Always 1, with the program's version.";
+        let mut metric = encoder.encode_descriptor("build_info", help, None, MetricType::Gauge)?;
+        metric.encode_family(&[("version", env!("CARGO_PKG_VERSION"))])?.encode_gauge(&1_u64)?;
+        Ok(())
+    }
+}
+
+fn respond(registry: &Registry, path: &str) -> Response<Body> {
+    let mut body = String::new();
+    if path == "/metrics" && text::encode(&mut body, registry).is_ok() {
+        let mut response = Response::new(Body::from(body));
+        response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(OPENMETRICS));
+        return response;
+    }
+    let mut response = Response::new(Body::empty());
+    *response.status_mut() = StatusCode::NOT_FOUND;
+    response
+}
+
+/// Returns the Unix time at which the last root of a bundle expires.
+fn last_expiry(bundle: &Bundle) -> Option<u64> {
+    bundle.roots.iter().filter_map(|root| ca::keys::validity(root).ok()).map(|valid| valid.end.as_unix_seconds()).max()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::{BTreeMap, BTreeSet};
+
+    use ca::TemplateValues;
+
+    use super::*;
+    use crate::upstream::Workload;
+
+    fn render(view: View) -> String {
+        let metrics = Metrics::new(watch::channel(Arc::new(view)).1, Arc::default(), None);
+        let mut body = String::new();
+        text::encode(&mut body, &metrics.into_registry()).unwrap();
+        body
+    }
+
+    #[test]
+    fn unknown_values_have_no_sample() {
+        let workload = Workload { entry: "web".into(), values: TemplateValues::default() };
+        let body = render(View { svids: BTreeMap::from([(workload, SvidStatus::Pending)]), ..View::default() });
+        for line in ["ready 0", "connected 0", "svids{state=\"pending\"} 1", "svids{state=\"ready\"} 0"] {
+            assert!(body.contains(&format!("\nchancery_agent_{line}\n")), "{line} is missing from\n{body}");
+        }
+        assert!(!body.contains("\nchancery_agent_svid_expiry") && !body.contains("\nchancery_agent_mesh"), "{body}");
+    }
+
+    #[test]
+    fn reference_lists_every_metric() {
+        let (page, body) = (include_str!("../../../docs/reference/metrics.md"), render(View::default()));
+        let section = page.split("\n## ").find(|section| section.starts_with("Agent\n")).unwrap();
+        let listed = section.lines().filter_map(|line| line.strip_prefix("| `")?.split('`').next());
+        let exported = body.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next());
+        assert_eq!(listed.collect::<BTreeSet<_>>(), exported.collect::<BTreeSet<_>>());
+    }
+}

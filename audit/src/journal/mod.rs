@@ -513,6 +513,19 @@ impl JournalReader {
         Self { key: None, end: JournalPosition::START, expected: Some(expected) }
     }
 
+    /// Creates a reader that continues after the line `text`, without the lines before it. Returns `None` unless the
+    /// line is a mark signed by `cluster_key`, a DER SubjectPublicKeyInfo. Byte counts start at that line.
+    #[must_use]
+    pub fn after_mark(text: &[u8], cluster_key: &[u8]) -> Option<(Self, JournalLine)> {
+        let (_, body) = std::str::from_utf8(text).ok()?.split_once(' ')?;
+        let mark = parse_body(body).filter(|line| line.event == JournalEvent::Mark)?;
+        let mut reader = Self::new(SpkiHash(crypto::hash::sha256(cluster_key)));
+        reader.key = Some((cluster_key.to_vec(), mark.cluster));
+        (reader.end.next_line, reader.end.previous) = (mark.number, mark.previous);
+        let line = reader.verify_line(text).ok()?;
+        Some((reader, line))
+    }
+
     /// Returns the position after the last verified line.
     #[must_use]
     pub const fn end(&self) -> JournalPosition {

@@ -6,6 +6,8 @@ use std::path::{Path, PathBuf};
 use ::audit::{AccessEvent, JournalError, JournalEvent, VerifiedJournal, verify_journal};
 use clap::Subcommand;
 use serde::Serialize;
+#[cfg(feature = "server")]
+use server::backup::read_journal;
 use types::SpkiHash;
 
 use super::signer::SignerArgs;
@@ -22,7 +24,7 @@ pub(crate) enum JournalCommand {
     /// Truncation cannot be detected from the file alone: compare the hash of the last line with one that you recorded
     /// earlier.
     Verify {
-        /// Revocation journal file, as set in the node configuration
+        /// Revocation journal file or s3://bucket/prefix, as set in the node configuration
         file: PathBuf,
         #[command(flatten)]
         origin: SignerArgs,
@@ -124,7 +126,7 @@ pub(crate) fn run(command: JournalCommand, context: &Context) -> Result<(), Fail
 }
 
 fn verify(file: &Path, pinned: Option<SpkiHash>) -> Result<JournalView, Failure> {
-    let bytes = std::fs::read(file)
+    let bytes = read_journal(file)
         .map_err(|error| Failure::new(Exit::Failed, format!("cannot read `{}`: {error}", file.display())))?;
     let journal = verify_journal(&bytes, pinned).map_err(|error| {
         let exit =
@@ -132,6 +134,14 @@ fn verify(file: &Path, pinned: Option<SpkiHash>) -> Result<JournalView, Failure>
         Failure::new(exit, format!("`{}`: {error}", file.display()))
     })?;
     Ok(summarize(&journal))
+}
+
+#[cfg(not(feature = "server"))]
+fn read_journal(file: &Path) -> std::io::Result<Vec<u8>> {
+    if file.starts_with("s3:") {
+        return Err(std::io::Error::other("this build has no S3 client: download the objects and concatenate them"));
+    }
+    std::fs::read(file)
 }
 
 fn summarize(journal: &VerifiedJournal) -> JournalView {

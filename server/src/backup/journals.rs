@@ -51,7 +51,7 @@ pub(crate) fn reconcile(
 ) -> Result<(ReconciledBackup, Reconciliation), BackupError> {
     let mut parsed = Vec::new();
     for path in paths {
-        let bytes = std::fs::read(path).map_err(BackupError::io(path))?;
+        let bytes = super::read_journal(path).map_err(BackupError::io(path))?;
         parsed.push(salvage_journal(&bytes, Some(cluster_key)).map_err(|source| journal_error(path, source))?);
     }
     let reconciled = state.reconcile_with_journals(&parsed)?;

@@ -2,10 +2,11 @@
 //! (docs/spec/backup.md).
 //!
 //! `write` and `read` implement the file format, `verify` checks the contents, and `store` manages the backup
-//! directory. For a restore, `journals` replays the files of `revocation_journal`, and `generation` starts the next
-//! cluster generation. Nothing here needs a running node: `node::backup` takes a backup, and `lifecycle::restore`
-//! restores one.
+//! directory; `destination` chooses between that and S3. For a restore, `journals` replays the files of
+//! `revocation_journal`, and `generation` starts the next cluster generation. Nothing here needs a running node:
+//! `node::backup` takes a backup, and `lifecycle::restore` restores one.
 
+pub(crate) mod destination;
 mod error;
 pub(crate) mod fuzzing;
 pub(crate) mod generation;
@@ -24,14 +25,16 @@ mod tests;
 
 use crypto::LockedSecret;
 
+pub use destination::{download, list};
 pub use error::BackupError;
 pub use journals::{JournalReport, Reconciliation};
 pub use manifest::Manifest;
 pub(crate) use manifest::hex;
 pub use read::{InspectedBackup, inspect};
+pub use revocation_journal::read_journal;
 pub use state::PendingReview;
 pub use state::rows::QuarantineReason;
-pub use store::{StoredBackup, list};
+pub use store::StoredBackup;
 pub use verify::{VerifiedBackup, verify};
 
 /// The first bytes of every backup. The last of them is the format version.

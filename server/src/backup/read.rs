@@ -89,7 +89,7 @@ pub(crate) fn read_manifest(path: &Path) -> Result<Manifest, BackupError> {
 }
 
 /// Reads the magic, length and manifest. Returns their raw bytes and the parsed manifest.
-fn front(input: &mut impl Read, path: &Path) -> Result<(Vec<u8>, Manifest), BackupError> {
+pub(super) fn front(input: &mut impl Read, path: &Path) -> Result<(Vec<u8>, Manifest), BackupError> {
     let not_a_backup = || BackupError::NotABackup { path: path.to_owned() };
     let mut start = [0; 12];
     input.read_exact(&mut start).map_err(|_| not_a_backup())?;

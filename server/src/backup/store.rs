@@ -36,7 +36,7 @@ pub struct StoredBackup {
 ///
 /// # Errors
 /// Fails if the directory cannot be read.
-pub fn list(dir: &Path) -> Result<Vec<StoredBackup>, BackupError> {
+pub(crate) fn list(dir: &Path) -> Result<Vec<StoredBackup>, BackupError> {
     Ok(names_newest_first(dir)?.into_iter().map(|name| describe(dir, name)).collect())
 }
 
@@ -72,7 +72,9 @@ pub(crate) fn save(
     remove_partial(dir, manifest.node).map_err(BackupError::io(dir))?;
     let name = backup_file_name(manifest);
     let partial = dir.join(&name).with_extension(PARTIAL_EXTENSION);
-    let result = write_and_verify(dir, &name, &partial, manifest, write_backup);
+    let result = write_and_verify(&partial, manifest, write_backup)
+        .and_then(|()| fs::rename(&partial, dir.join(&name)).map_err(BackupError::io(dir)))
+        .and_then(|()| sync(dir));
     if result.is_err() {
         // Best effort: the next attempt removes any leftovers.
         let _ = fs::remove_file(&partial);
@@ -80,9 +82,8 @@ pub(crate) fn save(
     result.map(|()| name)
 }
 
-fn write_and_verify(
-    dir: &Path,
-    name: &str,
+/// Writes a backup to the new file `partial`, and checks it.
+pub(super) fn write_and_verify(
     partial: &Path,
     manifest: &Manifest,
     write_backup: impl FnOnce(&mut dyn Write) -> io::Result<()>,
@@ -96,8 +97,7 @@ fn write_and_verify(
     if inspect(partial, &mut |_| {})?.manifest != *manifest {
         return Err(BackupError::Damaged("the manifest that was read back differs from the one written".to_owned()));
     }
-    fs::rename(partial, dir.join(name)).map_err(BackupError::io(dir))?;
-    sync(dir)
+    Ok(())
 }
 
 /// Deletes all but the newest `retain_count` intact backups of the node and cluster in `current`, and returns the
@@ -150,7 +150,7 @@ fn created_ms(backup: &StoredBackup) -> u64 {
 }
 
 /// Returns a file name that sorts by time, such as `chancery-20261122T231500.000Z-node-1.chybackup`.
-fn backup_file_name(manifest: &Manifest) -> String {
+pub(super) fn backup_file_name(manifest: &Manifest) -> String {
     let time: String =
         Time(manifest.created_time_ms).to_rfc3339().chars().filter(|c| !matches!(c, '-' | ':')).collect();
     format!("chancery-{time}-node-{}.{COMPLETE_EXTENSION}", manifest.node)

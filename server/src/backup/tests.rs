@@ -392,6 +392,28 @@ fn prune_deletes_only_oldest_own_backups() {
 }
 
 #[test]
+fn bucket_keeps_the_newest_own_backups() {
+    let (cluster, dir) = (TestCluster::new(), tempfile::tempdir().expect("temp dir"));
+    let bucket = crate::common::bucket::Bucket::in_memory();
+    bucket.create("a-node-1.chybackup", b"no backup".to_vec()).expect("creates");
+    let destination = super::destination::Destination::Bucket { bucket, url: "s3://test".into() };
+    let save = |day: u64, node: u64| {
+        let manifest = Manifest { created_time_ms: START.0 + day * 86_400_000, node, ..cluster.manifest() };
+        let bytes = cluster.backup(|parts| parts.manifest = manifest.clone());
+        let name = destination.save(dir.path(), &manifest, |out| out.write_all(&bytes)).expect("saves");
+        destination.prune(&manifest, 2).expect("prunes");
+        name
+    };
+    let other = save(0, 2);
+    let own: Vec<_> = (1..5).map(|day| save(day, 1)).collect();
+    destination.save(dir.path(), &cluster.manifest(), |out| out.write_all(b"torn")).expect_err("is not uploaded");
+    let left = destination.names_newest_first().expect("lists");
+    assert_eq!(left, [own[3].clone(), own[2].clone(), other, "a-node-1.chybackup".to_owned()]);
+    assert_eq!(destination.newest_time(&CLUSTER.to_hex(), 1), Some(START.after(Millis::from_days(4))));
+    assert!(names(dir.path()).is_empty(), "nothing stays on the local disk");
+}
+
+#[test]
 fn damaged_backup_does_not_displace_intact_one() {
     let (cluster, dir) = (TestCluster::new(), tempfile::tempdir().expect("temp dir"));
     let all: Vec<_> = (0..3).map(|day| save_backup(&cluster, dir.path(), day)).collect();

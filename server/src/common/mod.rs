@@ -1,6 +1,8 @@
 //! Building blocks that every layer uses: configuration, the clock, metrics and the data directory.
 
 pub(crate) mod acme_metrics;
+pub(crate) mod aws;
+pub(crate) mod bucket;
 pub(crate) mod clock;
 pub mod config;
 pub(crate) mod data_dir;

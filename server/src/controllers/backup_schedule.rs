@@ -3,14 +3,14 @@
 //! The time of the last backup is read from the directory, so a restart neither skips nor repeats one. A failed backup
 //! is retried; it never stops the task or removes an existing backup.
 
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use audit::{Detail, Event, Outcome, Text};
 use types::{Action, Principal, Reason, Refusal, Time};
 
-use crate::backup::{hex, store};
+use crate::backup::destination::Destination;
+use crate::backup::hex;
 use crate::common::clock;
 use crate::node::Node;
 use crate::node::backup::PreparedBackup;
@@ -39,13 +39,14 @@ struct CompletedBackup {
 }
 
 impl BackupScheduler {
-    /// Runs until the node is sealed or stopped. Returns immediately unless a directory and an interval are configured.
+    /// Runs until the node is sealed or stopped. Returns immediately unless a destination and an interval are configured.
     pub(crate) async fn run(self) {
         let settings = &self.node.config.backup;
-        let (Some(dir), Some(interval)) = (settings.dir.clone(), settings.interval) else { return };
+        let (Some(dir), Some(interval)) = (settings.destination(), settings.interval) else { return };
         let (cluster, node) = (self.unsealed.cluster.to_hex(), self.unsealed.node.0);
-        let task_dir = dir.clone();
-        let lookup = tokio::task::spawn_blocking(move || store::newest_time(&task_dir, &cluster, node)).await;
+        let config = settings.clone();
+        let lookup =
+            tokio::task::spawn_blocking(move || Destination::open(&config).ok()??.newest_time(&cluster, node)).await;
         let mut newest = lookup.ok().flatten();
         loop {
             self.node.metrics.health.set_last_backup(newest);
@@ -64,8 +65,8 @@ impl BackupScheduler {
     }
 
     /// Creates one backup and reports the outcome in the metrics, the log and the audit log.
-    async fn back_up(&self, dir: &std::path::Path) -> Result<(), ()> {
-        let result = self.create_backup(dir.to_owned()).await;
+    async fn back_up(&self, dir: &str) -> Result<(), ()> {
+        let result = self.create_backup().await;
         let mut event = Event::allowed(clock::now(), Principal::Node(self.unsealed.node), Action::CreateBackup);
         event.resource = Text::sanitize(&format!("nodes/{}", self.unsealed.node.0));
         let outcome = match result {
@@ -83,7 +84,7 @@ impl BackupScheduler {
             }
             Err(refusal) => {
                 self.node.metrics.backups_failed.inc();
-                tracing::error!(%refusal, dir = %dir.display(), "backup failed; earlier backups are kept");
+                tracing::error!(%refusal, dir, "backup failed; earlier backups are kept");
                 event.outcome = Outcome::Fail(refusal.reason);
                 Err(())
             }
@@ -94,18 +95,20 @@ impl BackupScheduler {
         outcome
     }
 
-    async fn create_backup(&self, dir: PathBuf) -> Result<CompletedBackup, Refusal> {
+    async fn create_backup(&self) -> Result<CompletedBackup, Refusal> {
         let internal = |error: &dyn std::fmt::Display| Refusal::new(Reason::Internal, error.to_string());
         let backup = PreparedBackup::prepare(&self.node, &self.unsealed).await?;
-        let keep = self.node.config.backup.keep;
+        let (config, data_dir) = (self.node.config.backup.clone(), self.node.config.data_dir.clone());
         let task = tokio::task::spawn_blocking(move || {
+            let destination = Destination::open(&config).map_err(|error| internal(&error))?;
+            let destination = destination.ok_or_else(|| internal(&"no backup destination is configured"))?;
             let mut written = None;
-            let name = store::save(&dir, backup.manifest(), |mut out| {
+            let name = destination.save(&data_dir, backup.manifest(), |mut out| {
                 written = Some(backup.write(&mut out)?);
                 Ok(())
             });
             let name = name.map_err(|error| internal(&error))?;
-            let removed = store::prune(&dir, backup.manifest(), keep).map_err(|error| internal(&error))?;
+            let removed = destination.prune(backup.manifest(), config.keep).map_err(|error| internal(&error))?;
             let written = written.ok_or_else(|| internal(&"no backup was written"))?;
             let (generation, index) = (backup.manifest().generation, backup.manifest().index);
             Ok(CompletedBackup {

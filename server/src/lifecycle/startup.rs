@@ -152,7 +152,7 @@ impl StartedRaft {
             trust_cache: TrustDocumentCache::default(),
             crls: CrlCache::default(),
             discovered_peers,
-            journal: RevocationJournal::new(node.config.journal.clone(), &node.metrics),
+            journal: RevocationJournal::new(&node.config, &node.metrics),
             quotas: usage,
             activity,
             connected_agents: Arc::default(),

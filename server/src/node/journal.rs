@@ -18,6 +18,7 @@ use types::{Reason, Refusal, Time};
 pub(crate) use crate::backup::revocation_journal::MarkPolicy;
 use crate::backup::revocation_journal::{JournalFile, JournalWriteError};
 use crate::common::clock;
+use crate::common::config::Config;
 use crate::common::metrics::Metrics;
 use crate::node::unsealed::UnsealedNode;
 
@@ -67,11 +68,13 @@ pub(crate) struct JournalStatus {
 }
 
 impl RevocationJournal {
-    /// Creates a journal that writes to `path`. If `path` is `None`, the journal is disabled.
-    pub(crate) fn new(path: Option<PathBuf>, metrics: &Metrics) -> Self {
-        let active = path.map(|path| ActiveJournal {
-            file: Arc::new(tokio::sync::Mutex::new(JournalFile::new(path.clone()))),
-            path,
+    /// Creates a journal that writes to the configured file or bucket. If there is none, the journal is disabled.
+    pub(crate) fn new(config: &Config, metrics: &Metrics) -> Self {
+        let file = config.journal.clone().map(JournalFile::new);
+        let file = file.or_else(|| config.journal_bucket.clone().map(JournalFile::in_bucket));
+        let active = file.map(|file| ActiveJournal {
+            path: file.path().to_owned(),
+            file: Arc::new(tokio::sync::Mutex::new(file)),
             failure: Mutex::default(),
             index: AtomicU64::new(0),
             incomplete_through: AtomicU64::new(0),

@@ -21,7 +21,7 @@ const KEY: &str = "namespaces/default/keys/orders";
 
 fn backup_settings(identity: &Identity, dir: Option<PathBuf>) -> BackupSettings {
     let every = dir.is_some().then(|| "1h".to_owned());
-    BackupSettings { recipients: Some(vec![identity.recipient().to_string()]), dir, every, keep: None }
+    BackupSettings { recipients: Some(vec![identity.recipient().to_string()]), dir, every, ..BackupSettings::default() }
 }
 
 async fn create_key(client: &Client, id: &str) {

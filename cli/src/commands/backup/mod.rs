@@ -50,18 +50,18 @@ pub(crate) enum BackupCommand {
         #[arg(long, value_name = "FILE")]
         out: PathBuf,
     },
-    /// List the backups stored on each node, or in a local directory
+    /// List the backups stored on each node, or in a directory or S3 bucket
     List {
-        /// List this local directory instead of contacting the nodes
+        /// List this local directory or s3://bucket/prefix instead of contacting the nodes
         #[arg(long, value_name = "DIR")]
         dir: Option<PathBuf>,
     },
     /// Verify a backup's structure and signature, and with an age identity its contents
     ///
     /// With an identity, the state is decrypted in memory as in a restore, every key is unwrapped, and a test
-    /// ciphertext is decrypted for every namespace. Nothing is written to disk.
+    /// ciphertext is decrypted for every namespace. Nothing decrypted is written to disk.
     Verify {
-        /// Backup file to verify
+        /// Backup to verify: a file or an s3:// URL
         #[arg(value_name = "FILE")]
         backup: PathBuf,
         #[command(flatten)]
@@ -193,6 +193,7 @@ async fn verify(
 ) -> Result<(), Failure> {
     crate::process::private_memory::protect()?;
     let pinned = signer.pinned_key(context)?;
+    let (path, _download) = local_copy(path).await?;
     let bytes = std::fs::metadata(&path).map(|metadata| metadata.len());
     let progress = Progress::new(bytes.ok());
     let identities = decryption.identities().await?;
@@ -242,6 +243,15 @@ pub(crate) async fn read_identities(path: &Path) -> Result<Vec<Identity>, Failur
         let hint = "if the identity is encrypted with `age -p`: `age -d FILE | chancery … --age-identity -`";
         Failure::new(Exit::Invalid, format!("`{}`: {reason}", path.display())).hint(hint)
     })
+}
+
+/// Returns the path at which to read a backup. One in S3 is downloaded, and deleted when the second value is dropped.
+pub(crate) async fn local_copy(source: PathBuf) -> Result<(PathBuf, Option<tempfile::TempPath>), Failure> {
+    run_blocking(move || {
+        let download = backup::download(&source)?;
+        Ok((download.as_ref().map_or(source, |file| file.to_path_buf()), download))
+    })
+    .await
 }
 
 /// Runs slow file I/O on tokio's blocking thread pool.

@@ -23,11 +23,12 @@ use crate::output::{Show, counted, note};
 /// Arguments of `backup restore`.
 #[derive(Args, Debug)]
 pub(crate) struct RestoreArgs {
-    /// Backup file to restore
+    /// Backup to restore: a file or an s3:// URL
     #[arg(long, value_name = "FILE")]
     backup: PathBuf,
     /// Revocation journal to replay, so that anything destroyed or revoked after the backup stays that way; repeat for
-    /// every surviving journal. Without a complete one, all namespaces and issuers are quarantined
+    /// every surviving journal, each a file or s3://bucket/prefix. Without a complete one, all namespaces and issuers
+    /// are quarantined
     #[arg(long, value_name = "FILE")]
     journal: Vec<PathBuf>,
     /// Accept this machine's clock even if it is behind the backup or far ahead of it
@@ -202,6 +203,7 @@ pub(crate) async fn run(args: RestoreArgs, context: &Context) -> Result<(), Fail
     let identities = decryption.require_identities().await?;
     let seen = Generation::try_from(latest_generation.max(last_seen_generation(context, pinned)))
         .map_err(|error| Failure::new(crate::exit::Exit::Invalid, error.to_string()))?;
+    let (backup, _download) = super::local_copy(backup).await?;
     shares.create_dir()?;
     let counts = shares.seal_shares_dir.is_some().then_some((shares.seal_shares, shares.seal_threshold));
     let progress = Progress::new(std::fs::metadata(&backup).map(|metadata| metadata.len()).ok());

@@ -1,6 +1,8 @@
 //! The revocation journal file (docs/spec/revocation-journal.md §2). An append locks the file, verifies everything
 //! after the last known line, truncates a torn tail, writes, and syncs the file and its directory. All operations
-//! block.
+//! block. `objects` stores the same lines in S3 instead.
+
+mod objects;
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read as _, Seek as _, SeekFrom, Write as _};
@@ -10,6 +12,13 @@ use audit::{JournalError, JournalEvent, JournalLine, JournalPosition, JournalRea
 use crypto::sign::P256Signer;
 use state::{PendingJournalRecord, State};
 use types::{Generation, Millis, SpkiHash, Time};
+
+use self::objects::JournalObjects;
+pub use self::objects::read_journal;
+use crate::common::config::S3Location;
+
+/// How often an append is tried while other nodes keep appending first.
+const APPEND_ATTEMPTS: usize = 8;
 
 /// How often a mark is written even without revocations. A mark is a line that states up to which log entry the journal
 /// is complete. The journal does not cover a backup that is newer than its last mark.
@@ -48,7 +57,10 @@ pub(crate) enum JournalWriteError {
 /// A journal file and this node's verified position in it.
 #[derive(Debug)]
 pub(crate) struct JournalFile {
+    /// The file, or the URL of `objects`.
     path: PathBuf,
+    /// Set if the journal is in S3.
+    objects: Option<JournalObjects>,
     verified: Option<VerifiedTail>,
     /// True if the file's contents may never reach the disk even if the next sync succeeds. This is the case after a
     /// failed sync, and is assumed at startup because a sync may have failed in the previous process.
@@ -70,7 +82,18 @@ struct VerifiedTail {
 
 impl JournalFile {
     pub(crate) const fn new(path: PathBuf) -> Self {
-        Self { path, verified: None, unsynced: true, incomplete_through: 0 }
+        Self { path, objects: None, verified: None, unsynced: true, incomplete_through: 0 }
+    }
+
+    /// Creates a journal that is stored in S3.
+    pub(crate) fn in_bucket(location: S3Location) -> Self {
+        let path = PathBuf::from(location.to_string());
+        Self { objects: Some(JournalObjects::new(location)), ..Self::new(path) }
+    }
+
+    /// Returns the file's path or the S3 URL, for messages.
+    pub(crate) fn path(&self) -> &Path {
+        &self.path
     }
 
     /// Returns the log index up to which the journal may be missing revocations.
@@ -86,6 +109,21 @@ impl JournalFile {
         signer: &P256Signer,
         mark: MarkPolicy,
     ) -> Result<JournalPosition, JournalWriteError> {
+        for _ in 1..APPEND_ATTEMPTS {
+            match self.try_append(state, signer, mark) {
+                Err(JournalWriteError::Io { source, .. }) if source.kind() == io::ErrorKind::AlreadyExists => {}
+                result => return result,
+            }
+        }
+        self.try_append(state, signer, mark)
+    }
+
+    fn try_append(
+        &mut self,
+        state: &State,
+        signer: &P256Signer,
+        mark: MarkPolicy,
+    ) -> Result<JournalPosition, JournalWriteError> {
         let applied = (state.generation(), state.index());
         if let Some(verified) = &self.verified
             && !self.unsynced
@@ -96,9 +134,8 @@ impl JournalFile {
         {
             return Ok(verified.reader.end());
         }
-        let mut file = self.open()?;
-        file.lock().map_err(|source| self.io(source))?;
-        let mut verified = self.verify_tail(&mut file, signer)?;
+        let (file, mut verified) = self.read_to_end(signer)?;
+        let first_line = verified.reader.end().next_line;
         let (own, found) = (state.generation(), verified.reader.end().last.0);
         if found > own {
             return Err(JournalWriteError::NewerGeneration { path: self.path.clone(), found, own });
@@ -119,9 +156,7 @@ impl JournalFile {
         verified
             .advance(text.as_bytes())
             .map_err(|source| JournalWriteError::Corrupt { path: self.path.clone(), source })?;
-        let written = file.seek(SeekFrom::End(0)).and_then(|_| file.write_all(text.as_bytes()));
-        let synced = written.and_then(|()| file.sync_all()).and_then(|()| sync_parent_dir(&self.path));
-        if let Err(source) = synced {
+        if let Err(source) = self.write(file, first_line, &text) {
             // The next attempt rereads whatever part was written.
             self.unsynced = true;
             return Err(self.io(source));
@@ -129,6 +164,32 @@ impl JournalFile {
         (self.unsynced, self.verified) = (false, Some(verified.clone()));
         self.incomplete_through = self.incomplete_through.max(gap.unwrap_or(0));
         Ok(verified.reader.end())
+    }
+
+    /// Verifies the lines that this node has not seen yet. Unless the journal is in S3, also returns the locked file.
+    fn read_to_end(&mut self, signer: &P256Signer) -> Result<(Option<File>, VerifiedTail), JournalWriteError> {
+        if let Some(objects) = &mut self.objects {
+            // Progress is kept even if the append then fails, so only a complete append may be relied on.
+            self.unsynced = true;
+            let verified = self.verified.get_or_insert_with(|| VerifiedTail::initial(signer));
+            objects.catch_up(verified, &signer.spki_der())?;
+            return Ok((None, verified.clone()));
+        }
+        let mut file = self.open()?;
+        file.lock().map_err(|source| self.io(source))?;
+        let verified = self.verify_tail(&mut file, signer)?;
+        Ok((Some(file), verified))
+    }
+
+    /// Durably appends `text`, whose first line has the number `first_line`.
+    fn write(&mut self, file: Option<File>, first_line: u64, text: &str) -> io::Result<()> {
+        if let Some(mut file) = file {
+            file.seek(SeekFrom::End(0))?;
+            file.write_all(text.as_bytes())?;
+            file.sync_all()?;
+            sync_parent_dir(&self.path)?;
+        }
+        self.objects.as_mut().map_or(Ok(()), |objects| objects.create(first_line, text))
     }
 
     /// Opens the file. Creates it only if this node has not written to it before.
@@ -143,12 +204,7 @@ impl JournalFile {
 
     /// Checks that the last verified line is still present, verifies the lines after it, and truncates a torn tail.
     fn verify_tail(&self, file: &mut File, signer: &P256Signer) -> Result<VerifiedTail, JournalWriteError> {
-        let initial = || VerifiedTail {
-            reader: JournalReader::new(SpkiHash(crypto::hash::sha256(&signer.spki_der()))),
-            last_line_len: 0,
-            last_line_time: Time::EPOCH,
-        };
-        let mut verified = self.verified.clone().unwrap_or_else(initial);
+        let mut verified = self.verified.clone().unwrap_or_else(|| VerifiedTail::initial(signer));
         let end = verified.reader.end();
         let from = end.bytes.saturating_sub(verified.last_line_len);
         let mut bytes = Vec::new();
@@ -183,6 +239,19 @@ impl JournalFile {
 }
 
 impl VerifiedTail {
+    /// Returns the position before the first line.
+    fn initial(signer: &P256Signer) -> Self {
+        let reader = JournalReader::new(SpkiHash(crypto::hash::sha256(&signer.spki_der())));
+        Self { reader, last_line_len: 0, last_line_time: Time::EPOCH }
+    }
+
+    /// Returns the position after `bytes`, if their last line is a mark that `cluster_key` signed.
+    fn resume(bytes: &[u8], cluster_key: &[u8]) -> Option<Self> {
+        let text = bytes.strip_suffix(b"\n")?.rsplit(|byte| *byte == b'\n').next()?;
+        let (reader, line) = JournalReader::after_mark(text, cluster_key)?;
+        Some(Self { reader, last_line_len: (text.len() as u64).saturating_add(1), last_line_time: line.at })
+    }
+
     /// Verifies further lines and advances past them. Returns the length of a trailing torn write.
     fn advance(&mut self, bytes: &[u8]) -> Result<u64, JournalError> {
         let before = self.reader.end();

@@ -263,3 +263,45 @@ fn superseded_generation_cannot_append() {
     assert!(matches!(fault, JournalWriteError::NewerGeneration { .. }), "{fault}");
     assert_eq!(revoked_count(&path), 0);
 }
+
+fn journal_in(bucket: &crate::common::bucket::Bucket) -> JournalFile {
+    JournalFile { objects: Some(JournalObjects::with_bucket(bucket.clone())), ..JournalFile::new("s3://test".into()) }
+}
+
+#[test]
+fn nodes_share_a_journal_in_s3() {
+    let (bucket, mut cluster) = (crate::common::bucket::Bucket::in_memory(), Cluster::initialized());
+    let mut writers = [journal_in(&bucket), journal_in(&bucket)];
+    for turn in 0..20 {
+        cluster.revoke();
+        cluster.append_to(&mut writers[turn % 2], MarkPolicy::WithFacts).expect("appends");
+    }
+    cluster.append_to(&mut writers[0], MarkPolicy::Always).expect("has nothing to append");
+    let names = bucket.list(".journal", None).expect("lists");
+    assert_eq!(names.len(), 20);
+    let refused = JournalObjects::with_bucket(bucket.clone()).create(0, "other\n").expect_err("never overwrites");
+    assert_eq!(refused.kind(), io::ErrorKind::AlreadyExists);
+
+    // A restarted node continues without the objects in the middle.
+    let mut middle = Vec::new();
+    bucket.download(&names[9], &mut middle).expect("downloads");
+    bucket.delete(&names[9]).expect("deletes");
+    let mut restarted = journal_in(&bucket);
+    cluster.revoke();
+    cluster.append_to(&mut restarted, MarkPolicy::WithFacts).expect("appends");
+    let verify = || audit::verify_journal(&objects::concatenate(&bucket).expect("reads"), None);
+    assert!(matches!(verify(), Err(JournalError::BrokenChain(_))));
+    bucket.create(&names[9], middle).expect("restores");
+    let lines = verify().expect("verifies").lines;
+    assert_eq!(lines.iter().filter(|line| matches!(line.event, JournalEvent::OperatorRevoked { .. })).count(), 21);
+
+    let foreign = Cluster::initialized().append_to(&mut journal_in(&bucket), MarkPolicy::WithFacts);
+    assert!(matches!(foreign, Err(JournalWriteError::Corrupt { .. })), "{foreign:?}");
+    cluster.revoke();
+    bucket.delete(bucket.list(".journal", None).expect("lists").last().expect("has objects")).expect("deletes");
+    let truncated = cluster.append_to(&mut restarted, MarkPolicy::WithFacts);
+    assert!(matches!(truncated, Err(JournalWriteError::Truncated { .. })), "{truncated:?}");
+    bucket.delete(&objects::object_name(0)).expect("deletes");
+    let expired = cluster.append_to(&mut journal_in(&bucket), MarkPolicy::WithFacts);
+    assert!(matches!(expired, Err(JournalWriteError::Corrupt { .. })), "{expired:?}");
+}

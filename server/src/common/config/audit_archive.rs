@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use serde::Deserialize;
 use types::Millis;
 
-use super::ConfigError;
 use super::journal::{PATH_CHECK_TIMEOUT, resolve_path};
+use super::{ConfigError, S3Location};
 
 /// Default for `audit.archive.interval`.
 const INTERVAL_DEFAULT: Millis = Millis::from_secs(600);
@@ -42,18 +42,7 @@ pub enum ArchiveLocation {
     /// An existing directory that all voters share.
     Directory(PathBuf),
     /// An S3 bucket.
-    S3 {
-        /// The bucket's name.
-        bucket: String,
-        /// The key prefix, without leading or trailing slashes. It may be empty.
-        prefix: String,
-        /// URL of an S3-compatible service, starting with `https://` or `http://`.
-        endpoint: Option<String>,
-        /// The bucket's region.
-        region: Option<String>,
-        /// PEM file with the CAs that verify the endpoint.
-        ca_file: Option<PathBuf>,
-    },
+    S3(S3Location),
 }
 
 impl ArchiveSettings {
@@ -66,22 +55,11 @@ impl ArchiveSettings {
         if interval < Millis::from_secs(1) {
             return Err(invalid("`archive.interval` must be at least 1s"));
         }
-        let location = match url.strip_prefix("s3://") {
-            Some(rest) => {
-                let (bucket, prefix) = parse_bucket(rest)?;
-                let endpoint = endpoint.map(parse_endpoint).transpose()?;
-                if ca_file.is_some() && endpoint.as_ref().is_some_and(|endpoint| endpoint.starts_with("http://")) {
-                    return Err(invalid("`archive.ca_file` does not apply to an http:// endpoint"));
-                }
-                ArchiveLocation::S3 { bucket, prefix, endpoint, region, ca_file }
-            }
-            None => {
-                let dir = parse_directory(&url, data_dir)?;
-                if endpoint.is_some() || region.is_some() || ca_file.is_some() {
-                    return Err(invalid("`archive.endpoint`, `region` and `ca_file` apply only to an s3:// URL"));
-                }
-                ArchiveLocation::Directory(dir)
-            }
+        let s3_url = Some(url.as_str()).filter(|url| url.starts_with("s3://"));
+        let bucket = S3Location::resolve(s3_url, endpoint, region, ca_file);
+        let location = match bucket.map_err(|reason| invalid(&format!("`archive`: {reason}")))? {
+            Some(bucket) => ArchiveLocation::S3(bucket),
+            None => ArchiveLocation::Directory(parse_directory(&url, data_dir)?),
         };
         Ok(ArchiveConfig { location, interval })
     }
@@ -89,30 +67,6 @@ impl ArchiveSettings {
 
 fn invalid(message: &str) -> ConfigError {
     ConfigError::Audit(message.to_owned())
-}
-
-/// Splits `bucket/prefix`.
-fn parse_bucket(text: &str) -> Result<(String, String), ConfigError> {
-    let text = text.strip_suffix('/').unwrap_or(text);
-    let is_valid = |part: &str| {
-        !matches!(part, "" | "." | "..") && part.chars().all(|c| c.is_ascii_alphanumeric() || "-_.=".contains(c))
-    };
-    if !text.split('/').all(is_valid) {
-        return Err(invalid("`archive.url` must be s3://bucket/prefix, with only letters, digits and `-_.=` in names"));
-    }
-    let (bucket, prefix) = text.split_once('/').unwrap_or((text, ""));
-    Ok((bucket.to_owned(), prefix.to_owned()))
-}
-
-/// Checks an endpoint, and adds `https://` if it has no scheme.
-fn parse_endpoint(text: String) -> Result<String, ConfigError> {
-    let url = if text.contains("://") { text } else { format!("https://{text}") };
-    let is_http = url.starts_with("https://") || url.starts_with("http://");
-    let is_url = url.parse::<http::Uri>().is_ok() && reqwest::Url::parse(&url).is_ok();
-    if is_http && is_url && !url.contains(['@', '?', '#']) {
-        return Ok(url);
-    }
-    Err(invalid("`archive.endpoint` must be a URL without credentials, such as https://s3.example.org:9000"))
 }
 
 /// Rejects a directory inside the data directory, where the archive would be lost together with the logs.
@@ -146,13 +100,13 @@ mod tests {
         let expected = Ok(ArchiveConfig { location, interval: INTERVAL_DEFAULT });
         assert_eq!(resolve("url = 'file:///mnt/audit'"), expected);
         assert_eq!(resolve("url = '/mnt/audit'"), expected);
-        let location = ArchiveLocation::S3 {
+        let location = ArchiveLocation::S3(S3Location {
             bucket: "logs".to_owned(),
             prefix: "a/b".to_owned(),
             endpoint: Some("https://s3.example.org:9000".to_owned()),
             region: None,
             ca_file: None,
-        };
+        });
         assert_eq!(
             resolve("url = 's3://logs/a/b/'\nendpoint = 's3.example.org:9000'\ninterval = '1s'"),
             Ok(ArchiveConfig { location, interval: Millis::from_secs(1) })

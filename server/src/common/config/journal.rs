@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use serde::Deserialize;
 
-use super::ConfigError;
+use super::{ConfigError, S3Location};
 
 /// How long startup waits for the file system of the journal or the audit archive.
 pub(super) const PATH_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
@@ -15,12 +15,39 @@ pub(super) const PATH_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct JournalSettings {
-    /// A file outside the data directory and the backups. If unset, no journal is written and every restore quarantines
-    /// the namespaces.
+    /// A file outside the data directory and the backups. Without this or `url`, no journal is written and every
+    /// restore quarantines the namespaces.
     pub file: Option<PathBuf>,
+    /// `s3://bucket/prefix`, instead of `file`.
+    pub url: Option<String>,
+    /// URL of an S3-compatible service. Defaults to AWS.
+    pub endpoint: Option<String>,
+    /// The bucket's region.
+    pub region: Option<String>,
+    /// PEM file with the CAs that verify the endpoint. Defaults to the system trust store.
+    pub ca_file: Option<PathBuf>,
 }
 
 impl JournalSettings {
+    pub(super) fn overridden_by(self, overrides: Self) -> Self {
+        Self {
+            file: overrides.file.or(self.file),
+            url: overrides.url.or(self.url),
+            endpoint: overrides.endpoint.or(self.endpoint),
+            region: overrides.region.or(self.region),
+            ca_file: overrides.ca_file.or(self.ca_file),
+        }
+    }
+
+    /// Returns the bucket, if the journal is stored in one.
+    pub(super) fn resolve_bucket(&self) -> Result<Option<S3Location>, ConfigError> {
+        let Self { file, url, endpoint, region, ca_file } = self.clone();
+        if file.is_some() && url.is_some() {
+            return Err(ConfigError::JournalBucket("`file` and `url` are both set: remove one".to_owned()));
+        }
+        S3Location::resolve(url.as_deref(), endpoint, region, ca_file).map_err(ConfigError::JournalBucket)
+    }
+
     /// Rejects a path inside the data directory, where the journal would be lost or rolled back together with the data.
     pub(super) fn resolve(self, data_dir: &Path) -> Result<Option<PathBuf>, ConfigError> {
         let Some(file) = self.file else { return Ok(None) };

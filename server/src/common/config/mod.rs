@@ -14,6 +14,7 @@ mod journal;
 mod limits;
 mod pkcs11;
 mod pki;
+mod s3;
 mod signals;
 mod tls;
 mod traces;
@@ -37,6 +38,7 @@ pub use audit_sinks::{SinkConfig, SinkKind, SinkSettings, SinkTarget, SinkTls};
 pub use journal::JournalSettings;
 pub use limits::LimitSettings;
 pub use pkcs11::{Pkcs11Config, Pkcs11Settings, TokenSelector};
+pub use s3::S3Location;
 pub use signals::{PollConfig, PollCredentials, PollSettings, SignalSettings};
 pub use state::SealKind;
 pub use tls::TlsSettings;
@@ -125,8 +127,16 @@ pub struct BackupSettings {
     /// Public keys (`age1…`) to encrypt backups to, as printed by `chancery backup keygen`. They can be set only in the
     /// node's configuration.
     pub recipients: Option<Vec<String>>,
-    /// Directory for scheduled backups. If unset, none are written.
+    /// Directory for scheduled backups. Without this or `url`, none are written.
     pub dir: Option<PathBuf>,
+    /// `s3://bucket/prefix` for scheduled backups, instead of `dir`.
+    pub url: Option<String>,
+    /// URL of an S3-compatible service. Defaults to AWS.
+    pub endpoint: Option<String>,
+    /// The bucket's region.
+    pub region: Option<String>,
+    /// PEM file with the CAs that verify the endpoint. Defaults to the system trust store.
+    pub ca_file: Option<PathBuf>,
     /// Interval between scheduled backups, for example `6h`. At least one minute.
     pub every: Option<String>,
     /// Number of scheduled backups to keep.
@@ -183,8 +193,10 @@ pub struct Config {
     pub audit: AuditConfig,
     /// Backups.
     pub backup: BackupConfig,
-    /// Path of the revocation journal, if one is configured.
+    /// Path of the revocation journal, if it is a file.
     pub journal: Option<PathBuf>,
+    /// Location of the revocation journal, if it is in S3. At most one of this and `journal` is set.
+    pub journal_bucket: Option<S3Location>,
     /// The streams of security events that the leader polls.
     pub signal_polls: Vec<PollConfig>,
     /// Interval between the leader's compliance assessments.
@@ -215,10 +227,20 @@ pub struct BackupConfig {
     pub recipients: Vec<Recipient>,
     /// Directory for scheduled backups.
     pub dir: Option<PathBuf>,
+    /// S3 location for scheduled backups. At most one of this and `dir` is set.
+    pub bucket: Option<S3Location>,
     /// Interval between scheduled backups.
     pub interval: Option<Duration>,
     /// Number of scheduled backups to keep.
     pub keep: usize,
+}
+
+impl BackupConfig {
+    /// Returns the directory or the S3 URL of scheduled backups, if one is configured.
+    #[must_use]
+    pub fn destination(&self) -> Option<String> {
+        self.bucket.as_ref().map(ToString::to_string).or_else(|| self.dir.as_ref().map(|dir| dir.display().to_string()))
+    }
 }
 
 /// The resolved addresses of a port.
@@ -296,6 +318,9 @@ pub enum ConfigError {
     /// The backup settings are invalid.
     #[error("invalid `[backup]` settings: {0}")]
     Backup(String),
+    /// The S3 settings of the revocation journal are invalid.
+    #[error("invalid `[journal]` settings: {0}")]
+    JournalBucket(String),
     /// The path of the revocation journal is unsuitable.
     #[error("the revocation journal `{}` {reason}", path.display())]
     Journal {
@@ -391,10 +416,16 @@ impl Settings {
                 recipients: lookup("CHANCERY_BACKUP_RECIPIENTS")
                     .map(|text| text.split(',').map(|one| one.trim().to_owned()).collect()),
                 dir: lookup("CHANCERY_BACKUP_DIR").map(PathBuf::from),
+                url: lookup("CHANCERY_BACKUP_URL"),
                 every: lookup("CHANCERY_BACKUP_EVERY"),
                 keep: lookup("CHANCERY_BACKUP_KEEP").map(|text| parse_backup_keep(&text)).transpose()?,
+                ..BackupSettings::default()
             },
-            journal: JournalSettings { file: lookup("CHANCERY_JOURNAL_FILE").map(PathBuf::from) },
+            journal: JournalSettings {
+                file: lookup("CHANCERY_JOURNAL_FILE").map(PathBuf::from),
+                url: lookup("CHANCERY_JOURNAL_URL"),
+                ..JournalSettings::default()
+            },
             signals: SignalSettings::default(),
             compliance: ComplianceSettings { every: lookup("CHANCERY_COMPLIANCE_EVERY") },
             acme: AcmeSettings::default(),
@@ -448,10 +479,14 @@ impl Settings {
             backup: BackupSettings {
                 recipients: overrides.backup.recipients.or(backup.recipients),
                 dir: overrides.backup.dir.or(backup.dir),
+                url: overrides.backup.url.or(backup.url),
+                endpoint: overrides.backup.endpoint.or(backup.endpoint),
+                region: overrides.backup.region.or(backup.region),
+                ca_file: overrides.backup.ca_file.or(backup.ca_file),
                 every: overrides.backup.every.or(backup.every),
                 keep: overrides.backup.keep.or(backup.keep),
             },
-            journal: JournalSettings { file: overrides.journal.file.or(journal.file) },
+            journal: journal.overridden_by(overrides.journal),
             signals: signals.overridden_by(overrides.signals),
             compliance: ComplianceSettings { every: overrides.compliance.every.or(compliance.every) },
             acme: acme.overridden_by(overrides.acme),
@@ -490,15 +525,21 @@ impl BackupSettings {
         let recipients: Result<Vec<_>, _> = recipients.iter().map(parse).collect();
         let recipients = recipients.map_err(ConfigError::Backup)?;
         let every = self.every.as_deref().map(parse_interval).transpose().map_err(ConfigError::Backup)?;
-        if every.is_some() && (recipients.is_empty() || self.dir.is_none()) {
-            let text = "`every` requires `dir` and `recipients`: generate a recipient with `chancery backup keygen`";
+        let bucket = S3Location::resolve(self.url.as_deref(), self.endpoint, self.region, self.ca_file);
+        let bucket = bucket.map_err(ConfigError::Backup)?;
+        if bucket.is_some() && self.dir.is_some() {
+            return Err(ConfigError::Backup("`dir` and `url` are both set: remove one".to_owned()));
+        }
+        if every.is_some() && (recipients.is_empty() || (self.dir.is_none() && bucket.is_none())) {
+            let text =
+                "`every` requires `recipients`, and `dir` or `url`: generate a recipient with `chancery backup keygen`";
             return Err(ConfigError::Backup(text.to_owned()));
         }
         let keep = self.keep.unwrap_or(BACKUP_KEEP_DEFAULT);
         if keep == 0 {
             return Err(ConfigError::Backup("`keep` must be at least 1".to_owned()));
         }
-        Ok(BackupConfig { recipients, dir: self.dir, interval: every, keep })
+        Ok(BackupConfig { recipients, dir: self.dir, bucket, interval: every, keep })
     }
 }
 
@@ -587,6 +628,7 @@ impl Config {
         }
         let data_dir = data_dir.ok_or(ConfigError::NoDataDir)?;
         Ok(Self {
+            journal_bucket: journal.resolve_bucket()?,
             journal: journal.resolve(&data_dir)?,
             audit: audit.resolve(&data_dir)?,
             data_dir,
@@ -731,13 +773,31 @@ mod tests {
     }
 
     #[test]
+    fn backups_and_journal_go_to_a_path_or_a_bucket() {
+        let resolved =
+            |text: &str| Config::resolve(Settings::from_toml(&format!("data_dir = '/d'\n{text}")).expect("valid"));
+        let config = resolved("backup.url = 's3://b/backups/'\njournal.url = 's3://j'").expect("resolves");
+        assert_eq!(config.backup.bucket.expect("is set").to_string(), "s3://b/backups");
+        assert_eq!(config.journal_bucket.expect("is set").to_string(), "s3://j");
+        for (text, expected) in [
+            ("backup = { url = 's3://b', dir = '/b' }", "both set"),
+            ("backup = { dir = '/b', region = 'eu-west-1' }", "only to an s3:// URL"),
+            ("journal = { url = 's3://j', file = '/j' }", "both set"),
+            ("journal.url = '/j'", "must be s3://bucket/prefix"),
+        ] {
+            let error = resolved(text).expect_err(text).to_string();
+            assert!(error.contains(expected), "{text}: {error}");
+        }
+    }
+
+    #[test]
     fn journal_must_be_outside_data_directory() {
         let temp = tempfile::tempdir().expect("temp dir");
         let (data, linked) = (temp.path().join("data"), temp.path().join("linked"));
         std::fs::create_dir_all(data.join("sub")).expect("created");
         std::os::unix::fs::symlink(data.join("sub"), &linked).expect("linked");
         let resolved = |file: PathBuf| {
-            let journal = JournalSettings { file: Some(file) };
+            let journal = JournalSettings { file: Some(file), ..JournalSettings::default() };
             Config::resolve(Settings { data_dir: Some(data.clone()), journal, ..Settings::default() })
         };
         let outside = temp.path().join("chancery.journal");

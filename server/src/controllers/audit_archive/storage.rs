@@ -3,24 +3,15 @@
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
 
 use audit::archive::{ArchiveObject, OBJECT_BYTES_MAX};
 use bytes::Bytes;
-use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, Checksum};
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
-use object_store::prefix::PrefixStore;
-use object_store::{Certificate, ClientOptions, GetOptions, ObjectStore, PutMode, RetryConfig};
+use object_store::{GetOptions, ObjectStore, PutMode};
 
+use crate::common::aws::{self, describe};
 use crate::common::config::ArchiveLocation;
-
-/// Time limit for one S3 request.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
-/// Retries of one S3 request. Further retries are left to the controller, which counts them as failures.
-const REQUEST_RETRIES: usize = 2;
-/// Maximum length of an error message, in characters.
-const ERROR_LENGTH_MAX: usize = 400;
 
 /// An open archive. Its errors are messages that are safe to log.
 #[derive(Clone)]
@@ -86,35 +77,7 @@ impl Storage {
                 let store = LocalFileSystem::new_with_prefix(&root).map_err(|error| describe(&error))?;
                 Ok(Self { store: Arc::new(store.with_fsync(true)), root: Some(root) })
             }
-            ArchiveLocation::S3 { bucket, prefix, endpoint, region, ca_file } => {
-                let allow_http = endpoint.as_ref().is_some_and(|endpoint| endpoint.starts_with("http://"));
-                let mut options = ClientOptions::new().with_timeout(REQUEST_TIMEOUT).with_allow_http(allow_http);
-                if let Some(file) = ca_file {
-                    let pem = std::fs::read(&file).map_err(|error| file_error(&file, &error))?;
-                    let roots = Certificate::from_pem_bundle(&pem).unwrap_or_default();
-                    if roots.is_empty() {
-                        return Err(format!("`{}` contains no valid PEM certificates", file.display()));
-                    }
-                    options = options.with_no_system_certificates(true);
-                    options = roots.into_iter().fold(options, ClientOptions::with_root_certificate);
-                }
-                let retry =
-                    RetryConfig { max_retries: REQUEST_RETRIES, retry_timeout: REQUEST_TIMEOUT, ..Default::default() };
-                let mut builder = AmazonS3Builder::from_env()
-                    .with_bucket_name(bucket)
-                    .with_client_options(options)
-                    .with_retry(retry)
-                    // A bucket with object lock rejects uploads that have no checksum.
-                    .with_checksum_algorithm(Checksum::SHA256);
-                if let Some(endpoint) = endpoint {
-                    builder = builder.with_config(AmazonS3ConfigKey::S3Endpoint, endpoint);
-                }
-                if let Some(region) = region {
-                    builder = builder.with_region(region);
-                }
-                let store = builder.build().map_err(|error| describe(&error))?;
-                Ok(Self { store: Arc::new(PrefixStore::new(store, prefix)), root: None })
-            }
+            ArchiveLocation::S3(location) => Ok(Self { store: aws::open_s3(&location)?, root: None }),
         }
     }
 }
@@ -133,25 +96,6 @@ fn require_directory(root: &std::path::Path) -> Result<(), String> {
 
 fn file_error(path: &std::path::Path, error: &io::Error) -> String {
     format!("`{}`: {error}", path.display())
-}
-
-/// Describes an error and its root cause, without credentials.
-fn describe(error: &object_store::Error) -> String {
-    let mut cause: &dyn std::error::Error = error;
-    while let Some(source) = cause.source() {
-        cause = source;
-    }
-    let (message, cause) = (error.to_string(), cause.to_string());
-    redact(&if message.contains(&cause) { message } else { format!("{message}: {cause}") })
-}
-
-/// Removes URL queries, which hold the web identity token, and XML responses, which can quote the session token. Only
-/// the error code of a response is kept.
-fn redact(message: &str) -> String {
-    let (text, xml) = message.split_once('<').unwrap_or((message, ""));
-    let code = xml.split_once("Code>").and_then(|(_, rest)| rest.split('<').next());
-    let words: Vec<&str> = text.split_whitespace().filter_map(|word| word.split('?').next()).chain(code).collect();
-    words.join(" ").chars().filter(|c| !c.is_control()).take(ERROR_LENGTH_MAX).collect()
 }
 
 #[cfg(test)]
@@ -187,16 +131,5 @@ mod tests {
         assert!(storage.create("log/object", object(b"a")).await.is_err());
         assert!(storage.replace("manifest", String::new()).await.is_err());
         assert!(!root.exists());
-    }
-
-    #[test]
-    fn errors_omit_credentials() {
-        assert_eq!(
-            redact(
-                "Error performing POST https://sts.example/?WebIdentityToken=secret - 403: <?xml?><Error>\
-                 <Code>AccessDenied</Code><CanonicalRequest>x-amz-security-token:secret</CanonicalRequest></Error>"
-            ),
-            "Error performing POST https://sts.example/ - 403: AccessDenied"
-        );
     }
 }

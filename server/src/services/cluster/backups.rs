@@ -2,7 +2,6 @@
 
 use std::io;
 use std::io::Write;
-use std::path::Path;
 use std::sync::Arc;
 
 use ::audit::{Detail, Outcome};
@@ -13,7 +12,8 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use types::{Action, Millis, Reason, Refusal, Time};
 
-use crate::backup::{StoredBackup, hex, store};
+use crate::backup::destination::Destination;
+use crate::backup::{StoredBackup, hex};
 use crate::node::backup::PreparedBackup;
 use crate::node::unsealed::{StateView, UnsealedNode};
 use crate::pipeline::authn::Caller;
@@ -150,15 +150,19 @@ impl Query for wire::ListBackupsRequest {
         let settings = &context.node.config.backup;
         let (size, after) =
             (page::size(self.page_size)?, page::parse_token(&self.page_token, |text| Some(text.to_owned()))?);
-        let dir = settings.dir.clone().filter(|dir| dir.exists());
-        let list_task = tokio::task::spawn_blocking(move || list_backups(dir.as_deref(), &self.filter, size, after));
+        let config = settings.clone();
+        let list_task = tokio::task::spawn_blocking(move || {
+            let destination =
+                Destination::open(&config).map_err(|error| Refusal::new(Reason::Internal, error.to_string()))?;
+            list_backups(destination.as_ref(), &self.filter, size, after)
+        });
         let page = list_task.await.map_err(|error| Refusal::new(Reason::Internal, error.to_string()))??;
         let interval =
             settings.interval.map(|interval| Millis(u64::try_from(interval.as_millis()).unwrap_or(u64::MAX)));
         let detail = Detail::new().count("items", page.items.len() as u64);
         let response = wire::ListBackupsResponse {
             node: context.unsealed.node.0,
-            directory: settings.dir.as_ref().map(|dir| dir.display().to_string()).unwrap_or_default(),
+            directory: settings.destination().unwrap_or_default(),
             interval: interval.map(time::duration),
             retain_count: u32::try_from(settings.keep).unwrap_or(u32::MAX),
             recipients: settings.recipients.iter().map(ToString::to_string).collect(),
@@ -169,22 +173,22 @@ impl Query for wire::ListBackupsRequest {
     }
 }
 
-/// Returns one page of the backups in a directory. Blocks on file I/O, and opens only the files on that page.
+/// Returns one page of the backups in a directory or bucket. Blocks, and reads only the backups on that page.
 fn list_backups(
-    dir: Option<&Path>,
+    destination: Option<&Destination>,
     filter: &str,
     size: usize,
     after: Option<String>,
 ) -> Result<Page<wire::Backup, String>, Refusal> {
-    let names = dir.map_or_else(|| Ok(Vec::new()), store::names_newest_first);
+    let names = destination.map_or_else(|| Ok(Vec::new()), Destination::names_newest_first);
     let names = names.map_err(|error| Refusal::new(Reason::Internal, error.to_string()))?;
-    let read_backup = |name: &String| dir.map(|dir| to_wire(store::describe(dir, name.clone())));
     list_page((filter, "chancery.cluster.v1.Backup"), size, after, |after, size| {
         let from = after.map_or(0, |after| names.partition_point(|name| name >= after));
         let until = from.saturating_add(size).min(names.len());
         let page_names = names.get(from..until).unwrap_or_default();
         let next = page_names.last().filter(|_| until < names.len()).cloned();
-        Page { items: page_names.iter().filter_map(read_backup).collect(), next }
+        let backups = destination.map(|destination| destination.describe(page_names)).unwrap_or_default();
+        Page { items: backups.into_iter().map(to_wire).collect(), next }
     })
 }
 
@@ -217,8 +221,9 @@ mod tests {
         for name in ["b.chybackup", "a.chybackup", "c.chybackup", "c.txt"] {
             std::fs::write(dir.path().join(name), "no backup").expect("writes");
         }
+        let destination = Destination::Directory(dir.path().to_owned());
         let page = |filter: &str, after: Option<&str>| {
-            let page = list_backups(Some(dir.path()), filter, 2, after.map(str::to_owned)).expect("lists");
+            let page = list_backups(Some(&destination), filter, 2, after.map(str::to_owned)).expect("lists");
             (page.items.into_iter().map(|backup| backup.name).collect::<Vec<_>>(), page.next)
         };
         let second = "b.chybackup".to_owned();

@@ -36,6 +36,8 @@ pub enum RotationCause {
     Schedule,
     /// The previous version reached its rotation threshold for uses or bytes.
     Count,
+    /// A compromised node could unwrap the previous version. From cluster version 2.
+    Compromise,
 }
 
 impl Rotation {
@@ -102,7 +104,14 @@ impl RotationCause {
             Self::Operator => "OPERATOR",
             Self::Schedule => "SCHEDULE",
             Self::Count => "COUNT",
+            Self::Compromise => "COMPROMISE",
         }
+    }
+
+    /// Whether the leader performs such a rotation without a request.
+    #[must_use]
+    pub const fn is_automatic(self) -> bool {
+        matches!(self, Self::Schedule | Self::Count | Self::Compromise)
     }
 }
 

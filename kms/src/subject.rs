@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use types::limits::SUBJECT_ID_BYTES_MAX;
 use types::{KeyId, NamespaceName, Reason, Refusal, SubjectHash};
 
-use crate::wrapping::{length_prefixed, wrap_secret};
+use crate::wrapping::{length_prefixed, split_key_set, wrap_secret};
 use crate::{Algorithm, KeyMaterial, KeyUnwrapError};
 
 /// The key version in the header of a subject's ciphertexts. Subject keys do not rotate.
@@ -70,7 +70,7 @@ impl SubjectKey {
         namespace: &NamespaceName,
         subject: SubjectHash,
     ) -> Result<KeyMaterial, KeyUnwrapError> {
-        let secret = wrap::unwrap(kek, &aad(namespace, subject, self.id), &self.wrapped)?;
+        let secret = wrap::unwrap(kek, &aad(namespace, subject, self.id), split_key_set(&self.wrapped).1)?;
         KeyMaterial::new(self.id, SUBJECT_KEY_VERSION, Algorithm::Aes256Gcm, secret.expose())
     }
 }

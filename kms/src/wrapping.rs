@@ -97,10 +97,53 @@ pub fn unwrap_material(
     context: MaterialWrapContext<'_>,
     wrapped_key: &[u8],
 ) -> Result<KeyMaterial, KeyUnwrapError> {
-    let secret = wrap::unwrap(kek, &material_aad(context), wrapped_key)?;
+    let secret = wrap::unwrap(kek, &material_aad(context), split_key_set(wrapped_key).1)?;
     KeyMaterial::new(context.key_id, context.version, context.algorithm, secret.expose())
 }
 
+/// Prefixes a wrapped secret with the number of the key set that wraps it. Secrets of key set 0 have no prefix.
+#[must_use]
+pub fn with_key_set(key_set: u32, wrapped: Vec<u8>) -> Vec<u8> {
+    if key_set == 0 { wrapped } else { [[KEY_SET_FORMAT].as_slice(), &key_set.to_be_bytes(), &wrapped].concat() }
+}
+
+/// Reverses [`with_key_set`]. The number needs no authentication, because only the right key unwraps the secret.
+#[must_use]
+pub fn split_key_set(wrapped: &[u8]) -> (u32, &[u8]) {
+    match wrapped.split_first_chunk::<5>() {
+        Some((&[KEY_SET_FORMAT, a, b, c, d], rest)) => (u32::from_be_bytes([a, b, c, d]), rest),
+        _ => (0, wrapped),
+    }
+}
+
+/// Wraps a replaced namespace key of `key_set` under its successor. `salt` must be fresh random bytes.
+#[must_use]
+pub fn wrap_previous_namespace_key(
+    successor: &[u8; 32],
+    namespace: &NamespaceName,
+    key_set: u32,
+    salt: [u8; 32],
+    kek: &[u8; 32],
+) -> Vec<u8> {
+    wrap_secret(successor, salt, &previous_namespace_key_aad(namespace, key_set), kek)
+}
+
+/// Unwraps a replaced namespace key into locked memory.
+///
+/// # Errors
+/// Returns an error if unwrapping fails or no memory can be locked.
+pub fn unwrap_previous_namespace_key(
+    successor: &[u8; 32],
+    namespace: &NamespaceName,
+    key_set: u32,
+    wrapped_key: &[u8],
+) -> Result<LockedSecret, KeyUnwrapError> {
+    lock_secret(&wrap::unwrap(successor, &previous_namespace_key_aad(namespace, key_set), wrapped_key)?)
+}
+
+/// The first byte of a wrapped secret that names its key set. It differs from [`wrap::FORMAT`].
+const KEY_SET_FORMAT: u8 = 2;
+const PREVIOUS_NAMESPACE_KEY_LABEL: &[u8] = b"chancery previous namespace key v1";
 const NAMESPACE_KEY_LABEL: &[u8] = b"chancery namespace key v1";
 const CLUSTER_KEY_LABEL: &[u8] = b"chancery cluster identity key v1";
 const KEY_MATERIAL_LABEL: &[u8] = b"chancery key material v1";
@@ -112,6 +155,10 @@ fn root_aad(label: &[u8], context: RootWrapContext) -> Vec<u8> {
 
 fn namespace_key_aad(context: RootWrapContext, namespace: &NamespaceName) -> Vec<u8> {
     [root_aad(NAMESPACE_KEY_LABEL, context), length_prefixed(namespace)].concat()
+}
+
+fn previous_namespace_key_aad(namespace: &NamespaceName, key_set: u32) -> Vec<u8> {
+    [PREVIOUS_NAMESPACE_KEY_LABEL, &length_prefixed(namespace), &key_set.to_be_bytes()].concat()
 }
 
 fn material_aad(context: MaterialWrapContext<'_>) -> Vec<u8> {
@@ -197,6 +244,16 @@ mod tests {
             assert!(unwrap_material(&ROOT, wrong_context, &wrapped_key).is_err());
         }
         assert!(!format!("{material:?}").contains('9'), "debug output must redact key material");
+    }
+
+    #[test]
+    fn key_set_prefix_matches_spec() {
+        let wrapped = wrap_secret(&ROOT, SALT, b"place", b"secret");
+        assert_eq!(with_key_set(0, wrapped.clone()), wrapped);
+        assert_eq!(split_key_set(&wrapped), (0, &wrapped[..]));
+        let prefixed = with_key_set(0x0102, wrapped.clone());
+        assert_eq!(prefixed[..5], [2, 0, 0, 1, 2]);
+        assert_eq!(split_key_set(&prefixed), (0x0102, &wrapped[..]));
     }
 
     #[test]

@@ -67,6 +67,7 @@ pub const NODE: &[Action] = &[
     Action::PruneCertificates,
     Action::RecordAcmeValidation,
     Action::PruneAcme,
+    Action::AdvanceRecovery,
 ];
 
 /// Actions that an agent may perform for itself without a role.

@@ -612,6 +612,14 @@ actions! {
     RecordAcmeValidation = "AcmeService"."RecordAcmeValidation", Mutate, since 2;
     /// Remove expired ACME orders and keys, and old accounts. Called by the leader.
     PruneAcme = "AcmeService"."PruneAcme", Mutate, since 2;
+    /// Start a compromise recovery without removing a node.
+    StartRecovery = "RecoveryService"."StartRecovery", Mutate, since 2;
+    /// Read the progress of a compromise recovery.
+    GetRecovery = "RecoveryService"."GetRecovery", Read, since 2;
+    /// Stop using the cluster keys and the API root that a compromise recovery replaced.
+    FinishRecovery = "RecoveryService"."FinishRecovery", Mutate, since 2;
+    /// Perform a step of a compromise recovery.
+    AdvanceRecovery = "RecoveryService"."AdvanceRecovery", Mutate, since 2;
 }
 
 #[cfg(test)]

@@ -89,7 +89,9 @@ impl ApprovalKind {
             Action::ReleaseNamespace => Some(Self::Release),
             Action::CreateException => Some(Self::Loosen),
             Action::ResetTime => Some(Self::ResetTime),
-            Action::RotateRootKey | Action::ActivateApiRoot => Some(Self::Rekey),
+            Action::RotateRootKey | Action::ActivateApiRoot | Action::StartRecovery | Action::FinishRecovery => {
+                Some(Self::Rekey)
+            }
             Action::SetApprovalRules | Action::GrantRole | Action::EnrollOperator | Action::CreateJoinToken => {
                 Some(Self::Govern)
             }

@@ -172,6 +172,10 @@ pub const SEAL_SLOTS_MAX: usize = 16;
 /// Maximum number of root keys (epochs) that a node holds at once. At the limit, a new root key cannot be added until
 /// the node's Raft log no longer needs an old one.
 pub const ROOT_EPOCHS_MAX: usize = 8;
+/// How often compromise recoveries can replace the cluster key and the namespace keys. The replaced keys are kept.
+pub const PREVIOUS_KEY_SETS_MAX: usize = 32;
+/// Number of keys that one log entry of a compromise recovery makes due for rotation.
+pub const KEYS_MARKED_PER_ENTRY: usize = 1_000;
 /// Maximum number of operators.
 pub const OPERATORS_MAX: usize = 10_000;
 /// Maximum number of role bindings.

@@ -41,7 +41,7 @@ const RULES: &[(&[&str], &[Flags])] = &[
         &[OUTPUT],
     ),
     (&["seal status --socket", "seal unseal --socket", "seal seal --socket"], &[OUTPUT]),
-    (&["cluster set-addresses", "cluster recover"], &[OUTPUT]),
+    (&["cluster set-addresses", "cluster recover", "cluster recovery show-pins"], &[OUTPUT]),
     (&["init", "operator recover"], &[OUTPUT, &["addr", "identity", "passphrase-file"]]),
     (&["kubernetes"], &[OUTPUT]),
     (&["kubernetes init"], &[OUTPUT, &["identity", "passphrase-file", "timeout", "dry-run"]]),
@@ -123,6 +123,7 @@ const RULES: &[(&[&str], &[Flags])] = &[
         &[
             "ca root",
             "cluster token list",
+            "cluster recovery status",
             "namespace list",
             "namespace describe",
             "federation list",

@@ -1,4 +1,4 @@
-//! Clients for the cluster, seal, backup, namespace, operator, approval and audit services.
+//! Clients for the cluster, seal, recovery, backup, namespace, operator, approval and audit services.
 
 use proto::audit::v1::audit_service_client::AuditServiceClient;
 use proto::audit::v1::{
@@ -11,6 +11,7 @@ use proto::cluster::v1::backup_service_client::BackupServiceClient;
 use proto::cluster::v1::cluster_service_client::ClusterServiceClient;
 use proto::cluster::v1::namespace_service_client::NamespaceServiceClient;
 use proto::cluster::v1::operator_service_client::OperatorServiceClient;
+use proto::cluster::v1::recovery_service_client::RecoveryServiceClient;
 use proto::cluster::v1::seal_service_client::SealServiceClient;
 use proto::cluster::v1::{
     AddSealRequest, Approval, ApprovalRules, ApproveRequest, ApproveUnsealRequest, ApproveUnsealResponse, Binding,
@@ -29,6 +30,7 @@ use proto::cluster::v1::{
     SetPeerUnsealRequest, SetPeerUnsealResponse, SuspendOperatorRequest, TransferLeaderRequest, TransferLeaderResponse,
     UnsealRequest, UpdateNamespaceRequest, UpgradeRequest, UpgradeResponse, WhoAmIRequest, WhoAmIResponse,
 };
+use proto::cluster::v1::{CompromiseRecovery, FinishRecoveryRequest, GetRecoveryRequest, StartRecoveryRequest};
 use proto::cluster::v1::{
     ListJoinTokensRequest, ListJoinTokensResponse, RevokeJoinTokenRequest, RevokeJoinTokenResponse,
 };
@@ -94,6 +96,17 @@ service! {
     mutate cancel_unseal_grant(CancelUnsealGrantRequest) -> CancelUnsealGrantResponse = cancel_unseal_grant;
     /// Returns the active root key's status and what a pending rotation is waiting for.
     read get_root_key(GetRootKeyRequest) -> RootKey = get_root_key;
+}
+
+service! {
+    /// Client for recovery from a compromised node.
+    Recovery over RecoveryServiceClient, from recovery;
+    /// Starts replacing the cluster's secrets, without removing a node.
+    mutate start(StartRecoveryRequest) -> CompromiseRecovery = start_recovery;
+    /// Returns the progress of the latest recovery.
+    read get(GetRecoveryRequest) -> CompromiseRecovery = get_recovery;
+    /// Stops using the previous cluster keys and API root.
+    mutate finish(FinishRecoveryRequest) -> CompromiseRecovery = finish_recovery;
 }
 
 service! {

@@ -30,7 +30,7 @@ mod subjects;
 pub use access::{Evaluations, Groups, Issuers, Policies, Tokens};
 pub use acme::Acme;
 pub use ca::{Agents, Authorities, Bundles, Entries, Federations, Identities, Svids};
-pub use cluster::{Approvals, Audit, Backups, Cluster, Namespaces, Operators, Seal};
+pub use cluster::{Approvals, Audit, Backups, Cluster, Namespaces, Operators, Recovery, Seal};
 pub use compliance::Compliance;
 pub use kms::{Crypto, Keys};
 pub use masking::Masking;

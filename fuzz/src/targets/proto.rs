@@ -54,6 +54,7 @@ messages! {
         WatchEntriesResponse IssueCertificateRequest IssueCertificateResponse DeleteAgentRequest BatchWriteEntriesRequest;
     envoy: DiscoveryRequest DeltaDiscoveryRequest Secret;
     cluster: SuspendOperatorRequest ResumeOperatorRequest RenewOperatorRequest;
+    cluster: StartRecoveryRequest GetRecoveryRequest FinishRecoveryRequest GetPinsRequest;
     cluster: CreateApprovalRequest ApproveRequest SetApprovalRulesRequest Approval;
     kms: ActivateKeyVersionRequest RestoreKeyRequest CreateAliasRequest UpdateAliasRequest DeleteAliasRequest GetAliasRequest
         ListAliasesRequest;

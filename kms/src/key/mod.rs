@@ -61,6 +61,10 @@ pub struct Key {
     /// How the key masks values. Set exactly if its purpose is masking, and fixed at creation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub masking: Option<MaskingSettings>,
+    /// The key is due for rotation while its primary version is at most this one, which a compromised node could
+    /// unwrap. Zero if no compromise recovery has made the key due.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub exposed_through: u32,
 }
 
 /// The cluster time and Raft log index at which a change is applied.
@@ -129,6 +133,7 @@ impl Key {
             exportable,
             revision,
             masking,
+            exposed_through: 0,
         };
         Ok((key, KeyVersion::new(RotationCause::Created, material, now, revision)))
     }
@@ -169,6 +174,7 @@ impl Key {
             RotationCause::Created | RotationCause::Operator => true,
             RotationCause::Schedule => self.last_version == expect_last && self.is_rotation_due(now),
             RotationCause::Count => self.last_version == expect_last && self.is_usage_rotation_due(used),
+            RotationCause::Compromise => self.last_version == expect_last && self.is_compromise_rotation_due(),
         };
         if !due {
             return Err(Refusal::new(Reason::NotDue, "the rotation is not due"));
@@ -418,6 +424,12 @@ impl Key {
         can_rotate && (self.is_exhausted_by_restore(self.primary) || self.usage.is_rotation_due(granted))
     }
 
+    /// Returns whether rotation is due because the primary version was exposed to a compromised node.
+    #[must_use]
+    pub fn is_compromise_rotation_due(&self) -> bool {
+        self.primary <= self.exposed_through && self.check_usable().is_ok() && self.next_version().is_ok()
+    }
+
     /// Returns how close the primary version is to its usage limit.
     #[must_use]
     pub fn usage_level(&self, used: Option<&VersionUsage>) -> UsageLevel {
@@ -486,6 +498,10 @@ fn disabled() -> Refusal {
 
 fn destroyed() -> Refusal {
     Refusal::new(Reason::KeyDestroyed, "the key has been destroyed and can no longer be used")
+}
+
+const fn is_zero(number: &u32) -> bool {
+    *number == 0
 }
 
 #[cfg(test)]

@@ -1170,6 +1170,8 @@ pub enum RotationCause {
     Schedule = 3,
     /// The previous version reached a usage threshold, in operations or in bytes.
     Count = 4,
+    /// A compromised node could unwrap the previous version.
+    Compromise = 5,
 }
 impl RotationCause {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -1183,6 +1185,7 @@ impl RotationCause {
             Self::Operator => "ROTATION_CAUSE_OPERATOR",
             Self::Schedule => "ROTATION_CAUSE_SCHEDULE",
             Self::Count => "ROTATION_CAUSE_COUNT",
+            Self::Compromise => "ROTATION_CAUSE_COMPROMISE",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -1193,6 +1196,7 @@ impl RotationCause {
             "ROTATION_CAUSE_OPERATOR" => Some(Self::Operator),
             "ROTATION_CAUSE_SCHEDULE" => Some(Self::Schedule),
             "ROTATION_CAUSE_COUNT" => Some(Self::Count),
+            "ROTATION_CAUSE_COMPROMISE" => Some(Self::Compromise),
             _ => None,
         }
     }

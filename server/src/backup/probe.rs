@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use state::State;
 use types::{NamespaceName, Reason, Refusal, limits};
 
-use crate::keystore::keyring::{Keyring, WrappedKek};
+use crate::keystore::keyring::{Keyring, WrappedKek, namespace_kek};
 
 const INFO: &[u8] = b"chancery backup probe v1";
 const SALT_BYTES: usize = 32;
@@ -136,7 +136,7 @@ fn derive_probe_key(
 /// Returns the wrapped key of a namespace from the state.
 pub(crate) fn wrapped_key<'a>(state: &'a State, namespace: &NamespaceName) -> Result<WrappedKek<'a>, Refusal> {
     let row = state.namespace(namespace).ok_or_else(|| Refusal::not_found("namespace", namespace))?;
-    Ok(WrappedKek { epoch: state.root_epoch(), bytes: &row.kek_wrapped })
+    Ok(namespace_kek(state, row))
 }
 
 fn context() -> Result<EncryptionContext, Refusal> {

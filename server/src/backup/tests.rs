@@ -112,7 +112,7 @@ impl TestCluster {
         let wrap_context = MaterialWrapContext { namespace: &namespace, key_id: id, version: 1, algorithm };
         let mut material = self
             .keyring
-            .wrap_material(WrappedKek { epoch: EPOCH, bytes }, wrap_context, None)
+            .wrap_material(WrappedKek { epoch: EPOCH, bytes, key_set: 0, previous: &[] }, wrap_context, None)
             .expect("generates material");
         change(&mut material);
         let name = KeyName::parse(&format!("key-{number}")).expect("parses");
@@ -129,7 +129,7 @@ impl TestCluster {
 
     fn material(&self, namespace: &NamespaceName, key_id: KeyId, version: u32) -> kms::WrappedMaterial {
         let bytes = &self.state.namespace(namespace).expect("namespace exists").kek_wrapped;
-        let kek = WrappedKek { epoch: EPOCH, bytes };
+        let kek = WrappedKek { epoch: EPOCH, bytes, key_set: 0, previous: &[] };
         let wrap_context = MaterialWrapContext { namespace, key_id, version, algorithm: kms::Algorithm::Aes256Gcm };
         self.keyring.wrap_material(kek, wrap_context, None).expect("generates material")
     }

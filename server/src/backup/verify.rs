@@ -143,7 +143,7 @@ fn check_material(state: &State, keyring: &Keyring) -> Result<u64, Refusal> {
     // The keys of a destroyed namespace can no longer be unwrapped.
     let live_keys = state.all_keys().filter(|((namespace, _), _)| state.check_not_destroyed(namespace).is_ok());
     for ((namespace, _), key) in live_keys {
-        let kek = keyring.namespace_key(namespace, probe::wrapped_key(state, namespace)?)?;
+        let wrapped_kek = probe::wrapped_key(state, namespace)?;
         let live_versions = state.all_versions(&key.id).filter(|(_, row)| row.state != kms::VersionState::Destroyed);
         for (version, row) in live_versions {
             let wrap_context = MaterialWrapContext { namespace, key_id: key.id, version, algorithm: key.algorithm };
@@ -151,6 +151,8 @@ fn check_material(state: &State, keyring: &Keyring) -> Result<u64, Refusal> {
                 let text = format!("cannot use version {version} of a key in namespace `{namespace}`: {reason}");
                 Refusal::new(types::Reason::Internal, text)
             };
+            let kek = keyring.namespace_key_of(namespace, wrapped_kek, kms::wrapping::split_key_set(&row.wrapped).0);
+            let kek = kek.map_err(|refusal| material_error(&refusal.message))?;
             let material = kms::wrapping::unwrap_material(kek.expose(), wrap_context, &row.wrapped);
             if !material.map_err(|fault| material_error(&fault))?.matches_public_key(&row.public) {
                 return Err(material_error(&"the private and public keys do not match"));

@@ -1,4 +1,4 @@
-//! Rotates keys that are due by their rotation period or by usage. Runs on the leader.
+//! Rotates keys that are due by their rotation period, by usage or after a compromise. Runs on the leader.
 
 use std::sync::Arc;
 

@@ -18,6 +18,7 @@ mod backup_schedule;
 mod certificate_expiry;
 mod clock_skew;
 mod compliance;
+mod compromise_recovery;
 mod destruction;
 mod detection;
 mod erasure;
@@ -96,6 +97,7 @@ pub(crate) fn start(
     tasks.spawn("issuer key refresh", issuer_keys::run(node(), unsealed()));
     tasks.spawn("ACME validation", acme_validation::run(node(), unsealed()));
     tasks.spawn("membership", membership::run(node(), unsealed()));
+    tasks.spawn("compromise recovery", compromise_recovery::run(unsealed()));
     tasks.spawn("responses", responses::run(node(), unsealed()));
     tasks.spawn("signal pruning", signal_pruning::run(unsealed()));
     tasks.spawn("finding pruning", finding_pruning::run(unsealed()));

@@ -16,7 +16,7 @@ use types::{NodeId, Reason, Refusal, RootId};
 use crate::common::errors::internal;
 use crate::keystore::key_transfer;
 use crate::keystore::key_transfer::StagedKeyTransfer;
-use crate::keystore::keyring::WrappedKek;
+use crate::keystore::keyring::namespace_kek;
 use crate::keystore::root_key::Root;
 use crate::keystore::seal::{SealError, ShamirParams};
 use crate::node::Node;
@@ -304,8 +304,7 @@ impl RootKeyRotator {
 fn build_activation(unsealed: &UnsealedNode, state: &State, epoch: u32, id: RootId) -> Result<Command, Refusal> {
     let active = state.root_epoch();
     let keks_wrapped = state.undestroyed_namespaces().map(|(name, row)| {
-        let kek = WrappedKek { epoch: active, bytes: &row.kek_wrapped };
-        Ok((name.clone(), unsealed.keyring.rewrap_namespace_key(kek, name, epoch)?))
+        Ok((name.clone(), unsealed.keyring.rewrap_namespace_key(namespace_kek(state, row), name, epoch)?))
     });
     let keks_wrapped = keks_wrapped.collect::<Result<Vec<_>, Refusal>>()?;
     let cluster =

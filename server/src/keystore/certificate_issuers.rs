@@ -7,11 +7,13 @@ use std::ops::Range;
 use ca::pki::{self, CertificateName, Chain, IssuerKey, IssuerUrls, LeafRequest, Subject};
 use ca::{IssueError, RequestedKey, Serial};
 use crypto::Secret;
+use kms::wrapping::{split_key_set, with_key_set};
 use state::rows::CertificateIssuerKey;
 use state::{SignedCertificate, State};
 use types::{CertificateProfileName, Millis, NamespaceName, Reason, Refusal, SpkiHash, Time};
 
 use crate::common::errors::{internal, log_internal};
+use crate::keystore::key_sets::{self, ClusterKeys};
 use crate::keystore::keyring::Keyring;
 
 /// A request for a certificate under a profile.
@@ -37,13 +39,13 @@ pub(crate) fn wrap(
     subject: &Subject,
 ) -> Result<CertificateIssuerKey, Refusal> {
     let id = ca::spki_hash(key.spki_der());
-    let (wrapping_key, salt) = (wrapping_key(keyring, state)?, crypto::entropy::array());
+    let (wrapping_key, salt) = (wrapping_key(keyring, state, state.key_set())?, crypto::entropy::array());
     let wrapped = crypto::wrap::wrap(wrapping_key.expose(), salt, &associated_data(id), key.pkcs8().expose());
     Ok(CertificateIssuerKey {
         id,
         key_type: key.key_type(),
         spki: key.spki_der().to_vec(),
-        key_wrapped: wrapped.map_err(internal)?,
+        key_wrapped: with_key_set(state.key_set(), wrapped.map_err(internal)?),
         csr: key.certificate_request(subject).map_err(internal)?,
     })
 }
@@ -53,8 +55,9 @@ pub(crate) fn wrap(
 /// # Errors
 /// Fails if the key is damaged or belongs to another cluster.
 pub(crate) fn load(keyring: &Keyring, state: &State, key: &CertificateIssuerKey) -> Result<IssuerKey, Refusal> {
-    let wrapping_key = wrapping_key(keyring, state)?;
-    let pkcs8 = crypto::wrap::unwrap(wrapping_key.expose(), &associated_data(key.id), &key.key_wrapped);
+    let (key_set, wrapped) = split_key_set(&key.key_wrapped);
+    let wrapping_key = wrapping_key(keyring, state, key_set)?;
+    let pkcs8 = crypto::wrap::unwrap(wrapping_key.expose(), &associated_data(key.id), wrapped);
     IssuerKey::from_pkcs8(key.key_type, pkcs8.map_err(log_internal)?.expose()).map_err(log_internal)
 }
 
@@ -117,9 +120,8 @@ fn build_certificate(
     })
 }
 
-fn wrapping_key(keyring: &Keyring, state: &State) -> Result<Secret<32>, Refusal> {
-    let cluster = state.cluster().ok_or_else(|| internal("the cluster is not initialized"))?;
-    keyring.certificate_issuer_wrapping_key(state.root_epoch(), &cluster.key_wrapped)
+fn wrapping_key(keyring: &Keyring, state: &State, key_set: u32) -> Result<Secret<32>, Refusal> {
+    Ok(key_sets::derive(&keyring.cluster_key_of(ClusterKeys::of(state)?, key_set)?, &[b"certificate issuer"]))
 }
 
 fn associated_data(id: SpkiHash) -> Vec<u8> {

@@ -22,8 +22,8 @@ struct CacheContents {
     versions: BTreeMap<(KeyId, u32), Arc<KeyMaterial>>,
     /// The locked memory used by the cached versions.
     locked_bytes: usize,
-    /// The unwrapped namespace keys.
-    namespaces: BTreeMap<NamespaceName, Arc<LockedSecret>>,
+    /// The unwrapped namespace keys, by key set.
+    namespaces: BTreeMap<NamespaceName, BTreeMap<u32, Arc<LockedSecret>>>,
     /// Destroyed versions are remembered because a request that still holds an older state could otherwise cache them
     /// again.
     destroyed: BTreeSet<(KeyId, u32)>,
@@ -56,18 +56,18 @@ impl KeyCache {
     }
 
     /// Returns a namespace key if it is cached.
-    pub(crate) fn namespace_key(&self, name: &NamespaceName) -> Option<Arc<LockedSecret>> {
-        self.0.read().namespaces.get(name).cloned()
+    pub(crate) fn namespace_key(&self, name: &NamespaceName, key_set: u32) -> Option<Arc<LockedSecret>> {
+        self.0.read().namespaces.get(name)?.get(&key_set).cloned()
     }
 
     /// Caches a namespace key. Returns false if the namespace has been destroyed, in which case the caller must not use
     /// the key.
     #[must_use]
-    pub(crate) fn insert_namespace_key(&self, name: &NamespaceName, kek: &Arc<LockedSecret>) -> bool {
+    pub(crate) fn insert_namespace_key(&self, name: &NamespaceName, key_set: u32, kek: &Arc<LockedSecret>) -> bool {
         let mut contents = self.0.write();
         let is_live = !contents.destroyed_namespaces.contains(name);
         if is_live {
-            contents.namespaces.insert(name.clone(), Arc::clone(kek));
+            contents.namespaces.entry(name.clone()).or_default().insert(key_set, Arc::clone(kek));
         }
         is_live
     }
@@ -155,12 +155,12 @@ mod tests {
         let (lost, kept) = (material(mine), material(other));
         assert!(cache.insert(&pay, (mine, 1), &lost) && cache.insert(&ns(), (other, 1), &kept));
         let kek = Arc::new(LockedSecret::new(&[3; 32]).expect("locks"));
-        assert!(cache.insert_namespace_key(&pay, &kek) && cache.insert_namespace_key(&ns(), &kek));
+        assert!(cache.insert_namespace_key(&pay, 0, &kek) && cache.insert_namespace_key(&ns(), 0, &kek));
         cache.wipe_namespaces(&BTreeSet::from([pay.clone()]), |key| *key == mine);
         assert!(cache.get((mine, 1)).is_none() && cache.get((other, 1)).is_some());
-        assert!(cache.namespace_key(&pay).is_none() && cache.namespace_key(&ns()).is_some());
+        assert!(cache.namespace_key(&pay, 0).is_none() && cache.namespace_key(&ns(), 0).is_some());
         assert_eq!(Arc::strong_count(&lost), 1, "the cache dropped its reference, so the last drop wipes the key");
         // Slow requests cannot cache the keys again.
-        assert!(!cache.insert(&pay, (mine, 1), &lost) && !cache.insert_namespace_key(&pay, &kek));
+        assert!(!cache.insert(&pay, (mine, 1), &lost) && !cache.insert_namespace_key(&pay, 0, &kek));
     }
 }

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
-use crypto::{LockedSecret, Secret, SecretBytes, kdf};
+use crypto::{LockedSecret, Secret, SecretBytes};
 use kms::wrapping::{self, MaterialWrapContext, RootWrapContext};
 use kms::{Algorithm, CheckValue, KeyMaterial, KeyUnwrapError, NewMaterial, WrappedMaterial};
 use parking_lot::RwLock;
@@ -16,6 +16,7 @@ use types::{ClusterId, NamespaceName, NodeId, Reason, Refusal, RootId, TokenId, 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::keystore::key_cache::KeyCache;
+use crate::keystore::key_sets::{self, ClusterKeys};
 use crate::keystore::root_key::Root;
 
 /// Maximum number of slow key generations that may be running or queued.
@@ -53,11 +54,27 @@ struct EpochKeys {
 pub(crate) struct WrappedKek<'a> {
     pub(crate) epoch: u32,
     pub(crate) bytes: &'a [u8],
+    /// The current key set.
+    pub(crate) key_set: u32,
+    /// The namespace's keys of the key sets just before it, oldest first.
+    pub(crate) previous: &'a [Vec<u8>],
+}
+
+impl WrappedKek<'_> {
+    /// Returns the key set in which the namespace was created.
+    pub(crate) fn first_key_set(&self) -> u32 {
+        self.key_set.saturating_sub(u32::try_from(self.previous.len()).unwrap_or(u32::MAX))
+    }
 }
 
 /// Returns a namespace's wrapped key encryption key, with the root key epoch of `state`.
 pub(crate) fn namespace_kek<'a>(state: &state::State, row: &'a state::rows::Namespace) -> WrappedKek<'a> {
-    WrappedKek { epoch: state.root_epoch(), bytes: &row.kek_wrapped }
+    WrappedKek {
+        epoch: state.root_epoch(),
+        bytes: &row.kek_wrapped,
+        key_set: state.key_set(),
+        previous: &row.previous_keks,
+    }
 }
 
 impl Keyring {
@@ -227,9 +244,12 @@ impl Keyring {
         binding: MaterialWrapContext<'_>,
         pregenerated: Option<&NewMaterial>,
     ) -> Result<WrappedMaterial, Refusal> {
-        let kek = self.namespace_key(binding.namespace, kek)?;
+        let (key_set, kek) = (kek.key_set, self.namespace_key(binding.namespace, kek)?);
         let wrap = |material: &NewMaterial| WrappedMaterial {
-            wrapped: wrapping::wrap_material(kek.expose(), binding, crypto::entropy::array(), material.secret.expose()),
+            wrapped: wrapping::with_key_set(
+                key_set,
+                wrapping::wrap_material(kek.expose(), binding, crypto::entropy::array(), material.secret.expose()),
+            ),
             public: material.public.clone(),
             origin: material.origin,
             check_value: CheckValue::from_secret(binding.algorithm, material.secret.expose()),
@@ -260,7 +280,7 @@ impl Keyring {
         if let Some(cached) = self.key_cache.get(id) {
             return Ok(cached);
         }
-        let kek = self.namespace_key(binding.namespace, kek)?;
+        let kek = self.namespace_key_of(binding.namespace, kek, wrapping::split_key_set(wrapped).0)?;
         let material =
             wrapping::unwrap_material(kek.expose(), binding, wrapped).map_err(|fault| unwrap_failure(&fault))?;
         let material = Arc::new(material);
@@ -303,27 +323,6 @@ impl Keyring {
         let root = self.root(epoch)?;
         let result = wrapping::unwrap_cluster_key(root.dangerous_bytes(), self.root_binding(epoch), wrapped);
         result.map_err(|fault| unwrap_failure(&fault))
-    }
-
-    /// Derives the key that wraps the API roots' private keys. It comes from the cluster key rather than the root key,
-    /// so that a root key rotation does not have to rewrap them.
-    ///
-    /// # Errors
-    /// Fails if the cluster key cannot be unwrapped.
-    pub(crate) fn api_root_wrapping_key(&self, epoch: u32, cluster_key: &[u8]) -> Result<Secret<32>, Refusal> {
-        self.derive_from_cluster_key(epoch, cluster_key, &[b"api root"])
-    }
-
-    /// Like [`Self::api_root_wrapping_key`], for the private keys of certificate issuers.
-    ///
-    /// # Errors
-    /// Fails if the cluster key cannot be unwrapped.
-    pub(crate) fn certificate_issuer_wrapping_key(
-        &self,
-        epoch: u32,
-        cluster_key: &[u8],
-    ) -> Result<Secret<32>, Refusal> {
-        self.derive_from_cluster_key(epoch, cluster_key, &[b"certificate issuer"])
     }
 
     /// Derives the Ed25519 seed of the key that signs audit checkpoints. `cluster_key` is the wrapped cluster key.
@@ -374,17 +373,17 @@ impl Keyring {
     }
 
     /// Returns an HMAC of the concatenated `parts`, for a value that must not appear in an audit record. Equal values
-    /// have equal pseudonyms for the lifetime of the cluster. `cluster_key` is the wrapped cluster key.
+    /// have equal pseudonyms for the lifetime of the cluster.
     ///
     /// # Errors
     /// Fails if the cluster key cannot be unwrapped.
-    pub(crate) fn pseudonym(&self, epoch: u32, cluster_key: &[u8], parts: &[&[u8]]) -> Result<[u8; 32], Refusal> {
+    pub(crate) fn pseudonym(&self, keys: ClusterKeys<'_>, parts: &[&[u8]]) -> Result<[u8; 32], Refusal> {
         let key = if let Some(cached) = self.pseudonym_key.get() {
             cached
         } else {
-            // Derived from the cluster key because the root key is discarded after a rotation, which would make older
-            // records unsearchable. HKDF separates this use of the cluster key from signing.
-            let derived = self.derive_from_cluster_key(epoch, cluster_key, &[b"audit"])?;
+            // Derived from the first cluster key, because a key that changes would make older records unsearchable.
+            // HKDF separates this use of the cluster key from signing.
+            let derived = key_sets::derive(&self.cluster_key_of(keys, 0)?, &[b"audit"]);
             self.pseudonym_key.get_or_init(|| derived)
         };
         Ok(crypto::mac::hmac_sha256(key.expose(), parts))
@@ -392,17 +391,21 @@ impl Keyring {
 
     /// Unwraps `cluster_key`, and derives from it the key for the purpose that `info` names.
     fn derive_from_cluster_key(&self, epoch: u32, cluster_key: &[u8], info: &[&[u8]]) -> Result<Secret<32>, Refusal> {
-        let pkcs8 = self.cluster_key(epoch, cluster_key)?;
-        Ok(kdf::extract_sha512(b"chancery cluster key v1", pkcs8.expose()).expand(info))
+        Ok(key_sets::derive(&self.cluster_key(epoch, cluster_key)?, info))
     }
 
-    fn wrap_namespace_key(&self, epoch: u32, namespace: &NamespaceName, kek: &[u8; 32]) -> Result<Vec<u8>, Refusal> {
+    pub(super) fn wrap_namespace_key(
+        &self,
+        epoch: u32,
+        namespace: &NamespaceName,
+        kek: &[u8; 32],
+    ) -> Result<Vec<u8>, Refusal> {
         let root = self.root(epoch)?;
         let salt = crypto::entropy::array();
         Ok(wrapping::wrap_namespace_key(root.dangerous_bytes(), self.root_binding(epoch), namespace, salt, kek))
     }
 
-    /// Returns a namespace key, unwrapping and caching it on first use.
+    /// Returns the current namespace key, unwrapping and caching it on first use.
     ///
     /// # Errors
     /// Fails if the key cannot be unwrapped or the namespace was just destroyed.
@@ -411,18 +414,44 @@ impl Keyring {
         namespace: &NamespaceName,
         kek: WrappedKek<'_>,
     ) -> Result<Arc<LockedSecret>, Refusal> {
-        if let Some(cached) = self.key_cache.namespace_key(namespace) {
+        self.namespace_key_of(namespace, kek, kek.key_set)
+    }
+
+    /// Like [`Self::namespace_key`], for any key set. Never wrap anything under a key of an earlier one.
+    ///
+    /// # Errors
+    /// Also fails if the namespace has no key in `key_set`.
+    pub(crate) fn namespace_key_of(
+        &self,
+        namespace: &NamespaceName,
+        kek: WrappedKek<'_>,
+        key_set: u32,
+    ) -> Result<Arc<LockedSecret>, Refusal> {
+        if let Some(cached) = self.key_cache.namespace_key(namespace, key_set) {
             return Ok(cached);
         }
-        let kek = Arc::new(self.unwrap_namespace_key(namespace, kek)?);
-        if !self.key_cache.insert_namespace_key(namespace, &kek) {
+        let kek = Arc::new(if key_set == kek.key_set {
+            self.unwrap_namespace_key(namespace, kek)?
+        } else {
+            let position = key_set.checked_sub(kek.first_key_set());
+            let wrapped = position.and_then(|position| kek.previous.get(position as usize));
+            let wrapped = wrapped.ok_or_else(|| unwrap_failure(&KeyUnwrapError::Invalid))?;
+            let successor = self.namespace_key_of(namespace, kek, key_set.saturating_add(1))?;
+            wrapping::unwrap_previous_namespace_key(successor.expose(), namespace, key_set, wrapped)
+                .map_err(|fault| unwrap_failure(&fault))?
+        });
+        if !self.key_cache.insert_namespace_key(namespace, key_set, &kek) {
             return Err(Refusal::new(Reason::NamespaceClosed, "this namespace was just destroyed"));
         }
         Ok(kek)
     }
 
-    fn unwrap_namespace_key(&self, namespace: &NamespaceName, kek: WrappedKek<'_>) -> Result<LockedSecret, Refusal> {
-        let WrappedKek { epoch, bytes } = kek;
+    pub(super) fn unwrap_namespace_key(
+        &self,
+        namespace: &NamespaceName,
+        kek: WrappedKek<'_>,
+    ) -> Result<LockedSecret, Refusal> {
+        let WrappedKek { epoch, bytes, .. } = kek;
         let root = self.root(epoch)?;
         let result = wrapping::unwrap_namespace_key(root.dangerous_bytes(), self.root_binding(epoch), namespace, bytes);
         result.map_err(|fault| unwrap_failure(&fault))
@@ -480,7 +509,7 @@ mod tests {
         let place = place(&namespace);
         let ours = keyring(&[1; 32]);
         let kek = ours.generate_namespace_key(1, &namespace).expect("generates");
-        let kek = WrappedKek { epoch: 1, bytes: &kek };
+        let kek = WrappedKek { epoch: 1, bytes: &kek, key_set: 0, previous: &[] };
         let wrapped = ours.wrap_material(kek, place, None).expect("generates").wrapped;
         assert!(ours.material(kek, place, &wrapped).is_ok());
         assert!(keyring(&[1; 32]).material(kek, place, &wrapped).is_ok());
@@ -496,12 +525,12 @@ mod tests {
         let place = place(&namespace);
         let ours = keyring(&[1; 32]);
         let old = ours.generate_namespace_key(1, &namespace).expect("generates");
-        let old = WrappedKek { epoch: 1, bytes: &old };
+        let old = WrappedKek { epoch: 1, bytes: &old, key_set: 0, previous: &[] };
         let wrapped = ours.wrap_material(old, place, None).expect("generates").wrapped;
         assert!(ours.rewrap_namespace_key(old, &namespace, 2).is_err(), "the root key has not been added yet");
         ours.add_root_key(Arc::new(root(2, &[2; 32])));
         let new = ours.rewrap_namespace_key(old, &namespace, 2).expect("wraps");
-        let new = WrappedKek { epoch: 2, bytes: &new };
+        let new = WrappedKek { epoch: 2, bytes: &new, key_set: 0, previous: &[] };
         let later = Keyring::new(ClusterId([1; 16]), [root(2, &[2; 32])]);
         assert!(later.material(new, place, &wrapped).is_ok());
         assert!(later.material(old, place, &wrapped).is_ok(), "the material is cached");
@@ -527,7 +556,7 @@ mod tests {
     fn pseudonyms_survive_rotation_and_differ_between_clusters() {
         let pseudonym = |keyring: &Keyring, epoch, pkcs8: u8, value: &[u8]| {
             let wrapped = keyring.wrap_cluster_key(epoch, &SecretBytes::from_vec(vec![pkcs8; 138])).expect("wraps");
-            keyring.pseudonym(epoch, &wrapped, &[value]).expect("derives")
+            keyring.pseudonym(ClusterKeys { epoch, current: &wrapped, previous: &[] }, &[value]).expect("derives")
         };
         let ours = keyring(&[1; 32]);
         let before = pseudonym(&ours, 1, 7, b"acme");

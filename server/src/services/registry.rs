@@ -224,6 +224,10 @@ pub(crate) static OPERATIONS: &[Operation] = &[
     mutation::<cluster::ResetTimeRequest>().http("POST /v1/cluster:resetTime"),
     mutation::<cluster::ConfirmTimeRequest>().http("POST /v1/cluster:confirmTime"),
     mutation::<cluster::UpgradeRequest>().http("POST /v1/cluster:upgrade"),
+    mutation::<cluster::StartRecoveryRequest>().http("POST /v1/recovery:start"),
+    query::<cluster::GetRecoveryRequest>().http("GET /v1/recovery"),
+    mutation::<cluster::FinishRecoveryRequest>().http("POST /v1/recovery:finish"),
+    custom::<cluster::GetPinsRequest>(),
     server_streaming::<cluster::CreateBackupRequest, _>(),
     query::<cluster::ListBackupsRequest>().http("GET /v1/backups"),
     // Seals and the root key
@@ -291,7 +295,7 @@ mod tests {
     use crate::pipeline::operation::Handler;
 
     /// These work only on the admin socket, which does not serve HTTP.
-    const WITHOUT_HTTP: [&str; 2] = ["ClusterService.Init", "SealService.RecoverOperator"];
+    const WITHOUT_HTTP: [&str; 3] = ["ClusterService.Init", "RecoveryService.GetPins", "SealService.RecoverOperator"];
 
     #[test]
     fn registry_matches_proto_files() {

@@ -9,10 +9,10 @@ use types::{AgentName, NodeId, Preconditions, Principal, Revision, Time};
 use super::{
     AccessTokenCommand, AcmeCommand, AgentCommand, AliasCommand, ApiTlsCommand, ApprovalCommand, AttestorCommand,
     AuditCommand, AuthorityCommand, CertificateCommand, CertificateIssuerCommand, CertificateProfileCommand,
-    ClusterCommand, ComplianceCommand, DetectionCommand, EntryCommand, FederationCommand, FindingCommand, GroupCommand,
-    HoldCommand, IdempotencyKey, IssuerCommand, JoinTokenCommand, KeyCommand, NamespaceCommand, NodeCommand,
-    OperatorCommand, PeerUnsealCommand, PolicyCommand, PostureCommand, ResponseCommand, RevocationCommand, RoleCommand,
-    RootKeyCommand, ScimCommand, SignalCommand, SubjectCommand, UsageCommand,
+    ClusterCommand, ComplianceCommand, CompromiseCommand, DetectionCommand, EntryCommand, FederationCommand,
+    FindingCommand, GroupCommand, HoldCommand, IdempotencyKey, IssuerCommand, JoinTokenCommand, KeyCommand,
+    NamespaceCommand, NodeCommand, OperatorCommand, PeerUnsealCommand, PolicyCommand, PostureCommand, ResponseCommand,
+    RevocationCommand, RoleCommand, RootKeyCommand, ScimCommand, SignalCommand, SubjectCommand, UsageCommand,
 };
 
 /// An entry of the replicated log, as passed to `apply`.
@@ -155,6 +155,8 @@ commands! {
     Certificate(CertificateCommand),
     /// ACME keys, accounts and orders.
     Acme(AcmeCommand),
+    /// Recovery from a compromised node.
+    Compromise(CompromiseCommand),
 }
 
 /// The result of an accepted command. Together with the applied state, it is enough to respond to the caller and to

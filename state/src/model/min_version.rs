@@ -1,6 +1,6 @@
 //! The cluster version that each command needs (`docs/spec/compatibility.md`).
 
-use kms::Algorithm;
+use kms::{Algorithm, RotationCause};
 use types::Role;
 use types::approvals::ApprovalKind;
 
@@ -61,6 +61,8 @@ impl Command {
             Self::Subject(_) | Self::Hold(_) => 2,
             Self::CertificateIssuer(_) | Self::CertificateProfile(_) | Self::Certificate(_) => 2,
             Self::Acme(_) => 2,
+            Self::Compromise(_) => 2,
+            Self::Key(KeyCommand::AddVersion { cause: RotationCause::Compromise, .. }) => 2,
             Self::Namespace(NamespaceCommand::Create { settings, .. } | NamespaceCommand::Update { settings, .. })
                 if settings.subjects_max.is_some() || !settings.path_prefixes.is_empty() =>
             {

@@ -172,6 +172,10 @@ pub struct Namespace {
     /// [`Time::NEVER`] if a restore removed it.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub removed_path_prefixes: BTreeMap<String, Time>,
+    /// The key-encryption keys that compromise recoveries replaced, oldest first. Each is wrapped under the next, and
+    /// the last under the current one.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub previous_keks: Vec<Vec<u8>>,
 }
 
 impl Namespace {
@@ -191,6 +195,7 @@ impl Namespace {
             lifecycle: NamespaceLifecycle::Active,
             revision,
             removed_path_prefixes: BTreeMap::new(),
+            previous_keks: Vec::new(),
         }
     }
 

@@ -47,7 +47,8 @@ pub enum NodeCommand {
         /// Remove the node even if the end of its audit log is unknown, or less than a majority of voters would be up
         /// afterward.
         forced: bool,
-        /// Whether the node's keys may be compromised. If so, its authorities are tainted.
+        /// Whether the node's keys may be compromised. If so, its authorities are tainted, and from cluster version 2
+        /// a compromise recovery starts.
         compromised: bool,
     },
     /// Records that a removed node's lease has expired.

@@ -79,6 +79,7 @@ impl State {
             (TableId::AcmeKeys, self.acme_keys.recompute_sum()),
             (TableId::AcmeAccounts, self.acme_accounts.recompute_sum()),
             (TableId::AcmeOrders, self.acme_orders.recompute_sum()),
+            (TableId::Compromise, self.compromise.recompute_sum()),
         ];
         for (stored, actual) in self.sums().into_iter().zip(recomputed) {
             if stored != actual {

@@ -47,7 +47,7 @@ impl State {
     }
 
     /// Returns the incrementally maintained sum of each table.
-    pub(super) fn sums(&self) -> [(TableId, RowSum); 65] {
+    pub(super) fn sums(&self) -> [(TableId, RowSum); 66] {
         [
             (self.cluster.id(), *self.cluster.sum()),
             (self.namespaces.id(), *self.namespaces.sum()),
@@ -114,12 +114,13 @@ impl State {
             (self.acme_keys.id(), *self.acme_keys.sum()),
             (self.acme_accounts.id(), *self.acme_accounts.sum()),
             (self.acme_orders.id(), *self.acme_orders.sum()),
+            (self.compromise.id(), *self.compromise.sum()),
         ]
     }
 
     /// Adds up the table sums and the progress row. That row changes with every entry, so it is hashed on demand
     /// instead of on every write.
-    pub(super) fn total_sum(&self, sums: [(TableId, RowSum); 65]) -> RowSum {
+    pub(super) fn total_sum(&self, sums: [(TableId, RowSum); 66]) -> RowSum {
         let mut total = RowSum::default();
         for (_, sum) in sums {
             total.merge(&sum);

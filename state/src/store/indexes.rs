@@ -162,7 +162,7 @@ impl Indexes {
         usage: Option<&VersionUsage>,
     ) {
         let was_due = self.usage_rotations.get(namespace).is_some_and(|set| set.contains(name));
-        let is_due = key.is_usage_rotation_due(usage);
+        let is_due = key.is_usage_rotation_due(usage) || key.is_compromise_rotation_due();
         if was_due != is_due {
             edit_set(&mut self.usage_rotations, namespace, |set| {
                 if is_due {

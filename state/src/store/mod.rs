@@ -33,11 +33,11 @@ use self::table::{Table, TableId};
 use crate::model::{
     AccessToken, AcmeAccount, AcmeKey, AcmeOrder, ActivityCoverage, ActivityCursor, Agent, Alias, ApiTls,
     ApprovalRules, Attestor, AuditLog, AuditSink, Authored, Certificate, CertificateIssuer, CertificateProfile,
-    CheckStatus, Cluster, ComplianceException, Destruction, ErasureReport, Federation, Finding, FindingId,
-    GenerationHistory, Group, Hold, IdempotencyRecord, Issuer, JournalRow, LastUse, Namespace, Node, Operator,
-    PeerUnseal, PendingChange, PolicySet, Progress, Quarantine, Recovery, RemovedNode, Report, Response, RoleGrant,
-    RootKeys, ScimGroup, ScimUser, SecuritySettings, Settings, Signals, Subject, SvidRevocation, Token, Version,
-    VersionKey,
+    CheckStatus, Cluster, ComplianceException, CompromiseRecovery, Destruction, ErasureReport, Federation, Finding,
+    FindingId, GenerationHistory, Group, Hold, IdempotencyRecord, Issuer, JournalRow, LastUse, Namespace, Node,
+    Operator, PeerUnseal, PendingChange, PolicySet, Progress, Quarantine, Recovery, RemovedNode, Report, Response,
+    RoleGrant, RootKeys, ScimGroup, ScimUser, SecuritySettings, Settings, Signals, Subject, SvidRevocation, Token,
+    Version, VersionKey,
 };
 
 /// The complete replicated state of the cluster.
@@ -136,6 +136,8 @@ pub struct State {
     acme_keys: Table<(NamespaceName, AcmeKeyId), AcmeKey>,
     acme_accounts: Table<(NamespaceName, AcmeAccountId), AcmeAccount>,
     acme_orders: Table<(NamespaceName, AcmeOrderId), AcmeOrder>,
+    /// Empty until the first compromise recovery.
+    compromise: Table<(), CompromiseRecovery>,
     indexes: Indexes,
 }
 
@@ -210,6 +212,7 @@ impl State {
             acme_keys: Table::new(TableId::AcmeKeys),
             acme_accounts: Table::new(TableId::AcmeAccounts),
             acme_orders: Table::new(TableId::AcmeOrders),
+            compromise: Table::new(TableId::Compromise),
             indexes: Indexes::default(),
         }
     }
@@ -314,4 +317,5 @@ tables! {
     acme_key_table = acme_keys: (NamespaceName, AcmeKeyId) => AcmeKey;
     acme_account_table = acme_accounts: (NamespaceName, AcmeAccountId) => AcmeAccount;
     acme_order_table = acme_orders: (NamespaceName, AcmeOrderId) => AcmeOrder;
+    compromise_row = compromise: () => CompromiseRecovery;
 }

@@ -92,6 +92,7 @@ pub(crate) enum TableId {
     AcmeKeys = 64,
     AcmeAccounts = 65,
     AcmeOrders = 66,
+    Compromise = 67,
 }
 
 impl TableId {
@@ -165,6 +166,7 @@ impl TableId {
             T::AcmeKeys,
             T::AcmeAccounts,
             T::AcmeOrders,
+            T::Compromise,
         ]
         .into_iter()
         .find(|id| *id as u8 == byte)
@@ -282,10 +284,10 @@ mod tests {
 
     #[test]
     fn table_numbers_round_trip() {
-        for byte in 1..=66 {
+        for byte in 1..=67 {
             assert_eq!(TableId::from_byte(byte).map(|id| id as u8), Some(byte));
         }
         assert_eq!(TableId::from_byte(0), None);
-        assert_eq!(TableId::from_byte(67), None);
+        assert_eq!(TableId::from_byte(68), None);
     }
 }

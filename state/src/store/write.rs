@@ -21,10 +21,10 @@ use super::table::{Table, TableId};
 use crate::model::{
     AccessToken, ActivityCoverage, ActivityCursor, Agent, Alias, ApiTls, ApprovalRules, Attestor, AuditLog, AuditSink,
     Authored, Certificate, CertificateIssuer, CertificateProfile, CheckStatus, Cluster, ComplianceException,
-    Destruction, ErasureReport, Federation, Finding, FindingId, GenerationHistory, Group, Hold, IdempotencyRecord,
-    Issuer, JournalRow, LastUse, Namespace, Node, Operator, PeerUnseal, PendingChange, PolicySet, Progress, Quarantine,
-    Recovery, RemovedNode, Report, Response, RoleGrant, RootKeys, ScimGroup, ScimUser, SecuritySettings, Settings,
-    Signals, Subject, SvidRevocation, Token, Version, VersionKey,
+    CompromiseRecovery, Destruction, ErasureReport, Federation, Finding, FindingId, GenerationHistory, Group, Hold,
+    IdempotencyRecord, Issuer, JournalRow, LastUse, Namespace, Node, Operator, PeerUnseal, PendingChange, PolicySet,
+    Progress, Quarantine, Recovery, RemovedNode, Report, Response, RoleGrant, RootKeys, ScimGroup, ScimUser,
+    SecuritySettings, Settings, Signals, Subject, SvidRevocation, Token, Version, VersionKey,
 };
 
 impl State {
@@ -105,6 +105,10 @@ impl State {
         self.root_keys.put((), row);
     }
 
+    pub(crate) fn put_compromise(&mut self, row: CompromiseRecovery) {
+        self.compromise.put((), row);
+    }
+
     pub(crate) fn put_report(&mut self, id: NodeId, row: Report) {
         self.reports.put(id, row);
     }
@@ -129,9 +133,10 @@ impl State {
     pub(crate) fn put_key(&mut self, namespace: NamespaceName, name: KeyName, row: kms::Key) {
         let row_key = (namespace, name);
         let old = self.keys.get(&row_key);
-        let usage_is_counted = row.usage.is_counted() || old.is_some_and(|old| old.usage.is_counted());
+        let may_become_due = |key: &kms::Key| key.usage.is_counted() || key.exposed_through > 0;
+        let affects_usage_index = may_become_due(&row) || old.is_some_and(may_become_due);
         self.indexes.update_key((&row_key.0, &row_key.1), old, &row);
-        if usage_is_counted {
+        if affects_usage_index {
             self.indexes.set_usage((&row_key.0, &row_key.1), &row, self.usages.get(&(row.id, row.primary)));
         }
         self.keys.put(row_key, row);
@@ -695,6 +700,7 @@ impl State {
             TableId::AcmeKeys => row(table, bytes).map(|(key, row)| self.put_acme_key(key, row)),
             TableId::AcmeAccounts => row(table, bytes).map(|(key, row)| self.put_acme_account(key, row)),
             TableId::AcmeOrders => row(table, bytes).map(|(key, row)| self.put_acme_order(key, row)),
+            TableId::Compromise => row(table, bytes).map(|((), row)| self.put_compromise(row)),
         }
     }
 }
@@ -779,6 +785,7 @@ pub(crate) fn write_rows<E>(state: &State, sink: &mut impl FnMut(&[u8]) -> Resul
         acme_keys,
         acme_accounts,
         acme_orders,
+        compromise,
         indexes: _,
     } = state;
     macro_rules! tables {
@@ -794,6 +801,7 @@ pub(crate) fn write_rows<E>(state: &State, sink: &mut impl FnMut(&[u8]) -> Resul
         scim_users scim_groups signals postures
         rules indicator_lists canaries windows security_settings findings responses subjects holds
         exceptions check_statuses certificate_issuers certificate_profiles certificates acme_keys acme_accounts acme_orders
+        compromise
     }
     Ok(())
 }

@@ -161,7 +161,7 @@ pub(crate) fn key_capacity(state: &State, max: usize, max_with_tombstones: usize
 /// Checks that one more version of an existing key fits. Automatic rotations are exempt.
 pub(crate) fn version_capacity(state: &State, cause: RotationCause, max: usize) -> Result<(), Refusal> {
     let count = state.indexes().later_versions.len();
-    if count < max || matches!(cause, RotationCause::Schedule | RotationCause::Count) {
+    if count < max || cause.is_automatic() {
         return Ok(());
     }
     let message = format!(

@@ -14,6 +14,7 @@ pub(crate) mod acme;
 pub(crate) mod backup;
 mod checks;
 pub(crate) mod cluster;
+pub(crate) mod compromise;
 pub(crate) mod context;
 mod data_subjects;
 pub(crate) mod description;
@@ -96,11 +97,13 @@ pub(crate) fn describe(command: &Command) -> Description<'_> {
         Command::CertificateProfile(command) => pki::profiles::describe(command),
         Command::Certificate(command) => pki::certificates::describe(command),
         Command::Acme(command) => acme::describe(command),
+        Command::Compromise(command) => compromise::describe(command),
     }
 }
 
 /// Routes a command to its area's `apply`.
 pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &Command) -> HandlerResult {
+    compromise::exposure::check_not_exposed(ctx.state, command)?;
     match command {
         Command::Key(command) => keys::apply(ctx, command),
         Command::Alias(command) => aliases::apply(ctx, command),
@@ -139,6 +142,7 @@ pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &Command) -> HandlerRes
         Command::CertificateProfile(command) => pki::profiles::apply(ctx, command),
         Command::Certificate(command) => pki::certificates::apply(ctx, command),
         Command::Acme(command) => acme::apply(ctx, command),
+        Command::Compromise(command) => compromise::apply(ctx, command),
     }
 }
 

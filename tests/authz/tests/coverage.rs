@@ -25,6 +25,7 @@ fn every_rpc_has_an_sdk_method() {
         AcmeService.UpdateAcmeAuthorization
         ClusterService.GetTrustDocument
         ClusterService.Init
+        RecoveryService.GetPins
         SealService.RecoverOperator
     "#]]
     .assert_eq(&rpcs_unused_in("client/src/api", |_| true));

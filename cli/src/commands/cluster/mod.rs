@@ -4,6 +4,7 @@ pub(crate) mod join_tokens;
 pub(crate) mod nodes;
 #[cfg(feature = "server")]
 pub(crate) mod offline;
+pub(crate) mod recovery;
 pub(crate) mod settings;
 
 use chancery_client::proto::cluster::v1::{ClusterStatus, GetStatusRequest, NodeRole, NodeStatus};
@@ -46,14 +47,16 @@ pub(crate) enum ClusterCommand {
         /// end of an unreachable node's audit log stays unknown
         #[arg(long)]
         force: bool,
-        /// Treat the node's keys as compromised: taint its authority, which is removed from the bundle once every
-        /// certificate it signed has been replaced
+        /// Treat the node's keys as compromised: taint its authority, and replace every secret of the cluster
         ///
-        /// This does not change the cluster's keys, which the node held in memory while it was unsealed. Rotate and
-        /// destroy the keys that the node could read (docs/threat-model.md).
+        /// This ends all logins and tokens, and every client must be pinned again. Continue with `cluster recovery
+        /// status` (docs/operate/compromised-node.md).
         #[arg(long)]
         compromised: bool,
     },
+    /// Follow and finish the recovery from a compromised node
+    #[command(subcommand)]
+    Recovery(recovery::RecoveryCommand),
     /// Create a one-time join token for a node that replaces another
     ///
     /// Start the new node with `chancery server --join FILE`. Once it is a voter, the old node is removed, whether or
@@ -168,6 +171,7 @@ pub(crate) async fn run(command: ClusterCommand, context: &Context) -> Result<()
         ClusterCommand::SetAddresses(args) => offline::set_addresses(args, context),
         #[cfg(feature = "server")]
         ClusterCommand::Recover(args) => offline::recover(args, context).await,
+        ClusterCommand::Recovery(command) => recovery::run(command, context).await,
         ClusterCommand::Upgrade => nodes::upgrade(context).await,
         ClusterCommand::Lease(command) => settings::lease(command, context).await,
         ClusterCommand::ResetTime => settings::reset_time(context).await,

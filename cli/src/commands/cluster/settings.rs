@@ -50,6 +50,8 @@ pub(crate) struct SettingsView {
     recovered_operators: Vec<OperatorView>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     certificate_issuer_warnings: Vec<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    recovery_start_time: Option<String>,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     peer_unseal_enabled: bool,
 }
@@ -96,6 +98,7 @@ impl SettingsView {
             peer_unseal_enabled: wire.peer_unseal_enabled,
             recovered_operators: wire.recovered_operators.iter().cloned().map(OperatorView::from).collect(),
             certificate_issuer_warnings: wire.certificate_issuer_warnings.clone(),
+            recovery_start_time: rfc3339(wire.recovery_start_time.as_ref()),
         }
     }
 
@@ -112,6 +115,11 @@ impl SettingsView {
             .chain(clock_jump)
             .chain(step)
             .chain(peers)
+            .chain(self.recovery_start_time.iter().map(|time| {
+                format!(
+                    "warning: the recovery that started {time} is not finished: see `chancery cluster recovery status`"
+                )
+            }))
             .chain(self.recovered_operators.iter().filter_map(recovered_admin_warning))
             .chain(self.certificate_issuer_warnings.iter().map(|text| format!("warning: {}", printable(text))))
             .collect()

@@ -5,6 +5,7 @@ pub(crate) mod init;
 pub(crate) mod join_tokens;
 pub(crate) mod maintenance;
 pub(crate) mod membership;
+mod recovery;
 pub(crate) mod settings;
 
 use audit::Detail;
@@ -43,6 +44,11 @@ impl Mutation for wire::CreateJoinTokenRequest {
     fn command(&self, context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
         // A token is valid only while its creator is, and the state can tell that only for a break-glass admin.
         context.state.check_break_glass_admin(&context.caller.principal, "create a join token")?;
+        if context.state.unfinished_recovery().is_some_and(|row| !row.has_new_root_key()) {
+            let text = "a join token would derive from the root key that a compromised node had: try again when \
+                        `chancery cluster recovery status` shows that it was replaced";
+            return Err(Refusal::new(Reason::PreconditionFailed, text));
+        }
         let id = derive_token_id(context);
         let secret = context.keyring.token_secret(context.state.root_epoch(), id)?;
         let ttl = self.ttl.as_ref().map(|ttl| time::parse_duration("ttl", ttl)).transpose()?;
@@ -292,6 +298,7 @@ impl Query for wire::GetStatusRequest {
             unconfirmed_clock_jump: unconfirmed_clock_jump(&context.state),
             recovered_operators: recovered_admins(&context.state),
             certificate_issuer_warnings: crate::services::wire::pki::renewal_warnings(&context.state),
+            recovery_start_time: context.state.unfinished_recovery().and_then(|row| time::timestamp(row.started)),
             peer_unseal_enabled: context.state.peer_unseal().is_some_and(|row| row.enabled),
         };
         Ok((response, Detail::new()))

@@ -14,6 +14,7 @@ use types::{Action, Reason, Refusal, limits};
 
 use super::key_usage::required_purpose;
 use crate::common::grpc_status;
+use crate::keystore::key_sets::ClusterKeys;
 use crate::pipeline::query::QueryContext;
 use crate::services::keys::find_key;
 
@@ -51,11 +52,7 @@ impl PseudonymFields {
 
 /// Returns an HMAC of the concatenated `parts`, for data that must not appear in an audit record.
 pub(crate) fn pseudonym(context: &QueryContext<'_>, parts: &[&[u8]]) -> Result<[u8; 32], Refusal> {
-    let row = context
-        .state
-        .cluster()
-        .ok_or_else(|| Refusal::new(Reason::NotInitialized, "the cluster is not initialized"))?;
-    context.unsealed.keyring.pseudonym(context.state.root_epoch(), &row.key_wrapped, parts)
+    context.unsealed.keyring.pseudonym(ClusterKeys::of(&context.state)?, parts)
 }
 
 /// Applies `operation` to each item that has not failed, yielding to other tasks periodically.

@@ -161,7 +161,7 @@ fn is_namespace_missing(state: &State, parent: &str) -> bool {
 }
 
 /// Checks the size of a batch and the state of its namespace, and returns the namespace's secrets.
-fn open_keys(context: &QueryContext<'_>, items: usize, bytes: usize) -> Result<SubjectKeys, Refusal> {
+fn open_keys<'a>(context: &'a QueryContext<'_>, items: usize, bytes: usize) -> Result<SubjectKeys<'a>, Refusal> {
     check_batch_size(items, bytes)?;
     let namespace = context.target.namespace()?;
     context.state.check_usable(namespace)?;
@@ -194,7 +194,7 @@ async fn refresh(context: &QueryContext<'_>) -> Result<StateView, Refusal> {
 async fn create_keys(
     context: &QueryContext<'_>,
     state: &StateView,
-    keys: &SubjectKeys,
+    keys: &SubjectKeys<'_>,
     subjects: Vec<SubjectHash>,
 ) -> Result<(), Refusal> {
     context.node.rate_limits.check_disk_allows_changes()?;

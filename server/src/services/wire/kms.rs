@@ -122,6 +122,7 @@ const fn cause(cause: RotationCause) -> wire::RotationCause {
         RotationCause::Operator => wire::RotationCause::Operator,
         RotationCause::Schedule => wire::RotationCause::Schedule,
         RotationCause::Count => wire::RotationCause::Count,
+        RotationCause::Compromise => wire::RotationCause::Compromise,
     }
 }
 

@@ -271,7 +271,7 @@ impl State {
         self.remove_policy_set(&Scope::Namespace(name.clone()));
         self.put_namespace(
             name.clone(),
-            Namespace { lifecycle, kek_wrapped: Vec::new(), revision: at.revision, ..row },
+            Namespace { lifecycle, kek_wrapped: Vec::new(), previous_keks: Vec::new(), revision: at.revision, ..row },
         );
         let root_epoch = self.root_epoch();
         let (key, versions, nodes) = (*id, Vec::new(), Vec::new());

@@ -13,12 +13,12 @@ use crate::model::{
     RemovedNode, Reply, Report, SealKind,
 };
 use crate::store::State;
-use crate::subjects::checks;
 use crate::subjects::context::{ApplyContext, HandlerResult, hex, refuse};
 use crate::subjects::description::{Actor, Approval, Description, Impact, Target};
 use crate::subjects::identity::authorities::{self, DeactivationReason};
 use crate::subjects::keys::erasure;
 use crate::subjects::seal::peer_unseal;
+use crate::subjects::{checks, compromise};
 
 pub(crate) fn describe(command: &NodeCommand) -> Description<'_> {
     let by_itself =
@@ -329,6 +329,9 @@ pub(crate) fn remove(
     let reason = if compromised { DeactivationReason::Compromised } else { DeactivationReason::Lost };
     authorities::deactivate(ctx, |authority| authority.node == node, reason)?;
     clear_replacement(ctx, node);
+    if compromised {
+        compromise::begin(ctx, Some(node));
+    }
     ctx.bump_global_revision();
     ctx.bump_trust_revision();
     ctx.audit_text("spki_sha256", &row.info.spki.to_hex());

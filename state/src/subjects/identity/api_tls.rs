@@ -40,6 +40,11 @@ pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &ApiTlsCommand) -> Hand
         (ApiTlsCommand::Prepare(_) | ApiTlsCommand::Activate(_) | ApiTlsCommand::SetNames(_), None) => {
             return refuse(Reason::NoAuthority, "the cluster has no API root yet: try again in a moment");
         }
+        (ApiTlsCommand::Prepare(_), Some(_)) if ctx.state.unfinished_recovery().is_some() => {
+            let message =
+                "the recovery from a compromise replaces the API root: see `chancery cluster recovery status`";
+            return refuse(Reason::PreconditionFailed, message);
+        }
         (ApiTlsCommand::Prepare(root), Some(row)) => ApiTls { prepared: Some(accept_root(root)?), ..row },
         (ApiTlsCommand::Activate(id), Some(row)) => activate(row, *id)?,
         (ApiTlsCommand::SetNames(names), Some(row)) => ApiTls { names: accept_names(ctx, names)?, ..row },

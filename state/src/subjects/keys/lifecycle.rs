@@ -117,7 +117,7 @@ pub(crate) fn add_version(
     checks::material(key.algorithm, material)?;
     check_origin(ctx, name, &key, material)?;
     checks::version_capacity(ctx.state, cause, VERSIONS_MAX)?;
-    if !matches!(cause, RotationCause::Schedule | RotationCause::Count) {
+    if !cause.is_automatic() {
         checks::quota(ctx.state, namespace, checks::Quota::Versions)?;
     }
     let usage = ctx.state.usage(&key.id, key.primary).copied();

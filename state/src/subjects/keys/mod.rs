@@ -10,7 +10,7 @@ pub(crate) mod usage;
 
 use std::ops::{Bound, RangeInclusive};
 
-use kms::{Origin, RotationCause, WrappedMaterial};
+use kms::{Origin, WrappedMaterial};
 use types::approvals::ApprovalKind;
 use types::{Action, KeyId, KeyName, NamespaceName};
 
@@ -38,8 +38,7 @@ pub(crate) fn describe(command: &KeyCommand) -> Description<'_> {
         // Earlier versions stay usable, so adding or activating a version revokes nothing.
         KeyCommand::AddVersion { namespace, name, cause, material, .. } => {
             let (action, approval) = by_origin(material, Action::RotateKey, Action::ImportKeyVersion);
-            let is_automatic = matches!(cause, RotationCause::Schedule | RotationCause::Count);
-            let actor = if is_automatic { Actor::AnyNode } else { Actor::Caller };
+            let actor = if cause.is_automatic() { Actor::AnyNode } else { Actor::Caller };
             Description::new(action, target(namespace, name, None), actor, approval, Impact::GROWS)
         }
         KeyCommand::AddPreActiveVersion { namespace, name, material, .. } => {

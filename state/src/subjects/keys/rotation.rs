@@ -18,7 +18,7 @@ pub struct RotationDue<'a> {
     /// The key's row. The rotation command must expect its `primary` version, and wrap the new material for
     /// `next_version()`.
     pub key: &'a kms::Key,
-    /// Whether the schedule or usage triggers the rotation.
+    /// Whether the schedule, usage or a compromise triggers the rotation.
     pub cause: RotationCause,
 }
 
@@ -51,6 +51,11 @@ impl State {
         let by_time = by_time.map(|key_path| (key_path, RotationCause::Schedule));
         interleave(by_count, by_time).filter_map(|((namespace, name), cause)| {
             let key = self.key(namespace, name)?;
+            // The index of usage-based rotations also has the exposed keys.
+            if key.is_compromise_rotation_due() {
+                let due = RotationDue { namespace, name, key, cause: RotationCause::Compromise };
+                return (cause == RotationCause::Count).then_some(due);
+            }
             // A key that is due for both reasons is rotated only once.
             let due_by_usage =
                 cause == RotationCause::Schedule && key.is_usage_rotation_due(self.usage(&key.id, key.primary));

@@ -98,7 +98,7 @@ fn execute(ctx: &mut ApplyContext<'_>, name: &NamespaceName, row: Namespace, urg
     let (id, lifecycle) = (row.id, NamespaceLifecycle::Destroyed { at: ctx.now, revision: ctx.revision });
     let keys = ctx.state.indexes().key_count(name);
     ctx.state.cancel_scheduled_destructions(name, at(ctx));
-    put(ctx, name, Namespace { lifecycle, kek_wrapped: Vec::new(), ..row });
+    put(ctx, name, Namespace { lifecycle, kek_wrapped: Vec::new(), previous_keks: Vec::new(), ..row });
     ctx.state.remove_policy_set(&Scope::Namespace(name.clone()));
     ctx.audit_count("keys", keys.all);
     ctx.push_effect(Effect::NamespaceDestroyed(name.clone()));

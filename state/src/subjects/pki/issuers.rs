@@ -101,7 +101,7 @@ fn new_issuer(
 }
 
 /// Adds a version in place of the pending one. It is active if it has a chain.
-fn add_version(
+pub(crate) fn add_version(
     ctx: &mut ApplyContext<'_>,
     name: &CertificateIssuerName,
     mut row: CertificateIssuer,

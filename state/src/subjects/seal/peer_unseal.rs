@@ -220,7 +220,11 @@ pub(crate) fn remove_node(ctx: &mut ApplyContext<'_>, node: NodeId) {
     }
 }
 
-fn remove_grants(ctx: &mut ApplyContext<'_>, matches: impl Fn(NodeId, &UnsealGrant) -> bool) -> Vec<UnsealGrant> {
+/// Removes the unseal grants that match, and returns them.
+pub(crate) fn remove_grants(
+    ctx: &mut ApplyContext<'_>,
+    matches: impl Fn(NodeId, &UnsealGrant) -> bool,
+) -> Vec<UnsealGrant> {
     let Some(row) = ctx.state.peer_unseal() else { return Vec::new() };
     if !row.grants.iter().any(|(node, grant)| matches(*node, grant)) {
         return Vec::new();

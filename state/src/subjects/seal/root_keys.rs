@@ -6,11 +6,11 @@ use std::collections::BTreeSet;
 use types::approvals::ApprovalKind;
 use types::{Action, NamespaceName, NodeId, Reason, Refusal, RootId};
 
-use crate::model::{Cluster, Namespace, ROOT_EPOCH_FIRST, Reply, RootKeyCommand, RootKeys, StagedRoot};
+use crate::model::{Cluster, CompromiseStep, Namespace, ROOT_EPOCH_FIRST, Reply, RootKeyCommand, RootKeys, StagedRoot};
 use crate::store::State;
-use crate::subjects::checks;
 use crate::subjects::context::{ApplyContext, HandlerResult, refuse};
 use crate::subjects::description::{Actor, Approval, Description, Impact, Target};
+use crate::subjects::{checks, compromise};
 
 /// Maximum size of the public data of new shares: 32 hex-encoded verifiers plus metadata.
 const QUORUM_BYTES_MAX: usize = 4_096;
@@ -113,12 +113,29 @@ fn begin(ctx: &mut ApplyContext<'_>, quorum: Option<&[u8]>) -> HandlerResult {
     Ok(Reply::Done)
 }
 
+/// Starts a root key rotation for a compromise recovery. If one is in progress, a compromised node may have its key, so
+/// the leader must generate another. New shares that it includes are kept, because their holders already have them.
+pub(crate) fn restart(ctx: &mut ApplyContext<'_>) -> HandlerResult {
+    let row = current(ctx);
+    let Some(staged) = row.staged.clone() else { return begin(ctx, None) };
+    ctx.audit_count("epoch", staged.epoch.into());
+    put(ctx, RootKeys { staged: Some(StagedRoot { id: None, confirmed: BTreeSet::new(), ..staged }), ..row });
+    Ok(Reply::Done)
+}
+
 /// Cancels the rotation. Nodes then delete the staged key, which has never encrypted anything.
 fn cancel(ctx: &mut ApplyContext<'_>) -> HandlerResult {
     let row = current(ctx);
     let Some(staged) = &row.staged else {
         return refuse(Reason::PreconditionFailed, "no root key rotation is in progress");
     };
+    if ctx.state.compromise_recovery().is_some_and(|recovery| recovery.step == CompromiseStep::RotatingRootKey) {
+        let message = format!(
+            "the recovery from a compromise needs this rotation{}: unseal or remove the nodes that hold it up",
+            waiting_suffix(ctx)
+        );
+        return refuse(Reason::PreconditionFailed, message);
+    }
     ctx.audit_count("epoch", staged.epoch.into());
     put(ctx, RootKeys { staged: None, ..row });
     Ok(Reply::Done)
@@ -198,6 +215,7 @@ fn activate(
     ctx.audit_text("step", "active");
     ctx.audit_text("root_id", &id.to_hex());
     ctx.audit_count("namespace_keys", keks.len() as u64);
+    compromise::root_key_activated(ctx);
     Ok(Reply::Done)
 }
 

@@ -1,0 +1,245 @@
+//! `chancery cluster recovery`: follows and finishes the recovery from a compromised node.
+
+use std::path::PathBuf;
+
+use chancery_client::Error;
+use chancery_client::proto::cluster::v1::recovery_service_client::RecoveryServiceClient;
+use chancery_client::proto::cluster::v1::{
+    CompromiseRecovery, FinishRecoveryRequest, GetPinsRequest, GetRecoveryRequest, Pins, StartRecoveryRequest,
+};
+use clap::Subcommand;
+use pem::{EncodeConfig, LineEnding, Pem};
+use serde::Serialize;
+
+use crate::commands::init::admin_channel;
+use crate::context::Context;
+use crate::failure::Failure;
+use crate::output::fields::{NodeName, format_fields, rfc3339};
+use crate::output::{Show, Table, counted, note, printable};
+
+/// What to tell an admin who has started a recovery.
+pub(super) const STARTED_NOTE: &str = "the cluster is replacing its secrets, and has ended all logins, access tokens, \
+    SCIM tokens, join tokens and ACME keys; next: `chancery cluster recovery status`";
+
+/// What the cluster cannot deliver or replace itself.
+const TO_REDISTRIBUTE: [&str; 7] = [
+    "the cluster key hash, to every client and agent: `chancery pin set`, and the agents' `cluster_key` setting",
+    "the new API root, to every CA file; delete the old root from them after `chancery cluster recovery finish`",
+    "the audit verifier key, to auditors; keep the old one for earlier checkpoints, receipts and reports",
+    "the new chain of each certificate issuer, to those who trust it; have them distrust the old one",
+    "the new public keys of signing and asymmetric encryption keys",
+    "new SCIM tokens, access tokens, join tokens and ACME keys",
+    "new seal passphrases, shares, HSM PINs, cloud credentials, and other secrets in the node's configuration",
+];
+
+const DATA_WARNING: &str = "Existing data stays exposed until it is re-encrypted under new key versions, and the old \
+    versions can forge signatures and MACs until verifiers reject them.";
+
+/// Subcommands of `cluster recovery`.
+#[derive(Subcommand, Debug)]
+pub(crate) enum RecoveryCommand {
+    /// Show each step of the recovery, and what you must redistribute or rotate
+    Status,
+    /// Show the cluster key hash, API root and audit verifier key that clients must trust
+    ///
+    /// Run this on a node's host, as the node's user. These values are not offered over the network, where the holder
+    /// of the previous keys could supply its own.
+    ShowPins {
+        /// Data directory of an unsealed node on this machine, which contains its admin.sock
+        #[arg(long, value_name = "DIR", required_unless_present = "socket")]
+        data_dir: Option<PathBuf>,
+        /// Path of the admin socket, instead of --data-dir
+        #[arg(long, value_name = "PATH", conflicts_with = "data_dir")]
+        socket: Option<PathBuf>,
+    },
+    /// Stop using the previous cluster key and API root for good
+    ///
+    /// Clients and agents that have not been pinned again can no longer connect.
+    Finish {
+        /// Finish even if certificate issuers or keys still use exposed material, or a tainted root is in the bundle
+        #[arg(long)]
+        force: bool,
+    },
+    /// Replace the cluster's secrets without removing a node
+    ///
+    /// `cluster remove --compromised` does this too. Use it if the node was already removed, or if a backup and its key
+    /// were stolen. It ends all logins and tokens, and every client must be pinned again.
+    Start,
+}
+
+#[derive(Serialize)]
+struct RecoveryView {
+    /// `none`, `in_progress` or `finished`.
+    state: &'static str,
+    nodes: Vec<NodeName>,
+    start_time: Option<String>,
+    finish_time: Option<String>,
+    steps: Vec<StepView>,
+    exposed_key_count: u64,
+    exposed_subject_count: u64,
+    exposed_resources: Vec<ResourceView>,
+    redistribute: Vec<&'static str>,
+    warning: Option<&'static str>,
+}
+
+#[derive(Serialize)]
+struct StepView {
+    id: String,
+    done: bool,
+    detail: String,
+}
+
+#[derive(Serialize)]
+struct ResourceView {
+    name: String,
+    action: String,
+}
+
+#[derive(Serialize)]
+struct PinsView {
+    cluster_id: String,
+    cluster_key_hash: String,
+    audit_verifier_key: String,
+    /// PEM.
+    api_root: String,
+}
+
+/// Runs a `cluster recovery` subcommand.
+pub(crate) async fn run(command: RecoveryCommand, context: &Context) -> Result<(), Failure> {
+    let (validate_only, request_id) = (context.dry_run(), String::new());
+    match command {
+        RecoveryCommand::Status => {
+            let response = context.client().await?.recovery().get(GetRecoveryRequest {}).await?;
+            context.print(&RecoveryView::from(response))
+        }
+        RecoveryCommand::ShowPins { data_dir, socket } => {
+            let socket = socket.or_else(|| data_dir.map(|dir| dir.join("admin.sock"))).unwrap_or_default();
+            let response = RecoveryServiceClient::new(admin_channel(&socket).await?).get_pins(GetPinsRequest {}).await;
+            context.print(&PinsView::from(response.map_err(|status| Error::from_status(&status))?.into_inner()))
+        }
+        RecoveryCommand::Finish { force } => {
+            let request = FinishRecoveryRequest { force, request_id, validate_only };
+            let response = context.client().await?.recovery().finish(request).await?;
+            let text = "finished the recovery: the previous cluster key and API root are no longer used";
+            context.print_as(&serde_json::json!({ "finish_time": rfc3339(response.finish_time.as_ref()) }), text)
+        }
+        RecoveryCommand::Start => {
+            let request = StartRecoveryRequest { request_id, validate_only };
+            let response = context.client().await?.recovery().start(request).await?;
+            let started = serde_json::json!({ "start_time": rfc3339(response.start_time.as_ref()) });
+            context.print_as(&started, "started a recovery")?;
+            if !validate_only {
+                note(STARTED_NOTE);
+            }
+            Ok(())
+        }
+    }
+}
+
+impl From<CompromiseRecovery> for RecoveryView {
+    fn from(wire: CompromiseRecovery) -> Self {
+        let is_started = wire.start_time.is_some();
+        Self {
+            state: match (is_started, wire.finish_time.is_some()) {
+                (false, _) => "none",
+                (true, false) => "in_progress",
+                (true, true) => "finished",
+            },
+            nodes: wire.nodes.into_iter().map(NodeName).collect(),
+            start_time: rfc3339(wire.start_time.as_ref()),
+            finish_time: rfc3339(wire.finish_time.as_ref()),
+            steps: (wire.steps.into_iter())
+                .map(|step| StepView { id: step.id, done: step.done, detail: step.detail })
+                .collect(),
+            exposed_key_count: wire.exposed_key_count,
+            exposed_subject_count: wire.exposed_subject_count,
+            exposed_resources: (wire.exposed_resources.into_iter())
+                .map(|resource| ResourceView { name: resource.name, action: resource.action })
+                .collect(),
+            redistribute: if is_started { TO_REDISTRIBUTE.to_vec() } else { Vec::new() },
+            warning: is_started.then_some(DATA_WARNING),
+        }
+    }
+}
+
+impl Show for RecoveryView {
+    fn text(&self) -> String {
+        let Some(started) = &self.start_time else { return "the cluster has never had a recovery".to_owned() };
+        let nodes: Vec<String> = self.nodes.iter().map(ToString::to_string).collect();
+        let cause = if nodes.is_empty() { String::new() } else { format!(" of {}", nodes.join(", ")) };
+        let end = self.finish_time.as_ref().map_or("in progress".to_owned(), |time| format!("finished {time}"));
+        let mut table = Table::new(["STEP", "STATE", "DETAIL"]);
+        for StepView { id, done, detail } in &self.steps {
+            table.row([id.clone(), if *done { "done" } else { "pending" }.to_owned(), detail.clone()]);
+        }
+        let mut lines = vec![format!("recovery from the compromise{cause}: started {started}, {end}"), table.text()];
+        if self.exposed_key_count > 0 || self.exposed_subject_count > 0 || !self.exposed_resources.is_empty() {
+            lines.push("\nStill exposed:".to_owned());
+        }
+        if self.exposed_key_count > 0 {
+            lines.push(format!("- the primary version of {}", counted(self.exposed_key_count, "key")));
+        }
+        for ResourceView { name, action } in &self.exposed_resources {
+            lines.push(printable(&format!("- {name}: {action}")));
+        }
+        if self.exposed_subject_count > 0 {
+            let subjects = counted(self.exposed_subject_count, "data subject");
+            lines.push(format!("- up to {subjects}: their keys cannot rotate, so move their data to new subject IDs"));
+        }
+        lines
+            .push("\nRedistribute (`chancery cluster recovery show-pins` on a node shows the first three):".to_owned());
+        lines.extend(self.redistribute.iter().map(|item| format!("- {item}")));
+        lines.push(format!("\n{DATA_WARNING}"));
+        lines.join("\n")
+    }
+}
+
+impl From<Pins> for PinsView {
+    fn from(wire: Pins) -> Self {
+        let unix_lines = EncodeConfig::new().set_line_ending(LineEnding::LF);
+        Self {
+            cluster_id: wire.cluster_id,
+            cluster_key_hash: wire.cluster_key_hash,
+            audit_verifier_key: wire.audit_verifier_key,
+            api_root: pem::encode_config(&Pem::new("CERTIFICATE", wire.api_root_certificate), unix_lines),
+        }
+    }
+}
+
+impl Show for PinsView {
+    fn text(&self) -> String {
+        let fields = format_fields(&[
+            ("cluster", self.cluster_id.clone()),
+            ("cluster key", self.cluster_key_hash.clone()),
+            ("audit verifier key", self.audit_verifier_key.clone()),
+        ]);
+        format!("{fields}\nAPI root:\n{}", self.api_root.trim_end())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use chancery_client::proto::cluster::v1::{ExposedResource, RecoveryStep};
+
+    use super::*;
+
+    #[test]
+    fn status_says_what_remains_exposed() {
+        assert_eq!(RecoveryView::from(CompromiseRecovery::default()).text(), "the cluster has never had a recovery");
+        let recovery = CompromiseRecovery {
+            nodes: vec![3],
+            start_time: Some(prost_types::Timestamp::default()),
+            steps: vec![RecoveryStep { id: "finish".into(), done: false, detail: "stop".into() }],
+            exposed_resources: vec![ExposedResource { name: "namespaces/a/keys/b".into(), action: "rotate it".into() }],
+            exposed_key_count: 1,
+            exposed_subject_count: 2,
+            finish_time: None,
+        };
+        let text = RecoveryView::from(recovery).text();
+        for part in
+            ["of node-3", "pending", "keys/b: rotate it", "2 data subjects", "pin set", "until it is re-encrypted"]
+        {
+            assert!(text.contains(part), "{part}: {text}");
+        }
+    }
+}

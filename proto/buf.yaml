@@ -2,9 +2,10 @@
 version: v2
 modules:
   - path: .
-    # Envoy and SPIFFE define these APIs, so their names cannot change.
+    # Envoy, Kubernetes and SPIFFE define these APIs, so their names cannot change.
     excludes:
       - envoy
+      - kubernetes
       - spiffe
 lint:
   use:

@@ -59,6 +59,19 @@ impl Error {
         }
     }
 
+    /// Returns whether the cluster is unreachable, sealed or otherwise unable to serve for now, as opposed to having
+    /// rejected the request. A long-running client should try again later.
+    #[must_use]
+    pub fn is_outage(&self) -> bool {
+        match self {
+            Self::AllSealed { .. } | Self::Unreachable { .. } | Self::Interrupted(_) => true,
+            Self::Refused { refusal, code } => {
+                *code == Code::Unavailable || matches!(refusal.reason, Reason::Sealed | Reason::RateLimited)
+            }
+            Self::Trust(_) | Self::Setup(_) => false,
+        }
+    }
+
     /// Copies the error for other callers that waited on the same request. A trust error cannot be cloned, so it
     /// becomes [`Error::Setup`] with the same message.
     pub(crate) fn duplicate(&self) -> Self {

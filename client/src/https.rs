@@ -17,6 +17,7 @@ use rustls::{ClientConfig, RootCertStore, ServerConfig};
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// Some servers and proxies reject requests without a user agent.
 const USER_AGENT: &str = concat!("chancery/", env!("CARGO_PKG_VERSION"));
+const FORM: &str = "application/x-www-form-urlencoded";
 
 /// An HTTPS GET request.
 #[derive(Debug)]
@@ -144,7 +145,7 @@ pub async fn get_direct(request: GetRequest<'_>) -> Result<HttpResponse, HttpsEr
 /// # Errors
 /// Fails in the same cases as [`get`].
 pub async fn post_form(request: GetRequest<'_>, form: Vec<u8>) -> Result<HttpResponse, HttpsError> {
-    send(ClientBuilder::new(), request, Some(form)).await
+    send(ClientBuilder::new(), request, Some((FORM, form))).await
 }
 
 /// Like [`post_form`], but connects like [`get_at`].
@@ -157,13 +158,21 @@ pub async fn post_form_at(
     host: &str,
     addresses: &[std::net::SocketAddr],
 ) -> Result<HttpResponse, HttpsError> {
-    send(ClientBuilder::new().resolve_to_addrs(host, addresses), request, Some(form)).await
+    send(ClientBuilder::new().resolve_to_addrs(host, addresses), request, Some((FORM, form))).await
+}
+
+/// Like [`get_direct`], but posts `json`.
+///
+/// # Errors
+/// Fails in the same cases as [`get`].
+pub async fn post_json_direct(request: GetRequest<'_>, json: Vec<u8>) -> Result<HttpResponse, HttpsError> {
+    send(ClientBuilder::new().no_proxy(), request, Some(("application/json", json))).await
 }
 
 async fn send(
     client: ClientBuilder,
     GetRequest { url, tls, bearer_token, max_bytes }: GetRequest<'_>,
-    form: Option<Vec<u8>>,
+    content: Option<(&'static str, Vec<u8>)>,
 ) -> Result<HttpResponse, HttpsError> {
     let parsed = Url::parse(url).ok().filter(|url| url.scheme() == "https");
     let url = parsed.ok_or_else(|| HttpsError::Url(url.chars().take(120).collect()))?;
@@ -174,8 +183,8 @@ async fn send(
         .user_agent(USER_AGENT)
         .build()
         .map_err(classify)?;
-    let request = match form {
-        Some(form) => client.post(url).header(header::CONTENT_TYPE, "application/x-www-form-urlencoded").body(form),
+    let request = match content {
+        Some((media_type, body)) => client.post(url).header(header::CONTENT_TYPE, media_type).body(body),
         None => client.get(url),
     };
     let mut request = request.header(header::ACCEPT, "application/json");

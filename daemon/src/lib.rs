@@ -2,6 +2,7 @@
 //! limits, rate limits, and the limit on open files.
 
 mod eviction;
+pub mod h2_authority_fix;
 mod limiter;
 mod open_files;
 pub mod rate_limit;

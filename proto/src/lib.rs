@@ -103,6 +103,24 @@ pub mod envoy_auth {
     include!("gen/envoy.service.auth.v3.rs");
 }
 
+/// The Container Storage Interface: `csi.v1`.
+pub mod csi {
+    #![allow(missing_docs, unreachable_pub, clippy::all, reason = "generated")]
+    include!("gen/csi.v1.rs");
+}
+
+/// The kubelet's plugin registration service: `pluginregistration`.
+pub mod kubelet_plugin {
+    #![allow(missing_docs, unreachable_pub, clippy::all, reason = "generated")]
+    include!("gen/pluginregistration.rs");
+}
+
+/// The Kubernetes KMS v2 API, whose package is `v2`.
+pub mod kubernetes_kms {
+    #![allow(missing_docs, unreachable_pub, clippy::all, reason = "generated")]
+    include!("gen/v2.rs");
+}
+
 /// All of the above files and their imports as an encoded `google.protobuf.FileDescriptorSet`, for gRPC reflection.
 pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!("gen/descriptors.bin");
 

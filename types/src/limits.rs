@@ -254,6 +254,10 @@ pub const REATTESTATION_INTERVAL_MIN: Millis = Millis::from_secs(60);
 pub const ATTESTORS_MAX: usize = 64;
 /// Maximum number of conditions of an attestor.
 pub const ATTESTOR_CONDITIONS_MAX: usize = 16;
+/// Maximum rate of a node's TokenReview requests to Kubernetes, which unauthenticated clients can cause.
+pub const TOKEN_REVIEWS_PER_SECOND: u64 = 50;
+/// Maximum size of a TokenReview response, which repeats the token.
+pub const TOKEN_REVIEW_BYTES_MAX: usize = 4 * JWT_BYTES_MAX;
 /// Maximum total size of the keys or certificates that an attestor trusts.
 pub const ATTESTOR_TRUST_BYTES_MAX: usize = 64 * 1_024;
 /// An agent that has not acknowledged a bundle for this long is removed. Bundles change every few days.

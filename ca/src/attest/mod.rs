@@ -1,7 +1,9 @@
-//! Node attestation: lets an agent enroll without a join token by presenting an OIDC token or a machine certificate.
+//! Node attestation: lets an agent enroll without a join token by presenting an OIDC token, a Kubernetes service
+//! account token or a machine certificate.
 //!
 //! Each kind of evidence has its own module, which implements [`EvidenceVerifier`].
 
+mod kubernetes;
 mod token;
 mod x509;
 
@@ -11,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use types::limits::{ATTESTOR_CONDITIONS_MAX, ATTESTOR_TRUST_BYTES_MAX, SPIFFE_ID_BYTES_MAX};
 use types::{AgentName, ClusterId, NamespaceName, Reason, Refusal, SpkiHash, Time};
 
+pub use kubernetes::KubernetesTokens;
 pub use token::TokenIssuer;
 pub(crate) use token::claim_values;
 pub use x509::{MachineRoots, proof_bytes};
@@ -50,6 +53,9 @@ pub struct AgentCandidate {
 pub enum Evidence<'a> {
     /// A token from an identity provider, in JWS compact serialization.
     Token(&'a str),
+    /// A Kubernetes service account token. Its signature is not checked: the result of the attestation is valid only
+    /// if [`KubernetesTokens::check_review`] accepts the token too.
+    ReviewedToken(&'a str),
     /// A machine certificate with proof of possession of its key.
     Machine {
         /// The certificate chain in DER, leaf first.
@@ -66,6 +72,8 @@ pub enum TrustSource {
     Issuer(TokenIssuer),
     /// The root CAs that issue machine certificates.
     Roots(MachineRoots),
+    /// A Kubernetes API server, which reviews service account tokens. Since cluster version 2.
+    Kubernetes(KubernetesTokens),
 }
 
 /// A rule that defines which unauthenticated clients may enroll as agents.
@@ -161,6 +169,7 @@ impl Attestor {
         match &self.trust_source {
             TrustSource::Issuer(issuer) => issuer,
             TrustSource::Roots(roots) => roots,
+            TrustSource::Kubernetes(tokens) => tokens,
         }
     }
 }

@@ -77,6 +77,43 @@ fn platform_token_enrolls_agent_named_after_node() {
     assert!(attestor.attest(&machine, &CANDIDATE, NOW).is_err(), "wrong kind of evidence");
 }
 
+#[test]
+fn kubernetes_token_needs_a_matching_review() {
+    let (signer, source) = (P256Signer::generate(), KubernetesTokens { audience: "chancery".to_owned() });
+    let valid = token(&signer, &claims());
+    let reviewing = attestor(TrustSource::Kubernetes(source.clone()), &["kubernetes.io/node/uid={node}"], "k8s-{node}");
+    let attest = |evidence: Evidence<'_>| reviewing.attest(&evidence, &CANDIDATE, NOW);
+    assert_eq!(attest(Evidence::ReviewedToken(&valid)).expect("attests").agent.as_str(), "k8s-3f-9a");
+    assert!(attest(Evidence::Token(&valid)).is_err(), "the token was not marked as reviewed");
+    let oidc = attestor(issuer(&signer), KUBERNETES, "k8s-{node}");
+    assert!(oidc.attest(&Evidence::ReviewedToken(&valid), &CANDIDATE, NOW).is_err(), "wrong kind of evidence");
+    for (name, value) in [("aud", json!("api")), ("exp", json!(1)), ("sub", json!("alice"))] {
+        let mut changed = claims();
+        changed[name] = value;
+        assert!(attest(Evidence::ReviewedToken(&token(&signer, &changed))).is_err(), "{changed}");
+    }
+
+    let check = |status: &Value| source.check_review(&valid, json!({"status": status}).to_string().as_bytes());
+    let confirmed = json!({"authenticated": true, "audiences": ["chancery"], "user": {"username": claims()["sub"]}});
+    assert_eq!(check(&confirmed), Ok(()));
+    for (name, value) in [
+        ("authenticated", json!(false)),
+        ("audiences", json!([])),
+        ("audiences", json!(["https://k8s"])),
+        ("user", json!({"username": "oidc:system:serviceaccount:chancery:agent"})),
+    ] {
+        let mut changed = confirmed.clone();
+        changed[name] = value;
+        assert!(check(&changed).is_err(), "{changed}");
+    }
+    assert!(check(&json!({})).is_err() && source.check_review(&valid, b"{}").is_err());
+    assert!(
+        attestor(TrustSource::Kubernetes(KubernetesTokens { audience: String::new() }), KUBERNETES, "a")
+            .check()
+            .is_err()
+    );
+}
+
 /// Returns true if an issuer with these JWKs accepts a token with this header.
 fn accepts(keys: &[Value], header: &Value, sign: &dyn Fn(&[u8]) -> Vec<u8>) -> bool {
     let (issuer, audience, keys) = ("https://k8s".to_owned(), "chancery".to_owned(), json!({"keys": keys}).to_string());

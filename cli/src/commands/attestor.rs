@@ -5,9 +5,10 @@ use std::path::PathBuf;
 use chancery_client::pki_file::PkiFile;
 use chancery_client::proto::ca::v1::attestor::TrustSource;
 use chancery_client::proto::ca::v1::{
-    Attestor, DeleteAttestorRequest, ListAttestorsRequest, SetAttestorRequest, TokenIssuer, X509PopRoots,
+    Attestor, DeleteAttestorRequest, KubernetesTokens, ListAttestorsRequest, SetAttestorRequest, TokenIssuer,
+    X509PopRoots,
 };
-use clap::{Args, Subcommand};
+use clap::{ArgGroup, Args, Subcommand};
 use serde::Serialize;
 use serde_json::json;
 use types::{AttestorName, NamespaceName, Reason, SpkiHash};
@@ -36,20 +37,24 @@ pub(crate) enum AttestorCommand {
 
 /// Arguments of `attestor set`.
 #[derive(Args, Debug)]
+#[command(group(ArgGroup::new("trust_source").args(["issuer", "kubernetes", "roots"]).required(true)))]
 pub(crate) struct SetArgs {
     /// Name of the attestor
     attestor: AttestorName,
     /// Trust JWTs from this OpenID Connect issuer; must match the iss claim exactly
-    #[arg(long, value_name = "URL", requires = "audience", conflicts_with = "roots")]
+    #[arg(long, value_name = "URL", requires = "audience")]
     issuer: Option<String>,
+    /// Trust service account tokens that the nodes' Kubernetes API server confirms; a deleted pod's token is rejected
+    #[arg(long, requires = "audience")]
+    kubernetes: bool,
     /// Audience that the JWTs must have; choose a value that no other service uses
-    #[arg(long, value_name = "NAME", requires = "issuer")]
+    #[arg(long, value_name = "NAME", conflicts_with = "roots")]
     audience: Option<String>,
     /// File with the issuer's JWK set; if omitted, the cluster fetches the keys from the issuer every five minutes
-    #[arg(long, value_name = "FILE", requires = "issuer")]
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["kubernetes", "roots"])]
     jwks: Option<PathBuf>,
     /// Trust machine certificates issued by the CAs in this file (PEM or DER)
-    #[arg(long, value_name = "FILE", required_unless_present = "issuer")]
+    #[arg(long, value_name = "FILE")]
     roots: Option<PathBuf>,
     /// Condition that an agent must meet: NAME=VALUE, with one {variable} for the part that differs between machines;
     /// may be repeated, and all must match
@@ -71,6 +76,8 @@ pub(crate) struct AttestorView {
     #[serde(skip_serializing_if = "String::is_empty")]
     fetch_error: String,
     issuer: Option<IssuerView>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    kubernetes: Option<KubernetesView>,
     /// Number of trusted root certificates.
     roots: usize,
     conditions: Vec<String>,
@@ -88,6 +95,12 @@ struct IssuerView {
     use_discovery: bool,
 }
 
+/// Output form of `KubernetesTokens`.
+#[derive(Serialize)]
+struct KubernetesView {
+    audience: String,
+}
+
 impl From<TokenIssuer> for IssuerView {
     fn from(TokenIssuer { issuer, audience, jwks: _, use_discovery }: TokenIssuer) -> Self {
         Self { issuer, audience, use_discovery }
@@ -98,16 +111,20 @@ impl From<Attestor> for AttestorView {
     fn from(wire: Attestor) -> Self {
         let status =
             wire.status().as_str_name().trim_start_matches("ATTESTOR_STATUS_").to_lowercase().replace('_', "-");
-        let (issuer, roots) = match wire.trust_source {
-            Some(TrustSource::Issuer(source)) => (Some(IssuerView::from(source)), 0),
-            Some(TrustSource::Roots(source)) => (None, source.certificates.len()),
-            None => (None, 0),
+        let (issuer, kubernetes, roots) = match wire.trust_source {
+            Some(TrustSource::Issuer(source)) => (Some(IssuerView::from(source)), None, 0),
+            Some(TrustSource::Kubernetes(KubernetesTokens { audience })) => {
+                (None, Some(KubernetesView { audience }), 0)
+            }
+            Some(TrustSource::Roots(source)) => (None, None, source.certificates.len()),
+            None => (None, None, 0),
         };
         Self {
             name: wire.name,
             status,
             fetch_error: wire.fetch_error,
             issuer,
+            kubernetes,
             roots,
             conditions: wire.conditions,
             agent_id: wire.agent_id,
@@ -125,10 +142,14 @@ impl Row for AttestorView {
 
     fn add_to(&self, table: &mut Table) {
         let namespaces: Vec<_> = self.allowed_namespaces.iter().map(|name| short_name(name)).collect();
-        let issuer_url = self.issuer.as_ref().map(|issuer| issuer.issuer.clone());
+        let trust_source = match (&self.issuer, &self.kubernetes) {
+            (Some(issuer), _) => issuer.issuer.clone(),
+            (None, Some(_)) => "Kubernetes TokenReview".to_owned(),
+            (None, None) => format!("{} root CAs", self.roots),
+        };
         table.row([
             short_name(&self.name).to_owned(),
-            issuer_url.unwrap_or_else(|| format!("{} root CAs", self.roots)),
+            trust_source,
             self.agent_id.clone(),
             namespaces.join(" "),
             self.conditions.join(" "),
@@ -172,7 +193,7 @@ async fn set(args: SetArgs, context: &Context) -> Result<(), Failure> {
         conditions: args.conditions,
         agent_id: args.agent,
         allowed_namespaces: namespaces.iter().map(|name| format!("namespaces/{name}")).collect(),
-        trust_source: Some(load_trust_source(args.issuer, args.audience, args.jwks, args.roots)?),
+        trust_source: Some(load_trust_source(args.kubernetes, args.issuer, args.audience, args.jwks, args.roots)?),
         ..Attestor::default()
     };
     let request = SetAttestorRequest {
@@ -199,6 +220,7 @@ async fn set(args: SetArgs, context: &Context) -> Result<(), Failure> {
 }
 
 fn load_trust_source(
+    kubernetes: bool,
     issuer: Option<String>,
     audience: Option<String>,
     jwks: Option<PathBuf>,
@@ -210,11 +232,12 @@ fn load_trust_source(
             let jwks = jwks.as_deref().map(crate::input::jwks_file::read).transpose()?.unwrap_or_default();
             Ok(TrustSource::Issuer(TokenIssuer { issuer, audience, jwks, use_discovery }))
         }
+        (_, Some(audience), ..) if kubernetes => Ok(TrustSource::Kubernetes(KubernetesTokens { audience })),
         (_, _, _, Some(path)) => {
             let certificates = PkiFile::open(&path)?.parse(crypto::pki_file::certificates)?;
             Ok(TrustSource::Roots(X509PopRoots { certificates }))
         }
         _ => Err(Failure::new(Exit::Usage, "the attestor needs a JWT issuer or root certificates to trust")
-            .hint("--issuer URL, or --roots FILE")),
+            .hint("--issuer URL, --kubernetes, or --roots FILE")),
     }
 }

@@ -127,6 +127,8 @@ fn x509_attestor() -> Attestor {
 
 fn token(input: &[u8]) {
     let Some(text) = text(input) else { return };
+    let reviewer = ::ca::attest::KubernetesTokens { audience: AUDIENCE.to_owned() };
+    assert!(reviewer.check_review(&issuer_fixture().token, input).is_err(), "the subject is not a service account");
     let (attestor, evidence) = (jwt_attestor(&issuer_fixture().keys), Evidence::Token(text));
     let Ok(attested) = attestor.attest(&evidence, &APPLICANT, NOW) else { return };
     let [presented, signed] = [text, issuer_fixture().token.as_str()].map(|token| token.rsplit_once('.').unwrap().0);

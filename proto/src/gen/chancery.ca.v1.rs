@@ -412,7 +412,7 @@ pub struct Attestor {
     #[prost(string, tag = "10")]
     pub fetch_error: ::prost::alloc::string::String,
     /// Required. How evidence is verified.
-    #[prost(oneof = "attestor::TrustSource", tags = "2, 3")]
+    #[prost(oneof = "attestor::TrustSource", tags = "2, 3, 11")]
     pub trust_source: ::core::option::Option<attestor::TrustSource>,
 }
 /// Nested message and enum types in `Attestor`.
@@ -427,6 +427,10 @@ pub mod attestor {
         /// Accepts proof of possession of an existing X.509 machine certificate.
         #[prost(message, tag = "3")]
         Roots(super::X509PopRoots),
+        /// Accepts Kubernetes service account tokens that the API server confirms with a TokenReview. Needs cluster
+        /// version 2.
+        #[prost(message, tag = "11")]
+        Kubernetes(super::KubernetesTokens),
     }
 }
 /// An OpenID Connect issuer whose tokens an attestor accepts.
@@ -444,6 +448,13 @@ pub struct TokenIssuer {
     /// If true, the cluster fetches the issuer's keys with OpenID Connect Discovery, immediately and then every 5 minutes.
     #[prost(bool, tag = "4")]
     pub use_discovery: bool,
+}
+/// The service account tokens of the Kubernetes cluster in the nodes' `\[kubernetes\]` settings.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KubernetesTokens {
+    /// Audience that the tokens must have. Use an audience that no other service uses.
+    #[prost(string, tag = "1")]
+    pub audience: ::prost::alloc::string::String,
 }
 /// The trust anchors for X.509 proof-of-possession attestation.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -100,6 +100,17 @@ pub(crate) trait Mutation: prost::Message + Default + Clone + 'static {
         self.caller(state, credentials)
     }
 
+    /// Completes [`Mutation::caller`] for a credential that another service must confirm. Runs on the node that
+    /// receives the request, and again on the leader.
+    fn confirm_caller(
+        &self,
+        _node: &Node,
+        _unsealed: &UnsealedNode,
+        _caller: &Caller,
+    ) -> impl Future<Output = Result<(), Refusal>> + Send {
+        async { Ok(()) }
+    }
+
     /// Returns the JWT in the message, if [`Mutation::caller`] verifies one. If its key is unknown, the issuer's keys
     /// are fetched before the request is rejected.
     fn jwt(&self) -> Option<&str> {
@@ -312,7 +323,7 @@ pub(crate) async fn authenticate_fresh<M: Mutation>(
         || token.is_some()
         || M::ACTION == Action::RedeemLoginLink
         || ACME_ACCOUNT.contains(&M::ACTION);
-    match message.caller_with_keyring(&unsealed.keyring, &unsealed.state(), credentials) {
+    let caller = match message.caller_with_keyring(&unsealed.keyring, &unsealed.state(), credentials) {
         Err(_) if has_credential && node.rate_limits.allow_unknown_caller_read() => {
             if let Some(token) = token {
                 Box::pin(crate::node::issuer_keys::refresh_if_unknown(unsealed, token)).await;
@@ -320,7 +331,9 @@ pub(crate) async fn authenticate_fresh<M: Mutation>(
             message.caller_with_keyring(&unsealed.keyring, &unsealed.fresh_state().await?, credentials)
         }
         caller => caller,
-    }
+    }?;
+    message.confirm_caller(node, unsealed, &caller).await?;
+    Ok(caller)
 }
 
 /// Generates a request ID if the caller sent none. Must run before forwarding, so that our own retries are idempotent.

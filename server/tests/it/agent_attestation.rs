@@ -97,6 +97,10 @@ async fn jwt_attestation_enrolls_agents_and_respects_bans() {
     let platform = FakeIssuer::new();
     let unconditional = ca::Attestor { conditions: Vec::new(), ..kubernetes_attestor(&platform) };
     assert_eq!(reason(set_attestor(&client, unconditional).await), Err(Some(Reason::InvalidArgument)));
+    let source = ca::attestor::TrustSource::Kubernetes(ca::KubernetesTokens { audience: "chancery".to_owned() });
+    let reviewing = ca::Attestor { trust_source: Some(source), ..kubernetes_attestor(&platform) };
+    let without_api_server = set_attestor(&client, reviewing).await;
+    assert_eq!(reason(without_api_server), Err(Some(Reason::PreconditionFailed)));
     let created = set_attestor(&client, kubernetes_attestor(&platform)).await.expect("set");
 
     let first = unenrolled_client(&nodes).await;

@@ -18,6 +18,7 @@ impl Command {
         match self {
             Self::Key(KeyCommand::Create { settings, .. }) if settings.masking.is_some() => 2,
             Self::Key(KeyCommand::Create { algorithm, .. }) => algorithm_version(*algorithm),
+            Self::Attestor(AttestorCommand::Set { attestor, .. }) => trust_source_version(&attestor.trust_source),
             Self::Revocation(command) => revocation_action_version(command.action),
             Self::Role(
                 RoleCommand::Grant(binding)
@@ -95,8 +96,7 @@ impl Command {
                 | AgentCommand::Prune { .. },
             )
             | Self::Attestor(
-                AttestorCommand::Set { .. }
-                | AttestorCommand::Delete { .. }
+                AttestorCommand::Delete { .. }
                 | AttestorCommand::Admit { .. }
                 | AttestorCommand::UpdateKeys { .. }
                 | AttestorCommand::SetFetchError { .. },
@@ -206,6 +206,13 @@ const fn algorithm_version(algorithm: Algorithm) -> u32 {
         | Algorithm::MlDsa44
         | Algorithm::MlDsa65
         | Algorithm::MlDsa87 => 2,
+    }
+}
+
+fn trust_source_version(source: &ca::TrustSource) -> u32 {
+    match source {
+        ca::TrustSource::Issuer(_) | ca::TrustSource::Roots(_) => 1,
+        ca::TrustSource::Kubernetes(_) => 2,
     }
 }
 

@@ -4,7 +4,6 @@
 //! connection is closed if its peer process cannot be identified.
 
 pub(crate) mod call_tracking;
-pub(crate) mod h2_authority_fix;
 
 use std::fs::{self, Permissions};
 use std::io;
@@ -16,6 +15,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use daemon::h2_authority_fix::AuthorityRewriter;
 use daemon::{ConnectionLimiter, LimitedStream, OpenFilesError, Source};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{UnixListener, UnixStream};
@@ -26,7 +26,6 @@ use types::limits::{
 };
 
 use self::call_tracking::ConnectionInfo;
-use self::h2_authority_fix::AuthorityRewriter;
 use crate::attest::peer::{FileId, Peer};
 use crate::common::safe_fs;
 

@@ -11,6 +11,7 @@ mod audit_sinks;
 mod compliance;
 mod console;
 mod journal;
+mod kubernetes;
 mod limits;
 mod pkcs11;
 mod pki;
@@ -32,6 +33,7 @@ pub use self::acme::{AcmeConfig, AcmeSettings};
 pub use self::audit::{AuditConfig, AuditSettings, WhenFull};
 pub use self::compliance::ComplianceSettings;
 pub use self::console::{ConsoleConfig, ConsoleSettings};
+pub use self::kubernetes::{KubernetesConfig, KubernetesSettings};
 pub use self::pki::PkiSettings;
 pub use audit_archive::{ArchiveConfig, ArchiveLocation, ArchiveSettings};
 pub use audit_sinks::{SinkConfig, SinkKind, SinkSettings, SinkTarget, SinkTls};
@@ -88,6 +90,8 @@ pub struct Settings {
     pub compliance: ComplianceSettings,
     /// The validation of ACME challenges.
     pub acme: AcmeSettings,
+    /// The Kubernetes API server that reviews the tokens of agents.
+    pub kubernetes: KubernetesSettings,
     /// Rate limits.
     pub limits: LimitSettings,
     /// The export of request traces.
@@ -203,6 +207,8 @@ pub struct Config {
     pub compliance_interval: Duration,
     /// The validation of ACME challenges.
     pub acme: AcmeConfig,
+    /// The Kubernetes API server that reviews the tokens of agents.
+    pub kubernetes: KubernetesConfig,
     /// The rate limits that the configuration sets. The others have their default values.
     pub limits: types::LimitValues,
     /// Where request traces are sent, if anywhere.
@@ -315,6 +321,9 @@ pub enum ConfigError {
     /// The ACME settings are invalid.
     #[error("invalid `[acme]` settings: {0}")]
     Acme(String),
+    /// The Kubernetes settings are invalid.
+    #[error("invalid `[kubernetes]` settings: {0}")]
+    Kubernetes(String),
     /// The backup settings are invalid.
     #[error("invalid `[backup]` settings: {0}")]
     Backup(String),
@@ -429,6 +438,7 @@ impl Settings {
             signals: SignalSettings::default(),
             compliance: ComplianceSettings { every: lookup("CHANCERY_COMPLIANCE_EVERY") },
             acme: AcmeSettings::default(),
+            kubernetes: KubernetesSettings::default(),
             limits: LimitSettings::default(),
             tracing: TracingSettings::default(),
             log: LogSettings {
@@ -457,6 +467,7 @@ impl Settings {
             signals,
             compliance,
             acme,
+            kubernetes,
             limits,
             tracing,
             log,
@@ -490,6 +501,7 @@ impl Settings {
             signals: signals.overridden_by(overrides.signals),
             compliance: ComplianceSettings { every: overrides.compliance.every.or(compliance.every) },
             acme: acme.overridden_by(overrides.acme),
+            kubernetes: kubernetes.overridden_by(overrides.kubernetes),
             limits: limits.overridden_by(overrides.limits),
             tracing: tracing.overridden_by(overrides.tracing),
             log: LogSettings { level: overrides.log.level.or(log.level), format: overrides.log.format.or(log.format) },
@@ -611,6 +623,7 @@ impl Config {
             signals,
             compliance,
             acme,
+            kubernetes,
             limits,
             tracing,
             log,
@@ -646,6 +659,7 @@ impl Config {
             signal_polls: signals.resolve()?,
             compliance_interval: compliance.resolve().map_err(ConfigError::Compliance)?,
             acme: acme.resolve().map_err(ConfigError::Acme)?,
+            kubernetes: kubernetes.resolve().map_err(ConfigError::Kubernetes)?,
             limits: limits.resolve()?,
             tracing: tracing.resolve().map_err(ConfigError::Tracing)?,
             log_level: log.level.unwrap_or_else(|| LOG_LEVEL_DEFAULT.to_owned()),
@@ -715,6 +729,7 @@ mod tests {
             signals,
             compliance,
             acme,
+            kubernetes,
             limits,
             tracing,
             log,
@@ -731,6 +746,8 @@ mod tests {
         assert!(compliance.every.is_some() && compliance.resolve().is_ok());
         assert!(acme.dns_resolvers.is_some() && acme.http_port.is_some() && acme.allowed_networks.is_some());
         assert!(acme.resolve().is_ok());
+        assert!(kubernetes.api_server.is_some() && kubernetes.ca_file.is_some() && kubernetes.token_file.is_some());
+        assert!(kubernetes.resolve().is_ok());
         assert!(signals.resolve().is_ok_and(|streams| !streams.is_empty()));
         assert!(journal.file.is_some() && limits != LimitSettings::default());
         assert!(tls.resolve().is_ok_and(|files| files.is_some()));

@@ -18,7 +18,7 @@ use state::FindingId;
 use types::action::ActionKind;
 use types::limits::{
     ADMIN_AUDIT_RESERVE_BYTES, BATCH_ITEMS_PER_CALL, DISK_CRITICAL_BYTES, DISK_TENANT_STOP_BYTES,
-    THROTTLED_CALLS_PER_SECOND, UNKNOWN_CALLER_READS_PER_SECOND,
+    THROTTLED_CALLS_PER_SECOND, TOKEN_REVIEWS_PER_SECOND, UNKNOWN_CALLER_READS_PER_SECOND,
 };
 use types::{Action, LimitValues, NamespaceName, Principal, Reason, Refusal};
 
@@ -39,6 +39,8 @@ pub(crate) struct RateLimits {
     accounts: Accounts,
     restrictions: RwLock<Restrictions>,
     unknown_caller_reads: RateLimiter,
+    /// Limits the TokenReview requests to the Kubernetes API server.
+    pub(crate) token_reviews: RateLimiter,
     /// The bucket of each automated response that throttles its subject.
     response_throttles: Mutex<BTreeMap<FindingId, RateLimiter>>,
     /// The rejections that have not been recorded yet.
@@ -124,6 +126,7 @@ impl RateLimits {
             accounts: Accounts::new(configured),
             restrictions: RwLock::default(),
             unknown_caller_reads: RateLimiter::new(UNKNOWN_CALLER_READS_PER_SECOND, UNKNOWN_CALLER_READS_PER_SECOND),
+            token_reviews: RateLimiter::new(TOKEN_REVIEWS_PER_SECOND, TOKEN_REVIEWS_PER_SECOND),
             response_throttles: Mutex::default(),
             rejections: RejectionCounter::default(),
         }

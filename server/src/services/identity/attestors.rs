@@ -1,6 +1,8 @@
 //! Attestor management and node attestation, which enrolls an agent without a join token (`docs/spec/attestation.md`).
 
-use ::ca::attest::{MachineRoots, TokenIssuer};
+use std::sync::Arc;
+
+use ::ca::attest::{KubernetesTokens, MachineRoots, TokenIssuer};
 use ::ca::{AgentCandidate, AttestedAgent, Attestor, Evidence, Serial, Template, TrustSource};
 use audit::Detail;
 use proto::ca::v1 as wire;
@@ -9,14 +11,15 @@ use state::{AttestorCommand, Command, Reply, State, rows};
 use types::{Action, AttestorName, Reason, Refusal, Time, limits};
 
 use super::agents::agent_response;
+use super::token_review;
 use crate::common::clock;
 use crate::common::etag::etag;
 use crate::common::resource_name;
-use crate::node::connected_agents;
 use crate::node::unsealed::{StateView, UnsealedNode, effective_time};
+use crate::node::{Node, connected_agents};
 use crate::pipeline::authn::{Caller, Credentials, join_token_caller};
 use crate::pipeline::mutation;
-use crate::pipeline::mutation::Mutation;
+use crate::pipeline::mutation::{ExecuteError, Mutation, Prepared};
 use crate::pipeline::query;
 use crate::pipeline::query::Query;
 use crate::pipeline::target::Target;
@@ -38,6 +41,9 @@ fn to_wire(state: &State, name: &AttestorName, row: &rows::Attestor) -> wire::At
         }
         TrustSource::Roots(MachineRoots { roots }) => {
             attestor::TrustSource::Roots(wire::X509PopRoots { certificates: roots.clone() })
+        }
+        TrustSource::Kubernetes(KubernetesTokens { audience }) => {
+            attestor::TrustSource::Kubernetes(wire::KubernetesTokens { audience: audience.clone() })
         }
     };
     wire::Attestor {
@@ -76,10 +82,13 @@ fn from_wire(attestor: &wire::Attestor) -> Result<Attestor, Refusal> {
         Some(attestor::TrustSource::Roots(wire::X509PopRoots { certificates })) => {
             TrustSource::Roots(MachineRoots { roots: certificates })
         }
+        Some(attestor::TrustSource::Kubernetes(wire::KubernetesTokens { audience })) => {
+            TrustSource::Kubernetes(KubernetesTokens { audience })
+        }
         None => {
             return Err(Refusal::new(
                 Reason::InvalidArgument,
-                "the attestor has no trust anchor: set either `issuer` or `roots`",
+                "the attestor has no trust anchor: set `issuer`, `roots` or `kubernetes`",
             ));
         }
     };
@@ -104,6 +113,21 @@ impl Mutation for wire::SetAttestorRequest {
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
         Ok(Target::Cluster)
+    }
+
+    /// Checks that the leader can review tokens, so that a missing setting or permission is reported to the admin.
+    async fn prepare(&self, node: &Arc<Node>, unsealed: &UnsealedNode) -> Result<Prepared, ExecuteError> {
+        // `command` reports an invalid attestor, and the pipeline a cluster version that is too old.
+        let source = self.attestor.as_ref().and_then(|attestor| from_wire(attestor).ok());
+        let is_supported = unsealed.state().version() >= 2;
+        if is_supported && let Some(TrustSource::Kubernetes(source)) = source.map(|attestor| attestor.trust_source) {
+            let review = Box::pin(token_review::review(&node.config.kubernetes, &source, "connection-test")).await;
+            review.map_err(|reason| {
+                let message = format!("the leader cannot review Kubernetes tokens: {reason}");
+                ExecuteError::Refused(Refusal::new(Reason::PreconditionFailed, message))
+            })?;
+        }
+        Ok(Prepared::default())
     }
 
     fn command(&self, context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
@@ -166,19 +190,22 @@ impl Query for wire::ListAttestorsRequest {
     }
 }
 
-/// Verifies an applicant's evidence against the current attestor configuration. The applicant gets only a generic
-/// error; the reason goes to this node's log.
+/// Returns the generic error for rejected evidence. The reason goes to this node's log.
+fn rejection(request: &wire::AttestRequest, caller: &Caller, reason: &str) -> Refusal {
+    // Debug level, because unauthenticated clients can trigger this at any rate.
+    tracing::debug!(attestor = %request.attestor, source = ?caller.source, reason, "rejected attestation");
+    Refusal::new(Reason::TokenRejected, "attestation failed: see the node's debug log for the reason")
+}
+
+/// Verifies an applicant's evidence against the current attestor configuration. For a Kubernetes token, this checks
+/// only the claims, and `confirm_caller` asks the API server.
 fn verify_evidence(
     state: &State,
     request: &wire::AttestRequest,
     caller: &Caller,
     now: Time,
 ) -> Result<VerifiedApplicant, Refusal> {
-    let reject = |reason: String| {
-        // Debug level, because unauthenticated clients can trigger this at any rate.
-        tracing::debug!(attestor = %request.attestor, source = ?caller.source, reason, "rejected attestation");
-        Refusal::new(Reason::TokenRejected, "attestation failed: see the node's debug log for the reason")
-    };
+    let reject = |reason: String| rejection(request, caller, &reason);
     let name = resource_name::attestor(&request.attestor)?;
     let row = state.attestor(&name).ok_or_else(|| reject("the attestor does not exist".to_owned()))?;
     let cluster = state.cluster().ok_or_else(|| reject("the cluster is not initialized".to_owned()))?;
@@ -186,6 +213,9 @@ fn verify_evidence(
     let applicant = AgentCandidate { cluster: cluster.id, spki };
     let evidence = match &request.x509_pop {
         Some(proof) => Evidence::Machine { chain: &proof.chain, signature: &proof.signature },
+        None if matches!(row.attestor.trust_source, TrustSource::Kubernetes(_)) => {
+            Evidence::ReviewedToken(&request.token)
+        }
         None => Evidence::Token(&request.token),
     };
     let attested = row.attestor.attest(&evidence, &applicant, now).map_err(reject)?;
@@ -220,6 +250,24 @@ impl Mutation for wire::AttestRequest {
     fn caller(&self, state: &StateView, proof: &Credentials) -> Result<Caller, Refusal> {
         let caller = join_token_caller(proof)?;
         verify_evidence(state, self, &caller, effective_time(state)).map(|_| caller)
+    }
+
+    /// Has the Kubernetes API server verify the token, if the attestor trusts it.
+    async fn confirm_caller(&self, node: &Node, unsealed: &UnsealedNode, caller: &Caller) -> Result<(), Refusal> {
+        // Verify again, because the attestor may have changed since `caller` ran.
+        let verified = {
+            let state = unsealed.state();
+            verify_evidence(&state, self, caller, effective_time(&state))?
+        };
+        let TrustSource::Kubernetes(source) = &verified.row.attestor.trust_source else { return Ok(()) };
+        let permit = node.rate_limits.token_reviews.try_acquire(1);
+        permit.map_err(|delay| Refusal::rate_limited("too many agents are attesting: try again", delay))?;
+        let review = Box::pin(token_review::review(&node.config.kubernetes, source, &self.token)).await;
+        let review = review.map_err(|reason| {
+            tracing::warn!(attestor = %verified.name, reason, "cannot review a Kubernetes token");
+            Refusal::new(Reason::NodeNotReady, "the node cannot review Kubernetes tokens: see its log for the reason")
+        })?;
+        source.check_review(&self.token, &review).map_err(|reason| rejection(self, caller, &reason))
     }
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {

@@ -11,4 +11,5 @@ pub(crate) mod entry_batch;
 pub(crate) mod federation;
 pub(crate) mod revocations;
 pub(crate) mod svid;
+mod token_review;
 pub(crate) mod watch_stream;

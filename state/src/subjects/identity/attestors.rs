@@ -220,6 +220,7 @@ fn settings(attestor: &ca::Attestor) -> Values {
             .text("audience", &issuer.audience)
             .flag("discovery", issuer.uses_discovery)
             .digest("jwks_sha256", issuer.keys.as_bytes()),
+        ca::TrustSource::Kubernetes(tokens) => values.flag("kubernetes", true).text("audience", &tokens.audience),
         ca::TrustSource::Roots(machine) => {
             values.list("roots_sha256", machine.roots.iter().map(|root| hex(&crypto::hash::sha256(root))))
         }

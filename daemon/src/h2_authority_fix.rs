@@ -1,8 +1,8 @@
 //! Replaces the `:authority` of every request with a placeholder that the HTTP/2 library accepts.
 //!
-//! On a Unix socket, grpc-java sends the socket path as the authority, and C-core clients (grpcio) send it
-//! percent-encoded. The `http` crate rejects both, and the stream is reset before any service sees it. The agent never
-//! reads the authority.
+//! On a Unix socket, grpc-java sends the socket path as the authority, and C-core clients (grpcio) and the kubelet
+//! send it percent-encoded. The `http` crate rejects both, and the stream is reset before any service sees it. Our
+//! services on Unix sockets never read the authority.
 //!
 //! The rewrite keeps the HPACK dynamic table valid without decoding it. Table entries are indexed from the newest, so
 //! indexes do not shift. The placeholder is at most as long as any non-empty value, so the library never evicts a table
@@ -16,6 +16,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tonic::transport::server::Connected;
 
 /// The client connection preface (RFC 9113 §3.4).
 const PREFACE_BYTES: usize = 24;
@@ -36,7 +37,7 @@ const PLACEHOLDER: &[u8] = b"\x01a";
 
 /// A stream wrapper that rewrites `:authority` in incoming HEADERS frames.
 #[derive(Debug)]
-pub(crate) struct AuthorityRewriter<S> {
+pub struct AuthorityRewriter<S> {
     stream: S,
     /// Bytes read but not yet returned to the caller. The first `ready_len` bytes have been processed.
     buffer: Vec<u8>,
@@ -47,7 +48,8 @@ pub(crate) struct AuthorityRewriter<S> {
 }
 
 impl<S> AuthorityRewriter<S> {
-    pub(crate) fn new(stream: S) -> Self {
+    /// Wraps a connection from which nothing has been read yet.
+    pub fn new(stream: S) -> Self {
         Self { stream, buffer: Vec::new(), ready_len: 0, passthrough_len: PREFACE_BYTES, is_eof: false }
     }
 
@@ -166,6 +168,12 @@ fn parse_integer(block: &[u8], offset: usize, prefix_bits: u32) -> Option<(usize
         }
     }
     None
+}
+
+impl<S> Connected for AuthorityRewriter<S> {
+    type ConnectInfo = ();
+
+    fn connect_info(&self) {}
 }
 
 impl<S: AsyncRead + Unpin> AsyncRead for AuthorityRewriter<S> {

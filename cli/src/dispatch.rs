@@ -23,6 +23,8 @@ pub(crate) async fn dispatch(cli: Cli) -> Result<(), Failure> {
         Command::Init(args) => init::run(args, &context).await,
         #[cfg(feature = "server")]
         Command::Server(args) => server::run(args).await,
+        #[cfg(feature = "server")]
+        Command::Doctor(args) => crate::commands::doctor::run(args, &context).await,
         Command::Status => cluster::run(cluster::ClusterCommand::Status, &context).await,
         Command::Agent(command) => agent::run(command, &context).await,
         #[cfg(feature = "server")]

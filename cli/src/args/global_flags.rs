@@ -29,7 +29,7 @@ const READ: Flags = &["stale", "after", "show-index"];
 /// is given.
 const RULES: &[(&[&str], &[Flags])] = &[
     (&["server", "dev-workload", "completions", "man", "svid"], &[]),
-    (&["dev", "version", "decrypt-response"], &[OUTPUT]),
+    (&["dev", "doctor", "version", "decrypt-response"], &[OUTPUT]),
     (&["context"], &[OUTPUT, &["dry-run"]]),
     (&["context create", "context update"], &[OUTPUT, NAMESPACE, &["identity", "dry-run"]]),
     (&["context list"], &[OUTPUT]),

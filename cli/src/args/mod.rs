@@ -42,6 +42,10 @@ pub(crate) enum Command {
     /// Run a node
     #[cfg(feature = "server")]
     Server(server::ServerArgs),
+    /// Check this host's node: clock, limits, ports, disk, seals, backups and expiry; reads
+    /// /etc/chancery/chancery.toml unless --config or --data-dir is given
+    #[cfg(feature = "server")]
+    Doctor(crate::commands::doctor::DoctorArgs),
     /// Show the status of the cluster; short for `cluster status`
     Status,
     /// Run the workload agent, or manage the enrolled agents

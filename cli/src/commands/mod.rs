@@ -17,6 +17,8 @@ pub(crate) mod console;
 pub(crate) mod context;
 pub(crate) mod crypto;
 pub(crate) mod detect;
+#[cfg(feature = "server")]
+pub(crate) mod doctor;
 pub(crate) mod entry;
 pub(crate) mod federation;
 pub(crate) mod finding;

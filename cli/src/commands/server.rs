@@ -223,6 +223,14 @@ pub(crate) fn stop_signal(until_stdin_closes: bool) -> Result<impl Future<Output
 }
 
 impl NodeArgs {
+    /// Uses `file` as the configuration file, if it exists and neither a file nor a data directory was given.
+    pub(crate) fn or_config_file(mut self, file: &Path) -> Self {
+        if self.config.is_none() && self.data_dir.is_none() && file.exists() {
+            self.config = Some(file.to_owned());
+        }
+        self
+    }
+
     /// Loads the configuration. Later sources override earlier ones: the file, the environment, these flags, then
     /// `overrides`.
     pub(crate) fn load(self, overrides: Settings) -> Result<Config, Failure> {

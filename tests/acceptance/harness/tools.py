@@ -19,6 +19,7 @@ WORKLOADS = REPOSITORY / "tests/acceptance/workloads"
 GRPCURL_VERSION = "v1.9.3"
 SCHEMATHESIS_VERSION = "4.32.5"
 BUF_VERSION = "1.66.0"
+ACTIONLINT_VERSION = "1.7"
 SEAWEEDFS_VERSION = "4.18"
 OCSF_JSON_SCHEMA_VERSION = "1.2.0"
 JSONSCHEMA_VERSION = "4.25.1"
@@ -91,6 +92,39 @@ def baseline_chancery():
         shutil.rmtree(source)
         (directory / "source.tar").unlink()
     return directory / "chancery"
+
+
+@functools.cache
+def packages():
+    """The directory with the output of `make dist` for the program under test."""
+    directory = TARGET / "packages"
+    shutil.rmtree(directory, ignore_errors=True)
+    build_packages(directory)
+    return directory
+
+
+def build_packages(directory):
+    run("make", "dist", f"CHANCERY_BIN={chancery()}", f"DIST_DIR={directory}", cwd=REPOSITORY, timeout=INSTALL_TIMEOUT)
+
+
+def package(pattern):
+    """The one package whose file name matches."""
+    (path,) = packages().glob(pattern)
+    return path
+
+
+@functools.cache
+def actionlint():
+    directory = TARGET / f"actionlint-{ACTIONLINT_VERSION}"
+    if not (directory / "bin/actionlint").exists():
+        package = ["-c", "conda-forge", f"actionlint={ACTIONLINT_VERSION}"]
+        run(require("micromamba"), "create", "--yes", "--prefix", directory, *package, timeout=INSTALL_TIMEOUT)
+    return directory / "bin/actionlint"
+
+
+@functools.cache
+def umoci():
+    return _unpack_debian("umoci", ["umoci"]) / "usr/bin/umoci"
 
 
 @functools.cache

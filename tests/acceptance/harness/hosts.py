@@ -1,0 +1,109 @@
+"""Linux hosts that run systemd, for testing the packages. Each is a container whose root is a temporary overlay of this
+machine's. The hosts share a network that has no route outside. Requires root."""
+
+import contextlib
+import os
+import subprocess
+from pathlib import Path
+
+from . import tools
+from .process import TIMEOUT, Process, run, wait_for
+
+# Runs in new namespaces. Arguments: an empty directory and the host name. The kernel's settings are read-only, and none
+# of this machine's services start.
+BOOT = r"""
+mount -t tmpfs tmpfs "$1" && cd "$1" && mkdir upper work root
+mount -t overlay overlay -o lowerdir=/,upperdir=upper,workdir=work root && cd root
+mount -t proc proc proc && mount --bind -o ro proc/sys proc/sys
+mount -t sysfs -o ro sysfs sys && mount -t cgroup2 cgroup2 sys/fs/cgroup
+for directory in dev run tmp; do mount -t tmpfs -o mode=755 tmpfs $directory; done && chmod 1777 tmp
+for device in null zero full random urandom tty; do cp -a /dev/$device dev/; done
+mkdir dev/pts && mount -t devpts -o newinstance,ptmxmode=666 devpts dev/pts && ln -s pts/ptmx dev/ptmx
+rm -rf etc/systemd/system/* usr/lib/systemd/system/*.target.wants usr/lib/systemd/system-generators etc/fstab
+rm -rf etc/hostname etc/hosts etc/machine-id root/.config/chancery && echo "$2" >etc/hostname && touch etc/machine-id
+mkdir .old && pivot_root . .old && umount --lazy /.old
+exec env -i container=acceptance setpriv --bounding-set=-sys_module,-sys_time,-sys_boot,-sys_rawio \
+    /usr/lib/systemd/systemd --unit=systemd-journald.service
+"""
+PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
+
+
+class Host:
+    """One host. `address` is its IP address."""
+
+    def __init__(self, name, address, directory):
+        self.name, self.address = name, address
+        self._cgroup = _own_cgroup() / f"{directory.name}-{name}"
+        self._cgroup.mkdir()
+        (directory / name).mkdir()
+        namespaces = ["--mount", "--pid", "--net", "--uts", "--ipc", "--cgroup", "--fork", "--kill-child"]
+        command = ["unshare", *namespaces, "sh", "-ec", BOOT, "boot", directory / name, name]
+        enter_cgroup = ["sh", "-c", 'echo $$ >"$0/cgroup.procs" && exec "$@"', self._cgroup]
+        self._process = Process([*enter_cgroup, *command], directory / f"{name}.log", start_new_session=True)
+        self.pid = wait_for(f"{name} to boot", self._systemd_pid)
+        wait_for(f"systemd on {name}", lambda: self.run("systemctl is-active systemd-journald"))
+
+    def run(self, script, input="", timeout=TIMEOUT):
+        """Runs a Bash script as root, and returns its standard output."""
+        return run(*self.command(script), input=input, timeout=timeout)
+
+    def command(self, script):
+        """The command line that runs a Bash script on this host."""
+        enter = ["nsenter", "--target", self.pid, "--all", "--root", "--wdns=/root"]
+        return [*map(str, enter), "env", "-i", f"PATH={PATH}", "HOME=/root", "bash", "-eo", "pipefail", "-c", script]
+
+    def path(self, path):
+        """The path at which this machine sees a file of the host."""
+        return Path(f"/proc/{self.pid}/root{path}")
+
+    def stop(self, log):
+        """Saves the journal to `log`, and ends all of the host's processes."""
+        with open(log, "ab") as output:
+            subprocess.run(self.command("journalctl --no-pager"), stdout=output, stderr=output, timeout=TIMEOUT)
+        self._process.kill()
+        wait_for(f"the processes of {self.name} to end", self._remove_cgroup)
+
+    def _systemd_pid(self):
+        self._process.assert_running()
+        parent = self._process.child.pid
+        children = Path(f"/proc/{parent}/task/{parent}/children").read_text().split()
+        return next((pid for pid in children if Path(f"/proc/{pid}/comm").read_text() == "systemd\n"), None)
+
+    def _remove_cgroup(self):
+        for directory, _, _ in os.walk(self._cgroup, topdown=False):
+            os.rmdir(directory)
+        return True
+
+
+@contextlib.contextmanager
+def hosts(names, directory):
+    """Boots a host for each name, and yields them. The names resolve on every host. Logs go to `directory`."""
+    if os.geteuid() != 0:
+        raise RuntimeError("this suite starts containers, so it must run as root")
+    tools.require("systemctl")
+    with contextlib.ExitStack() as stack:
+        started = []
+        for number, name in enumerate(names, 1):
+            host = Host(name, f"192.0.2.{number}", directory)
+            stack.callback(host.stop, directory / f"{name}.log")
+            started.append(host)
+        # The first host has the bridge.
+        first = started[0]
+        first.run(f"ip link add eth0 type bridge && ip address add {first.address}/24 dev eth0 && ip link set eth0 up")
+        for host in started[1:]:
+            link = f"veth{host.pid}"
+            run("nsenter", "--target", first.pid, "--net", "ip", "link", "add", link, "type", "veth",
+                "peer", "name", "eth0", "netns", host.pid)
+            first.run(f"ip link set {link} master eth0 up")
+            host.run(f"ip address add {host.address}/24 dev eth0 && ip link set eth0 up")
+        table = "127.0.0.1 localhost\n" + "".join(f"{host.address} {host.name}\n" for host in started)
+        for host in started:
+            host.path("/etc/hosts").write_text(table)
+        yield started
+
+
+def _own_cgroup():
+    """This process's directory in the cgroup v2 hierarchy."""
+    mount = run("findmnt", "--noheadings", "--first-only", "--types", "cgroup2", "--output", "TARGET").strip()
+    path = next(line[3:] for line in Path("/proc/self/cgroup").read_text().splitlines() if line.startswith("0::"))
+    return Path(mount + path)

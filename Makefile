@@ -1,5 +1,5 @@
 # Target names are a stable interface. Do not rename them.
-.PHONY: verify test-slow check-macos deny fix proto programs interop acceptance baseline bench bench-detection bench-nab chaos power-cut sim sim-build sim-plants fuzz fuzz-build
+.PHONY: verify test-slow check-macos deny fix proto programs interop acceptance baseline bench bench-detection bench-fleet bench-nab chaos power-cut sim sim-build sim-plants fuzz fuzz-build
 
 # Binaries use the release profile by default. PROFILE=dev reuses the `cargo test` build: it also selects a test target,
 # so that libraries get the same features as in that build.
@@ -131,6 +131,12 @@ baseline:
 ETCD ?= $(shell command -v etcd)
 bench:
 	cargo run --profile dist --locked --package bench -- $(BENCH_ARGS) $(if $(ETCD),--etcd $(ETCD))
+
+# Measures 10,000 simulated agents with 100,000 entries (docs/operate/capacity.md). Needs `ulimit -Hn` of 20000 or more.
+# For another size: FLEET_ARGS="--agents 1000 --entries 10000 --nodes 3". Set CHANCERY_BIN to choose the nodes' binary.
+bench-fleet:
+	$(if $(CHANCERY_BENCH_BIN),,$(BUILD) --bin bench --package bench)
+	$(or $(CHANCERY_BENCH_BIN),$(BUILT)/bench) --fleet $(FLEET_ARGS)
 
 # Scores the detectors on ten simulated 14-day runs with held-out attacks, then measures their capacity
 # (docs/BENCHMARKS.md). While changing a detector, use DETECTION_ARGS="--set tuning --runs 3 --verbose" instead.

@@ -31,6 +31,7 @@ mod run;
 #[cfg(test)]
 mod testkit;
 
+pub use common::backoff::Backoff;
 pub use common::cache_file::Cache;
 pub use common::rate_limits::Limits;
 pub use config::{

@@ -38,30 +38,10 @@ pub(crate) struct Cluster {
 impl Cluster {
     /// Bootstraps a cluster of `size` voters, with their data directories under `base_dir`.
     pub(crate) async fn bootstrap(base_dir: &Path, size: usize) -> Result<Self, BoxError> {
-        let signer = P256Signer::generate();
-        let operator = Identity::self_signed(&signer, "operators/bench", now()?)?;
         let node_dir = |n: usize| base_dir.join(format!("node-{n}"));
         std::fs::create_dir_all(base_dir)?;
         let first_node = Child::start([Path::new("node"), &node_dir(1)])?;
-        let socket = node_dir(1).join("admin.sock");
-        wait_until("the admin socket", async || unix_channel(&socket).await.is_ok()).await?;
-        let mut admin = ClusterServiceClient::new(unix_channel(&socket).await?);
-        let init = wire::InitRequest {
-            trust_domain: TRUST_DOMAIN.into(),
-            operator_spki: signer.spki_der(),
-            ..Default::default()
-        };
-        let key_hash = admin.init(init).await?.into_inner().cluster_key_hash;
-        let key_hash = SpkiHash::from_hex(&key_hash).ok_or("invalid cluster key hash")?;
-        let address = api_address(&node_dir(1))?;
-        let config = Config {
-            endpoints: vec![address.clone()],
-            identity: operator.clone(),
-            cluster_key_hash: key_hash,
-            trust_cache: None,
-            timeout: Duration::from_secs(20),
-        };
-        let client = Client::connect(config).await?;
+        let (operator, client, address, key_hash) = initialize(&node_dir(1)).await?;
         let mut nodes = vec![tokio::sync::Mutex::new(first_node)];
         for n in 2..=size {
             let request = wire::CreateJoinTokenRequest { kind: wire::JoinTokenKind::Node.into(), ..Default::default() };
@@ -164,6 +144,30 @@ impl Cluster {
     }
 }
 
+/// Initializes a cluster on the starting node in `data_dir`. Returns the admin's credentials and client, the node's
+/// address and the cluster key hash.
+pub(crate) async fn initialize(data_dir: &Path) -> Result<(Identity, Client, Address, SpkiHash), BoxError> {
+    let signer = P256Signer::generate();
+    let operator = Identity::self_signed(&signer, "operators/bench", now()?)?;
+    let socket = data_dir.join("admin.sock");
+    wait_until("the admin socket", async || unix_channel(&socket).await.is_ok()).await?;
+    let mut admin = ClusterServiceClient::new(unix_channel(&socket).await?);
+    let init =
+        wire::InitRequest { trust_domain: TRUST_DOMAIN.into(), operator_spki: signer.spki_der(), ..Default::default() };
+    let key_hash = admin.init(init).await?.into_inner().cluster_key_hash;
+    let key_hash = SpkiHash::from_hex(&key_hash).ok_or("invalid cluster key hash")?;
+    let address = api_address(data_dir)?;
+    let config = Config {
+        endpoints: vec![address.clone()],
+        identity: operator.clone(),
+        cluster_key_hash: key_hash,
+        trust_cache: None,
+        timeout: Duration::from_secs(20),
+    };
+    let client = Client::connect(config).await?;
+    Ok((operator, client, address, key_hash))
+}
+
 /// Creates a raw channel to a server whose key is one of `pins`.
 pub(crate) fn pinned_channel(
     identity: &Identity,
@@ -192,7 +196,8 @@ pub(crate) fn now() -> Result<Time, BoxError> {
     Ok(Time(u64::try_from(SystemTime::now().duration_since(UNIX_EPOCH)?.as_millis())?))
 }
 
-async fn count_voters(client: &Client) -> usize {
+/// Returns the number of reachable voters.
+pub(crate) async fn count_voters(client: &Client) -> usize {
     let Ok(status) = client.cluster().status(wire::GetStatusRequest {}).await else { return 0 };
     let is_voter = |node: &&wire::NodeStatus| {
         node.reachable && matches!(node.role(), wire::NodeRole::Leader | wire::NodeRole::Follower)

@@ -1,5 +1,5 @@
 //! Benchmarks Chancery's components, each against a baseline measured in the same run: `cargo run --profile dist -p
-//! bench -- [--short | --scale KEYS | --unseal KEYS | --durable | --audit | --policy | --privacy] [--etcd PATH]`.
+//! bench -- [--short | --scale KEYS | --unseal KEYS | --durable | --audit | --policy | --privacy | --fleet] [--etcd PATH]`.
 //!
 //! A ratio is the baseline's cost divided by Chancery's, so higher is better. Cost is the server process's CPU time per
 //! operation, which does not depend on other load on the machine. Wall-clock rates are reported as well. Every result
@@ -17,6 +17,7 @@ mod durable;
 mod echo;
 mod etcd;
 mod file;
+mod fleet;
 mod host;
 mod identities;
 mod load;
@@ -76,6 +77,14 @@ struct Arguments {
     /// docs/BENCHMARKS.md
     #[arg(long, conflicts_with_all = ["scale", "unseal", "durable", "uses", "identities", "audit", "policy", "etcd"])]
     privacy: bool,
+    /// Measure only a fleet of simulated agents, on nodes that run CHANCERY_BIN if it is set; does not update
+    /// docs/BENCHMARKS.md
+    #[arg(long, conflicts_with_all = [
+        "short", "scale", "unseal", "durable", "uses", "identities", "audit", "policy", "privacy", "etcd",
+    ])]
+    fleet: bool,
+    #[command(flatten)]
+    fleet_size: fleet::FleetSize,
     /// Compare durable writes with this etcd binary
     #[arg(long, value_name = "PATH", conflicts_with_all = ["scale", "unseal"])]
     etcd: Option<PathBuf>,
@@ -93,6 +102,14 @@ enum ChildCommand {
         /// Read a join token from stdin, which keeps it out of the process list
         #[arg(long)]
         join: bool,
+    },
+    /// Run a node from a configuration file
+    Server {
+        #[arg(long)]
+        config: PathBuf,
+        /// File with a join token
+        #[arg(long)]
+        join: Option<PathBuf>,
     },
     /// Run the baseline echo server
     Echo { client: String },
@@ -232,10 +249,15 @@ fn main() -> Result<(), BoxError> {
                 (None, None) if arguments.privacy => {
                     run_single(privacy::compare, if arguments.short { SHORT } else { FULL }).await
                 }
+                (None, None) if arguments.fleet => {
+                    let size = arguments.fleet_size;
+                    run_single(async |dir, _| fleet::run(dir, size).await.map(|()| Vec::new()), FULL).await
+                }
                 (None, None) => run(&arguments).await,
             },
             Some(ChildCommand::OpenScale { dir, keys, index }) => scale::open(dir, *keys, *index).await,
             Some(ChildCommand::Node { data_dir, join }) => node::serve(data_dir.clone(), *join).await,
+            Some(ChildCommand::Server { config, join }) => fleet::nodes::serve(config, join.as_deref()).await,
             Some(ChildCommand::Echo { client }) => echo::serve(client).await,
             Some(ChildCommand::Agent { dir, users }) => identities::run_agent(dir, *users).await,
             Some(ChildCommand::File { pass, input, output }) => file::pass(*pass, input, output.as_deref()).await,
@@ -322,6 +344,9 @@ async fn run(arguments: &Arguments) -> Result<(), BoxError> {
         }
         add(durable::compare(&cluster, nodes, dir.path(), etcd.as_deref(), bench_config).await?);
         cluster.stop().await?;
+    }
+    if *short && !durable {
+        fleet::run_short(&dir.path().join("fleet")).await?;
     }
     dir.close()?;
 

@@ -81,7 +81,7 @@ fn run_boxed(
 
 async fn run_node(mut config: Config, join_token: Option<String>, stop: CancellationToken) -> Result<(), RunError> {
     crypto::tls::install_provider();
-    let limiters = check_host()?;
+    let limiters = check_host(&config)?;
     let hangups = signal(SignalKind::hangup());
     let hangups = hangups.map_err(|error| RunError::Setup(format!("cannot install the SIGHUP handler: {error}")))?;
     let data_dir = DataDir::open(&config.data_dir)?;
@@ -314,7 +314,7 @@ fn is_hsm_failure(node: &Node, refusal: &Refusal) -> bool {
 }
 
 /// Checks the host's resource limits, and derives the connection limits from them.
-fn check_host() -> Result<Limiters, RunError> {
+fn check_host(config: &Config) -> Result<Limiters, RunError> {
     let open_files = daemon::raise_open_files_limit(NODE_OPEN_FILES_MIN);
     let open_files = open_files.map_err(|error| RunError::Setup(error.to_string()))?;
     crypto::locked::check_lockable(NODE_LOCKED_BYTES_MIN).map_err(|error| {
@@ -323,7 +323,7 @@ fn check_host() -> Result<Limiters, RunError> {
             NODE_LOCKED_BYTES_MIN / 1_024
         ))
     })?;
-    Ok(Limiters::new(open_files))
+    Limiters::new(open_files, config.connections).map_err(RunError::Setup)
 }
 
 /// Signals [`Node::reload`] on each SIGHUP.

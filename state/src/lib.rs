@@ -31,8 +31,8 @@ pub use model::{
 };
 pub use model::{AcmeChange, AcmeCommand, AcmeFailure};
 pub use model::{CertificateCommand, CertificateIssuerCommand, CertificateProfileCommand, SignedCertificate};
-pub use model::{ComplianceCommand, DetectionCommand, FindingCommand, FindingId, ResponseCommand};
 pub use model::{CompromiseCommand, KeyReplacement, ReplacedKey};
+pub use model::{ClusterLimits, ComplianceCommand, DetectionCommand, FindingCommand, FindingId, ResponseCommand};
 pub use model::{HoldCommand, SubjectCommand};
 pub use model::{LoginLink, ScimAttribute, ScimGroupChange, ScimUserChange, SecurityEvent, SignalChange};
 pub use store::snapshot::{SnapshotError, read_snapshot, write_snapshot};
@@ -44,6 +44,7 @@ pub use subjects::backup::access::PendingReview;
 pub use subjects::backup::journal::PendingJournalRecord;
 pub use subjects::backup::reconcile::ReconciledBackup;
 pub use subjects::compromise::exposure::ManualRotation;
+pub use subjects::identity::affected_agents::AffectedAgents;
 pub use subjects::identity::deliveries::{DeliveryDiff, DeliverySnapshot};
 pub use subjects::keys::activity::IdlePeriod;
 pub use subjects::keys::destruction::DestructionDue;

@@ -189,6 +189,8 @@ actions! {
     UpgradeCluster = "ClusterService"."Upgrade", Mutate;
     /// Set the node lease duration.
     SetLease = "ClusterService"."SetLease", Mutate;
+    /// Set the limits on agents, registration entries and role bindings.
+    SetLimits = "ClusterService"."SetLimits", Mutate, since 2;
     /// Reset cluster time back to the time of a majority of the nodes' clocks.
     ResetTime = "ClusterService"."ResetTime", Mutate;
     /// Release a namespace from restore quarantine.

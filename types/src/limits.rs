@@ -178,10 +178,12 @@ pub const PREVIOUS_KEY_SETS_MAX: usize = 32;
 pub const KEYS_MARKED_PER_ENTRY: usize = 1_000;
 /// Maximum number of operators.
 pub const OPERATORS_MAX: usize = 10_000;
-/// Maximum number of role bindings.
-pub const BINDINGS_MAX: usize = 100_000;
-/// Maximum number of role bindings in one namespace, not counting those of `deliverer`.
-pub const BINDINGS_PER_NAMESPACE_MAX: u64 = 5_000;
+/// The highest setting for the cluster's limits on agents, registration entries and role bindings.
+pub const CLUSTER_LIMIT_MAX: u32 = 10_000_000;
+/// Default limit on role bindings.
+pub const BINDINGS_LIMIT_DEFAULT: u32 = 100_000;
+/// Default limit on role bindings in one namespace, not counting those of `deliverer`.
+pub const NAMESPACE_BINDINGS_LIMIT_DEFAULT: u32 = 5_000;
 /// Maximum number of labels in the scope of a role binding.
 pub const BINDING_LABELS_MAX: usize = 8;
 /// Maximum lifetime of a role binding that expires.
@@ -215,10 +217,10 @@ pub const JOIN_TOKEN_TTL_MAX: Millis = Millis::from_hours(24);
 /// Default lifetime of a join token.
 pub const JOIN_TOKEN_TTL_DEFAULT: Millis = Millis::from_hours(1);
 
-/// Maximum number of agents.
-pub const AGENTS_MAX: usize = 100_000;
-/// Maximum number of registration entries in a cluster.
-pub const ENTRIES_MAX: usize = 1_000_000;
+/// Default limit on agents.
+pub const AGENTS_LIMIT_DEFAULT: u32 = 100_000;
+/// Default limit on registration entries in a cluster.
+pub const ENTRIES_LIMIT_DEFAULT: u32 = 1_000_000;
 /// Default entry quota of a namespace.
 pub const ENTRIES_QUOTA_DEFAULT: u32 = 100_000;
 /// Maximum number of registration entries changed by one batch. Every node applies a batch without interruption, which
@@ -410,7 +412,7 @@ pub const NODE_REPORT_INTERVAL: Millis = Millis::from_secs(1);
 
 /// Maximum size of a gRPC message in either direction.
 pub const MESSAGE_BYTES_MAX: usize = 4 * 1_024 * 1_024;
-/// Maximum number of concurrent connections per listener.
+/// Maximum number of concurrent connections per listener. `connections.max` overrides it for the API port.
 pub const CONNECTIONS_MAX: usize = 10_000;
 /// Maximum number of connections to the peer port: two from each other node, and room for reconnects and
 /// unauthenticated handshakes.
@@ -465,7 +467,7 @@ pub const AUDIENCE_FREE_BYTES: usize = 256;
 /// Maximum length of an error message. Messages can quote the request, are sent in HTTP/2 headers, and are stored in
 /// idempotency records.
 pub const REFUSAL_MESSAGE_BYTES_MAX: usize = 1_536;
-/// Maximum number of concurrent API connections from one address to a node.
+/// Maximum number of connections from one address to a port. `connections.per_address` overrides it for the API port.
 pub const CONNECTIONS_PER_ADDRESS_MAX: usize = 2_000;
 /// Maximum number of concurrent streams per HTTP/2 connection.
 pub const STREAMS_PER_CONNECTION_MAX: u32 = 256;

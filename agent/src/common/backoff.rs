@@ -8,8 +8,15 @@ const BACKOFF_MAX: Millis = Millis::from_secs(10);
 
 /// Exponential backoff with jitter. Each wait is 50% to 100% of the current delay, so that agents do not all retry at
 /// once.
-pub(crate) struct Backoff {
+#[derive(Debug)]
+pub struct Backoff {
     delay: Millis,
+}
+
+impl Default for Backoff {
+    fn default() -> Self {
+        Self::new()
+    }
 }
 
 impl Backoff {
@@ -17,11 +24,13 @@ impl Backoff {
         Self { delay: BACKOFF_INITIAL }
     }
 
-    pub(crate) fn reset(&mut self) {
+    /// Returns to the initial delay, after a success.
+    pub fn reset(&mut self) {
         self.delay = BACKOFF_INITIAL;
     }
 
-    pub(crate) async fn wait(&mut self) {
+    /// Sleeps, and doubles the delay.
+    pub async fn wait(&mut self) {
         let [random] = crypto::entropy::array::<1>();
         let half = self.delay.0 / 2;
         let jittered = Millis(half + half * u64::from(random) / 255);

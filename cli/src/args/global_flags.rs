@@ -170,6 +170,7 @@ const RULES: &[(&[&str], &[Flags])] = &[
             "status",
             "cluster status",
             "cluster lease show",
+            "cluster limits show",
             "ca status",
             "seal peer-unseal show",
             "audit",

@@ -31,6 +31,7 @@ use proto::cluster::v1::{
     UnsealRequest, UpdateNamespaceRequest, UpgradeRequest, UpgradeResponse, WhoAmIRequest, WhoAmIResponse,
 };
 use proto::cluster::v1::{CompromiseRecovery, FinishRecoveryRequest, GetRecoveryRequest, StartRecoveryRequest};
+use proto::cluster::v1::{ClusterLimits, SetLimitsRequest};
 use proto::cluster::v1::{
     ListJoinTokensRequest, ListJoinTokensResponse, RevokeJoinTokenRequest, RevokeJoinTokenResponse,
 };
@@ -62,6 +63,8 @@ service! {
     mutate upgrade(UpgradeRequest) -> UpgradeResponse = upgrade;
     /// Sets the duration of node leases.
     mutate set_lease(SetLeaseRequest) -> SetLeaseResponse = set_lease;
+    /// Changes the limits on agents, registration entries and role bindings.
+    mutate set_limits(SetLimitsRequest) -> ClusterLimits = set_limits;
     /// Moves cluster time back to the median of the nodes' clocks, after incorrect clocks have advanced it.
     mutate reset_time(ResetTimeRequest) -> ResetTimeResponse = reset_time;
     /// Confirms a large jump in cluster time.

@@ -351,6 +351,7 @@ fn admin_commands(spki: SpkiHash, expires: Time) -> Vec<Command> {
         Command::Cluster(ClusterCommand::SetLease { duration: Millis::from_secs(10) }),
         Command::Cluster(ClusterCommand::SettleLease { revision: Revision(1) }),
         Command::Cluster(ClusterCommand::ResetTime),
+        Command::Cluster(ClusterCommand::SetLimits(state::ClusterLimits { agents: 200_000, ..Default::default() })),
         Command::Cluster(ClusterCommand::OpenGeneration(NewGeneration {
             generation: Generation::FIRST,
             backup_hash: Some([1; 32]),

@@ -55,7 +55,7 @@ use crate::node::peer_discovery::PeerDiscovery;
 use crate::node::serving::CertificateRenewer;
 use crate::node::state_machine::MachineChannels;
 use crate::node::unsealed::UnsealedNode;
-use crate::node::{Node, key_activity, quota};
+use crate::node::{Node, key_activity, quota, stream_wakers};
 
 /// Spawns the background tasks. They run until the node is sealed or stopped, and the node stops if one of them fails.
 pub(crate) fn start(
@@ -81,6 +81,7 @@ pub(crate) fn start(
     tasks.spawn("erasure", erasure::run(unsealed()));
     tasks.spawn("usage quota", quota::run_fetches(unsealed(), quota_fetches));
     tasks.spawn("key activity", key_activity::run(unsealed()));
+    tasks.spawn("stream wakers", stream_wakers::run(unsealed()));
     tasks.spawn("certificate expiry", certificate_expiry::run(node(), unsealed()));
     tasks.spawn("detection", detection::run(node(), unsealed()));
     tasks.spawn("root key rotation", RootKeyRotator { node: node(), unsealed: unsealed() }.run());

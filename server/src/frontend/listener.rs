@@ -41,7 +41,7 @@ pub(crate) struct ApiConnection {
     pub slot: ConnectionSlot,
 }
 
-/// A connection that has completed its TLS handshake. Dropping it frees its slot under [`limits::CONNECTIONS_MAX`].
+/// A connection that has completed its TLS handshake. Dropping it frees its slot under the listener's cap.
 #[derive(Debug)]
 pub(crate) struct ApiStream {
     stream: TlsStream<LimitedStream<TcpStream>>,
@@ -249,8 +249,8 @@ mod tests {
         let listener = bind("api", ([127, 0, 0, 1], 0).into()).expect("binds");
         let address = listener.local_addr().expect("bound");
         let supervisor = Supervisor::new(tokio_util::sync::CancellationToken::new());
-        let mut connections =
-            incoming(listener, Arc::new(tls), &crate::node::connection_limits::Limiters::new(1_024).api, &supervisor);
+        let limiter = ConnectionLimiter::new("api listener", 8, 8, limits::CONNECTION_IDLE_TIMEOUT.to_std());
+        let mut connections = incoming(listener, Arc::new(tls), &limiter, &supervisor);
         let client = tokio_rustls::TlsConnector::from(Arc::new(
             client_config(&identity, PinnedServerVerifier::new(pins)).expect("client config"),
         ));

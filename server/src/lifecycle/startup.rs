@@ -39,6 +39,7 @@ use crate::node::policies::PolicyCache;
 use crate::node::quota::QuotaCache;
 use crate::node::revocation_gate::RevocationGate;
 use crate::node::state_machine::{MachineChannels, StateMachine};
+use crate::node::stream_wakers::StreamWakers;
 use crate::node::trust_document::TrustDocumentCache;
 use crate::node::unsealed::UnsealedNode;
 
@@ -159,6 +160,7 @@ impl StartedRaft {
             revocation_gate: RevocationGate::default(),
             key_refreshes: KeyRefreshRequests::default(),
             mesh_agents: MeshAgents::default(),
+            stream_wakers: StreamWakers::default(),
             detection: Detection::default(),
             assessment: AssessmentProgress::default(),
             audit,

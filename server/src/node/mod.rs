@@ -48,6 +48,7 @@ pub(crate) mod revocation_gate;
 pub(crate) mod serving;
 pub(crate) mod state_machine;
 pub(crate) mod status;
+pub(crate) mod stream_wakers;
 pub(crate) mod trust_document;
 pub(crate) mod unsealed;
 

@@ -44,6 +44,7 @@ use crate::node::policies::PolicyCache;
 use crate::node::quota::QuotaCache;
 use crate::node::revocation_gate::RevocationGate;
 use crate::node::state_machine::{AppliedState, StateMachine, decode_reply};
+use crate::node::stream_wakers::StreamWakers;
 use crate::node::trust_document::TrustDocumentCache;
 
 /// A client for another node's peer service. Each request carries both node IDs and a proof that the sender has the
@@ -99,6 +100,7 @@ pub(crate) struct UnsealedNode {
     /// The issuers whose keys this node has been asked to fetch as the leader.
     pub(crate) key_refreshes: KeyRefreshRequests,
     pub(crate) mesh_agents: MeshAgents,
+    pub(crate) stream_wakers: StreamWakers,
     /// The progress of the detector, while this node is the leader.
     pub(crate) detection: Detection,
     pub(crate) assessment: AssessmentProgress,

@@ -221,6 +221,7 @@ pub(crate) static OPERATIONS: &[Operation] = &[
     mutation::<cluster::RemoveNodeRequest>().http("POST /v1/nodes/{node}:remove"),
     relayed::<cluster::TransferLeaderRequest>().http("POST /v1/cluster:transferLeader"),
     mutation::<cluster::SetLeaseRequest>().http("POST /v1/cluster:setLease"),
+    mutation::<cluster::SetLimitsRequest>().http("POST /v1/cluster:setLimits"),
     mutation::<cluster::ResetTimeRequest>().http("POST /v1/cluster:resetTime"),
     mutation::<cluster::ConfirmTimeRequest>().http("POST /v1/cluster:confirmTime"),
     mutation::<cluster::UpgradeRequest>().http("POST /v1/cluster:upgrade"),

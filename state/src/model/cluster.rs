@@ -1,6 +1,9 @@
 //! The cluster as a whole: its identity, generation, version, lease duration and time.
 
 use serde::{Deserialize, Serialize};
+use types::limits::{
+    AGENTS_LIMIT_DEFAULT, BINDINGS_LIMIT_DEFAULT, ENTRIES_LIMIT_DEFAULT, NAMESPACE_BINDINGS_LIMIT_DEFAULT,
+};
 use types::{
     ClusterId, Generation, KeyId, Millis, NodeId, OperatorName, RequestId, Revision, SpkiHash, Time, TrustDomain,
 };
@@ -44,6 +47,8 @@ pub enum ClusterCommand {
         /// Cluster time after the jump, as seen by the confirming admin.
         to: Time,
     },
+    /// Replaces the limits on the number of agents, registration entries and role bindings.
+    SetLimits(ClusterLimits),
 }
 
 /// The parameters of [`ClusterCommand::Init`].
@@ -170,11 +175,49 @@ pub struct Settings {
     pub previous_lease: Option<Millis>,
     /// The entry that last changed this row.
     pub revision: Revision,
+    /// The limits on the number of agents, registration entries and role bindings.
+    #[serde(default, skip_serializing_if = "ClusterLimits::is_default")]
+    pub limits: ClusterLimits,
+}
+
+/// The limits on the size of the state that an admin can change.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct ClusterLimits {
+    /// Maximum number of agents, including evicted and banned ones.
+    pub agents: u32,
+    /// Maximum number of registration entries.
+    pub entries: u32,
+    /// Maximum number of role bindings.
+    pub bindings: u32,
+    /// Maximum number of role bindings in one namespace, not counting those of `deliverer`.
+    pub namespace_bindings: u32,
+}
+
+impl ClusterLimits {
+    fn is_default(&self) -> bool {
+        *self == Self::default()
+    }
+}
+
+impl Default for ClusterLimits {
+    fn default() -> Self {
+        Self {
+            agents: AGENTS_LIMIT_DEFAULT,
+            entries: ENTRIES_LIMIT_DEFAULT,
+            bindings: BINDINGS_LIMIT_DEFAULT,
+            namespace_bindings: NAMESPACE_BINDINGS_LIMIT_DEFAULT,
+        }
+    }
 }
 
 impl Default for Settings {
     fn default() -> Self {
-        Self { lease: types::limits::NODE_LEASE_DEFAULT, previous_lease: None, revision: Revision::NONE }
+        Self {
+            lease: types::limits::NODE_LEASE_DEFAULT,
+            previous_lease: None,
+            revision: Revision::NONE,
+            limits: ClusterLimits::default(),
+        }
     }
 }
 

@@ -19,6 +19,7 @@ impl Command {
             Self::Key(KeyCommand::Create { settings, .. }) if settings.masking.is_some() => 2,
             Self::Key(KeyCommand::Create { algorithm, .. }) => algorithm_version(*algorithm),
             Self::Attestor(AttestorCommand::Set { attestor, .. }) => trust_source_version(&attestor.trust_source),
+            Self::Cluster(ClusterCommand::SetLimits(_)) => 2,
             Self::Revocation(command) => revocation_action_version(command.action),
             Self::Role(
                 RoleCommand::Grant(binding)

@@ -1,6 +1,8 @@
 //! Secondary indexes derived from the tables. They are never stored or hashed. The snapshot reader rebuilds them by
 //! writing rows through the same functions as `apply`.
 
+use std::sync::Arc;
+
 use ca::Parent;
 use imbl::{OrdMap, OrdSet};
 use kms::{ScheduledDestruction, UsageLevel, VersionUsage};
@@ -16,6 +18,9 @@ use super::request_shares::RequestShares;
 use super::scim_index::ScimIndex;
 use super::subject_index::SubjectIndex;
 use crate::model::{Agent, FindingId, Group, NamespaceLifecycle, Response, RoleGrant};
+
+/// The registration entries that have the same parent. The rows are shared with the table.
+pub(crate) type ParentEntries = OrdMap<(NamespaceName, EntryName), Arc<ca::Entry>>;
 
 /// All secondary indexes.
 #[derive(Clone, Default, PartialEq)]
@@ -62,9 +67,10 @@ pub(crate) struct Indexes {
     pub(crate) findings: FindingIndex,
     /// Join tokens, ordered by expiry.
     pub(crate) token_expiries: OrdSet<(Time, TokenId)>,
-    /// Registration entries ordered by parent: first those whose parent is a named agent, then those that every agent
-    /// of the namespace delivers.
-    pub(crate) entries_by_parent: OrdSet<(Parent, NamespaceName, EntryName)>,
+    /// Registration entries by parent. Each parent has its own map, so that an agent's stream compares only its entries.
+    pub(crate) entries_by_parent: OrdMap<Parent, ParentEntries>,
+    /// The agents that are evicted or banned, with the revision of their row.
+    pub(crate) revoked_agents: OrdMap<AgentName, Revision>,
     /// Agents and groups with the `deliverer` role, by scope.
     pub(crate) deliverers: OrdMap<Scope, OrdSet<Principal>>,
     /// The role bindings in each namespace, including those for its keys and labels.
@@ -278,13 +284,19 @@ impl Indexes {
 
     /// Adds or removes an agent's row.
     pub(crate) fn set_agent(&mut self, name: &AgentName, row: &Agent, is_present: bool) {
+        if row.revoked.is_some() && is_present {
+            self.revoked_agents.insert(name.clone(), row.revision);
+        } else if row.revoked.is_some() {
+            self.revoked_agents.remove(name);
+        }
         if let Some(admission) = &row.admission {
             edit_set(&mut self.admitted_agents, &admission.attestor, |set| set_item(set, name.clone(), is_present));
         }
     }
 
-    pub(crate) fn add_entry(&mut self, namespace: &NamespaceName, name: &EntryName, entry: &ca::Entry) {
-        self.entries_by_parent.insert((entry.parent().clone(), namespace.clone(), name.clone()));
+    pub(crate) fn add_entry(&mut self, namespace: &NamespaceName, name: &EntryName, entry: &Arc<ca::Entry>) {
+        let siblings = self.entries_by_parent.entry(entry.parent().clone()).or_default();
+        siblings.insert((namespace.clone(), name.clone()), Arc::clone(entry));
         if let Some(expires) = entry.spec().expires {
             self.entry_expiries.insert((expires, namespace.clone(), name.clone()));
         }
@@ -293,7 +305,11 @@ impl Indexes {
     }
 
     pub(crate) fn remove_entry(&mut self, namespace: &NamespaceName, name: &EntryName, entry: &ca::Entry) {
-        self.entries_by_parent.remove(&(entry.parent().clone(), namespace.clone(), name.clone()));
+        let siblings = self.entries_by_parent.entry(entry.parent().clone()).or_default();
+        siblings.remove(&(namespace.clone(), name.clone()));
+        if siblings.is_empty() {
+            self.entries_by_parent.remove(entry.parent());
+        }
         if let Some(expires) = entry.spec().expires {
             self.entry_expiries.remove(&(expires, namespace.clone(), name.clone()));
         }

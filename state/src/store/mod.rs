@@ -9,7 +9,7 @@ mod check;
 pub mod codec;
 pub(crate) mod finding_index;
 mod hash;
-mod indexes;
+pub(crate) mod indexes;
 mod request_shares;
 mod row_sum;
 pub(crate) mod scim_index;

@@ -200,8 +200,13 @@ where
 
     /// Inserts or replaces a row, and returns the previous one.
     pub(crate) fn put(&mut self, key: K, row: V) -> Option<Arc<V>> {
-        self.sum.add(self.id as u8, &key, &row);
-        let old = self.rows.insert(key.clone(), Arc::new(row));
+        self.put_shared(key, Arc::new(row))
+    }
+
+    /// Like [`Self::put`], for a row that an index also holds.
+    pub(crate) fn put_shared(&mut self, key: K, row: Arc<V>) -> Option<Arc<V>> {
+        self.sum.add(self.id as u8, &key, row.as_ref());
+        let old = self.rows.insert(key.clone(), row);
         if let Some(old) = &old {
             self.sum.subtract(self.id as u8, &key, old.as_ref());
         }

@@ -1,6 +1,8 @@
 //! The only functions that write to tables. Each keeps the indexes consistent. Both the command handlers and the
 //! snapshot reader use them.
 
+use std::sync::Arc;
+
 use audit::LogName;
 use ca::{RevocationTarget, Serial};
 use kms::key::ChangeStamp;
@@ -225,8 +227,9 @@ impl State {
 
     pub(crate) fn put_entry(&mut self, namespace: NamespaceName, name: EntryName, row: ca::Entry) {
         self.remove_entry(&namespace, &name);
+        let row = Arc::new(row);
         self.indexes.add_entry(&namespace, &name, &row);
-        self.entries.put((namespace, name), row);
+        self.entries.put_shared((namespace, name), row);
     }
 
     pub(crate) fn remove_entry(&mut self, namespace: &NamespaceName, name: &EntryName) {

@@ -132,6 +132,14 @@ pub(crate) fn capacity(what: &str, count: usize, max: usize) -> Result<(), Refus
     ))
 }
 
+/// Like [`capacity`], for a limit that an admin can change.
+pub(crate) fn cluster_limit(what: &str, count: usize, max: u32) -> Result<(), Refusal> {
+    capacity(what, count, max as usize).map_err(|refusal| {
+        let message = format!("{}, or ask an admin to raise it with `chancery cluster limits set`", refusal.message);
+        Refusal::new(refusal.reason, message)
+    })
+}
+
 /// Checks that one more key fits. `max` limits keys that are not destroyed, and `max_with_tombstones` limits all key
 /// rows.
 pub(crate) fn key_capacity(state: &State, max: usize, max_with_tombstones: usize) -> Result<(), Refusal> {

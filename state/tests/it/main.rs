@@ -31,6 +31,7 @@ mod restore;
 mod restore_access;
 mod roles;
 mod root_keys;
+mod scale;
 mod scheduled_destruction;
 mod scim;
 mod signals;

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use ca::issuer::TrustedIssuer;
 use state::{Command, GroupCommand, IssuerCommand, OperatorCommand, Reply, RoleCommand};
-use types::limits::{BINDING_TTL_MAX, BINDINGS_PER_NAMESPACE_MAX, GROUP_MEMBERS_MAX};
+use types::limits::{BINDING_TTL_MAX, GROUP_MEMBERS_MAX, NAMESPACE_BINDINGS_LIMIT_DEFAULT};
 use types::{
     Binding, GroupName, IssuerName, Member, Millis, NamespaceName, NodeId, OperatorName, Principal, Reason, Refusal,
     Role, Scope, SpkiHash, Time,
@@ -212,11 +212,11 @@ fn invalid_group_changes_are_refused() {
 #[test]
 fn one_namespace_cannot_use_up_the_bindings() {
     let mut cluster = Cluster::initialized();
-    let numbered = |number: u64| binding(&format!("{WORKLOAD}{number} key-user namespaces/default"));
-    for number in 0..BINDINGS_PER_NAMESPACE_MAX {
+    let numbered = |number: u32| binding(&format!("{WORKLOAD}{number} key-user namespaces/default"));
+    for number in 0..NAMESPACE_BINDINGS_LIMIT_DEFAULT {
         cluster.execute(RoleCommand::Grant(numbered(number))).expect("granted");
     }
-    let one_more = || RoleCommand::Grant(numbered(BINDINGS_PER_NAMESPACE_MAX));
+    let one_more = || RoleCommand::Grant(numbered(NAMESPACE_BINDINGS_LIMIT_DEFAULT));
     assert_eq!(reason(cluster.execute(one_more())), Some(Reason::LimitExceeded));
     cluster.execute(RoleCommand::Grant(binding("operators/root auditor cluster"))).expect("other scopes have room");
     cluster.execute(RoleCommand::Revoke(numbered(0))).expect("revoked");

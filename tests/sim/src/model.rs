@@ -348,7 +348,7 @@ impl Model {
                         |candidate: &Binding| candidate.role == Role::Admin && Some(&candidate.principal) == creator;
                     ensure!(self.bindings.iter().any(by_admin), "join token outlived its creator's admin role");
                 }
-                self.apply_join_token(&entry.proposal.command, outcome, index, now)?;
+                self.apply_join_token(&entry.proposal.command, outcome, index, before)?;
             }
             Command::JoinToken(JoinTokenCommand::Revoke { id }) => {
                 ensure!(self.tokens.remove(id).is_some(), "revoked a nonexistent join token");
@@ -548,7 +548,8 @@ impl Model {
         Ok(())
     }
 
-    fn apply_join_token(&mut self, command: &Command, outcome: &Outcome, index: u64, now: Time) -> CheckResult {
+    fn apply_join_token(&mut self, command: &Command, outcome: &Outcome, index: u64, before: &State) -> CheckResult {
+        let now = before.time();
         let (token, secret) = match command {
             Command::JoinToken(JoinTokenCommand::Create {
                 id,
@@ -568,7 +569,10 @@ impl Model {
             | Command::Agent(AgentCommand::RedeemToken { token, secret_hash, .. }) => (token, secret_hash),
             _ => return Ok(()),
         };
-        self.global_revision = index;
+        let is_new_agent = matches!(&outcome.reply, Ok(state::Reply::Agent(name)) if before.agent(name).is_none());
+        if before.version() < 2 || !is_new_agent {
+            self.global_revision = index;
+        }
         let Some((expected_secret, kind, expires)) = self.tokens.remove(token) else {
             return Err("a used or unknown join token was accepted".to_owned());
         };

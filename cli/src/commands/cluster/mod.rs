@@ -1,6 +1,7 @@
 //! `chancery cluster`: cluster status, join tokens and node management.
 
 pub(crate) mod join_tokens;
+pub(crate) mod limits;
 pub(crate) mod nodes;
 #[cfg(feature = "server")]
 pub(crate) mod offline;
@@ -86,6 +87,9 @@ pub(crate) enum ClusterCommand {
     /// Show or set how long a node may serve without contact with the leader
     #[command(subcommand)]
     Lease(settings::LeaseCommand),
+    /// Show or set the limits on agents, registration entries and role bindings
+    #[command(subcommand)]
+    Limits(limits::LimitsCommand),
     /// Reset cluster time to the time on a majority of the nodes' clocks; use this after clocks ran ahead
     ResetTime,
     /// Confirm that a jump in cluster time of more than an hour was correct
@@ -174,6 +178,7 @@ pub(crate) async fn run(command: ClusterCommand, context: &Context) -> Result<()
         ClusterCommand::Recovery(command) => recovery::run(command, context).await,
         ClusterCommand::Upgrade => nodes::upgrade(context).await,
         ClusterCommand::Lease(command) => settings::lease(command, context).await,
+        ClusterCommand::Limits(command) => limits::run(command, context).await,
         ClusterCommand::ResetTime => settings::reset_time(context).await,
         ClusterCommand::ConfirmTime => settings::confirm_time(context).await,
         ClusterCommand::TransferLeader { node } => nodes::transfer_leader(node, context).await,

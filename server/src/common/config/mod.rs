@@ -9,6 +9,7 @@ mod audit;
 mod audit_archive;
 mod audit_sinks;
 mod compliance;
+mod connections;
 mod console;
 mod journal;
 mod kubernetes;
@@ -32,6 +33,7 @@ use types::Millis;
 pub use self::acme::{AcmeConfig, AcmeSettings};
 pub use self::audit::{AuditConfig, AuditSettings, WhenFull};
 pub use self::compliance::ComplianceSettings;
+pub use self::connections::ConnectionSettings;
 pub use self::console::{ConsoleConfig, ConsoleSettings};
 pub use self::kubernetes::{KubernetesConfig, KubernetesSettings};
 pub use self::pki::PkiSettings;
@@ -64,6 +66,8 @@ pub struct Settings {
     pub data_dir: Option<PathBuf>,
     /// The gRPC API for workloads, admins and apps.
     pub api: Listener,
+    /// The connection limits of the API port.
+    pub connections: ConnectionSettings,
     /// An operator-supplied certificate for the API.
     pub tls: TlsSettings,
     /// The port for traffic between nodes.
@@ -175,6 +179,8 @@ pub struct Config {
     pub data_dir: PathBuf,
     /// The gRPC API.
     pub api: Port,
+    /// The connection limits of the API port.
+    pub connections: ConnectionSettings,
     /// The files of the operator-supplied API certificate and its key.
     pub api_certificate: Option<(PathBuf, PathBuf)>,
     /// The port for traffic between nodes.
@@ -300,6 +306,9 @@ pub enum ConfigError {
         /// The value that was given.
         text: String,
     },
+    /// A connection limit is too low.
+    #[error("invalid `[connections]` settings: {0}")]
+    Connections(String),
     /// The PKCS#11 settings are incomplete or inconsistent.
     #[error("invalid `[seal.pkcs11]` settings: {0}")]
     Hsm(String),
@@ -390,6 +399,7 @@ impl Settings {
                 listen: parse_variable("CHANCERY_API_LISTEN", lookup("CHANCERY_API_LISTEN"))?,
                 advertise: lookup("CHANCERY_API_ADVERTISE"),
             },
+            connections: ConnectionSettings::from_variables(&lookup)?,
             tls: TlsSettings::from_variables(&lookup),
             peer: Listener {
                 listen: parse_variable("CHANCERY_PEER_LISTEN", lookup("CHANCERY_PEER_LISTEN"))?,
@@ -454,6 +464,7 @@ impl Settings {
         let Self {
             data_dir,
             api,
+            connections,
             tls,
             peer,
             health,
@@ -475,6 +486,7 @@ impl Settings {
         Self {
             data_dir: overrides.data_dir.or(data_dir),
             api: api.overridden_by(overrides.api),
+            connections: connections.overridden_by(overrides.connections),
             tls: tls.overridden_by(overrides.tls),
             peer: peer.overridden_by(overrides.peer),
             health: health.overridden_by(overrides.health),
@@ -610,6 +622,7 @@ impl Config {
         let Settings {
             data_dir,
             api,
+            connections,
             tls,
             peer,
             health,
@@ -646,6 +659,7 @@ impl Config {
             audit: audit.resolve(&data_dir)?,
             data_dir,
             api: api.resolve(([0, 0, 0, 0], 7443)),
+            connections: connections.resolve()?,
             api_certificate: tls.resolve()?,
             peer: peer.resolve(([0, 0, 0, 0], 7444)),
             health: health.resolve(([127, 0, 0, 1], 7445)),
@@ -716,6 +730,7 @@ mod tests {
         let Settings {
             data_dir,
             api,
+            connections,
             tls,
             peer,
             health,
@@ -741,6 +756,7 @@ mod tests {
         assert!(pki.listen.is_some());
         assert!(tracing.sample_ratio.is_some() && tracing.headers_file.is_some() && tracing.ca_file.is_some());
         assert!(tracing.key.is_some() && tracing.resolve().is_ok());
+        assert!(connections.max.is_some() && connections.per_address.is_some());
         assert!(backup.dir.is_some() && backup.every.is_some() && backup.keep.is_some());
         assert!(backup.clone().resolve().is_ok_and(|backup| !backup.recipients.is_empty()));
         assert!(compliance.every.is_some() && compliance.resolve().is_ok());

@@ -32,8 +32,9 @@ pub(super) async fn publish(unsealed: &UnsealedNode) {
             unsealed.detection.publish_coverage(None);
             continue;
         }
-        let (agents, state) = (cluster_status(unsealed).await, unsealed.state());
+        // Collecting the status counts toward the pause, because every node reads all of its agents for it.
         let started = Instant::now();
+        let (agents, state) = (cluster_status(unsealed).await, unsealed.state());
         let computed = tokio::task::spawn_blocking(move || compute(&state, &snapshot.activity.edges, &agents)).await;
         unsealed.detection.publish_coverage(computed.ok().flatten());
         pause = INTERVAL_MIN.max(started.elapsed() * PAUSE_FACTOR);

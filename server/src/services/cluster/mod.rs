@@ -294,6 +294,7 @@ impl Query for wire::GetStatusRequest {
             state_version_supported: context.state.max_supported_version().unwrap_or(0),
             lease_duration: Some(time::duration(settings.lease)),
             previous_lease_duration: settings.previous_lease.map(time::duration),
+            limits: Some(self::settings::cluster_limits(&context.state)),
             pending_clock_jump: pending_clock_jump(&context.state),
             unconfirmed_clock_jump: unconfirmed_clock_jump(&context.state),
             recovered_operators: recovered_admins(&context.state),

@@ -1,7 +1,7 @@
-//! Handlers for the cluster-wide lease and time settings. The RPCs belong to `ClusterService` in `cluster.rs`.
+//! Handlers for the cluster-wide lease, limits and time. The RPCs belong to `ClusterService` in `cluster.rs`.
 
 use proto::cluster::v1 as wire;
-use state::{ClusterCommand, Command, Reply, State};
+use state::{ClusterCommand, ClusterLimits, Command, Reply, State};
 use types::{Action, Reason, Refusal};
 
 use crate::pipeline::authn::Caller;
@@ -35,6 +35,33 @@ impl Mutation for wire::SetLeaseRequest {
             lease_duration: Some(time::duration(settings.lease)),
             previous_lease_duration: settings.previous_lease.map(time::duration),
         })
+    }
+}
+
+impl Mutation for wire::SetLimitsRequest {
+    const ACTION: Action = Action::SetLimits;
+    type Output = wire::ClusterLimits;
+    request_fields!(dry);
+
+    fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
+        Ok(Target::Cluster)
+    }
+
+    fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
+        if self.max_agents.or(self.max_entries).or(self.max_bindings).or(self.max_namespace_bindings).is_none() {
+            return Err(Refusal::new(Reason::InvalidArgument, "nothing to change: specify at least one limit"));
+        }
+        let old = context.state.limits();
+        Ok(Command::Cluster(ClusterCommand::SetLimits(ClusterLimits {
+            agents: self.max_agents.unwrap_or(old.agents),
+            entries: self.max_entries.unwrap_or(old.entries),
+            bindings: self.max_bindings.unwrap_or(old.bindings),
+            namespace_bindings: self.max_namespace_bindings.unwrap_or(old.namespace_bindings),
+        })))
+    }
+
+    fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<wire::ClusterLimits, Refusal> {
+        Ok(cluster_limits(context.state))
     }
 }
 
@@ -75,6 +102,18 @@ impl Mutation for wire::ConfirmTimeRequest {
 
     fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<wire::ConfirmTimeResponse, Refusal> {
         Ok(wire::ConfirmTimeResponse { cluster_time: time::timestamp(context.state.time()) })
+    }
+}
+
+/// Returns the cluster's limits and their use.
+pub(crate) fn cluster_limits(state: &State) -> wire::ClusterLimits {
+    let (limits, used) = (state.limits(), state.limit_usage());
+    let usage = |limit, used| Some(wire::LimitUsage { limit, used });
+    wire::ClusterLimits {
+        agents: usage(limits.agents, used.agents),
+        entries: usage(limits.entries, used.entries),
+        bindings: usage(limits.bindings, used.bindings),
+        namespace_bindings: usage(limits.namespace_bindings, used.namespace_bindings),
     }
 }
 

@@ -1,21 +1,20 @@
 //! Shared code for watch streams, which send a snapshot of the state followed by its changes.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use prost::Message as _;
 use proto::ca::v1 as wire;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
+use tokio::time::{Instant, MissedTickBehavior};
 use tokio_util::sync::CancellationToken;
 use types::{Refusal, limits};
 
 use crate::node::unsealed::{StateView, UnsealedNode};
 use crate::pipeline::query;
 
-/// Changes that arrive within this interval are sent together.
-const DEBOUNCE_INTERVAL: Duration = Duration::from_millis(20);
-
-/// How often a stream is checked without a state change, so that it ends when a credential or role expires.
+/// How often a stream is checked without a wake-up, so that it ends when a credential or role expires.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The error that ends a stream.
@@ -36,6 +35,7 @@ pub(crate) struct WatchTask<M> {
     unsealed: Arc<UnsealedNode>,
     /// Ends the stream cleanly, so that the client moves to another node before this one stops.
     draining: CancellationToken,
+    wakes: watch::Receiver<()>,
     sender: mpsc::Sender<Result<M, Refusal>>,
 }
 
@@ -44,15 +44,21 @@ impl<M: Send + 'static> WatchTask<M> {
         context: &query::QueryContext<'_>,
         sender: mpsc::Sender<Result<M, Refusal>>,
     ) -> Result<Self, Refusal> {
-        Ok(Self { unsealed: context.node.unsealed()?, draining: context.node.drain_token(), sender })
+        let wakes = context.unsealed.stream_wakers.subscribe(&context.caller.principal);
+        Ok(Self { unsealed: context.node.unsealed()?, draining: context.node.drain_token(), wakes, sender })
     }
 
-    /// Calls `next_messages` after each state change and every second, and sends the result. Returns when it fails, the client
-    /// disconnects, or the node drains or stops.
+    /// Calls `next_messages` after each change that concerns the caller and every second, and sends the result. Returns
+    /// when it fails, the client disconnects, or the node drains or stops.
     pub(crate) async fn run(self, mut next_messages: impl FnMut(&StateView) -> Result<Vec<M>, StreamEnd<M>> + Send) {
-        let mut states = self.unsealed.raft.watch_state();
+        let mut wakes = self.wakes.clone();
+        // Each stream keeps its own schedule, or a change for all agents would make them send their heartbeats at once.
+        let mut rechecks = tokio::time::interval_at(Instant::now() + RECHECK_INTERVAL, RECHECK_INTERVAL);
+        rechecks.set_missed_tick_behavior(MissedTickBehavior::Skip);
+        // All streams share these tokens, so register with them only once.
+        let (mut stopped, mut drained) = (pin!(self.unsealed.stop.cancelled()), pin!(self.draining.cancelled()));
         loop {
-            states.mark_unchanged();
+            wakes.mark_unchanged();
             let (messages, refusal) = match next_messages(&self.unsealed.state()) {
                 Ok(messages) => (messages, None),
                 Err(StreamEnd { final_messages: last, refusal }) => (last, Some(refusal)),
@@ -66,17 +72,12 @@ impl<M: Send + 'static> WatchTask<M> {
                 self.send(Err(refusal)).await;
                 return;
             }
-            let changed = async {
-                let changed = states.changed().await;
-                tokio::time::sleep(DEBOUNCE_INTERVAL).await;
-                changed
-            };
             tokio::select! {
-                () = self.unsealed.stop.cancelled() => return,
-                () = self.draining.cancelled() => return,
+                () = &mut stopped => return,
+                () = &mut drained => return,
                 () = self.sender.closed() => return,
-                () = tokio::time::sleep(RECHECK_INTERVAL) => {}
-                changed = changed => if changed.is_err() { return },
+                _ = rechecks.tick() => {}
+                woken = wakes.changed() => if woken.is_err() { return },
             }
         }
     }
@@ -85,8 +86,9 @@ impl<M: Send + 'static> WatchTask<M> {
     /// cannot block shutdown.
     async fn send(&self, message: Result<M, Refusal>) -> bool {
         tokio::select! {
-            () = self.unsealed.stop.cancelled() => false,
+            biased;
             sent = self.sender.send(message) => sent.is_ok(),
+            () = self.unsealed.stop.cancelled() => false,
         }
     }
 }

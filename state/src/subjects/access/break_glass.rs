@@ -6,7 +6,7 @@
 //! clear it. Users and members of groups cannot remove a mark, because the server lets only break-glass admins create
 //! or change a break-glass admin.
 
-use types::limits::{BINDINGS_MAX, OPERATORS_MAX, RECOVERY_RESERVE};
+use types::limits::{OPERATORS_MAX, RECOVERY_RESERVE};
 use types::{Binding, OperatorName, Principal, Reason, Role, Scope, SpkiHash, Time};
 
 use crate::model::{Effect, Operator, Recovery, Reply, RoleGrant, SealProof};
@@ -68,7 +68,8 @@ pub(crate) fn recover(
     checks::enrollment_expiry(expires, ctx.now)?;
     checks::spki_available(ctx.state, &spki, &principal)?;
     checks::capacity("operators", ctx.state.operator_table().len(), OPERATORS_MAX + RECOVERY_RESERVE)?;
-    checks::capacity("role bindings", ctx.state.binding_table().len(), BINDINGS_MAX + RECOVERY_RESERVE)?;
+    let bindings_max = ctx.state.limits().bindings as usize + RECOVERY_RESERVE;
+    checks::capacity("role bindings", ctx.state.binding_table().len(), bindings_max)?;
     let (now, revision) = (ctx.now, ctx.revision);
     ctx.state.put_operator(
         name.clone(),

@@ -1,12 +1,12 @@
 //! Queries for the data with which agents authorize traffic between services (docs/spec/mesh.md).
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use ca::Parent;
 use ca::mesh::{MeshChange, MeshDocument, MeshGroup, MeshPolicies};
 use types::{AgentName, GroupName, IssuerName, Member, NamespaceName, Principal, Signals, UserId};
 
-use crate::model::{Agent, Issuer, Response, ScimAttribute};
+use crate::model::{Issuer, PolicySet, Response, ScimAttribute};
 use crate::store::State;
 use crate::subjects::page::{Page, page, range_after};
 
@@ -84,11 +84,8 @@ impl MeshFeed {
         removed.chain(replaced.map(|parent| MeshChange::Policies(parent.clone(), Some(policies(parent))))).collect()
     }
 
-    /// Errs toward true. A policy can also spell the attribute's name with escape sequences.
     fn may_read_posture(&self) -> bool {
-        let sets = self.parents.iter().filter_map(|parent| self.state.policy_set(parent.as_ref()));
-        let mut documents = sets.flat_map(|row| row.documents.values());
-        documents.any(|document| ["posture", r"\u", r"\x"].into_iter().any(|text| document.text.contains(text)))
+        self.parents.iter().filter_map(|parent| self.state.policy_set(parent.as_ref())).any(may_read_posture)
     }
 }
 
@@ -107,15 +104,16 @@ impl State {
         size: usize,
     ) -> Page<(AgentName, BTreeSet<NamespaceName>), AgentName> {
         let now = self.time();
-        let entries = self.entry_table().iter().filter(|(_, row)| row.spec().mesh.is_some() && !row.has_expired(now));
-        let mut by_parent = BTreeMap::<Parent, BTreeSet<NamespaceName>>::new();
-        for ((namespace, _), entry) in entries {
-            by_parent.entry(entry.parent().clone()).or_default().insert(namespace.clone());
-        }
+        let mesh_namespaces = |parent: Parent| {
+            let entries = self.entries_with_parent(parent, None);
+            let entries = entries.filter(|(_, _, row)| row.spec().mesh.is_some() && !row.has_expired(now));
+            entries.map(|(namespace, _, _)| namespace).collect::<BTreeSet<_>>()
+        };
+        let shared = mesh_namespaces(Parent::AnyAgent);
         let enrolled = self.agent_table().range(range_after(after)).filter(|(_, row)| row.revoked.is_none());
         let agents = enrolled.map(|(agent, _)| {
-            let own = by_parent.get(&Parent::Agent(agent.clone()));
-            let namespaces = own.into_iter().chain(by_parent.get(&Parent::AnyAgent)).flatten();
+            let own = mesh_namespaces(Parent::Agent(agent.clone()));
+            let namespaces = own.union(&shared).copied();
             let namespaces: BTreeSet<_> = namespaces.filter(|name| self.may_deliver(agent, name)).cloned().collect();
             (agent.clone(), namespaces)
         });
@@ -152,14 +150,25 @@ impl State {
 
     /// Returns the agent keys whose SVIDs [`State::check_svid`] rejects, in the form of [`MeshChange::BannedAgents`].
     fn banned_agent_keys(&self) -> Vec<([u8; 4], u64)> {
+        let revoked = &self.indexes().revoked_agents;
+        if revoked.is_empty() {
+            return Vec::new();
+        }
         let keys = self.revoked_spki_table().iter().filter_map(|(spki, holder)| {
             let Principal::Agent(name) = holder else { return None };
-            let row = self.agent(name).filter(|row| row.revoked.is_some())?;
+            let revision = *revoked.get(name)?;
             let [a, b, c, d, ..] = spki.0;
-            Some(([a, b, c, d], self.sequence_at(row.revision)))
+            Some(([a, b, c, d], self.sequence_at(revision)))
         });
         keys.collect()
     }
+}
+
+/// Whether any of the policies may read a posture. Errs toward true, because a policy can also spell the attribute's
+/// name with escape sequences.
+pub(crate) fn may_read_posture(policies: &PolicySet) -> bool {
+    let mut documents = policies.documents.values();
+    documents.any(|document| ["posture", r"\u", r"\x"].into_iter().any(|text| document.text.contains(text)))
 }
 
 /// Returns the groups whose members differ, directly or through SCIM.
@@ -242,10 +251,11 @@ fn add_credential_changes(old: &State, new: &State, agent: Option<&AgentName>, c
             changes.push(MeshChange::Closed(name.clone(), is_closed));
         }
     }
-    let is_revoked = |row: Option<&Agent>| row.is_some_and(|row| row.revoked.is_some());
-    let mut agents = new.agent_table().changes_since(old.agent_table());
-    if agents.any(|(_, before, after)| is_revoked(before) || is_revoked(after))
-        || new.revoked_spki_table().sum() != old.revoked_spki_table().sum()
+    let revoked = &new.indexes().revoked_agents;
+    let is_revoked = |holder: &Principal| matches!(holder, Principal::Agent(name) if revoked.contains_key(name));
+    let mut keys = new.revoked_spki_table().changes_since(old.revoked_spki_table());
+    if *revoked != old.indexes().revoked_agents
+        || (!revoked.is_empty() && keys.any(|(_, before, after)| before.into_iter().chain(after).any(is_revoked)))
     {
         let banned = new.banned_agent_keys();
         if banned != old.banned_agent_keys() {

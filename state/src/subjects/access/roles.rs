@@ -7,9 +7,7 @@ use std::collections::BTreeSet;
 use std::ops::Bound;
 
 use types::approvals::ApprovalKind;
-use types::limits::{
-    BINDING_LABELS_MAX, BINDING_TTL_MAX, BINDINGS_MAX, BINDINGS_PER_NAMESPACE_MAX, CREDENTIAL_EXPIRY_WARNING,
-};
+use types::limits::{BINDING_LABELS_MAX, BINDING_TTL_MAX, CREDENTIAL_EXPIRY_WARNING};
 use types::{
     Action, Binding, GroupName, KeyName, Member, NamespaceName, OperatorName, Principal, Reason, Refusal, Role, Scope,
     Time,
@@ -413,17 +411,19 @@ fn check_expiry(binding: &Binding, expires: Time, now: Time) -> Result<(), Refus
 
 /// Checks that one more binding fits. A namespace has its own limit, so that a tenant cannot use up the cluster's.
 fn check_capacity(state: &State, binding: &Binding) -> Result<(), Refusal> {
+    let limits = state.limits();
+    let namespace_max = u64::from(limits.namespace_bindings);
     if let Some(namespace) = binding.scope.namespace()
         && binding.role != Role::Deliverer
-        && state.indexes().binding_counts.get(namespace).is_some_and(|count| *count >= BINDINGS_PER_NAMESPACE_MAX)
+        && state.indexes().binding_counts.get(namespace).is_some_and(|count| *count >= namespace_max)
     {
         let message = format!(
-            "namespace `{namespace}` has reached its limit of {BINDINGS_PER_NAMESPACE_MAX} role bindings: revoke some, \
-             or grant roles to groups or by label"
+            "namespace `{namespace}` has reached its limit of {namespace_max} role bindings: revoke some, grant \
+             roles to groups or by label, or ask an admin to raise it with `chancery cluster limits set`"
         );
         return refuse(Reason::LimitExceeded, message);
     }
-    checks::capacity("role bindings", state.binding_table().len(), BINDINGS_MAX)
+    checks::cluster_limit("role bindings", state.binding_table().len(), limits.bindings)
 }
 
 fn mark_changed(ctx: &mut ApplyContext<'_>, binding: &Binding) {

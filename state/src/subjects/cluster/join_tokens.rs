@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use types::approvals::ApprovalKind;
-use types::limits::{BINDINGS_MAX, JOIN_TOKEN_TTL_MAX, JOIN_TOKENS_MAX};
+use types::limits::{JOIN_TOKEN_TTL_MAX, JOIN_TOKENS_MAX};
 use types::{Action, AgentName, Binding, NamespaceName, Principal, Reason, Refusal, Role, Scope, Time, TokenId};
 
 use crate::model::{JoinKind, JoinTokenCommand, Reply, Token};
@@ -179,7 +179,8 @@ pub(crate) fn missing_deliverer_bindings(
         scope: Scope::Namespace(namespace),
     });
     let missing: Vec<_> = required.filter(|binding| !state.binding_table().contains(binding)).collect();
-    checks::capacity("role bindings", state.binding_table().len().saturating_add(missing.len()), BINDINGS_MAX + 1)?;
+    let all_but_one = state.binding_table().len().saturating_add(missing.len()).saturating_sub(1);
+    checks::cluster_limit("role bindings", all_but_one, state.limits().bindings)?;
     Ok(missing)
 }
 

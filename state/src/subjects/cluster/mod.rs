@@ -5,6 +5,7 @@ pub(crate) mod bootstrap;
 pub(crate) mod clock;
 pub(crate) mod join_tokens;
 pub(crate) mod lease;
+pub(crate) mod limits;
 pub(crate) mod nodes;
 pub(crate) mod upgrade;
 
@@ -38,6 +39,10 @@ pub(crate) fn describe(command: &ClusterCommand) -> Description<'_> {
             let target = Target::cluster().with_revision(|state| Some(state.settings().revision));
             Description::new(Action::SetLease, target, Actor::Caller, Approval::Never, Impact::NONE)
         }
+        ClusterCommand::SetLimits(_) => {
+            let target = Target::cluster().with_revision(|state| Some(state.settings().revision));
+            Description::new(Action::SetLimits, target, Actor::Caller, Approval::Never, Impact::NONE)
+        }
         ClusterCommand::SettleLease { .. } => {
             Description::new(Action::SetLease, Target::cluster(), Actor::AnyNode, Approval::Never, Impact::NONE)
         }
@@ -58,6 +63,7 @@ pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &ClusterCommand) -> Han
         ClusterCommand::RaiseVersion { version } => upgrade::raise_version(ctx, *version),
         ClusterCommand::SetLease { duration } => lease::set_lease(ctx, *duration),
         ClusterCommand::SettleLease { revision } => lease::settle_lease(ctx, *revision),
+        ClusterCommand::SetLimits(new) => limits::set_limits(ctx, *new),
         ClusterCommand::ResetTime => clock::reset_time(ctx),
         ClusterCommand::ConfirmTime { to } => clock::confirm_time(ctx, *to),
     }

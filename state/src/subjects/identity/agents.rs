@@ -2,7 +2,7 @@
 //! is evicted or banned.
 
 use ca::Authority;
-use types::limits::{AGENT_ACK_TIMEOUT, AGENT_INACTIVITY_TIMEOUT, AGENTS_MAX, ENROLLMENT_TTL_MAX, SVID_TTL_MAX};
+use types::limits::{AGENT_ACK_TIMEOUT, AGENT_INACTIVITY_TIMEOUT, ENROLLMENT_TTL_MAX, SVID_TTL_MAX};
 use types::{Action, AgentName, Principal, Reason, Refusal, SpkiHash, Time, TokenId};
 
 use crate::model::{Admission, Agent, AgentCommand, JoinKind, Reply, RevokedItem};
@@ -96,14 +96,17 @@ fn redeem(
     checks::enrollment_expiry(expires, ctx.now)?;
     checks::spki_available(ctx.state, &spki, &principal)?;
     match ctx.state.agent(&name) {
-        None => checks::capacity("agents", ctx.state.agent_table().len(), AGENTS_MAX)?,
+        None => checks::cluster_limit("agents", ctx.state.agent_table().len(), ctx.state.limits().agents)?,
         Some(old) if old.banned => return join_tokens::rejected(),
         Some(_) => {}
     }
 
+    // A new agent invalidates no decision. Changing the revision would make concurrent enrollments conflict.
+    if ctx.state.version() < 2 || ctx.state.agent(&name).is_some() {
+        ctx.bump_global_revision();
+    }
     ctx.state.remove_token(id);
     enroll(ctx, &name, spki, expires, None);
-    ctx.bump_global_revision();
     ctx.audit_text("token_created_by", &token.created_by.to_string());
     Ok(Reply::Agent(name))
 }

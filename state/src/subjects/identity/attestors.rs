@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use types::limits::{AGENTS_MAX, ATTESTORS_MAX, REATTESTATION_INTERVAL_MIN};
+use types::limits::{ATTESTORS_MAX, REATTESTATION_INTERVAL_MIN};
 use types::{Action, AgentName, AttestorName, Binding, Member, Principal, Reason, Refusal, Revision, SpkiHash, Time};
 
 use super::agents;
@@ -168,7 +168,7 @@ fn admit(
         // No such agent is enrolled, but the name already has roles from an unused join token or is in a group.
         None if is_reserved => return name_taken(agent, name),
         None => {
-            checks::capacity("agents", ctx.state.agent_table().len(), AGENTS_MAX)?;
+            checks::cluster_limit("agents", ctx.state.agent_table().len(), ctx.state.limits().agents)?;
             true
         }
         Some(old) if old.banned => return join_tokens::rejected(),

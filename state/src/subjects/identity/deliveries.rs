@@ -4,12 +4,14 @@ use std::collections::BTreeSet;
 use std::ops::Bound;
 
 use ca::{Parent, RevocationTarget};
+use imbl::ordmap::DiffItem;
 use types::{
     AgentName, Binding, EntryName, Member, NamespaceName, PathPrefixes, Principal, Role, Scope, Time, TrustDomain,
 };
 
 use crate::model::{Federation, FindingId, Namespace, Response, SvidRevocation};
 use crate::store::State;
+use crate::store::indexes::ParentEntries;
 use crate::store::table::Table;
 
 /// A snapshot of the state that determines an agent's entries. It is cheap to keep, because unchanged rows are shared
@@ -19,7 +21,8 @@ pub struct DeliverySnapshot {
     agent: AgentName,
     time: Time,
     scopes: Vec<Scope>,
-    entries: Table<(NamespaceName, EntryName), ca::Entry>,
+    /// The entries whose parent is this agent, and those of every agent.
+    entries: [(Parent, ParentEntries); 2],
     namespaces: Table<NamespaceName, Namespace>,
     pub(super) revocations: Table<(NamespaceName, RevocationTarget), SvidRevocation>,
     pub(super) federations: Table<TrustDomain, Federation>,
@@ -107,29 +110,31 @@ impl State {
     }
 
     /// Returns the entries with the given parent, in one namespace or in all.
-    fn entries_with_parent(
+    pub(crate) fn entries_with_parent(
         &self,
         parent: Parent,
         namespace_filter: Option<NamespaceName>,
     ) -> impl Iterator<Item = (&NamespaceName, &EntryName, &ca::Entry)> {
         let lowest =
             namespace_filter.clone().or_else(|| NamespaceName::parse("a").ok()).zip(EntryName::parse("a").ok());
-        let first = lowest.map_or(Bound::Unbounded, |(ns, name)| Bound::Included((parent.clone(), ns, name)));
-        let rows = self.indexes().entries_by_parent.range((first, Bound::Unbounded));
-        let matching = rows.take_while(move |(row_parent, ns, _)| {
-            *row_parent == parent && namespace_filter.as_ref().is_none_or(|only| only == ns)
-        });
-        matching.filter_map(|(_, ns, name)| self.entry(ns, name).map(|entry| (ns, name, entry)))
+        let first = lowest.map_or(Bound::Unbounded, Bound::Included);
+        let rows = self.indexes().entries_by_parent.get(&parent).map(|rows| rows.range((first, Bound::Unbounded)));
+        let rows = rows.into_iter().flatten().map(|((ns, name), entry)| (ns, name, entry.as_ref()));
+        rows.take_while(move |(ns, _, _)| namespace_filter.as_ref().is_none_or(|only| only == *ns))
     }
 
     /// Takes a snapshot of an agent's entries, for [`Self::delivery_diff`].
     #[must_use]
     pub fn delivery_snapshot(&self, agent: &AgentName) -> DeliverySnapshot {
+        let with_entries = |parent: Parent| {
+            let entries = self.indexes().entries_by_parent.get(&parent).cloned().unwrap_or_default();
+            (parent, entries)
+        };
         DeliverySnapshot {
             agent: agent.clone(),
             time: self.time(),
             scopes: self.delivery_scopes(agent),
-            entries: self.entry_table().clone(),
+            entries: [Parent::Agent(agent.clone()), Parent::AnyAgent].map(with_entries),
             namespaces: self.namespace_table().clone(),
             revocations: self.revocation_table().clone(),
             federations: self.federation_table().clone(),
@@ -138,8 +143,8 @@ impl State {
         }
     }
 
-    /// Returns how an agent's entries have changed since `snapshot`. The cost depends on the number of changes, not on
-    /// the number of entries.
+    /// Returns how an agent's entries have changed since `snapshot`. The cost depends on the changes to those entries,
+    /// not on the number of entries or on the changes for other agents.
     #[must_use]
     pub fn delivery_diff<'a>(&'a self, snapshot: &'a DeliverySnapshot) -> DeliveryDiff<'a> {
         let now = self.time();
@@ -156,21 +161,33 @@ impl State {
                 self.is_parent(&snapshot.agent, namespace, entry) && self.may_deliver(&snapshot.agent, namespace);
             is_parent && !entry.has_expired(at)
         };
-        let changed =
-            self.entry_table().changes_since(&snapshot.entries).filter_map(|((namespace, name), old, new)| {
-                let old = old.is_some_and(|entry| delivers(namespace, entry, snapshot.time));
-                let new = new.filter(|entry| delivers(namespace, entry, now));
-                (old || new.is_some()).then_some((namespace, name, new))
-            });
-        // Entries that both expired and changed are already in `changed`.
-        let is_unchanged = |namespace: &NamespaceName, name: &EntryName, entry: &ca::Entry| {
-            snapshot.entries.get(&(namespace.clone(), name.clone())) == Some(entry)
-                && delivers(namespace, entry, snapshot.time)
-        };
-        let expired = self
-            .entries_expired_since(snapshot.time)
-            .filter(|(namespace, name, entry)| is_unchanged(namespace, name, entry));
-        DeliveryDiff::Entries(changed.chain(expired.map(|(namespace, name, _)| (namespace, name, None))).collect())
+        let mut names = BTreeSet::<(&NamespaceName, &EntryName)>::new();
+        for (parent, old) in &snapshot.entries {
+            let Some(new) = self.indexes().entries_by_parent.get(parent) else {
+                names.extend(old.keys().map(|(namespace, name)| (namespace, name)));
+                continue;
+            };
+            for change in old.diff(new) {
+                let (namespace, name) = match change {
+                    DiffItem::Add(key, _) | DiffItem::Update { new: (key, _), .. } => key,
+                    DiffItem::Remove(key, _) => key,
+                };
+                names.insert((namespace, name));
+            }
+        }
+        for (namespace, name, entry) in self.entries_expired_since(snapshot.time) {
+            if snapshot.entries.iter().any(|(parent, _)| parent == entry.parent()) {
+                names.insert((namespace, name));
+            }
+        }
+        let changes = names.into_iter().filter_map(|(namespace, name)| {
+            let key = (namespace.clone(), name.clone());
+            let old = snapshot.entries.iter().find_map(|(_, entries)| entries.get(&key));
+            let was_delivered = old.is_some_and(|entry| delivers(namespace, entry.as_ref(), snapshot.time));
+            let new = self.entry_table().get(&key).filter(|entry| delivers(namespace, entry, now));
+            (was_delivered || new.is_some()).then_some((namespace, name, new))
+        });
+        DeliveryDiff::Entries(changes.collect())
     }
 
     /// Returns the entries of a namespace that differ from `older`, with their current value, or `None` if they were
@@ -187,7 +204,10 @@ impl State {
     }
 
     /// Returns the entries that expired after `since`.
-    fn entries_expired_since(&self, since: Time) -> impl Iterator<Item = (&NamespaceName, &EntryName, &ca::Entry)> {
+    pub(super) fn entries_expired_since(
+        &self,
+        since: Time,
+    ) -> impl Iterator<Item = (&NamespaceName, &EntryName, &ca::Entry)> {
         let (now, after) = (self.time(), Time(since.0.saturating_add(1)));
         let lowest = NamespaceName::parse("a").ok().zip(EntryName::parse("a").ok());
         let first = lowest.map_or(Bound::Unbounded, |(namespace, name)| Bound::Included((after, namespace, name)));

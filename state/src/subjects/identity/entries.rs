@@ -6,7 +6,7 @@ use std::ops::Bound;
 
 use audit::Detail;
 use ca::{DnsName, EntrySpec, NamespaceGrant, Parent};
-use types::limits::{AUDIT_TEXT_BYTES_MAX, ENTRIES_MAX, ENTRY_BATCH_AUDIT_BYTES_MAX, EXPIRED_ENTRY_RETENTION};
+use types::limits::{AUDIT_TEXT_BYTES_MAX, ENTRY_BATCH_AUDIT_BYTES_MAX, EXPIRED_ENTRY_RETENTION};
 use types::{Action, EntryName, Millis, NamespaceName, Reason, Refusal, Revision, Time, TrustDomain};
 
 use crate::model::{EntryBatch, EntryBody, EntryCommand, Reply, RevokedItem};
@@ -231,7 +231,7 @@ fn create(ctx: &mut ApplyContext<'_>, namespace: &NamespaceName, name: &EntryNam
         if ctx.state.entry(namespace, name).is_some() {
             return refuse(Reason::AlreadyExists, format!("entry `{name}` already exists: choose another name"));
         }
-        checks::capacity("entries", ctx.state.entry_table().len(), ENTRIES_MAX)?;
+        checks::cluster_limit("entries", ctx.state.entry_table().len(), ctx.state.limits().entries)?;
         checks::quota(ctx.state, namespace, checks::Quota::Entries)?;
         check_parent(ctx, namespace, &body.parent)?;
         ctx.state.check_not_reserved(&body.dns_names)?;

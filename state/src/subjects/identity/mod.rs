@@ -1,5 +1,6 @@
 //! Workload identity: registration entries, agents, authorities and trust.
 
+pub(crate) mod affected_agents;
 pub(crate) mod agents;
 pub(crate) mod api_tls;
 pub(crate) mod attestors;

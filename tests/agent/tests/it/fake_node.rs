@@ -406,6 +406,13 @@ impl ClusterService for Node {
         Err(Status::unimplemented("not used by the agent"))
     }
 
+    async fn set_limits(
+        &self,
+        _request: Request<wire::SetLimitsRequest>,
+    ) -> Result<Response<wire::ClusterLimits>, Status> {
+        Err(Status::unimplemented("not used by the agent"))
+    }
+
     async fn reset_time(
         &self,
         _request: Request<wire::ResetTimeRequest>,

@@ -1,0 +1,105 @@
+//! `chancery cluster limits`: the limits on agents, registration entries and role bindings.
+
+use chancery_client::proto::cluster::v1::{ClusterLimits, GetStatusRequest, LimitUsage, SetLimitsRequest};
+use clap::{Args, Subcommand};
+use serde::Serialize;
+
+use crate::context::Context;
+use crate::exit::Exit;
+use crate::failure::Failure;
+use crate::output::{Show, Table};
+
+/// Subcommands of `cluster limits`.
+#[derive(Subcommand, Debug)]
+pub(crate) enum LimitsCommand {
+    /// Show each limit and how much of it is used
+    Show,
+    /// Change limits, each to a number from 1 to 10000000
+    ///
+    /// Every node keeps all agents, entries and role bindings in memory, so read docs/operate/capacity.md first.
+    Set(SetArgs),
+}
+
+/// Arguments of `cluster limits set`.
+#[derive(Args, Debug)]
+#[group(required = true, multiple = true)]
+pub(crate) struct SetArgs {
+    /// Agents, including evicted and banned ones; a new cluster allows 100000
+    #[arg(long, value_name = "N")]
+    max_agents: Option<u32>,
+    /// Registration entries in all namespaces; a new cluster allows 1000000
+    #[arg(long, value_name = "N")]
+    max_entries: Option<u32>,
+    /// Role bindings; a new cluster allows 100000
+    #[arg(long, value_name = "N")]
+    max_bindings: Option<u32>,
+    /// Role bindings in one namespace, not counting those of `deliverer`; a new cluster allows 5000
+    #[arg(long, value_name = "N")]
+    max_namespace_bindings: Option<u32>,
+}
+
+/// Runs a `cluster limits` subcommand.
+pub(crate) async fn run(command: LimitsCommand, context: &Context) -> Result<(), Failure> {
+    let cluster = context.client().await?.cluster();
+    let limits = match command {
+        LimitsCommand::Show => cluster.status(GetStatusRequest {}).await?.limits.ok_or_else(|| {
+            Failure::new(Exit::Unavailable, "the node's build does not report its limits").hint("upgrade the node")
+        })?,
+        LimitsCommand::Set(SetArgs { max_agents, max_entries, max_bindings, max_namespace_bindings }) => {
+            let request = SetLimitsRequest {
+                max_agents,
+                max_entries,
+                max_bindings,
+                max_namespace_bindings,
+                validate_only: context.dry_run(),
+                ..SetLimitsRequest::default()
+            };
+            cluster.set_limits(request).await?
+        }
+    };
+    context.print(&LimitsView::from(limits))
+}
+
+#[derive(Serialize)]
+struct LimitsView {
+    agents: UsageView,
+    entries: UsageView,
+    bindings: UsageView,
+    namespace_bindings: UsageView,
+}
+
+#[derive(Serialize)]
+struct UsageView {
+    limit: u32,
+    used: u32,
+}
+
+impl From<ClusterLimits> for LimitsView {
+    fn from(wire: ClusterLimits) -> Self {
+        let view = |usage: Option<LimitUsage>| {
+            let LimitUsage { limit, used } = usage.unwrap_or_default();
+            UsageView { limit, used }
+        };
+        Self {
+            agents: view(wire.agents),
+            entries: view(wire.entries),
+            bindings: view(wire.bindings),
+            namespace_bindings: view(wire.namespace_bindings),
+        }
+    }
+}
+
+impl Show for LimitsView {
+    fn text(&self) -> String {
+        let mut table = Table::new(["NAME", "USED", "LIMIT"]);
+        for (name, usage) in [
+            ("agents", &self.agents),
+            ("entries", &self.entries),
+            ("bindings", &self.bindings),
+            ("namespace-bindings", &self.namespace_bindings),
+        ] {
+            table.row([name.to_owned(), usage.used.to_string(), usage.limit.to_string()]);
+        }
+        table.text()
+    }
+}

@@ -31,8 +31,8 @@ pub use model::{
 };
 pub use model::{AcmeChange, AcmeCommand, AcmeFailure};
 pub use model::{CertificateCommand, CertificateIssuerCommand, CertificateProfileCommand, SignedCertificate};
-pub use model::{CompromiseCommand, KeyReplacement, ReplacedKey};
 pub use model::{ClusterLimits, ComplianceCommand, DetectionCommand, FindingCommand, FindingId, ResponseCommand};
+pub use model::{CompromiseCommand, KeyReplacement, ReplacedKey};
 pub use model::{HoldCommand, SubjectCommand};
 pub use model::{LoginLink, ScimAttribute, ScimGroupChange, ScimUserChange, SecurityEvent, SignalChange};
 pub use store::snapshot::{SnapshotError, read_snapshot, write_snapshot};

@@ -30,8 +30,8 @@ use proto::cluster::v1::{
     SetPeerUnsealRequest, SetPeerUnsealResponse, SuspendOperatorRequest, TransferLeaderRequest, TransferLeaderResponse,
     UnsealRequest, UpdateNamespaceRequest, UpgradeRequest, UpgradeResponse, WhoAmIRequest, WhoAmIResponse,
 };
-use proto::cluster::v1::{CompromiseRecovery, FinishRecoveryRequest, GetRecoveryRequest, StartRecoveryRequest};
 use proto::cluster::v1::{ClusterLimits, SetLimitsRequest};
+use proto::cluster::v1::{CompromiseRecovery, FinishRecoveryRequest, GetRecoveryRequest, StartRecoveryRequest};
 use proto::cluster::v1::{
     ListJoinTokensRequest, ListJoinTokensResponse, RevokeJoinTokenRequest, RevokeJoinTokenResponse,
 };

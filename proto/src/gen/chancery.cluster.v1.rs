@@ -2705,6 +2705,9 @@ pub struct ClusterStatus {
     /// Whether a restarted voter can get the root key from the leader.
     #[prost(bool, tag = "24")]
     pub peer_unseal_enabled: bool,
+    /// The limits on agents, registration entries and role bindings, and their use.
+    #[prost(message, optional, tag = "30")]
+    pub limits: ::core::option::Option<ClusterLimits>,
     /// Set while a jump in cluster time is waiting for ConfirmTime or ResetTime. Scheduled destructions are paused until
     /// then.
     #[prost(message, optional, tag = "25")]
@@ -2767,6 +2770,54 @@ pub struct SetLeaseResponse {
     /// Previous, longer lease duration. Set only while a node may still hold a lease of that duration.
     #[prost(message, optional, tag = "2")]
     pub previous_lease_duration: ::core::option::Option<::prost_types::Duration>,
+}
+/// Request for `ClusterService.SetLimits`. Each limit is from 1 to 10,000,000, and stays the same if it is unset.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SetLimitsRequest {
+    /// Maximum number of agents, including evicted and banned ones.
+    #[prost(uint32, optional, tag = "1")]
+    pub max_agents: ::core::option::Option<u32>,
+    /// Maximum number of registration entries in all namespaces.
+    #[prost(uint32, optional, tag = "2")]
+    pub max_entries: ::core::option::Option<u32>,
+    /// Maximum number of role bindings.
+    #[prost(uint32, optional, tag = "3")]
+    pub max_bindings: ::core::option::Option<u32>,
+    /// Maximum number of role bindings in one namespace, not counting those of `deliverer`.
+    #[prost(uint32, optional, tag = "4")]
+    pub max_namespace_bindings: ::core::option::Option<u32>,
+    /// Optional idempotency key, a UUIDv7 (AIP-155). A retry with the same ID does not repeat the change.
+    #[prost(string, tag = "5")]
+    pub request_id: ::prost::alloc::string::String,
+    /// If true, validates the request but changes nothing (AIP-163).
+    #[prost(bool, tag = "6")]
+    pub validate_only: bool,
+}
+/// The limits on the size of the cluster's state that an admin can change.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ClusterLimits {
+    /// Agents, including evicted and banned ones.
+    #[prost(message, optional, tag = "1")]
+    pub agents: ::core::option::Option<LimitUsage>,
+    /// Registration entries in all namespaces.
+    #[prost(message, optional, tag = "2")]
+    pub entries: ::core::option::Option<LimitUsage>,
+    /// Role bindings.
+    #[prost(message, optional, tag = "3")]
+    pub bindings: ::core::option::Option<LimitUsage>,
+    /// Role bindings in one namespace, not counting those of `deliverer`. The use is that of the fullest namespace.
+    #[prost(message, optional, tag = "4")]
+    pub namespace_bindings: ::core::option::Option<LimitUsage>,
+}
+/// A limit and its use.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LimitUsage {
+    /// The limit.
+    #[prost(uint32, tag = "1")]
+    pub limit: u32,
+    /// How much of it is used.
+    #[prost(uint32, tag = "2")]
+    pub used: u32,
 }
 /// Request for `ClusterService.ResetTime`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3872,6 +3923,31 @@ pub mod cluster_service_client {
                 );
             self.inner.unary(req, path, codec).await
         }
+        /// Changes the limits on agents, registration entries and role bindings. Fails with PRECONDITION_FAILED if a limit
+        /// would drop below what is in use.
+        pub async fn set_limits(
+            &mut self,
+            request: impl tonic::IntoRequest<super::SetLimitsRequest>,
+        ) -> std::result::Result<tonic::Response<super::ClusterLimits>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/chancery.cluster.v1.ClusterService/SetLimits",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("chancery.cluster.v1.ClusterService", "SetLimits"),
+                );
+            self.inner.unary(req, path, codec).await
+        }
         /// Moves cluster time back to the median of the nodes' clocks. Use it after incorrect clocks have advanced cluster
         /// time, which otherwise never decreases.
         pub async fn reset_time(
@@ -4188,6 +4264,12 @@ pub mod cluster_service_server {
             tonic::Response<super::SetLeaseResponse>,
             tonic::Status,
         >;
+        /// Changes the limits on agents, registration entries and role bindings. Fails with PRECONDITION_FAILED if a limit
+        /// would drop below what is in use.
+        async fn set_limits(
+            &self,
+            request: tonic::Request<super::SetLimitsRequest>,
+        ) -> std::result::Result<tonic::Response<super::ClusterLimits>, tonic::Status>;
         /// Moves cluster time back to the median of the nodes' clocks. Use it after incorrect clocks have advanced cluster
         /// time, which otherwise never decreases.
         async fn reset_time(
@@ -4638,6 +4720,51 @@ pub mod cluster_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = SetLeaseSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/chancery.cluster.v1.ClusterService/SetLimits" => {
+                    #[allow(non_camel_case_types)]
+                    struct SetLimitsSvc<T: ClusterService>(pub Arc<T>);
+                    impl<
+                        T: ClusterService,
+                    > tonic::server::UnaryService<super::SetLimitsRequest>
+                    for SetLimitsSvc<T> {
+                        type Response = super::ClusterLimits;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::SetLimitsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as ClusterService>::set_limits(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = SetLimitsSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

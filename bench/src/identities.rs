@@ -306,6 +306,7 @@ fn config(dir: &Path, token: &str, deliveries: Vec<FileDelivery>) -> Result<agen
         endpoints: Vec::new(),
         join_token: Some(JoinToken::parse(token)?),
         attestation: None,
+        cluster_key_hash: None,
         deliveries,
         kubelet: None,
         limits: agent::Limits::default(),

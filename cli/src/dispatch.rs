@@ -81,6 +81,7 @@ pub(crate) async fn dispatch(cli: Cli) -> Result<(), Failure> {
         Command::Logout => login::logout(&context).await,
         Command::Console(args) => crate::commands::console::run(args, &context).await,
         Command::Context(command) => crate::commands::context::run(command, &context),
+        Command::Pin(command) => crate::commands::pin::run(command, &context).await,
         Command::Whoami => whoami::run(&context).await,
         Command::Completions(args) => completions::run(&args, Cli::command()),
         Command::Man(args) => man::run(&args, Cli::command()),

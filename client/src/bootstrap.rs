@@ -45,14 +45,15 @@ enum FetchError {
 /// Tries each endpoint until one returns a verified document that is not older than `last_known`.
 ///
 /// # Errors
-/// Fails if every endpoint is sealed or one refuses permanently. Also fails if the only documents received were
-/// invalid, which indicates an attack or the wrong cluster rather than an outage.
+/// Fails if every endpoint is sealed, or if none returns a document and one refuses permanently. Also fails if the only
+/// documents received were invalid, which indicates an attack or the wrong cluster rather than an outage.
 pub(crate) async fn fetch_from_any(
     config: &Config,
     last_known: Option<&TrustDocument>,
     attempt_timeout: Duration,
 ) -> Result<FetchOutcome, Error> {
     let (mut failures, mut sealed_count, mut any_reachable, mut trust_error) = (Vec::new(), 0, false, None);
+    let mut refusal = None;
     for address in &config.endpoints {
         let message = match fetch(address, &config.identity, config.cluster_key_hash, last_known, attempt_timeout).await
         {
@@ -79,13 +80,16 @@ pub(crate) async fn fetch_from_any(
                 | RetryDecision::NotInitialized(error)
                 | RetryDecision::RateLimited { error, .. },
             )) => {
-                return Err(error);
+                // The server is not authenticated. It may be a removed node, which must not hide the others.
+                let message = error.to_string();
+                refusal = refusal.or(Some(error));
+                message
             }
         };
         failures.push(NodeFailure { address: address.clone(), message });
     }
-    match trust_error {
-        Some(error) => Err(error.into()),
+    match refusal.or_else(|| trust_error.map(Error::from)) {
+        Some(error) => Err(error),
         None if sealed_count == config.endpoints.len() => Err(Error::AllSealed { nodes: sealed_count }),
         None => Ok(FetchOutcome::Unavailable { failures, any_reachable }),
     }
@@ -105,7 +109,8 @@ async fn fetch(
     let connector = Connector::new(address.clone(), Arc::new(tls));
     let channel = tls::channel(connector.clone()).map_err(|error| setup_error(error.to_string()))?;
     let mut client = ClusterServiceClient::new(channel);
-    let response = match timeout(attempt_timeout, client.get_trust_document(GetTrustDocumentRequest {})).await {
+    let request = GetTrustDocumentRequest { cluster_key_hash: pinned.to_hex() };
+    let response = match timeout(attempt_timeout, client.get_trust_document(request)).await {
         Ok(Ok(response)) => response.into_inner(),
         Ok(Err(status)) => return Err(FetchError::Request(classify(&status, connector.last_failure()))),
         Err(_) => return Err(FetchError::Request(timed_out())),

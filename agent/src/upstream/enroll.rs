@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use proto::ca::v1::RedeemTokenRequest;
 use proto::cluster::v1::WhoAmIRequest;
 use rustix::fs::FlockOperation;
-use types::{AgentName, ClusterId, Reason};
+use types::{AgentName, ClusterId, Reason, SpkiHash};
 
 use crate::common::cache_file::Cache;
 use crate::common::clock;
@@ -162,6 +162,13 @@ pub(crate) async fn enroll(config: &Config, join_token: Option<JoinToken>) -> Re
     let preferred_endpoints = config.endpoints.clone();
     let endpoints =
         if preferred_endpoints.is_empty() { profile.endpoints.clone() } else { preferred_endpoints.clone() };
+    // A join token never changes the pin, because the token's file may be older than the current cluster key.
+    let configured_key = config.cluster_key_hash.or_else(|| attestation.as_ref().map(|config| config.cluster_key_hash));
+    match configured_key.filter(|key| *key != profile.cluster_key_hash) {
+        Some(key) if method.is_some() => profile.cluster_key_hash = key,
+        Some(key) => profile = Box::pin(change_pin(&dir, &identity, &profile, &endpoints, key)).await?,
+        None => {}
+    }
     let client = connect(&dir, &identity, &profile, endpoints).await?;
     match method {
         None => {}
@@ -181,6 +188,23 @@ pub(crate) async fn enroll(config: &Config, join_token: Option<JoinToken>) -> Re
     let join_token = join_token.filter(is_for_this_agent);
     let credentials = Mutex::new((identity, client));
     Ok(Enrollment { dir, credentials, profile, preferred_endpoints, attestation, join_token, cache, _lock: lock })
+}
+
+/// Pins `key` once a node of the same cluster proves that it has that key. The agent's own key and its cached SVIDs
+/// stay. On failure the agent must not start, because it would trust a key that its configuration has replaced.
+async fn change_pin(
+    dir: &CredentialsDir,
+    identity: &Identity,
+    profile: &Profile,
+    preferred_endpoints: &[Address],
+    key: SpkiHash,
+) -> Result<Profile, Error> {
+    tracing::warn!(previous = %profile.cluster_key_hash, new = %key, "`cluster_key` has changed; verifying the new key");
+    let mut endpoints = preferred_endpoints.to_vec();
+    endpoints.extend(dir.endpoints(profile).into_iter().filter(|address| !preferred_endpoints.contains(address)));
+    let config = ClientConfig { timeout: CALL_TIMEOUT, ..ClientConfig::new(endpoints, identity.clone(), key) };
+    let client = Client::connect(config).await?;
+    Ok(dir.set_pin(profile, &client.trust_document())?)
 }
 
 /// Returns whether the cluster may have refused to enroll the agent's key, for example because the agent has since

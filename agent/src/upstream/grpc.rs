@@ -36,8 +36,13 @@ impl GrpcUpstream {
     /// Refreshes the trust document and reconnects if the node addresses changed. Failures are only logged, because the
     /// current addresses may still work.
     async fn refresh_endpoints(&self) {
-        if let Err(error) = self.enrollment.client().refresh_trust().await {
-            tracing::debug!(%error, "cannot refresh the trust document");
+        match self.enrollment.client().refresh_trust().await {
+            Ok(()) => {}
+            // The cluster key was replaced. The message says what to do.
+            Err(error) if error.reason() == Some(Reason::PreconditionFailed) => {
+                tracing::error!(%error, "cannot refresh the trust document");
+            }
+            Err(error) => tracing::debug!(%error, "cannot refresh the trust document"),
         }
         let endpoints = self.enrollment.endpoints();
         let current = self.client().await;

@@ -192,6 +192,12 @@ pub enum JournalEvent {
         /// The path prefix.
         prefix: String,
     },
+    /// A compromise recovery started, so the secrets in every earlier backup are exposed.
+    RecoveryStarted,
+    /// The journal starts over under a new cluster key, which signs this line and the following ones. Holds that key as
+    /// a DER SubjectPublicKeyInfo. The following lines repeat all events that the cluster retains, because an attacker
+    /// who has the previous key may have written or removed earlier lines.
+    KeyReplaced(Vec<u8>),
 }
 
 /// The erased key of a data subject. It is identified by its creation, because its ID would link the subject to its
@@ -278,10 +284,19 @@ pub enum JournalError {
     /// The line belongs to another cluster, or starts a second journal.
     #[error("line {0} of the revocation journal belongs to a different journal")]
     ForeignLine(u64),
-    /// The first line names a different cluster key than expected.
-    #[error("the revocation journal belongs to another cluster: its key is {found}, expected {expected}")]
+    /// The expected key verifies only the lines before this one, with which another key takes over.
+    #[error(
+        "the revocation journal is verified only before line {0}, where it continues under another cluster key: if a \
+         compromise recovery replaced the key, add the new one as the last `--cluster-key`; otherwise that line is forged"
+    )]
+    KeyReplaced(u64),
+    /// The expected cluster key signed no line.
+    #[error(
+        "the revocation journal belongs to another cluster, or to another key of this cluster: its key is {found}, \
+         expected {expected}"
+    )]
     WrongClusterKey {
-        /// Hash of the key in the journal.
+        /// Hash of the last key in the journal.
         found: SpkiHash,
         /// Hash of the expected cluster key.
         expected: SpkiHash,
@@ -414,6 +429,10 @@ enum WireEvent {
         namespace: NamespaceName,
         prefix: String,
     },
+    RecoveryStarted {},
+    KeyReplaced {
+        spki: String,
+    },
 }
 
 impl JournalLine {
@@ -459,16 +478,29 @@ impl JournalPosition {
             next_line: self.next_line.saturating_add(1),
             previous: crypto::hash::sha256(text.as_bytes()),
             last: (line.generation, line.index),
-            last_mark: if line.event == JournalEvent::Mark { (line.generation, line.index) } else { self.last_mark },
+            last_mark: match line.event {
+                JournalEvent::Mark => (line.generation, line.index),
+                JournalEvent::KeyReplaced(_) => Self::START.last_mark,
+                _ => self.last_mark,
+            },
             bytes: self.bytes.saturating_add(text.len() as u64).saturating_add(1),
         }
     }
 }
 
+impl VerifiedJournal {
+    /// Returns the lines that replaced cluster keys signed, and the lines that the last key signed.
+    #[must_use]
+    pub fn split_at_last_key(&self) -> (&[JournalLine], &[JournalLine]) {
+        let start = self.lines.iter().rposition(|line| matches!(line.event, JournalEvent::KeyReplaced(_)));
+        self.lines.split_at(start.unwrap_or(0))
+    }
+}
+
 /// Parses and verifies a revocation journal.
 ///
-/// If `expected` is given, it must be the hash of the journal's cluster key. Otherwise the key in the first line is
-/// trusted.
+/// If `expected` is given, it must be the hash of the journal's last cluster key. That key's lines also authenticate
+/// those of earlier keys, through the hash chain. Otherwise the keys that the journal names are trusted.
 ///
 /// # Errors
 /// Returns the error for the first invalid line. A last line without a newline is not an error; see
@@ -484,30 +516,36 @@ pub fn verify_journal(bytes: &[u8], expected: Option<SpkiHash>) -> Result<Verifi
 /// invalid one can still be trusted.
 ///
 /// # Errors
-/// Fails like [`verify_journal`] if the first line is missing or invalid.
+/// Fails like [`verify_journal`] if no valid line is signed by the expected key.
 pub fn salvage_journal(
     bytes: &[u8],
     expected: Option<SpkiHash>,
 ) -> Result<(VerifiedJournal, Option<JournalError>), JournalError> {
     let mut reader = JournalReader { key: None, end: JournalPosition::START, expected };
     let (journal, error) = reader.read(bytes);
-    match (journal.lines.is_empty(), error) {
-        (true, error) => Err(error.unwrap_or(JournalError::Empty)),
-        (false, error) => Ok((journal, error)),
+    match (reader.key_hash(), expected) {
+        (None, _) => Err(error.unwrap_or(JournalError::Empty)),
+        (Some(found), Some(expected)) if found != expected => {
+            Err(error.unwrap_or(JournalError::WrongClusterKey { found, expected }))
+        }
+        _ => Ok((journal, error)),
     }
 }
 
 /// Verifies a journal incrementally, so that a writer need not reread it from the start before each append.
+///
+/// The expected key may take over at any line. Until [`JournalReader::key_hash`] returns it, the lines that were read
+/// are consistent but not authenticated.
 #[derive(Clone, Debug)]
 pub struct JournalReader {
-    /// The cluster key and the cluster ID, taken from the first line.
+    /// The cluster key that signed the last line, and the cluster ID.
     key: Option<(Vec<u8>, ClusterId)>,
     end: JournalPosition,
     expected: Option<SpkiHash>,
 }
 
 impl JournalReader {
-    /// Creates a reader at the start of a journal whose cluster key must have the hash `expected`.
+    /// Creates a reader at the start of a journal that must not continue under another key after the key `expected`.
     #[must_use]
     pub const fn new(expected: SpkiHash) -> Self {
         Self { key: None, end: JournalPosition::START, expected: Some(expected) }
@@ -524,6 +562,17 @@ impl JournalReader {
         (reader.end.next_line, reader.end.previous) = (mark.number, mark.previous);
         let line = reader.verify_line(text).ok()?;
         Some((reader, line))
+    }
+
+    /// Changes the expected key, after the cluster key was replaced.
+    pub const fn set_expected(&mut self, expected: SpkiHash) {
+        self.expected = Some(expected);
+    }
+
+    /// Returns the hash of the key that signed the last verified line.
+    #[must_use]
+    pub fn key_hash(&self) -> Option<SpkiHash> {
+        self.key.as_ref().map(|(spki, _)| SpkiHash(crypto::hash::sha256(spki)))
     }
 
     /// Returns the position after the last verified line.
@@ -556,24 +605,23 @@ impl JournalReader {
         let (signature, body) = text.split_once(' ').ok_or(JournalError::Malformed(number))?;
         let line = parse_body(body).ok_or(JournalError::Malformed(number))?;
         let spki = match (&self.key, &line.event) {
-            (None, JournalEvent::Start(spki)) => {
-                let found = SpkiHash(crypto::hash::sha256(spki));
-                if let Some(expected) = self.expected.filter(|expected| *expected != found) {
-                    return Err(JournalError::WrongClusterKey { found, expected });
-                }
-                spki.clone()
-            }
+            (None, JournalEvent::Start(spki)) => spki.clone(),
             (None, _) => return Err(JournalError::BrokenChain(number)),
             (Some(_), JournalEvent::Start(_)) => return Err(JournalError::ForeignLine(number)),
             (Some((_, cluster)), _) if line.cluster != *cluster => return Err(JournalError::ForeignLine(number)),
-            (Some((spki, _)), _) => spki.clone(),
+            (Some(_), JournalEvent::KeyReplaced(spki)) | (Some((spki, _)), _) => spki.clone(),
         };
         let signature = STANDARD.decode(signature).map_err(|_| JournalError::Malformed(number))?;
         let signed = [DOMAIN_SEPARATOR, body.as_bytes()].concat();
         crypto::sign::verify_p256_spki(&spki, &signed, &signature).map_err(|_| JournalError::BadSignature(number))?;
         let follows = line.number == number && line.previous == self.end.previous;
-        if !follows || (line.generation, line.index) < self.end.last {
+        let starts_over = matches!(line.event, JournalEvent::KeyReplaced(_));
+        if !follows || (!starts_over && (line.generation, line.index) < self.end.last) {
             return Err(JournalError::BrokenChain(number));
+        }
+        // Anyone can sign such a line, so trust in a key never passes to its successor.
+        if starts_over && self.key_hash() == self.expected {
+            return Err(JournalError::KeyReplaced(number));
         }
         self.key = Some((spki, line.cluster));
         self.end = self.end.advance(&line, text);
@@ -668,6 +716,8 @@ fn parse_body(text: &str) -> Option<JournalLine> {
             JournalEvent::HoldPlaced { namespace, namespace_id: KeyId::from_hex(&namespace_id)?, hold, subject }
         }
         WireEvent::Mark {} => JournalEvent::Mark,
+        WireEvent::RecoveryStarted {} => JournalEvent::RecoveryStarted,
+        WireEvent::KeyReplaced { spki } => JournalEvent::KeyReplaced(hex::decode(spki).ok()?),
     };
     let line = JournalLine {
         number: body.n,
@@ -738,6 +788,8 @@ fn to_wire_event(event: &JournalEvent) -> WireEvent {
             subject: subject.map(SubjectHash::to_hex),
         },
         F::Mark => WireEvent::Mark {},
+        F::RecoveryStarted => WireEvent::RecoveryStarted {},
+        F::KeyReplaced(spki) => WireEvent::KeyReplaced { spki: hex::encode(spki) },
     }
 }
 

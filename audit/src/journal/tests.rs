@@ -169,6 +169,36 @@ fn rejects_foreign_and_out_of_order_lines() {
 }
 
 #[test]
+fn old_key_never_authorizes_its_successor() {
+    let (old, new) = (P256Signer::generate(), P256Signer::generate());
+    let pin = |key: &P256Signer| Some(SpkiHash(crypto::hash::sha256(&key.spki_der())));
+    let (mut file, mut end) = build_journal(&old);
+    assert!(matches!(verify_journal(file.as_bytes(), pin(&new)), Err(JournalError::WrongClusterKey { .. })));
+    let (mut forged, mut forged_end, replaced_at) = (file.clone(), end, end.next_line);
+    let replacement = line(end, 0, JournalEvent::KeyReplaced(new.spki_der()));
+    push(&mut forged, &mut forged_end, &old, &replacement);
+    assert_eq!(verify_journal(forged.as_bytes(), pin(&new)), Err(JournalError::BadSignature(replaced_at)));
+
+    push(&mut file, &mut end, &new, &replacement);
+    assert_eq!(end.last_mark, JournalPosition::START.last_mark, "marks of the old key no longer count");
+    let started = line(end, 1, JournalEvent::RecoveryStarted);
+    assert!(started.to_body().0.ends_with(r#""fact":{"recovery_started":{}}}"#));
+    push(&mut file, &mut end, &new, &started);
+    assert_eq!(verify_journal(file.as_bytes(), pin(&new)).expect("verifies").end, end);
+    let (prefix, error) = salvage_journal(file.as_bytes(), pin(&old)).expect("valid prefix");
+    assert_eq!((prefix.end.next_line, error), (replaced_at, Some(JournalError::KeyReplaced(replaced_at))));
+
+    for (event, expected) in [
+        (JournalEvent::Mark, JournalError::BadSignature(end.next_line)),
+        (JournalEvent::KeyReplaced(old.spki_der()), JournalError::KeyReplaced(end.next_line)),
+    ] {
+        let (mut appended, mut appended_end) = (file.clone(), end);
+        push(&mut appended, &mut appended_end, &old, &line(end, 99, event));
+        assert_eq!(verify_journal(appended.as_bytes(), pin(&new)), Err(expected));
+    }
+}
+
+#[test]
 fn salvages_valid_prefix_and_reads_incrementally() {
     let signer = P256Signer::generate();
     let (file, end) = build_journal(&signer);

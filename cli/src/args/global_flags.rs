@@ -41,13 +41,14 @@ const RULES: &[(&[&str], &[Flags])] = &[
         &[OUTPUT],
     ),
     (&["seal status --socket", "seal unseal --socket", "seal seal --socket"], &[OUTPUT]),
-    (&["cluster set-addresses", "cluster recover", "cluster recovery show-pins"], &[OUTPUT]),
+    (&["cluster set-addresses", "cluster recovery show-pins"], &[OUTPUT]),
+    (&["cluster recover"], &[OUTPUT, &["cluster-key"]]),
     (&["init", "operator recover"], &[OUTPUT, &["addr", "identity", "passphrase-file"]]),
     (&["kubernetes"], &[OUTPUT]),
     (&["kubernetes init"], &[OUTPUT, &["identity", "passphrase-file", "timeout", "dry-run"]]),
     (&["operator key create"], &[OUTPUT, &["identity", "passphrase-file"]]),
     (&["operator key join", "login"], &[OUTPUT, &["addr", "identity", "cluster-key", "timeout"]]),
-    (&["logout"], &[OUTPUT, &["addr", "identity", "cluster-key", "timeout", "dry-run"]]),
+    (&["logout", "pin"], &[OUTPUT, &["addr", "identity", "cluster-key", "timeout", "dry-run"]]),
     (&["backup verify", "backup restore", "journal"], &[OUTPUT, &["identity", "cluster-key"]]),
     // Commands on the resources of a namespace.
     (&["key", "alias", "entry", "identity"], &[CONNECT, OUTPUT, NAMESPACE, CHANGE]),
@@ -217,6 +218,10 @@ pub(crate) fn parse(arguments: impl IntoIterator<Item = impl Into<OsString> + Cl
     if let Some(flag) = globals.find(|flag| !allowed.iter().any(|flags| flags.contains(flag))) {
         let command = if rule.contains(" --") { rule } else { path.as_str() };
         let message = format!("`--{flag}` does not apply to `chancery {command}`: remove it\n");
+        return Err(clap::Error::raw(ErrorKind::ArgumentConflict, message));
+    }
+    if cli.globals.cluster_key.len() > 1 && !matches!(rule, "backup verify" | "backup restore" | "journal") {
+        let message = format!("`chancery {path}` takes only one `--cluster-key`\n");
         return Err(clap::Error::raw(ErrorKind::ArgumentConflict, message));
     }
     cli.globals.uses_context =

@@ -192,6 +192,9 @@ pub(crate) enum Command {
     /// Switch between clusters and namespaces with named contexts
     #[command(subcommand)]
     Context(crate::commands::context::ContextCommand),
+    /// Trust a new cluster key after a compromise recovery
+    #[command(subcommand)]
+    Pin(crate::commands::pin::PinCommand),
     /// Show the authenticated principal, its groups and its roles
     Whoami,
     /// Print a shell completion script

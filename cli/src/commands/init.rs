@@ -244,7 +244,7 @@ pub(crate) async fn save_profile(
     let cluster_id = ClusterId::from_hex(&enrollment.cluster_id).ok_or_else(malformed)?;
     let cluster_key_hash = SpkiHash::from_hex(&enrollment.cluster_key_hash).ok_or_else(malformed)?;
     // The trust document is optional here: it provides the node addresses and saves the next command a fetch.
-    let document = match node.get_trust_document(GetTrustDocumentRequest {}).await {
+    let document = match node.get_trust_document(GetTrustDocumentRequest::default()).await {
         Ok(wire) => TrustDocument::verify(wire.into_inner(), cluster_key_hash).map_err(|error| error.to_string()),
         Err(status) => Err(Error::from_status(&status).to_string()),
     };

@@ -14,7 +14,7 @@ use super::signer::SignerArgs;
 use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
-use crate::output::{Show, counted};
+use crate::output::{Show, counted, note};
 
 /// Subcommands of `journal`.
 #[derive(Subcommand, Debug)]
@@ -22,7 +22,7 @@ pub(crate) enum JournalCommand {
     /// Verify a revocation journal offline
     ///
     /// Truncation cannot be detected from the file alone: compare the hash of the last line with one that you recorded
-    /// earlier.
+    /// earlier. If a compromise recovery replaced the cluster key, the last `--cluster-key` must be the newest one.
     Verify {
         /// Revocation journal file or s3://bucket/prefix, as set in the node configuration
         file: PathBuf,
@@ -35,6 +35,8 @@ pub(crate) enum JournalCommand {
 struct JournalView {
     cluster_id: String,
     cluster_key_hash: String,
+    /// The keys that signed the first lines, before a compromise recovery replaced them.
+    replaced_cluster_key_hashes: Vec<String>,
     lines: usize,
     generation: u64,
     /// The journal is complete up to this Raft log index.
@@ -105,6 +107,12 @@ impl Show for JournalView {
             self.changed_issuers,
             self.last_line_sha256,
         );
+        if !self.replaced_cluster_key_hashes.is_empty() {
+            text.push_str(&format!(
+                "\nthe journal started over when the cluster key was replaced; the counts omit the lines signed by {}",
+                self.replaced_cluster_key_hashes.join(", ")
+            ));
+        }
         if self.gaps > 0 {
             text.push_str("\nthe journal has gaps: restoring a backup from before a gap quarantines the namespaces");
         }
@@ -121,16 +129,26 @@ impl Show for JournalView {
 /// Runs a `journal` subcommand.
 pub(crate) fn run(command: JournalCommand, context: &Context) -> Result<(), Failure> {
     let JournalCommand::Verify { file, origin } = command;
-    let pinned = origin.pinned_key(context)?;
-    context.print(&verify(&file, pinned)?)
+    let pinned = origin.pinned_keys(context)?;
+    // The newest key also authenticates the lines of earlier keys.
+    let view = verify(&file, pinned.last().copied())?;
+    for key in pinned.iter().map(|key| key.to_hex()) {
+        if key != view.cluster_key_hash && !view.replaced_cluster_key_hashes.contains(&key) {
+            note(&format!("note: cluster key {key} signed no line of this journal"));
+        }
+    }
+    context.print(&view)
 }
 
 fn verify(file: &Path, pinned: Option<SpkiHash>) -> Result<JournalView, Failure> {
     let bytes = read_journal(file)
         .map_err(|error| Failure::new(Exit::Failed, format!("cannot read `{}`: {error}", file.display())))?;
     let journal = verify_journal(&bytes, pinned).map_err(|error| {
-        let exit =
-            if matches!(error, JournalError::WrongClusterKey { .. }) { Exit::Untrusted } else { Exit::Unverified };
+        let exit = if matches!(error, JournalError::WrongClusterKey { .. } | JournalError::KeyReplaced(_)) {
+            Exit::Untrusted
+        } else {
+            Exit::Unverified
+        };
         Failure::new(exit, format!("`{}`: {error}", file.display()))
     })?;
     Ok(summarize(&journal))
@@ -145,19 +163,23 @@ fn read_journal(file: &Path) -> std::io::Result<Vec<u8>> {
 }
 
 fn summarize(journal: &VerifiedJournal) -> JournalView {
-    let count =
-        |predicate: fn(&JournalEvent) -> bool| journal.lines.iter().filter(|line| predicate(&line.event)).count();
-    let key = journal.lines.iter().find_map(|line| match &line.event {
-        JournalEvent::Start(spki) => Some(SpkiHash(crypto::hash::sha256(spki)).to_hex()),
+    let (_, current) = journal.split_at_last_key();
+    let count = |predicate: fn(&JournalEvent) -> bool| current.iter().filter(|line| predicate(&line.event)).count();
+    let keys = journal.lines.iter().filter_map(|line| match &line.event {
+        JournalEvent::Start(spki) | JournalEvent::KeyReplaced(spki) => {
+            Some(SpkiHash(crypto::hash::sha256(spki)).to_hex())
+        }
         _ => None,
     });
-    let versions = journal.lines.iter().map(|line| match &line.event {
+    let mut keys: Vec<String> = keys.collect();
+    let versions = current.iter().map(|line| match &line.event {
         JournalEvent::Destroyed { versions, .. } => versions.len(),
         _ => 0,
     });
     JournalView {
         cluster_id: journal.lines.first().map(|line| line.cluster.to_hex()).unwrap_or_default(),
-        cluster_key_hash: key.unwrap_or_default(),
+        cluster_key_hash: keys.pop().unwrap_or_default(),
+        replaced_cluster_key_hashes: keys,
         lines: journal.lines.len(),
         generation: journal.end.last_mark.0.get(),
         index: journal.end.last_mark.1,

@@ -37,6 +37,7 @@ pub(crate) mod masking;
 pub(crate) mod namespace;
 pub(crate) mod operator;
 mod pending_approval;
+pub(crate) mod pin;
 pub(crate) mod pki;
 pub(crate) mod policy;
 pub(crate) mod response;

@@ -16,16 +16,16 @@ pub(crate) struct SignerArgs {
 }
 
 impl SignerArgs {
-    /// Returns the hash of the cluster key that must have signed the file, or `None` if any signer is accepted.
-    pub(crate) fn pinned_key(&self, context: &Context) -> Result<Option<SpkiHash>, Failure> {
+    /// Returns the hashes of the cluster keys that may have signed the file, newest last. Empty if any signer is accepted.
+    pub(crate) fn pinned_keys(&self, context: &Context) -> Result<Vec<SpkiHash>, Failure> {
         if self.any_cluster && context.is_explicit("cluster-key") {
             return Err(Failure::new(Exit::Usage, "`--any-cluster` cannot be used with `--cluster-key`"));
         }
         if self.any_cluster {
-            return Ok(None);
+            return Ok(Vec::new());
         }
-        if let Some(key) = context.cluster_key() {
-            return Ok(Some(key));
+        if !context.cluster_keys().is_empty() {
+            return Ok(context.cluster_keys().to_vec());
         }
         let Some((_, profile)) = context.saved_cluster()? else {
             let text =
@@ -33,6 +33,6 @@ impl SignerArgs {
             return Err(Failure::new(Exit::Usage, text)
                 .hint("--cluster-key with the hash that `chancery init` printed, or --any-cluster"));
         };
-        Ok(Some(profile.cluster_key_hash))
+        Ok(vec![profile.cluster_key_hash])
     }
 }

@@ -99,7 +99,9 @@ impl Context {
             (Some((dir, profile)), Some(key)) if key != profile.cluster_key_hash => {
                 let (path, saved_key) = (dir.path().display(), profile.cluster_key_hash);
                 let message = format!("`--cluster-key` is {key}, but `{path}` is for the cluster with key {saved_key}");
-                return Err(Failure::new(Exit::Untrusted, message).hint("use one `--identity` directory per cluster"));
+                return Err(Failure::new(Exit::Untrusted, message).hint(
+                    "use one `--identity` directory per cluster; if the cluster key was replaced, run `chancery pin set`",
+                ));
             }
             (Some((dir, profile)), _) => {
                 let endpoints = if addresses.is_empty() { dir.endpoints(profile) } else { addresses };

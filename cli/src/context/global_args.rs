@@ -30,9 +30,10 @@ pub(crate) struct GlobalArgs {
     /// Authenticate with this process's X.509-SVID, from the agent at SPIFFE_ENDPOINT_SOCKET
     #[arg(long, global = true, env = "CHANCERY_SVID")]
     pub(crate) svid: bool,
-    /// Hash of the key of the cluster to trust, in hexadecimal [default: the hash saved with the credentials]
+    /// Hash of the key of the cluster to trust, in hexadecimal; to verify or restore files from before the key was
+    /// replaced, repeat it with the newest key last [default: the hash saved with the credentials]
     #[arg(long, global = true, env = "CHANCERY_CLUSTER_KEY", value_name = "HEX", value_parser = values::parse_key_hash)]
-    pub(crate) cluster_key: Option<SpkiHash>,
+    pub(crate) cluster_key: Vec<SpkiHash>,
     /// Long names of the flags that were given on the command line, rather than taken from the environment.
     #[arg(skip)]
     pub(crate) explicit: Vec<String>,

@@ -87,7 +87,12 @@ impl Context {
 
     /// Returns the hash from `--cluster-key` or `CHANCERY_CLUSTER_KEY`.
     pub(crate) fn cluster_key(&self) -> Option<SpkiHash> {
-        self.globals.cluster_key
+        self.globals.cluster_key.last().copied()
+    }
+
+    /// Returns every `--cluster-key`, for the commands that accept several.
+    pub(crate) fn cluster_keys(&self) -> &[SpkiHash] {
+        &self.globals.cluster_key
     }
 
     /// Returns whether the flag with this long name was given on the command line.
@@ -201,7 +206,13 @@ impl Context {
     pub(crate) async fn update_trust_cache(&self) {
         let Some(client) = self.client.get().filter(|client| client.is_trust_outdated()) else { return };
         // The command has already finished, so ignore a failure. The next command tries again.
-        let _ = tokio::time::timeout(REFRESH_TIMEOUT, client.refresh_trust()).await;
+        let refreshed = tokio::time::timeout(REFRESH_TIMEOUT, client.refresh_trust()).await;
+        // A replaced cluster key is the exception, because the user has to act.
+        if let Ok(Err(error)) = refreshed
+            && error.reason() == Some(Reason::PreconditionFailed)
+        {
+            output::note(&format!("warning: {}", output::printable(&error.to_string())));
+        }
     }
 
     /// Prints trailing notes to stderr: dry run, staleness, credential expiry, missing revocation journal and log

@@ -9,7 +9,7 @@ use types::{ClusterId, SpkiHash};
 use super::CredentialsError;
 use super::key_file::{PassphraseSource, Protection, decode_key, encode_key};
 use crate::private_file::{self, FileError};
-use crate::trust::TrustCache;
+use crate::trust::{TrustCache, TrustDocument, TrustError};
 use crate::{Address, BearerToken};
 
 const KEY_FILE: &str = "operator.key";
@@ -42,6 +42,17 @@ struct StoredProfile {
     cluster_id: String,
     cluster_key_hash: String,
     endpoints: Vec<Address>,
+}
+
+impl Profile {
+    /// Checks that `document` describes this profile's cluster.
+    ///
+    /// # Errors
+    /// Returns [`TrustError::WrongClusterId`] if it does not.
+    pub fn check_same_cluster(&self, document: &TrustDocument) -> Result<(), TrustError> {
+        let (found, expected) = (document.statement().cluster_id, self.cluster_id);
+        if found == expected { Ok(()) } else { Err(TrustError::WrongClusterId { found, expected }) }
+    }
 }
 
 impl CredentialsDir {
@@ -180,6 +191,28 @@ impl CredentialsDir {
         };
         let text = serde_json::to_vec_pretty(&stored).map_err(|error| FileError::damaged(&path, error))?;
         private_file::write(&path, &text)
+    }
+
+    /// Pins the key that signed `document`, and returns the new profile. Use it after a compromise recovery, with a
+    /// document that was fetched with a pin obtained out of band. Repeating an interrupted call completes it.
+    ///
+    /// A cached document of another key is discarded without comparing sequence numbers, because an attacker who has
+    /// that key may have signed it.
+    ///
+    /// # Errors
+    /// Fails if the document is from another cluster or older than a cached one of the same key, or if a file cannot be
+    /// written.
+    pub fn set_pin(&self, profile: &Profile, document: &TrustDocument) -> Result<Profile, TrustError> {
+        profile.check_same_cluster(document)?;
+        let (cache, cluster_key_hash) = (self.trust_cache(), ca::spki_hash(&document.wire().cluster_spki));
+        if matches!(cache.load(cluster_key_hash), Err(TrustError::WrongCluster { .. })) {
+            cache.remove()?;
+        }
+        // The profile is written last, so that it never has the new pin while the cache has an old document.
+        cache.store(document, cluster_key_hash)?;
+        let profile = Profile { cluster_key_hash, ..profile.clone() };
+        self.write_profile(&profile)?;
+        Ok(profile)
     }
 
     /// Returns the trust document cache in this directory.

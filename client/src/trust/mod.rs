@@ -10,7 +10,7 @@ mod statement;
 
 use crypto::sign::{P256Signer, verify_p256_spki};
 use proto::cluster::v1 as wire;
-use types::SpkiHash;
+use types::{ClusterId, SpkiHash};
 
 pub use cache::TrustCache;
 pub use statement::{TrustStatement, TrustedNode};
@@ -32,6 +32,14 @@ pub enum TrustError {
         found: SpkiHash,
         /// The pinned hash.
         pinned: SpkiHash,
+    },
+    /// A new pin belongs to another cluster than the credentials.
+    #[error("this key belongs to cluster {found}, but these credentials belong to cluster {expected}")]
+    WrongClusterId {
+        /// The cluster in the document.
+        found: ClusterId,
+        /// The cluster of the credentials.
+        expected: ClusterId,
     },
     /// The signature is invalid.
     #[error("the trust document's signature does not verify")]

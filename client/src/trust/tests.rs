@@ -4,6 +4,7 @@ use types::{ClusterId, NodeId, TrustDomain};
 
 use super::*;
 use crate::Address;
+use crate::credentials::{CredentialsDir, Profile};
 
 fn statement(sequence: u64) -> TrustStatement {
     TrustStatement {
@@ -88,4 +89,29 @@ fn corrupt_cache_fails_and_is_not_deleted() {
     let document = TrustDocument::verify(sign(&statement(5), &key), pin(&key)).expect("verifies");
     assert!(cache.store(&document, pin(&key)).is_err());
     assert!(cache.path().exists());
+}
+
+#[test]
+fn new_pin_discards_documents_of_the_old_key() {
+    let base = tempfile::tempdir().expect("create temp dir");
+    let dir = CredentialsDir::create(base.path().join("app")).expect("creates");
+    let (old, new) = (P256Signer::generate(), P256Signer::generate());
+    let document = |statement: TrustStatement, key: &P256Signer| {
+        TrustDocument::verify(sign(&statement, key), pin(key)).expect("verifies")
+    };
+    let (name, cluster_id) = ("operators/app".to_owned(), ClusterId([7; 16]));
+    let profile = Profile { name, cluster_id, cluster_key_hash: pin(&old), endpoints: Vec::new() };
+    dir.write_profile(&profile).expect("writes");
+    let forged = document(TrustStatement { generation: 1_000, ..statement(u64::MAX) }, &old);
+    dir.trust_cache().store(&forged, pin(&old)).expect("stores");
+
+    let foreign = document(TrustStatement { cluster_id: ClusterId([8; 16]), ..statement(5) }, &new);
+    assert!(matches!(dir.set_pin(&profile, &foreign), Err(TrustError::WrongClusterId { .. })));
+    assert_eq!(dir.profile().expect("reads").as_ref(), Some(&profile));
+
+    let pinned = dir.set_pin(&profile, &document(statement(5), &new)).expect("pins");
+    assert_eq!(dir.profile().expect("reads"), Some(Profile { cluster_key_hash: pin(&new), ..profile }));
+    assert_eq!(dir.trust_cache().load(pin(&new)).expect("loads").expect("cached").statement().version(), (1, 5));
+    let rollback = dir.set_pin(&pinned, &document(statement(4), &new));
+    assert!(matches!(rollback, Err(TrustError::Outdated { .. })), "the same pin keeps its rollback protection");
 }

@@ -219,7 +219,7 @@ fn backup(input: &[u8]) {
     std::fs::write(&path, input).unwrap();
     let Ok(inspected) = ::server::backup::inspect(&path, &mut |_| {}) else { return };
     assert_eq!(inspected.bytes, input.len() as u64);
-    if inspected.check_pinned(::ca::spki_hash(&test_signer().spki_der())).is_ok() {
+    if inspected.check_pinned(&[::ca::spki_hash(&test_signer().spki_der())]).is_ok() {
         // The pinned key signed this backup, so its body must be the seed's body.
         assert_eq!(inspected.body_sha256, ::crypto::hash::sha256(b"body"), "accepted a forged backup body");
     }
@@ -229,7 +229,7 @@ fn backup_body(input: &[u8]) {
     let (head, rest) = split_chunk(input);
     let path = data_dir().join("sealed");
     std::fs::write(&path, entry::sealed(&manifest(), head, rest, &test_signer(), identity())).unwrap();
-    let verified = ::server::backup::verify(&path, std::slice::from_ref(identity()), None, &mut |_| {});
+    let verified = ::server::backup::verify(&path, std::slice::from_ref(identity()), &[], &mut |_| {});
     assert!(verified.is_err(), "verified a backup that has no valid cluster state");
 }
 

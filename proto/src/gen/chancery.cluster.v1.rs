@@ -3205,8 +3205,13 @@ pub struct WhoAmIResponse {
     pub mfa: bool,
 }
 /// Request for `ClusterService.GetTrustDocument`.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct GetTrustDocumentRequest {}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetTrustDocumentRequest {
+    /// SHA-256 of the cluster key that the client pins, in hexadecimal. Required once a compromise recovery has finished.
+    /// During a recovery, it selects the key that signs the document, and the default is the key from before the recovery.
+    #[prost(string, tag = "1")]
+    pub cluster_key_hash: ::prost::alloc::string::String,
+}
 /// A `TrustStatement` signed with the cluster key.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TrustDocument {

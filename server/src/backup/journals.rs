@@ -3,7 +3,7 @@
 
 use std::path::{Path, PathBuf};
 
-use audit::{JournalError, salvage_journal};
+use audit::{JournalError, JournalEvent, JournalLine, VerifiedJournal, salvage_journal};
 use state::rows::QuarantineReason;
 use state::{ReconciledBackup, State};
 use types::{Millis, SpkiHash, Time};
@@ -37,26 +37,44 @@ pub struct Reconciliation {
     pub applied: u64,
     /// The reason why the namespaces are still quarantined, if they are.
     pub quarantine: Option<QuarantineReason>,
+    /// Whether a node was compromised after the backup, so that the restore starts a compromise recovery.
+    pub is_exposed: bool,
+    /// Whether the cluster key was replaced after the backup, so that the journals cannot be continued.
+    pub has_later_key: bool,
 }
 
-/// Replays the journals at `paths` onto a backup's state. They must be signed by the key with the hash `cluster_key`.
+/// Replays the journals at `paths` onto a backup's state. They must end under the newest cluster key: the last of
+/// `pinned` that the state does not know, or else the state's own. Such a pin shows that the state's secrets are exposed.
 ///
 /// # Errors
-/// Fails if a journal cannot be read, if its first line does not belong to this cluster, or if the resulting state
-/// could not be administered.
+/// Fails if a journal cannot be read, if it does not end under that key, or if the resulting state could not be
+/// administered.
 pub(crate) fn reconcile(
     state: &State,
     paths: &[PathBuf],
-    cluster_key: SpkiHash,
+    pinned: &[SpkiHash],
 ) -> Result<(ReconciledBackup, Reconciliation), BackupError> {
+    let cluster = state.cluster().ok_or_else(|| BackupError::Failed("the cluster is not initialized".to_owned()))?;
+    let own_key = ca::spki_hash(&cluster.spki);
+    let later_key = pinned.iter().copied().rfind(|key| *key != own_key && !state.is_previous_cluster_key(*key));
     let mut parsed = Vec::new();
     for path in paths {
         let bytes = super::read_journal(path).map_err(BackupError::io(path))?;
-        parsed.push(salvage_journal(&bytes, Some(cluster_key)).map_err(|source| journal_error(path, source))?);
+        let salvaged = salvage_journal(&bytes, Some(later_key.unwrap_or(own_key)));
+        let (mut journal, damage) = salvaged.map_err(|source| journal_error(path, source))?;
+        // Replaying only the lines before it would bring back exposed secrets without a recovery.
+        if let Some(source @ JournalError::KeyReplaced(_)) = damage {
+            return Err(journal_error(path, source));
+        }
+        journal.lines = lines_to_replay(&journal, state, later_key.is_some());
+        parsed.push((journal, damage));
     }
-    let reconciled = state.reconcile_with_journals(&parsed)?;
+    let mut reconciled = state.reconcile_with_journals(&parsed)?;
+    if later_key.is_some() {
+        reconciled.mark_exposed();
+    }
     let to_report = |(path, (journal, damage)): (&PathBuf, _)| {
-        let (journal, damage): (audit::VerifiedJournal, Option<JournalError>) = (journal, damage);
+        let (journal, damage): (VerifiedJournal, Option<JournalError>) = (journal, damage);
         let (generation, index) = journal.end.last_mark;
         JournalReport {
             path: path.clone(),
@@ -66,9 +84,27 @@ pub(crate) fn reconcile(
         }
     };
     let journals = paths.iter().zip(parsed).map(to_report).collect();
-    let reconciliation =
-        Reconciliation { journals, applied: reconciled.replayed_count, quarantine: reconciled.quarantine };
+    let reconciliation = Reconciliation {
+        journals,
+        applied: reconciled.replayed_count,
+        quarantine: reconciled.quarantine,
+        is_exposed: reconciled.is_exposed,
+        has_later_key: later_key.is_some(),
+    };
     Ok((reconciled, reconciliation))
+}
+
+/// Returns the lines of the journal's last key. An attacker may have forged those of replaced keys, for example to destroy
+/// keys, so they are included only if the backup is as old and the last key's lines do not repeat everything after it.
+fn lines_to_replay(journal: &VerifiedJournal, backup: &State, has_later_key: bool) -> Vec<JournalLine> {
+    let (earlier, current) = journal.split_at_last_key();
+    let backup_end = (backup.generation(), backup.index());
+    let is_gap = |line: &JournalLine| line.event == JournalEvent::Gap && (line.generation, line.index) > backup_end;
+    let needs_earlier = has_later_key && (journal.end.last_mark < backup_end || current.iter().any(is_gap));
+    // A forged generation number would use up all later ones.
+    let generation_max = journal.end.last.0.max(backup_end.0);
+    let earlier = earlier.iter().filter(|line| needs_earlier && line.generation <= generation_max);
+    earlier.chain(current).cloned().collect()
 }
 
 fn journal_error(path: &Path, source: JournalError) -> BackupError {

@@ -125,15 +125,17 @@ fn check_trailer(trailer: &[u8; TRAILER_BYTES], hashes: &[u8], manifest: &Manife
 }
 
 impl InspectedBackup {
-    /// Checks that the backup is signed by the pinned cluster key.
+    /// Checks that the backup is signed by one of the pinned cluster keys. If there are none, any key is accepted.
     ///
     /// # Errors
     /// Returns [`BackupError::OtherCluster`] if another key signed it.
-    pub fn check_pinned(&self, pinned: SpkiHash) -> Result<(), BackupError> {
-        if self.cluster_key_hash == pinned {
-            return Ok(());
+    pub fn check_pinned(&self, pinned: &[SpkiHash]) -> Result<(), BackupError> {
+        match pinned.last() {
+            Some(last) if !pinned.contains(&self.cluster_key_hash) => {
+                Err(BackupError::OtherCluster { found: self.cluster_key_hash, pinned: *last })
+            }
+            _ => Ok(()),
         }
-        Err(BackupError::OtherCluster { found: self.cluster_key_hash, pinned })
     }
 
     /// Decrypts and reads the whole backup. The audit records are only hashed. Blocks.

@@ -198,7 +198,7 @@ impl TestCluster {
 
     fn verify(&self, bytes: &[u8]) -> Result<super::VerifiedBackup, BackupError> {
         let (_dir, path) = write_temp_file(bytes);
-        verify(&path, &self.identities(), Some(ca::spki_hash(&self.signer.spki_der())), &mut |_| {})
+        verify(&path, &self.identities(), &[ca::spki_hash(&self.signer.spki_der())], &mut |_| {})
     }
 }
 
@@ -236,7 +236,7 @@ fn backup_round_trips_state_and_keys() {
     assert_eq!((verified.keys, verified.versions, verified.probes), (1, 2, 2));
     assert_eq!(verified.audit_leaves, cluster.leaves.len() as u64);
     let (_dir, path) = write_temp_file(&bytes);
-    let opened = super::verify::decrypt_and_verify(&path, &cluster.identities(), None, &mut |_| {}).expect("opens");
+    let opened = super::verify::decrypt_and_verify(&path, &cluster.identities(), &[], &mut |_| {}).expect("opens");
     assert_eq!(opened.state.hash(), cluster.state.hash());
     let mut leaves = Vec::new();
     let read = opened.verified.inspected.read_audit_leaves(&cluster.identities(), &mut |leaf| {
@@ -346,7 +346,7 @@ fn rejects_other_cluster_and_wrong_backup_key() {
     let forged = cluster.backup(|parts| parts.signer = P256Signer::generate());
     assert!(matches!(cluster.verify(&forged), Err(BackupError::Damaged(_))));
     let (_dir, path) = write_temp_file(&cluster.backup(|_| {}));
-    let refused = verify(&path, &reparse_identity(&Identity::generate()), None, &mut |_| {});
+    let refused = verify(&path, &reparse_identity(&Identity::generate()), &[], &mut |_| {});
     assert!(matches!(refused, Err(BackupError::NoIdentity { .. })));
 }
 
@@ -458,7 +458,7 @@ fn restore_options(cluster: &TestCluster, dir: &Path) -> RestoreOptions {
     settings.audit.reserve_bytes = Some(4_096);
     settings.seal.kind = Some(SealKind::File);
     let config = Config::resolve(settings).expect("resolves");
-    let pinned = Some(ca::spki_hash(&cluster.signer.spki_der()));
+    let pinned = vec![ca::spki_hash(&cluster.signer.spki_der())];
     let identities = cluster.identities();
     let (journals, latest_generation) = (Vec::new(), Generation::NONE);
     // The test cluster uses a fixed time, so skip the clock check.

@@ -36,14 +36,14 @@ pub(crate) struct DecryptedBackup {
     pub(crate) roots: Vec<RootKey>,
 }
 
-/// Fully verifies a backup. Blocks. If `pinned` is set, the backup must be signed by that cluster key.
+/// Fully verifies a backup. Blocks. Unless `pinned` is empty, one of those cluster keys must have signed it.
 ///
 /// # Errors
 /// Returns the first check that fails.
 pub fn verify(
     path: &Path,
     identities: &[Identity],
-    pinned: Option<SpkiHash>,
+    pinned: &[SpkiHash],
     on_progress: &mut dyn FnMut(u64),
 ) -> Result<VerifiedBackup, BackupError> {
     decrypt_and_verify(path, identities, pinned, on_progress).map(|decrypted| decrypted.verified)
@@ -53,13 +53,11 @@ pub fn verify(
 pub(crate) fn decrypt_and_verify(
     path: &Path,
     identities: &[Identity],
-    pinned: Option<SpkiHash>,
+    pinned: &[SpkiHash],
     on_progress: &mut dyn FnMut(u64),
 ) -> Result<DecryptedBackup, BackupError> {
     let inspected = inspect(path, on_progress)?;
-    if let Some(pinned) = pinned {
-        inspected.check_pinned(pinned)?;
-    }
+    inspected.check_pinned(pinned)?;
     let (found, supported) = (inspected.manifest.state_version, state::VERSION_NEWEST);
     if found > supported {
         return Err(BackupError::UnsupportedVersion { found, supported });

@@ -55,6 +55,8 @@ pub struct RecoverOptions {
     pub shares: Vec<SecretBytes>,
     /// Revocation journals of the lost nodes.
     pub journals: Vec<PathBuf>,
+    /// The current cluster key, if it was replaced since this node last ran.
+    pub cluster_key: Option<types::SpkiHash>,
     /// The operator confirms that the node missed no revocation, so no namespace is quarantined.
     pub up_to_date: bool,
     /// The operator confirms that the clock is right, although it is far from the cluster time.
@@ -121,12 +123,12 @@ fn recover_in(data_dir: &DataDir, mut options: RecoverOptions) -> Result<Recover
     let active = keyring.root(record.active_epoch()).map_err(BackupError::Refused)?;
     let (state, leaves) = read_state(data_dir, &membership, &keyring, &active)?;
     state.check_seal_approved(membership.node(), kind).map_err(BackupError::Refused)?;
-    let (Some(cluster), Some(node)) = (state.cluster(), state.node(membership.node())) else {
+    let Some(node) = state.node(membership.node()) else {
         return Err(failed(&"the node's log does not contain an initialized cluster"));
     };
 
     let (reconciled, mut reconciliation) =
-        journals::reconcile(&state, &options.journals, ca::spki_hash(&cluster.spki))?;
+        journals::reconcile(&state, &options.journals, options.cluster_key.as_slice())?;
     if options.up_to_date {
         reconciliation.quarantine = None;
     }
@@ -139,7 +141,7 @@ fn recover_in(data_dir: &DataDir, mut options: RecoverOptions) -> Result<Recover
         latest_generation: reconciled.latest_generation.max(options.latest_generation),
         backup: None,
         info: NodeInfo { spki: ca::spki_hash(&signer.spki_der()), ..node.info.clone() },
-        compromised: options.compromised,
+        compromised: options.compromised || reconciled.is_exposed,
         quarantine: reconciliation.quarantine,
         replayed_revocations: reconciled.replayed_count,
         audit_copies: stored_node_heads(data_dir, membership.node(), &options.config)?,

@@ -50,8 +50,9 @@ pub struct RestoreOptions {
     pub journals: Vec<PathBuf>,
     /// Skips the plausibility check of this machine's clock.
     pub trusts_clock: bool,
-    /// Hash of the cluster key that must have signed the backup. If `None`, any signer is accepted.
-    pub pinned: Option<SpkiHash>,
+    /// Hashes of the cluster's keys, newest last, of which one must have signed the backup. If empty, any signer is
+    /// accepted. A key from after the backup starts a compromise recovery.
+    pub pinned: Vec<SpkiHash>,
     /// Whether the secrets of the old nodes may be compromised.
     pub compromised: bool,
     /// The latest generation known to have existed, if later than the backup's. The new generation is greater than
@@ -159,15 +160,14 @@ pub(crate) fn restore_into(
     let kind = seal_kind(options)?;
     let passphrase = passphrase(config, kind, options.shares.is_some())?;
     let mut progress_result = Ok(());
-    let decrypted = decrypt_and_verify(backup, identities, *pinned, &mut |bytes| {
+    let decrypted = decrypt_and_verify(backup, identities, pinned, &mut |bytes| {
         if progress_result.is_ok() {
             progress_result = on_step(Step::Reading(bytes));
         }
     });
     progress_result?;
     let DecryptedBackup { verified, state, roots } = decrypted?;
-    let (reconciled, reconciliation) =
-        journals::reconcile(&state, &options.journals, verified.inspected.cluster_key_hash)?;
+    let (reconciled, reconciliation) = journals::reconcile(&state, &options.journals, pinned)?;
     let now = clock::now();
     if !options.trusts_clock {
         journals::check_clock(now, Time(verified.inspected.manifest.created_time_ms), reconciled.state.time())?;
@@ -181,7 +181,7 @@ pub(crate) fn restore_into(
         api_address: addresses.api.clone(),
         seals: [kind].into(),
     };
-    let (backup, compromised) = (Some(verified.inspected.body_sha256), options.compromised);
+    let (backup, compromised) = (Some(verified.inspected.body_sha256), options.compromised || reconciled.is_exposed);
     let latest_generation = reconciled.latest_generation.max(options.latest_generation);
     let (quarantine, applied) = (reconciled.quarantine, reconciled.replayed_count);
     let params = GenerationParams {
@@ -390,7 +390,8 @@ pub(crate) fn write_trust_document(
     new_generation: &NewGeneration,
     keyring: &Keyring,
 ) -> Result<(), BackupError> {
-    let document = trust_document::sign(&new_generation.state, keyring).map_err(|refusal| failed(&refusal.message))?;
+    let state = &new_generation.state;
+    let document = trust_document::sign(state, keyring, state.key_set()).map_err(|refusal| failed(&refusal.message))?;
     dir.write_private(trust_document::TRUST_FILE, &document.encode_to_vec()).map_err(|error| failed(&error))
 }
 

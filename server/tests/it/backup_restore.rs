@@ -72,7 +72,7 @@ async fn backups_under_load_verify_on_every_node() {
         let before = acknowledged().await;
         back_up(&cluster.node_client(node).await, &path).await;
         let verified =
-            backup::verify(&path, std::slice::from_ref(&identity), None, &mut |_| {}).expect("verify should succeed");
+            backup::verify(&path, std::slice::from_ref(&identity), &[], &mut |_| {}).expect("verify should succeed");
         assert_eq!((verified.inspected.manifest.node, verified.probes), (node as u64 + 1, 2));
         assert!(verified.keys >= before, "backup should contain every acknowledged key: {} of {before}", verified.keys);
         assert!(verified.versions > verified.keys && verified.audit_leaves > verified.keys);
@@ -95,7 +95,7 @@ async fn node_without_quorum_can_be_backed_up() {
     cluster.kill(2).await;
     let path = dir.path().join("last.chybackup");
     back_up(&client, &path).await;
-    let verified = backup::verify(&path, &[identity], None, &mut |_| {}).expect("verify should succeed");
+    let verified = backup::verify(&path, &[identity], &[], &mut |_| {}).expect("verify should succeed");
     assert_eq!(verified.keys, 1);
     cluster.kill(0).await;
 }
@@ -111,7 +111,7 @@ async fn scheduled_backup_is_written_and_listed() {
     assert_eq!((response.retain_count, response.recipients), (7, vec![identity.recipient().to_string()]));
     let name = response.backups.first().map(|backup| backup.name.clone()).expect("a backup should be listed");
     let path = dir.path().join("1").join(name);
-    backup::verify(&path, &[identity], None, &mut |_| {}).expect("verify should succeed");
+    backup::verify(&path, &[identity], &[], &mut |_| {}).expect("verify should succeed");
     cluster.stop_all().await;
 }
 
@@ -172,7 +172,7 @@ fn restore_options(config: Config, backup: PathBuf, identity: Identity, cluster_
         identities: vec![identity],
         journals: Vec::new(),
         trusts_clock: false,
-        pinned: Some(cluster_key),
+        pinned: vec![cluster_key],
         compromised: false,
         latest_generation: Generation::NONE,
         shares: None,

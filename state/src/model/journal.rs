@@ -102,6 +102,8 @@ pub enum RevokedItem {
     Pki(PkiEvent),
     /// A path prefix was assigned to a namespace or removed from it.
     PathPrefixChanged(NamespaceName, String),
+    /// A compromise recovery started.
+    RecoveryStarted,
 }
 
 impl From<AccessEvent> for RevokedItem {

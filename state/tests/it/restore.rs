@@ -82,6 +82,20 @@ fn propose_restore(cluster: &mut Cluster, command: Command) -> Outcome {
 }
 
 #[test]
+fn restore_as_compromised_starts_a_recovery_that_earlier_backups_learn_of() {
+    let mut cluster = populated_cluster();
+    let backup = cluster.state.clone();
+    let mut command = open_generation_command(2, None);
+    let Command::Cluster(ClusterCommand::OpenGeneration(new)) = &mut command else { panic!("opens a generation") };
+    new.compromised = true;
+    propose_restore(&mut cluster, command).reply.expect("restores");
+    assert!(cluster.state.unfinished_recovery().is_some());
+    let journal = || crate::journal::build_journal(&cluster.state, cluster.state.index());
+    assert!(crate::journal::reconcile(&backup, journal()).is_exposed);
+    assert!(!crate::journal::reconcile(&cluster.state, journal()).is_exposed);
+}
+
+#[test]
 fn restore_invalidates_old_nodes_and_tokens() {
     let mut cluster = populated_cluster();
     let (trust, bundle) = (cluster.state.trust_sequence(), cluster.state.bundle_sequence());

@@ -56,7 +56,7 @@ async fn run_agent(args: RunArgs, context: &Context) -> Result<(), Failure> {
     crate::process::private_memory::protect()?;
     let RunArgs { config: file, settings: mut flags, log_level, until_stdin_closes } = args;
     flags.addr = context.addresses().to_vec();
-    // CHANCERY_CLUSTER_KEY may be set for other commands, and is an error for an agent without an attestor.
+    // CHANCERY_CLUSTER_KEY may be set for other commands, and must not change the key that an agent pins.
     flags.cluster_key = context.cluster_key().filter(|_| context.is_explicit("cluster-key")).map(|key| key.to_hex());
     flags.log.level = log_level;
     let load = move || flags.clone().with_file(file.as_deref());

@@ -117,12 +117,13 @@ impl Settings {
             (None, Some(chain), Some(key)) => Some(agent::Evidence::Machine { chain, key }),
             _ => return Err(usage("set either `--evidence-token`, or both `--evidence-cert` and `--evidence-key`")),
         };
-        let attestation = match (self.attestor, self.cluster, self.cluster_key, evidence) {
-            (None, None, None, None) => None,
+        let cluster_key_hash = self.cluster_key.as_deref().map(parse_key_hash).transpose().map_err(usage)?;
+        let attestation = match (self.attestor, self.cluster, cluster_key_hash, evidence) {
+            (None, None, _, None) => None,
             (Some(attestor), Some(cluster), Some(key), Some(evidence)) => Some(agent::Attestation {
                 attestor,
                 cluster_id: parse_cluster_id(&cluster).map_err(usage)?,
-                cluster_key_hash: parse_key_hash(&key).map_err(usage)?,
+                cluster_key_hash: key,
                 evidence,
             }),
             _ => {
@@ -147,6 +148,7 @@ impl Settings {
             endpoints: self.addr,
             join_token: None,
             attestation,
+            cluster_key_hash,
             deliveries: self.program,
             kubelet,
             limits: self.limits,
@@ -194,6 +196,7 @@ mod tests {
             (format!("{attestor} evidence_cert='c'"), false),
             (format!("{attestor} evidence_cert='c' evidence_key='k' evidence_token='t'"), false),
             (attestor, false),
+            (format!("cluster_key='{}'", "0".repeat(64)), true),
             ("attestor='k8s' evidence_token='t'".to_owned(), false),
             ("evidence_token='t'".to_owned(), false),
             ("kubelet='https://node:10250' kubelet_ca='c'".to_owned(), true),

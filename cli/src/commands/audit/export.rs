@@ -72,7 +72,7 @@ pub(super) async fn run(out: &Path, client: &Client, context: &Context) -> Resul
     write(&staging.path().join(MANIFEST_NAME), heads.response.manifest.as_bytes())?;
 
     // Gaps that the manifest lists do not prevent an export, even if they fail `audit verify`.
-    let report = offline::verify_dir(staging.path(), &heads.key, &[])?;
+    let report = offline::verify_dir(staging.path(), &heads.key, &[], &[])?;
     if !report.findings.is_empty() || report.logs.iter().any(|log| !log.verified) {
         let problem = printable(&report.problems().into_iter().next().unwrap_or_default());
         let message = format!("the downloaded records failed verification: {problem}");

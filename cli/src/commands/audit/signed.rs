@@ -77,13 +77,20 @@ pub(super) fn open_checkpoint(note: &str, key: &NoteVerifier) -> Result<Head, St
 
 /// Reads and verifies a file that `audit checkpoint` wrote, with or without `--log`. Omits empty logs, with which any
 /// data is consistent.
-pub(super) fn read_saved(path: &Path, key: &NoteVerifier) -> Result<Vec<SavedHead>, Failure> {
+pub(super) fn read_saved(path: &Path, key: &NoteVerifier, earlier: &[NoteVerifier]) -> Result<Vec<SavedHead>, Failure> {
     let note = read_note(path).map_err(|error| file_failure("read", path, &error))?;
+    let key = find_signer(&note, key, earlier);
     let heads = open_manifest(&note, key).map(|manifest| manifest.heads);
     let heads = heads.or_else(|_| open_checkpoint(&note, key).map(|head| vec![head]));
     let file = path.display().to_string();
     let heads = heads.map_err(|reason| Failure::new(Exit::Unverified, format!("cannot verify `{file}`: {reason}")))?;
     Ok(heads.into_iter().filter(|head| head.size > 0).map(|head| SavedHead { file: file.clone(), head }).collect())
+}
+
+/// Returns the key with which to open `note`: `key`, unless only one of the same cluster's `earlier` keys signed it.
+pub(super) fn find_signer<'a>(note: &str, key: &'a NoteVerifier, earlier: &'a [NoteVerifier]) -> &'a NoteVerifier {
+    let mut keys = std::iter::once(key).chain(earlier);
+    keys.find(|other| other.cluster() == key.cluster() && other.open(note).is_ok()).unwrap_or(key)
 }
 
 /// Parses the value of `--key`: a public key, or a file that contains one.

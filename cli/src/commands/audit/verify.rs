@@ -23,9 +23,10 @@ pub(crate) struct VerifyArgs {
     /// Verify this export or archive directory, without contacting the cluster
     #[arg(long, value_name = "DIR", requires = "key")]
     dir: Option<PathBuf>,
-    /// The output of `audit public-key`, or a file that contains it; required with --dir
+    /// The output of `audit public-key`, or a file that contains it; required with --dir. If a compromise recovery
+    /// replaced the key, repeat it with the newest key last
     #[arg(long, value_name = "KEY_OR_FILE")]
-    key: Option<String>,
+    key: Vec<String>,
     /// Also check that the logs extend this earlier output of `audit checkpoint`; can be repeated
     #[arg(long, value_name = "FILE")]
     checkpoint: Vec<PathBuf>,
@@ -35,10 +36,10 @@ pub(crate) struct VerifyArgs {
 }
 
 impl VerifyArgs {
-    fn saved_heads(&self, key: &NoteVerifier) -> Result<Vec<SavedHead>, Failure> {
+    fn saved_heads(&self, key: &NoteVerifier, earlier: &[NoteVerifier]) -> Result<Vec<SavedHead>, Failure> {
         let mut saved = Vec::new();
         for path in &self.checkpoint {
-            saved.extend(read_saved(path, key)?);
+            saved.extend(read_saved(path, key, earlier)?);
         }
         Ok(saved)
     }
@@ -46,16 +47,22 @@ impl VerifyArgs {
 
 /// Runs `audit verify`.
 pub(super) async fn run(args: VerifyArgs, context: &Context) -> Result<(), Failure> {
-    let key = args.key.as_deref().map(read_key).transpose()?;
+    let mut earlier = args.key.iter().map(|key| read_key(key)).collect::<Result<Vec<_>, _>>()?;
+    let key = earlier.pop();
     let mut report = match (&args.dir, key) {
-        (Some(dir), Some(key)) => offline::verify_dir(dir, &key, &args.saved_heads(&key)?)?,
-        (_, key) => verify_cluster(&args, key, context).await?,
+        (Some(dir), Some(key)) => offline::verify_dir(dir, &key, &earlier, &args.saved_heads(&key, &earlier)?)?,
+        (_, key) => verify_cluster(&args, key, &earlier, context).await?,
     };
     report.accept_lost(&args.accept_lost)?;
     report.print(context)
 }
 
-async fn verify_cluster(args: &VerifyArgs, key: Option<NoteVerifier>, context: &Context) -> Result<Report, Failure> {
+async fn verify_cluster(
+    args: &VerifyArgs,
+    key: Option<NoteVerifier>,
+    earlier: &[NoteVerifier],
+    context: &Context,
+) -> Result<Report, Failure> {
     let client = context.client().await?;
     let Nodes { reached, missing } = Nodes::connect(&client, context).await;
     let mut unreachable: Vec<String> = missing.iter().map(ToString::to_string).collect();
@@ -72,7 +79,7 @@ async fn verify_cluster(args: &VerifyArgs, key: Option<NoteVerifier>, context: &
         return Err(Failure::new(Exit::Unavailable, message).hint(MISSING_HINT));
     };
     let key = key.unwrap_or_else(|| first.key.clone());
-    let saved = args.saved_heads(&key)?;
+    let saved = args.saved_heads(&key, earlier)?;
     // Check every copy against the heads reported by all nodes, so that a single lying node is detected.
     let committed: Vec<Head> = nodes.iter().flat_map(|(_, heads)| heads.manifest.heads.iter().copied()).collect();
     let (mut logs, mut gaps, mut findings) = (Vec::new(), Vec::new(), Vec::new());

@@ -131,7 +131,7 @@ async fn create(out: &Path, context: &Context) -> Result<(), Failure> {
     let dir = out.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let mut file = tempfile::NamedTempFile::new_in(dir).map_err(failed)?;
     let client = context.client().await?;
-    let pinned = SignerArgs::default().pinned_key(context)?;
+    let pinned = SignerArgs::default().pinned_keys(context)?;
     let mut stream = client.backups().create(CreateBackupRequest {}).await?;
     let (progress, mut bytes) = (Progress::new(None), 0_u64);
     while let Some(message) = stream.next().await? {
@@ -144,7 +144,7 @@ async fn create(out: &Path, context: &Context) -> Result<(), Failure> {
     let (file, inspected) = run_blocking(move || {
         file.as_file().sync_all().map_err(|error| Failure::new(Exit::Failed, error.to_string()).with_prefix(&name))?;
         let inspected = backup::inspect(file.path(), &mut |_| {})?;
-        pinned.map_or(Ok(()), |pinned| inspected.check_pinned(pinned))?;
+        inspected.check_pinned(&pinned)?;
         Ok((file, inspected))
     })
     .await?;
@@ -192,7 +192,7 @@ async fn verify(
     context: &Context,
 ) -> Result<(), Failure> {
     crate::process::private_memory::protect()?;
-    let pinned = signer.pinned_key(context)?;
+    let pinned = signer.pinned_keys(context)?;
     let (path, _download) = local_copy(path).await?;
     let bytes = std::fs::metadata(&path).map(|metadata| metadata.len());
     let progress = Progress::new(bytes.ok());
@@ -201,11 +201,11 @@ async fn verify(
         let mut on_progress = |bytes| progress.set(bytes);
         let Some(identities) = identities else {
             let inspected = backup::inspect(&path, &mut on_progress)?;
-            pinned.map_or(Ok(()), |pinned| inspected.check_pinned(pinned))?;
-            return Ok(VerifiedView::from_inspected(&inspected, pinned.is_some()));
+            inspected.check_pinned(&pinned)?;
+            return Ok(VerifiedView::from_inspected(&inspected, !pinned.is_empty()));
         };
-        let verified = backup::verify(&path, &identities, pinned, &mut on_progress)?;
-        Ok(VerifiedView::from_verified(&verified, pinned.is_some()))
+        let verified = backup::verify(&path, &identities, &pinned, &mut on_progress)?;
+        Ok(VerifiedView::from_verified(&verified, !pinned.is_empty()))
     })
     .await?;
     context.print(&view)

@@ -43,7 +43,7 @@ pub(crate) struct RestoreArgs {
     #[command(flatten)]
     shares: ShareArgs,
     /// Treat the old nodes as compromised: taint their authorities, so that the SVIDs they signed are replaced instead
-    /// of trusted until they expire
+    /// of trusted until they expire, and start a recovery that replaces the cluster's secrets
     #[arg(long)]
     compromised: bool,
     /// The cluster's latest generation number, which each restore or recovery increases; needed if one happened after
@@ -72,6 +72,8 @@ struct RestoredView {
     #[serde(skip)]
     backup_time: String,
     has_admin: bool,
+    /// Whether a node was compromised after the backup, which started a compromise recovery.
+    secrets_exposed: bool,
     #[serde(skip)]
     shares_dir: Option<PathBuf>,
 }
@@ -176,10 +178,11 @@ impl Show for RestoredView {
 
 /// Returns the latest cluster generation that the local credentials have seen, or 0. The client would reject a restored
 /// cluster that reused this generation number.
-fn last_seen_generation(context: &Context, cluster_key: Option<types::SpkiHash>) -> u64 {
+fn last_seen_generation(context: &Context, pinned: &[types::SpkiHash]) -> u64 {
     let credentials_dir = context.credentials_dir().ok().and_then(|path| CredentialsDir::open(&path).ok());
+    // Only the newest key counts, because an attacker may have signed any generation with a replaced one.
     let document = credentials_dir
-        .zip(cluster_key)
+        .zip(pinned.last().copied())
         .and_then(|(credentials_dir, key)| credentials_dir.trust_cache().load(key).ok().flatten());
     document.map_or(0, |document| document.statement().generation)
 }
@@ -198,10 +201,10 @@ pub(crate) async fn run(args: RestoreArgs, context: &Context) -> Result<(), Fail
         compromised,
         latest_generation,
     } = args;
-    let pinned = signer.pinned_key(context)?;
+    let pinned = signer.pinned_keys(context)?;
     let config = node.load(Settings::default())?;
     let identities = decryption.require_identities().await?;
-    let seen = Generation::try_from(latest_generation.max(last_seen_generation(context, pinned)))
+    let seen = Generation::try_from(latest_generation.max(last_seen_generation(context, &pinned)))
         .map_err(|error| Failure::new(crate::exit::Exit::Invalid, error.to_string()))?;
     let (backup, _download) = super::local_copy(backup).await?;
     shares.create_dir()?;
@@ -240,7 +243,7 @@ pub(crate) async fn run(args: RestoreArgs, context: &Context) -> Result<(), Fail
     } = restored;
     warn_about_journals(&reconciliation);
     save_shares(shares.seal_shares_dir.as_deref(), new_shares);
-    if pinned.is_none() {
+    if options.pinned.is_empty() {
         note("note: the backup's signer was not checked (--any-cluster)");
     }
     let Config { data_dir, .. } = options.config;
@@ -261,12 +264,26 @@ pub(crate) async fn run(args: RestoreArgs, context: &Context) -> Result<(), Fail
         backup_index: manifest.index,
         backup_time: format_minute(created),
         has_admin,
+        secrets_exposed: reconciliation.is_exposed,
         shares_dir: shares.seal_shares_dir,
     })
 }
 
-/// Prints a warning for each revocation journal that is corrupt or ends in a partial write.
+/// Prints a warning if the restored secrets are exposed, and for each revocation journal that is corrupt or ends in a
+/// partial write.
 pub(crate) fn warn_about_journals(reconciliation: &Reconciliation) {
+    if reconciliation.is_exposed {
+        note(
+            "warning: a node was compromised later, so the restored secrets are exposed and a compromise recovery has \
+             started: start the node, then see `chancery cluster recovery status`",
+        );
+    }
+    if reconciliation.has_later_key {
+        note(
+            "warning: the later cluster key is lost: pin all clients again, and configure a new journal file or prefix \
+             before you start the node; keep the old journal",
+        );
+    }
     for journal in &reconciliation.journals {
         let path = journal.path.display();
         if let Some(damage) = &journal.damage {

@@ -39,7 +39,8 @@ pub(crate) struct RecoverArgs {
     /// File (mode 0600) with one share of the node's Shamir seal; repeat for each share
     #[arg(long, value_name = "FILE", conflicts_with = "seal_passphrase_file")]
     share_file: Vec<PathBuf>,
-    /// Revocation journal of a lost node, to be replayed; may be repeated
+    /// Revocation journal of a lost node, to be replayed; may be repeated. If the cluster key was replaced after this
+    /// node last ran, also pass the new one as `--cluster-key`
     #[arg(long, value_name = "FILE")]
     journal: Vec<PathBuf>,
     /// Do not quarantine the namespaces. Use this only if this node was in contact with the other nodes until they were
@@ -47,7 +48,7 @@ pub(crate) struct RecoverArgs {
     #[arg(long)]
     no_quarantine: bool,
     /// Treat the lost nodes as compromised: taint the old authorities, so that the SVIDs they signed are replaced
-    /// instead of trusted until they expire
+    /// instead of trusted until they expire, and start a recovery that replaces the cluster's secrets
     #[arg(long)]
     compromised: bool,
     /// Accept this machine's clock even if it is behind the node's log or far ahead of it
@@ -102,6 +103,7 @@ pub(crate) async fn recover(args: RecoverArgs, context: &Context) -> Result<(), 
         shares: shares.collect::<Result<_, _>>().map_err(|reason| Failure::new(Exit::Denied, reason))?,
         config: args.node.load(args.seal_passphrase_file)?,
         journals: args.journal,
+        cluster_key: context.cluster_key().filter(|_| context.is_explicit("cluster-key")),
         up_to_date: args.no_quarantine,
         trusts_clock: args.trust_clock,
         compromised: args.compromised,

@@ -54,7 +54,8 @@ pub(super) async fn run(PodArgs { step, data_dir }: PodArgs) -> Result<(), Failu
             response.map(|response| response.into_inner().encode_to_vec())
         }
         Step::TrustDocument => {
-            let response = ClusterServiceClient::new(channel).get_trust_document(GetTrustDocumentRequest {}).await;
+            let response =
+                ClusterServiceClient::new(channel).get_trust_document(GetTrustDocumentRequest::default()).await;
             response.map(|response| response.into_inner().encode_to_vec())
         }
         Step::Init => {

@@ -48,6 +48,8 @@ pub(crate) enum JournalWriteError {
     NewerGeneration { path: PathBuf, found: Generation, own: Generation },
     #[error("`{}` contains entry {found} of this generation, but this node has applied only {own}: if this lasts more than a few seconds, the cluster was rolled back by a disk copy or a repeated restore; move the file away, keep it, and restart the node", path.display())]
     Ahead { path: PathBuf, found: u64, own: u64 },
+    #[error("`{}` continues at line {line} under a cluster key that this node does not have: if this lasts more than a few seconds, an earlier backup was restored or the line is forged; move the file away, keep it, and restart the node", path.display())]
+    UnknownKey { path: PathBuf, line: u64 },
     #[error("timed out writing `{}`", path.display())]
     Timeout { path: PathBuf },
     #[error("cannot load the cluster key")]
@@ -78,6 +80,17 @@ struct VerifiedTail {
     last_line_len: u64,
     /// The timestamp of the last line.
     last_line_time: Time,
+}
+
+impl JournalWriteError {
+    /// Returns the error for a journal that does not verify.
+    fn invalid(path: &Path, source: JournalError) -> Self {
+        match source {
+            // Another node that shares the journal may have applied the replacement first.
+            JournalError::KeyReplaced(line) => Self::UnknownKey { path: path.to_owned(), line },
+            _ => Self::Corrupt { path: path.to_owned(), source },
+        }
+    }
 }
 
 impl JournalFile {
@@ -127,6 +140,7 @@ impl JournalFile {
         let applied = (state.generation(), state.index());
         if let Some(verified) = &self.verified
             && !self.unsynced
+            && !verified.has_other_key(signer)
             && verified.reader.end().last <= applied
             && mark != MarkPolicy::Always
             && !(mark == MarkPolicy::WhenOld && verified.is_old(state))
@@ -134,28 +148,31 @@ impl JournalFile {
         {
             return Ok(verified.reader.end());
         }
-        let (file, mut verified) = self.read_to_end(signer)?;
+        let (file, mut verified) = self.read_to_end(state, signer)?;
         let first_line = verified.reader.end().next_line;
-        let (own, found) = (state.generation(), verified.reader.end().last.0);
+        // Under a new cluster key the journal starts over, so that marks forged with the previous key can neither hide
+        // revocations nor block this node.
+        let starts_over = verified.has_other_key(signer);
+        let JournalPosition { last, last_mark, .. } =
+            if starts_over { JournalPosition::START } else { verified.reader.end() };
+        let (own, found) = (state.generation(), last.0);
         if found > own {
             return Err(JournalWriteError::NewerGeneration { path: self.path.clone(), found, own });
         }
-        if verified.reader.end().last > applied {
+        if last > applied {
             // Another node shares the file and has applied more log entries, so this node writes only after it has
             // caught up. Until then, a request that waits for the journal must fail: the other node's marks do not
             // prove that this node's revocations are recorded.
             let path = self.path.clone();
-            let ahead = JournalWriteError::Ahead { path, found: verified.reader.end().last.1, own: applied.1 };
+            let ahead = JournalWriteError::Ahead { path, found: last.1, own: applied.1 };
             return if mark == MarkPolicy::WhenOld { Ok(verified.reader.end()) } else { Err(ahead) };
         }
         let is_mark_due = mark == MarkPolicy::Always || (mark == MarkPolicy::WhenOld && verified.is_old(state));
-        let facts = state.pending_journal_records(verified.reader.end().last_mark);
+        let facts = state.pending_journal_records(last_mark);
         let gap = facts.iter().filter(|pending| pending.fact == JournalEvent::Gap).map(|pending| pending.index).max();
-        let text = encode_lines(state, signer, verified.reader.end(), facts, is_mark_due);
+        let text = encode_lines(state, signer, verified.reader.end(), facts, is_mark_due, starts_over);
         // Verify the new lines as a reader would before writing them.
-        verified
-            .advance(text.as_bytes())
-            .map_err(|source| JournalWriteError::Corrupt { path: self.path.clone(), source })?;
+        verified.advance(text.as_bytes()).map_err(|source| JournalWriteError::invalid(&self.path, source))?;
         if let Err(source) = self.write(file, first_line, &text) {
             // The next attempt rereads whatever part was written.
             self.unsynced = true;
@@ -167,17 +184,25 @@ impl JournalFile {
     }
 
     /// Verifies the lines that this node has not seen yet. Unless the journal is in S3, also returns the locked file.
-    fn read_to_end(&mut self, signer: &P256Signer) -> Result<(Option<File>, VerifiedTail), JournalWriteError> {
+    fn read_to_end(
+        &mut self,
+        state: &State,
+        signer: &P256Signer,
+    ) -> Result<(Option<File>, VerifiedTail), JournalWriteError> {
+        if let Some(verified) = &mut self.verified {
+            verified.reader.set_expected(key_hash(signer));
+        }
         if let Some(objects) = &mut self.objects {
             // Progress is kept even if the append then fails, so only a complete append may be relied on.
             self.unsynced = true;
             let verified = self.verified.get_or_insert_with(|| VerifiedTail::initial(signer));
             objects.catch_up(verified, &signer.spki_der())?;
+            verified.check_key(state, signer).map_err(|source| JournalWriteError::invalid(&self.path, source))?;
             return Ok((None, verified.clone()));
         }
         let mut file = self.open()?;
         file.lock().map_err(|source| self.io(source))?;
-        let verified = self.verify_tail(&mut file, signer)?;
+        let verified = self.verify_tail(&mut file, state, signer)?;
         Ok((Some(file), verified))
     }
 
@@ -203,7 +228,12 @@ impl JournalFile {
     }
 
     /// Checks that the last verified line is still present, verifies the lines after it, and truncates a torn tail.
-    fn verify_tail(&self, file: &mut File, signer: &P256Signer) -> Result<VerifiedTail, JournalWriteError> {
+    fn verify_tail(
+        &self,
+        file: &mut File,
+        state: &State,
+        signer: &P256Signer,
+    ) -> Result<VerifiedTail, JournalWriteError> {
         let mut verified = self.verified.clone().unwrap_or_else(|| VerifiedTail::initial(signer));
         let end = verified.reader.end();
         let from = end.bytes.saturating_sub(verified.last_line_len);
@@ -216,8 +246,8 @@ impl JournalFile {
         if end.next_line > 0 && crypto::hash::sha256(last) != end.previous {
             return Err(JournalWriteError::Truncated { path: self.path.clone() });
         }
-        let torn = verified.advance(tail);
-        let torn = torn.map_err(|source| JournalWriteError::Corrupt { path: self.path.clone(), source })?;
+        let torn = verified.advance(tail).and_then(|torn| verified.check_key(state, signer).map(|()| torn));
+        let torn = torn.map_err(|source| JournalWriteError::invalid(&self.path, source))?;
         let complete = verified.reader.end().bytes;
         if torn > 0 {
             tracing::warn!(path = %self.path.display(), bytes = torn, "found a torn write at the end of the revocation journal; rewriting it");
@@ -241,8 +271,23 @@ impl JournalFile {
 impl VerifiedTail {
     /// Returns the position before the first line.
     fn initial(signer: &P256Signer) -> Self {
-        let reader = JournalReader::new(SpkiHash(crypto::hash::sha256(&signer.spki_der())));
-        Self { reader, last_line_len: 0, last_line_time: Time::EPOCH }
+        Self { reader: JournalReader::new(key_hash(signer)), last_line_len: 0, last_line_time: Time::EPOCH }
+    }
+
+    /// Returns whether there is a last line, and `signer` did not sign it.
+    fn has_other_key(&self, signer: &P256Signer) -> bool {
+        self.reader.key_hash().is_some_and(|found| found != key_hash(signer))
+    }
+
+    /// Checks that the last line, if any, is signed by the current cluster key or by one that it replaced.
+    fn check_key(&self, state: &State, signer: &P256Signer) -> Result<(), JournalError> {
+        let expected = key_hash(signer);
+        match self.reader.key_hash() {
+            Some(found) if found != expected && !state.is_previous_cluster_key(found) => {
+                Err(JournalError::WrongClusterKey { found, expected })
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Returns the position after `bytes`, if their last line is a mark that `cluster_key` signed.
@@ -278,19 +323,22 @@ impl VerifiedTail {
 }
 
 /// Encodes and signs the lines for `facts`. They always end with a mark, because a reader knows that the journal is
-/// complete only up to a mark.
+/// complete only up to a mark. If `starts_over`, the first line announces `signer` as the new cluster key.
 fn encode_lines(
     state: &State,
     signer: &P256Signer,
     mut end: JournalPosition,
     mut facts: Vec<PendingJournalRecord>,
     force_mark: bool,
+    starts_over: bool,
 ) -> String {
     let mut text = String::new();
     let Some(cluster) = state.cluster().map(|cluster| cluster.id) else { return text };
     let current_generation = state.generation();
-    if end.next_line == 0 {
-        let fact = JournalEvent::Start(signer.spki_der());
+    if end.next_line == 0 || starts_over {
+        let spki = signer.spki_der();
+        let fact = if starts_over { JournalEvent::KeyReplaced(spki) } else { JournalEvent::Start(spki) };
+        end.last = JournalPosition::START.last;
         facts.insert(0, PendingJournalRecord { generation: Generation::FIRST, index: 0, at: Time::EPOCH, fact });
     }
     if !facts.is_empty() || (force_mark && end.last_mark < (current_generation, state.index())) {
@@ -314,6 +362,10 @@ fn encode_lines(
         text.push('\n');
     }
     text
+}
+
+fn key_hash(signer: &P256Signer) -> SpkiHash {
+    ca::spki_hash(&signer.spki_der())
 }
 
 /// Syncs the parent directory, because the file may have just been created.

@@ -68,7 +68,7 @@ impl JournalObjects {
     ) -> Result<(), JournalWriteError> {
         let path = std::path::PathBuf::from(self.location.to_string());
         let io_error = |source| JournalWriteError::Io { path: path.clone(), source };
-        let corrupt = |source| JournalWriteError::Corrupt { path: path.clone(), source };
+        let corrupt = |source| JournalWriteError::invalid(&path, source);
         let bucket = self.bucket().map_err(io_error)?;
         // The listing includes the last verified object, to check that it is still there.
         let after = self.last.and_then(|last| last.checked_sub(1)).map(object_name);

@@ -76,6 +76,41 @@ impl Cluster {
         self.apply_as_admin(Command::Operator(OperatorCommand::Revoke { name }));
     }
 
+    /// Runs a compromise recovery up to the replacement of the cluster key. Returns the previous key.
+    fn replace_cluster_key(&mut self) -> P256Signer {
+        use state::{CompromiseCommand, RootKeyCommand};
+
+        self.apply_as_admin(Command::Compromise(CompromiseCommand::Start));
+        let recovery = self.state.compromise_recovery().expect("started").revision;
+        let (node, epoch, id) = (NodeId(1), self.state.root_epoch() + 1, types::RootId([8; 16]));
+        let (namespace, signer) = (types::NamespaceName::default_namespace(), P256Signer::generate());
+        let key = || state::ReplacedKey { wrapped: vec![9; 64], previous_wrapped: vec![9; 64] };
+        let replacement = state::KeyReplacement {
+            recovery,
+            root_epoch: epoch,
+            cluster_spki: signer.spki_der(),
+            cluster_key: key(),
+            namespace_keys: vec![(namespace.clone(), key())],
+            api_root: state::rows::ApiRoot {
+                id: SpkiHash([9; 32]),
+                certificate: vec![9; 64],
+                key_wrapped: vec![9; 64],
+                not_after: Time::NEVER,
+            },
+        };
+        let (keks_wrapped, cluster_key_wrapped) = (vec![(namespace, vec![8; 64])], vec![8; 64]);
+        for command in [
+            Command::Compromise(CompromiseCommand::RotateRootKey { recovery }),
+            Command::RootKey(RootKeyCommand::Stage { epoch, id }),
+            Command::RootKey(RootKeyCommand::Confirm { node, epoch, id }),
+            Command::RootKey(RootKeyCommand::Activate { epoch, id, keks_wrapped, cluster_key_wrapped }),
+            Command::Compromise(CompromiseCommand::ReplaceKeys(Box::new(replacement))),
+        ] {
+            self.apply(Principal::Node(node), command);
+        }
+        std::mem::replace(&mut self.signer, signer)
+    }
+
     fn append_to(&self, file: &mut JournalFile, mark: MarkPolicy) -> Result<JournalPosition, JournalWriteError> {
         file.append(&self.state, &self.signer, mark)
     }
@@ -137,6 +172,43 @@ fn append_fails_when_journal_is_ahead() {
         assert_eq!(rolled_back.append_to(file, MarkPolicy::WhenOld).expect("waits"), end);
     }
     assert_eq!(revoked_count(&path), 2);
+}
+
+#[test]
+fn new_cluster_key_overrides_forged_lines_and_restore_starts_a_recovery() {
+    let (temp, mut cluster) = (tempfile::tempdir().expect("temp dir"), Cluster::initialized());
+    let (path, fork, backup) = (temp.path().join("journal"), temp.path().join("fork"), cluster.state.clone());
+    let mut file = JournalFile::new(path.clone());
+    let end = cluster.append_to(&mut file, MarkPolicy::WithFacts).expect("append_to should succeed");
+
+    // The attacker revokes the admin, and claims that the journal is complete far into the future.
+    let name = OperatorName::parse("root").expect("valid name");
+    let facts = [JournalEvent::OperatorRevoked { name, spki: SpkiHash([5; 32]) }, JournalEvent::Mark];
+    let facts =
+        facts.map(|fact| PendingJournalRecord { generation: Generation::FIRST, index: 9_999, at: INIT_TIME, fact });
+    let forged = encode_lines(&cluster.state, &cluster.signer, end, facts.to_vec(), false, false);
+    OpenOptions::new().append(true).open(&path).expect("opens").write_all(forged.as_bytes()).expect("appends");
+    std::fs::copy(&path, &fork).expect("copies");
+    cluster.revoke();
+    assert!(matches!(cluster.append_to(&mut file, MarkPolicy::WithFacts), Err(JournalWriteError::Ahead { .. })));
+
+    let old = cluster.replace_cluster_key();
+    let end = cluster.append_to(&mut file, MarkPolicy::WithFacts).expect("starts over");
+    assert_eq!(cluster.append_to(&mut JournalFile::new(path.clone()), MarkPolicy::Always).expect("reads"), end);
+    let stale = JournalFile::new(path.clone()).append(&backup, &old, MarkPolicy::Always);
+    assert!(matches!(stale, Err(JournalWriteError::UnknownKey { .. })), "{stale:?}");
+
+    let pins = [key_hash(&old), key_hash(&cluster.signer)];
+    let restore = |state: &State, path: &PathBuf, pins: &[SpkiHash]| {
+        crate::backup::journals::reconcile(state, std::slice::from_ref(path), pins).map(|(reconciled, _)| reconciled)
+    };
+    let restored = restore(&backup, &path, &pins).expect("replays");
+    assert_eq!((restored.is_exposed, restored.quarantine), (true, None));
+    assert!(restored.state.is_spki_revoked(&SpkiHash([0x81; 32])), "the hidden revocation is replayed");
+    assert!(restored.state.has_admin(INIT_TIME), "the forged revocation is not");
+    assert!(restore(&backup, &path, &pins[..1]).is_err(), "the old pin does not verify the rest");
+    assert!(restore(&backup, &fork, &pins).is_err(), "the fork never reaches the new key");
+    assert!(!restore(&cluster.state, &path, &pins).expect("replays").is_exposed, "a later backup is not exposed");
 }
 
 fn copy(signer: &P256Signer) -> P256Signer {

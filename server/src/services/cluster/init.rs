@@ -3,8 +3,9 @@
 use std::sync::Arc;
 
 use proto::cluster::v1 as wire;
-use types::{Action, Reason, Refusal};
+use types::{Action, Reason, Refusal, SpkiHash};
 
+use crate::node::trust_document::ClientPin;
 use crate::node::{Node, trust_document};
 use crate::pipeline::context::{RequestContext, Response};
 use crate::pipeline::operation::CustomRequest;
@@ -34,10 +35,17 @@ impl CustomRequest for wire::GetTrustDocumentRequest {
     type Output = wire::TrustDocument;
 
     async fn handle(self, node: &Arc<Node>, context: RequestContext) -> Result<Response<wire::TrustDocument>, Refusal> {
+        let pin = match self.cluster_key_hash.as_str() {
+            "" if context.is_local() => ClientPin::Current,
+            "" => ClientPin::Unknown,
+            text => ClientPin::Key(SpkiHash::from_hex(text).ok_or_else(|| {
+                Refusal::new(Reason::InvalidArgument, "`cluster_key_hash` must be 64 lowercase hexadecimal digits")
+            })?),
+        };
         let document = if context.is_local() {
-            trust_document::document(&*node.unsealed()?)
+            trust_document::document(&*node.unsealed()?, pin)
         } else {
-            trust_document::document_to_serve(node)
+            trust_document::document_to_serve(node, pin)
         };
         document.map(Response::new)
     }

@@ -135,6 +135,7 @@ impl State {
             }
             RevokedItem::ProfileDenied(namespace, profile) => JournalEvent::ProfileDenied { namespace, profile },
             RevokedItem::Access(event) => JournalEvent::Access(event),
+            RevokedItem::RecoveryStarted => JournalEvent::RecoveryStarted,
             RevokedItem::Pki(event) => JournalEvent::Pki(event),
             RevokedItem::SubjectErased(event) => JournalEvent::SubjectErased(event),
             RevokedItem::HoldPlaced { namespace, namespace_id, hold, subject } => {

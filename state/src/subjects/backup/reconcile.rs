@@ -31,6 +31,17 @@ pub struct ReconciledBackup {
     pub latest_generation: Generation,
     /// Number of journal records that changed the state.
     pub replayed_count: u64,
+    /// Whether a node was compromised after the backup. The new generation must then start as compromised.
+    pub is_exposed: bool,
+}
+
+impl ReconciledBackup {
+    /// Records that a node was compromised after the backup, and raises the cluster version to one that can recover.
+    pub fn mark_exposed(&mut self) {
+        let at = ChangeStamp { now: self.state.time(), revision: Revision(self.state.index()) };
+        self.state.raise_version_for_replay(at);
+        self.is_exposed = true;
+    }
 }
 
 impl State {
@@ -60,7 +71,14 @@ impl State {
         }
         let Reconciler { mut state, replayed_count, .. } = reconciler;
         state.progress_mut().time = time;
-        Ok(ReconciledBackup { state, quarantine: quarantine(journals, backup_end), latest_generation, replayed_count })
+        let quarantine = quarantine(journals, backup_end);
+        let mut reconciled =
+            ReconciledBackup { state, quarantine, latest_generation, replayed_count, is_exposed: false };
+        if lines().any(|line| line.event == JournalEvent::RecoveryStarted && (line.generation, line.index) > backup_end)
+        {
+            reconciled.mark_exposed();
+        }
+        Ok(reconciled)
     }
 }
 
@@ -102,7 +120,12 @@ impl Reconciler {
         let is_after_backup = (line.generation, line.index) > self.backup_end;
         let state = &mut self.state;
         let change = match &line.event {
-            JournalEvent::Start(_) | JournalEvent::Generation(_) | JournalEvent::Gap | JournalEvent::Mark => None,
+            JournalEvent::Start(_)
+            | JournalEvent::Generation(_)
+            | JournalEvent::Gap
+            | JournalEvent::Mark
+            | JournalEvent::KeyReplaced(_)
+            | JournalEvent::RecoveryStarted => None,
             JournalEvent::Destroyed { key_id, versions, whole: whole_key, .. } => {
                 state.replay_key_destruction(key_id, versions, *whole_key, at)
             }

@@ -12,6 +12,7 @@ use crate::model::{
 use crate::subjects::access::approvals;
 use crate::subjects::checks;
 use crate::subjects::cluster::audit_logs;
+use crate::subjects::compromise;
 use crate::subjects::context::{ApplyContext, HandlerResult, hex, refuse};
 use crate::subjects::identity::authorities::{self, DeactivationReason};
 use crate::subjects::seal::{peer_unseal, root_keys};
@@ -83,6 +84,9 @@ pub(crate) fn open_generation(ctx: &mut ApplyContext<'_>, new: &NewGeneration) -
     };
     let reason = ctx.state.pending_review().quarantine_reason;
     ctx.audit_text("quarantine", reason.map_or(unquarantined, |reason| reason.as_str()));
+    if *compromised {
+        compromise::begin(ctx, None);
+    }
     Ok(Reply::Node(node))
 }
 

@@ -5,11 +5,11 @@ pub(crate) mod exposure;
 
 use types::approvals::ApprovalKind;
 use types::limits::{KEYS_MARKED_PER_ENTRY, NODES_MAX, PREVIOUS_KEY_SETS_MAX};
-use types::{Action, CertificateIssuerName, NodeId, Reason, Refusal, Revision};
+use types::{Action, CertificateIssuerName, NodeId, Reason, Refusal, Revision, SpkiHash};
 
 use crate::model::{
     ApiTls, Cluster, CompromiseCommand, CompromiseRecovery, CompromiseStep, KeyReplacement, Namespace,
-    PreviousClusterKey, Reply,
+    PreviousClusterKey, Reply, RevokedItem,
 };
 use crate::store::State;
 use crate::subjects::access::access_tokens;
@@ -80,6 +80,12 @@ impl State {
         self.compromise_recovery().map(|row| row.previous_keys.as_slice()).unwrap_or_default()
     }
 
+    /// Returns whether a recovery has replaced the cluster key with this hash.
+    #[must_use]
+    pub fn is_previous_cluster_key(&self, hash: SpkiHash) -> bool {
+        self.previous_cluster_keys().iter().any(|key| ca::spki_hash(&key.spki) == hash)
+    }
+
     /// Returns the number of the current key set, which is how often the cluster key has been replaced.
     #[must_use]
     pub fn key_set(&self) -> u32 {
@@ -131,6 +137,7 @@ pub(crate) fn begin(ctx: &mut ApplyContext<'_>, node: Option<NodeId>) {
     end_tokens(ctx);
     delete_acme_keys(ctx);
     ctx.bump_global_revision();
+    ctx.add_to_journal(RevokedItem::RecoveryStarted);
     ctx.audit_text("recovery", "started");
 }
 

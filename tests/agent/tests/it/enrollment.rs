@@ -38,6 +38,7 @@ fn config(dir: &Path) -> Config {
         endpoints: Vec::new(),
         join_token: None,
         attestation: None,
+        cluster_key_hash: None,
     }
 }
 
@@ -142,6 +143,26 @@ async fn restart_during_outage_serves_same_svids() {
     let restarted = start(dir.path(), None);
     assert_eq!(restarted.wait_for_svid(dir.path()).await, before);
     restarted.stop().await;
+}
+
+#[tokio::test]
+async fn changed_cluster_key_pins_again_and_keeps_svids() {
+    let (node, dir) = (node().await, tempfile::tempdir().expect("create temp dir"));
+    let agent = start(dir.path(), Some(node.token()));
+    let before = agent.wait_for_svid(dir.path()).await;
+    agent.stop().await;
+    let read_profile = || std::fs::read_to_string(dir.path().join("data/identity.json")).expect("should exist");
+    let (enrolled, new_key) = (read_profile(), node.replace_cluster_key());
+    let pin = |key| run(Config { cluster_key_hash: Some(key), ..config(dir.path()) });
+
+    let error = pin(types::SpkiHash([1; 32])).wait_for_error().await.to_string();
+    assert!(error.contains("the trust document is signed by key"), "{error}");
+    assert_eq!(read_profile(), enrolled);
+
+    let pinned = pin(new_key);
+    assert_eq!(pinned.wait_for_svid(dir.path()).await, before);
+    pinned.stop().await;
+    assert!(read_profile().contains(&new_key.to_hex()));
 }
 
 #[tokio::test]

@@ -36,7 +36,7 @@ use types::{AgentName, ClusterId, NodeId, SpkiHash, TokenId};
 #[derive(Clone)]
 pub(crate) struct Node {
     pub(crate) cluster: Cluster,
-    key: Arc<P256Signer>,
+    key: Arc<Mutex<P256Signer>>,
     identity: Identity,
     address: Address,
     enrolled: Arc<Mutex<BTreeSet<SpkiHash>>>,
@@ -53,7 +53,7 @@ impl Node {
             Address::parse(&listener.local_addr().expect("get local address").to_string()).expect("parse address");
         let node = Self {
             cluster,
-            key: Arc::new(P256Signer::generate()),
+            key: Arc::new(Mutex::new(P256Signer::generate())),
             identity,
             address,
             enrolled: Arc::default(),
@@ -77,6 +77,14 @@ impl Node {
         node
     }
 
+    /// Replaces the cluster key, and returns the hash of the new one.
+    pub(crate) fn replace_cluster_key(&self) -> SpkiHash {
+        let key = P256Signer::generate();
+        let hash = ca::spki_hash(&key.spki_der());
+        *self.key.lock() = key;
+        hash
+    }
+
     /// Stops accepting connections. Existing connections stay open.
     pub(crate) async fn stop(&self) {
         let accept_task = self.accept_task.lock().take().expect("listens");
@@ -89,7 +97,7 @@ impl Node {
             cluster_id: ClusterId([7; 16]),
             kind: TokenKind::Agent(AgentName::parse("dev").expect("valid name")),
             endpoints: vec![self.address.clone()],
-            cluster_key_hash: ca::spki_hash(&self.key.spki_der()),
+            cluster_key_hash: ca::spki_hash(&self.key.lock().spki_der()),
             id: TokenId(crypto::entropy::array()),
             secret: crypto::entropy::secret(),
             expires: now().after(types::Millis::from_hours(1)),
@@ -101,7 +109,7 @@ impl Node {
         agent::Attestation {
             attestor: types::AttestorName::parse("platform").expect("valid name"),
             cluster_id: ClusterId([7; 16]),
-            cluster_key_hash: ca::spki_hash(&self.key.spki_der()),
+            cluster_key_hash: ca::spki_hash(&self.key.lock().spki_der()),
             evidence: agent::Evidence::Token(file.to_owned()),
         }
     }
@@ -323,7 +331,7 @@ impl ClusterService for Node {
             trust_domain: self.cluster.trust_domain(),
             x509_authorities: self.cluster.bundle().roots,
         };
-        Ok(Response::new(sign(&statement, &self.key)))
+        Ok(Response::new(sign(&statement, &self.key.lock())))
     }
 
     async fn who_am_i(&self, request: Request<wire::WhoAmIRequest>) -> Result<Response<wire::WhoAmIResponse>, Status> {

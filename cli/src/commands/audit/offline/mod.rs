@@ -14,13 +14,23 @@ use audit::{Chunk, Frontier, GapCause, Head, LogName};
 
 use super::log_check::{LogCheck, Source, expected_logs};
 use super::report::Report;
-use super::signed::{SavedHead, file_failure, open_checkpoint, open_manifest, read_file, read_note, skip_gaps};
+use super::signed::{
+    SavedHead, file_failure, find_signer, open_checkpoint, open_manifest, read_file, read_note, skip_gaps,
+};
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::output::printable;
 
 /// Verifies an export, a cluster's directory in an archive, or the archive directory above it.
-pub(super) fn verify_dir(dir: &Path, key: &NoteVerifier, saved: &[SavedHead]) -> Result<Report, Failure> {
+///
+/// `key` must have signed the manifest. The `earlier` keys, which a compromise recovery replaced, are accepted only for
+/// archive objects that the manifest covers.
+pub(super) fn verify_dir(
+    dir: &Path,
+    key: &NoteVerifier,
+    earlier: &[NoteVerifier],
+    saved: &[SavedHead],
+) -> Result<Report, Failure> {
     let dir = find_cluster_dir(dir, key)?;
     let path = dir.join(MANIFEST_NAME);
     let manifest = read_note(&path).map_err(|error| error.to_string()).and_then(|note| open_manifest(&note, key));
@@ -47,7 +57,10 @@ pub(super) fn verify_dir(dir: &Path, key: &NoteVerifier, saved: &[SavedHead]) ->
         let mut check = LogCheck::new(log, &heads, saved);
         let log_dir = dir.join(log.to_string());
         match (source, heads.iter().find(|head| head.log == log), log_dir.is_dir()) {
-            (Source::Archive, _, true) => notes.extend(verify_archived_log(&log_dir, log, key, &mut check)?),
+            (Source::Archive, head, true) => {
+                let head = head.copied().unwrap_or_else(|| Head::empty(log));
+                notes.extend(verify_archived_log(&log_dir, head, key, earlier, &mut check)?);
+            }
             (Source::Export, Some(head), true) => {
                 let mut exported = ExportedLog { dir: &log_dir, check: &mut check, files_read: 0 };
                 exported.verify(*head, key, skip_gaps(&gaps, log, 0));
@@ -107,18 +120,21 @@ fn list(dir: &Path) -> Result<Vec<String>, Failure> {
 /// Verifies the objects of one log. Returns a note if the directory has other files, such as an interrupted upload.
 fn verify_archived_log(
     dir: &Path,
-    log: LogName,
+    manifest_head: Head,
     key: &NoteVerifier,
+    earlier: &[NoteVerifier],
     check: &mut LogCheck<'_>,
 ) -> Result<Option<String>, Failure> {
-    let names = list(dir)?;
+    let (log, names) = (manifest_head.log, list(dir)?);
     let ranges: Vec<(u64, u64)> = names.iter().filter_map(|name| parse_object_name(name)).collect();
     for (_, end) in &ranges {
         check.watch(*end);
     }
     for &(start, end) in &ranges {
         let name = object_name(start, end);
-        match read_object(&dir.join(&name), key) {
+        // An attacker who has an earlier key could otherwise append records.
+        let earlier: &[NoteVerifier] = if end <= manifest_head.size { earlier } else { &[] };
+        match read_object(&dir.join(&name), key, earlier) {
             Ok((head, chunk)) if (head.log, chunk.start.size(), head.size) == (log, start, end) => {
                 check.add(&chunk);
                 if check.root_at(end) != Some(head.root) {
@@ -138,10 +154,10 @@ fn verify_archived_log(
 }
 
 /// Reads an object and verifies it against its own checkpoint.
-fn read_object(path: &Path, key: &NoteVerifier) -> Result<(Head, Chunk), String> {
+fn read_object(path: &Path, key: &NoteVerifier, earlier: &[NoteVerifier]) -> Result<(Head, Chunk), String> {
     let bytes = read_file(path, OBJECT_BYTES_MAX as u64).map_err(|error| error.to_string())?;
     let ArchiveObject { checkpoint, chunk } = ArchiveObject::decode(&bytes).map_err(|error| error.to_string())?;
-    let head = open_checkpoint(&checkpoint, key)?;
+    let head = open_checkpoint(&checkpoint, find_signer(&checkpoint, key, earlier))?;
     if chunk.end_frontier().head(head.log) != head {
         return Err("its records were changed: they do not match its signed checkpoint".to_owned());
     }

@@ -113,9 +113,9 @@ fn verify(dir: &Path, saved_note: Option<String>) -> Report {
     let (key, file) = (signer(1).verifier(), tempfile::NamedTempFile::new().expect("creates"));
     let saved = saved_note.map(|note| {
         fs::write(file.path(), note).expect("writes");
-        read_saved(file.path(), &key).expect("valid note")
+        read_saved(file.path(), &key, &[]).expect("valid note")
     });
-    verify_dir(dir, &key, &saved.unwrap_or_default()).expect("reads the directory")
+    verify_dir(dir, &key, &[], &saved.unwrap_or_default()).expect("reads the directory")
 }
 
 fn assert_fails(name: &str, report: &Report, expected: &str) {
@@ -225,7 +225,7 @@ fn tampered_archive_fails() {
 #[test]
 fn wrong_key_fails() {
     for dir in [export(&leaves(30), 0), archive()] {
-        let report = verify_dir(dir.path(), &signer(2).verifier(), &[]).expect("reads the directory");
+        let report = verify_dir(dir.path(), &signer(2).verifier(), &[], &[]).expect("reads the directory");
         assert_fails("wrong key", &report, "not signed by this key");
     }
 }
@@ -257,7 +257,7 @@ fn intact_copy_does_not_hide_changed_files_next_to_it() {
     for name in ["node-1/tile/entries/000", "manifest"] {
         let dir = archive();
         write(dir.path().join(name), "forged");
-        let result = verify_dir(dir.path(), &signer(1).verifier(), &[]);
+        let result = verify_dir(dir.path(), &signer(1).verifier(), &[], &[]);
         assert_eq!(result.err().map(|failure| failure.exit()), Some(Exit::Unverified), "{name}");
     }
 }
@@ -284,4 +284,17 @@ fn archive_of_another_cluster_names_both_clusters() {
     fs::write(dir.path().join(&other).join(MANIFEST_NAME), "").expect("write");
     let failure = find_cluster_dir(dir.path(), &signer(1).verifier()).expect_err("wrong cluster");
     assert!(failure.message().ends_with(&format!("{other}, but the key is for cluster {CLUSTER}")));
+}
+
+#[test]
+fn replaced_key_verifies_only_objects_that_the_new_manifest_covers() {
+    let (dir, old, new) = (archive(), [signer(1).verifier()], signer(2).verifier());
+    let check = |earlier: &[NoteVerifier]| verify_dir(dir.path(), &new, earlier, &[]).expect("reads the directory");
+    assert_fails("manifest of the old key", &check(&old), "not signed by this key");
+    let text = old[0].open(&manifest(&leaves(30), 0, GapCause::Pruned)).expect("valid note");
+    write(dir.path().join(CLUSTER.to_string()).join("manifest"), signer(2).sign(&text));
+    assert!(check(&old).ok, "{:?}", check(&old));
+    assert_fails("old key not given", &check(&[]), "not signed by this key");
+    write_object(dir.path(), &leaves(31), 30, 31);
+    assert_fails("appended with the old key", &check(&old), "not signed by this key");
 }

@@ -1,0 +1,63 @@
+//! `chancery pin`: changes the cluster key that a credentials directory trusts, after a compromise recovery has
+//! replaced that key (docs/spec/bootstrap.md, pinning).
+
+use chancery_client::tls::Identity;
+use chancery_client::{Client, Config, Error};
+use clap::Subcommand;
+use crypto::sign::P256Signer;
+use serde_json::json;
+
+use crate::context::Context;
+use crate::exit::Exit;
+use crate::failure::Failure;
+use crate::input::values::now;
+use crate::output::note;
+
+const PIN_HINT: &str = "pass `--cluster-key` with the hash that `chancery cluster recovery show-pins` prints on a node";
+
+/// Subcommands of `pin`.
+#[derive(Subcommand, Debug)]
+pub(crate) enum PinCommand {
+    /// Make the credentials of the current context, or of `--identity`, trust only the key in `--cluster-key`
+    ///
+    /// Get the hash from an admin, over a channel that does not depend on the cluster. Never copy it from an error
+    /// message. Nothing is changed unless a node of the same cluster proves that it has the key.
+    Set,
+}
+
+/// Runs a `pin` subcommand.
+pub(crate) async fn run(command: PinCommand, context: &Context) -> Result<(), Failure> {
+    let PinCommand::Set = command;
+    // CHANCERY_CLUSTER_KEY probably still holds the replaced key.
+    let Some(key) = context.cluster_key().filter(|_| context.is_explicit("cluster-key")) else {
+        return Err(Failure::new(Exit::Usage, "no cluster key was given").hint(PIN_HINT));
+    };
+    let path = context.credentials_dir()?;
+    let Some((dir, profile)) = context.saved_cluster()? else {
+        let message = format!("there are no credentials for a cluster in `{}`", path.display());
+        return Err(Failure::new(Exit::Usage, message).hint("--identity DIR, or `chancery context use NAME`"));
+    };
+    // Any client key may fetch the trust document, so the operator's key can stay encrypted.
+    let identity = Identity::self_signed(&P256Signer::generate(), &profile.name, now())
+        .map_err(|error| Failure::new(Exit::Failed, error.to_string()))?;
+    let endpoints = if context.addresses().is_empty() { dir.endpoints(&profile) } else { context.addresses().to_vec() };
+    let config = Config { timeout: context.timeout(), ..Config::new(endpoints, identity, key) };
+    let client = Client::connect(config).await.map_err(|error| match error {
+        Error::Trust(_) => Failure::from(error).hint(PIN_HINT),
+        _ => Failure::from(error),
+    })?;
+    let document = client.trust_document();
+    if context.dry_run() {
+        profile.check_same_cluster(&document).map_err(Error::from)?;
+        note("note: dry run: nothing was changed");
+    } else {
+        dir.set_pin(&profile, &document).map_err(Error::from)?;
+    }
+    let view = json!({
+        "cluster_id": profile.cluster_id.to_string(),
+        "cluster_key_hash": key.to_hex(),
+        "previous_cluster_key_hash": profile.cluster_key_hash.to_hex(),
+        "credentials_dir": path.display().to_string(),
+    });
+    context.print_as(&view, &format!("pinned {} to cluster key {key}", path.display()))
+}

@@ -57,6 +57,7 @@ fn sample_cluster(health: &HealthMetrics, unsealed: &UnsealedNode, state: &State
     health.voters.set(to_i64(status.members.voters.len() as u64));
     health.replication_lag.set(to_i64(status.lag.values().flatten().copied().max().unwrap_or(0)));
     health.journal_enabled.set(i64::from(unsealed.journal.is_enabled()));
+    health.recovery_unfinished.set(i64::from(state.unfinished_recovery().is_some()));
     for (kind, count) in [
         ("federation", state.federations().filter(|(_, row)| row.fetch_error.is_some()).count()),
         ("issuer", state.issuers().filter(|(_, row)| row.fetch_error.is_some()).count()),

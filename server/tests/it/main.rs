@@ -15,6 +15,7 @@ mod batch_crypto;
 mod bearer_authentication;
 mod cluster_membership;
 mod compliance;
+mod compromise_recovery;
 mod console;
 mod detector;
 mod disk_full;

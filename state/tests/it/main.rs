@@ -9,6 +9,7 @@ mod attestors;
 mod audit_logs;
 mod common;
 mod compliance;
+mod compromise;
 mod containment;
 mod data_subjects;
 mod destroy;

@@ -46,7 +46,7 @@ fn namespace(name: &str) -> NamespaceName {
     NamespaceName::parse(name).expect("valid name")
 }
 
-fn join(cluster: &mut Cluster, number: u8) -> NodeId {
+pub(crate) fn join(cluster: &mut Cluster, number: u8) -> NodeId {
     let (id, secret_hash, expires) = (TokenId([number; 16]), [number; 32], INIT_TIME.after(Millis::from_hours(1)));
     cluster
         .execute(JoinTokenCommand::Create {

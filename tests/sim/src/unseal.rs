@@ -55,7 +55,10 @@ impl UnsealModel {
             Command::PeerUnseal(PeerUnsealCommand::TransferRootKey(transfer)) => {
                 self.check_key_transfer(before, transfer, proposal.at)?
             }
-            Command::Node(NodeCommand::Remove { node, .. }) => {
+            Command::Node(NodeCommand::Remove { node, compromised, .. }) => {
+                if *compromised && before.version() >= 2 {
+                    self.grants.clear();
+                }
                 self.grants.remove(node);
                 self.last_transfers.remove(node);
                 self.last_reports.remove(node);

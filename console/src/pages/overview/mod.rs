@@ -60,6 +60,10 @@ fn health(status: &Result<ClusterStatus, Failure>) -> Section {
                 let text = "Scheduled destructions are paused. Run `chancery cluster status` for the next steps.";
                 parts.push(Part::notice(Tone::Warning, "Cluster time has jumped", text));
             }
+            if status.recovery_start_time.is_some() {
+                let text = "Clients may still trust exposed keys. Run `chancery cluster recovery status` for details.";
+                parts.push(Part::notice(Tone::Warning, "The recovery from a compromise is not finished", text));
+            }
             if !status.recovered_operators.is_empty() {
                 let text = "No other admin has confirmed it. Run `chancery cluster status` for details.";
                 parts.push(Part::notice(Tone::Warning, "Admin access was recovered with a seal", text));

@@ -5,6 +5,7 @@
 pub(crate) mod issuer;
 pub(crate) mod json_client;
 mod node;
+pub(crate) mod stolen;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -206,6 +207,23 @@ impl Cluster {
     /// Returns the cluster key hash that clients pin.
     pub(crate) fn key_hash(&self) -> SpkiHash {
         self.cluster_key_hash
+    }
+
+    /// Makes later clients pin another cluster key.
+    pub(crate) fn pin(&mut self, cluster_key_hash: SpkiHash) {
+        self.cluster_key_hash = cluster_key_hash;
+    }
+
+    /// Returns whether a new client that pins [`Self::key_hash`] can connect to a node.
+    pub(crate) async fn accepts_pin(&self, index: usize) -> bool {
+        let config = ClientConfig {
+            endpoints: vec![self.api_endpoint(index).0],
+            identity: self.operator.clone(),
+            cluster_key_hash: self.cluster_key_hash,
+            trust_cache: None,
+            timeout: Duration::from_secs(3),
+        };
+        Client::connect(config).await.is_ok()
     }
 
     /// Starts another node with a new join token, and returns its index without waiting for it to join.

@@ -8,8 +8,8 @@ use types::limits::{KEYS_MARKED_PER_ENTRY, NODES_MAX, PREVIOUS_KEY_SETS_MAX};
 use types::{Action, CertificateIssuerName, NodeId, Reason, Refusal, Revision, SpkiHash};
 
 use crate::model::{
-    ApiTls, Cluster, CompromiseCommand, CompromiseRecovery, CompromiseStep, KeyReplacement, Namespace,
-    PreviousClusterKey, Reply, RevokedItem,
+    ApiTls, CertificateIssuer, Cluster, CompromiseCommand, CompromiseRecovery, CompromiseStep, KeyReplacement,
+    Namespace, PreviousClusterKey, Reply, RevokedItem,
 };
 use crate::store::State;
 use crate::subjects::access::access_tokens;
@@ -24,16 +24,17 @@ use crate::subjects::seal::{peer_unseal, root_keys};
 const SINCE_VERSION: u32 = 2;
 
 pub(crate) fn describe(command: &CompromiseCommand) -> Description<'_> {
-    let by_admin = |action| {
+    let by_admin = |action, impact| {
         let target = Target::cluster().with_revision(|state| state.compromise_recovery().map(|row| row.revision));
-        Description::new(action, target, Actor::Caller, Approval::Always(ApprovalKind::Rekey), Impact::REVOKES)
+        Description::new(action, target, Actor::Caller, Approval::Always(ApprovalKind::Rekey), impact)
     };
     // A full disk must not stop these steps, so they do not count as growing the state.
     let by_leader =
         |target| Description::new(Action::AdvanceRecovery, target, Actor::AnyNode, Approval::Never, Impact::NONE);
     match command {
-        CompromiseCommand::Start => by_admin(Action::StartRecovery),
-        CompromiseCommand::Finish { .. } => by_admin(Action::FinishRecovery),
+        CompromiseCommand::Start => by_admin(Action::StartRecovery, Impact::REVOKES),
+        // A node that uses the previous keys a little longer gives their holder nothing.
+        CompromiseCommand::Finish { .. } => by_admin(Action::FinishRecovery, Impact::NONE),
         CompromiseCommand::RotateRootKey { .. } | CompromiseCommand::ReplaceKeys(_) | CompromiseCommand::MarkKeys => {
             by_leader(Target::cluster())
         }
@@ -295,7 +296,7 @@ fn due_step(state: &State, is_due: impl Fn(&CompromiseRecovery) -> bool) -> Resu
     state.compromise_recovery().filter(|row| is_due(row)).cloned().map_or_else(not_due, Ok)
 }
 
-fn due_issuer(state: &State, name: &CertificateIssuerName) -> Result<crate::model::CertificateIssuer, Refusal> {
+fn due_issuer(state: &State, name: &CertificateIssuerName) -> Result<CertificateIssuer, Refusal> {
     state.issuer_renewals_due().find(|(due, _)| *due == name).map(|(_, row)| row.clone()).map_or_else(not_due, Ok)
 }
 

@@ -22,6 +22,7 @@ use crate::common::node_file::{IDENTITY_FILE, Membership, check_not_removed, pen
 use crate::frontend;
 use crate::frontend::{health, web};
 use crate::keystore::seal;
+use crate::lifecycle::unseal_retry;
 use crate::lifecycle::{NodeLifecycle, join, join_socket, peer_unseal, sealed_peer_port};
 use crate::node::connection_limits::Limiters;
 use crate::node::issuing::Signers;
@@ -240,9 +241,14 @@ impl UnsealMode {
         let record = seal::read(data_dir).ok().flatten();
         let has = |kind: &str| record.as_ref().is_some_and(|record| record.has_kind(kind));
         let (automatic, passphrase) = match (&record, pending_seal(config, data_dir)) {
-            (Some(_), _) => (has("file") || has("pkcs11") && config.hsm.is_some(), has("passphrase")),
+            (Some(_), _) => {
+                let has_hsm = has("pkcs11") && config.hsm.is_some();
+                (has("file") || has_hsm || (has("awskms") && config.aws_kms.is_some()), has("passphrase"))
+            }
             // A newly admitted node can create its Shamir seal without the shares.
-            (None, None | Some(SealKind::File | SealKind::Shamir | SealKind::Pkcs11)) => (true, false),
+            (None, None | Some(SealKind::File | SealKind::Shamir | SealKind::Pkcs11 | SealKind::AwsKms)) => {
+                (true, false)
+            }
             (None, Some(SealKind::Passphrase)) => (false, true),
         };
         match &config.passphrase_file {
@@ -293,6 +299,14 @@ async fn join_and_unseal(node: &Arc<Node>, join_token: Option<String>) -> Result
         )
         .await;
     match result {
+        Err(refusal) if unseal_retry::is_retryable(node, &refusal) => {
+            tracing::error!(%refusal, "this node is sealed and keeps trying AWS KMS; recovery shares also unseal it");
+            *node.auto_unseal_error.lock() = Some(unseal_retry::public_message(refusal));
+            node.require_manual_unseal();
+            node.spawn_finite("peer unseal", peer_unseal::request_unseal(Arc::clone(node)));
+            node.spawn_finite("unseal retry", unseal_retry::run(Arc::clone(node)));
+            Ok(())
+        }
         // Stay running, because the HSM may be temporarily unreachable. Do not retry, because repeating a wrong PIN
         // would lock it.
         Err(refusal) if is_hsm_failure(node, &refusal) => {

@@ -130,6 +130,9 @@ pub(crate) enum SealArg {
     Shamir,
     /// A key in the HSM configured under `[seal.pkcs11]`
     Pkcs11,
+    /// The AWS KMS key configured under `[seal.awskms]`, with Shamir shares for recovery
+    #[value(name = "awskms")]
+    AwsKms,
 }
 
 /// Values of `--log-format`.
@@ -260,6 +263,7 @@ impl NodeArgs {
             SealArg::Passphrase => SealKind::Passphrase,
             SealArg::Shamir => SealKind::Shamir,
             SealArg::Pkcs11 => SealKind::Pkcs11,
+            SealArg::AwsKms => SealKind::AwsKms,
         });
         Settings {
             data_dir: self.data_dir,

@@ -17,7 +17,7 @@ pub(super) static CHECKS: &[Check] = &[
     },
     Check {
         id: "seal-split-knowledge",
-        title: "Unsealing needs several shares or an HSM",
+        title: "Unsealing needs several shares, an HSM or AWS KMS",
         description: "Fails for a node that has a file or passphrase seal, which one person can use alone. Chancery \
                       cannot tell whether different people hold the shares.",
         remediation: "chancery seal add --type shamir --seal-shares-dir DIR --seal-shares 5 --seal-threshold 3 --addr \

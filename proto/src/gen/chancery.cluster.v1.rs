@@ -3155,8 +3155,8 @@ pub struct RedeemNodeTokenRequest {
     /// If true, the node remains a learner until PromoteNode is called.
     #[prost(bool, tag = "5")]
     pub learner: bool,
-    /// Seal types that the node can use, most preferred first: `file`, `passphrase`, `shamir` or `pkcs11`. The cluster
-    /// selects the first type that it allows, and rejects the node if there is none.
+    /// Seal types that the node can use, most preferred first: `file`, `passphrase`, `shamir`, `pkcs11` or `awskms`.
+    /// The cluster selects the first type that it allows, and rejects the node if there is none.
     #[prost(string, repeated, tag = "6")]
     pub seal_types: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
@@ -3292,7 +3292,7 @@ pub struct SealStatus {
     /// Whether the node is sealed.
     #[prost(bool, tag = "1")]
     pub sealed: bool,
-    /// Types of the node's seals, separated by commas: `file`, `passphrase`, `shamir` or `pkcs11`.
+    /// Types of the node's seals, separated by commas: `file`, `passphrase`, `shamir`, `pkcs11` or `awskms`.
     #[prost(string, tag = "2")]
     pub seal_type: ::prost::alloc::string::String,
     /// Whether the node belongs to a cluster.
@@ -3310,6 +3310,9 @@ pub struct SealStatus {
     /// The node's seals. Any one of them can unseal the node.
     #[prost(message, repeated, tag = "7")]
     pub slots: ::prost::alloc::vec::Vec<SealSlot>,
+    /// Why the last attempt to unseal with AWS KMS failed. Set only while the node keeps retrying.
+    #[prost(string, tag = "8")]
+    pub auto_unseal_error: ::prost::alloc::string::String,
 }
 /// One seal of a node.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3317,7 +3320,7 @@ pub struct SealSlot {
     /// Slot number, unique on the node.
     #[prost(uint32, tag = "1")]
     pub slot: u32,
-    /// `file`, `passphrase`, `shamir` or `pkcs11`.
+    /// `file`, `passphrase`, `shamir`, `pkcs11` or `awskms`.
     #[prost(string, tag = "2")]
     pub seal_type: ::prost::alloc::string::String,
     /// For a `shamir` seal, the number of shares required to unseal.
@@ -3326,6 +3329,9 @@ pub struct SealSlot {
     /// For a `shamir` seal, the total number of shares.
     #[prost(uint32, tag = "4")]
     pub share_count: u32,
+    /// For an `awskms` seal, the ID of its KMS key.
+    #[prost(string, tag = "5")]
+    pub kms_key_id: ::prost::alloc::string::String,
 }
 /// Request for `SealService.AddSeal`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3337,7 +3343,7 @@ pub struct AddSealRequest {
     #[prost(bool, tag = "6")]
     pub validate_only: bool,
     /// Required. Seal to add.
-    #[prost(oneof = "add_seal_request::Seal", tags = "1, 2, 3, 5")]
+    #[prost(oneof = "add_seal_request::Seal", tags = "1, 2, 3, 5, 7")]
     pub seal: ::core::option::Option<add_seal_request::Seal>,
 }
 /// Nested message and enum types in `AddSealRequest`.
@@ -3357,6 +3363,9 @@ pub mod add_seal_request {
         /// A key in the HSM that is configured on the node.
         #[prost(message, tag = "5")]
         Pkcs11(super::Pkcs11Seal),
+        /// The AWS KMS key that is configured on the node. The node must have a `shamir` seal for recovery.
+        #[prost(message, tag = "7")]
+        AwsKms(super::AwsKmsSeal),
     }
 }
 /// A seal whose key is stored unencrypted in the data directory. For development only.
@@ -3365,6 +3374,9 @@ pub struct FileSeal {}
 /// A seal whose key is wrapped by an HSM. The PKCS#11 settings come from the node's configuration.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Pkcs11Seal {}
+/// A seal whose key is encrypted by AWS KMS. The KMS settings come from the node's configuration.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AwsKmsSeal {}
 /// A seal whose key is derived from a passphrase with Argon2id.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 #[prost(skip_debug)]
@@ -5326,7 +5338,7 @@ pub mod seal_service_client {
             self
         }
         /// Unseals the node with a passphrase, or submits one Shamir share. Does not require authentication. `file` and
-        /// `pkcs11` seals take no input, and can be unsealed only on the admin socket.
+        /// `pkcs11` seals, like `awskms`, take no input, and can be unsealed only on the admin socket.
         ///
         /// Fails with UNSEAL_FAILED if the input is wrong, and with LIMIT_EXCEEDED while another attempt is in progress.
         pub async fn unseal(
@@ -5646,7 +5658,7 @@ pub mod seal_service_server {
     #[async_trait]
     pub trait SealService: std::marker::Send + std::marker::Sync + 'static {
         /// Unseals the node with a passphrase, or submits one Shamir share. Does not require authentication. `file` and
-        /// `pkcs11` seals take no input, and can be unsealed only on the admin socket.
+        /// `pkcs11` seals, like `awskms`, take no input, and can be unsealed only on the admin socket.
         ///
         /// Fails with UNSEAL_FAILED if the input is wrong, and with LIMIT_EXCEEDED while another attempt is in progress.
         async fn unseal(

@@ -20,7 +20,7 @@ use crate::common::{clock, resource_name};
 use crate::keystore::keyring::Keyring;
 use crate::keystore::root_key::{FIRST_EPOCH, Root};
 use crate::keystore::seal;
-use crate::keystore::seal::{NewSeal, seal_refusal};
+use crate::keystore::seal::{AwsKmsSeal, NewSeal, seal_refusal};
 use crate::lifecycle::startup::{StartupError, begin_audit, finish_or_stop, start_raft};
 use crate::node::state_machine::decode_reply;
 use crate::node::unsealed::UnsealedNode;
@@ -62,16 +62,21 @@ pub(crate) async fn init_cluster(node: &Arc<Node>, mut request: InitRequest) -> 
     }
     let cluster = ClusterId(crypto::entropy::array());
     let root = Root::generate(FIRST_EPOCH).map_err(log_internal)?;
-    let (new_seal, shares) = match seal {
-        SealKind::File => (NewSeal::File, Vec::new()),
-        SealKind::Passphrase => (NewSeal::Passphrase(passphrase.expose()), Vec::new()),
-        SealKind::Pkcs11 => (NewSeal::Pkcs11, Vec::new()),
+    let (seals, shares) = match seal {
+        SealKind::File => (vec![NewSeal::File], Vec::new()),
+        SealKind::Passphrase => (vec![NewSeal::Passphrase(passphrase.expose())], Vec::new()),
+        SealKind::Pkcs11 => (vec![NewSeal::Pkcs11], Vec::new()),
         SealKind::Shamir => {
             let (quorum, shares) = generate_shares(cluster, seal_threshold, seal_shares)?;
-            (NewSeal::Shamir(quorum), shares)
+            (vec![NewSeal::Shamir(quorum)], shares)
+        }
+        SealKind::AwsKms => {
+            let (quorum, shares) = generate_shares(cluster, seal_threshold, seal_shares)?;
+            let kms = AwsKmsSeal::spawn_generate(node.config.aws_kms.clone(), cluster).await;
+            (vec![NewSeal::Shamir(quorum), NewSeal::AwsKms(kms.map_err(|error| seal_refusal(&error))?)], shares)
         }
     };
-    seal::seal(node.seal_context(cluster), new_seal, &root).map_err(|error| seal_refusal(&error))?;
+    seal::seal(node.seal_context(cluster), seals, &root).map_err(|error| seal_refusal(&error))?;
     let params = InitParams { cluster, trust_domain, operator, operator_spki: ca::spki_hash(&operator_spki), seal };
     let unsealed = start_first_node(node, params.clone(), root).await.map_err(log_internal)??;
     let state = unsealed.state();
@@ -118,6 +123,12 @@ fn check_seal_arguments(kind: SealKind, passphrase: &SecretBytes, shares: u32, t
         }
         SealKind::Shamir if !passphrase.is_empty() => {
             "this node uses the shamir seal, which takes no passphrase: restart it with `--seal passphrase` to use one"
+        }
+        SealKind::AwsKms if !passphrase.is_empty() => {
+            "this node uses the awskms seal, which takes no passphrase: restart it with `--seal passphrase` to use one"
+        }
+        SealKind::AwsKms if shares == 0 => {
+            "the awskms seal needs recovery shares: choose a directory for them with --seal-shares-dir DIR"
         }
         SealKind::Shamir if shares == 0 => {
             "this node uses the shamir seal: choose a directory for its shares with `chancery init --seal-shares-dir DIR`"
@@ -244,7 +255,7 @@ fn init_command(node: &Node, params: InitParams, keyring: &Keyring) -> Result<Co
             spki: node.identity.spki(),
             peer_address: node.peer_address.clone(),
             api_address: node.api_address.clone(),
-            seals: [params.seal].into(),
+            seals: params.seal.with_recovery(),
         },
         operator: params.operator,
         operator_spki: params.operator_spki,

@@ -18,7 +18,7 @@ use crate::common::node_file::{Membership, read_members, write_members};
 use crate::keystore::key_transfer::TransferRecipient;
 use crate::keystore::root_key::Root;
 use crate::keystore::seal;
-use crate::keystore::seal::{NewSeal, SealError, ShamirParams};
+use crate::keystore::seal::{AwsKmsSeal, NewSeal, SealError, ShamirParams};
 use crate::node::peers::dial;
 use crate::node::{Node, Phase};
 
@@ -95,6 +95,7 @@ pub(crate) async fn redeem(node: &Arc<Node>, token: &str) -> Result<(), Refusal>
 fn usable_seals(config: &Config) -> Vec<SealKind> {
     match config.seal {
         Some(kind) => vec![kind],
+        None if config.aws_kms.is_some() => vec![SealKind::AwsKms, SealKind::Shamir, SealKind::Passphrase],
         None if config.hsm.is_some() => vec![SealKind::Shamir, SealKind::Pkcs11, SealKind::Passphrase],
         None => vec![SealKind::Shamir, SealKind::Passphrase],
     }
@@ -126,15 +127,25 @@ pub(crate) async fn obtain_root_key(
     let kind = admitted_seal(&node.config, membership)?;
     seal::check_passphrase(kind, passphrase).map_err(|error| invalid(&error))?;
     let members = read_members(&node.data_dir).map_err(log_internal)?;
+    let failed = |error: SealError| Refusal::new(Reason::UnsealFailed, error.to_string());
+    // Call KMS first, so that retries during an outage do not fetch the root key again and again.
+    let kms = match kind {
+        SealKind::AwsKms => {
+            Some(AwsKmsSeal::spawn_generate(node.config.aws_kms.clone(), membership.cluster()).await.map_err(failed)?)
+        }
+        _ => None,
+    };
     let ReceivedRootKey { root, quorum } = fetch_from_any_peer(node, membership, &members).await?;
-    let new_seal = match kind {
+    let mut seals = vec![match kind {
         SealKind::File => NewSeal::File,
         SealKind::Passphrase => NewSeal::Passphrase(passphrase),
         SealKind::Pkcs11 => NewSeal::Pkcs11,
-        SealKind::Shamir => NewSeal::Shamir(quorum.ok_or_else(|| invalid(&SealError::NoShamirSeal))?),
-    };
-    seal::seal(node.seal_context(membership.cluster()), new_seal, &root)
-        .map_err(|error| Refusal::new(Reason::UnsealFailed, error.to_string()))?;
+        SealKind::Shamir | SealKind::AwsKms => {
+            NewSeal::Shamir(quorum.ok_or_else(|| invalid(&SealError::NoShamirSeal))?)
+        }
+    }];
+    seals.extend(kms.map(NewSeal::AwsKms));
+    seal::seal(node.seal_context(membership.cluster()), seals, &root).map_err(failed)?;
     Ok(root)
 }
 
@@ -156,7 +167,9 @@ async fn fetch_from_any_peer(
         for (id, member) in members.all.iter().filter(|(id, _)| **id != membership.node()) {
             match fetch_from_peer(node, membership, *id, member).await {
                 // This node needs the Shamir seal's parameters, but the peer has no Shamir seal. Try the other peers.
-                Ok(ReceivedRootKey { quorum: None, .. }) if membership.seal == Some(SealKind::Shamir) => {
+                Ok(ReceivedRootKey { quorum: None, .. })
+                    if matches!(membership.seal, Some(SealKind::Shamir | SealKind::AwsKms)) =>
+                {
                     let text = "no node with a shamir seal could be reached: start and unseal one, then retry";
                     last_error = Refusal::new(Reason::NoQuorum, text);
                 }

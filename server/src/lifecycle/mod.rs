@@ -22,6 +22,7 @@ pub(crate) mod sealed_peer_port;
 pub(crate) mod staging;
 pub(crate) mod startup;
 mod unseal;
+pub(crate) mod unseal_retry;
 
 use std::sync::Arc;
 

@@ -217,7 +217,7 @@ fn unseal(
     let input = match &config.passphrase_file {
         _ if !shares.is_empty() => SealSecret::Shares(shares),
         Some(path) => SealSecret::Passphrase(seal::read_passphrase(path).map_err(BackupError::Refused)?),
-        None if record.has_kind("file") || record.has_kind("pkcs11") => SealSecret::None,
+        None if record.has_automatic_seal() => SealSecret::None,
         None => {
             return Err(BackupError::Settings(format!(
                 "this node's seal ({}) needs input: pass --share-file once for each share, or --seal-passphrase-file",
@@ -225,7 +225,12 @@ fn unseal(
             )));
         }
     };
-    let context = SealContext { dir: data_dir, cluster: membership.cluster(), hsm: config.hsm.as_ref() };
+    let context = SealContext {
+        dir: data_dir,
+        cluster: membership.cluster(),
+        hsm: config.hsm.as_ref(),
+        aws_kms: config.aws_kms.as_ref(),
+    };
     let (unsealed, _) = operator_recovery::decrypt_seal(record, context, &input).map_err(BackupError::Refused)?;
     let kind = SealKind::parse(unsealed.kind).ok_or_else(|| failed(&"seal.json names an unknown seal type"))?;
     Ok((unsealed.roots, kind))

@@ -24,7 +24,7 @@ pub(super) fn check(node: &Node, input: &UnsealInput) -> Result<(), Refusal> {
             "this node has no seal yet: set its passphrase on its host with `chancery seal unseal --socket DATA_DIR/admin.sock`"
         }
         Phase::Sealed(_) if !needs_secret()? => {
-            "`file` and `pkcs11` seals need no secret, so they cannot be unsealed remotely: run `chancery seal unseal --socket DATA_DIR/admin.sock` on the node's host, or restart the node"
+            "`file`, `pkcs11` and `awskms` seals need no secret, so they cannot be unsealed remotely: run `chancery seal unseal --socket DATA_DIR/admin.sock` on the node's host, or restart the node"
         }
         _ => return Ok(()),
     };
@@ -33,7 +33,7 @@ pub(super) fn check(node: &Node, input: &UnsealInput) -> Result<(), Refusal> {
 
 /// Returns whether the seals that an attempt would try all need a secret. With a secret, only such seals are tried.
 fn depends_on_secret<'a>(seal_types: impl IntoIterator<Item = &'a str>, has_secret: bool) -> bool {
-    let mut needs_secret = seal_types.into_iter().map(|seal_type| !matches!(seal_type, "file" | "pkcs11"));
+    let mut needs_secret = seal_types.into_iter().map(|seal_type| !matches!(seal_type, "file" | "pkcs11" | "awskms"));
     if has_secret { needs_secret.any(|needs| needs) } else { needs_secret.all(|needs| needs) }
 }
 
@@ -50,6 +50,8 @@ mod tests {
             (&["shamir", "pkcs11"], false, false),
             (&["pkcs11", "file"], true, false),
             (&["passphrase", "pkcs11"], true, true),
+            (&["shamir", "awskms"], false, false),
+            (&["shamir", "awskms"], true, true),
             (&["shamir"], true, true),
             (&["passphrase", "shamir"], false, true),
         ] {

@@ -1,7 +1,7 @@
 //! Restores a backup into the data directory of the first node of a new cluster generation (docs/spec/backup.md §5).
 //!
-//! All files are staged inside the data directory and committed at the end, so a partial restore is never visible. No
-//! network is used: `chancery server` starts from the resulting directory.
+//! All files are staged inside the data directory and committed at the end, so a partial restore is never visible. Only
+//! S3 and AWS KMS are contacted: `chancery server` starts from the resulting directory.
 
 use std::fs::{self, File};
 use std::io;
@@ -33,7 +33,7 @@ use crate::common::node_file::{IDENTITY_FILE, Membership, write_members};
 use crate::keystore::keyring::Keyring;
 use crate::keystore::root_key::Root;
 use crate::keystore::seal;
-use crate::keystore::seal::{NewSeal, SealContext};
+use crate::keystore::seal::{AwsKmsSeal, NewSeal, SealContext};
 use crate::keystore::storage_cipher::StorageCipher;
 use crate::node::trust_document;
 
@@ -172,6 +172,12 @@ pub(crate) fn restore_into(
     if !options.trusts_clock {
         journals::check_clock(now, Time(verified.inspected.manifest.created_time_ms), reconciled.state.time())?;
     }
+    if reconciled.state.version() < kind.min_version() {
+        return Err(BackupError::Settings(format!(
+            "the backup's cluster version has no {kind} seal: restore it with `--seal shamir`, then run `chancery cluster \
+             upgrade` and `chancery seal add --type {kind}`"
+        )));
+    }
     on_step(Step::Verified)?;
 
     let signer = P256Signer::generate();
@@ -179,7 +185,7 @@ pub(crate) fn restore_into(
         spki: ca::spki_hash(&signer.spki_der()),
         peer_address: addresses.peer.clone(),
         api_address: addresses.api.clone(),
-        seals: [kind].into(),
+        seals: kind.with_recovery(),
     };
     let (backup, compromised) = (Some(verified.inspected.body_sha256), options.compromised || reconciled.is_exposed);
     let latest_generation = reconciled.latest_generation.max(options.latest_generation);
@@ -272,8 +278,11 @@ fn passphrase(config: &Config, kind: SealKind, has_shares: bool) -> Result<Secre
         (SealKind::Shamir, _, false) => {
             Err(settings_error("the shamir seal needs a directory for its shares: pass --seal-shares-dir"))
         }
+        (SealKind::AwsKms, _, false) => {
+            Err(settings_error("the awskms seal needs a directory for its recovery shares: pass --seal-shares-dir"))
+        }
         (SealKind::File | SealKind::Passphrase | SealKind::Pkcs11, _, true) => {
-            Err(settings_error("only the shamir seal has shares: pass --seal shamir"))
+            Err(settings_error("only the shamir and awskms seals have shares: pass --seal shamir"))
         }
         (SealKind::Passphrase, None, _) => Err(settings_error("the passphrase seal needs --seal-passphrase-file")),
         (SealKind::Passphrase, Some(path), _) => {
@@ -293,15 +302,20 @@ fn write_seal(
 ) -> Result<Vec<SecretBytes>, BackupError> {
     let (new_seal, shares) = match (kind, options.shares) {
         (SealKind::Passphrase, _) => (NewSeal::Passphrase(passphrase.expose()), Vec::new()),
-        (SealKind::Shamir, Some((shares, threshold))) => {
+        (SealKind::Shamir | SealKind::AwsKms, Some((shares, threshold))) => {
             let (quorum, shares) = seal::generate_shares(cluster, threshold, shares).map_err(|error| failed(&error))?;
             (NewSeal::Shamir(quorum), shares)
         }
         (SealKind::Pkcs11, _) => (NewSeal::Pkcs11, Vec::new()),
         _ => (NewSeal::File, Vec::new()),
     };
-    let context = SealContext { dir, cluster, hsm: options.config.hsm.as_ref() };
-    seal::seal(context, new_seal, root).map_err(|error| failed(&error))?;
+    let context =
+        SealContext { dir, cluster, hsm: options.config.hsm.as_ref(), aws_kms: options.config.aws_kms.as_ref() };
+    let mut seals = vec![new_seal];
+    if kind == SealKind::AwsKms {
+        seals.push(NewSeal::AwsKms(AwsKmsSeal::generate(context.aws_kms, cluster).map_err(|error| failed(&error))?));
+    }
+    seal::seal(context, seals, root).map_err(|error| failed(&error))?;
     Ok(shares)
 }
 

@@ -149,7 +149,7 @@ impl StartedRaft {
             policies: PolicyCache::default(),
             clock_monitor: ClockMonitor::default(),
             storage_cipher,
-            seals: SealStore::new(Arc::clone(&node.data_dir), node.config.hsm.clone(), record),
+            seals: SealStore::new(Arc::clone(&node.data_dir), &node.config, record),
             trust_cache: TrustDocumentCache::default(),
             crls: CrlCache::default(),
             discovered_peers,

@@ -119,6 +119,7 @@ async fn complete_unseal(
     match start_unsealed(node, membership, roots, source).await {
         Ok(unsealed) => {
             node.disable_peer_unseal();
+            *node.auto_unseal_error.lock() = None;
             // Clear the marker that an operator sealed this node. Peer unseal is disabled while the marker exists, so
             // the node was unsealed with one of its own seals.
             manual_seal::unmark(&node.data_dir);
@@ -240,7 +241,7 @@ async fn decrypt_root_keys(
 ) -> Result<(Vec<Root>, String), Refusal> {
     let record = seal::read(&node.data_dir).map_err(|error| seal_refusal(&error))?;
     let record = record.ok_or_else(no_seal_file)?;
-    let only_shares = !["file", "passphrase", "pkcs11"].iter().any(|kind| record.has_kind(kind));
+    let only_shares = !record.has_automatic_seal() && !record.has_kind("passphrase");
     if let Some(quorum) = record.quorum().filter(|_| passphrase.is_empty() && only_shares) {
         let text = format!(
             "this node's seal needs {} shares: submit each with `chancery seal unseal --share-file FILE`",

@@ -146,6 +146,8 @@ pub(crate) struct Node {
     /// Failed unseal attempts since the node was last unsealed. Reported in the audit record of the next successful
     /// one.
     pub(crate) failed_unseals: AtomicU64,
+    /// Why the last automatic unseal failed. Set only while the node keeps retrying it.
+    pub(crate) auto_unseal_error: Mutex<Option<String>>,
     /// Shamir shares submitted so far, kept until the threshold is reached.
     pub(crate) shares: Mutex<ShareCollector>,
     /// The task that serves the peer port while Raft is not running, and the token that stops it.
@@ -246,6 +248,7 @@ impl Node {
             ),
             signers,
             failed_unseals: AtomicU64::new(0),
+            auto_unseal_error: Mutex::default(),
             shares: Mutex::default(),
             sealed_port: tokio::sync::Mutex::default(),
             phase: RwLock::new(phase),
@@ -264,7 +267,12 @@ impl Node {
 
     /// Returns the data directory, cluster ID and HSM configuration that seal operations need.
     pub(crate) fn seal_context(&self, cluster: ClusterId) -> SealContext<'_> {
-        SealContext { dir: &self.data_dir, cluster, hsm: self.config.hsm.as_ref() }
+        SealContext {
+            dir: &self.data_dir,
+            cluster,
+            hsm: self.config.hsm.as_ref(),
+            aws_kms: self.config.aws_kms.as_ref(),
+        }
     }
 
     /// Records that the node cannot unseal automatically and needs an operator.

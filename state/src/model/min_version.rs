@@ -70,6 +70,11 @@ impl Command {
             {
                 2
             }
+            Self::Node(
+                NodeCommand::RedeemToken { info: super::NodeInfo { seals, .. }, .. }
+                | NodeCommand::Update { change: super::NodeChange::Seals(seals), .. },
+            ) => seals.iter().map(|kind| kind.min_version()).max().unwrap_or(1),
+            Self::Operator(OperatorCommand::Recover { seal_proof, .. }) => seal_proof.kind.min_version(),
             // A new command, or a command with a new field set, gets its own arm here with the next version.
             Self::Key(
                 KeyCommand::Update { .. }
@@ -133,8 +138,7 @@ impl Command {
                 | OperatorCommand::Renew { .. }
                 | OperatorCommand::Suspend { .. }
                 | OperatorCommand::Resume { .. }
-                | OperatorCommand::Revoke { .. }
-                | OperatorCommand::Recover { .. },
+                | OperatorCommand::Revoke { .. },
             )
             | Self::Approval(ApprovalCommand::Approve { .. })
             | Self::Cluster(
@@ -147,8 +151,7 @@ impl Command {
                 | ClusterCommand::ConfirmTime { .. },
             )
             | Self::Node(
-                NodeCommand::RedeemToken { .. }
-                | NodeCommand::Report(..)
+                NodeCommand::Report(..)
                 | NodeCommand::Update { .. }
                 | NodeCommand::Promote { .. }
                 | NodeCommand::Remove { .. }
@@ -287,6 +290,18 @@ mod tests {
         assert_eq!(create(Algorithm::Aes256Siv, None).min_version(), 2);
         // `apply` refuses this command, but an older node could not even decode it.
         assert_eq!(create(Algorithm::Aes256Gcm, Some(kms::masking::MaskingSettings::default())).min_version(), 2);
+    }
+
+    #[test]
+    fn aws_kms_seal_needs_version_2() {
+        use crate::{NodeChange, SealKind};
+        let update = |kind: SealKind| {
+            Command::Node(NodeCommand::Update {
+                node: types::NodeId(1),
+                change: NodeChange::Seals(kind.with_recovery()),
+            })
+        };
+        assert_eq!((update(SealKind::Shamir).min_version(), update(SealKind::AwsKms).min_version()), (1, 2));
     }
 
     #[test]

@@ -1,5 +1,7 @@
 //! The types of seal that can protect a node's root key.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 
 /// A type of seal. The order of the variants is stored.
@@ -14,6 +16,9 @@ pub enum SealKind {
     Shamir,
     /// A key in an HSM.
     Pkcs11,
+    /// A key in AWS KMS. Since cluster version 2.
+    #[serde(rename = "awskms")]
+    AwsKms,
 }
 
 impl SealKind {
@@ -25,13 +30,31 @@ impl SealKind {
             Self::Passphrase => "passphrase",
             Self::Shamir => "shamir",
             Self::Pkcs11 => "pkcs11",
+            Self::AwsKms => "awskms",
         }
     }
 
     /// Parses a name that [`SealKind::as_str`] returns.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
-        [Self::File, Self::Passphrase, Self::Shamir, Self::Pkcs11].into_iter().find(|kind| kind.as_str() == text)
+        [Self::File, Self::Passphrase, Self::Shamir, Self::Pkcs11, Self::AwsKms]
+            .into_iter()
+            .find(|kind| kind.as_str() == text)
+    }
+
+    /// The seals of a node that is created with this type. An AWS KMS seal always comes with Shamir recovery shares.
+    #[must_use]
+    pub fn with_recovery(self) -> BTreeSet<Self> {
+        if self == Self::AwsKms { [Self::Shamir, self].into() } else { [self].into() }
+    }
+
+    /// The lowest cluster version at which every node knows this type.
+    #[must_use]
+    pub const fn min_version(self) -> u32 {
+        match self {
+            Self::File | Self::Passphrase | Self::Shamir | Self::Pkcs11 => 1,
+            Self::AwsKms => 2,
+        }
     }
 
     /// Formats seal types as a comma-separated list.

@@ -42,6 +42,8 @@ class Cluster:
         self.disk_size = disk_size
         # The configuration file (TOML) that nodes read from their next start.
         self.config = ""
+        # The seal type of new nodes.
+        self.seal = "file"
         # The program that nodes run from their next start.
         self.server_program = tools.chancery()
         # Called with a node as soon as a wait for its readiness ends.
@@ -75,12 +77,13 @@ class Cluster:
         self.add_node()
         self.add_node()
 
-    def init(self):
+    def init(self, *flags):
         """Starts the first node, creates the admin `root`, and returns the output of `init`."""
         first = self._new_node()
         first.start()
         wait_for("the admin socket", (first.data / "admin.sock").exists)
-        output = self.json("init", "--data-dir", first.data, "--trust-domain", TRUST_DOMAIN, "--dangerous-unencrypted-key")
+        flags = ["--trust-domain", TRUST_DOMAIN, "--dangerous-unencrypted-key", *flags]
+        output = self.json("init", "--data-dir", first.data, *flags)
         first.wait_until_ready()
         self._join_flags = ["--cluster", output["cluster_id"], "--cluster-key", output["cluster_key_hash"]]
         return output
@@ -238,7 +241,7 @@ class Node:
         listen = ["--api-listen", self.address, "--peer-listen", self._peer, "--health-listen", self._health]
         settings = self._cluster.config + self.config
         config = ["--config", self._cluster.write(f"{self}.toml", settings)] if settings else []
-        return ["--data-dir", self.data, "--seal", "file", *listen, *config]
+        return ["--data-dir", self.data, "--seal", self._cluster.seal, *listen, *config]
 
     def start(self, *flags):
         command = [self._cluster.server_program, "server", *self.flags(), *flags]

@@ -26,7 +26,7 @@ class SeaweedFS:
         command = [tools.seaweedfs(), "server", f"-dir={data}", "-ip=127.0.0.1", "-s3", f"-s3.config={config}"]
         command += ["-master.volumeSizeLimitMB=64", "-volume.max=100", "-s3.port.iceberg=0"]
         command += [f"-{flag}={port}" for flag, port in ports.items()]
-        server = cluster.spawn("seaweedfs", command, cwd=data, stop_signal=signal.SIGKILL)
+        server = self.process = cluster.spawn("seaweedfs", command, cwd=data, stop_signal=signal.SIGKILL)
         wait_for("SeaweedFS", lambda: server.assert_running() or self._request("", "-X", "PUT") == "")
 
     def download(self, directory):

@@ -21,6 +21,7 @@ SCHEMATHESIS_VERSION = "4.32.5"
 BUF_VERSION = "1.66.0"
 ACTIONLINT_VERSION = "1.7"
 SEAWEEDFS_VERSION = "4.18"
+MOTO_VERSION = "5.2.7"
 OCSF_JSON_SCHEMA_VERSION = "1.2.0"
 JSONSCHEMA_VERSION = "4.25.1"
 ENVOY_VERSION = "1.40.0"
@@ -243,6 +244,18 @@ def trestle():
         run(directory / "bin/python", "-m", "pip", "install", *packages, timeout=INSTALL_TIMEOUT)
         (directory / "installed").touch()
     return directory / "bin/trestle"
+
+
+@functools.cache
+def moto():
+    """The AWS emulator. Its `server` extra would also install the dependencies of every other service."""
+    directory = TARGET / f"moto-{MOTO_VERSION}"
+    if not (directory / "installed").exists():
+        packages = [f"moto=={MOTO_VERSION}", "flask", "flask-cors", "joserfc"]
+        run(sys.executable, "-m", "venv", directory)
+        run(directory / "bin/python", "-m", "pip", "install", *packages, timeout=INSTALL_TIMEOUT)
+        (directory / "installed").touch()
+    return directory / "bin/moto_server"
 
 
 @functools.cache

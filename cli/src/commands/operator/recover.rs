@@ -98,7 +98,7 @@ fn recovery_advice(used_shares: bool) -> String {
     if used_shares { format!("{logged}\n{replace_shares}") } else { logged.to_owned() }
 }
 
-/// Reads the passphrase or shares that the node's seal requires. Both are empty for `file` and `pkcs11` seals.
+/// Reads the passphrase or shares that the node's seal requires. Both are empty for a seal that needs no secret.
 fn read_seal_secrets(args: &RecoverArgs, status: &SealStatus) -> Result<(SecretBytes, Vec<SecretBytes>), Failure> {
     let read_secret = |file: Option<&std::path::Path>, prompt: &str| {
         passphrase::read_existing(file, prompt).map_err(|reason| Failure::new(Exit::Denied, reason))
@@ -109,7 +109,7 @@ fn read_seal_secrets(args: &RecoverArgs, status: &SealStatus) -> Result<(SecretB
         return Ok((empty(), shares.collect::<Result<_, _>>()?));
     }
     let has_seal = |kind: &str| status.slots.iter().any(|slot| slot.seal_type == kind);
-    if args.seal_passphrase_file.is_none() && (has_seal("file") || has_seal("pkcs11")) {
+    if args.seal_passphrase_file.is_none() && (has_seal("file") || has_seal("pkcs11") || has_seal("awskms")) {
         return Ok((empty(), Vec::new()));
     }
     if args.seal_passphrase_file.is_some() || has_seal("passphrase") {

@@ -102,6 +102,9 @@ pub(crate) struct NodeSealView {
     threshold: Option<u32>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     slots: Vec<SlotView>,
+    /// Why AWS KMS has not unsealed the node.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    auto_unseal_error: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     error: Option<String>,
     #[serde(skip)]
@@ -117,13 +120,16 @@ struct SlotView {
     threshold: Option<u32>,
     #[serde(skip_serializing_if = "Option::is_none")]
     share_count: Option<u32>,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    kms_key_id: String,
 }
 
 impl SlotView {
     fn text(&self) -> String {
-        let Self { slot, seal_type, threshold, share_count } = self;
+        let Self { slot, seal_type, threshold, share_count, kms_key_id } = self;
         match threshold.zip(*share_count) {
             Some((needed, total)) => format!("{slot} {seal_type} ({needed} of {total})"),
+            None if !kms_key_id.is_empty() => format!("{slot} {seal_type} ({kms_key_id})"),
             None => format!("{slot} {seal_type}"),
         }
     }
@@ -144,6 +150,8 @@ impl Row for NodeSealView {
             },
             (None, _, _) => "unsealed".to_owned(),
         };
+        let state =
+            if self.auto_unseal_error.is_empty() { state } else { format!("{state}; {}", self.auto_unseal_error) };
         let node = self.node.map_or_else(|| "-".to_owned(), |node| node.to_string());
         let seals: Vec<String> = self.slots.iter().map(SlotView::text).collect();
         // A node that has no seal yet reports its configured seal type instead.
@@ -296,6 +304,7 @@ impl NodeSealView {
                 threshold: (status.threshold > 0).then_some(status.threshold),
                 seal_type: status.seal_type,
                 slots: status.slots.into_iter().map(SlotView::from).collect(),
+                auto_unseal_error: status.auto_unseal_error,
                 error: None,
                 exit: None,
             },
@@ -308,6 +317,7 @@ impl NodeSealView {
                 progress: None,
                 threshold: None,
                 slots: Vec::new(),
+                auto_unseal_error: String::new(),
                 error: Some(node_error_message(&error)),
                 exit: Some(Failure::from(error).exit()),
             },
@@ -323,6 +333,7 @@ impl From<SealSlot> for SlotView {
             seal_type: slot.seal_type,
             threshold: has_shares.then_some(slot.threshold),
             share_count: has_shares.then_some(slot.share_count),
+            kms_key_id: slot.kms_key_id,
         }
     }
 }

@@ -5,7 +5,9 @@ use std::path::PathBuf;
 use chancery_client::Client;
 use chancery_client::api::request_id;
 use chancery_client::proto::cluster::v1::add_seal_request::Seal;
-use chancery_client::proto::cluster::v1::{AddSealRequest, DeleteSealRequest, FileSeal, PassphraseSeal, Pkcs11Seal};
+use chancery_client::proto::cluster::v1::{
+    AddSealRequest, AwsKmsSeal, DeleteSealRequest, FileSeal, PassphraseSeal, Pkcs11Seal,
+};
 use clap::{Args, ValueEnum};
 use prost::Message as _;
 use types::NodeId;
@@ -52,6 +54,9 @@ enum SealTypeArg {
     Passphrase,
     /// A key in the HSM that each node configures under `[seal.pkcs11]`
     Pkcs11,
+    /// The AWS KMS key that each node configures under `[seal.awskms]`; needs a shamir seal for recovery
+    #[value(name = "awskms")]
+    AwsKms,
     /// A key file stored with the data; for development only
     File,
 }
@@ -82,6 +87,7 @@ pub(crate) async fn add(args: AddArgs, context: &Context) -> Result<(), Failure>
     let seal = match args.kind {
         SealTypeArg::File => Seal::File(FileSeal {}),
         SealTypeArg::Pkcs11 => Seal::Pkcs11(Pkcs11Seal {}),
+        SealTypeArg::AwsKms => Seal::AwsKms(AwsKmsSeal {}),
         SealTypeArg::Passphrase => {
             let secret = passphrase::read_new(args.seal_passphrase_file.as_deref(), "new seal passphrase: ");
             let secret = secret.map_err(|reason| Failure::new(Exit::Denied, reason))?;

@@ -8,6 +8,7 @@ mod acme;
 mod audit;
 mod audit_archive;
 mod audit_sinks;
+mod aws_kms;
 mod compliance;
 mod connections;
 mod console;
@@ -39,6 +40,7 @@ pub use self::kubernetes::{KubernetesConfig, KubernetesSettings};
 pub use self::pki::PkiSettings;
 pub use audit_archive::{ArchiveConfig, ArchiveLocation, ArchiveSettings};
 pub use audit_sinks::{SinkConfig, SinkKind, SinkSettings, SinkTarget, SinkTls};
+pub use aws_kms::{AwsKmsConfig, AwsKmsSettings};
 pub use journal::JournalSettings;
 pub use limits::LimitSettings;
 pub use pkcs11::{Pkcs11Config, Pkcs11Settings, TokenSelector};
@@ -118,7 +120,7 @@ pub struct Listener {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct SealSettings {
-    /// `file` (development only: the key is stored with the data), `passphrase`, `shamir` or `pkcs11`.
+    /// `file` (development only: the key is stored with the data), `passphrase`, `shamir`, `pkcs11` or `awskms`.
     #[serde(rename = "type")]
     pub kind: Option<SealKind>,
     /// File from which the passphrase seal reads its passphrase at startup. If unset, the node waits for `chancery seal
@@ -126,6 +128,8 @@ pub struct SealSettings {
     pub passphrase_file: Option<PathBuf>,
     /// The HSM for the pkcs11 seal.
     pub pkcs11: Pkcs11Settings,
+    /// The AWS KMS key for the awskms seal.
+    pub awskms: AwsKmsSettings,
 }
 
 /// Backup recipients and the backup schedule.
@@ -199,6 +203,8 @@ pub struct Config {
     pub passphrase_file: Option<PathBuf>,
     /// The HSM for the pkcs11 seal. It may be set even if the node was created with another seal.
     pub hsm: Option<Pkcs11Config>,
+    /// The AWS KMS key for the awskms seal. It too may be set if the node was created with another seal.
+    pub aws_kms: Option<AwsKmsConfig>,
     /// The audit logs.
     pub audit: AuditConfig,
     /// Backups.
@@ -312,6 +318,9 @@ pub enum ConfigError {
     /// The PKCS#11 settings are incomplete or inconsistent.
     #[error("invalid `[seal.pkcs11]` settings: {0}")]
     Hsm(String),
+    /// The AWS KMS settings are incomplete or invalid.
+    #[error("invalid `[seal.awskms]` settings: {0}")]
+    AwsKms(String),
     /// The audit settings are invalid.
     #[error("invalid `[audit]` settings: {0}")]
     Audit(String),
@@ -422,6 +431,7 @@ impl Settings {
             seal: SealSettings {
                 kind: parse_variable("CHANCERY_SEAL_TYPE", lookup("CHANCERY_SEAL_TYPE"))?,
                 passphrase_file: lookup("CHANCERY_SEAL_PASSPHRASE_FILE").map(PathBuf::from),
+                awskms: AwsKmsSettings::from_variables(&lookup),
                 pkcs11: Pkcs11Settings::from_variables(&lookup)
                     .map_err(|reason| ConfigError::Variable { name: pkcs11::SLOT_VARIABLE, reason })?,
             },
@@ -497,6 +507,7 @@ impl Settings {
                 kind: overrides.seal.kind.or(seal.kind),
                 passphrase_file: overrides.seal.passphrase_file.or(seal.passphrase_file),
                 pkcs11: seal.pkcs11.overridden_by(overrides.seal.pkcs11),
+                awskms: seal.awskms.overridden_by(overrides.seal.awskms),
             },
             audit: audit.overridden_by(overrides.audit),
             backup: BackupSettings {
@@ -652,6 +663,10 @@ impl Config {
         if kind == Some(SealKind::Pkcs11) && hsm.is_none() {
             return Err(ConfigError::Hsm("the seal type is `pkcs11`, but no HSM is configured".to_owned()));
         }
+        let aws_kms = seal.awskms.resolve(std::env::var("AWS_REGION").ok()).map_err(ConfigError::AwsKms)?;
+        if kind == Some(SealKind::AwsKms) && aws_kms.is_none() {
+            return Err(ConfigError::AwsKms("the seal type is `awskms`, but `key_id` is not set".to_owned()));
+        }
         let data_dir = data_dir.ok_or(ConfigError::NoDataDir)?;
         Ok(Self {
             journal_bucket: journal.resolve_bucket()?,
@@ -669,6 +684,7 @@ impl Config {
             seal: kind,
             passphrase_file: seal.passphrase_file,
             hsm,
+            aws_kms,
             backup: backup.resolve()?,
             signal_polls: signals.resolve()?,
             compliance_interval: compliance.resolve().map_err(ConfigError::Compliance)?,
@@ -768,6 +784,7 @@ mod tests {
         assert!(journal.file.is_some() && limits != LimitSettings::default());
         assert!(tls.resolve().is_ok_and(|files| files.is_some()));
         assert!(data_dir.is_some() && seal.kind.is_some() && seal.passphrase_file.is_some());
+        assert!(seal.awskms.clone().resolve(None).is_ok_and(|key| key.is_some_and(|key| key.ca_file.is_some())));
         let token = seal.pkcs11.clone();
         assert!(token.slot.is_none() && token.key.is_some() && token.resolve().is_ok_and(|token| token.is_some()));
         assert!(log.level.is_some() && log.format.is_some() && audit.reserve_bytes.is_some());

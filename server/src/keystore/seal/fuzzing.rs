@@ -22,7 +22,7 @@ const CLUSTER: ClusterId = ClusterId([3; 16]);
 pub fn seal_record(dir: &Path, bytes: &[u8]) -> Option<Vec<u8>> {
     let mut record: SealRecord = serde_json::from_slice(bytes).ok()?;
     let dir = DataDir::open(dir).expect("opens");
-    let context = SealContext { dir: &dir, cluster: CLUSTER, hsm: None };
+    let context = SealContext { dir: &dir, cluster: CLUSTER, hsm: None, aws_kms: None };
     let wrong = Secret::from_bytes([9; 32]);
     for credential in [SealCredential::Nothing, SealCredential::ShamirKey(&wrong)] {
         assert!(unseal(&record, context, credential).is_err(), "unsealed without the right key");
@@ -51,7 +51,7 @@ pub fn write_seal_records(path: &Path) -> Vec<Vec<u8>> {
     let (quorum, _) = generate_shares(CLUSTER, 2, 3).expect("generates shares");
     let kinds = [NewSeal::Passphrase(b"correct horse battery"), NewSeal::Shamir(quorum), NewSeal::File];
     let made = kinds.into_iter().map(|with| {
-        let context = SealContext { dir: &dir, cluster: CLUSTER, hsm: None };
+        let context = SealContext { dir: &dir, cluster: CLUSTER, hsm: None, aws_kms: None };
         seal(context, with, &root).expect("seals");
         let record = super::read(&dir).expect("reads").expect("seal.json exists");
         // Also remove the file seal's key file.

@@ -4,6 +4,8 @@
 //! separately. `seal.json` holds the root key of each epoch, encrypted to each seal's public key. It is kept outside
 //! the Raft log, because the log is encrypted under the root key.
 
+mod aws_kms;
+mod aws_kms_client;
 mod file;
 pub(crate) mod fuzzing;
 mod hex;
@@ -16,6 +18,7 @@ mod shares;
 mod slot;
 mod store;
 
+pub(crate) use aws_kms::AwsKmsSeal;
 pub(crate) use record::{SealRecord, Slot, UnsealedRoots};
 pub(crate) use shamir::{ShamirParams, generate_shares};
 pub(crate) use shares::ShareCollector;
@@ -57,6 +60,12 @@ pub(crate) enum SealError {
     /// An HSM operation failed.
     #[error(transparent)]
     Hsm(#[from] hsm::HsmError),
+    /// A call to AWS KMS failed.
+    #[error(transparent)]
+    AwsKms(#[from] aws_kms_client::AwsKmsError),
+    /// The change would leave an awskms seal without a way to recover from the loss of its KMS key.
+    #[error("a node with an awskms seal needs recovery shares: first add them with `chancery seal add --type shamir`")]
+    NoRecoveryShares,
     /// Shares were submitted to a node without a Shamir seal.
     #[error("this node's seal does not use shares")]
     NoShares,
@@ -119,6 +128,8 @@ pub(crate) enum NewSeal<'a> {
     Shamir(ShamirParams),
     /// A key in the configured HSM.
     Pkcs11,
+    /// A key that AWS KMS has encrypted.
+    AwsKms(AwsKmsSeal),
 }
 
 impl NewSeal<'_> {
@@ -128,17 +139,20 @@ impl NewSeal<'_> {
             NewSeal::Passphrase(secret) => SealParameters::Passphrase(passphrase::PassphraseSeal::generate(secret)?),
             NewSeal::Shamir(quorum) => SealParameters::Shamir { quorum },
             NewSeal::Pkcs11 => SealParameters::Pkcs11(pkcs11::Pkcs11Seal::generate(context)?),
+            NewSeal::AwsKms(seal) => SealParameters::AwsKms(seal),
         })
     }
 }
 
-/// Creates `seal.json` with one seal that protects the node's first root key.
+/// Creates `seal.json` with the seals that protect the node's first root key.
 ///
 /// # Errors
-/// Fails if the seal lacks a required input or the file cannot be written.
-pub(crate) fn seal(context: SealContext<'_>, new_seal: NewSeal<'_>, root: &Root) -> Result<(), SealError> {
+/// Fails if a seal lacks a required input or the file cannot be written.
+pub(crate) fn seal(context: SealContext<'_>, seals: Vec<NewSeal<'_>>, root: &Root) -> Result<(), SealError> {
     let mut record = SealRecord::new(context.cluster);
-    record.add(new_seal.generate(context)?, [root], None)?;
+    for new_seal in seals {
+        record.add(new_seal.generate(context)?, [root], None)?;
+    }
     context.dir.write_json(SEAL_FILE, &record)?;
     Ok(())
 }
@@ -149,7 +163,7 @@ pub(crate) fn seal(context: SealContext<'_>, new_seal: NewSeal<'_>, root: &Root)
 /// Fails if a required passphrase is missing or too short.
 pub(crate) fn check_passphrase(kind: SealKind, passphrase: &[u8]) -> Result<(), SealError> {
     match kind {
-        SealKind::File | SealKind::Shamir | SealKind::Pkcs11 => Ok(()),
+        SealKind::File | SealKind::Shamir | SealKind::Pkcs11 | SealKind::AwsKms => Ok(()),
         SealKind::Passphrase => passphrase::check(passphrase),
     }
 }
@@ -166,8 +180,7 @@ pub(crate) fn unseal(
     if record.cluster() != context.cluster {
         return Err(SealError::OtherCluster { found: record.cluster(), expected: context.cluster });
     }
-    let needs_no_input = record.has_kind("file") || record.has_kind("pkcs11");
-    if matches!(input, SealCredential::Nothing) && !needs_no_input && record.has_kind("passphrase") {
+    if matches!(input, SealCredential::Nothing) && !record.has_automatic_seal() && record.has_kind("passphrase") {
         return Err(SealError::PassphraseMissing);
     }
     record.unseal(context, input)
@@ -207,18 +220,21 @@ pub(crate) fn read_passphrase(path: &Path) -> Result<SecretBytes, Refusal> {
 /// Converts a seal error into a refusal whose reason distinguishes bad input from an internal failure.
 pub(crate) fn seal_refusal(error: &SealError) -> Refusal {
     match error {
-        SealError::UnsealFailed | SealError::Share(_) | SealError::Hsm(_) | SealError::HsmNotConfigured => {
-            Refusal::new(Reason::UnsealFailed, error.to_string())
-        }
+        SealError::UnsealFailed
+        | SealError::Share(_)
+        | SealError::Hsm(_)
+        | SealError::HsmNotConfigured
+        | SealError::AwsKms(_) => Refusal::new(Reason::UnsealFailed, error.to_string()),
         SealError::PassphraseMissing
         | SealError::PassphraseTooShort
         | SealError::NoShares
         | SealError::NoShamirSeal => Refusal::new(Reason::InvalidArgument, error.to_string()),
         SealError::NoSlot(_) => Refusal::new(Reason::NotFound, error.to_string()),
         SealError::DuplicateFileSeal => Refusal::new(Reason::AlreadyExists, error.to_string()),
-        SealError::LastSlot | SealError::RootKeyStaged(_) | SealError::RootKeysChanged => {
-            Refusal::new(Reason::PreconditionFailed, error.to_string())
-        }
+        SealError::LastSlot
+        | SealError::NoRecoveryShares
+        | SealError::RootKeyStaged(_)
+        | SealError::RootKeysChanged => Refusal::new(Reason::PreconditionFailed, error.to_string()),
         SealError::TooManySeals | SealError::TooManyEpochs => Refusal::new(Reason::LimitExceeded, error.to_string()),
         SealError::OtherCluster { .. } => Refusal::new(Reason::AlreadyInitialized, error.to_string()),
         SealError::Memory(_) | SealError::DataDir(_) => log_internal(error),
@@ -232,14 +248,14 @@ mod tests {
     const CLUSTER: ClusterId = ClusterId([3; 16]);
 
     fn context(dir: &DataDir) -> SealContext<'_> {
-        SealContext { dir, cluster: CLUSTER, hsm: None }
+        SealContext { dir, cluster: CLUSTER, hsm: None, aws_kms: None }
     }
 
     fn create_sealed_dir(new_seal: NewSeal<'_>) -> (tempfile::TempDir, DataDir, Root) {
         let temporary = crate::common::data_dir::tests::temporary();
         let dir = DataDir::open(temporary.path()).expect("opens");
         let root = Root::generate(1).expect("locks");
-        seal(context(&dir), new_seal, &root).expect("seals");
+        seal(context(&dir), vec![new_seal], &root).expect("seals");
         (temporary, dir, root)
     }
 
@@ -281,6 +297,26 @@ mod tests {
     }
 
     #[test]
+    fn aws_kms_seal_always_has_recovery_shares() {
+        let recipient = crypto::sealed_box::public_key(&crypto::entropy::secret::<32>()).expect("is valid");
+        let stored = serde_json::json!({
+            "type": "awskms", "recipient": ::hex::encode(recipient), "key_arn": "arn:key/k", "ciphertext": "AA==",
+        });
+        let kms: SealParameters = serde_json::from_value(stored).expect("parses");
+        let (_temporary, dir, root) = create_sealed_dir(NewSeal::Passphrase(b"correct horse battery"));
+        let mut record = read(&dir).expect("reads").expect("seal.json exists");
+        assert!(matches!(record.add(kms.clone(), [&root], None), Err(SealError::NoRecoveryShares)));
+        let (quorum, _) = generate_shares(CLUSTER, 2, 3).expect("generates shares");
+        let shamir_slot = record.add(SealParameters::Shamir { quorum }, [&root], None).expect("adds");
+        let kms_slot = record.add(kms, [&root], None).expect("adds");
+        assert!(matches!(record.drop_slot(shamir_slot), Err(SealError::NoRecoveryShares)));
+        assert!(matches!(unseal(&record, context(&dir), SealCredential::Nothing), Err(SealError::AwsKms(_))));
+        unseal(&record, context(&dir), SealCredential::Passphrase(b"correct horse battery")).expect("needs no KMS");
+        record.drop_slot(kms_slot).expect("drops");
+        record.drop_slot(shamir_slot).expect("drops");
+    }
+
+    #[test]
     fn rejects_bad_passphrase_and_other_cluster() {
         let (_temporary, dir, _root) = create_sealed_dir(NewSeal::Passphrase(b"correct horse battery"));
         assert!(matches!(
@@ -310,7 +346,7 @@ mod tests {
         let temporary = crate::common::data_dir::tests::temporary();
         let dir = DataDir::open(temporary.path()).expect("opens");
         let root = Root::generate(1).expect("locks");
-        let result = seal(context(&dir), NewSeal::Passphrase(b"short"), &root);
+        let result = seal(context(&dir), vec![NewSeal::Passphrase(b"short")], &root);
         assert!(matches!(result, Err(SealError::PassphraseTooShort)));
         assert!(read(&dir).expect("reads").is_none());
     }

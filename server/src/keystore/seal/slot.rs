@@ -7,11 +7,12 @@ use serde::{Deserialize, Serialize};
 use types::ClusterId;
 
 use super::SealError;
+use super::aws_kms::AwsKmsSeal;
 use super::file::FileSeal;
 use super::passphrase::PassphraseSeal;
 use super::pkcs11::Pkcs11Seal;
 use super::shamir::ShamirParams;
-use crate::common::config::Pkcs11Config;
+use crate::common::config::{AwsKmsConfig, Pkcs11Config};
 use crate::common::data_dir::DataDir;
 
 /// A type of seal.
@@ -26,7 +27,7 @@ pub(super) trait Seal {
     /// verified until it is used to decrypt.
     ///
     /// # Errors
-    /// Fails if the seal's key file, parameters or HSM cannot be used.
+    /// Fails if the seal's key file, parameters, HSM or KMS key cannot be used.
     fn private_key(&self, context: SealContext<'_>, input: SealCredential<'_>)
     -> Result<Option<Secret<32>>, SealError>;
 }
@@ -40,12 +41,14 @@ pub(crate) struct SealContext<'a> {
     pub(crate) cluster: ClusterId,
     /// The configured HSM, if any.
     pub(crate) hsm: Option<&'a Pkcs11Config>,
+    /// The configured AWS KMS key, if any.
+    pub(crate) aws_kms: Option<&'a AwsKmsConfig>,
 }
 
 /// The input for unsealing.
 #[derive(Clone, Copy)]
 pub(crate) enum SealCredential<'a> {
-    /// No input, for the file and pkcs11 seals.
+    /// No input, for the file, pkcs11 and awskms seals.
     Nothing,
     /// A passphrase.
     Passphrase(&'a [u8]),
@@ -63,6 +66,9 @@ pub(crate) enum SealParameters {
     Passphrase(PassphraseSeal),
     /// The private key is unwrapped by an HSM.
     Pkcs11(Pkcs11Seal),
+    /// The private key is decrypted by AWS KMS.
+    #[serde(rename = "awskms")]
+    AwsKms(AwsKmsSeal),
     /// The private key is reconstructed from shares.
     Shamir {
         /// The public parameters of the shares.
@@ -76,6 +82,7 @@ impl SealParameters {
             Self::File(seal) => seal,
             Self::Passphrase(seal) => seal,
             Self::Pkcs11(seal) => seal,
+            Self::AwsKms(seal) => seal,
             Self::Shamir { quorum } => quorum,
         }
     }

@@ -10,8 +10,8 @@ use super::file::FileSeal;
 use super::record::SealRecord;
 use super::shamir::ShamirParams;
 use super::slot::{SealContext, SealParameters};
-use super::{NewSeal, SEAL_FILE, SealError, passphrase};
-use crate::common::config::Pkcs11Config;
+use super::{AwsKmsSeal, NewSeal, SEAL_FILE, SealError, passphrase};
+use crate::common::config::{AwsKmsConfig, Config, Pkcs11Config};
 use crate::common::data_dir::DataDir;
 use crate::keystore::keyring::Keyring;
 use crate::keystore::root_key::Root;
@@ -21,6 +21,7 @@ use crate::keystore::root_key::Root;
 pub(crate) struct SealStore {
     dir: Arc<DataDir>,
     hsm: Option<Pkcs11Config>,
+    aws_kms: Option<AwsKmsConfig>,
     record: Mutex<SealRecord>,
 }
 
@@ -35,12 +36,14 @@ pub(crate) enum SealSpec {
     Shamir(ShamirParams),
     /// A key in the node's HSM.
     Pkcs11,
+    /// The node's AWS KMS key.
+    AwsKms,
 }
 
 impl SealStore {
     /// Creates a store from the current contents of the file.
-    pub(crate) fn new(dir: Arc<DataDir>, hsm: Option<Pkcs11Config>, record: SealRecord) -> Self {
-        Self { dir, hsm, record: Mutex::new(record) }
+    pub(crate) fn new(dir: Arc<DataDir>, config: &Config, record: SealRecord) -> Self {
+        Self { dir, hsm: config.hsm.clone(), aws_kms: config.aws_kms.clone(), record: Mutex::new(record) }
     }
 
     /// Calls `f` with the current record.
@@ -141,17 +144,18 @@ impl SealStore {
                 return FileSeal::ephemeral().map(SealParameters::File);
             }
         }
-        let (dir, hsm) = (Arc::clone(&self.dir), self.hsm.clone());
+        let (dir, hsm, aws_kms) = (Arc::clone(&self.dir), self.hsm.clone(), self.aws_kms.clone());
         let cluster = self.read(SealRecord::cluster).await;
-        // argon2id is slow and uses much memory, and an HSM may be slow, so run on a blocking thread.
+        // argon2id is slow and uses much memory, and an HSM or KMS may be slow, so run on a blocking thread.
         let task = tokio::task::spawn_blocking(move || {
             let new_seal = match &spec {
                 SealSpec::File => NewSeal::File,
                 SealSpec::Passphrase(secret) => NewSeal::Passphrase(secret.expose()),
                 SealSpec::Shamir(quorum) => NewSeal::Shamir(quorum.clone()),
                 SealSpec::Pkcs11 => NewSeal::Pkcs11,
+                SealSpec::AwsKms => NewSeal::AwsKms(AwsKmsSeal::generate(aws_kms.as_ref(), cluster)?),
             };
-            new_seal.generate(SealContext { dir: &dir, cluster, hsm: hsm.as_ref() })
+            new_seal.generate(SealContext { dir: &dir, cluster, hsm: hsm.as_ref(), aws_kms: aws_kms.as_ref() })
         });
         task.await.map_err(|_| SealError::UnsealFailed)?
     }

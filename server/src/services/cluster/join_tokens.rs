@@ -75,7 +75,10 @@ pub(crate) fn choose_seal(state: &State, offered: &[String]) -> Result<SealKind,
     let allowed = state.allowed_seals();
     let mut kinds = offered.iter().filter_map(|name| SealKind::parse(name));
     kinds.clone().find(|kind| allowed.contains(kind)).or_else(|| kinds.next()).ok_or_else(|| {
-        Refusal::new(Reason::InvalidArgument, "`seal_types` must name one of file, passphrase, shamir and pkcs11")
+        Refusal::new(
+            Reason::InvalidArgument,
+            "`seal_types` must name one of file, passphrase, shamir, pkcs11 and awskms",
+        )
     })
 }
 

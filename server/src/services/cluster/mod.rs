@@ -172,7 +172,7 @@ impl Mutation for wire::RedeemNodeTokenRequest {
                 spki,
                 peer_address: parse_address("peer_address", &self.peer_address)?,
                 api_address: parse_address("api_address", &self.api_address)?,
-                seals: [choose_seal(context.state, &self.seal_types)?].into(),
+                seals: choose_seal(context.state, &self.seal_types)?.with_recovery(),
             },
             learner: self.learner,
         }))
@@ -191,7 +191,8 @@ impl Mutation for wire::RedeemNodeTokenRequest {
             .cluster()
             .ok_or_else(|| Refusal::new(Reason::NotInitialized, "the cluster is not initialized"))?;
         let members = context.state.nodes().map(|(id, node)| node_status(context.state, id, node, None)).collect();
-        let seal = context.state.node(*node).and_then(|admitted| admitted.info.seals.first());
+        // An awskms seal sorts after its recovery shares.
+        let seal = context.state.node(*node).and_then(|admitted| admitted.info.seals.last());
         let seal_type = seal.map(ToString::to_string).unwrap_or_default();
         Ok(wire::RedeemNodeTokenResponse { node: node.0, cluster_id: row.id.to_hex(), nodes: members, seal_type })
     }

@@ -188,6 +188,7 @@ pub(crate) fn seal_status_with(node: &Arc<Node>, record: Option<&seal::SealRecor
         node: number,
         threshold: quorum.map_or(0, |quorum| quorum.threshold.into()),
         progress: shares_given.unwrap_or(0).into(),
+        auto_unseal_error: node.auto_unseal_error.lock().clone().unwrap_or_default(),
     }
 }
 
@@ -201,6 +202,7 @@ fn slot(slot: &seal::Slot) -> wire::SealSlot {
     wire::SealSlot {
         slot: slot.id,
         seal_type: slot.seal_type().to_owned(),
+        kms_key_id: slot.kms_key_id().unwrap_or_default().to_owned(),
         threshold: shares.map_or(0, |(needed, _)| needed.into()),
         share_count: shares.map_or(0, |(_, total)| total.into()),
     }

@@ -119,6 +119,11 @@ impl SealRecord {
         self.slots.iter().any(|slot| slot.parameters.kind() == kind)
     }
 
+    /// Returns true if the node has a seal that needs no secret from an operator.
+    pub(crate) fn has_automatic_seal(&self) -> bool {
+        ["file", "pkcs11", "awskms"].iter().any(|kind| self.has_kind(kind))
+    }
+
     /// Returns the types of the node's seals.
     pub(crate) fn seal_kinds(&self) -> BTreeSet<SealKind> {
         self.slots.iter().filter_map(|slot| SealKind::parse(slot.parameters.kind())).collect()
@@ -206,7 +211,7 @@ impl SealRecord {
     ///
     /// # Errors
     /// Returns [`SealError::RootKeyStaged`] if a root key is staged, [`SealError::RootKeysChanged`] if `roots` differs
-    /// from the stored keys, or [`SealError::TooManySeals`].
+    /// from the stored keys, [`SealError::NoRecoveryShares`] or [`SealError::TooManySeals`].
     pub(super) fn add<'a>(
         &mut self,
         parameters: SealParameters,
@@ -217,6 +222,9 @@ impl SealRecord {
             return Ok(slot);
         }
         self.check_unstaged()?;
+        if matches!(parameters, SealParameters::AwsKms(_)) && self.quorum().is_none() {
+            return Err(SealError::NoRecoveryShares);
+        }
         let roots: Vec<&Root> = roots.into_iter().collect();
         let given: BTreeSet<_> = roots.iter().map(|root| (root.epoch, root.id.0)).collect();
         let stored: BTreeSet<_> =
@@ -237,8 +245,8 @@ impl SealRecord {
     /// Removes a seal and returns its parameters, or `None` if it was already removed.
     ///
     /// # Errors
-    /// Returns [`SealError::LastSlot`] for the last usable seal, [`SealError::NoSlot`] if the slot never existed, or
-    /// [`SealError::RootKeyStaged`].
+    /// Returns [`SealError::LastSlot`] for the last usable seal, [`SealError::NoSlot`] if the slot never existed,
+    /// [`SealError::NoRecoveryShares`] or [`SealError::RootKeyStaged`].
     pub(super) fn drop_slot(&mut self, id: u32) -> Result<Option<SealParameters>, SealError> {
         let Some(position) = self.slots.iter().position(|slot| slot.id == id) else {
             return if (FIRST_SLOT..self.next_slot).contains(&id) { Ok(None) } else { Err(SealError::NoSlot(id)) };
@@ -248,6 +256,10 @@ impl SealRecord {
         let can_unseal = |slot: &Slot| slot.id != id && slot.roots.iter().any(|root| root.epoch == active);
         if !self.slots.iter().any(can_unseal) {
             return Err(SealError::LastSlot);
+        }
+        let remains = |kind: &str| self.slots.iter().any(|slot| slot.id != id && slot.seal_type() == kind);
+        if remains("awskms") && !remains("shamir") {
+            return Err(SealError::NoRecoveryShares);
         }
         Ok(Some(self.slots.remove(position).parameters))
     }
@@ -346,6 +358,15 @@ impl Slot {
     #[must_use]
     pub(crate) fn seal_type(&self) -> &'static str {
         self.parameters.kind()
+    }
+
+    /// Returns the ID of an awskms seal's KMS key.
+    #[must_use]
+    pub(crate) fn kms_key_id(&self) -> Option<&str> {
+        match &self.parameters {
+            SealParameters::AwsKms(seal) => Some(seal.key_id()),
+            _ => None,
+        }
     }
 
     /// Returns the threshold and the number of shares of a Shamir seal.

@@ -41,7 +41,7 @@ impl Fixture {
         // Round-trip through JSON, as after a restart.
         let stored = serde_json::to_vec(&self.record).expect("encodes");
         let record: SealRecord = serde_json::from_slice(&stored).expect("decodes");
-        let unsealed = record.unseal(SealContext { dir: &self.dir, cluster: CLUSTER, hsm: None }, input);
+        let unsealed = record.unseal(SealContext { dir: &self.dir, cluster: CLUSTER, hsm: None, aws_kms: None }, input);
         unsealed.map_or_else(|_| Vec::new(), |unsealed| unsealed.roots.iter().map(|root| root.epoch).collect())
     }
 
@@ -195,7 +195,7 @@ fn missing_key_file_does_not_hide_later_seals() {
     for seal in [SealParameters::File(keyless), serde_json::from_value(hsm).expect("valid parameters")] {
         fixture.record.add(seal, &fixture.roots, None).expect("adds");
     }
-    let context = SealContext { dir: &fixture.dir, cluster: CLUSTER, hsm: None };
+    let context = SealContext { dir: &fixture.dir, cluster: CLUSTER, hsm: None, aws_kms: None };
     let result = fixture.record.unseal(context, SealCredential::Nothing).map(drop);
     assert!(matches!(result, Err(SealError::HsmNotConfigured)), "the pkcs11 seal was not tried: {result:?}");
 }

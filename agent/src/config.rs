@@ -32,8 +32,8 @@ pub struct Config {
     pub join_token: Option<JoinToken>,
     /// Node attestation settings, used to enroll whenever the cluster does not recognize this agent.
     pub attestation: Option<Attestation>,
-    /// The cluster key to trust, instead of the one that the agent enrolled with. Set it after a compromise recovery has
-    /// replaced that key. Defaults to the key in `attestation`.
+    /// The cluster key to trust, instead of the one that the agent enrolled with. Set it after a compromise recovery
+    /// has replaced that key. Defaults to the key in `attestation`.
     pub cluster_key_hash: Option<SpkiHash>,
     /// Programs that receive their SVID as files.
     pub deliveries: Vec<FileDelivery>,

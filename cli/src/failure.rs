@@ -204,8 +204,8 @@ impl From<chancery_client::Error> for Failure {
             ),
             (Error::Unreachable { .. }, _) => Some("check `--addr` and that the nodes are running"),
             (Error::Trust(TrustError::WrongCluster { .. }), _) => Some(
-                "check that `--addr` and `--identity` belong to the same cluster; if its key was replaced, run `chancery \
-                 pin set` with a hash from an admin, never with the one in this message",
+                "check that `--addr` and `--identity` belong to the same cluster; if its key was replaced, run \
+                 `chancery pin set` with a hash from an admin, never with the one in this message",
             ),
             (Error::Trust(_), _) => Some("check that `--addr` and `--identity` belong to the same cluster"),
             _ => None,

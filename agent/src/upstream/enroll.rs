@@ -199,7 +199,7 @@ async fn change_pin(
     preferred_endpoints: &[Address],
     key: SpkiHash,
 ) -> Result<Profile, Error> {
-    tracing::warn!(previous = %profile.cluster_key_hash, new = %key, "`cluster_key` has changed; verifying the new key");
+    tracing::warn!(previous = %profile.cluster_key_hash, new = %key, "verifying the changed `cluster_key`");
     let mut endpoints = preferred_endpoints.to_vec();
     endpoints.extend(dir.endpoints(profile).into_iter().filter(|address| !preferred_endpoints.contains(address)));
     let config = ClientConfig { timeout: CALL_TIMEOUT, ..ClientConfig::new(endpoints, identity.clone(), key) };

@@ -287,7 +287,8 @@ pub enum JournalError {
     /// The expected key verifies only the lines before this one, with which another key takes over.
     #[error(
         "the revocation journal is verified only before line {0}, where it continues under another cluster key: if a \
-         compromise recovery replaced the key, add the new one as the last `--cluster-key`; otherwise that line is forged"
+         compromise recovery replaced the key, add the new one as the last `--cluster-key`; otherwise that \
+         line is forged"
     )]
     KeyReplaced(u64),
     /// The expected cluster key signed no line.

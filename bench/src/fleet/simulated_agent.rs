@@ -200,7 +200,7 @@ impl Agent {
         // A real agent first refreshes the trust document on a separate connection, and continues if that fails.
         let permit = self.shared.trust_fetches.acquire().await?;
         let mut bootstrap = ClusterServiceClient::new(self.channel());
-        let fetched = call(bootstrap.get_trust_document(GetTrustDocumentRequest {})).await;
+        let fetched = call(bootstrap.get_trust_document(GetTrustDocumentRequest::default())).await;
         self.count_failure(fetched.map(drop));
         drop((bootstrap, permit));
 

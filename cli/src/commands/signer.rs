@@ -16,7 +16,8 @@ pub(crate) struct SignerArgs {
 }
 
 impl SignerArgs {
-    /// Returns the hashes of the cluster keys that may have signed the file, newest last. Empty if any signer is accepted.
+    /// Returns the hashes of the cluster keys that may have signed the file, newest last. Empty if any signer is
+    /// accepted.
     pub(crate) fn pinned_keys(&self, context: &Context) -> Result<Vec<SpkiHash>, Failure> {
         if self.any_cluster && context.is_explicit("cluster-key") {
             return Err(Failure::new(Exit::Usage, "`--any-cluster` cannot be used with `--cluster-key`"));

@@ -100,7 +100,7 @@ impl Context {
                 let (path, saved_key) = (dir.path().display(), profile.cluster_key_hash);
                 let message = format!("`--cluster-key` is {key}, but `{path}` is for the cluster with key {saved_key}");
                 return Err(Failure::new(Exit::Untrusted, message).hint(
-                    "use one `--identity` directory per cluster; if the cluster key was replaced, run `chancery pin set`",
+                    "use one `--identity` directory per cluster; if its key was replaced, run `chancery pin set`",
                 ));
             }
             (Some((dir, profile)), _) => {

@@ -3207,8 +3207,8 @@ pub struct WhoAmIResponse {
 /// Request for `ClusterService.GetTrustDocument`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GetTrustDocumentRequest {
-    /// SHA-256 of the cluster key that the client pins, in hexadecimal. Required once a compromise recovery has finished.
-    /// During a recovery, it selects the key that signs the document, and the default is the key from before the recovery.
+    /// SHA-256 of the cluster key that the client pins, in hexadecimal. Required after a compromise recovery.
+    /// During one, it selects the key that signs the document. The default is then the key from before the recovery.
     #[prost(string, tag = "1")]
     pub cluster_key_hash: ::prost::alloc::string::String,
 }

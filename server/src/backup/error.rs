@@ -34,9 +34,9 @@ pub enum BackupError {
     },
     /// The backup is not signed by the pinned cluster key.
     #[error(
-        "the backup is from another cluster: it is signed by cluster key {found}, but the pinned cluster key is {pinned}; \
-         if a compromise recovery replaced the key, pass `--cluster-key` twice: with the key of the backup's time, from \
-         your records, and then with the current key"
+        "the backup is from another cluster: it is signed by cluster key {found}, but the pinned cluster key is \
+         {pinned}; if a compromise recovery replaced the key, pass `--cluster-key` twice: with the key of the backup's \
+         time, from your records, and then with the current key"
     )]
     OtherCluster {
         /// Hash of the key that signed the backup.

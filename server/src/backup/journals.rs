@@ -44,7 +44,7 @@ pub struct Reconciliation {
 }
 
 /// Replays the journals at `paths` onto a backup's state. They must end under the newest cluster key: the last of
-/// `pinned` that the state does not know, or else the state's own. Such a pin shows that the state's secrets are exposed.
+/// `pinned` that the state does not know, or else the state's own. Such a pin shows that the state is exposed.
 ///
 /// # Errors
 /// Fails if a journal cannot be read, if it does not end under that key, or if the resulting state could not be
@@ -94,8 +94,8 @@ pub(crate) fn reconcile(
     Ok((reconciled, reconciliation))
 }
 
-/// Returns the lines of the journal's last key. An attacker may have forged those of replaced keys, for example to destroy
-/// keys, so they are included only if the backup is as old and the last key's lines do not repeat everything after it.
+/// Returns the lines of the journal's last key. An attacker may have forged those of replaced keys, for example to
+/// destroy keys. They are included only if the backup predates the last key, and that key's lines do not cover it.
 fn lines_to_replay(journal: &VerifiedJournal, backup: &State, has_later_key: bool) -> Vec<JournalLine> {
     let (earlier, current) = journal.split_at_last_key();
     let backup_end = (backup.generation(), backup.index());

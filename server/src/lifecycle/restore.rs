@@ -174,8 +174,8 @@ pub(crate) fn restore_into(
     }
     if reconciled.state.version() < kind.min_version() {
         return Err(BackupError::Settings(format!(
-            "the backup's cluster version has no {kind} seal: restore it with `--seal shamir`, then run `chancery cluster \
-             upgrade` and `chancery seal add --type {kind}`"
+            "the backup's cluster version has no {kind} seal: restore it with `--seal shamir`, then run \
+             `chancery cluster upgrade` and `chancery seal add --type {kind}`"
         )));
     }
     on_step(Step::Verified)?;

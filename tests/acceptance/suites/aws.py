@@ -1,7 +1,6 @@
 """Auto-unseal against moto's KMS, and backups and the revocation journal in SeaweedFS's S3."""
 
 import contextlib
-import json
 import signal
 import unittest
 
@@ -83,11 +82,9 @@ class S3Storage(unittest.TestCase):
         with Cluster() as cluster:
             s3, identity = seaweedfs.SeaweedFS(cluster), cluster.directory / "backup.key"
             backups, journal = f"s3://{s3.bucket}/backups", f"s3://{s3.bucket}/journal"
-            recipient = cluster.json("backup", "keygen", "--out", identity)["recipient"]
             service = f'endpoint = "{s3.endpoint}"\nregion = "{seaweedfs.REGION}"\n'
             cluster.env |= s3.credentials | {"AWS_ENDPOINT_URL": s3.endpoint, "NO_PROXY": "*"}
-            journal_config = f'[journal]\nurl = "{journal}"\n{service}'
-            cluster.config = journal_config
+            cluster.config = f'[journal]\nurl = "{journal}"\n{service}'
             cluster.form()
             keys = [f"key-{number}" for number in range(20)]
             for key in keys:
@@ -95,7 +92,8 @@ class S3Storage(unittest.TestCase):
 
             step("a node backs up to the bucket, and keeps only its newest backup")
             node = cluster.nodes[0]
-            node.config = f'[backup]\nrecipients = ["{recipient}"]\nevery = "1m"\nkeep = 1\nurl = "{backups}"\n{service}'
+            recipient = cluster.json("backup", "keygen", "--out", identity)["recipient"]
+            node.config = f'[backup]\nurl = "{backups}"\n{service}recipients = ["{recipient}"]\nevery = "1m"\nkeep = 1'
             node.restart()
             (first,) = wait_for("a backup", lambda: names(cluster))
             wait_for("its replacement", lambda: (found := names(cluster)) and first not in found, timeout=120)
@@ -141,8 +139,7 @@ def paused(process):
 
 
 def status(cluster, node):
-    (row,) = json.loads(cluster.cli("seal", "status", "--socket", node.data / "admin.sock", "-o", "json"))
-    return row
+    return cluster.json("seal", "status", "--socket", node.data / "admin.sock")
 
 
 def slots(cluster, node):
@@ -150,4 +147,4 @@ def slots(cluster, node):
 
 
 def names(cluster, *flags):
-    return [backup["name"] for backup in cluster.json("backup", "list", *flags)["backups"]]
+    return [backup["name"] for backup in cluster.json("backup", "list", *flags)]

@@ -130,6 +130,9 @@ pub(super) fn check_seal(config: &Config, report: &mut Report) {
         let fix = "add another seal with `chancery seal add`, and delete this one";
         report.warn("seal", "the file seal keeps the key beside the data", fix);
     }
+    if kinds.contains(&SealKind::AwsKms.to_string()) && config.aws_kms.is_none() {
+        report.fail("seal", "the awskms seal cannot unseal the node", "add [seal.awskms] to the configuration");
+    }
     let hsm = config.hsm.as_ref();
     for path in config.passphrase_file.iter().chain(hsm.map(|hsm| &hsm.pin_file)) {
         if let Err(problem) = check_secret_file(path, &config.data_dir) {

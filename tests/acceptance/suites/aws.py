@@ -139,7 +139,8 @@ def paused(process):
 
 
 def status(cluster, node):
-    return cluster.json("seal", "status", "--socket", node.data / "admin.sock")
+    (row,) = cluster.json("seal", "status", "--socket", node.data / "admin.sock")
+    return row
 
 
 def slots(cluster, node):

@@ -6,6 +6,7 @@ use proto::ca::v1::{IssueX509SvidResponse, WatchResponse};
 use crate::upstream::mesh::MeshUpdateBuilder;
 use crate::upstream::wire;
 
+pub use crate::attest::cgroup::parse_pod_uid;
 pub use crate::attest::kubelet::parse_pods;
 pub use crate::endpoints::ext_authz::path::normalize_path;
 pub use daemon::h2_authority_fix::rewrite_connection;

@@ -99,10 +99,16 @@ pub async fn serve<U: Upstream>(
         let reporter = report_traffic(Arc::clone(&upstream), mesh.clone());
         tasks.spawn(supervisor.supervise("traffic reporting", reporter));
     }
+    let (kubelet_tx, is_kubelet_available) = watch::channel(kubelet.is_none());
+    let attestor = ProcessAttestor::new(kubelet);
+    if let Some(pods) = attestor.pods() {
+        tasks.spawn(supervisor.supervise("kubelet monitor", pods.monitor(kubelet_tx)));
+    }
     if let Some(address) = metrics_listen {
         let listener =
             TcpListener::bind(address).await.map_err(|source| AgentError::MetricsPort { address, source })?;
-        let metrics = Metrics::new(view.clone(), is_connected, mesh.clone());
+        let kubelet = attestor.pods().map(|_| is_kubelet_available.clone());
+        let metrics = Metrics::new(view.clone(), is_connected, mesh.clone(), kubelet);
         tasks.spawn(supervisor.supervise("metrics", metrics.serve(listener)));
     }
     let jwt_upstream = Arc::clone(&upstream);
@@ -110,12 +116,11 @@ pub async fn serve<U: Upstream>(
         supervisor
             .supervise("bundle acknowledgment", acknowledge_bundles(upstream, view.clone(), Arc::clone(&subscribers))),
     );
-    tasks.spawn(supervisor.supervise("health reporting", report_health(reporter, view.clone())));
+    tasks.spawn(supervisor.supervise("health reporting", report_health(reporter, view.clone(), is_kubelet_available)));
 
     if let Some(cache) = &cache {
         tasks.spawn(supervisor.supervise("cache writer", cached_state::run_writer(Arc::clone(cache), view.clone())));
     }
-    let attestor = ProcessAttestor::new(kubelet);
     let jwt_limiter = Arc::new(UidLimiter::new(TOKEN_CALLS_PER_UID_MAX));
     let context = WorkloadContext {
         view: view.clone(),

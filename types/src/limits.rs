@@ -592,6 +592,8 @@ pub const EXECUTABLE_HASHING_MAX: usize = 2;
 pub const TOKEN_CALLS_PER_UID_MAX: usize = 16;
 /// Maximum size of the cache file that an agent keeps across restarts.
 pub const AGENT_CACHE_BYTES_MAX: u64 = 256 * 1_024 * 1_024;
+/// Maximum number of connections to the health port of a Kubernetes plugin.
+pub const PLUGIN_HEALTH_CONNECTIONS_MAX: usize = 32;
 /// Maximum size of a pod list that an agent reads.
 pub const PODS_BYTES_MAX: usize = 64 * 1_024 * 1_024;
 /// Maximum size of an Envoy SDS request, which lists the resources that Envoy wants and has.

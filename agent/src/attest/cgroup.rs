@@ -1,4 +1,4 @@
-//! Derives the systemd unit or container ID of a process from its control group (cgroups(7)). See
+//! Derives the systemd unit, or the container ID and pod UID, of a process from its control group (cgroups(7)). See
 //! `docs/spec/workload-api.md`.
 
 use ca::Selector;
@@ -8,10 +8,26 @@ use ca::Selector;
 /// Cgroups nested below that one are ignored, because its processes can create them under any name. A system container
 /// (`lxc.payload.c1`, `machine-c1.scope`) yields no selector, and neither do the cgroups inside it.
 pub(crate) fn parse_selector(cgroup: &str) -> Option<Selector> {
-    // Use only the unified cgroup v2 hierarchy, because v1 hierarchies can disagree with each other.
-    let path = cgroup.lines().find_map(|line| line.strip_prefix("0::"))?;
-    let group_name = path.split('/').find(|group| !is_grouping_cgroup(group))?;
+    let group_name = unified_path(cgroup)?.split('/').find(|group| !is_grouping_cgroup(group))?;
     unit_selector(group_name).or_else(|| container_selector(group_name))
+}
+
+/// Returns the UID of the Kubernetes pod whose cgroup is the parent of the one that [`parse_selector`] uses. The
+/// kubelet names it `pod{uid}`, or `kubepods-…-pod{uid}.slice` with `_` in place of `-`.
+#[must_use]
+pub fn parse_pod_uid(cgroup: &str) -> Option<String> {
+    let parent = unified_path(cgroup)?.split('/').take_while(|group| is_grouping_cgroup(group)).last()?;
+    let uid = match parent.strip_suffix(".slice") {
+        Some(slice) => slice.rsplit_once("-pod")?.1.replace('_', "-"),
+        None => parent.strip_prefix("pod")?.to_owned(),
+    };
+    let is_uid = !uid.is_empty() && uid.chars().all(|c| c.is_ascii_hexdigit() || c == '-');
+    is_uid.then_some(uid)
+}
+
+/// Returns the path in the cgroup v2 hierarchy. The v1 hierarchies are not used, because they can disagree.
+fn unified_path(cgroup: &str) -> Option<&str> {
+    cgroup.lines().find_map(|line| line.strip_prefix("0::"))
 }
 
 /// Returns whether the cgroup only groups others: a systemd slice, or its equivalent where the runtime creates cgroups
@@ -58,6 +74,22 @@ mod tests {
             expected,
             "path as seen from another cgroup namespace"
         );
+    }
+
+    #[test]
+    fn pod_uid_comes_only_from_the_parent_of_the_container() {
+        let id = "0f".repeat(32);
+        for (path, expected) in [
+            (format!("kubepods/burstable/pod1a-2b/{id}"), Some("1a-2b")),
+            (format!("../../pod1a-2b/{id}"), Some("1a-2b")),
+            (format!("kubepods.slice/kubepods-pod1a_2b.slice/cri-containerd-{id}.scope"), Some("1a-2b")),
+            (format!("kubepods/pod1a-2b/{id}/pod3c-4d/{id}"), Some("1a-2b")),
+            (format!("docker/{id}/kubepods/pod3c-4d/{id}"), None),
+            (format!("user.slice/user@1000.service/kubepods-pod3c_4d.slice/{id}"), None),
+            (format!("podman/{id}"), None),
+        ] {
+            assert_eq!(parse_pod_uid(&format!("0::/{path}\n")).as_deref(), expected, "{path}");
+        }
     }
 
     #[test]

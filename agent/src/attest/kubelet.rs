@@ -1,9 +1,10 @@
 //! Derives `k8s` selectors (namespace, service account, pod and container names, labels) from the local kubelet.
 //!
-//! The kubelet is queried only if an entry uses such selectors. Its pod list is cached, so a burst of processes causes
-//! one request.
+//! The kubelet's pod list is cached, so a burst of processes causes one request. It is also fetched periodically, so
+//! that the agent's health shows whether new pods can be identified.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use ca::Selector;
@@ -11,7 +12,7 @@ use chancery_client::https;
 use chancery_client::https::GetRequest;
 use parking_lot::MutexGuard;
 use serde::Deserialize;
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, watch};
 use types::limits::PODS_BYTES_MAX;
 use zeroize::Zeroizing;
 
@@ -21,6 +22,8 @@ use crate::config::KubeletConfig;
 const REFRESH_INTERVAL: Duration = Duration::from_secs(30);
 /// Minimum interval between requests for an unlisted container, which may have just started.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// Interval between periodic requests while they fail.
+const FAILURE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// A cache of the pods on this host.
 #[derive(Debug)]
@@ -31,11 +34,19 @@ pub(crate) struct PodCache {
     fetch_lock: Mutex<()>,
 }
 
-/// The selectors from the last pod list, by container ID.
+/// The last pod list.
 #[derive(Default, Debug)]
 struct CachedPods {
     fetched_at: Option<Instant>,
+    selectors: PodSelectors,
+}
+
+/// The selectors in a pod list.
+#[derive(Default, Debug)]
+struct PodSelectors {
     containers_by_id: BTreeMap<String, BTreeSet<Selector>>,
+    /// The selectors that all containers of a pod have.
+    pods_by_uid: BTreeMap<String, BTreeSet<Selector>>,
 }
 
 impl PodCache {
@@ -48,27 +59,55 @@ impl PodCache {
         if self.needs_refresh(id) {
             // If the container is in the cached pod list, use its cached selectors instead of waiting for a request in
             // progress.
-            let is_listed = self.cached().containers_by_id.contains_key(id);
+            let is_listed = self.cached().selectors.containers_by_id.contains_key(id);
             let guard = if is_listed { self.fetch_lock.try_lock().ok() } else { Some(self.fetch_lock.lock().await) };
             if guard.is_some() && self.needs_refresh(id) {
-                let result = self.fetch().await;
-                let mut cached = self.cached();
-                match result {
-                    Ok(fetched) => cached.containers_by_id = fetched,
-                    // Keep the previous list, which still applies to the containers in it.
-                    Err(error) => tracing::warn!(%error, "cannot list pods from the kubelet"),
-                }
-                // Set `fetched_at` after the request ends, so that waiting callers do not each retry an unresponsive
-                // kubelet.
-                cached.fetched_at = Some(Instant::now());
+                self.refresh().await;
             }
         }
-        self.cached().containers_by_id.get(id).cloned()
+        self.cached().selectors.containers_by_id.get(id).cloned()
+    }
+
+    /// Returns the selectors of a pod in the cached list. The kubelet lists a pod before it starts, but a container
+    /// only once its `postStart` hook has finished and its siblings have started.
+    pub(crate) fn pod_selectors(&self, uid: &str) -> Option<BTreeSet<Selector>> {
+        self.cached().selectors.pods_by_uid.get(uid).cloned()
+    }
+
+    /// Fetches the pod list periodically, and reports whether the last of these requests succeeded.
+    pub(crate) async fn monitor(self: Arc<Self>, is_available: watch::Sender<bool>) {
+        loop {
+            let guard = self.fetch_lock.lock().await;
+            let succeeded = self.refresh().await;
+            drop(guard);
+            is_available.send_replace(succeeded);
+            tokio::time::sleep(if succeeded { REFRESH_INTERVAL } else { FAILURE_INTERVAL }).await;
+        }
+    }
+
+    /// Replaces the cached list, and returns whether that succeeded. The caller must hold `fetch_lock`.
+    async fn refresh(&self) -> bool {
+        let result = self.fetch().await;
+        let mut cached = self.cached();
+        // Set `fetched_at` after the request ends, so that waiting callers do not each retry an unresponsive kubelet.
+        cached.fetched_at = Some(Instant::now());
+        match result {
+            Ok(fetched) => {
+                cached.selectors = fetched;
+                true
+            }
+            // Keep the previous list, which still applies to the containers in it.
+            Err(error) => {
+                tracing::warn!(%error, "cannot list pods from the kubelet");
+                false
+            }
+        }
     }
 
     fn needs_refresh(&self, id: &str) -> bool {
         let cached = self.cached();
-        let max_age = if cached.containers_by_id.contains_key(id) { REFRESH_INTERVAL } else { RETRY_INTERVAL };
+        let max_age =
+            if cached.selectors.containers_by_id.contains_key(id) { REFRESH_INTERVAL } else { RETRY_INTERVAL };
         cached.fetched_at.is_none_or(|fetched_at| fetched_at.elapsed() >= max_age)
     }
 
@@ -76,7 +115,7 @@ impl PodCache {
         self.cached.lock()
     }
 
-    async fn fetch(&self) -> Result<BTreeMap<String, BTreeSet<Selector>>, String> {
+    async fn fetch(&self) -> Result<PodSelectors, String> {
         let KubeletConfig { url, ca_file, token_file: token } = &self.kubelet;
         let tls = https::tls_from_file(ca_file)?;
         let token_text = std::fs::read_to_string(token).map_err(|error| format!("`{}`: {error}", token.display()));
@@ -111,6 +150,8 @@ struct Metadata {
     namespace: String,
     #[serde(default)]
     labels: BTreeMap<String, String>,
+    #[serde(default)]
+    uid: String,
 }
 
 #[derive(Deserialize)]
@@ -136,53 +177,47 @@ struct Container {
     id: String,
 }
 
-/// Parses a Kubernetes core/v1 PodList into selectors by container ID. Values that are not valid in a selector are
-/// omitted.
-fn parse_pod_list(list: &[u8]) -> serde_json::Result<BTreeMap<String, BTreeSet<Selector>>> {
+/// Parses a Kubernetes core/v1 PodList into selectors. Values that are not valid in a selector are omitted.
+fn parse_pod_list(list: &[u8]) -> serde_json::Result<PodSelectors> {
     let PodList { items } = serde_json::from_slice(list)?;
-    let mut by_id = BTreeMap::new();
+    let mut parsed = PodSelectors::default();
     for Pod { metadata, spec, status } in items {
         let labels = metadata.labels.iter().map(|(key, value)| format!("k8s:label:{key}:{value}"));
-        let pod_selectors: Vec<String> = [
+        let pod_selectors: BTreeSet<Selector> = [
             format!("k8s:ns:{}", metadata.namespace),
             format!("k8s:sa:{}", spec.service_account_name),
             format!("k8s:pod:{}", metadata.name),
         ]
         .into_iter()
         .chain(labels)
+        .filter_map(|text| Selector::parse(&text).ok())
         .collect();
         let Status { container_statuses, init_container_statuses, ephemeral_container_statuses } = status;
         let statuses =
             container_statuses.into_iter().chain(init_container_statuses).chain(ephemeral_container_statuses);
         for Container { name, id } in statuses {
             let Some((_, id)) = id.split_once("://") else { continue };
-            let container_selector = format!("k8s:container:{name}");
-            let selectors = pod_selectors
-                .iter()
-                .chain([&container_selector])
-                .filter_map(|text| Selector::parse(text).ok())
-                .collect();
-            by_id.insert(id.to_owned(), selectors);
+            let mut selectors = pod_selectors.clone();
+            selectors.extend(Selector::parse(&format!("k8s:container:{name}")).ok());
+            parsed.containers_by_id.insert(id.to_owned(), selectors);
         }
+        parsed.pods_by_uid.insert(metadata.uid, pod_selectors);
     }
-    Ok(by_id)
+    Ok(parsed)
 }
 
 /// Fuzzing entry point: parses a pod list into selectors by container ID.
 #[must_use]
 pub fn parse_pods(list: &[u8]) -> Option<BTreeMap<String, BTreeSet<Selector>>> {
-    parse_pod_list(list).ok()
+    parse_pod_list(list).ok().map(|parsed| parsed.containers_by_id)
 }
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use rustls::pki_types::{PrivateKeyDer, PrivatePkcs8KeyDer};
     use tempfile::TempDir;
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     use tokio::net::TcpListener;
-    use tokio::sync::watch;
     use tokio_rustls::TlsAcceptor;
 
     use super::*;
@@ -310,6 +345,34 @@ mod tests {
         );
     }
 
+    #[tokio::test]
+    async fn monitor_reports_whether_pods_can_be_listed() {
+        let server = FakeKubelet::start().await;
+        let token_file = server.dir.path().join("another");
+        std::fs::write(&token_file, "another").expect("writes");
+        let rejected = KubeletConfig { token_file, ..server.settings.clone() };
+        for (settings, expected) in [(server.settings.clone(), true), (rejected, false)] {
+            let (sender, mut is_available) = watch::channel(!expected);
+            let task = tokio::spawn(Arc::new(PodCache::new(settings)).monitor(sender));
+            is_available.changed().await.expect("the monitor runs");
+            assert_eq!(*is_available.borrow(), expected);
+            task.abort();
+        }
+    }
+
+    #[tokio::test]
+    async fn pod_is_known_before_its_containers() {
+        let server = FakeKubelet::start().await;
+        server.pods.send_replace(
+            r#"{"items":[{"metadata":{"name":"api-7d4","namespace":"pay","uid":"1a-2b"},
+                "spec":{"serviceAccountName":"api"},"status":{"containerStatuses":[{"name":"app"}]}}]}"#,
+        );
+        let pods = PodCache::new(server.settings.clone());
+        assert_eq!((pods.container_selectors(CONTAINER).await, pods.pod_selectors("3c-4d")), (None, None));
+        let selectors: Vec<_> = pods.pod_selectors("1a-2b").expect("listed").iter().map(ToString::to_string).collect();
+        assert_eq!(selectors, ["k8s:ns:pay", "k8s:pod:api-7d4", "k8s:sa:api"]);
+    }
+
     #[test]
     fn containers_inherit_pod_selectors() {
         let list = r#"{"kind":"PodList","items":[
@@ -318,7 +381,7 @@ mod tests {
              "status":{"containerStatuses":[{"name":"app","containerID":"containerd://0f"},{"name":"waiting"}],
                        "initContainerStatuses":[{"name":"setup","containerID":"containerd://1e"}]}},
             {"metadata":{"name":"new","namespace":"pay"},"spec":{}}]}"#;
-        let parsed = parse_pod_list(list.as_bytes()).expect("parse pod list");
+        let parsed = parse_pods(list.as_bytes()).expect("parse pod list");
         assert_eq!(parsed.keys().collect::<Vec<_>>(), ["0f", "1e"]);
         let selectors: Vec<_> = parsed["0f"].iter().map(ToString::to_string).collect();
         let expected = [
@@ -329,8 +392,6 @@ mod tests {
             "k8s:sa:api",
         ];
         assert_eq!(selectors, expected);
-        assert!(
-            parse_pod_list(b"{}").expect("parse_pod_list should succeed").is_empty() && parse_pod_list(b"[").is_err()
-        );
+        assert!(parse_pods(b"{}").expect("should parse").is_empty() && parse_pod_list(b"[").is_err());
     }
 }

@@ -59,6 +59,10 @@ pub(crate) struct AttestResult {
     pub(crate) selectors: BTreeSet<Selector>,
     /// The selector kinds that could not be determined, each with the reason.
     pub(crate) unknown: Vec<String>,
+    /// The UID of the pod in the process's cgroup path.
+    pod_uid: Option<String>,
+    /// Whether the process is in a pod's container that the kubelet has not listed yet, so more selectors will follow.
+    pub(crate) is_container_pending: bool,
 }
 
 /// Attests processes and caches the hashes and paths of their executables.
@@ -87,34 +91,42 @@ impl ProcessAttestor {
         }
     }
 
+    /// Returns the cache of this host's pods, if a kubelet is configured.
+    pub(crate) fn pods(&self) -> Option<Arc<PodCache>> {
+        self.pods.clone()
+    }
+
     /// Returns the current selectors of the process. Success guarantees that the process was alive during all reads of
     /// `/proc`.
     ///
     /// # Errors
     /// Fails if the process has exited, has changed its executable or user, or cannot be inspected.
     pub(crate) async fn attest(&self, peer: &Arc<Peer>, options: AttestOptions) -> Result<AttestResult, AttestError> {
-        let AttestResult { mut selectors, mut unknown } = match self.inspect(peer, options, None).await? {
-            Some(selectors) => selectors,
-            None => {
-                let uid_permit = self.uid_hash_permits.acquire(peer.uid()).await;
-                let global_permit = Arc::clone(&self.hash_permits).acquire_owned().await.map_err(io::Error::other)?;
-                self.inspect(peer, options, Some((uid_permit, global_permit))).await?.unwrap_or_default()
-            }
-        };
+        let AttestResult { mut selectors, mut unknown, pod_uid, mut is_container_pending } =
+            match self.inspect(peer, options, None).await? {
+                Some(selectors) => selectors,
+                None => {
+                    let uid_permit = self.uid_hash_permits.acquire(peer.uid()).await;
+                    let global_permit =
+                        Arc::clone(&self.hash_permits).acquire_owned().await.map_err(io::Error::other)?;
+                    self.inspect(peer, options, Some((uid_permit, global_permit))).await?.unwrap_or_default()
+                }
+            };
         // The container ID was read while the process was alive, and a container never moves to another pod.
         let container =
             selectors.iter().find_map(|selector| selector.to_string().strip_prefix("container:id:").map(str::to_owned));
         if let (true, Some(pods), Some(container)) = (options.lookup_pod, &self.pods, container) {
-            let pod = pods.container_selectors(&container).await;
-            peer.set_pod_pending(pod.is_none());
-            if pod.is_none() {
+            let listed = pods.container_selectors(&container).await;
+            peer.set_pod_pending(listed.is_none());
+            if listed.is_none() {
                 unknown.push("k8s: the kubelet has not listed this container".to_owned());
+                is_container_pending = pod_uid.is_some();
             }
-            selectors.extend(pod.unwrap_or_default());
+            selectors.extend(listed.or_else(|| pods.pod_selectors(pod_uid.as_deref()?)).unwrap_or_default());
         } else if options.lookup_pod && self.pods.is_none() {
             unknown.push("k8s: the agent was started without --kubelet".to_owned());
         }
-        Ok(AttestResult { selectors, unknown })
+        Ok(AttestResult { selectors, unknown, pod_uid, is_container_pending })
     }
 
     /// Inspects the process on a blocking thread. Returns `None` if the executable must be hashed and `permits` is
@@ -160,7 +172,7 @@ fn collect_selectors(
         Err(error) if is_hidden(&error) => {
             let selectors = [Selector::UnixUid(peer.uid()), Selector::UnixGid(peer.gid())].into();
             let unknown = vec![format!("all but the uid and primary gid: cannot read {}: {error}", proc.display())];
-            return Ok(Some(AttestResult { selectors, unknown }));
+            return Ok(Some(AttestResult { selectors, unknown, ..AttestResult::default() }));
         }
         Err(error) => return Err(error.into()),
     };
@@ -175,13 +187,15 @@ fn collect_selectors(
     }
     let mut selectors: BTreeSet<_> = status.groups.into_iter().map(Selector::UnixGid).collect();
     selectors.insert(Selector::UnixUid(status.uid));
-    selectors.extend(std::fs::read_to_string(proc.join("cgroup")).ok().and_then(|text| cgroup::parse_selector(&text)));
+    let cgroups = std::fs::read_to_string(proc.join("cgroup")).unwrap_or_default();
+    selectors.extend(cgroup::parse_selector(&cgroups));
+    let pod_uid = cgroup::parse_pod_uid(&cgroups);
     // An unprivileged agent cannot access the executables of other users, so path and hash remain unknown.
     let program = match open_path(&proc.join("exe")) {
         Ok(program) => program,
         Err(error) if is_hidden(&error) => {
             let reason = format!("unix:path, unix:sha256: cannot see the executable without CAP_SYS_PTRACE: {error}");
-            return Ok(Some(AttestResult { selectors, unknown: vec![reason] }));
+            return Ok(Some(AttestResult { selectors, unknown: vec![reason], pod_uid, is_container_pending: false }));
         }
         Err(error) => return Err(error.into()),
     };
@@ -214,7 +228,7 @@ fn collect_selectors(
             Err(error) => unknown.push(format!("unix:sha256: cannot read the executable: {error}")),
         }
     }
-    Ok(Some(AttestResult { selectors, unknown }))
+    Ok(Some(AttestResult { selectors, unknown, pod_uid, is_container_pending: false }))
 }
 
 /// Returns the executable's path if it resolves to the same file in the agent's mount namespace. Returns `None` for a

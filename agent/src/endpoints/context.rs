@@ -47,7 +47,8 @@ impl WorkloadContext {
     /// Attests the process and returns its matching entries, oldest first.
     ///
     /// # Errors
-    /// Returns `PermissionDenied` if attestation fails or no entry matches.
+    /// Returns `PermissionDenied` if attestation fails or no entry matches, but `Unavailable` if an entry may match once
+    /// the kubelet lists the process's container.
     pub(crate) async fn attest_and_match<'a>(
         &self,
         peer: &Arc<Peer>,
@@ -56,8 +57,13 @@ impl WorkloadContext {
         let mut attested =
             self.attestor.attest(peer, snapshot.attest_options()).await.map_err(|error| attest_error_status(&error))?;
         attested.selectors.extend(snapshot.node_selectors().iter().cloned());
-        let matched = match_entries(snapshot, &attested.selectors);
-        matched.inspect_err(|_| self.mismatches.report(peer.pid(), &attested, snapshot))
+        match_entries(snapshot, &attested.selectors).map_err(|denied| {
+            self.mismatches.report(peer.pid(), &attested, snapshot);
+            if attested.is_container_pending {
+                return retry_later("the kubelet has not listed this container yet; try again");
+            }
+            denied
+        })
     }
 }
 

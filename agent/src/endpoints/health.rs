@@ -18,6 +18,8 @@ use crate::manager::view::View;
 
 /// The service name that gRPC health checking uses for the whole server.
 const OVERALL_SERVICE: &str = "";
+/// The service name that reports whether the agent can list pods. It is serving if no kubelet is configured.
+const KUBELET_SERVICE: &str = "kubelet";
 
 /// The health that an agent reports.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -26,6 +28,8 @@ pub enum HealthStatus {
     Healthy,
     /// The agent is serving workloads, but the renewal of an SVID is overdue.
     RenewalOverdue,
+    /// The agent cannot list pods from the kubelet, so new pods get no identity.
+    KubeletUnavailable,
     /// The agent is not serving workloads because it has not reached the cluster yet.
     NotReady,
 }
@@ -41,11 +45,12 @@ pub async fn check_health(socket: &Path) -> Result<HealthStatus, WorkloadError> 
     if is_serving(&mut client, OVERALL_SERVICE).await? {
         return Ok(HealthStatus::Healthy);
     }
-    Ok(if is_serving(&mut client, WORKLOAD_API_SERVICE).await? {
-        HealthStatus::RenewalOverdue
-    } else {
-        HealthStatus::NotReady
-    })
+    if !is_serving(&mut client, WORKLOAD_API_SERVICE).await? {
+        return Ok(HealthStatus::NotReady);
+    }
+    // An agent of an earlier build does not know this service.
+    let has_kubelet = is_serving(&mut client, KUBELET_SERVICE).await.unwrap_or(true);
+    Ok(if has_kubelet { HealthStatus::RenewalOverdue } else { HealthStatus::KubeletUnavailable })
 }
 
 async fn is_serving(client: &mut HealthClient<Channel>, service: &str) -> Result<bool, WorkloadError> {
@@ -62,31 +67,48 @@ pub(crate) struct Health {
     /// True if an SVID's renewal is still failing halfway between the time it was due and the SVID's expiry. The agent
     /// thus reports unhealthy well before the SVID expires.
     is_renewal_overdue: bool,
+    /// True if a kubelet is configured, and the last periodic request for its pods did not succeed.
+    is_kubelet_unavailable: bool,
 }
 
 pub(crate) async fn set_health(reporter: &HealthReporter, health: Health) {
     let status = |is_healthy: bool| if is_healthy { ServingStatus::Serving } else { ServingStatus::NotServing };
     reporter.set_service_status(WORKLOAD_API_SERVICE, status(health.is_serving)).await;
-    reporter.set_service_status(OVERALL_SERVICE, status(health.is_serving && !health.is_renewal_overdue)).await;
+    reporter.set_service_status(KUBELET_SERVICE, status(!health.is_kubelet_unavailable)).await;
+    let is_healthy = health.is_serving && !health.is_renewal_overdue && !health.is_kubelet_unavailable;
+    reporter.set_service_status(OVERALL_SERVICE, status(is_healthy)).await;
 }
 
-/// Updates the health service whenever the view changes.
-pub(crate) async fn report_health(reporter: HealthReporter, mut view: watch::Receiver<Arc<View>>) {
+/// Updates the health service whenever the view or the kubelet's availability changes.
+pub(crate) async fn report_health(
+    reporter: HealthReporter,
+    mut view: watch::Receiver<Arc<View>>,
+    mut kubelet: watch::Receiver<bool>,
+) {
     let mut reported = Health::default();
     loop {
         let health = {
             let view = view.borrow_and_update();
-            Health { is_serving: view.snapshot.is_some(), is_renewal_overdue: view.is_renewal_overdue }
+            Health {
+                is_serving: view.snapshot.is_some(),
+                is_renewal_overdue: view.is_renewal_overdue,
+                is_kubelet_unavailable: !*kubelet.borrow_and_update(),
+            }
         };
         if health != reported {
-            if health.is_renewal_overdue {
+            if health.is_renewal_overdue && !reported.is_renewal_overdue {
                 tracing::error!("SVID renewal is overdue: check that the cluster is reachable");
             }
             set_health(&reporter, health).await;
             reported = health;
         }
-        if view.changed().await.is_err() {
-            return;
+        tokio::select! {
+            Ok(()) = kubelet.changed() => {}
+            changed = view.changed() => {
+                if changed.is_err() {
+                    return;
+                }
+            }
         }
     }
 }

@@ -40,6 +40,8 @@ pub(crate) struct Metrics {
     view: watch::Receiver<Arc<View>>,
     is_connected: Arc<AtomicBool>,
     mesh: Option<MeshHandle>,
+    /// Whether the kubelet lists its pods, if one is configured.
+    kubelet: Option<watch::Receiver<bool>>,
     started: Time,
 }
 
@@ -49,8 +51,9 @@ impl Metrics {
         view: watch::Receiver<Arc<View>>,
         is_connected: Arc<AtomicBool>,
         mesh: Option<MeshHandle>,
+        kubelet: Option<watch::Receiver<bool>>,
     ) -> Self {
-        Self { view, is_connected, mesh, started: clock::now() }
+        Self { view, is_connected, mesh, kubelet, started: clock::now() }
     }
 
     /// Serves the metrics until the future is dropped, which also closes its connections.
@@ -108,6 +111,7 @@ impl Collector for Metrics {
         let entries = snapshot.map_or(0, |snapshot| snapshot.registrations().len() as u64);
         let bundle_expiry = snapshot.and_then(|snapshot| last_expiry(snapshot.bundle()));
         let has_policy = self.mesh.as_ref().map(|mesh| u64::from(mesh.current().is_ok()));
+        let has_kubelet = self.kubelet.as_ref().map(|is_available| u64::from(*is_available.borrow()));
         for (name, help, value) in [
             ("start_timestamp_seconds", "When the agent started serving.", Some(started)),
             ("ready", "1 once the agent can serve workloads.", Some(u64::from(snapshot.is_some()))),
@@ -116,6 +120,7 @@ impl Collector for Metrics {
             ("renewal_overdue", "1 while an SVID's renewal is overdue.", Some(u64::from(view.is_renewal_overdue))),
             ("svid_expiry_timestamp_seconds", "When the first X.509-SVID expires.", first_expiry),
             ("bundle_expiry_timestamp_seconds", "When the last root in the bundle expires.", bundle_expiry),
+            ("kubelet_available", "1 while the agent can list pods from the kubelet.", has_kubelet),
             ("mesh_policy_current", "1 while the agent has policies to decide traffic by.", has_policy),
         ] {
             let mut metric = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
@@ -161,7 +166,7 @@ mod tests {
     use crate::upstream::Workload;
 
     fn render(view: View) -> String {
-        let metrics = Metrics::new(watch::channel(Arc::new(view)).1, Arc::default(), None);
+        let metrics = Metrics::new(watch::channel(Arc::new(view)).1, Arc::default(), None, None);
         let mut body = String::new();
         text::encode(&mut body, &metrics.into_registry()).unwrap();
         body

@@ -18,6 +18,7 @@ use proto::cluster::v1::WhoAmIRequest;
 use rustix::fs::FlockOperation;
 use types::{AgentName, ClusterId, Reason, SpkiHash};
 
+use crate::common::backoff::Backoff;
 use crate::common::cache_file::Cache;
 use crate::common::clock;
 use crate::config::{Attestation, Config};
@@ -132,11 +133,26 @@ impl Enrollment {
     }
 }
 
-/// Opens the agent's data directory and enrolls the agent if it is not enrolled yet.
+/// Opens the agent's data directory and enrolls the agent if it is not enrolled yet. Waits while the cluster is
+/// unreachable or sealed, because hosts and nodes start in any order.
 ///
 /// # Errors
 /// Fails if the directory is unusable, if there is no join token or evidence, or if the cluster rejects it.
-pub(crate) async fn enroll(config: &Config, join_token: Option<JoinToken>) -> Result<Enrollment, AgentError> {
+pub(crate) async fn enroll(config: &Config, mut join_token: Option<JoinToken>) -> Result<Enrollment, AgentError> {
+    let mut backoff = Backoff::new();
+    loop {
+        match try_enroll(config, &mut join_token).await {
+            Err(AgentError::Cluster(error)) if error.is_outage() => {
+                tracing::warn!(%error, "cannot enroll yet; waiting for the cluster");
+            }
+            result => return result,
+        }
+        backoff.wait().await;
+    }
+}
+
+/// Makes one attempt to enroll. Takes the join token only if it succeeds.
+async fn try_enroll(config: &Config, join_token: &mut Option<JoinToken>) -> Result<Enrollment, AgentError> {
     let dir = CredentialsDir::create(&config.data_dir)?;
     let lock = lock(&dir)?;
     let signer =
@@ -147,7 +163,7 @@ pub(crate) async fn enroll(config: &Config, join_token: Option<JoinToken>) -> Re
         // A rejected enrollment may have left a trust document, possibly from another cluster.
         dir.trust_cache().remove()?;
     }
-    let (mut profile, method) = match (saved_profile, &join_token, &attestation) {
+    let (mut profile, method) = match (saved_profile, &*join_token, &attestation) {
         (Some(profile), token, evidence_config) => {
             let attestation_cluster = evidence_config.as_ref().map(|attestation| attestation.cluster_id);
             (check_same_cluster(profile, token.as_ref(), attestation_cluster)?, None)
@@ -185,7 +201,7 @@ pub(crate) async fn enroll(config: &Config, join_token: Option<JoinToken>) -> Re
     let cache = Arc::new(Cache::new(dir.path().join(CACHE_FILE), &signer.to_pkcs8()));
     let is_for_this_agent =
         |token: &JoinToken| matches!(&token.kind, TokenKind::Agent(name) if resource_name(name) == profile.name);
-    let join_token = join_token.filter(is_for_this_agent);
+    let join_token = join_token.take().filter(is_for_this_agent);
     let credentials = Mutex::new((identity, client));
     Ok(Enrollment { dir, credentials, profile, preferred_endpoints, attestation, join_token, cache, _lock: lock })
 }

@@ -45,6 +45,8 @@ const RULES: &[(&[&str], &[Flags])] = &[
     (&["cluster recover"], &[OUTPUT, &["cluster-key"]]),
     (&["init", "operator recover"], &[OUTPUT, &["addr", "identity", "passphrase-file"]]),
     (&["kubernetes"], &[OUTPUT]),
+    (&["kubernetes csi-driver"], &[]),
+    (&["kubernetes kms-plugin"], &[CONNECT, NAMESPACE]),
     (&["kubernetes init"], &[OUTPUT, &["identity", "passphrase-file", "timeout", "dry-run"]]),
     (&["operator key create"], &[OUTPUT, &["identity", "passphrase-file"]]),
     (&["operator key join", "login"], &[OUTPUT, &["addr", "identity", "cluster-key", "timeout"]]),

@@ -191,5 +191,8 @@ fn cgroup(input: &[u8]) {
     for child in ["forged.service".to_owned(), format!("docker-{}.scope", "1e".repeat(32))] {
         let forged = ::agent::fuzzing::parse_cgroup(&format!("{line}/{child}\n"));
         assert_eq!(forged.as_ref(), Some(&manager), "a child cgroup changed the process's manager");
+        let pods = [format!("{line}\n"), format!("{line}/pod1e/{child}\n")];
+        let [pod, forged] = pods.map(|text| ::agent::fuzzing::parse_pod_uid(&text));
+        assert_eq!(forged, pod, "a child cgroup changed the process's pod");
     }
 }

@@ -43,7 +43,22 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
         ],
     ),
     ("agent", &["daemon", "chancery-client", "proto", "policy", "ca", "crypto", "types"]),
-    ("cli", &["server", "agent", "detect", "compliance", "chancery-client", "policy", "audit", "crypto", "types"]),
+    ("kubernetes", &["daemon", "chancery-client", "proto", "types"]),
+    (
+        "cli",
+        &[
+            "server",
+            "agent",
+            "kubernetes",
+            "detect",
+            "compliance",
+            "chancery-client",
+            "policy",
+            "audit",
+            "crypto",
+            "types",
+        ],
+    ),
 ];
 
 /// Additional dependencies allowed in tests.

@@ -96,6 +96,9 @@ fn health_result(condition: agent::HealthStatus) -> Result<&'static str, Failure
             return Ok("the agent is serving workloads and renewing their certificates on time");
         }
         agent::HealthStatus::RenewalOverdue => "the agent is serving workloads, but a certificate renewal is overdue",
+        agent::HealthStatus::KubeletUnavailable => {
+            "the agent cannot list pods from the kubelet, so new pods get no identity"
+        }
         agent::HealthStatus::NotReady => "the agent is not serving workloads: it has not reached the cluster yet",
     };
     Err(Failure::new(Exit::Unavailable, reason).hint("check the agent's log"))
@@ -108,7 +111,11 @@ mod tests {
     #[test]
     fn health_check_fails_when_late_or_waiting() {
         assert!(health_result(agent::HealthStatus::Healthy).is_ok());
-        for condition in [agent::HealthStatus::RenewalOverdue, agent::HealthStatus::NotReady] {
+        for condition in [
+            agent::HealthStatus::RenewalOverdue,
+            agent::HealthStatus::KubeletUnavailable,
+            agent::HealthStatus::NotReady,
+        ] {
             assert_eq!(
                 health_result(condition).expect_err("agent is unhealthy").exit(),
                 Exit::Unavailable,

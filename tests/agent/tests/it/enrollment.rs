@@ -108,6 +108,31 @@ async fn restart_needs_no_join_token() {
 }
 
 #[tokio::test]
+async fn new_agent_waits_while_the_cluster_is_sealed() {
+    let (node, dir) = (node().await, tempfile::tempdir().expect("create temp dir"));
+    *node.sealed_responses.lock() = 2;
+    let agent = start(dir.path(), Some(node.token()));
+    agent.wait_for_svid(dir.path()).await;
+    assert_eq!(*node.sealed_responses.lock(), 0);
+    agent.stop().await;
+}
+
+#[tokio::test]
+async fn agent_is_unhealthy_while_it_cannot_list_pods() {
+    let (node, dir) = (node().await, tempfile::tempdir().expect("create temp dir"));
+    let (ca_file, token_file) = (dir.path().join("missing.pem"), dir.path().join("missing"));
+    let kubelet = Some(agent::KubeletConfig { url: "https://127.0.0.1:1".to_owned(), ca_file, token_file });
+    let agent = run(Config { join_token: Some(node.token()), kubelet, ..config(dir.path()) });
+    agent.wait_for_svid(dir.path()).await;
+    let socket = dir.path().join("agent.sock");
+    eventually("the health check blames the kubelet", || async {
+        (agent::check_health(&socket).await.ok()? == agent::HealthStatus::KubeletUnavailable).then_some(())
+    })
+    .await;
+    agent.stop().await;
+}
+
+#[tokio::test]
 async fn client_reconnects_and_keeps_spiffe_id() {
     let (node, dir) = (node().await, tempfile::tempdir().expect("create temp dir"));
     let agent = start(dir.path(), Some(node.token()));

@@ -41,6 +41,8 @@ pub(crate) struct Node {
     address: Address,
     enrolled: Arc<Mutex<BTreeSet<SpkiHash>>>,
     used_tokens: Arc<Mutex<BTreeSet<TokenId>>>,
+    /// How many more requests for the trust document the node answers with `SEALED`.
+    pub(crate) sealed_responses: Arc<Mutex<u32>>,
     /// The task that accepts connections.
     accept_task: Arc<Mutex<Option<JoinHandle<()>>>>,
 }
@@ -58,6 +60,7 @@ impl Node {
             address,
             enrolled: Arc::default(),
             used_tokens: Arc::default(),
+            sealed_responses: Arc::default(),
             accept_task: Arc::default(),
         };
         let tls = server_config(CertificateSlot::new(&node.identity), AnyKeyClientVerifier::required()).expect("TLS");
@@ -323,6 +326,11 @@ impl ClusterService for Node {
         &self,
         _request: Request<wire::GetTrustDocumentRequest>,
     ) -> Result<Response<wire::TrustDocument>, Status> {
+        let mut remaining = self.sealed_responses.lock();
+        if *remaining > 0 {
+            *remaining -= 1;
+            return Err(refusal("SEALED"));
+        }
         let statement = TrustStatement {
             cluster_id: ClusterId([7; 16]),
             generation: 0,

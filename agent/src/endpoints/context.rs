@@ -47,8 +47,8 @@ impl WorkloadContext {
     /// Attests the process and returns its matching entries, oldest first.
     ///
     /// # Errors
-    /// Returns `PermissionDenied` if attestation fails or no entry matches, but `Unavailable` if an entry may match once
-    /// the kubelet lists the process's container.
+    /// Returns `PermissionDenied` if attestation fails or no entry matches, but `Unavailable` if an entry may match
+    /// once the kubelet lists the process's container.
     pub(crate) async fn attest_and_match<'a>(
         &self,
         peer: &Arc<Peer>,

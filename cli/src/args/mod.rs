@@ -6,6 +6,7 @@ pub(crate) mod global_flags;
 use clap::{Parser, Subcommand};
 
 use crate::commands::crypto::{data_key, decrypt, encrypt, mac, random, recipient, rewrap, sign};
+use crate::commands::kubernetes::KubernetesCommand;
 use crate::commands::{
     agent, alias, approval, attestor, audit, ca, cluster, completions, entry, federation, group, identity, init,
     issuer, journal, key, login, man, namespace, operator, policy, role, seal, svid, token,
@@ -53,7 +54,7 @@ pub(crate) enum Command {
     Agent(agent::AgentCommand),
     /// Set up a cluster that the Helm chart installed, or run a plugin for Kubernetes
     #[command(subcommand)]
-    Kubernetes(crate::commands::kubernetes::KubernetesCommand),
+    Kubernetes(KubernetesCommand),
     /// Run a local cluster and a tour of its features; for development only
     #[cfg(feature = "server")]
     Dev(dev::DevArgs),
@@ -212,6 +213,7 @@ impl Command {
             #[cfg(feature = "server")]
             Self::Server(_)
             | Self::Agent(agent::AgentCommand::Local(agent::local::LocalCommand::Run(_)))
+            | Self::Kubernetes(KubernetesCommand::CsiDriver(_) | KubernetesCommand::KmsPlugin(_))
             | Self::Dev(_) => true,
             command => matches!(command, Self::Svid(svid::SvidCommand::Exec(_))),
         }

@@ -227,7 +227,7 @@ class Node:
     def __init__(self, cluster, id, parent):
         self.id = id
         self.data = parent / str(self)
-        self.address, self._peer, self._health = (f"127.0.0.1:{free_port()}" for _ in range(3))
+        self.address, self._peer, self.health = (f"127.0.0.1:{free_port()}" for _ in range(3))
         self.process = None
         # Tables (TOML) that follow the cluster's configuration from this node's next start.
         self.config = ""
@@ -238,7 +238,7 @@ class Node:
 
     def flags(self):
         """The node's settings, as flags of `server` and `backup restore`."""
-        listen = ["--api-listen", self.address, "--peer-listen", self._peer, "--health-listen", self._health]
+        listen = ["--api-listen", self.address, "--peer-listen", self._peer, "--health-listen", self.health]
         settings = self._cluster.config + self.config
         config = ["--config", self._cluster.write(f"{self}.toml", settings)] if settings else []
         return ["--data-dir", self.data, "--seal", self._cluster.seal, *listen, *config]
@@ -267,7 +267,7 @@ class Node:
         self._cluster.on_ready(self)
 
     def _get(self, path):
-        with contextlib.closing(http.client.HTTPConnection(self._health, timeout=10)) as connection:
+        with contextlib.closing(http.client.HTTPConnection(self.health, timeout=10)) as connection:
             connection.request("GET", path)
             response = connection.getresponse()
             return response.status, response.read().decode()

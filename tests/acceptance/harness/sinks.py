@@ -55,8 +55,11 @@ class OtlpReceiver(NetworkSink):
     def start(self):
         self._start([tools.audit_client("otlp"), f"127.0.0.1:{self._port}", self.output])
 
+    def url(self):
+        return f"http://127.0.0.1:{self._port}"
+
     def _settings(self):
-        return {"endpoint": f"http://127.0.0.1:{self._port}/v1/logs"}
+        return {"endpoint": f"{self.url()}/v1/logs"}
 
 
 class Rsyslog(NetworkSink):

@@ -398,6 +398,12 @@ def chromium():
 
 
 @functools.cache
+def prometheus(name):
+    """Debian's `prometheus` or `promtool`."""
+    return _unpack_debian("prometheus", ["prometheus"]) / "usr/bin" / name
+
+
+@functools.cache
 def rsyslog():
     """The root under which rsyslog and its OpenSSL driver are unpacked."""
     return _unpack_debian("rsyslog", ["rsyslog", "rsyslog-openssl"])

@@ -1,10 +1,12 @@
-// Runs the OpenTelemetry Collector's OTLP receiver and appends the body of each log record to a file, as one line.
+// Runs the OpenTelemetry Collector's OTLP receiver and appends one line to a file for each item: the body of a log
+// record, or a span as a JSON object.
 //
 // Usage: otlp ADDRESS FILE
 package main
 
 import (
 	"context"
+	"encoding/json"
 	"log"
 	"os"
 
@@ -12,6 +14,7 @@ import (
 	"go.opentelemetry.io/collector/confmap"
 	"go.opentelemetry.io/collector/consumer"
 	"go.opentelemetry.io/collector/pdata/plog"
+	"go.opentelemetry.io/collector/pdata/ptrace"
 	"go.opentelemetry.io/collector/receiver/otlpreceiver"
 	"go.opentelemetry.io/collector/receiver/receivertest"
 )
@@ -32,12 +35,34 @@ func main() {
 		return err
 	})
 	check(err)
+	spanSink, err := consumer.NewTraces(func(_ context.Context, traces ptrace.Traces) error {
+		for _, resource := range traces.ResourceSpans().All() {
+			for _, scope := range resource.ScopeSpans().All() {
+				for _, span := range scope.Spans().All() {
+					check(json.NewEncoder(file).Encode(map[string]any{
+						"instance":    resource.Resource().Attributes().AsRaw()["service.instance.id"],
+						"trace":       span.TraceID().String(),
+						"span":        span.SpanID().String(),
+						"parent":      span.ParentSpanID().String(),
+						"name":        span.Name(),
+						"nanoseconds": span.EndTimestamp() - span.StartTimestamp(),
+						"attributes":  span.Attributes().AsRaw(),
+					}))
+				}
+			}
+		}
+		return nil
+	})
+	check(err)
 
 	factory := otlpreceiver.NewFactory()
 	config := factory.CreateDefaultConfig()
 	check(confmap.NewFromStringMap(map[string]any{"protocols::http::endpoint": os.Args[1]}).Unmarshal(config))
 	ctx := context.Background()
 	receiver, err := factory.CreateLogs(ctx, receivertest.NewNopSettings(factory.Type()), config, sink)
+	check(err)
+	// The factory returns one shared receiver for a configuration.
+	_, err = factory.CreateTraces(ctx, receivertest.NewNopSettings(factory.Type()), config, spanSink)
 	check(err)
 	check(receiver.Start(ctx, componenttest.NewNopHost()))
 	select {}

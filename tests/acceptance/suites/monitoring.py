@@ -1,0 +1,231 @@
+"""Metrics, alerts, the dashboard and traces, with promtool, Prometheus and the OpenTelemetry Collector's receiver."""
+
+import json
+import os
+import re
+import secrets
+import shutil
+import time
+import unittest
+
+from harness import tools
+from harness.cluster import DAY, Cluster, ClusterCase
+from harness.curl import Curl
+from harness.process import free_port, run, step, wait_for
+from harness.prometheus import MONITORING, Prometheus, fetch
+from harness.sinks import OtlpReceiver, Sink
+
+MIB = 1024 * 1024
+METRIC_NAME = r"chancery_[a-z_]+"
+
+
+def documented_metrics():
+    page = (tools.REPOSITORY / "docs/reference/metrics.md").read_text()
+    return set(re.findall(rf"(?m)^\| `({METRIC_NAME})`", page))
+
+
+def metric_names(text):
+    """The metrics that a text names. The series of a histogram count as the histogram."""
+    return {re.sub(r"_seconds_(bucket|sum|count)$", "_seconds", name) for name in re.findall(METRIC_NAME, text)}
+
+
+def dashboard_queries():
+    """Each panel's title with one of its queries, as Grafana would send it."""
+    for panel in json.loads((MONITORING / "dashboard.json").read_text())["panels"]:
+        for target in panel.get("targets", []):
+            query = target["expr"].replace("$job", "chancery").replace("$agents", "chancery-agents")
+            yield panel["title"], query.replace("$__rate_interval", "1m")
+
+
+class Rules(unittest.TestCase):
+    def test_promtool_accepts_the_rules_and_each_passes_its_test(self):
+        run(tools.prometheus("promtool"), "check", "rules", "--lint-fatal", MONITORING / "alerts.yaml")
+        run(tools.prometheus("promtool"), "test", "rules", MONITORING / "alerts.test.yaml")
+        alerts = re.findall(r"alert: (\w+)", (MONITORING / "alerts.yaml").read_text())
+        self.assertEqual(alerts, re.findall(r'alertname="(\w+)"', (MONITORING / "alerts.test.yaml").read_text()))
+
+    def test_each_alert_has_a_complete_runbook(self):
+        index = (tools.REPOSITORY / "docs/runbooks/README.md").read_text()
+        for rule in (MONITORING / "alerts.yaml").read_text().split("- alert: ")[1:]:
+            name = rule.split()[0]
+            with self.subTest(name):
+                path, anchor = re.search(r"runbook_url: (\S+)#(\S+)", rule).groups()
+                self.assertEqual(anchor, name.lower())
+                self.assertIn(f"[{name}]", index)
+                section = (tools.REPOSITORY / path).read_text().split(f"\n## {name}\n")[1].split("\n## ")[0]
+                parts = re.findall(r"(?m)^\*\*(\w+)\.\*\*", section)
+                self.assertEqual(parts, ["Meaning", "Impact", "Diagnosis", "Fix"])
+
+    def test_runbook_commands_and_flags_exist(self):
+        pages = "".join(page.read_text() for page in (tools.REPOSITORY / "docs/runbooks").glob("*.md"))
+        commands = set(re.findall(r"(?m)(?:^|`)chancery ([^`#|\n]+)", pages))
+        self.assertGreater(len(commands), 30)
+        for command in commands:
+            with self.subTest(command):
+                run(tools.chancery(), *command.lower().split(), "--help")
+
+
+class Metrics(ClusterCase):
+    """Three nodes and an agent that use every feature for which there is an alert. Needs root, for the disks."""
+
+    @classmethod
+    def prepare(cls):
+        cluster = cls.cluster
+        cluster.disk_size = 1024 * MIB
+        recipient = run(tools.chancery(), "backup", "keygen", "--out", cluster.directory / "backup.key").split()[0]
+        cls.backups = cluster.directory / "backups"
+        cls.backups.mkdir()
+        cluster.config = f"""
+            backup = {{ recipients = ["{recipient}"], dir = "{cls.backups}", every = "1m" }}
+            journal = {{ file = "{cluster.directory / "journal"}" }}
+            {Sink(cluster).config()}
+        """
+        cluster.form()
+        cluster.cli("key", "create", "orders")
+        cluster.cli("pki", "issuer", "create", "corp", "--self-signed", "--subject", "CN=Corp CA")
+        cluster.cli("entry", "create", "web", "--parent", "agents/-", "--selector", f"unix:uid:{os.getuid()}")
+        cls.agent = f"127.0.0.1:{free_port()}"
+        files = [{"directory": cluster.directory / "web", "user": str(os.getuid())}]
+        cluster.add_agent("host", files, config=f'metrics_listen = "{cls.agent}"\n[mesh]\nenabled = true')
+        cls.curl = Curl(cluster, cluster.nodes[0])
+        jobs = {"chancery": [node.health for node in cluster.nodes], "chancery-agents": [cls.agent]}
+        cls.prometheus = Prometheus(cluster, jobs)
+
+    def test_output_passes_promtool_and_is_documented(self):
+        for address in [*(node.health for node in self.cluster.nodes), self.agent]:
+            text = fetch(address, "/metrics")
+            samples = "\n".join(re.findall(r"(?m)^\w+", text))
+            self.assertLessEqual(metric_names(samples), documented_metrics())
+            # promtool reads only the Prometheus text format. In OpenMetrics, a counter's metadata omits `_total`.
+            for counter in re.findall(r"(?m)^# TYPE (\w+) counter$", text):
+                text = re.sub(rf"(?m)^# (HELP|TYPE) {counter} ", rf"# \1 {counter}_total ", text)
+            run(tools.prometheus("promtool"), "check", "metrics", input=text)
+
+    def test_every_metric_of_the_alerts_and_the_dashboard_is_scraped(self):
+        wanted = metric_names((MONITORING / "alerts.yaml").read_text() + (MONITORING / "dashboard.json").read_text())
+        self.assertLessEqual(wanted, documented_metrics())
+        # These need abuse, or a Kubernetes plugin. Unit tests compare the reference with what the code exports.
+        wanted -= {"chancery_rate_limited_total", "chancery_kms_plugin_ready", "chancery_csi_driver_ready"}
+        self.make_requests()
+        for name in wanted:
+            wait_for(name, lambda: self.prometheus.query(f"{name} or {name}_count"))
+        self.assertEqual([rule["name"] for rule in self.prometheus.rules() if rule["health"] == "err"], [])
+
+    def test_every_dashboard_query_returns_data(self):
+        for title, query in dashboard_queries():
+            # Prometheus answers an invalid query with an HTTP error.
+            if not self.prometheus.query(query) and title != "Rate-limited calls":
+                wait_for(f"data for `{query}`", lambda: self.make_requests() or self.prometheus.query(query))
+
+    def test_expiry_and_backup_times_survive_a_restart(self):
+        node = self.cluster.nodes[2]
+        lifetimes = {"api_root": 3653, "ca": 7, "node_certificate": 1, "last_admin": 365, "operator": 365, "agent": 365}
+        last_backup = "backup_last_success_timestamp_seconds"
+        wait_for("a new backup", lambda: node.metric(last_backup) > time.time() - 20)
+        node.process.stop()
+        stopped = time.time()
+        node.start()
+        node.wait_until_ready()
+        self.assertLess(wait_for("the backup's time", lambda: node.metric(last_backup)), stopped)
+        for kind, days in lifetimes.items():
+            expiry = node.metric(f'expiry_timestamp_seconds{{kind="{kind}",name=""}}')
+            self.assertAlmostEqual(expiry, time.time() + days * DAY, delta=3600, msg=kind)
+
+    def test_sealed_node_alerts(self):
+        node = self.cluster.leader()
+        self.assert_alert(
+            ("ChanceryNodeSealed", node.health),
+            cause=lambda: self.cluster.cli("seal", "seal", "--socket", node.data / "admin.sock"),
+            check=lambda: self.assertEqual((node.metric("raft_leader"), node.metric("node_lease")), (0, 0)),
+            repair=node.restart,
+        )
+
+    def test_low_disk_alerts(self):
+        node = self.cluster.nodes[1]
+        filler, critical = node.data.parent / "filler", ("ChanceryDiskAlmostFull", node.health)
+        self.assert_alert(
+            ("ChanceryDiskLow", node.health),
+            cause=lambda: run("fallocate", "--length", shutil.disk_usage(node.data).free - 120 * MIB, filler),
+            check=lambda: wait_for(critical, lambda: critical in self.prometheus.firing()),
+            repair=filler.unlink,
+        )
+
+    def test_old_backup_alerts(self):
+        node, moved = self.cluster.nodes[0], self.backups.with_name("moved")
+
+        def replace_directory_with_file():
+            self.backups.rename(moved)
+            self.backups.touch()
+
+        def restore_directory():
+            self.backups.unlink()
+            moved.rename(self.backups)
+
+        self.assert_alert(
+            ("ChanceryBackupOld", node.health),
+            cause=replace_directory_with_file,
+            check=lambda: self.assertGreater(node.metric("backup_failures_total"), 0),
+            repair=restore_directory,
+        )
+
+    def assert_alert(self, alert, cause, check, repair):
+        """Checks that an alert is silent, fires after `cause`, and ends after `repair`."""
+        wait_for(f"{alert} to be silent", lambda: alert not in self.prometheus.firing())
+        step(f"causing {alert[0]}")
+        cause()
+        try:
+            # A backup is old after two intervals of one minute.
+            wait_for(f"{alert} to fire", lambda: alert in self.prometheus.firing(), timeout=240)
+            check()
+        finally:
+            repair()
+        wait_for(f"{alert} to end", lambda: alert not in self.prometheus.firing())
+
+    def make_requests(self):
+        """Makes an encryption, and a call with an invalid credential."""
+        self.curl("/v1/namespaces/default/keys/orders:encrypt", {"plaintext": "aGk="})
+        self.curl("/v1/whoami", None, "-H", "Authorization: Bearer invalid", anonymous=True)
+
+
+class Traces(unittest.TestCase):
+    def test_forwarded_revocation_is_one_trace_on_two_nodes(self):
+        with Cluster() as cluster:
+            receiver = OtlpReceiver(cluster)
+            receiver.start()
+            cluster.config = f"""
+                tracing = {{ url = "{receiver.url()}", sample_ratio = 0 }}
+                journal = {{ file = "{cluster.directory / "journal"}" }}
+            """
+            cluster.form()
+            cluster.cli("key", "create", "payroll")
+            leader = cluster.leader()
+            follower = next(node for node in cluster.nodes if node is not leader)
+            curl = Curl(cluster, follower)
+            trace, client_span = secrets.token_hex(16), secrets.token_hex(8)
+            header = ["-H", f"traceparent: 00-{trace}-{client_span}-01"]
+            self.assertEqual(curl("/v1/namespaces/default/keys/payroll:disable", {}, *header)[0], 200)
+
+            def child(parent, name, node):
+                wanted = {"trace": trace, "parent": parent, "name": name, "instance": node.address}.items()
+                return wait_for(name, lambda: next((s for s in receiver.events() if wanted <= s.items()), None))
+
+            received = child(client_span, "KeyService.DisableKey", follower)
+            forward = child(received["span"], "forward", follower)
+            executed = child(forward["span"], "KeyService.DisableKey", leader)
+            for name in ("commit", "fence", "journal"):
+                self.assertLessEqual(child(executed["span"], name, leader)["nanoseconds"], executed["nanoseconds"])
+            self.assertEqual(received["attributes"], {"chancery.front_end": "http"})
+            self.assertEqual({span["trace"] for span in receiver.events()}, {trace})
+            self.assertNotIn("payroll", receiver.output.read_text())
+
+            step("a refusal over gRPC is an error span")
+            reject = [tools.grpcurl(), "-cacert", curl.ca_file, "-rpc-header", header[1], follower.address]
+            with self.assertRaisesRegex(AssertionError, "Unauthenticated"):
+                run(*reject, "chancery.cluster.v1.ClusterService/WhoAmI")
+            refused = child(client_span, "ClusterService.WhoAmI", follower)
+            self.assertEqual(refused["attributes"], {"chancery.front_end": "grpc", "error.type": "CREDENTIAL_REJECTED"})
+
+            step("requests succeed while the receiver is down")
+            receiver.process.stop()
+            self.assertEqual(curl("/v1/whoami", None, *header)[0], 200)
+            wait_for("dropped spans", lambda: follower.metric("trace_spans_dropped_total"))

@@ -1,0 +1,171 @@
+// Starts a one-node Chancery cluster with its default settings, and connects to it.
+
+package main
+
+import (
+	"crypto"
+	"crypto/tls"
+	"crypto/x509"
+	"os"
+	"slices"
+	"strings"
+)
+
+type chanceryServer struct {
+	node    *process
+	address string
+	schema  schema
+	// rootsPEM has the API root, the trust bundle and the certificate issuer.
+	rootsPEM string
+	// identity and token authenticate the operator whose calls are measured.
+	identity *tls.Config
+	token    string
+	// control is that operator's connection for calls that are not measured.
+	control connection
+
+	otherConnection connection
+	otherRequest    request
+}
+
+// chancerySetup is the admin's commands. Each tenant has an operator with roles in its namespace only.
+var chancerySetup = []string{
+	"init --data-dir chancery --trust-domain example.org --dangerous-unencrypted-key",
+	"namespace update default --max-keys 1000000 --dns-suffix " + dnsSuffix,
+	"key create aes",
+	"key create p256 --algorithm ecdsa-p256-sha-256",
+	"pki issuer create bench --subject CN=bench --self-signed",
+	"pki profile create stored --issuer bench --dns-suffix " + dnsSuffix,
+	"operator enroll app --public-key-file app.pub --role key-user --namespace default",
+	"role grant operators/app key-admin --namespace default",
+	"role grant operators/app entry-admin --namespace default",
+	"role grant operators/app certificate-requester --namespace default",
+	"namespace create other",
+	"key create aes --namespace other",
+	"operator enroll other --public-key-file other.pub --role key-user --namespace other",
+}
+
+func startChancery(work *workspace, program, descriptorsPath string) (*chanceryServer, error) {
+	schema, err := loadSchema(descriptorsPath)
+	if err != nil {
+		return nil, err
+	}
+	addresses, err := freeAddresses(3)
+	if err != nil {
+		return nil, err
+	}
+	version, err := work.run(program, "--version")
+	if err != nil {
+		return nil, err
+	}
+	s := &chanceryServer{address: addresses[0], schema: schema}
+	command := work.command(program, "server", "--data-dir", "chancery", "--seal", "file",
+		"--api-listen", addresses[0], "--peer-listen", addresses[1], "--health-listen", addresses[2])
+	s.node, err = work.start(strings.Replace(version, "chancery", "Chancery", 1), command, func() error {
+		_, err := os.Stat(work.path("chancery/admin.sock"))
+		return err
+	})
+	if err != nil {
+		return nil, err
+	}
+	if err := s.configure(work, program); err != nil {
+		return nil, err
+	}
+	return s, s.authenticate(work)
+}
+
+func (s *chanceryServer) configure(work *workspace, program string) error {
+	cli := func(identity, command string) (string, error) {
+		return work.run(program, append(strings.Fields(command), "--identity", identity)...)
+	}
+	for _, operator := range []string{"app", "other"} {
+		publicKey, err := cli(operator, "operator key create --dangerous-unencrypted-key")
+		if err != nil {
+			return err
+		}
+		if err := os.WriteFile(work.path(operator+".pub"), []byte(publicKey), 0o600); err != nil {
+			return err
+		}
+	}
+	for _, command := range chancerySetup {
+		if _, err := cli("admin", command); err != nil {
+			return err
+		}
+	}
+	// The node creates its CA shortly after `init`.
+	err := work.retry(func() error {
+		_, err := cli("admin", "ca issue server --out first --dns "+dnsName)
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	for _, command := range []string{"ca root", "bundle show --format pem", "pki issuer chain bench"} {
+		roots, err := cli("admin", command)
+		if err != nil {
+			return err
+		}
+		s.rootsPEM += roots + "\n"
+	}
+	return nil
+}
+
+// authenticate connects both operators, and gets the bearer token.
+func (s *chanceryServer) authenticate(work *workspace) (err error) {
+	if s.identity, s.control, err = s.connectOperator(work.path("app")); err != nil {
+		return err
+	}
+	if _, s.otherConnection, err = s.connectOperator(work.path("other")); err != nil {
+		return err
+	}
+	s.otherRequest = s.schema.request(encryptMethod, object{"name": "namespaces/other/keys/aes", "plaintext": plaintext})
+	return work.retry(func() error {
+		response, err := s.call(createTokenMethod, object{"ttl": "3600s"})
+		s.token = response.Token
+		return err
+	})
+}
+
+func (s *chanceryServer) connectOperator(credentialsDir string) (*tls.Config, connection, error) {
+	keyPEM, err := os.ReadFile(credentialsDir + "/operator.key")
+	if err != nil {
+		return nil, nil, err
+	}
+	key, err := x509.ParsePKCS8PrivateKey(fromPEM(string(keyPEM)))
+	if err != nil {
+		return nil, nil, err
+	}
+	// The node identifies an operator by the public key alone.
+	certificate, err := selfSign(key.(crypto.Signer))
+	if err != nil {
+		return nil, nil, err
+	}
+	config := &tls.Config{
+		RootCAs:      certificatePool(s.rootsPEM),
+		Certificates: []tls.Certificate{{Certificate: [][]byte{certificate}, PrivateKey: key}},
+	}
+	conn, err := dialGRPC(s.address, config)
+	return config, conn, err
+}
+
+func (s *chanceryServer) process() *process { return s.node }
+
+func (s *chanceryServer) connect(c benchmarkCase) ([]connection, error) {
+	switch c.protocol {
+	case httpJSON:
+		config := &tls.Config{RootCAs: s.identity.RootCAs}
+		return dialEach(c.callers, func() (connection, error) {
+			return dialHTTP(s.address, config, "Authorization: Bearer "+s.token)
+		})
+	case sharedGRPC:
+		conn, err := dialGRPC(s.address, s.identity)
+		return slices.Repeat([]connection{conn}, c.callers), err
+	default:
+		return dialEach(c.callers, func() (connection, error) { return dialGRPC(s.address, s.identity) })
+	}
+}
+
+func (s *chanceryServer) otherTenant() (connection, request) {
+	return s.otherConnection, s.otherRequest
+}
+
+func (s *chanceryServer) finishTurn() error { return nil }

@@ -1,0 +1,211 @@
+// Formats the results as Markdown, and replaces their sections in docs/BENCHMARKS.md.
+
+package main
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"runtime"
+	"strings"
+	"time"
+)
+
+const (
+	chartFile = "benchmarks-peers.svg"
+	// otherLoadMax is the number of cores that other processes may use before the results are discarded.
+	otherLoadMax = 0.3
+)
+
+type report struct {
+	date time.Time
+	// products has Chancery first, then Vault, then any others.
+	products []product
+	rows     []row
+}
+
+type product struct {
+	version    string
+	idleMemory memory
+}
+
+type row struct {
+	benchmarkCase
+	chancery, vault, unauditedVault turns
+}
+
+// comparison is one line of the summary table and of the chart.
+type comparison struct {
+	name, chancery, peer string
+	// ratio is above 1 if Chancery is better. unauditedRatio compares it with Vault without an audit device, or is 0.
+	ratio, unauditedRatio float64
+	// target is "" if there is none.
+	target      string
+	meetsTarget bool
+}
+
+// write replaces the chart, and the generated sections of BENCHMARKS.md.
+func (r report) write(docsDir string) error {
+	path := filepath.Join(docsDir, "BENCHMARKS.md")
+	content, err := os.ReadFile(path)
+	if err != nil {
+		return err
+	}
+	image := fmt.Sprintf("\n![A bar chart of the ratios in the table above](%s)\n", chartFile)
+	text, err := replaceSection(string(content), "peers", r.summary()+image)
+	if err == nil {
+		text, err = replaceSection(text, "peer details", r.details())
+	}
+	if err != nil {
+		return fmt.Errorf("%s: %w", path, err)
+	}
+	if err := os.WriteFile(filepath.Join(docsDir, chartFile), []byte(chart(r.comparisons())), 0o644); err != nil {
+		return err
+	}
+	return os.WriteFile(path, []byte(text), 0o644)
+}
+
+func (r report) summary() string {
+	var text, versions = &strings.Builder{}, []string{}
+	for _, product := range r.products {
+		versions = append(versions, product.version)
+	}
+	fmt.Fprintf(text, "%s; %s.\n%d cores (%s), shared with the load generator.\n", strings.Join(versions, ", "),
+		r.date.Format(time.DateOnly), runtime.NumCPU(), processorName())
+	text.WriteString("A ratio above 1 means that Chancery is better. Losses and missed targets are bold.\n\n")
+	text.WriteString("| Work | Chancery | Peer | Ratio | Target | Ratio if Vault does not audit |\n")
+	text.WriteString("|---|--:|--:|--:|--:|--:|\n")
+	for _, c := range r.comparisons() {
+		if c.target != "" && !c.meetsTarget {
+			c.target = "**" + c.target + ", missed**"
+		}
+		fmt.Fprintf(text, "| %s | %s | %s | %s | %s | %s |\n",
+			c.name, c.chancery, c.peer, ratioCell(c.ratio), c.target, ratioCell(c.unauditedRatio))
+	}
+	return text.String()
+}
+
+func (r report) details() string {
+	text := &strings.Builder{}
+	fmt.Fprintf(text, "Medians of %d turns of %s. Other processes used %.2f cores.\n\n",
+		*rounds, *turnLength, r.otherLoad())
+	text.WriteString("| Work | Server | Calls/s (range) | p99, ms | Server CPU, µs/call | Generator CPU, µs/call " +
+		"| Resident MiB |\n|---|---|--:|--:|--:|--:|--:|\n")
+	for _, row := range r.rows {
+		writeDetails(text, row.name, "Chancery", row.chancery)
+		writeDetails(text, "", "Vault", row.vault)
+		writeDetails(text, "", "Vault, no audit", row.unauditedVault)
+	}
+	text.WriteString("\n| Idle server | Resident MiB | Of which anonymous |\n|---|--:|--:|\n")
+	for _, p := range r.products {
+		fmt.Fprintf(text, "| %s | %.0f | %.0f |\n", p.version, p.idleMemory.resident, p.idleMemory.anonymous)
+	}
+	return text.String()
+}
+
+func (r report) comparisons() []comparison {
+	var all []comparison
+	for _, row := range r.rows {
+		ours, theirs := row.chancery.rate(), row.vault.rate()
+		c := comparison{name: row.name, chancery: thousands(ours) + "/s", peer: thousands(theirs) + "/s",
+			ratio: ours / theirs, unauditedRatio: ours / row.unauditedVault.rate()}
+		if row.target > 0 {
+			c.target, c.meetsTarget = fmt.Sprintf("%g×", row.target), c.ratio >= row.target
+		}
+		all = append(all, c)
+		if row.otherTenant {
+			all = append(all, compareOtherTenant(row))
+		}
+	}
+	ours := r.products[0].idleMemory.resident
+	for i, peer := range r.products[1:] {
+		name, _, _ := strings.Cut(peer.version, " ")
+		c := comparison{name: "Idle memory, against " + name, chancery: fmt.Sprintf("%.0f MiB", ours),
+			peer: fmt.Sprintf("%.0f MiB", peer.idleMemory.resident), ratio: peer.idleMemory.resident / ours}
+		if i == 0 {
+			c.target, c.meetsTarget = fmt.Sprintf("%d MiB", idleMemoryTargetMiB), ours <= idleMemoryTargetMiB
+		}
+		all = append(all, c)
+	}
+	return all
+}
+
+// otherLoad returns the number of cores that other processes used in the median turn.
+func (r report) otherLoad() float64 {
+	var all turns
+	for _, row := range r.rows {
+		all = append(append(append(all, row.chancery...), row.vault...), row.unauditedVault...)
+	}
+	return all.median(func(t turn) float64 { return t.otherLoad })
+}
+
+func compareOtherTenant(row row) comparison {
+	ours, theirs := row.chancery.otherTenantP99(), row.vault.otherTenantP99()
+	format := func(d time.Duration) string { return fmt.Sprintf("%.1f ms", d.Seconds()*1e3) }
+	return comparison{
+		name: "p99 of those encryptions, by another tenant", chancery: format(ours), peer: format(theirs),
+		ratio:          theirs.Seconds() / ours.Seconds(),
+		unauditedRatio: row.unauditedVault.otherTenantP99().Seconds() / ours.Seconds(),
+		target:         fmt.Sprintf("%d ms", otherTenantP99Target.Milliseconds()),
+		meetsTarget:    ours < otherTenantP99Target,
+	}
+}
+
+func writeDetails(text *strings.Builder, work, server string, t turns) {
+	rates := t.sorted(func(t turn) float64 { return t.rate })
+	fmt.Fprintf(text, "| %s | %s | %s (%s to %s) | %.1f | %.0f | %.0f | %.0f |\n",
+		work, server, thousands(t.rate()), thousands(rates[0]), thousands(rates[len(rates)-1]),
+		t.median(func(t turn) float64 { return t.p99 })*1e3,
+		t.median(func(t turn) float64 { return t.serverCPU })*1e6,
+		t.median(func(t turn) float64 { return t.generatorCPU })*1e6,
+		t.median(func(t turn) float64 { return t.residentMiB }))
+}
+
+// replaceSection replaces the text between the comments that mark the named section.
+func replaceSection(text, name, content string) (string, error) {
+	start, end := fmt.Sprintf("<!-- begin %s -->\n", name), fmt.Sprintf("<!-- end %s -->\n", name)
+	before, rest, _ := strings.Cut(text, start)
+	_, after, found := strings.Cut(rest, end)
+	if !found {
+		return "", fmt.Errorf("the lines %q and %q are missing", start, end)
+	}
+	return before + start + "\n" + content + "\n" + end + after, nil
+}
+
+func ratioCell(ratio float64) string {
+	switch {
+	case ratio == 0:
+		return ""
+	case ratio < 1:
+		return "**" + formatRatio(ratio) + "**"
+	default:
+		return formatRatio(ratio)
+	}
+}
+
+// formatRatio rounds down, so that a ratio that misses a target does not appear to meet it.
+func formatRatio(ratio float64) string {
+	if ratio < 1 {
+		return fmt.Sprintf("%.2f×", float64(int(ratio*100))/100)
+	}
+	return fmt.Sprintf("%.1f×", float64(int(ratio*10))/10)
+}
+
+// thousands rounds a value and separates its thousands with commas.
+func thousands(value float64) string {
+	digits := fmt.Sprintf("%.0f", value)
+	for i := len(digits) - 3; i > 0; i -= 3 {
+		digits = digits[:i] + "," + digits[i:]
+	}
+	return digits
+}
+
+func processorName() string {
+	info, _ := os.ReadFile("/proc/cpuinfo")
+	for line := range strings.Lines(string(info)) {
+		if key, value, _ := strings.Cut(line, ":"); strings.TrimSpace(key) == "model name" {
+			return strings.TrimSpace(value)
+		}
+	}
+	return runtime.GOARCH
+}

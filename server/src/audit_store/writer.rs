@@ -33,7 +33,7 @@ const BUSY_BATCH_PAUSE: Duration = Duration::from_micros(100);
 /// progress, and the maximum delay.
 ///
 /// Any other kind of record ends the wait and shares the sync. Without the delay, the syncs of a mass renewal would
-/// take disk time from encryption requests (ADR 0019).
+/// take disk time from encryption requests (ADR 0038).
 pub(super) const ISSUANCE_DELAY: (Duration, Duration) = (Duration::from_micros(25), Duration::from_micros(2_500));
 
 /// Tells a caller that its records are durable, with the index of the first.

@@ -79,9 +79,6 @@ impl AuditScope<'_> {
     /// Updates the request metrics without writing an audit record. Call it directly when `apply` writes the record or
     /// the caller is unauthenticated.
     pub(crate) fn record_metrics<T>(&self, result: &Result<T, Refusal>) {
-        if result.is_ok() {
-            self.node.signers.record_served(self.action);
-        }
         let outcome = result.as_ref().map_or_else(|refusal| outcome(refusal.reason).as_str(), |_| "allow");
         self.node.metrics.record_request(self.action, outcome, self.started.elapsed());
     }

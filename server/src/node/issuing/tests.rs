@@ -1,4 +1,4 @@
-//! Tests the signing pools with real threads, and the rate limiter with a simulated clock.
+//! Tests the signing queue with real threads.
 
 use std::sync::mpsc;
 use std::time::Duration;
@@ -54,28 +54,17 @@ async fn queue_is_fair_and_bounded() {
     submit(&signers, 0, || ()).await.expect("permits are released");
 }
 
-#[test]
-fn throttles_only_while_serving_other_traffic() {
-    let start = Instant::now();
-    let (limiter, at) = (RateLimiter::new(2, start), |micros| start + Duration::from_micros(micros));
-    let next = |due, requests, now| limiter.micros_since_start(limiter.next_batch_start(at(due), requests, at(now)));
-    assert_eq!(next(0, 8, 0), 0, "no throttling without other traffic");
-    limiter.record_other_traffic(start);
-    assert_eq!([next(0, 0, 0), next(0, 1, 0), next(500, 4, 500)], [0, 500, 2_500]);
-    assert_eq!(next(2_500, 4, 4_000), 4_500, "a late start is caught up");
-    assert_eq!(next(4_500, 4, 900_000), 900_000, "catching up is limited");
-    assert_eq!(next(1_000_000, 8, 1_000_000), 1_000_000, "throttling has expired");
-}
-
 #[tokio::test]
-async fn request_burst_is_rate_limited() {
-    let (start, signers) = (Instant::now(), Signers::with_cores(1).expect("threads start"));
-    signers.record_served(Action::IssueSvid);
-    assert!(!signers.rate_limiter.is_throttled(Instant::now()), "issuance does not count as other traffic");
-    signers.record_served(Action::Encrypt);
-    let wave = (0..50 + THROTTLED_BATCH_MAX).map(|_| submit(&signers, 0, || ()));
-    futures::future::try_join_all(wave).await.expect("all requests succeed");
-    assert!(start.elapsed() >= Duration::from_millis(50), "one request per millisecond");
+async fn requests_use_every_core() {
+    let (signers, (started_tx, started)) = (Signers::with_cores(2).expect("threads start"), mpsc::channel());
+    let mut releases = Vec::new();
+    for _ in 0..2 {
+        let ((release, release_rx), started_tx) = (mpsc::channel::<()>(), started_tx.clone());
+        let mut request = Box::pin(submit(&signers, 0, move || (started_tx.send(()), release_rx.recv())));
+        assert!(request.as_mut().now_or_never().is_none());
+        started.recv_timeout(Duration::from_secs(60)).expect("the request starts while the other one blocks a thread");
+        releases.push(release);
+    }
 }
 
 #[tokio::test]
@@ -87,13 +76,9 @@ async fn panic_fails_only_its_own_request() {
 }
 
 #[tokio::test]
-async fn signers_use_low_priority_and_exit_on_drop() {
-    let niceness = || rustix::process::getpriority_process(None).expect("reads priority");
-    let (own_niceness, signers) = (niceness(), Signers::with_cores(4).expect("threads"));
-    assert_eq!(submit(&signers, 0, niceness).await, Ok(own_niceness), "normal priority without other traffic");
-    signers.rate_limiter.record_other_traffic(Instant::now() + Duration::from_secs(3_600));
-    assert_eq!((submit(&signers, 0, niceness).await, niceness()), (Ok(NICENESS), own_niceness));
-    let threads = Arc::downgrade(&signers.rate_limiter);
+async fn threads_exit_on_drop() {
+    let signers = Signers::with_cores(4).expect("threads start");
+    let threads = Arc::downgrade(&signers.queue);
     drop(signers);
     let exited = async {
         while threads.strong_count() > 0 {

@@ -52,7 +52,7 @@ pub(super) fn mount(node: &Arc<Node>, json_api: Router, budget: MemoryBudget) ->
     let public_origin = node.config.console.origin.clone().filter(|origin| origin.starts_with("https://"));
     let console = new_console(node, Listener::Tls { public_origin });
     let mounted = Mounted { node: Arc::clone(node), router: console.clone().into_router(), console, budget };
-    json_api.layer(from_fn_with_state(mounted, divert))
+    json_api.layer(from_fn_with_state(Arc::new(mounted), divert))
 }
 
 /// Serves only the console, without TLS, until the node stops. Its connections count toward the API port's limit.
@@ -73,7 +73,6 @@ fn new_console(node: &Arc<Node>, listener: Listener) -> Console {
 }
 
 /// The console on the API port.
-#[derive(Clone)]
 struct Mounted {
     node: Arc<Node>,
     console: Console,
@@ -82,7 +81,7 @@ struct Mounted {
 }
 
 /// Routes requests for the console's paths to the console. It gets the client's address, but not its certificate.
-async fn divert(State(mounted): State<Mounted>, mut request: Request, next: Next) -> Response {
+async fn divert(State(mounted): State<Arc<Mounted>>, mut request: Request, next: Next) -> Response {
     if !::console::serves(request.uri().path()) {
         return next.run(request).await;
     }
@@ -103,7 +102,7 @@ async fn divert(State(mounted): State<Mounted>, mut request: Request, next: Next
     if let Some(connection) = request.extensions_mut().remove::<ApiConnection>() {
         request.extensions_mut().insert(ConnectInfo(connection.source));
     }
-    mounted.router.oneshot(request).await.into_response()
+    mounted.router.clone().oneshot(request).await.into_response()
 }
 
 struct NodeBackend {

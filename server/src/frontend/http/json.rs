@@ -99,14 +99,19 @@ fn set_field(message: &mut DynamicMessage, path: &str, text: &str) -> Result<(),
             _ => Err(invalid(format!("unknown parameter `{path}`: `{name}` has no fields"))),
         };
     }
-    let mut json = match (field.kind(), text.parse::<bool>()) {
-        (Kind::Bool, Ok(flag)) => serde_json::Value::from(flag),
-        _ => serde_json::Value::from(text),
+    let value = match field.kind() {
+        Kind::String if !field.is_list() => Value::String(text.to_owned()),
+        kind => {
+            let mut json = match (kind, text.parse::<bool>()) {
+                (Kind::Bool, Ok(flag)) => serde_json::Value::from(flag),
+                _ => serde_json::Value::from(text),
+            };
+            if field.is_list() {
+                json = vec![json].into();
+            }
+            deserialize(descriptor, serde_json::json!({ name: json }))?.get_field(&field).into_owned()
+        }
     };
-    if field.is_list() {
-        json = vec![json].into();
-    }
-    let value = deserialize(descriptor, serde_json::json!({ name: json }))?.get_field(&field).into_owned();
     let is_set = message.has_field(&field);
     match (message.get_field_mut(&field), value) {
         (Value::List(items), Value::List(more)) => items.extend(more),

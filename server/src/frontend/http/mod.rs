@@ -31,7 +31,7 @@ use types::{FrontEnd, Reason, Refusal};
 
 pub(super) use self::connection::serve_http1;
 use self::error::HttpError;
-use self::route::Route;
+use self::route::{Route, split_verb};
 use super::listener::ApiConnection;
 use super::memory_budget::{CALL_OVERHEAD_BYTES, MemoryBudget};
 use crate::node::Node;
@@ -179,9 +179,9 @@ impl HttpApi {
 type Match<'a> = (&'a Route, Vec<(&'static str, String)>);
 
 fn find_route<'a>(routes: &'a [Route], method: &Method, path: &str) -> Result<Match<'a>, HttpError> {
-    let mut allowed = Vec::new();
+    let (mut allowed, path_and_verb) = (Vec::new(), split_verb(path));
     for route in routes {
-        match route.match_path(path) {
+        match route.match_path(path_and_verb) {
             Some(fields) if route.method == method => return Ok((route, fields)),
             Some(_) => allowed.push(route.method.as_str()),
             None => {}

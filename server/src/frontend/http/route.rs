@@ -74,9 +74,10 @@ impl Route {
         !self.verb.is_empty() && self.verb == split_verb(path).1
     }
 
-    /// If `path` matches, returns the request fields that it sets, with their percent-decoded values.
-    pub(super) fn match_path(&self, path: &str) -> Option<Vec<(&'static str, String)>> {
-        let (path, verb) = split_verb(path.strip_prefix('/')?);
+    /// If the result of [`split_verb`] matches, returns the request fields that it sets, with their percent-decoded
+    /// values.
+    pub(super) fn match_path(&self, (path, verb): (&str, &str)) -> Option<Vec<(&'static str, String)>> {
+        let path = path.strip_prefix('/')?;
         if verb != self.verb || path.split('/').count() != self.segments.len() {
             return None;
         }
@@ -89,7 +90,7 @@ impl Route {
             // An encoded slash would let the decoded name differ from the path that a proxy checked.
             let text = Some(percent_decode_str(text).decode_utf8_lossy()).filter(|text| !text.contains('/'))?;
             match fields.last_mut() {
-                Some((last, value)) if *last == field => *value = format!("{value}/{text}"),
+                Some((last, value)) if *last == field => value.extend(["/", &*text]),
                 _ => fields.push((field, text.into_owned())),
             }
         }
@@ -124,7 +125,8 @@ impl Route {
     }
 }
 
-fn split_verb(path: &str) -> (&str, &str) {
+/// Splits a path at the colon before its custom verb, which is empty if there is none.
+pub(super) fn split_verb(path: &str) -> (&str, &str) {
     path.rsplit_once(':').unwrap_or((path, ""))
 }
 

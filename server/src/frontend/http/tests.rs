@@ -80,7 +80,7 @@ fn routes_are_unique_and_name_existing_fields() {
         let (path, _) = route.openapi_path();
         assert!(seen.insert(format!("{} {path}", route.method)), "{path} is bound twice");
         let example = path.split(['{', '}']).enumerate().map(|(i, part)| if i % 2 == 1 { "1" } else { part });
-        let fields = route.match_path(&example.collect::<String>()).expect("matches its own path");
+        let fields = route.match_path(split_verb(&example.collect::<String>())).expect("matches its own path");
         let body: &[u8] = if route.has_body() { b"{}" } else { b"" };
         json::decode_request(&route, &fields, "", body).unwrap_or_else(|error| panic!("{path}: {error}"));
         assert!(route.body_field.is_none_or(|name| route.rpc.input().get_field_by_name(name).is_some()), "{path}");

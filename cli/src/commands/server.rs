@@ -21,7 +21,7 @@ use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::process::log_reload;
 use crate::process::log_reload::FilterHandle;
-use crate::process::{private_memory, stdin_closed};
+use crate::process::{huge_pages, private_memory, stdin_closed};
 
 /// Arguments of `server`. Settings can also come from the configuration file or from `CHANCERY_…` environment
 /// variables.
@@ -147,6 +147,7 @@ pub(crate) enum LogFormatArg {
 /// Runs the node.
 pub(crate) async fn run(args: ServerArgs) -> Result<(), Failure> {
     private_memory::protect()?;
+    huge_pages::disable();
     let until_stdin_closes = args.until_stdin_closes;
     let format = args.log_format.map(|arg| match arg {
         LogFormatArg::Text => LogFormat::Text,

@@ -1,5 +1,6 @@
 //! Process setup for the long-running commands, `server` and `agent`.
 
+pub(crate) mod huge_pages;
 pub(crate) mod log_reload;
 pub(crate) mod private_memory;
 

@@ -1,5 +1,5 @@
 # Target names are a stable interface. Do not rename them.
-.PHONY: verify test-slow check-macos deny fix proto programs interop acceptance baseline bench bench-detection bench-fleet bench-nab chaos power-cut sim sim-build sim-plants fuzz fuzz-build
+.PHONY: verify test-slow check-macos deny fix proto programs interop acceptance baseline bench bench-peers bench-detection bench-fleet bench-nab chaos power-cut sim sim-build sim-plants fuzz fuzz-build
 
 # Binaries use the release profile by default. PROFILE=dev reuses the `cargo test` build: it also selects a test target,
 # so that libraries get the same features as in that build.
@@ -137,6 +137,21 @@ bench:
 bench-fleet:
 	$(if $(CHANCERY_BENCH_BIN),,$(BUILD) --bin bench --package bench)
 	$(or $(CHANCERY_BENCH_BIN),$(BUILT)/bench) --fleet $(FLEET_ARGS)
+
+# Compares one node with Vault, and writes the first table and the chart of docs/BENCHMARKS.md, which also describes the
+# variables. Requires Go. Installs Vault under target/ with micromamba, unless VAULT_BIN is set.
+VAULT_VERSION = 2.0.1
+VAULT_PREFIX = $(CURDIR)/target/tools/vault-$(VAULT_VERSION)
+VAULT_BIN ?= $(VAULT_PREFIX)/bin/vault
+bench-peers: $(VAULT_BIN)
+	$(if $(CHANCERY_BIN),,cargo build --locked --profile dist --bin chancery)
+	GOMODCACHE=$(CURDIR)/target/acceptance/go/mod GOCACHE=$(CURDIR)/target/acceptance/go/cache CGO_ENABLED=0 \
+		go -C bench/peers build -modcacherw -buildvcs=false -o $(CURDIR)/target/tools/peers
+	target/tools/peers -repository . -chancery $(abspath $(or $(CHANCERY_BIN),target/dist/chancery)) \
+		-vault $(abspath $(VAULT_BIN)) $(if $(SPIRE_SERVER_BIN),-spire-server $(abspath $(SPIRE_SERVER_BIN))) $(PEERS_ARGS)
+
+$(VAULT_PREFIX)/bin/vault:
+	micromamba create --quiet --yes --prefix $(VAULT_PREFIX) -c conda-forge vault=$(VAULT_VERSION)
 
 # Scores the detectors on ten simulated 14-day runs with held-out attacks, then measures their capacity
 # (docs/BENCHMARKS.md). While changing a detector, use DETECTION_ARGS="--set tuning --runs 3 --verbose" instead.

@@ -35,7 +35,7 @@ func dialEach(count int, dial func() (connection, error)) ([]connection, error) 
 	return connections, nil
 }
 
-// grpcConnection uses grpc-go with its default settings. Callers can share it.
+// grpcConnection can be shared by callers.
 type grpcConnection struct{ *grpc.ClientConn }
 
 func dialGRPC(address string, config *tls.Config) (connection, error) {

@@ -31,6 +31,7 @@ const CONNECTIONS: usize = 4;
 const LOWEST_PRIORITY: i32 = 19;
 /// Performance targets.
 const BURST_S_MAX: f64 = 60.0;
+const OTHER_TENANT_P99_MS_MAX: f64 = 10.0;
 const PROPAGATION_MS_MAX: f64 = 1_000.0;
 const QUARANTINE_MS_MAX: f64 = 2_000.0;
 const MEMORY_MIB_MAX: f64 = 200.0;
@@ -133,10 +134,12 @@ async fn measure_renewal_burst(cluster: &Cluster, bench_config: BenchConfig) -> 
     let peak = peak_mib(cluster).await?;
     let idle_latencies = [before, sample_idle_latency(&encrypt, cluster, bench_config.window * 10).await?].concat();
     let name = format!("a burst of {} renewals", bench_config.renewals);
+    let latency_name = format!("Encrypt in another namespace during {name}, p99");
     Ok(vec![
         limit_row(&name, elapsed.as_secs_f64(), "s", BURST_S_MAX),
+        limit_row(&latency_name, percentile(&burst_latencies, 99), "ms", OTHER_TENANT_P99_MS_MAX),
         Row {
-            name: format!("Encrypt in another namespace during {name}, p99"),
+            name: latency_name,
             value: percentile(&burst_latencies, 99),
             unit: "ms",
             baseline: "idle, before and after".to_owned(),

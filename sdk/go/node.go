@@ -19,6 +19,10 @@ var reconnect = grpc.ConnectParams{
 	MinConnectTimeout: 10 * time.Second,
 }
 
+// windowBytes is the HTTP/2 flow control window. Without a fixed size, gRPC follows responses with pings that estimate
+// the bandwidth, which doubles the round trips of a connection with one call at a time.
+const windowBytes = 4 << 20
+
 type node struct {
 	address string
 
@@ -46,7 +50,8 @@ func (n *node) acquire(credential credential) (*connection, error) {
 	if config := credential.tlsConfig(); n.current == nil || n.current.tls != config {
 		// With passthrough, every connection attempt resolves the name again.
 		channel, err := grpc.NewClient("passthrough:///"+n.address,
-			grpc.WithTransportCredentials(credentials.NewTLS(config)), grpc.WithConnectParams(reconnect))
+			grpc.WithTransportCredentials(credentials.NewTLS(config)), grpc.WithConnectParams(reconnect),
+			grpc.WithStaticStreamWindowSize(windowBytes), grpc.WithStaticConnWindowSize(windowBytes))
 		if err != nil {
 			return nil, invalidArgument("cannot use the address %q: %v", n.address, err)
 		}

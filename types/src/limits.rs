@@ -38,17 +38,14 @@ pub const RANDOM_BYTES_MAX: usize = 1_024;
 pub const CRYPTO_STREAMS_MAX: usize = 256;
 /// Maximum number of concurrent encryption and decryption streams per caller on a node.
 pub const CRYPTO_STREAMS_PER_CALLER_MAX: usize = 64;
-/// Maximum number of queued signing requests per node. At about 2,000 signatures per second, the last one waits half a
-/// second, or longer under CPU contention.
+/// Maximum number of queued signing requests per node. At a few thousand signatures per second, the last one waits less
+/// than a second.
 pub const ISSUANCE_QUEUE_MAX: usize = 1_024;
 /// Maximum number of queued signing requests per caller.
 pub const ISSUANCE_QUEUE_PER_CALLER_MAX: usize = 256;
 /// A namespace may add a signing request only while it has fewer queued than this factor times the queue's free
 /// capacity. One namespace alone can queue 768 requests, which leaves space for others.
 pub const ISSUANCE_QUEUE_NAMESPACE_RATIO: usize = 3;
-/// Number of certificates and JWTs that a node signs per second per core while it also serves other requests. Two cores
-/// renew 100,000 SVIDs within a minute and leave the remaining CPU time to other work.
-pub const ISSUANCE_RATE_PER_CORE: u32 = 1_000;
 /// An encryption or decryption stream is closed if the client neither sends nor reads for this long.
 pub const CRYPTO_STREAM_IDLE_TIMEOUT: Millis = Millis::from_secs(60);
 /// Minimum length of an imported HMAC key: 128 bits.

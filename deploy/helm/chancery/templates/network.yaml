@@ -1,0 +1,45 @@
+# The Services and the NetworkPolicy of the nodes.
+{{- $name := .Release.Name }}
+{{- $labels := include "chancery.labels" (list . "node") }}
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ $name }}
+  namespace: {{ .Release.Namespace }}
+  labels: {{ $labels }}
+  annotations: {{ toJson .Values.service.annotations }}
+spec:
+  type: {{ .Values.service.type }}
+  selector: {{ $labels }}
+  ports: [{ name: api, port: 7443 }]
+{{- range until (int .Values.nodes.replicas) }}
+---
+# Each node has its own Service, whose address outlives the pod. The name from a headless Service would lead to the old
+# pod's address for as long as DNS caches it.
+apiVersion: v1
+kind: Service
+metadata: { name: {{ $name }}-{{ . }}, namespace: {{ $.Release.Namespace }}, labels: {{ $labels }} }
+spec:
+  # A node becomes ready only after its peers have reached it.
+  publishNotReadyAddresses: true
+  selector: { statefulset.kubernetes.io/pod-name: {{ $name }}-{{ . }} }
+  ports: [{ name: api, port: 7443 }, { name: peer, port: 7444 }]
+{{- end }}
+{{- if .Values.networkPolicy.enabled }}
+---
+# Allows the API port from anywhere and the peer port from the nodes. Network policies do not block the kubelet.
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata: { name: {{ $name }}, namespace: {{ .Release.Namespace }}, labels: {{ $labels }} }
+spec:
+  podSelector: { matchLabels: {{ $labels }} }
+  policyTypes: [Ingress]
+  ingress:
+    - ports: [{ port: 7443 }]
+    - from: [{ podSelector: { matchLabels: {{ $labels }} } }]
+      ports: [{ port: 7444 }]
+    {{- with .Values.networkPolicy.metricsFrom }}
+    - from: {{ toJson . }}
+      ports: [{ port: 7445 }]
+    {{- end }}
+{{- end }}

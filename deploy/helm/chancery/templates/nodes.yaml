@@ -1,0 +1,147 @@
+# The nodes, their configuration and their permissions. These pods satisfy the `restricted` Pod Security Standard.
+{{- include "chancery.validate" . }}
+{{- $name := .Release.Name }}
+{{- $labels := include "chancery.labels" (list . "node") }}
+{{- $config := include "chancery.nodeConfig" . }}
+apiVersion: apps/v1
+kind: StatefulSet
+metadata: { name: {{ $name }}, namespace: {{ .Release.Namespace }}, labels: {{ $labels }} }
+spec:
+  replicas: {{ .Values.nodes.replicas }}
+  serviceName: {{ $name }}
+  # Start all pods together, because none is ready without a quorum.
+  podManagementPolicy: Parallel
+  # Lets clients reconnect to an updated node before the next one stops.
+  minReadySeconds: 5
+  selector: { matchLabels: {{ $labels }} }
+  template:
+    metadata:
+      labels: {{ $labels }}
+      annotations: {{ merge (dict "checksum/config" (sha256sum $config)) .Values.nodes.podAnnotations | toJson }}
+    spec:
+      {{- include "chancery.pod" (list . .Values.nodes) | nindent 6 }}
+      serviceAccountName: {{ $name }}
+      affinity:
+        podAntiAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            - { topologyKey: kubernetes.io/hostname, labelSelector: { matchLabels: {{ $labels }} } }
+      topologySpreadConstraints:
+        - topologyKey: topology.kubernetes.io/zone
+          maxSkew: 1
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector: { matchLabels: {{ $labels }} }
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 10001
+        runAsGroup: 10001
+        fsGroup: 10001
+        # `Always` would make the files accessible to the group on every start, and the node would reject them.
+        fsGroupChangePolicy: OnRootMismatch
+        seccompProfile: { type: RuntimeDefault }
+      containers:
+        - name: chancery
+          {{- include "chancery.image" . | nindent 10 }}
+          args:
+            - server
+            - --config=/etc/chancery/chancery.toml
+            - --wait-for-token
+            - --restored-dir=/var/lib/chancery/restored
+          # These are variables so that they also apply to the commands of `kubectl exec`.
+          env:
+            - { name: POD_NAME, valueFrom: { fieldRef: { fieldPath: metadata.name } } }
+            # A subdirectory, because the group can access the volume's root, which a node rejects.
+            - { name: CHANCERY_DATA_DIR, value: /var/lib/chancery/node }
+            - { name: CHANCERY_API_ADVERTISE, value: "$(POD_NAME).{{ .Release.Namespace }}.svc:7443" }
+            - { name: CHANCERY_PEER_ADVERTISE, value: "$(POD_NAME).{{ .Release.Namespace }}.svc:7444" }
+            {{- range .Values.nodes.env }}
+            - {{ toJson . }}
+            {{- end }}
+          envFrom: {{ toJson .Values.nodes.envFrom }}
+          ports:
+            - { name: api, containerPort: 7443 }
+            - { name: peer, containerPort: 7444 }
+            - { name: health, containerPort: 7445 }
+          # Ready if the node can serve requests: it has joined, and is not sealed, drained or partitioned.
+          readinessProbe: { httpGet: { path: /readyz, port: health }, periodSeconds: 2, timeoutSeconds: 2 }
+          # Allows one minute, so that a slow disk does not cause a restart.
+          livenessProbe: { httpGet: { path: /healthz, port: health }, timeoutSeconds: 5, failureThreshold: 6 }
+          resources: {{ toJson .Values.nodes.resources }}
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: { drop: [ALL] }
+          volumeMounts:
+            - { name: data, mountPath: /var/lib/chancery }
+            - { name: config, mountPath: /etc/chancery, readOnly: true }
+            {{- if .Values.seal.existingSecret }}
+            - { name: seal, mountPath: /secrets, readOnly: true }
+            {{- end }}
+            {{- if .Values.backup.existingClaim }}
+            - { name: backups, mountPath: /backups }
+            {{- end }}
+            {{- if .Values.journal.existingClaim }}
+            - { name: journal, mountPath: /journal }
+            {{- end }}
+            {{- range .Values.nodes.volumeMounts }}
+            - {{ toJson . }}
+            {{- end }}
+      volumes:
+        - { name: config, configMap: { name: {{ $name }} } }
+        {{- with .Values.seal.existingSecret }}
+        - name: seal
+          # A node rejects the default mode, 0644.
+          secret: { secretName: {{ quote . }}, defaultMode: 0440, items: [{ key: passphrase, path: passphrase }] }
+        {{- end }}
+        {{- with .Values.backup.existingClaim }}
+        - { name: backups, persistentVolumeClaim: { claimName: {{ quote . }} } }
+        {{- end }}
+        {{- with .Values.journal.existingClaim }}
+        - { name: journal, persistentVolumeClaim: { claimName: {{ quote . }} } }
+        {{- end }}
+        {{- range .Values.nodes.volumes }}
+        - {{ toJson . }}
+        {{- end }}
+  volumeClaimTemplates:
+    - metadata: { name: data }
+      spec:
+        accessModes: [ReadWriteOnce]
+        resources: { requests: { storage: {{ .Values.nodes.storage.size }} } }
+        {{- with .Values.nodes.storage.className }}
+        storageClassName: {{ quote . }}
+        {{- end }}
+---
+apiVersion: v1
+kind: ConfigMap
+metadata: { name: {{ $name }}, namespace: {{ .Release.Namespace }}, labels: {{ $labels }} }
+data:
+  chancery.toml: |
+    {{- $config | nindent 4 }}
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata: { name: {{ $name }}, namespace: {{ .Release.Namespace }}, labels: {{ $labels }} }
+spec:
+  maxUnavailable: 1
+  selector: { matchLabels: {{ $labels }} }
+---
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  name: {{ $name }}
+  namespace: {{ .Release.Namespace }}
+  labels: {{ $labels }}
+  annotations: {{ toJson .Values.nodes.serviceAccountAnnotations }}
+---
+# Lets the nodes ask whether an agent's token is still valid.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata: { name: {{ $name }}, labels: {{ $labels }} }
+rules:
+  - { apiGroups: [authentication.k8s.io], resources: [tokenreviews], verbs: [create] }
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRoleBinding
+metadata: { name: {{ $name }}, labels: {{ $labels }} }
+roleRef: { apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: {{ $name }} }
+subjects:
+  - { kind: ServiceAccount, name: {{ $name }}, namespace: {{ .Release.Namespace }} }

@@ -1,0 +1,107 @@
+# The chart's settings. See docs/operate/kubernetes.md.
+
+image:
+  # Required: where you pushed the image.
+  repository: ""
+  # Defaults to the chart's appVersion.
+  tag: ""
+  pullPolicy: IfNotPresent
+  # Names of Secrets.
+  pullSecrets: []
+
+# Required: set `existingSecret` or `awskms.keyId`.
+seal:
+  # A Secret whose key `passphrase` unseals the nodes.
+  existingSecret: ""
+  awskms:
+    keyId: ""
+    # Defaults to the region in the key's ARN, or AWS_REGION.
+    region: ""
+    endpoint: ""
+
+# Required: `recipients`, and `url` or `existingClaim`.
+backup:
+  # Public keys from `chancery backup keygen`.
+  recipients: []
+  # s3://bucket/prefix
+  url: ""
+  # A ReadWriteMany claim that user 10001 can write. It is mounted at /backups.
+  existingClaim: ""
+  every: 6h
+  keep: 28
+
+# The revocation journal. Required: `url` or `existingClaim`.
+journal:
+  # s3://bucket/prefix
+  url: ""
+  # A ReadWriteMany claim that user 10001 can write, on a file system with locks. It is mounted at /journal.
+  existingClaim: ""
+
+# For backups and the journal in S3. Credentials come from the service account, `nodes.env` or `nodes.envFrom`.
+s3:
+  # An S3-compatible service. Defaults to AWS.
+  endpoint: ""
+  region: ""
+  # The CAs that verify the endpoint, in a volume from `nodes.volumes`.
+  caFile: ""
+
+console:
+  enabled: true
+  # The URL at which browsers reach the API port, if that is through a load balancer.
+  url: ""
+
+# The Service for the API and the console. It leads to the nodes that are ready.
+service:
+  type: ClusterIP
+  annotations: {}
+
+networkPolicy:
+  enabled: true
+  # Peers that may read /metrics on the nodes, such as [{ namespaceSelector: { matchLabels: { name: monitoring } } }].
+  metricsFrom: []
+
+nodes:
+  # 3, 5 or 7. Each needs its own Kubernetes node.
+  replicas: 3
+  storage:
+    # The audit logs use up to 40% of the volume (docs/operate/audit.md).
+    size: 10Gi
+    # Defaults to the cluster's default class.
+    className: ""
+  resources:
+    requests: { cpu: 250m, memory: 512Mi }
+    # Enough to start with one million keys (docs/BENCHMARKS.md).
+    limits: { memory: 2Gi }
+  # More tables for chancery.toml, such as [audit.archive]. See deploy/conf/chancery_full.toml.
+  config: ""
+  # For example eks.amazonaws.com/role-arn.
+  serviceAccountAnnotations: {}
+  podAnnotations: {}
+  env: []
+  envFrom: []
+  volumes: []
+  volumeMounts: []
+  nodeSelector: {}
+  tolerations: []
+  priorityClassName: ""
+
+# The agent and the CSI driver, which run on every Linux node.
+agents:
+  kubeletDir: /var/lib/kubelet
+  # A ConfigMap whose key `ca.crt` verifies the kubelets' serving certificates.
+  kubeletCaConfigMap: kube-root-ca.crt
+  # Whether the agents authorize traffic between services (docs/operate/mesh.md).
+  mesh: true
+  # More tables for agent.toml, such as [limits]. See deploy/conf/agent.toml.
+  config: ""
+  resources:
+    requests: { cpu: 50m, memory: 64Mi }
+    # Enough for 10,000 workloads on one node (docs/BENCHMARKS.md).
+    limits: { memory: 256Mi }
+  csiDriverResources:
+    requests: { cpu: 10m, memory: 32Mi }
+    limits: { memory: 128Mi }
+  podAnnotations: {}
+  nodeSelector: { kubernetes.io/os: linux }
+  tolerations: [{ operator: Exists }]
+  priorityClassName: ""

@@ -7,7 +7,6 @@ WORKDIR /chancery
 COPY . .
 RUN cargo build --profile dist --locked --package cli
 
-# deploy/kubernetes needs a shell: it passes `--join` only if the pod has a join token.
 FROM debian:trixie-slim
 COPY --from=build /chancery/target/dist/chancery /usr/local/bin/chancery
 # Public root CAs, used to verify the bundle endpoints of federated trust domains.

@@ -57,7 +57,7 @@ service:
 
 networkPolicy:
   enabled: true
-  # Peers that may read /metrics on the nodes, such as [{ namespaceSelector: { matchLabels: { name: monitoring } } }].
+  # Peers that may read /metrics, such as [{ namespaceSelector: { matchLabels: { name: monitoring } } }].
   metricsFrom: []
 
 nodes:

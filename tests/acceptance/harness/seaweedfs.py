@@ -14,7 +14,9 @@ class SeaweedFS:
     bucket = "audit"
     credentials = {"AWS_ACCESS_KEY_ID": ACCESS_KEY, "AWS_SECRET_ACCESS_KEY": SECRET_KEY}
 
-    def __init__(self, cluster):
+    def __init__(self, cluster, address="127.0.0.1", enter=()):
+        """`enter` is a prefix that runs a command in the network that has `address`."""
+        self._enter = enter
         data = cluster.directory / "seaweedfs"
         data.mkdir()
         keys = [{"accessKey": ACCESS_KEY, "secretKey": SECRET_KEY}]
@@ -22,8 +24,8 @@ class SeaweedFS:
         config = cluster.write("seaweedfs.json", json.dumps({"identities": [identity]}))
         services = ("master", "volume", "filer", "s3")
         ports = {f"{service}.port{kind}": free_port() for service in services for kind in ("", ".grpc")}
-        self.endpoint = f"http://127.0.0.1:{ports['s3.port']}"
-        command = [tools.seaweedfs(), "server", f"-dir={data}", "-ip=127.0.0.1", "-s3", f"-s3.config={config}"]
+        self.endpoint = f"http://{address}:{ports['s3.port']}"
+        command = [*enter, tools.seaweedfs(), "server", f"-dir={data}", f"-ip={address}", "-s3", f"-s3.config={config}"]
         command += ["-master.volumeSizeLimitMB=64", "-volume.max=100", "-s3.port.iceberg=0"]
         command += [f"-{flag}={port}" for flag, port in ports.items()]
         server = self.process = cluster.spawn("seaweedfs", command, cwd=data, stop_signal=signal.SIGKILL)
@@ -44,4 +46,5 @@ class SeaweedFS:
         signature = ["--aws-sigv4", f"aws:amz:{REGION}:s3", "--user", f"{ACCESS_KEY}:{SECRET_KEY}"]
         signature += ["--header", "x-amz-content-sha256: UNSIGNED-PAYLOAD"]
         url = f"{self.endpoint}/{self.bucket}{path}"
-        return run(tools.require("curl"), "--silent", "--fail-with-body", "--noproxy", "*", *signature, *options, url)
+        curl = [*self._enter, tools.require("curl"), "--silent", "--fail-with-body", "--noproxy", "*"]
+        return run(*curl, *signature, *options, url)

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use chancery_client::proto::ca::v1::attestor::TrustSource;
-use chancery_client::proto::ca::v1::{Attestor, ListAttestorsRequest, SetAttestorRequest};
+use chancery_client::proto::ca::v1::{Attestor, KubernetesTokens, ListAttestorsRequest, SetAttestorRequest};
 use chancery_client::proto::cluster::v1::{CreateJoinTokenRequest, GetStatusRequest, JoinTokenKind, SealStatus};
 use chancery_client::{Client, Config};
 use clap::Args;

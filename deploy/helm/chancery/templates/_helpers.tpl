@@ -99,6 +99,7 @@ addr = [
 {{- end }}
 ]
 attestor = "k8s"
+metrics_listen = "0.0.0.0:7450"
 evidence_token = "/var/run/secrets/chancery/token"
 kubelet_ca = "/var/run/secrets/chancery/kubelet-ca.crt"
 

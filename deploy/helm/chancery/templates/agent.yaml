@@ -34,6 +34,7 @@ spec:
             - { name: CLUSTER, valueFrom: { configMapKeyRef: { name: {{ .Release.Name }}-cluster, key: id } } }
             - { name: CLUSTER_KEY, valueFrom: { configMapKeyRef: { name: {{ .Release.Name }}-cluster, key: key } } }
             - { name: HOST_IP, valueFrom: { fieldRef: { fieldPath: status.hostIP } } }
+          ports: [{ name: metrics, containerPort: 7450 }]
           # Ready while the agent can identify pods and renews their certificates on time (docs/operate/agent.md).
           readinessProbe: { exec: { command: [chancery, agent, health] }, timeoutSeconds: 5 }
           resources: {{ toJson .Values.agents.resources }}

@@ -39,12 +39,11 @@ spec:
           # Kubernetes allows bidirectional mount propagation only in privileged containers.
           securityContext: { privileged: true, runAsUser: 0, runAsGroup: 0, readOnlyRootFilesystem: true }
           volumeMounts:
+            # Read-only, so that the mounts that the driver makes from it are too.
             - { name: socket, mountPath: /run/chancery, readOnly: true }
             - { name: pods, mountPath: {{ $kubelet }}/pods, mountPropagation: Bidirectional }
-            - { name: plugin, mountPath: {{ $kubelet }}/plugins/csi.chancery.internal }
             - { name: registry, mountPath: {{ $kubelet }}/plugins_registry }
       volumes:
         - { name: socket, hostPath: { path: /run/chancery, type: DirectoryOrCreate } }
         - { name: pods, hostPath: { path: {{ $kubelet }}/pods, type: Directory } }
-        - { name: plugin, hostPath: { path: {{ $kubelet }}/plugins/csi.chancery.internal, type: DirectoryOrCreate } }
         - { name: registry, hostPath: { path: {{ $kubelet }}/plugins_registry, type: Directory } }

@@ -1,4 +1,4 @@
-# The Services and the NetworkPolicy of the nodes.
+# The Services and the network policies.
 {{- $name := .Release.Name }}
 {{- $labels := include "chancery.labels" (list . "node") }}
 apiVersion: v1
@@ -42,4 +42,17 @@ spec:
     - from: {{ toJson . }}
       ports: [{ port: 7445 }]
     {{- end }}
+---
+# The agent and the CSI driver serve only metrics and probes on the network.
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata: { name: {{ $name }}-agent, namespace: {{ .Release.Namespace }}, labels: {{ $labels }} }
+spec:
+  podSelector:
+    matchLabels: { app.kubernetes.io/instance: {{ $name }} }
+    matchExpressions: [{ key: app.kubernetes.io/component, operator: In, values: [agent, csi-driver] }]
+  policyTypes: [Ingress]
+  {{- with .Values.networkPolicy.metricsFrom }}
+  ingress: [{ from: {{ toJson . }} }]
+  {{- end }}
 {{- end }}

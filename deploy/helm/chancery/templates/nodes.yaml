@@ -53,6 +53,12 @@ spec:
             - { name: CHANCERY_DATA_DIR, value: /var/lib/chancery/node }
             - { name: CHANCERY_API_ADVERTISE, value: "$(POD_NAME).{{ .Release.Namespace }}.svc:7443" }
             - { name: CHANCERY_PEER_ADVERTISE, value: "$(POD_NAME).{{ .Release.Namespace }}.svc:7444" }
+            {{- range $variable, $value := dict "AWS_ENDPOINT_URL" .Values.s3.endpoint "AWS_REGION" .Values.s3.region
+              "AWS_CA_BUNDLE" .Values.s3.caFile }}
+            {{- if $value }}
+            - { name: {{ $variable }}, value: {{ quote $value }} }
+            {{- end }}
+            {{- end }}
             {{- range .Values.nodes.env }}
             - {{ toJson . }}
             {{- end }}
@@ -73,6 +79,8 @@ spec:
           volumeMounts:
             - { name: data, mountPath: /var/lib/chancery }
             - { name: config, mountPath: /etc/chancery, readOnly: true }
+            # A restore downloads the encrypted backup here.
+            - { name: tmp, mountPath: /tmp }
             {{- if .Values.seal.existingSecret }}
             - { name: seal, mountPath: /secrets, readOnly: true }
             {{- end }}
@@ -87,6 +95,7 @@ spec:
             {{- end }}
       volumes:
         - { name: config, configMap: { name: {{ $name }} } }
+        - { name: tmp, emptyDir: {} }
         {{- with .Values.seal.existingSecret }}
         - name: seal
           # A node rejects the default mode, 0644.

@@ -13,9 +13,9 @@ import subprocess
 import uuid
 from pathlib import Path
 
-from .. import tools
+from .. import kubernetes_tools, tools
 from ..process import run, step, wait_for
-from . import images, install
+from . import images
 
 ADDRESS = "10.99.0.1"
 NODES = ["n1", "n2", "n3"]
@@ -27,11 +27,11 @@ class Kubernetes:
 
     def __init__(self, state):
         self.state = Path(state).resolve()
-        runtime = install.runtime()
-        programs = [runtime / "wrappers", runtime / "usr/bin", runtime / "usr/sbin", install.helm().parent]
+        runtime = kubernetes_tools.runtime()
+        programs = [runtime / "wrappers", runtime / "usr/bin", runtime / "usr/sbin", kubernetes_tools.helm().parent]
         programs += ["/usr/sbin", "/usr/bin", "/sbin", "/bin"]
         self.env = {
-            "PATH": ":".join(map(str, [install.kubernetes(), *programs])),
+            "PATH": ":".join(map(str, [kubernetes_tools.kubernetes(), *programs])),
             "HOME": str(self.state / "home"),
             "KUBECONFIG": str(self.state / "admin.conf"),
             "STATE": str(self.state),
@@ -82,6 +82,10 @@ class Kubernetes:
             for node in NODES:
                 self.on_node(node, "ctr", "--namespace", "k8s.io", "images", "import", archive)
             archive.unlink()
+
+    def tag_image(self, name, new_name):
+        for node in NODES:
+            self.on_node(node, "ctr", "--namespace", "k8s.io", "images", "tag", "--force", name, new_name)
 
     def create_volumes(self, count):
         """Gives each node `count` new volumes of the default storage class."""

@@ -82,6 +82,8 @@ create_user admin admin system:masters
 for number in $(seq "$NODES"); do create_user "n$number" "system:node:n$number" system:nodes; done
 start_control_plane
 for number in $(seq "$NODES"); do start_node "$number"; done
+# The tests reach Services through the first node.
+ip route add 10.96.0.0/16 via 10.99.0.11
 await kubelets_have_requested_certificates
 kubectl get csr -o name | xargs kubectl certificate approve
 kubectl wait --for=condition=Ready node --all --timeout=300s

@@ -2,8 +2,8 @@
 
 import functools
 
-from .. import tools
-from ..process import run
+from . import tools
+from .process import run
 
 KUBERNETES_VERSION = "1.34.3"
 HELM_VERSION = "3.19"

@@ -169,12 +169,6 @@ impl Context {
         Ok(self.credential().await?.config)
     }
 
-    /// Loads the credential that the options select, for a command that connects later.
-    #[cfg(feature = "server")]
-    pub(crate) async fn client_config(&self) -> Result<Config, Failure> {
-        Ok(self.credential().await?.config)
-    }
-
     /// Like [`Self::client`], but also returns the private key. Fails unless the credential is an enrolled key.
     pub(crate) async fn client_and_key(&self) -> Result<(Client, P256Signer), Failure> {
         let Credential { config, signer, .. } = self.credential().await?;

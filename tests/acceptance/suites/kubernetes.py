@@ -11,7 +11,7 @@ from datetime import datetime
 from harness import tools
 from harness.cluster import Cluster
 from harness.kubernetes import NODES, Kubernetes, images
-from harness.process import CommandFailed, step, wait_for
+from harness.process import CommandFailed, run, step, wait_for
 from harness.release import PODS, TIMEOUT, Release, blocks, is_ready, uninstall
 from suites.kubernetes_kms import KmsPlugin, TokenReview  # noqa: F401
 
@@ -115,9 +115,11 @@ class Chart(unittest.TestCase):
         def attests():
             directory = self.scratch.directory / os.urandom(4).hex()
             agent = self.scratch.spawn(directory.name, [*command, "--data-dir", directory, "--socket", directory / "s"])
-            wait_for("a result", lambda: (directory / "s").exists() or "reject" in agent.log.read_text().lower())
+            is_rejected = lambda: "rejected this agent's evidence" in agent.log.read_text()
+            health = [tools.chancery(), "agent", "health", "--socket", directory / "s"]
+            wait_for("a result", lambda: is_rejected() or run(*health))
             agent.stop()
-            return "reject" not in agent.log.read_text().lower()
+            return not is_rejected()
 
         self.assertTrue(attests())
         self.release.kubectl("delete", "pod", pod["name"])

@@ -8,7 +8,7 @@ nodes' Services, the agents' service account and the ConfigMap that it creates f
 {{- if eq (empty .Values.seal.existingSecret) (empty .Values.seal.awskms.keyId) }}
 {{- fail "set exactly one of seal.existingSecret and seal.awskms.keyId" }}
 {{- end }}
-{{- if not .Values.backup.recipients }}{{ fail "set backup.recipients to a key from `chancery backup keygen`" }}{{ end }}
+{{- if not .Values.backup.recipients }}{{ fail "set backup.recipients to a key from `backup keygen`" }}{{ end }}
 {{- range $name := list "backup" "journal" }}
 {{- $values := get $.Values $name }}
 {{- if eq (empty $values.url) (empty $values.existingClaim) }}

@@ -109,8 +109,8 @@ class Chart(unittest.TestCase):
         token = self.scratch.write("token", self.kubernetes.on_node("n3", "cat", path))
         token.chmod(0o600)
         pins = self.release.get("configmap", "chancery-cluster")["data"]
-        command = [*self.kubernetes.enter(), tools.chancery(), "agent", "run", "--attestor=k8s", "--cluster", pins["id"]]
-        command += ["--cluster-key", pins["key"], "--addr", self.release.addresses(), "--evidence-token", token]
+        command = [*self.kubernetes.enter(), tools.chancery(), "agent", "run", "--attestor=k8s", "--evidence-token", token]
+        command += ["--cluster", pins["id"], "--cluster-key", pins["key"], "--addr", self.release.addresses()]
 
         def attests():
             directory = self.scratch.directory / os.urandom(4).hex()
@@ -247,7 +247,8 @@ class Chart(unittest.TestCase):
 
     def test_12_backups_and_journal_go_to_volumes(self):
         release = self.release
-        backups, journal = (self.kubernetes.create_shared_claim("chancery", name, 10001) for name in ("backups", "journal"))
+        backups = self.kubernetes.create_shared_claim("chancery", "backups", 10001)
+        journal = self.kubernetes.create_shared_claim("chancery", "journal", 10001)
         release.write_values(blocks("Use volumes instead of S3", "yaml")[0])
         release.shell(blocks("Upgrade")[0])
         release.wait_until_ready()

@@ -94,14 +94,15 @@ class Kubernetes:
             "apiVersion": "storage.k8s.io/v1", "kind": "StorageClass",
             "metadata": {"name": "local", "annotations": annotations},
             "provisioner": "kubernetes.io/no-provisioner", "volumeBindingMode": "WaitForFirstConsumer",
-        })  # fmt: skip
+        })
         for node in NODES * count:
             name = f"{node}-{uuid.uuid4().hex[:8]}"
             (self.state / node / "lib/volumes" / name).mkdir(parents=True)
             term = {"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "In", "values": [node]}]}
             # Not `hostPath`, to which Kubernetes applies no fsGroup.
             spec = {"local": {"path": f"/var/lib/volumes/{name}"}, "storageClassName": "local"}
-            self._create_volume(name, "ReadWriteOnce", spec | {"nodeAffinity": {"required": {"nodeSelectorTerms": [term]}}})
+            spec["nodeAffinity"] = {"required": {"nodeSelectorTerms": [term]}}
+            self._create_volume(name, "ReadWriteOnce", spec)
 
     def create_shared_claim(self, namespace, name, owner):
         """Creates a claim that every node can mount, and returns its directory."""

@@ -1,4 +1,7 @@
-"""Stops a Kubernetes that the suite left running: `PYTHONPATH=tests/acceptance python3 -m harness.kubernetes stop DIR`."""
+"""Stops a Kubernetes that the suite left running.
+
+Usage: PYTHONPATH=tests/acceptance python3 -m harness.kubernetes stop DIR
+"""
 
 import sys
 

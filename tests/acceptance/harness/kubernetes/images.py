@@ -17,7 +17,8 @@ CHANCERY = "registry.example.org/chancery:0.1.0"
 
 def build(directory):
     """Writes the images as archives, and returns their paths. All but Chancery's stand in for public images."""
-    runtime, paths = kubernetes_tools.runtime(), [directory / f"{name}.tar" for name in ("chancery", "pause", "busybox", "envoy")]
+    runtime = kubernetes_tools.runtime()
+    paths = [directory / f"{name}.tar" for name in ("chancery", "pause", "busybox", "envoy")]
     run(sys.executable, tools.REPOSITORY / "deploy/package/image.py", tools.chancery(), paths[0], CHANCERY, timeout=600)
     pause = {"Entrypoint": ["catatonit", "-P"], "User": "65535:65535"}
     _write(paths[1], "registry.example.org/pause:1", runtime / "usr/bin/catatonit", pause)

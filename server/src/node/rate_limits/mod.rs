@@ -5,6 +5,7 @@ mod account;
 mod rejections;
 #[cfg(test)]
 mod tests;
+mod token_reviews;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -18,12 +19,13 @@ use state::FindingId;
 use types::action::ActionKind;
 use types::limits::{
     ADMIN_AUDIT_RESERVE_BYTES, BATCH_ITEMS_PER_CALL, DISK_CRITICAL_BYTES, DISK_TENANT_STOP_BYTES,
-    THROTTLED_CALLS_PER_SECOND, TOKEN_REVIEWS_PER_SECOND, UNKNOWN_CALLER_READS_PER_SECOND,
+    THROTTLED_CALLS_PER_SECOND, UNKNOWN_CALLER_READS_PER_SECOND,
 };
 use types::{Action, LimitValues, NamespaceName, Principal, Reason, Refusal};
 
 use self::account::{Account, Accounts, Excess, StreamPermit};
 use self::rejections::RejectionCounter;
+use self::token_reviews::TokenReviewLimiter;
 
 /// The delay suggested to a tenant whose share of the audit log allows no records at all.
 const NO_SHARE_RETRY_DELAY: Duration = Duration::from_secs(10);
@@ -40,7 +42,7 @@ pub(crate) struct RateLimits {
     restrictions: RwLock<Restrictions>,
     unknown_caller_reads: RateLimiter,
     /// Limits the TokenReview requests to the Kubernetes API server.
-    pub(crate) token_reviews: RateLimiter,
+    pub(crate) token_reviews: TokenReviewLimiter,
     /// The bucket of each automated response that throttles its subject.
     response_throttles: Mutex<BTreeMap<FindingId, RateLimiter>>,
     /// The rejections that have not been recorded yet.
@@ -126,7 +128,7 @@ impl RateLimits {
             accounts: Accounts::new(configured),
             restrictions: RwLock::default(),
             unknown_caller_reads: RateLimiter::new(UNKNOWN_CALLER_READS_PER_SECOND, UNKNOWN_CALLER_READS_PER_SECOND),
-            token_reviews: RateLimiter::new(TOKEN_REVIEWS_PER_SECOND, TOKEN_REVIEWS_PER_SECOND),
+            token_reviews: TokenReviewLimiter::new(),
             response_throttles: Mutex::default(),
             rejections: RejectionCounter::default(),
         }

@@ -260,14 +260,18 @@ impl Mutation for wire::AttestRequest {
             verify_evidence(&state, self, caller, effective_time(&state))?
         };
         let TrustSource::Kubernetes(source) = &verified.row.attestor.trust_source else { return Ok(()) };
-        let permit = node.rate_limits.token_reviews.try_acquire(1);
-        permit.map_err(|delay| Refusal::rate_limited("too many agents are attesting: try again", delay))?;
+        let permit = node.rate_limits.token_reviews.acquire(caller.source);
+        permit.map_err(|delay| {
+            Refusal::rate_limited("too many attestations are running or have failed: try again", delay)
+        })?;
         let review = Box::pin(token_review::review(&node.config.kubernetes, source, &self.token)).await;
         let review = review.map_err(|reason| {
             tracing::warn!(attestor = %verified.name, reason, "cannot review a Kubernetes token");
             Refusal::new(Reason::NodeNotReady, "the node cannot review Kubernetes tokens: see its log for the reason")
         })?;
-        source.check_review(&self.token, &review).map_err(|reason| rejection(self, caller, &reason))
+        source.check_review(&self.token, &review).map_err(|reason| rejection(self, caller, &reason))?;
+        node.rate_limits.token_reviews.refund(caller.source);
+        Ok(())
     }
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {

@@ -10,7 +10,7 @@ use audit::{Detail, Event, Outcome, Text};
 use types::{Action, Principal, Reason, Refusal, Time};
 
 use crate::backup::destination::Destination;
-use crate::backup::hex;
+use crate::backup::{BackupError, hex};
 use crate::common::clock;
 use crate::node::Node;
 use crate::node::backup::PreparedBackup;
@@ -35,7 +35,8 @@ struct CompletedBackup {
     index: u64,
     bytes: u64,
     body_sha256: [u8; 32],
-    removed: usize,
+    /// How many older backups were deleted. A failure must not repeat the backup, or each retry would add one more.
+    removed: Result<usize, BackupError>,
 }
 
 impl BackupScheduler {
@@ -72,6 +73,11 @@ impl BackupScheduler {
         let outcome = match result {
             Ok(CompletedBackup { name, generation, index, bytes, body_sha256, removed }) => {
                 self.node.metrics.backups.inc();
+                let removed = removed.unwrap_or_else(|error| {
+                    self.node.metrics.backups_failed.inc();
+                    tracing::error!(%error, dir, "cannot delete old backups; trying again after the next backup");
+                    0
+                });
                 tracing::info!(name, bytes, removed, "backup written");
                 event.detail = Detail::new()
                     .text("name", &name)
@@ -108,7 +114,7 @@ impl BackupScheduler {
                 Ok(())
             });
             let name = name.map_err(|error| internal(&error))?;
-            let removed = destination.prune(backup.manifest(), config.keep).map_err(|error| internal(&error))?;
+            let removed = destination.prune(backup.manifest(), config.keep);
             let written = written.ok_or_else(|| internal(&"no backup was written"))?;
             let (generation, index) = (backup.manifest().generation, backup.manifest().index);
             Ok(CompletedBackup {

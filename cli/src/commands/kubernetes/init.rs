@@ -7,7 +7,9 @@ use std::time::Duration;
 
 use chancery_client::proto::ca::v1::attestor::TrustSource;
 use chancery_client::proto::ca::v1::{Attestor, KubernetesTokens, ListAttestorsRequest, SetAttestorRequest};
-use chancery_client::proto::cluster::v1::{CreateJoinTokenRequest, GetStatusRequest, JoinTokenKind, SealStatus};
+use chancery_client::proto::cluster::v1::{
+    CreateJoinTokenRequest, GetStatusRequest, JoinTokenKind, SealStatus, TrustDocument,
+};
 use chancery_client::{Client, Config};
 use clap::Args;
 use serde::Serialize;
@@ -107,13 +109,15 @@ pub(super) async fn run(args: InitArgs, context: &Context) -> Result<(), Failure
             None => context.client_config().await?,
         }
     };
-    let (tunnel, key) = (kubectl.forward(&first.name).await?, config.cluster_key_hash);
+    let pod = first.name.clone();
+    let (tunnel, key) = (kubectl.forward(&pod).await?, config.cluster_key_hash);
     let client = context.connect(Config { endpoints: vec![tunnel.address.clone()], ..config }).await?;
     let status = client.cluster().status(GetStatusRequest {}).await?;
     if new_cluster.trust_domain.as_ref().is_some_and(|name| name.to_string() != status.trust_domain) {
         let message = format!("the cluster already has the trust domain `{}`", status.trust_domain);
         return Err(Failure::new(Exit::Conflict, message).hint("remove --trust-domain"));
     }
+    check_pin(key, &pod, kubectl).await?;
     for join in plan::joins(&pods, &status.nodes, replace)? {
         join_pod(&join, &client, &args, context).await?;
         view.joined.push(join.pod);
@@ -162,6 +166,17 @@ async fn read_node(kubectl: &Kubectl, pod: &str) -> Result<Option<NodeId>, Failu
     }
     let status: SealStatus = decode(&output)?;
     Ok(status.initialized.then_some(NodeId(status.node)))
+}
+
+/// Checks that the admin has pinned the current cluster key. During a compromise recovery the exposed key still
+/// connects, and publishing it would make the agents trust it again.
+async fn check_pin(key: SpkiHash, pod: &str, kubectl: &Kubectl) -> Result<(), Failure> {
+    let document: TrustDocument = decode(&kubectl.step(pod, "trust-document", &[]).await?)?;
+    if SpkiHash(crypto::hash::sha256(&document.cluster_spki)) == key {
+        return Ok(());
+    }
+    Err(Failure::new(Exit::Conflict, "your credentials pin a cluster key that was replaced after a compromise")
+        .hint("run `chancery pin set` first (docs/operate/compromised-node.md)"))
 }
 
 async fn join_pod(join: &Join, client: &Client, args: &InitArgs, context: &Context) -> Result<(), Failure> {

@@ -1,4 +1,4 @@
-// Starts a one-node Chancery cluster with its default settings, and connects to it.
+// Starts a one-node Chancery cluster with a file seal and otherwise default settings, and connects to it.
 
 package main
 
@@ -117,7 +117,8 @@ func (s *chanceryServer) authenticate(work *workspace) (err error) {
 	if _, s.otherConnection, err = s.connectOperator(work.path("other")); err != nil {
 		return err
 	}
-	s.otherRequest = s.schema.request(encryptMethod, object{"name": "namespaces/other/keys/aes", "plaintext": plaintext})
+	fields := object{"name": "namespaces/other/keys/aes", "plaintext": plaintext}
+	s.otherRequest = s.schema.request(encryptMethod, fields)
 	return work.retry(func() error {
 		response, err := s.call(createTokenMethod, object{"ttl": "3600s"})
 		s.token = response.Token

@@ -68,6 +68,7 @@ func runTurn(ctx context.Context, c benchmarkCase, s server) (turn, error) {
 		length *= otherTenantTurnFactor
 	}
 	if c.callsMax > 0 {
+		// The warm-up adds a tenth.
 		callsPerCaller = c.callsMax / *rounds / c.callers * 10 / 11
 	}
 	// Closing the connections also ends calls that get no response.
@@ -82,6 +83,13 @@ func runTurn(ctx context.Context, c benchmarkCase, s server) (turn, error) {
 	// Complete the handshakes and fill the caches.
 	if _, err := drive(connections, work, length/10, callsPerCaller/10); err != nil {
 		return turn{}, err
+	}
+	if c.otherTenant {
+		// Its connection has been idle, and may need a new handshake.
+		conn, first := s.otherTenant()
+		if _, err := conn.call(first); err != nil {
+			return turn{}, err
+		}
 	}
 	before, beforeErr := s.process().cpuTimes()
 	start, stopOtherTenant := time.Now(), func() ([]time.Duration, error) { return nil, nil }

@@ -98,14 +98,16 @@ func run(ctx context.Context) error {
 	}
 
 	fmt.Printf("%s\n%s", report.summary(), report.details())
-	switch {
-	case *only != "":
+	if *only != "" {
 		return nil
-	case report.otherLoad() > otherLoadMax:
-		return fmt.Errorf("other processes used %.2f cores, so no files were changed: run this on an idle machine",
-			report.otherLoad())
 	}
-	return report.write(filepath.Join(*repository, "docs"))
+	if err := report.write(filepath.Join(*repository, "docs")); err != nil {
+		return err
+	}
+	if report.otherLoad() > otherLoadMax {
+		return errors.New("other processes disturbed the results, so do not commit them: run this on an idle machine")
+	}
+	return nil
 }
 
 func selectCases(pattern string) ([]benchmarkCase, error) {

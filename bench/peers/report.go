@@ -13,7 +13,7 @@ import (
 
 const (
 	chartFile = "benchmarks-peers.svg"
-	// otherLoadMax is the number of cores that other processes may use before the results are discarded.
+	// otherLoadMax is the number of cores that other processes may use before the results are marked as unreliable.
 	otherLoadMax = 0.3
 )
 
@@ -66,12 +66,15 @@ func (r report) write(docsDir string) error {
 }
 
 func (r report) summary() string {
-	var text, versions = &strings.Builder{}, []string{}
+	text, versions := &strings.Builder{}, []string{}
 	for _, product := range r.products {
 		versions = append(versions, product.version)
 	}
 	fmt.Fprintf(text, "%s; %s.\n%d cores (%s), shared with the load generator.\n", strings.Join(versions, ", "),
 		r.date.Format(time.DateOnly), runtime.NumCPU(), processorName())
+	if r.otherLoad() > otherLoadMax {
+		fmt.Fprintf(text, "**Unreliable: other processes used %.2f cores.**\n", r.otherLoad())
+	}
 	text.WriteString("A ratio above 1 means that Chancery is better. Losses and missed targets are bold.\n\n")
 	text.WriteString("| Work | Chancery | Peer | Ratio | Target | Ratio if Vault does not audit |\n")
 	text.WriteString("|---|--:|--:|--:|--:|--:|\n")

@@ -5,5 +5,5 @@ description: Key management and SPIFFE certificate authority with a verifiable a
 type: application
 version: 0.1.0
 appVersion: 0.1.0
-# Earlier versions do not name the node in service account tokens.
-kubeVersion: ">=1.30.0-0"
+# With earlier versions, an agent would need `nodes/proxy` to list pods, which also lets it exec into the nodes' pods.
+kubeVersion: ">=1.33.0-0"

@@ -79,13 +79,12 @@ apiVersion: v1
 kind: ServiceAccount
 metadata: { name: {{ $name }}, namespace: {{ .Release.Namespace }}, labels: {{ $labels }} }
 ---
-# Lets the agent list pods through the kubelet. Before Kubernetes 1.33 that needs `nodes/proxy`, which grants far more.
-{{- $resource := ternary "nodes/pods" "nodes/proxy" (semverCompare ">=1.33.0-0" .Capabilities.KubeVersion.Version) }}
+# Lets the agent list pods through the kubelet.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata: { name: {{ $name }}, labels: {{ $labels }} }
 rules:
-  - { apiGroups: [""], resources: [{{ $resource }}], verbs: [get] }
+  - { apiGroups: [""], resources: [nodes/pods], verbs: [get] }
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding

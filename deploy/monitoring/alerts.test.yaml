@@ -393,6 +393,15 @@ tests:
       - expr: count by (job) (ALERTS{alertname="ChanceryAgentMeshPolicyMissing",alertstate="firing"})
         eval_time: 2h
         exp_samples: [{labels: '{job="chancery-bad"}', value: 1}]
+  - name: ChanceryAgentKubeletUnavailable
+    interval: 1m
+    input_series:
+      - {series: 'chancery_agent_kubelet_available{job="chancery-bad"}', values: 0x120}
+      - {series: 'chancery_agent_kubelet_available{job="chancery-ok"}', values: 1x120}
+    promql_expr_test:
+      - expr: count by (job) (ALERTS{alertname="ChanceryAgentKubeletUnavailable",alertstate="firing"})
+        eval_time: 2h
+        exp_samples: [{labels: '{job="chancery-bad"}', value: 1}]
   - name: ChanceryKmsPluginNotReady
     interval: 1m
     input_series:
@@ -400,6 +409,16 @@ tests:
       - {series: 'chancery_kms_plugin_ready{job="chancery-ok"}', values: 1x120}
     promql_expr_test:
       - expr: count by (job) (ALERTS{alertname="ChanceryKmsPluginNotReady",alertstate="firing"})
+        eval_time: 2h
+        exp_samples: [{labels: '{job="chancery-bad"}', value: 1}]
+  - name: ChanceryKmsPluginCredentialExpiring
+    interval: 1m
+    input_series:
+      - {series: 'chancery_kms_plugin_credential_expiry_timestamp_seconds{job="chancery-bad"}', values: 864000x120}
+      - {series: 'chancery_kms_plugin_credential_expiry_timestamp_seconds{job="chancery-ok"}', values: 2500000x120}
+      - {series: 'chancery_kms_plugin_credential_expiry_timestamp_seconds{job="chancery-far"}', values: 0x120}
+    promql_expr_test:
+      - expr: count by (job) (ALERTS{alertname="ChanceryKmsPluginCredentialExpiring",alertstate="firing"})
         eval_time: 2h
         exp_samples: [{labels: '{job="chancery-bad"}', value: 1}]
   - name: ChanceryCsiDriverNotReady

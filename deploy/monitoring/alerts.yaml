@@ -292,6 +292,13 @@ groups:
         annotations:
           summary: "Agent {{ $labels.instance }} has no policies and denies all traffic."
           runbook_url: docs/runbooks/agents.md#chanceryagentmeshpolicymissing
+      - alert: ChanceryAgentKubeletUnavailable
+        expr: chancery_agent_kubelet_available == 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "Agent {{ $labels.instance }} cannot list pods, so new pods get no identity."
+          runbook_url: docs/runbooks/agents.md#chanceryagentkubeletunavailable
       - alert: ChanceryKmsPluginNotReady
         expr: chancery_kms_plugin_ready == 0
         for: 2m
@@ -299,6 +306,13 @@ groups:
         annotations:
           summary: "The Kubernetes KMS plugin {{ $labels.instance }} cannot use its key."
           runbook_url: docs/runbooks/agents.md#chancerykmspluginnotready
+      - alert: ChanceryKmsPluginCredentialExpiring
+        expr: (chancery_kms_plugin_credential_expiry_timestamp_seconds > 0) - time() < 21 * 86400
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "The credential of KMS plugin {{ $labels.instance }} expires in {{ $value | humanizeDuration }}."
+          runbook_url: docs/runbooks/agents.md#chancerykmsplugincredentialexpiring
       - alert: ChanceryCsiDriverNotReady
         expr: chancery_csi_driver_ready == 0
         for: 10m

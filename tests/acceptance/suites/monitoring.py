@@ -104,8 +104,8 @@ class Metrics(ClusterCase):
     def test_every_metric_of_the_alerts_and_the_dashboard_is_scraped(self):
         wanted = metric_names((MONITORING / "alerts.yaml").read_text() + (MONITORING / "dashboard.json").read_text())
         self.assertLessEqual(wanted, documented_metrics())
-        # These need abuse, or a Kubernetes plugin. Unit tests compare the reference with what the code exports.
-        wanted -= {"chancery_rate_limited_total", "chancery_kms_plugin_ready", "chancery_csi_driver_ready"}
+        # These need abuse, or Kubernetes. Unit tests compare the reference with what the code exports.
+        wanted = {name for name in wanted if not re.search("rate_limited|kms_plugin|csi_driver|kubelet", name)}
         self.make_requests()
         for name in wanted:
             wait_for(name, lambda: self.prometheus.query(f"{name} or {name}_count"))

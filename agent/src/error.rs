@@ -8,7 +8,7 @@ use chancery_client::credentials::CredentialsError;
 use chancery_client::join_token::TokenError;
 use chancery_client::private_file::FileError;
 use chancery_client::tls::TlsIdentityError;
-use types::{AttestorName, ClusterId};
+use types::{AttestorName, ClusterId, SpkiHash};
 
 /// An error that stops the agent or prevents it from starting.
 #[derive(Debug, thiserror::Error)]
@@ -86,6 +86,17 @@ pub enum AgentError {
         enrolled: ClusterId,
         /// The cluster in the join token or attestation settings.
         configured: ClusterId,
+    },
+    /// A new agent's join token and its `cluster_key` setting name different cluster keys. One of them may be exposed.
+    #[error(
+        "the join token is for cluster key {token}, but `cluster_key` is {configured}: compare both with `chancery \
+         cluster recovery show-pins` on a node, and replace the outdated one"
+    )]
+    ClusterKeyMismatch {
+        /// The hash in the join token.
+        token: SpkiHash,
+        /// The hash in the settings.
+        configured: SpkiHash,
     },
     /// The cluster enrolled the agent under an unexpected name.
     #[error(

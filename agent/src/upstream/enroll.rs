@@ -181,6 +181,9 @@ async fn try_enroll(config: &Config, join_token: &mut Option<JoinToken>) -> Resu
     // A join token never changes the pin, because the token's file may be older than the current cluster key.
     let configured_key = config.cluster_key_hash.or_else(|| attestation.as_ref().map(|config| config.cluster_key_hash));
     match configured_key.filter(|key| *key != profile.cluster_key_hash) {
+        Some(configured) if matches!(method, Some(JoinMethod::Token(_))) => {
+            return Err(AgentError::ClusterKeyMismatch { token: profile.cluster_key_hash, configured });
+        }
         Some(key) if method.is_some() => profile.cluster_key_hash = key,
         Some(key) => profile = Box::pin(change_pin(&dir, &identity, &profile, &endpoints, key)).await?,
         None => {}

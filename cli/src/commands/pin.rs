@@ -21,7 +21,8 @@ pub(crate) enum PinCommand {
     /// Make the credentials of the current context, or of `--identity`, trust only the key in `--cluster-key`
     ///
     /// Get the hash from an admin, over a channel that does not depend on the cluster. Never copy it from an error
-    /// message. Nothing is changed unless a node of the same cluster proves that it has the key.
+    /// message. Nothing is changed unless a node of the same cluster proves that it has the key. A key that
+    /// these credentials have already replaced is refused.
     Set,
 }
 
@@ -47,8 +48,8 @@ pub(crate) async fn run(command: PinCommand, context: &Context) -> Result<(), Fa
         _ => Failure::from(error),
     })?;
     let document = client.trust_document();
+    dir.check_pin(&profile, &document).map_err(|error| Failure::from(Error::from(error)).hint(PIN_HINT))?;
     if context.dry_run() {
-        profile.check_same_cluster(&document).map_err(Error::from)?;
         note("note: dry run: nothing was changed");
     } else {
         dir.set_pin(&profile, &document).map_err(Error::from)?;

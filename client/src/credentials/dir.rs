@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 
 use crypto::sign::P256Signer;
 use serde::{Deserialize, Serialize};
+use types::limits::PREVIOUS_KEY_SETS_MAX;
 use types::{ClusterId, SpkiHash};
 
 use super::CredentialsError;
@@ -15,6 +16,7 @@ use crate::{Address, BearerToken};
 const KEY_FILE: &str = "operator.key";
 const LOGIN_FILE: &str = "login.token";
 const PROFILE_FILE: &str = "identity.json";
+const REPLACED_PINS_FILE: &str = "replaced.json";
 const TRUST_FILE: &str = "trust.json";
 
 /// A credentials directory whose owner and permissions have been checked.
@@ -42,17 +44,6 @@ struct StoredProfile {
     cluster_id: String,
     cluster_key_hash: String,
     endpoints: Vec<Address>,
-}
-
-impl Profile {
-    /// Checks that `document` describes this profile's cluster.
-    ///
-    /// # Errors
-    /// Returns [`TrustError::WrongClusterId`] if it does not.
-    pub fn check_same_cluster(&self, document: &TrustDocument) -> Result<(), TrustError> {
-        let (found, expected) = (document.statement().cluster_id, self.cluster_id);
-        if found == expected { Ok(()) } else { Err(TrustError::WrongClusterId { found, expected }) }
-    }
 }
 
 impl CredentialsDir {
@@ -193,6 +184,22 @@ impl CredentialsDir {
         private_file::write(&path, &text)
     }
 
+    /// Checks that [`CredentialsDir::set_pin`] may pin the key that signed `document`.
+    ///
+    /// # Errors
+    /// Fails if the document is from another cluster, or if this directory has pinned that key before and replaced it.
+    pub fn check_pin(&self, profile: &Profile, document: &TrustDocument) -> Result<(), TrustError> {
+        let (found, expected) = (document.statement().cluster_id, profile.cluster_id);
+        if found != expected {
+            return Err(TrustError::WrongClusterId { found, expected });
+        }
+        let key = ca::spki_hash(&document.wire().cluster_spki);
+        if key != profile.cluster_key_hash && self.replaced_pins()?.contains(&key.to_hex()) {
+            return Err(TrustError::ReplacedPin { key, path: self.0.join(REPLACED_PINS_FILE) });
+        }
+        Ok(())
+    }
+
     /// Pins the key that signed `document`, and returns the new profile. Use it after a compromise recovery, with a
     /// document that was fetched with a pin obtained out of band. Repeating an interrupted call completes it.
     ///
@@ -200,11 +207,14 @@ impl CredentialsDir {
     /// that key may have signed it.
     ///
     /// # Errors
-    /// Fails if the document is from another cluster or older than a cached one of the same key, or if a file cannot be
-    /// written.
+    /// Fails like [`CredentialsDir::check_pin`], if the document is older than a cached one of the same key, or if a
+    /// file cannot be written.
     pub fn set_pin(&self, profile: &Profile, document: &TrustDocument) -> Result<Profile, TrustError> {
-        profile.check_same_cluster(document)?;
+        self.check_pin(profile, document)?;
         let (cache, cluster_key_hash) = (self.trust_cache(), ca::spki_hash(&document.wire().cluster_spki));
+        if cluster_key_hash != profile.cluster_key_hash {
+            self.add_replaced_pin(profile.cluster_key_hash)?;
+        }
         if matches!(cache.load(cluster_key_hash), Err(TrustError::WrongCluster { .. })) {
             cache.remove()?;
         }
@@ -219,6 +229,25 @@ impl CredentialsDir {
     #[must_use]
     pub fn trust_cache(&self) -> TrustCache {
         TrustCache::new(self.0.join(TRUST_FILE))
+    }
+
+    /// Returns the hashes that were pinned earlier, in hexadecimal, oldest first.
+    fn replaced_pins(&self) -> Result<Vec<String>, FileError> {
+        let path = self.0.join(REPLACED_PINS_FILE);
+        match private_file::read(&path) {
+            Ok(content) => serde_json::from_slice(&content).map_err(|error| FileError::damaged(&path, error)),
+            Err(error) if error.is_missing() => Ok(Vec::new()),
+            Err(error) => Err(error),
+        }
+    }
+
+    fn add_replaced_pin(&self, key: SpkiHash) -> Result<(), FileError> {
+        let (path, key, mut pins) = (self.0.join(REPLACED_PINS_FILE), key.to_hex(), self.replaced_pins()?);
+        pins.retain(|pin| *pin != key);
+        pins.push(key);
+        let pins = pins.split_off(pins.len().saturating_sub(PREVIOUS_KEY_SETS_MAX));
+        let text = serde_json::to_vec_pretty(&pins).map_err(|error| FileError::damaged(&path, error))?;
+        private_file::write(&path, &text)
     }
 }
 

@@ -6,6 +6,7 @@
 //! login.token     instead of a key: the bearer token of `chancery login`
 //! identity.json   name, cluster ID, cluster key hash, endpoints
 //! trust.json      the newest trust document seen
+//! replaced.json   the cluster key hashes that were pinned earlier, and must not be pinned again
 //! ```
 //!
 //! The directory has mode 0700 and the files 0600; wider permissions are rejected. The key is generated locally and is

@@ -41,6 +41,18 @@ pub enum TrustError {
         /// The cluster of the credentials.
         expected: ClusterId,
     },
+    /// A new pin is one that the credentials have already replaced, so an attacker may have its key.
+    #[error(
+        "cluster key {key} was pinned before and then replaced, so an attacker may have it: use the current hash, or \
+         delete `{}` if `chancery cluster recovery show-pins` on a node prints this one",
+        path.display()
+    )]
+    ReplacedPin {
+        /// The rejected hash.
+        key: SpkiHash,
+        /// The file that lists it.
+        path: std::path::PathBuf,
+    },
     /// The signature is invalid.
     #[error("the trust document's signature does not verify")]
     BadSignature,

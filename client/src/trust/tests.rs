@@ -114,4 +114,7 @@ fn new_pin_discards_documents_of_the_old_key() {
     assert_eq!(dir.trust_cache().load(pin(&new)).expect("loads").expect("cached").statement().version(), (1, 5));
     let rollback = dir.set_pin(&pinned, &document(statement(4), &new));
     assert!(matches!(rollback, Err(TrustError::Outdated { .. })), "the same pin keeps its rollback protection");
+    assert!(matches!(dir.set_pin(&pinned, &forged), Err(TrustError::ReplacedPin { .. })));
+    assert_eq!(dir.profile().expect("reads"), Some(pinned));
+    assert!(dir.trust_cache().load(pin(&new)).expect("loads").is_some());
 }

@@ -19,7 +19,16 @@ use crate::output::{Show, Table, counted, note, printable};
 
 /// What to tell an admin who has started a recovery.
 pub(super) const STARTED_NOTE: &str = "the cluster is replacing its secrets, and has ended all logins, access tokens, \
-    SCIM tokens, join tokens and ACME keys; next: `chancery cluster recovery status`";
+    SCIM tokens, join tokens and ACME keys; before you pin clients again, follow `chancery cluster recovery status`";
+
+/// How to keep the attacker from getting the new keys, in order. The cluster cannot tell whether this was done.
+const TO_LOCK_OUT: [&str; 4] = [
+    "once `cluster-keys` is done, save the output of `chancery cluster recovery show-pins`, and pin your own credentials",
+    "replace every seal that the node shared with others (shares, passphrase, HSM or KMS key), and revoke its cloud \
+     credentials",
+    "undo the attacker's changes, above all unknown nodes, seals, operators and role bindings",
+    "if 2 or 3 changed anything, run `chancery cluster recovery start` to replace the keys once more",
+];
 
 /// What the cluster cannot deliver or replace itself.
 const TO_REDISTRIBUTE: [&str; 7] = [
@@ -29,7 +38,7 @@ const TO_REDISTRIBUTE: [&str; 7] = [
     "the new chain of each certificate issuer, to those who trust it; have them distrust the old one",
     "the new public keys of signing and asymmetric encryption keys",
     "new SCIM tokens, access tokens, join tokens and ACME keys",
-    "new seal passphrases, shares, HSM PINs, cloud credentials, and other secrets in the node's configuration",
+    "new TLS keys, credentials for S3 and audit sinks, and other secrets in the node's configuration",
 ];
 
 const DATA_WARNING: &str = "Existing data stays exposed until it is re-encrypted under new key versions, and the old \
@@ -54,7 +63,8 @@ pub(crate) enum RecoveryCommand {
     },
     /// Stop using the previous cluster key and API root for good
     ///
-    /// Clients and agents that have not been pinned again can no longer connect.
+    /// Clients and agents that have not been pinned again can connect only to the nodes that they already know, and the
+    /// attacker can still deceive them.
     Finish {
         /// Finish even if certificate issuers or keys still use exposed material, or a tainted root is in the bundle
         #[arg(long)]
@@ -62,8 +72,9 @@ pub(crate) enum RecoveryCommand {
     },
     /// Replace the cluster's secrets without removing a node
     ///
-    /// `cluster remove --compromised` does this too. Use it if the node was already removed, or if a backup and its key
-    /// were stolen. It ends all logins and tokens, and every client must be pinned again.
+    /// `cluster remove --compromised` does this too. Use it after replacing a shared seal or undoing an attacker's
+    /// changes, if the node was already removed, or if a backup and its key were stolen. It ends all logins and tokens,
+    /// and every client must be pinned again.
     Start,
 }
 
@@ -75,6 +86,8 @@ struct RecoveryView {
     start_time: Option<String>,
     finish_time: Option<String>,
     steps: Vec<StepView>,
+    /// What to do, in order, before clients are pinned again.
+    lock_out: Vec<&'static str>,
     exposed_key_count: u64,
     exposed_subject_count: u64,
     exposed_resources: Vec<ResourceView>,
@@ -151,6 +164,7 @@ impl From<CompromiseRecovery> for RecoveryView {
             steps: (wire.steps.into_iter())
                 .map(|step| StepView { id: step.id, done: step.done, detail: step.detail })
                 .collect(),
+            lock_out: if is_started && wire.finish_time.is_none() { TO_LOCK_OUT.to_vec() } else { Vec::new() },
             exposed_key_count: wire.exposed_key_count,
             exposed_subject_count: wire.exposed_subject_count,
             exposed_resources: (wire.exposed_resources.into_iter())
@@ -173,6 +187,10 @@ impl Show for RecoveryView {
             table.row([id.clone(), if *done { "done" } else { "pending" }.to_owned(), detail.clone()]);
         }
         let mut lines = vec![format!("recovery from the compromise{cause}: started {started}, {end}"), table.text()];
+        if !self.lock_out.is_empty() {
+            lines.push("\nFirst lock the attacker out, or it can get the new keys too:".to_owned());
+            lines.extend(self.lock_out.iter().zip(1_u32..).map(|(item, number)| format!("{number}. {item}")));
+        }
         if self.exposed_key_count > 0 || self.exposed_subject_count > 0 || !self.exposed_resources.is_empty() {
             lines.push("\nStill exposed:".to_owned());
         }
@@ -241,5 +259,8 @@ mod tests {
         {
             assert!(text.contains(part), "{part}: {text}");
         }
+        let position = |part: &str| text.find(part).expect("is in the status");
+        assert!(position("2. replace every seal") < position("recovery start"));
+        assert!(position("recovery start") < position("Redistribute"));
     }
 }

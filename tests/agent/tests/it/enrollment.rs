@@ -191,6 +191,16 @@ async fn changed_cluster_key_pins_again_and_keeps_svids() {
 }
 
 #[tokio::test]
+async fn outdated_cluster_key_does_not_override_a_join_token() {
+    let (node, dir) = (node().await, tempfile::tempdir().expect("create temp dir"));
+    let cluster_key_hash = Some(node.token().cluster_key_hash);
+    node.replace_cluster_key();
+    let agent = run(Config { join_token: Some(node.token()), cluster_key_hash, ..config(dir.path()) });
+    let error = agent.wait_for_error().await;
+    assert!(matches!(error, AgentError::ClusterKeyMismatch { .. }), "{error}");
+}
+
+#[tokio::test]
 async fn used_join_token_gives_clear_error() {
     let node = node().await;
     let token = node.token();

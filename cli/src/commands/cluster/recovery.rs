@@ -23,7 +23,7 @@ pub(super) const STARTED_NOTE: &str = "the cluster is replacing its secrets, and
 
 /// How to keep the attacker from getting the new keys, in order. The cluster cannot tell whether this was done.
 const TO_LOCK_OUT: [&str; 4] = [
-    "once `cluster-keys` is done, save the output of `chancery cluster recovery show-pins`, and pin your own credentials",
+    "once `cluster-keys` is done, save what `chancery cluster recovery show-pins` prints, and pin your own credentials",
     "replace every seal that the node shared with others (shares, passphrase, HSM or KMS key), and revoke its cloud \
      credentials",
     "undo the attacker's changes, above all unknown nodes, seals, operators and role bindings",

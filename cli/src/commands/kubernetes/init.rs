@@ -128,7 +128,7 @@ pub(super) async fn run(args: InitArgs, context: &Context) -> Result<(), Failure
         }
     }
     view.attestor_created = create_attestor(&client, kubectl, context).await?;
-    view.pins_published = publish_pins(&client, key, &pod, kubectl, context).await?;
+    view.pins_published = publish_pins(&client, key, kubectl, context).await?;
     // Do this while the tunnel is open.
     context.update_trust_cache().await;
     context.print(&InitView { cluster_id: status.cluster_id, cluster_key_hash: key.to_hex(), ..view })
@@ -238,19 +238,10 @@ async fn create_attestor(client: &Client, kubectl: &Kubectl, context: &Context) 
 }
 
 /// Gives the agents the cluster's ID and the key hash that the admin has pinned. Returns whether they changed.
-async fn publish_pins(
-    client: &Client,
-    key: SpkiHash,
-    pod: &str,
-    kubectl: &Kubectl,
-    context: &Context,
-) -> Result<bool, Failure> {
+async fn publish_pins(client: &Client, key: SpkiHash, kubectl: &Kubectl, context: &Context) -> Result<bool, Failure> {
     let pins = Kubectl::pins_for(client.trust_document().statement().cluster_id, key);
     let published = kubectl.pins().await?;
     let is_changed = published.as_ref() != Some(&pins);
-    if is_changed {
-        check_current_key(key, &decode(&kubectl.step(pod, "trust-document", &[]).await?)?)?;
-    }
     if is_changed && !context.dry_run() {
         kubectl.publish_pins(&pins).await?;
         if published.is_some() {
@@ -258,26 +249,4 @@ async fn publish_pins(
         }
     }
     Ok(is_changed)
-}
-
-/// Checks the admin's pin against the `document` from a pod's admin socket, which the current cluster key signs. An
-/// admin who still pins a replaced key can connect, but must not give that key to the agents.
-fn check_current_key(pinned: SpkiHash, document: &TrustDocument) -> Result<(), Failure> {
-    if SpkiHash(crypto::hash::sha256(&document.cluster_spki)) == pinned {
-        return Ok(());
-    }
-    let message = "these credentials pin a cluster key that was replaced, so the agents' pin was not changed";
-    Err(Failure::new(Exit::Untrusted, message).hint("run `chancery pin set`, then run this command again"))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn replaced_key_is_not_published() {
-        let document = TrustDocument { cluster_spki: b"new".to_vec(), ..TrustDocument::default() };
-        let check = |spki: &[u8]| check_current_key(SpkiHash(crypto::hash::sha256(spki)), &document);
-        assert!(check(b"new").is_ok() && check(b"old").is_err());
-    }
 }

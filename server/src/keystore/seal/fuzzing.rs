@@ -52,7 +52,7 @@ pub fn write_seal_records(path: &Path) -> Vec<Vec<u8>> {
     let kinds = [NewSeal::Passphrase(b"correct horse battery"), NewSeal::Shamir(quorum), NewSeal::File];
     let made = kinds.into_iter().map(|with| {
         let context = SealContext { dir: &dir, cluster: CLUSTER, hsm: None, aws_kms: None };
-        seal(context, with, &root).expect("seals");
+        seal(context, vec![with], &root).expect("seals");
         let record = super::read(&dir).expect("reads").expect("seal.json exists");
         // Also remove the file seal's key file.
         for file in std::fs::read_dir(path).expect("lists") {

@@ -96,6 +96,19 @@ dist:
 	SOURCE_DATE_EPOCH=$${SOURCE_DATE_EPOCH:-$$(git log -1 --format=%ct 2>/dev/null || echo 0)} \
 		python3 deploy/package/dist.py $(or $(CHANCERY_BIN),target/dist/chancery) $(DIST_DIR) $(IMAGE)
 
+# Builds the documentation as a book in target/book. Requires Python 3, and installs mdBook under target/: from
+# conda-forge if micromamba is available, otherwise from source. Set CHANCERY_BIN to describe an existing binary.
+MDBOOK_VERSION = 0.5.2
+MDBOOK_PREFIX = $(CURDIR)/target/tools/mdbook-$(MDBOOK_VERSION)
+.PHONY: docs
+docs: $(MDBOOK_PREFIX)/bin/mdbook
+	$(if $(CHANCERY_BIN),,$(BUILD) --bin chancery)
+	CHANCERY_BIN=$(abspath $(or $(CHANCERY_BIN),$(BUILT)/chancery)) $< build book
+
+$(MDBOOK_PREFIX)/bin/mdbook:
+	{ command -v micromamba >/dev/null && micromamba create --quiet --yes --prefix $(MDBOOK_PREFIX) -c conda-forge mdbook=$(MDBOOK_VERSION); } \
+		|| cargo install --locked --debug --root $(MDBOOK_PREFIX) mdbook --version $(MDBOOK_VERSION)
+
 # Tests third-party clients against a real cluster and agent. Installs them under target/: py-spiffe, grpcio, Envoy,
 # PyJWT, pkilint, and Debian's nginx and HAProxy. On other systems, install nginx and HAProxy first. A missing tool
 # fails this target, whereas `cargo test` only reports a skip.

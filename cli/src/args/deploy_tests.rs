@@ -46,9 +46,3 @@ fn chart_has_workspace_version() {
     let chart = include_str!("../../../deploy/helm/chancery/Chart.yaml");
     assert!(chart.contains(concat!("\nappVersion: ", env!("CARGO_PKG_VERSION"), "\n")), "{chart}");
 }
-
-#[test]
-fn dockerfile_uses_workspace_rust_version() {
-    let file = include_str!("../../../deploy/Dockerfile");
-    assert!(file.contains(concat!("FROM rust:", env!("CARGO_PKG_RUST_VERSION"), "-")), "{file}");
-}

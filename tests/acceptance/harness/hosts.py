@@ -10,7 +10,7 @@ from . import tools
 from .process import TIMEOUT, Process, run, wait_for
 
 # Runs in new namespaces. Arguments: an empty directory and the host name. The kernel's settings are read-only, and none
-# of this machine's services start.
+# of this machine's services start. Installing a package does not index its man pages, which is slow.
 BOOT = r"""
 mount -t tmpfs tmpfs "$1" && cd "$1" && mkdir upper work root
 mount -t overlay overlay -o lowerdir=/,upperdir=upper,workdir=work root && cd root
@@ -21,6 +21,7 @@ for device in null zero full random urandom tty; do cp -a /dev/$device dev/; don
 mkdir dev/pts && mount -t devpts -o newinstance,ptmxmode=666 devpts dev/pts && ln -s pts/ptmx dev/ptmx
 rm -rf etc/systemd/system/* usr/lib/systemd/system/*.target.wants usr/lib/systemd/system-generators etc/fstab
 rm -rf etc/hostname etc/hosts etc/machine-id root/.config/chancery && echo "$2" >etc/hostname && touch etc/machine-id
+rm -f var/lib/man-db/auto-update
 mkdir .old && pivot_root . .old && umount --lazy /.old
 exec env -i container=acceptance setpriv --bounding-set=-sys_module,-sys_time,-sys_boot,-sys_rawio \
     /usr/lib/systemd/systemd --unit=systemd-journald.service
@@ -32,10 +33,15 @@ class Host:
     """One host. `address` is its IP address."""
 
     def __init__(self, name, address, directory):
-        self.name, self.address = name, address
+        self.name, self.address, self.directory = name, address, directory
+        (directory / name).mkdir()
+        self.boot()
+
+    def boot(self):
+        """Starts the host with a fresh file system."""
+        name, directory = self.name, self.directory
         self._cgroup = _own_cgroup() / f"{directory.name}-{name}"
         self._cgroup.mkdir()
-        (directory / name).mkdir()
         namespaces = ["--mount", "--pid", "--net", "--uts", "--ipc", "--cgroup", "--fork", "--kill-child"]
         command = ["unshare", *namespaces, "sh", "-ec", BOOT, "boot", directory / name, name]
         enter_cgroup = ["sh", "-c", 'echo $$ >"$0/cgroup.procs" && exec "$@"', self._cgroup]
@@ -89,17 +95,31 @@ def hosts(names, directory):
             started.append(host)
         # The first host has the bridge.
         first = started[0]
-        first.run(f"ip link add eth0 type bridge && ip address add {first.address}/24 dev eth0 && ip link set eth0 up")
+        first.run("ip link add eth0 address 02:00:00:00:00:01 type bridge")
+        first.run(f"ip address add {first.address}/24 dev eth0 && ip link set eth0 up")
         for host in started[1:]:
-            link = f"veth{host.pid}"
-            run("nsenter", "--target", first.pid, "--net", "ip", "link", "add", link, "type", "veth",
-                "peer", "name", "eth0", "netns", host.pid)
-            first.run(f"ip link set {link} master eth0 up")
-            host.run(f"ip address add {host.address}/24 dev eth0 && ip link set eth0 up")
+            _connect(host, first)
         table = "127.0.0.1 localhost\n" + "".join(f"{host.address} {host.name}\n" for host in started)
         for host in started:
             host.path("/etc/hosts").write_text(table)
         yield started
+
+
+def replace_host(host, first):
+    """Destroys a host other than the first, and boots an empty one with the same name and address."""
+    host.stop(host.directory / f"{host.name}.log")
+    host.boot()
+    _connect(host, first)
+    host.path("/etc/hosts").write_text(first.path("/etc/hosts").read_text())
+
+
+def _connect(host, first):
+    # A fixed MAC address keeps the neighbors' ARP entries valid when a host is replaced.
+    link, mac = f"veth{host.pid}", f"02:00:00:00:00:{int(host.address.split('.')[-1]):02x}"
+    run("nsenter", "--target", first.pid, "--net", "ip", "link", "add", link, "type", "veth",
+        "peer", "name", "eth0", "address", mac, "netns", host.pid)
+    first.run(f"ip link set {link} master eth0 up")
+    host.run(f"ip address add {host.address}/24 dev eth0 && ip link set eth0 up")
 
 
 def _own_cgroup():

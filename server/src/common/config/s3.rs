@@ -44,8 +44,11 @@ impl S3Location {
     pub(crate) fn from_argument(argument: &Path) -> Result<Option<Self>, String> {
         let Some(url) = argument.to_str().filter(|text| text.starts_with("s3://")) else { return Ok(None) };
         let variable = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
-        let ca_file = variable("AWS_CA_BUNDLE").map(PathBuf::from);
-        Self::resolve(Some(url), variable("AWS_ENDPOINT_URL"), variable("AWS_REGION"), ca_file)
+        let endpoint = variable("AWS_ENDPOINT_URL");
+        // The variable is often set for a whole machine, and the AWS CLI also ignores it without TLS.
+        let uses_tls = endpoint.as_ref().is_none_or(|endpoint| !endpoint.starts_with("http://"));
+        let ca_file = variable("AWS_CA_BUNDLE").filter(|_| uses_tls).map(PathBuf::from);
+        Self::resolve(Some(url), endpoint, variable("AWS_REGION"), ca_file)
     }
 }
 

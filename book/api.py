@@ -112,7 +112,7 @@ def describe_type(block, link):
         if not isinstance(member, Block):
             text += describe_member(*member, "", link)
         elif member.kind == "oneof":
-            text += definition([f"`{member.name}`: one of the fields below"], [markdown(member.comment, ROOT)])
+            text += definition([f"`{member.name}`: one of the fields below"], markdown(member.comment, ROOT))
             text += "".join(describe_member(*choice, f", in `{member.name}`", link) for choice in member.members)
         else:
             sys.exit(f"book/api.py cannot describe the nested type `{block.name}.{member.name}`")
@@ -124,4 +124,4 @@ def describe_member(statement, comment, suffix, link):
         term = f"`{match[3]}`: {match[1] or ''}{link(match[2])}{suffix}"
     else:
         term = f"`{VALUE.fullmatch(statement)[1]}`"
-    return definition([term], [markdown(comment, ROOT)])
+    return definition([term], markdown(comment, ROOT))

@@ -66,5 +66,5 @@ def options(section, root):
         term, _, rest = term.partition("  ")
         if term != "-h, --help":
             body = re.sub(r"\[env: (\w+)=\]", r"[env: `\1`]", f"{rest.strip()}\n{textwrap.dedent(body).strip()}")
-            text += definition([f"`{term}`"], [markdown(body.strip(), root)])
+            text += definition([f"`{term}`"], markdown(body.strip(), root))
     return text

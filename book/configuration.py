@@ -26,17 +26,20 @@ def describe(toml):
     """A comment describes the table or the settings that follow it without a blank line."""
     text, tables = "", set()
     for paragraph in toml.strip().split("\n\n"):
-        comment, terms = [], []
+        comment, settings = [], []
         for line in [*paragraph.splitlines(), "#"]:
             if setting := SETTING.fullmatch(line):
-                terms.append(f"`{setting[1]}`")
+                settings.append(setting[1])
                 continue
-            if terms:
-                text += definition(terms, [prose(comment) or "See above."])
-                comment, terms = [], []
+            if settings and prose(comment):
+                text += definition([f"`{setting}`" for setting in settings], prose(comment))
+            elif settings:
+                text += "```toml\n" + "\n".join(settings) + "\n```\n\n"
+            if settings:
+                comment, settings = [], []
             if table := TABLE.fullmatch(line):
                 # An array of tables appears once for each example.
-                text += f"### Another `{table[2]}`" if table[2] in tables else f"## `{table[2]}`"
+                text += f"Another `{table[2]}` table:" if table[2] in tables else f"## `{table[2]}`"
                 text += f"\n\n{prose(comment)}\n\n"
                 tables.add(table[2])
                 comment = []

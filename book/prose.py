@@ -14,6 +14,6 @@ def markdown(text, root):
     return re.sub(r"`[^`]+`|\bdocs/(?P<document>[\w/-]+\.md)|[<*\[]", replace, text)
 
 
-def definition(terms, paragraphs):
+def definition(terms, text):
     """An entry of a definition list."""
-    return f"{'<br>'.join(terms)}\n: " + "\n\n".join(paragraphs).replace("\n", "\n  ") + "\n\n"
+    return f"{'<br>'.join(terms)}\n: " + text.replace("\n", "\n  ") + "\n\n"

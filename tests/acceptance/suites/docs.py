@@ -130,9 +130,8 @@ class Production(unittest.TestCase):
         self.follow(INSTALL, "Require approvals", "Check the cluster", "Add the first workload")
 
         step("the temporary admin is gone, and one admin cannot add a node")
-        operators = json.loads(self.execute("alice", "chancery operator list -o json 2>/dev/null"))
-        active = [operator["name"] for operator in operators if operator["state"] == "enrolled"]
-        self.assertEqual(active, ["operators/alice", "operators/bob"])
+        operators = self.execute("alice", "chancery operator list")
+        self.assertEqual(re.findall(r"^(\w+) +enrolled", operators, re.MULTILINE), ["alice", "bob"])
         self.assert_refused("bob", "chancery cluster token create --for node", "APPROVAL_REQUIRED")
 
     def lose_the_cluster(self):

@@ -24,8 +24,8 @@ pub struct Config {
     pub data_dir: PathBuf,
     /// The absolute path of the workload socket.
     pub socket_path: PathBuf,
-    /// Node API addresses to try first. May be empty, because the join token, the enrollment and the trust document
-    /// also list addresses.
+    /// Node API addresses to try first, in an order that differs between agents. May be empty, because the join token,
+    /// the enrollment and the trust document also list addresses.
     pub endpoints: Vec<Address>,
     /// A single-use token that enrolls this agent. An enrolled agent uses it only if the cluster no longer recognizes
     /// the agent.

@@ -117,14 +117,14 @@ impl Enrollment {
     }
 
     /// Returns all known node addresses without duplicates: first the configured ones, then those in the trust
-    /// document, then those saved at enrollment.
+    /// document, then those saved at enrollment. Each group is [`shuffled`].
     pub(crate) fn endpoints(&self) -> Vec<Address> {
         let trust = self.client().trust_document();
-        let listed = trust.statement().nodes.iter().map(|node| node.api_address.clone());
+        let listed: Vec<Address> = trust.statement().nodes.iter().map(|node| node.api_address.clone()).collect();
+        let agent_key = self.identity().spki();
+        let groups = [&self.preferred_endpoints, &listed, &self.profile.endpoints];
         let mut addresses: Vec<Address> = Vec::new();
-        for address in
-            self.preferred_endpoints.iter().cloned().chain(listed).chain(self.profile.endpoints.iter().cloned())
-        {
+        for address in groups.into_iter().flat_map(|group| shuffled(group, agent_key)) {
             if !addresses.contains(&address) {
                 addresses.push(address);
             }
@@ -176,8 +176,8 @@ async fn try_enroll(config: &Config, join_token: &mut Option<JoinToken>) -> Resu
     };
     let mut identity = Identity::self_signed(&signer, &profile.name, clock::now())?;
     let preferred_endpoints = config.endpoints.clone();
-    let endpoints =
-        if preferred_endpoints.is_empty() { profile.endpoints.clone() } else { preferred_endpoints.clone() };
+    let endpoints = if preferred_endpoints.is_empty() { &profile.endpoints } else { &preferred_endpoints };
+    let endpoints = shuffled(endpoints, identity.spki());
     // A join token never changes the pin, because the token's file may be older than the current cluster key.
     let configured_key = config.cluster_key_hash.or_else(|| attestation.as_ref().map(|config| config.cluster_key_hash));
     match configured_key.filter(|key| *key != profile.cluster_key_hash) {
@@ -207,6 +207,15 @@ async fn try_enroll(config: &Config, join_token: &mut Option<JoinToken>) -> Resu
     let join_token = join_token.take().filter(is_for_this_agent);
     let credentials = Mutex::new((identity, client));
     Ok(Enrollment { dir, credentials, profile, preferred_endpoints, attestation, join_token, cache, _lock: lock })
+}
+
+/// Orders addresses by a hash with the agent's key, so that agents with the same configuration spread over the nodes.
+/// One agent always gets the same order, because a changed order makes it reconnect.
+fn shuffled(addresses: &[Address], agent_key: SpkiHash) -> Vec<Address> {
+    let mut addresses = addresses.to_vec();
+    addresses
+        .sort_by_key(|address| crypto::hash::sha256(&[agent_key.0.as_slice(), address.as_str().as_bytes()].concat()));
+    addresses
 }
 
 /// Pins `key` once a node of the same cluster proves that it has that key. The agent's own key and its cached SVIDs
@@ -347,4 +356,20 @@ async fn redeem(client: &Client, token: &JoinToken, name: &str) -> Result<(), Ag
 
 async fn is_enrolled_as(client: &Client, name: &str) -> bool {
     client.cluster().who_am_i(WhoAmIRequest {}).await.is_ok_and(|response| response.principal == name)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn agents_with_the_same_addresses_spread_over_the_nodes() {
+        let nodes = Address::parse_list("a:7443,b:7443,c:7443").expect("valid addresses");
+        let orders: Vec<_> = (0..=u8::MAX).map(|byte| shuffled(&nodes, SpkiHash([byte; 32]))).collect();
+        for node in &nodes {
+            let agents = orders.iter().filter(|order| order[0] == *node).count();
+            assert!((60..110).contains(&agents), "{node} gets {agents} of 256 agents");
+            assert!(orders.iter().all(|order| order.contains(node)));
+        }
+    }
 }

@@ -49,8 +49,8 @@ pub async fn check_health(socket: &Path) -> Result<HealthStatus, WorkloadError> 
         return Ok(HealthStatus::NotReady);
     }
     // An agent of an earlier build does not know this service.
-    let has_kubelet = is_serving(&mut client, KUBELET_SERVICE).await.unwrap_or(true);
-    Ok(if has_kubelet { HealthStatus::RenewalOverdue } else { HealthStatus::KubeletUnavailable })
+    let is_kubelet_available = is_serving(&mut client, KUBELET_SERVICE).await.unwrap_or(true);
+    Ok(if is_kubelet_available { HealthStatus::RenewalOverdue } else { HealthStatus::KubeletUnavailable })
 }
 
 async fn is_serving(client: &mut HealthClient<Channel>, service: &str) -> Result<bool, WorkloadError> {

@@ -110,8 +110,8 @@ impl Collector for Metrics {
         let is_connected = self.is_connected.load(Ordering::Relaxed);
         let entries = snapshot.map_or(0, |snapshot| snapshot.registrations().len() as u64);
         let bundle_expiry = snapshot.and_then(|snapshot| last_expiry(snapshot.bundle()));
-        let has_policy = self.mesh.as_ref().map(|mesh| u64::from(mesh.current().is_ok()));
-        let has_kubelet = self.kubelet.as_ref().map(|is_available| u64::from(*is_available.borrow()));
+        let policy_current = self.mesh.as_ref().map(|mesh| u64::from(mesh.current().is_ok()));
+        let kubelet_available = self.kubelet.as_ref().map(|is_available| u64::from(*is_available.borrow()));
         for (name, help, value) in [
             ("start_timestamp_seconds", "When the agent started serving.", Some(started)),
             ("ready", "1 once the agent can serve workloads.", Some(u64::from(snapshot.is_some()))),
@@ -120,8 +120,8 @@ impl Collector for Metrics {
             ("renewal_overdue", "1 while an SVID's renewal is overdue.", Some(u64::from(view.is_renewal_overdue))),
             ("svid_expiry_timestamp_seconds", "When the first X.509-SVID expires.", first_expiry),
             ("bundle_expiry_timestamp_seconds", "When the last root in the bundle expires.", bundle_expiry),
-            ("kubelet_available", "1 while the agent can list pods from the kubelet.", has_kubelet),
-            ("mesh_policy_current", "1 while the agent has policies to decide traffic by.", has_policy),
+            ("kubelet_available", "1 while the agent can list pods from the kubelet.", kubelet_available),
+            ("mesh_policy_current", "1 while the agent has policies to decide traffic by.", policy_current),
         ] {
             let mut metric = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
             if let Some(value) = value {

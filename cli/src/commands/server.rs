@@ -39,8 +39,8 @@ pub(crate) struct ServerArgs {
     /// If the node belongs to no cluster, wait for `chancery kubernetes init` to pass it a join token
     #[arg(long, conflicts_with = "join")]
     wait_for_token: bool,
-    /// If the node belongs to no cluster, and `chancery backup restore` has written this directory, make it the data
-    /// directory; both must be on one file system
+    /// At startup, move a backup that was restored to this directory into the data directory, unless the node belongs
+    /// to a cluster; both must be on one file system
     #[arg(long, value_name = "DIR", conflicts_with = "join")]
     restored_dir: Option<PathBuf>,
     /// Exit when standard input closes, so that the node does not outlive its parent process
@@ -149,10 +149,7 @@ pub(crate) async fn run(args: ServerArgs) -> Result<(), Failure> {
     private_memory::protect()?;
     huge_pages::disable();
     let until_stdin_closes = args.until_stdin_closes;
-    let format = args.log_format.map(|arg| match arg {
-        LogFormatArg::Text => LogFormat::Text,
-        LogFormatArg::Json => LogFormat::Json,
-    });
+    let format = args.log_format.map(LogFormat::from);
     let log = LogSettings { level: args.log_level, format };
     let tls = TlsSettings { certificate: args.tls_certificate, key: args.tls_key };
     let (node, flags) = (args.node, Settings { log, tls, ..Settings::default() });
@@ -224,6 +221,15 @@ pub(crate) fn stop_signal(until_stdin_closes: bool) -> Result<impl Future<Output
             () = stdin_closed(), if until_stdin_closes => {}
         }
     })
+}
+
+impl From<LogFormatArg> for LogFormat {
+    fn from(arg: LogFormatArg) -> Self {
+        match arg {
+            LogFormatArg::Text => Self::Text,
+            LogFormatArg::Json => Self::Json,
+        }
+    }
 }
 
 impl NodeArgs {

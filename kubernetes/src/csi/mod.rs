@@ -84,7 +84,7 @@ impl Driver {
     }
 
     /// Runs `change` for the mount point `target` on a blocking thread.
-    async fn change(&self, target: &str, change: fn(&Mounts, &str) -> Result<(), Status>) -> Result<(), Status> {
+    async fn change_mount(&self, target: &str, change: fn(&Mounts, &str) -> Result<(), Status>) -> Result<(), Status> {
         let (mounts, target) = (Arc::clone(&self.mounts), target.to_owned());
         let task = tokio::task::spawn_blocking(move || change(&mounts, &target));
         task.await.map_err(|error| Status::internal(error.to_string()))?
@@ -108,7 +108,7 @@ impl Node for Driver {
     ) -> Result<Response<csi::NodePublishVolumeResponse>, Status> {
         let request = request.into_inner();
         let result = match check_volume(&request) {
-            Ok(()) => self.change(&request.target_path, Mounts::publish).await,
+            Ok(()) => self.change_mount(&request.target_path, Mounts::publish).await,
             Err(status) => Err(status),
         };
         self.record("NodePublishVolume", &request.target_path, &result);
@@ -120,7 +120,7 @@ impl Node for Driver {
         request: Request<csi::NodeUnpublishVolumeRequest>,
     ) -> Result<Response<csi::NodeUnpublishVolumeResponse>, Status> {
         let target = request.into_inner().target_path;
-        let result = self.change(&target, Mounts::unpublish).await;
+        let result = self.change_mount(&target, Mounts::unpublish).await;
         self.record("NodeUnpublishVolume", &target, &result);
         result.map(|()| Response::new(csi::NodeUnpublishVolumeResponse {}))
     }

@@ -3,7 +3,7 @@
 //! The API server polls `Status`, and generates a new seed when the key ID changes. The plugin answers from the result
 //! of its own periodic check, so polling neither waits for Chancery nor adds audit records.
 
-mod cluster_key;
+mod remote_key;
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -19,13 +19,14 @@ use tokio::sync::watch;
 use tonic::service::Routes;
 use tonic::{Code, Request, Response, Status};
 
-use self::cluster_key::ClusterKey;
+use self::remote_key::RemoteKey;
 use crate::PluginError;
 use crate::monitor::Monitor;
 use crate::socket::Socket;
 
-/// The time between checks of the key, after a check that succeeded and after one that failed.
+/// The time from a successful check of the key to the next check.
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
+/// The time from a failed check to the next one.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The settings of the KMS plugin.
@@ -52,7 +53,7 @@ pub async fn run(config: Config) -> Result<(), PluginError> {
         return Err(PluginError::Setup("no node address is configured: set CHANCERY_ADDR or pass --addr".to_owned()));
     }
     let socket = Socket::bind(&socket)?;
-    let (key, metrics) = (ClusterKey::new(client, key), Metrics::new());
+    let (key, metrics) = (RemoteKey::new(client, key), Metrics::new());
     let plugin = Arc::new(Plugin { key, status: watch::Sender::new(None), metrics });
     let routes = Routes::new(KeyManagementServiceServer::from_arc(Arc::clone(&plugin)));
     tokio::select! {
@@ -64,7 +65,7 @@ pub async fn run(config: Config) -> Result<(), PluginError> {
 
 #[derive(Debug)]
 struct Plugin {
-    key: ClusterKey,
+    key: RemoteKey,
     /// The response to `Status`. `None` until the first check has finished.
     status: watch::Sender<Option<wire::StatusResponse>>,
     metrics: Metrics,

@@ -44,7 +44,8 @@ pub struct Reconciliation {
 }
 
 /// Replays the journals at `paths` onto a backup's state. They must end under the newest cluster key: the last of
-/// `pinned` that the state does not know, or else the state's own. Such a pin shows that the state is exposed.
+/// `pinned` that the state does not know, or else the state's own. An unknown key is the result of a later compromise
+/// recovery, so the state is then marked as exposed.
 ///
 /// # Errors
 /// Fails if a journal cannot be read, if it does not end under that key, or if the resulting state could not be

@@ -40,10 +40,10 @@ struct CompletedBackup {
 }
 
 impl BackupScheduler {
-    /// Runs until the node is sealed or stopped. Returns immediately unless a destination and an interval are configured.
+    /// Runs until the node is sealed or stopped. Returns at once unless a destination and an interval are configured.
     pub(crate) async fn run(self) {
         let settings = &self.node.config.backup;
-        let (Some(dir), Some(interval)) = (settings.destination(), settings.interval) else { return };
+        let (Some(destination), Some(interval)) = (settings.destination(), settings.interval) else { return };
         let (cluster, node) = (self.unsealed.cluster.to_hex(), self.unsealed.node.0);
         let config = settings.clone();
         let lookup =
@@ -53,7 +53,7 @@ impl BackupScheduler {
             self.node.metrics.health.set_last_backup(newest);
             let mut pause = CHECK_INTERVAL;
             if is_due(newest, interval) {
-                match self.back_up(&dir).await {
+                match self.back_up(&destination).await {
                     Ok(()) => newest = Some(clock::now()),
                     Err(()) => pause = RETRY_INTERVAL,
                 }
@@ -66,7 +66,7 @@ impl BackupScheduler {
     }
 
     /// Creates one backup and reports the outcome in the metrics, the log and the audit log.
-    async fn back_up(&self, dir: &str) -> Result<(), ()> {
+    async fn back_up(&self, destination: &str) -> Result<(), ()> {
         let result = self.create_backup().await;
         let mut event = Event::allowed(clock::now(), Principal::Node(self.unsealed.node), Action::CreateBackup);
         event.resource = Text::sanitize(&format!("nodes/{}", self.unsealed.node.0));
@@ -75,7 +75,7 @@ impl BackupScheduler {
                 self.node.metrics.backups.inc();
                 let removed = removed.unwrap_or_else(|error| {
                     self.node.metrics.backups_failed.inc();
-                    tracing::error!(%error, dir, "cannot delete old backups; trying again after the next backup");
+                    tracing::error!(%error, destination, "cannot delete old backups; retrying after the next backup");
                     0
                 });
                 tracing::info!(name, bytes, removed, "backup written");
@@ -90,7 +90,7 @@ impl BackupScheduler {
             }
             Err(refusal) => {
                 self.node.metrics.backups_failed.inc();
-                tracing::error!(%refusal, dir, "backup failed; earlier backups are kept");
+                tracing::error!(%refusal, destination, "backup failed; earlier backups are kept");
                 event.outcome = Outcome::Fail(refusal.reason);
                 Err(())
             }

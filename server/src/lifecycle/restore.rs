@@ -123,7 +123,7 @@ pub fn restore(options: &RestoreOptions, on_step: StepCallback<'_>) -> Result<Re
     restored
 }
 
-/// Makes `restored`, which [`restore`] wrote while the node was running without a cluster, the node's data directory.
+/// Replaces the node's data directory with `restored`, which [`restore`] wrote while the node ran without a cluster.
 /// Does nothing if there is no complete restore, or if the node belongs to a cluster.
 ///
 /// # Errors

@@ -34,7 +34,7 @@ pub(crate) struct TrustDocumentCache(Mutex<BTreeMap<u32, (u64, TrustDocument)>>)
 pub(crate) enum ClientPin {
     /// The client named this key.
     Key(SpkiHash),
-    /// The client did not say, as those of earlier builds do not.
+    /// The client named no key. Clients of earlier builds never do.
     Unknown,
     /// The client uses the admin socket, and trusts whichever key is current.
     Current,
@@ -95,7 +95,7 @@ pub(crate) fn remove_stored(data_dir: &DataDir) {
 /// Returns the key set of the replaced key that must sign for a client, or `None` for the current key.
 fn select_key_set(previous: &[PreviousClusterKey], pin: ClientPin) -> Result<Option<u32>, Refusal> {
     let mut keys = previous.iter().zip(0_u32..);
-    let (found, first_step) = match pin {
+    let (found, upgrade_hint) = match pin {
         ClientPin::Current => (None, ""),
         ClientPin::Key(hash) => (keys.find(|(key, _)| ca::spki_hash(&key.spki) == hash), ""),
         // Such a client cannot be pinned again, so it has the key from before the recovery.
@@ -109,8 +109,8 @@ fn select_key_set(previous: &[PreviousClusterKey], pin: ClientPin) -> Result<Opt
         Some((key, key_set)) if key.is_pinnable => Ok(Some(key_set)),
         Some(_) => {
             let text = format!(
-                "the cluster key was replaced after a compromise: {first_step}get the new hash from an admin, then run \
-                 `chancery pin set --cluster-key HASH`, or set `cluster_key` and restart an agent"
+                "the cluster key was replaced after a compromise: {upgrade_hint}get the new hash from an admin, then run \
+                 `chancery pin set --cluster-key HASH`, or set an agent's `cluster_key` and restart it"
             );
             Err(Refusal::new(Reason::PreconditionFailed, text))
         }

@@ -50,7 +50,7 @@ pub(crate) enum ClusterCommand {
         force: bool,
         /// Treat the node's keys as compromised: taint its authority, and replace every secret of the cluster
         ///
-        /// This ends all logins and tokens, and every client must be pinned again. Continue with `cluster recovery
+        /// This revokes all logins and tokens, and every client must be pinned again. Continue with `cluster recovery
         /// status` (docs/operate/compromised-node.md).
         #[arg(long)]
         compromised: bool,

@@ -18,8 +18,9 @@ use crate::output::fields::{NodeName, format_fields, rfc3339};
 use crate::output::{Show, Table, counted, note, printable};
 
 /// What to tell an admin who has started a recovery.
-pub(super) const STARTED_NOTE: &str = "the cluster is replacing its secrets, and has ended all logins, access tokens, \
-    SCIM tokens, join tokens and ACME keys; before you pin clients again, follow `chancery cluster recovery status`";
+pub(super) const STARTED_NOTE: &str = "the cluster is replacing its secrets, and has revoked all logins, access \
+    tokens, SCIM tokens, join tokens and ACME keys; before you pin clients again, follow \
+    `chancery cluster recovery status`";
 
 /// How to keep the attacker from getting the new keys, in order. The cluster cannot tell whether this was done.
 const TO_LOCK_OUT: [&str; 4] = [
@@ -27,7 +28,7 @@ const TO_LOCK_OUT: [&str; 4] = [
     "replace every seal that the node shared with others (shares, passphrase, HSM or KMS key), and revoke its cloud \
      credentials",
     "undo the attacker's changes, above all unknown nodes, seals, operators and role bindings",
-    "if 2 or 3 changed anything, run `chancery cluster recovery start` to replace the keys once more",
+    "if step 2 or 3 changed anything, run `chancery cluster recovery start` to replace the keys once more",
 ];
 
 /// What the cluster cannot deliver or replace itself.
@@ -61,10 +62,10 @@ pub(crate) enum RecoveryCommand {
         #[arg(long, value_name = "PATH", conflicts_with = "data_dir")]
         socket: Option<PathBuf>,
     },
-    /// Stop using the previous cluster key and API root for good
+    /// Stop using the previous cluster key and API root permanently
     ///
-    /// Clients and agents that have not been pinned again can connect only to the nodes that they already know, and the
-    /// attacker can still deceive them.
+    /// Clients and agents that still pin the previous key can then connect only to the nodes that they already know,
+    /// and the attacker can still impersonate the cluster to them.
     Finish {
         /// Finish even if certificate issuers or keys still use exposed material, or a tainted root is in the bundle
         #[arg(long)]
@@ -72,9 +73,9 @@ pub(crate) enum RecoveryCommand {
     },
     /// Replace the cluster's secrets without removing a node
     ///
-    /// `cluster remove --compromised` does this too. Use it after replacing a shared seal or undoing an attacker's
-    /// changes, if the node was already removed, or if a backup and its key were stolen. It ends all logins and tokens,
-    /// and every client must be pinned again.
+    /// `cluster remove --compromised` also starts a recovery. Use this command if the node was already removed, if a
+    /// backup and its key were stolen, or after you replace a shared seal or undo an attacker's changes. It revokes all
+    /// logins and tokens, and every client must be pinned again.
     Start,
 }
 

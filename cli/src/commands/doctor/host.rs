@@ -40,7 +40,7 @@ pub(super) async fn node_pid(config: &Config) -> Result<Option<i32>, Failure> {
     }
 }
 
-/// Checks the resource limits of the running node. Those of this process say nothing about a service's.
+/// Checks the resource limits of the running node. This process's own limits can differ from a service's.
 pub(super) fn check_limits(pid: Option<i32>, report: &mut Report) {
     let Some(limits) = pid.and_then(|pid| fs::read_to_string(format!("/proc/{pid}/limits")).ok()) else {
         return report.skip("limits", "needs a running node");

@@ -10,7 +10,7 @@ use tokio::net::TcpStream;
 const TIMEOUT: Duration = Duration::from_secs(10);
 const RESPONSE_BYTES_MAX: u64 = 16 << 20;
 
-/// The responses of a node's health port.
+/// The metrics and the readiness that a node serves on its health port.
 pub(super) struct Metrics {
     /// The body of `/metrics`.
     pub(super) text: String,

@@ -35,8 +35,8 @@ pub(super) struct NewClusterArgs {
 }
 
 impl NewClusterArgs {
-    /// Checks that a new cluster may be initialized, and returns its trust domain. Empty volumes alone do not show that
-    /// there has never been a cluster.
+    /// Checks that a new cluster may be initialized, and returns its trust domain. The volumes may be empty because
+    /// they were lost, so this also looks for the ConfigMap and the credentials of an earlier cluster.
     pub(super) async fn check(&self, kubectl: &Kubectl, context: &Context) -> Result<&TrustDomain, Failure> {
         if kubectl.pins().await?.is_some() {
             let message = "this release had a cluster, but the volumes of all its pods are empty";

@@ -57,6 +57,7 @@ struct InitView {
     cluster_id: String,
     cluster_key_hash: String,
     nodes: u64,
+    /// Whether this run initialized the cluster.
     initialized: bool,
     joined: Vec<String>,
     attestor_created: bool,
@@ -90,16 +91,17 @@ pub(super) async fn run(args: InitArgs, context: &Context) -> Result<(), Failure
     let InitArgs { kubectl, new_cluster, replace, wait } = &args;
     let mut pods = wait_for_pods(kubectl, *wait).await?;
     let mut view = InitView { nodes: pods.len() as u64, dry_run: context.dry_run(), ..InitView::default() };
-    view.initialized = pods.iter().all(|pod| pod.node.is_none());
-    let Some(first) = pods.iter_mut().find(|pod| view.initialized || pod.node.is_some()) else {
+    let is_new_cluster = pods.iter().all(|pod| pod.node.is_none());
+    view.initialized = is_new_cluster;
+    let Some(first) = pods.iter_mut().find(|pod| is_new_cluster || pod.node.is_some()) else {
         return Err(Failure::new(Exit::Conflict, "the release's StatefulSet has no replicas"));
     };
-    if view.initialized && view.dry_run {
+    if is_new_cluster && view.dry_run {
         new_cluster.check(kubectl, context).await?;
         let joined = pods.into_iter().skip(1).map(|pod| pod.name).collect();
         return context.print(&InitView { joined, attestor_created: true, pins_published: true, ..view });
     }
-    let config = if view.initialized {
+    let config = if is_new_cluster {
         let config = new_cluster.initialize(&first.name, kubectl, context).await?;
         first.node = read_node(kubectl, &first.name).await?;
         config
@@ -210,7 +212,7 @@ async fn wait_for_node(pod: &str, client: &Client, wait: Millis) -> Result<(), F
     }
 }
 
-/// Creates the agents' attestor, and returns true, unless it exists: an admin may have changed it.
+/// Creates the agents' attestor and returns true. Keeps an existing one, because an admin may have changed it.
 async fn create_attestor(client: &Client, kubectl: &Kubectl, context: &Context) -> Result<bool, Failure> {
     let agents = client.agents();
     let fetch = async |page_token| {

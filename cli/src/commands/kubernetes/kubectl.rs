@@ -37,8 +37,8 @@ pub(super) struct PortForward {
 impl Kubectl {
     /// Returns the names of the nodes' pods, whether or not they exist yet.
     pub(super) async fn pods(&self) -> Result<Vec<String>, Failure> {
-        let replicas = self.get("statefulset", &self.release).await?;
-        let Some(replicas) = replicas.as_ref().and_then(|set| set.pointer("/spec/replicas")?.as_u64()) else {
+        let stateful_set = self.get("statefulset", &self.release).await?;
+        let Some(replicas) = stateful_set.as_ref().and_then(|set| set.pointer("/spec/replicas")?.as_u64()) else {
             let message = format!("there is no release `{}` in namespace `{}`", self.release, self.kube_namespace);
             return Err(Failure::new(Exit::NotFound, message)
                 .hint("run `helm install` first, or pass --release and --kube-namespace"));

@@ -24,8 +24,8 @@ pub(super) struct Join {
 /// Returns the pods to join. `replace` names the pods whose previous nodes may be removed.
 ///
 /// # Errors
-/// Fails if a pod has lost its volume but is not in `replace` or the reverse, or if it holds a node that the cluster
-/// does not have.
+/// Fails if a pod has lost its volume but is not in `replace`, if its volume holds a node that the cluster does not
+/// have, or if `replace` names an unknown pod.
 pub(super) fn joins(pods: &[Pod], nodes: &[NodeStatus], replace: &[String]) -> Result<Vec<Join>, Failure> {
     let mut joins = Vec::new();
     for Pod { name, node } in pods {

@@ -3,7 +3,6 @@
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use ::server::config::LogFormat;
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
 use futures::future::LocalBoxFuture;
@@ -77,11 +76,7 @@ async fn run_until_stopped(
     args: PluginArgs,
     plugin: LocalBoxFuture<'_, Result<(), PluginError>>,
 ) -> Result<(), Failure> {
-    let format = match args.log_format {
-        LogFormatArg::Text => LogFormat::Text,
-        LogFormatArg::Json => LogFormat::Json,
-    };
-    let filter = start_logging(&args.log_level, format)?;
+    let filter = start_logging(&args.log_level, args.log_format.into())?;
     // There is no file to reload, but SIGHUP must not kill the plugin.
     let level = args.log_level;
     let hangups = log_reload::log_level_on_sighup(filter, move || Ok(level.clone()))?;

@@ -8,9 +8,9 @@ use serde::Deserialize;
 use super::SinkTls;
 
 /// The number of values of a `u32`.
-const DRAWS: u64 = 1 << 32;
+const U32_VALUES: u64 = 1 << 32;
 /// Default for `sample_ratio`: one request in a thousand.
-const SAMPLE_RATIO_DEFAULT: SampleRatio = SampleRatio(DRAWS / 1_000);
+const SAMPLE_RATIO_DEFAULT: SampleRatio = SampleRatio(U32_VALUES / 1_000);
 
 /// The settings of request tracing. They have no environment variables or flags.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
@@ -43,7 +43,7 @@ pub struct TracingConfig {
     pub tls: Option<SinkTls>,
 }
 
-/// A probability from 0 to 1.
+/// A probability from 0 to 1, stored as a multiple of 2^-32.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "f64")]
 pub struct SampleRatio(u64);
@@ -81,9 +81,9 @@ impl TracingSettings {
 }
 
 impl SampleRatio {
-    /// Returns true with this probability, if `draw` is uniformly random.
-    pub(crate) fn includes(self, draw: u32) -> bool {
-        u64::from(draw) < self.0
+    /// Returns true with this probability, if `random` is uniformly random.
+    pub(crate) fn includes(self, random: u32) -> bool {
+        u64::from(random) < self.0
     }
 }
 
@@ -91,7 +91,11 @@ impl TryFrom<f64> for SampleRatio {
     type Error = &'static str;
 
     fn try_from(ratio: f64) -> Result<Self, Self::Error> {
-        if (0.0..=1.0).contains(&ratio) { Ok(Self((ratio * DRAWS as f64) as u64)) } else { Err("must be from 0 to 1") }
+        if (0.0..=1.0).contains(&ratio) {
+            Ok(Self((ratio * U32_VALUES as f64) as u64))
+        } else {
+            Err("must be from 0 to 1")
+        }
     }
 }
 

@@ -1,7 +1,7 @@
 //! Limits the TokenReview requests to the Kubernetes API server (docs/spec/attestation.md).
 //!
-//! Anyone can forge a token that passes the checks before the review. Each source address therefore pays for its
-//! reviews that do not succeed, so that a few addresses cannot use up the node's budget.
+//! An unauthenticated client can forge a token that passes the checks before the review. Each source address therefore
+//! has a token bucket for reviews that do not succeed, so that a few addresses cannot use up the node's budget.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -13,22 +13,22 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 use types::limits::TOKEN_REVIEWS_PER_SECOND;
 
-/// The time that a source needs to pay for one review.
-const REVIEW_COST: Duration = Duration::from_secs(10);
-/// The most that a source may owe, which allows ten reviews that have failed or are still running.
-const DEBT_MAX: Duration = Duration::from_secs(100);
+/// The time in which a source's bucket regains one review.
+const REFILL_INTERVAL: Duration = Duration::from_secs(10);
+/// The time in which an empty bucket refills. It holds ten reviews that have failed or are still running.
+const REFILL_TIME_MAX: Duration = Duration::from_secs(100);
 
 /// The review budget of one node.
 #[derive(Debug)]
 pub(crate) struct TokenReviewLimiter {
     total: RateLimiter,
-    /// When each source will have paid. `total` and [`DEBT_MAX`] bound the number of sources.
-    paid_at: Mutex<BTreeMap<Option<Source>, Instant>>,
+    /// When each source's bucket will be full again. `total` and [`REFILL_TIME_MAX`] bound the number of sources.
+    full_at: Mutex<BTreeMap<Option<Source>, Instant>>,
 }
 
 impl TokenReviewLimiter {
     pub(super) fn new() -> Self {
-        Self { total: RateLimiter::new(TOKEN_REVIEWS_PER_SECOND, TOKEN_REVIEWS_PER_SECOND), paid_at: Mutex::default() }
+        Self { total: RateLimiter::new(TOKEN_REVIEWS_PER_SECOND, TOKEN_REVIEWS_PER_SECOND), full_at: Mutex::default() }
     }
 
     /// Charges a review before it starts, because the caller could cancel the call before it fails.
@@ -37,22 +37,22 @@ impl TokenReviewLimiter {
     /// Charges nothing, and returns how long to wait.
     pub(crate) fn acquire(&self, address: Option<SocketAddr>) -> Result<(), Duration> {
         let (source, now) = (to_source(address), Instant::now());
-        let mut paid_at = self.paid_at.lock();
-        let owed = paid_at.get(&source).map_or(Duration::ZERO, |at| at.saturating_duration_since(now));
-        let debt = owed.saturating_add(REVIEW_COST);
-        if debt > DEBT_MAX {
-            return Err(debt.saturating_sub(DEBT_MAX));
+        let mut full_at = self.full_at.lock();
+        let until_full = full_at.get(&source).map_or(Duration::ZERO, |at| at.saturating_duration_since(now));
+        let refill_time = until_full.saturating_add(REFILL_INTERVAL);
+        if refill_time > REFILL_TIME_MAX {
+            return Err(refill_time.saturating_sub(REFILL_TIME_MAX));
         }
         self.total.try_acquire(1)?;
-        paid_at.retain(|_, at| *at > now);
-        paid_at.insert(source, now + debt);
+        full_at.retain(|_, at| *at > now);
+        full_at.insert(source, now + refill_time);
         Ok(())
     }
 
     /// Returns the charge for a review that confirmed the token, so that many agents can share an address.
     pub(crate) fn refund(&self, address: Option<SocketAddr>) {
-        if let Some(at) = self.paid_at.lock().get_mut(&to_source(address)) {
-            *at = at.checked_sub(REVIEW_COST).unwrap_or_else(Instant::now);
+        if let Some(at) = self.full_at.lock().get_mut(&to_source(address)) {
+            *at = at.checked_sub(REFILL_INTERVAL).unwrap_or_else(Instant::now);
         }
     }
 }
@@ -77,10 +77,10 @@ mod tests {
         }
         assert!(limiter.acquire(agents).is_err(), "the node's budget is used up");
 
-        tokio::time::advance(REVIEW_COST).await;
+        tokio::time::advance(REFILL_INTERVAL).await;
         assert_eq!(forge(), 1);
-        tokio::time::advance(DEBT_MAX).await;
+        tokio::time::advance(REFILL_TIME_MAX).await;
         assert_eq!(limiter.acquire(agents), Ok(()));
-        assert_eq!(limiter.paid_at.lock().len(), 1);
+        assert_eq!(limiter.full_at.lock().len(), 1);
     }
 }

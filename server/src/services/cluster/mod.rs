@@ -191,7 +191,7 @@ impl Mutation for wire::RedeemNodeTokenRequest {
             .cluster()
             .ok_or_else(|| Refusal::new(Reason::NotInitialized, "the cluster is not initialized"))?;
         let members = context.state.nodes().map(|(id, node)| node_status(context.state, id, node, None)).collect();
-        // An awskms seal sorts after its recovery shares.
+        // A new node has one seal, or an awskms seal and its recovery shares. `SealKind` sorts awskms last.
         let seal = context.state.node(*node).and_then(|admitted| admitted.info.seals.last());
         let seal_type = seal.map(ToString::to_string).unwrap_or_default();
         Ok(wire::RedeemNodeTokenResponse { node: node.0, cluster_id: row.id.to_hex(), nodes: members, seal_type })

@@ -179,7 +179,7 @@ fn steps(state: &State, row: &CompromiseRecovery) -> Vec<wire::RecoveryStep> {
     let root_key = if row.step == CompromiseStep::RotatingRootKey && !missing.is_empty() {
         format!("rotate the root key: waiting for {}", missing.join(", "))
     } else {
-        "rotate the root key, and end all logins and tokens".to_owned()
+        "rotate the root key, and revoke all logins and tokens".to_owned()
     };
     let cluster_keys = match state.check_key_set_capacity() {
         Err(refusal) if !row.has_new_keys() => refusal.message,

@@ -13,7 +13,7 @@ const CHECK_PLAINTEXT: &[u8] = b"health check";
 
 /// A key or alias in a Chancery cluster.
 #[derive(Debug)]
-pub(super) struct ClusterKey {
+pub(super) struct RemoteKey {
     config: Config,
     /// The resource name of the key or alias.
     name: String,
@@ -29,7 +29,7 @@ pub(super) struct Encrypted {
     pub(super) version: u32,
 }
 
-impl ClusterKey {
+impl RemoteKey {
     pub(super) fn new(config: Config, name: String) -> Self {
         Self { config, name, client: Mutex::new(None) }
     }
@@ -53,8 +53,8 @@ impl ClusterKey {
         Ok(crypto.decrypt(request).await?.plaintext)
     }
 
-    /// Encrypts and decrypts. The API server decrypts almost only after it restarts, which is too late to find that the
-    /// plugin may not.
+    /// Checks that the plugin may both encrypt and decrypt. The API server rarely decrypts until it restarts, so a
+    /// missing permission would otherwise show only then.
     pub(super) async fn check(&self) -> Result<Encrypted, Error> {
         let encrypted = self.encrypt(CHECK_PLAINTEXT.to_vec()).await?;
         self.decrypt(encrypted.ciphertext.clone()).await?;

@@ -1,5 +1,6 @@
 //! Benchmarks Chancery's components, each against a baseline measured in the same run: `cargo run --profile dist -p
-//! bench -- [--short | --scale KEYS | --unseal KEYS | --durable | --audit | --policy | --privacy | --fleet] [--etcd PATH]`.
+//! bench -- [--short | --scale KEYS | --unseal KEYS | --durable | --audit | --policy | --privacy | --fleet]
+//! [--etcd PATH]`.
 //!
 //! A ratio is the baseline's cost divided by Chancery's, so higher is better. Cost is the server process's CPU time per
 //! operation, which does not depend on other load on the machine. Wall-clock rates are reported as well. Every result

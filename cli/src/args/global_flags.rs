@@ -277,7 +277,16 @@ mod tests {
 
     #[test]
     fn every_command_with_a_result_accepts_output_flag() {
-        const EXEMPT: [&str; 6] = ["server", "agent run", "dev-workload", "svid exec", "completions", "man"];
+        const EXEMPT: [&str; 8] = [
+            "server",
+            "agent run",
+            "kubernetes csi-driver",
+            "kubernetes kms-plugin",
+            "dev-workload",
+            "svid exec",
+            "completions",
+            "man",
+        ];
         fn check(command: &clap::Command, path: &str) {
             if !command.is_subcommand_required_set() && !EXEMPT.contains(&path) {
                 // A rule can depend on a flag, so try each one.

@@ -70,7 +70,7 @@ impl HealthMetrics {
         registry.register("build_info", "Always 1, with the program's version", build);
         registry.register("trace_spans_exported", "Spans that the receiver accepted", metrics.spans_exported.clone());
         registry.register("trace_spans_dropped", "Spans that were not delivered", metrics.spans_dropped.clone());
-        let help = "Federated bundles and key sets whose last fetch failed, by kind";
+        let help = "Federated bundles and JWK sets whose last fetch failed, by kind";
         registry.register("failing_fetches", help, metrics.failing_fetches.clone());
         let help = "When a certificate or credential expires, by kind and name";
         registry.register("expiry_timestamp_seconds", help, metrics.expiries.clone());

@@ -96,7 +96,7 @@ impl Tracer {
         Arc::new(Self { ratio, requested, queue: Mutex::default(), dropped })
     }
 
-    /// Starts the server span of a client's request, if it is sampled. The client's decision applies up to a rate limit.
+    /// Starts the server span of a client's request, if it is sampled. The client decides, up to a rate limit.
     pub(crate) fn start_request(
         self: &Arc<Self>,
         name: &'static str,

@@ -1,5 +1,5 @@
 //! Sends finished spans to the `[tracing]` receiver, as OTLP over HTTP in the JSON encoding. Unlike the other
-//! controllers, it also runs while the node is sealed. Spans that cannot be delivered are counted, and never sent again.
+//! controllers, it also runs while the node is sealed. Spans that cannot be delivered are counted and dropped.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -4,8 +4,8 @@
 Usage: image.py BINARY OUT.tar NAME:TAG
 
 The image has the binary, and this machine's copies of its shared libraries and of the public root CAs. It has no shell.
-The output is an OCI image layout that `docker load`, `podman load`, `ctr images import` and skopeo accept. Run this on
-Debian or Ubuntu.
+The output is an OCI image layout, plus the manifest that `docker load` needs. It has been tested only with
+`ctr images import` and umoci. Run this on Debian or Ubuntu.
 """
 
 import hashlib

@@ -54,7 +54,8 @@ class Book(unittest.TestCase):
         # The program's tests keep this list of commands equal to its parser.
         for line in (tools.REPOSITORY / "cli/src/args/commands.txt").read_text().splitlines()[1:]:
             words = [word for word in line.split() if re.fullmatch("[a-z][a-z0-9-]*", word)]
-            if words[1] != "dev-workload":
+            is_hidden = words[1] == "dev-workload" or words[1:3] == ["kubernetes", "pod"]
+            if not is_hidden:
                 page = self.pages[BOOK / f"reference/cli/{words[1]}.html"]
                 self.assertIn("-".join(words), page.ids)
                 section = page.sections["-".join(words)]

@@ -92,7 +92,7 @@ format = "json"
 {{- end }}
 
 {{- define "chancery.agentConfig" -}}
-# The agent learns of any other nodes from these.
+# Each agent picks one of these at random. It uses any other nodes only while none of these responds.
 addr = [
 {{- range until 3 }}
   "{{ $.Release.Name }}-{{ . }}.{{ $.Release.Namespace }}.svc:7443",

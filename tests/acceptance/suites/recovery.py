@@ -5,7 +5,7 @@ import shutil
 import unittest
 
 from harness import tools
-from harness.cluster import Cluster
+from harness.cluster import Cluster, Node
 from harness.curl import Curl
 from harness.pki import SUFFIX, CompanyCa
 from harness.process import CommandFailed, run, step, wait_for
@@ -30,7 +30,7 @@ class CompromisedNode(unittest.TestCase):
         step("a cluster with history, an agent, two certificate issuers, a backup and a journal")
         cluster, cli = self.cluster, self.cluster.cli
         self.backup_key, self.backup, self.journal = map(self.path, ("backup.key", "earlier.chybackup", "1.journal"))
-        self.recipient = cluster.json("backup", "keygen", "--out", self.backup_key)["recipient"]
+        self.recipient = run(tools.chancery(), "backup", "keygen", "--out", self.backup_key).split()[0]
         cluster.seal = "passphrase"
         self.configure("old", self.journal)
         cluster.form()
@@ -51,6 +51,7 @@ class CompromisedNode(unittest.TestCase):
         cli("pki", "issuer", "create", "lab", "--subject", "CN=Lab", "--self-signed")
         self.old_chains = {name: cli("pki", "issuer", "chain", name) for name in ("corp", "lab")}
 
+        cluster.add_operator("tenant", "key-admin", "pay")
         self.socket = cluster.add_agent("web")
         selector = f"unix:uid:{cluster.directory.stat().st_uid}"
         cli("entry", "create", "api", "--parent", "agents/web", "--selector", selector)
@@ -81,7 +82,7 @@ class CompromisedNode(unittest.TestCase):
         self.assertIn(str(self.learner), self.steps()["root-key"]["detail"])
         self.assertRaisesRegex(CommandFailed, "has not been replaced yet", self.show_pins)
         self.assertRaisesRegex(CommandFailed, "has not been replaced yet", self.recovery, "finish", "--force")
-        self.assertRaisesRegex(CommandFailed, "UNAUTHENTICATED", self.whoami, self.old, self.token)
+        self.assertRaisesRegex(CommandFailed, "CREDENTIAL_REJECTED", self.whoami, self.old, self.token)
         leader = cluster.leader()
         leader.process.kill()
         for node in (leader, self.learner):
@@ -90,6 +91,8 @@ class CompromisedNode(unittest.TestCase):
         for node in cluster.nodes:
             node.wait_until_ready()
         self.assertIn("is not finished", wait_for("healthy nodes", lambda: self.output("cluster", "status")))
+        for command in ("status", "start", "finish"):
+            self.assertRaisesRegex(CommandFailed, "PERMISSION_DENIED", self.recovery, command, identity="tenant")
         self.assertRegex(self.recovery("status"), r"(?s)lock the attacker out.*recovery start.*Redistribute")
 
     def lock_attacker_out(self):
@@ -200,7 +203,7 @@ class CompromisedNode(unittest.TestCase):
         cluster, cli = self.cluster, self.cluster.cli
         self.configure("restored", self.path("2.journal"))
         source = ["--backup", self.backup, "--age-identity", self.backup_key, "--journal", self.journal]
-        target = ["--data-dir", self.path("refused"), "--seal", "file"]
+        target = Node(cluster, "refused", cluster.directory).flags()
         with self.assertRaisesRegex(CommandFailed, "under another cluster key"):
             cli("backup", "restore", *source, *target, *key_flags(self.old))
         cluster.restore(self.backup, self.backup_key, "--journal", self.journal, *key_flags(self.old, self.new))
@@ -232,8 +235,8 @@ class CompromisedNode(unittest.TestCase):
         command = ["sh", "-c", '"$@" 2>&1', "sh", tools.chancery(), *arguments]
         return run(*command, env=self.cluster.cli_environment(identity))
 
-    def recovery(self, *arguments):
-        return self.cluster.cli("cluster", "recovery", *arguments)
+    def recovery(self, *arguments, **options):
+        return self.cluster.cli("cluster", "recovery", *arguments, **options)
 
     def steps(self):
         return {row["id"]: row for row in self.cluster.json("cluster", "recovery", "status")["steps"]}

@@ -25,9 +25,9 @@ pub(super) const STARTED_NOTE: &str = "the cluster is replacing its secrets, and
 /// How to keep the attacker from getting the new keys, in order. The cluster cannot tell whether this was done.
 const TO_LOCK_OUT: [&str; 4] = [
     "once `cluster-keys` is done, save what `chancery cluster recovery show-pins` prints, and pin your own credentials",
+    "undo the attacker's changes, above all unknown nodes, seals, operators and role bindings",
     "replace every seal that the node shared with others (shares, passphrase, HSM or KMS key), and revoke its cloud \
      credentials",
-    "undo the attacker's changes, above all unknown nodes, seals, operators and role bindings",
     "if step 2 or 3 changed anything, run `chancery cluster recovery start` to replace the keys once more",
 ];
 
@@ -261,7 +261,7 @@ mod tests {
             assert!(text.contains(part), "{part}: {text}");
         }
         let position = |part: &str| text.find(part).expect("is in the status");
-        assert!(position("2. replace every seal") < position("recovery start"));
+        assert!(position("3. replace every seal") < position("recovery start"));
         assert!(position("recovery start") < position("Redistribute"));
     }
 }

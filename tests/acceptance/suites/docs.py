@@ -23,6 +23,8 @@ NODES = ["kms-1", "kms-2", "kms-3"]
 PLACEHOLDERS = ["BACKUP_RECIPIENT", "CLUSTER_ID", "CLUSTER_KEY", "BACKUP_NAME", "REQUEST_NUMBER", "CHANGE_HASH"]
 # The prose before each block names in bold the machines that run it.
 MACHINE = re.compile(r"\*\*(every node|kms-\d|web-1|Alice|Bob)\*\*")
+# Starts every script. The timeout is generous, because the machine may be busy.
+PREFIX = "exec 2>&1\nexport CHANCERY_TIMEOUT=60s\n"
 SCP = re.compile(r"^scp (?:-p )?(\S+) root@([\w-]+)\.example\.org:(\S*)\n", re.MULTILINE)
 
 
@@ -92,7 +94,7 @@ class Tutorial(unittest.TestCase):
             exports = "\n".join(re.findall(r"^ *export .*", dev.log.read_text(), re.MULTILINE))
             shell = ["bash", "-eo", "pipefail", "-c"]
             for block in others:
-                Reader().follow(block, lambda script: run(*shell, f"exec 2>&1\n{exports}\n{script}", **options))
+                Reader().follow(block, lambda script: run(*shell, f"{PREFIX}{exports}\n{script}", **options))
         finally:
             dev.stop()
         shutil.rmtree(directory)
@@ -141,7 +143,7 @@ class Production(unittest.TestCase):
         listing = "chancery backup list | grep -E '^node-3 .* 2$'"
         wait_for("the backup", lambda: self.execute("alice", listing), timeout=300)
         self.hosts["kms-3"].run("systemctl stop chancery")
-        self.execute("alice", "chancery key disable leaked --timeout 2m && chancery key create too-late")
+        self.execute("alice", "chancery key disable leaked && chancery key create too-late")
         step("lose every node")
         for name in NODES:
             self.hosts[name].run("systemctl kill --signal=STOP chancery || true")
@@ -173,7 +175,7 @@ class Production(unittest.TestCase):
 
     def execute(self, name, script):
         """Runs a script on a machine, and returns its standard output and errors."""
-        host, output, prefix = self.hosts[name], "", "exec 2>&1\n"
+        host, output, prefix = self.hosts[name], "", PREFIX
         if name in ("alice", "bob"):
             prefix += "export CHANCERY_PASSPHRASE_FILE=/run/passphrase\n"
         while copy := SCP.search(script):

@@ -95,7 +95,7 @@ agents:
   # More tables for agent.toml, such as [limits]. See deploy/conf/agent.toml.
   config: ""
   resources:
-    requests: { cpu: 50m, memory: 64Mi }
+    requests: { cpu: 200m, memory: 64Mi }
     # Enough for 10,000 workloads on one node (docs/BENCHMARKS.md).
     limits: { memory: 256Mi }
   csiDriverResources:

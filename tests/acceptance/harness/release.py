@@ -3,10 +3,11 @@
 import json
 import re
 import textwrap
+import time
 
-from . import tools
+from . import process, tools
 from .kubernetes import ADDRESS, NODES
-from .process import run, wait_for
+from .process import run
 from .seaweedfs import SeaweedFS
 
 GUIDE = (tools.REPOSITORY / "docs/operate/kubernetes.md").read_text()
@@ -18,6 +19,11 @@ def blocks(section, language="sh"):
     """The code blocks of a section of the guide."""
     text = re.split(r"\n#+ ", re.split(rf"\n#+ {section}\n", GUIDE)[1])[0]
     return [textwrap.dedent(code) for code in re.findall(rf"```{language}\n(.*?) *```", text, re.DOTALL)]
+
+
+def wait_for(what, condition, timeout=TIMEOUT, **options):
+    """Like `process.wait_for`, but polls less often, because each `kubectl` takes CPU time from the pods."""
+    return process.wait_for(what, lambda: time.sleep(1) or condition(), timeout, **options)
 
 
 class Bucket(SeaweedFS):
@@ -80,7 +86,7 @@ class Release:
 
     def wait_until_ready(self):
         for component in ("node", "csi-driver", "agent"):
-            wait_for(component, lambda: sum(map(is_ready, self.pods(component).values())) == len(NODES), TIMEOUT)
+            wait_for(component, lambda: sum(map(is_ready, self.pods(component).values())) == len(NODES))
         return wait_for("three healthy nodes", lambda: len((status := self.json("status"))["nodes"]) == 3 and status)
 
     def save_logs(self):

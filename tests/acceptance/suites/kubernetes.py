@@ -11,8 +11,8 @@ from datetime import datetime
 from harness import tools
 from harness.cluster import Cluster
 from harness.kubernetes import NODES, Kubernetes, images
-from harness.process import CommandFailed, run, step, wait_for
-from harness.release import PODS, TIMEOUT, Release, blocks, is_ready, uninstall
+from harness.process import CommandFailed, run, step
+from harness.release import PODS, Release, blocks, is_ready, uninstall, wait_for
 from suites.kubernetes_kms import KmsPlugin, TokenReview  # noqa: F401
 
 # A directory in which Kubernetes keeps running for the next run.
@@ -66,7 +66,8 @@ class Chart(unittest.TestCase):
         command = [*self.kubernetes.enter(), *forward.split()]
         process = self.scratch.spawn("port-forward", command, env=release.env)
         wait_for("the port", lambda: "Forwarding" in process.log.read_text())
-        self.assertIn("https://127.0.0.1:7443/console/link#", release.shell(commands))
+        output = wait_for("the guide's commands to succeed", lambda: release.shell(commands))
+        self.assertIn("https://127.0.0.1:7443/console/link#", output)
         page = release.shell("curl --silent --insecure --location --fail https://127.0.0.1:7443/console/")
         self.assertIn("Chancery", page)
         process.stop()
@@ -132,7 +133,7 @@ class Chart(unittest.TestCase):
         role = release.get("clusterrole", "chancery-agent")
         release.kubectl("patch", "clusterrole", "chancery-agent", '--patch={"rules": []}')
         try:
-            wait_for("unready agents", lambda: not any(map(is_ready, release.pods("agent").values())), TIMEOUT)
+            wait_for("unready agents", lambda: not any(map(is_ready, release.pods("agent").values())))
         finally:
             release.kubectl("patch", "clusterrole", "chancery-agent", "--patch", json.dumps({"rules": role["rules"]}))
         release.wait_until_ready()
@@ -226,7 +227,7 @@ class Chart(unittest.TestCase):
         wipe, listing, restore, join = blocks("Restore a backup")
         newest = lambda: max(word for word in release.shell(listing).split() if word.endswith(".chybackup"))
         old = wait_for("a backup", newest, retry_on=(CommandFailed, ValueError))
-        backup = wait_for("a newer backup", lambda: (name := newest()) != old and name, TIMEOUT)
+        backup = wait_for("a newer backup", lambda: (name := newest()) != old and name)
         release.cli("key", "disable", "disabled")
 
         step("lose every volume")
@@ -268,7 +269,7 @@ class Chart(unittest.TestCase):
             except CommandFailed as failure:
                 return "403 Forbidden" in str(failure)
 
-        wait_for("the allowed request", lambda: self.call("caller") == "hello\n", TIMEOUT)
+        wait_for("the allowed request", lambda: self.call("caller") == "hello\n")
         wait_for("the denied request", is_denied)
 
 

@@ -202,8 +202,13 @@ async fn join_pod(join: &Join, client: &Client, args: &InitArgs, context: &Conte
 async fn wait_for_node(pod: &str, client: &Client, wait: Millis) -> Result<(), Failure> {
     let deadline = Instant::now() + wait.to_std();
     loop {
-        let status = client.cluster().status(GetStatusRequest {}).await?;
-        let Some(reason) = plan::pending_reason(pod, &status.nodes) else { return Ok(()) };
+        let reason = match client.cluster().status(GetStatusRequest {}).await.map_err(Failure::from) {
+            Ok(status) => plan::pending_reason(pod, &status.nodes),
+            // A change of membership can cause an election.
+            Err(failure) if failure.exit() == Exit::Unavailable => Some(failure.message().to_owned()),
+            Err(failure) => return Err(failure),
+        };
+        let Some(reason) = reason else { return Ok(()) };
         if Instant::now() >= deadline {
             return Err(Failure::new(Exit::Unavailable, reason)
                 .hint(format!("see `kubectl logs {pod}`, then run this command again")));

@@ -36,7 +36,7 @@ spec:
             - { name: HOST_IP, valueFrom: { fieldRef: { fieldPath: status.hostIP } } }
           ports: [{ name: metrics, containerPort: 7450 }]
           # Ready while the agent can identify pods and renews their certificates on time (docs/operate/agent.md).
-          readinessProbe: { exec: { command: [chancery, agent, health] }, timeoutSeconds: 5 }
+          readinessProbe: { exec: { command: [chancery, agent, health] }, timeoutSeconds: 15, periodSeconds: 20 }
           resources: {{ toJson .Values.agents.resources }}
           securityContext:
             # Root owns the hostPath directories.

@@ -68,7 +68,7 @@ spec:
             - { name: peer, containerPort: 7444 }
             - { name: health, containerPort: 7445 }
           # Ready if the node can serve requests: it has joined, and is not sealed, drained or partitioned.
-          readinessProbe: { httpGet: { path: /readyz, port: health }, periodSeconds: 2, timeoutSeconds: 2 }
+          readinessProbe: { httpGet: { path: /readyz, port: health }, periodSeconds: 3, timeoutSeconds: 3 }
           # Allows one minute, so that a slow disk does not cause a restart.
           livenessProbe: { httpGet: { path: /healthz, port: health }, timeoutSeconds: 5, failureThreshold: 6 }
           resources: {{ toJson .Values.nodes.resources }}

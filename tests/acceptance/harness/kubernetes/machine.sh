@@ -16,6 +16,8 @@ enter_child_cgroups() {
       cat "$parent/cpuset.cpus" >"$child/cpuset.cpus"
       cat "$parent/cpuset.mems" >"$child/cpuset.mems"
     fi
+    # By default, all processes of a cgroup together would get as much CPU time as one process outside it.
+    if [ -e "$child/cpu.shares" ]; then echo 10240 >"$child/cpu.shares"; fi
     echo $$ >"$child/cgroup.procs"
   done <<<"$(cat /proc/$$/cgroup)"
 }

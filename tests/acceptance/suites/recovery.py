@@ -180,9 +180,7 @@ class CompromisedNode(unittest.TestCase):
         wait_for("its trust document", lambda: self.pin(self.old, "--dry-run", **options))
         with self.assertRaisesRegex(CommandFailed, f"signed by key {self.old['cluster_key_hash']}"):
             self.pin(self.new, **options)
-        with self.assertRaises(CommandFailed) as caught:
-            self.cluster.cli("whoami", "--timeout", "5s", node=self.stolen)
-        self.assertRegex(caught.exception.done.stderr, "signed by key|not pinned")
+        self.assertRaisesRegex(CommandFailed, "signed by key|not pinned", self.cluster.cli, "whoami", node=self.stolen)
         self.stolen.process.stop()
 
     def verify_earlier_files(self):

@@ -47,7 +47,8 @@ class ApiServer:
         }
         command = [self._programs / "kube-apiserver", *(f"--{name}={value}" for name, value in settings.items())]
         self.process = self._cluster.spawn("kube-apiserver", [*command, *flags])
-        wait_for("the API server", lambda: self.process.assert_running() or self.kubectl("get", "--raw", "/readyz"))
+        ready = ["get", "--raw", "/readyz"]
+        wait_for("the API server", lambda: self.process.assert_running() or self.kubectl(*ready), timeout=300)
         wait_for("the default namespace", lambda: self.kubectl("get", "namespace", "default"))
 
     def kubectl(self, *arguments, **options):

@@ -92,7 +92,7 @@ fn warning_period(kind: &str) -> Millis {
     match kind {
         "api_root" | "attestor_roots" | "certificate_issuer" | "last_admin" => Millis::from_days(30),
         "agent" | "operator" | "scim_token" | "supplied_certificate" => Millis::from_days(14),
-        _ => Millis::from_hours(1),
+        _ => Millis::from_secs(15 * 60),
     }
 }
 
@@ -133,12 +133,15 @@ mod tests {
             clock_skew_seconds -0.25
             backup_last_success_timestamp_seconds 999400
             expiry_timestamp_seconds{kind="ca",name=""} 1086400"#;
-        check(metrics, &expect_test::expect![[r#"
+        check(
+            metrics,
+            &expect_test::expect![[r#"
             ok    node     ready
             ok    clock    250ms from the cluster's median
             ok    backups  the newest in /backups is 10m old
             ok    journal  no write is failing
-            ok    expiry   no certificate or credential expires soon"#]]);
+            ok    expiry   no certificate or credential expires soon"#]],
+        );
     }
 
     #[test]
@@ -150,7 +153,9 @@ mod tests {
             journal_behind 1
             expiry_timestamp_seconds{kind="last_admin",name=""} 1086400
             expiry_timestamp_seconds{kind="certificate_issuer",name="corp"} 996400"#;
-        check(metrics, &expect_test::expect![[r#"
+        check(
+            metrics,
+            &expect_test::expect![[r#"
             ok    node     ready
             FAIL  clock    10m from the cluster's median
                            fix: synchronize the clock with NTP
@@ -161,17 +166,21 @@ mod tests {
             WARN  expiry   last_admin expires in 1d
                            fix: renew it as docs/runbooks/expiry.md describes
             FAIL  expiry   certificate_issuer corp expired 1h ago
-                           fix: renew it as docs/runbooks/expiry.md describes"#]]);
+                           fix: renew it as docs/runbooks/expiry.md describes"#]],
+        );
     }
 
     #[test]
     fn sealed_node_fails_and_passes_nothing() {
-        check("sealed 1", &expect_test::expect![[r#"
+        check(
+            "sealed 1",
+            &expect_test::expect![[r#"
             FAIL  node     not ready: the node is sealed
                            fix: chancery seal unseal
             skip  clock    needs an unsealed node
             skip  backups  needs an unsealed node
             skip  journal  needs an unsealed node
-            skip  expiry   needs an unsealed node"#]]);
+            skip  expiry   needs an unsealed node"#]],
+        );
     }
 }

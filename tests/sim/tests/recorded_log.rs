@@ -5,6 +5,9 @@ use state::{Entry, State, codec};
 
 const PATH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../baseline/entries.msgpack");
 
+/// The newest cluster version that the baseline build supports.
+const BASELINE_VERSION: u32 = 1;
+
 /// Commands that are rare in the simulation. The recording must not miss them.
 const RARE_COMMANDS: &str = "Policy.Apply Group.Create Group.Update Group.Delete Role.GrantUntil Role.Prune Issuer.Set \
     Issuer.Delete Issuer.UpdateKeys Issuer.SetFetchError AccessToken.Create AccessToken.Logout AccessToken.Revoke \
@@ -38,6 +41,10 @@ fn baseline_entries_have_the_same_results() {
             String::from_utf8_lossy(&leaf)
         );
         assert_eq!(fingerprint(&state.replica_hash().hash), hash, "the resulting state changed: {entry:?}");
+        // A baseline node stops at a version that it does not support. The recording continued, with the old rules.
+        if state.version() > BASELINE_VERSION {
+            break;
+        }
     }
 }
 

@@ -12,7 +12,7 @@ from .seaweedfs import SeaweedFS
 
 GUIDE = (tools.REPOSITORY / "docs/operate/kubernetes.md").read_text()
 PODS = [f"chancery-{ordinal}" for ordinal in range(3)]
-TIMEOUT = 600
+TIMEOUT = 300
 
 
 def blocks(section, language="sh"):

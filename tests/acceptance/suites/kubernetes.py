@@ -118,7 +118,8 @@ class Chart(unittest.TestCase):
             agent = self.scratch.spawn(directory.name, [*command, "--data-dir", directory, "--socket", directory / "s"])
             is_rejected = lambda: "rejected this agent's evidence" in agent.log.read_text()
             health = [tools.chancery(), "agent", "health", "--socket", directory / "s"]
-            wait_for("a result", lambda: is_rejected() or run(*health))
+            # While the real agent is connected, a valid token gets only as far as the check for a second key.
+            wait_for("a result", lambda: is_rejected() or "with another key" in agent.log.read_text() or run(*health))
             agent.stop()
             return not is_rejected()
 
@@ -260,7 +261,7 @@ class Chart(unittest.TestCase):
 
     def call(self, client, *options, url="http://127.0.0.1:9000/"):
         command = ["exec", "--namespace=example", f"deployment/{client}", "--container=application", "--"]
-        return self.kubernetes.kubectl(*command, "wget", "-T", "10", "-qO-", *options, url)
+        return self.kubernetes.kubectl(*command, "wget", "-qO-", *options, url)
 
     def assert_traffic(self):
         def is_denied():

@@ -124,7 +124,7 @@ impl Agent {
 
     /// Redeems a join token, on a connection that is then closed. Retries for up to a minute.
     pub(super) async fn enroll(&self, token: String) -> Result<(), BoxError> {
-        let request = RedeemTokenRequest { token, request_id: request_id(), ..Default::default() };
+        let request = RedeemTokenRequest { token, request_id: request_id() };
         let (mut client, mut backoff) = (AgentServiceClient::new(self.channel()), Backoff::default());
         for _ in 0..10 {
             if call(client.redeem_token(request.clone())).await.is_ok() {

@@ -121,8 +121,9 @@ async fn restore_with_journal_replays_revocations_without_quarantine() {
     fixture.cluster.nodes[0].kill();
     std::fs::remove_dir_all(fixture.cluster.nodes[0].dir()).expect("removes");
 
+    // The first key may be one that a recovery replaced, so a changed key is detected by its signature.
     let (restored_node, failure) = restore(&fixture, 5, Some(&forged));
-    assert_eq!(failure.status.code(), Some(9), "{}", String::from_utf8_lossy(&failure.stderr));
+    assert_eq!(failure.status.code(), Some(7), "{}", String::from_utf8_lossy(&failure.stderr));
     assert!(!restored_node.dir().exists(), "failed restore should leave no data directory");
     for (number, journal, reason) in [
         (6, None, "without a revocation journal"),

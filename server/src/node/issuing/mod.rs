@@ -23,7 +23,7 @@ use crate::common::limiter::{ConcurrencyLimiter, Permit};
 use fair_queue::FairQueue;
 
 /// Maximum number of requests per batch. A thread never waits for a batch to fill.
-const BATCH_MAX: usize = 8;
+const BATCH_MAX: usize = 4;
 
 /// The signing threads. They exit when this is dropped.
 pub(crate) struct Signers {

@@ -25,8 +25,9 @@ use crate::pipeline::peer_certificates::PeerCertificates;
 
 /// Length of the HTTP/2 connection preface (RFC 9113 §3.4). Keepalive pings start only after it has been received.
 const PREFACE_BYTES: usize = 24;
-/// Length of the kernel's accept queue. With the default of 128, a burst delays other clients by seconds.
-const LISTEN_BACKLOG: u32 = 4_096;
+/// Length of the kernel's accept queue. With the default of 128, a burst delays other clients by seconds. With several
+/// thousand, clients of an overloaded node time out in the queue, so that no connection succeeds.
+const LISTEN_BACKLOG: u32 = 512;
 
 /// The source address and TLS client credentials of a connection.
 #[derive(Clone, Debug)]
@@ -100,11 +101,28 @@ async fn accept_loop(
 ) {
     loop {
         let (tcp, source) = accept_with_retry(limiter.name(), || listener.accept()).await;
+        if is_closed_by_peer(&tcp) {
+            continue;
+        }
         // Responses are small and latency-sensitive.
         let _ = tcp.set_nodelay(true);
         let tcp = limiter.admit(Source::from_ip(source.ip()), tcp).await;
         tokio::spawn(handshake(acceptor.clone(), tcp, source, ready.clone()));
     }
+}
+
+/// Returns whether the client gave up while it waited in the accept queue. Its `ClientHello` is still readable, and
+/// answering it would take CPU time from the clients that are still waiting.
+#[cfg(target_os = "linux")]
+fn is_closed_by_peer(tcp: &TcpStream) -> bool {
+    use rustix::event::{PollFd, PollFlags, Timespec, poll};
+
+    poll(&mut [PollFd::new(tcp, PollFlags::RDHUP)], Some(&Timespec::default())).is_ok_and(|ready| ready > 0)
+}
+
+#[cfg(not(target_os = "linux"))]
+const fn is_closed_by_peer(_tcp: &TcpStream) -> bool {
+    false
 }
 
 async fn handshake(
@@ -289,6 +307,22 @@ mod tests {
         accepted.read_exact(&mut [0; PREFACE_BYTES]).await.expect("reads");
         tokio::time::pause();
         assert_eq!(accepted.read_u8().await.expect_err("read times out").kind(), io::ErrorKind::TimedOut);
+    }
+
+    #[cfg(target_os = "linux")]
+    #[tokio::test]
+    async fn closed_connection_is_detected_despite_unread_data() {
+        let listener = bind("api", ([127, 0, 0, 1], 0).into()).expect("binds");
+        let mut client = TcpStream::connect(listener.local_addr().expect("bound")).await.expect("connects");
+        client.write_all(b"hello").await.expect("writes");
+        let (accepted, _) = listener.accept().await.expect("accepts");
+        accepted.readable().await.expect("data arrives");
+        assert!(!is_closed_by_peer(&accepted));
+        drop(client);
+        while !accepted.ready(tokio::io::Interest::READABLE).await.expect("polls").is_read_closed() {
+            tokio::task::yield_now().await;
+        }
+        assert!(is_closed_by_peer(&accepted));
     }
 
     #[tokio::test]

@@ -61,6 +61,11 @@ impl StreamWakers {
         channels.agents.entry(name.clone()).or_default().subscribe()
     }
 
+    /// Returns the number of agents with a stream. It can include agents that have since disconnected.
+    pub(crate) fn agent_count(&self) -> usize {
+        self.0.lock().agents.len()
+    }
+
     /// Wakes the streams of the affected agents and of all other callers. Returns the number of agents that it woke.
     fn wake(&self, affected: &AffectedAgents) -> u32 {
         let channels = self.0.lock();

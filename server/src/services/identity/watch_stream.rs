@@ -16,6 +16,9 @@ use crate::pipeline::query;
 
 /// How often a stream is checked without a wake-up, so that it ends when a credential or role expires.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// A node with more agents than this checks half as often, because the checks and their heartbeats are most of its
+/// idle CPU time. That is still within the shortest `mesh.max_outage`.
+const LARGE_FLEET_AGENTS: usize = 2_000;
 
 /// The error that ends a stream.
 pub(crate) struct StreamEnd<M> {
@@ -48,7 +51,7 @@ impl<M: Send + 'static> WatchTask<M> {
         Ok(Self { unsealed: context.node.unsealed()?, draining: context.node.drain_token(), wakes, sender })
     }
 
-    /// Calls `next_messages` after each change that concerns the caller and every second, and sends the result. Returns
+    /// Calls `next_messages` after each change that concerns the caller and periodically, and sends the result. Returns
     /// when it fails, the client disconnects, or the node drains or stops.
     pub(crate) async fn run(self, mut next_messages: impl FnMut(&StateView) -> Result<Vec<M>, StreamEnd<M>> + Send) {
         let mut wakes = self.wakes.clone();
@@ -76,7 +79,9 @@ impl<M: Send + 'static> WatchTask<M> {
                 () = &mut stopped => return,
                 () = &mut drained => return,
                 () = self.sender.closed() => return,
-                _ = rechecks.tick() => {}
+                due = rechecks.tick() => if self.unsealed.stream_wakers.agent_count() > LARGE_FLEET_AGENTS {
+                    rechecks.reset_at(due + 2 * RECHECK_INTERVAL);
+                },
                 woken = wakes.changed() => if woken.is_err() { return },
             }
         }

@@ -26,7 +26,7 @@ use crate::services::identity::agents::calling_agent;
 use crate::services::identity::watch_stream::{StreamEnd, WatchTask};
 use crate::services::wire::time::duration;
 
-/// A heartbeat is sent if the stream has been silent for this long. The stream is checked at least every second.
+/// A heartbeat is sent if the stream has been silent for this long. The stream is checked every one or two seconds.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
 
 impl Query for wire::WatchMeshRequest {

@@ -108,7 +108,7 @@ pub async fn serve<U: Upstream>(
         let listener =
             TcpListener::bind(address).await.map_err(|source| AgentError::MetricsPort { address, source })?;
         let kubelet = attestor.pods().map(|_| is_kubelet_available.clone());
-        let metrics = Metrics::new(view.clone(), is_connected, mesh.clone(), kubelet);
+        let metrics = Metrics::new(view.clone(), is_connected, upstream.is_pin_replaced(), mesh.clone(), kubelet);
         tasks.spawn(supervisor.supervise("metrics", metrics.serve(listener)));
     }
     let jwt_upstream = Arc::clone(&upstream);

@@ -402,6 +402,15 @@ tests:
       - expr: count by (job) (ALERTS{alertname="ChanceryAgentKubeletUnavailable",alertstate="firing"})
         eval_time: 2h
         exp_samples: [{labels: '{job="chancery-bad"}', value: 1}]
+  - name: ChanceryAgentPinReplaced
+    interval: 1m
+    input_series:
+      - {series: 'chancery_agent_pin_replaced{job="chancery-bad"}', values: 1x120}
+      - {series: 'chancery_agent_pin_replaced{job="chancery-ok"}', values: 0x120}
+    promql_expr_test:
+      - expr: count by (job) (ALERTS{alertname="ChanceryAgentPinReplaced",alertstate="firing"})
+        eval_time: 2h
+        exp_samples: [{labels: '{job="chancery-bad"}', value: 1}]
   - name: ChanceryKmsPluginNotReady
     interval: 1m
     input_series:

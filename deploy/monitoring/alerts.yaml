@@ -300,6 +300,13 @@ groups:
         annotations:
           summary: "Agent {{ $labels.instance }} cannot list pods, so new pods get no identity."
           runbook_url: docs/runbooks/agents.md#chanceryagentkubeletunavailable
+      - alert: ChanceryAgentPinReplaced
+        expr: chancery_agent_pin_replaced == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "Agent {{ $labels.instance }} still trusts a compromised cluster key."
+          runbook_url: docs/runbooks/agents.md#chanceryagentpinreplaced
       - alert: ChanceryKmsPluginNotReady
         expr: chancery_kms_plugin_ready == 0
         for: 2m

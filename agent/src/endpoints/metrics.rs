@@ -39,6 +39,7 @@ const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 pub(crate) struct Metrics {
     view: watch::Receiver<Arc<View>>,
     is_connected: Arc<AtomicBool>,
+    is_pin_replaced: Arc<AtomicBool>,
     mesh: Option<MeshHandle>,
     /// Whether the kubelet lists its pods, if one is configured.
     kubelet: Option<watch::Receiver<bool>>,
@@ -50,10 +51,11 @@ impl Metrics {
     pub(crate) fn new(
         view: watch::Receiver<Arc<View>>,
         is_connected: Arc<AtomicBool>,
+        is_pin_replaced: Arc<AtomicBool>,
         mesh: Option<MeshHandle>,
         kubelet: Option<watch::Receiver<bool>>,
     ) -> Self {
-        Self { view, is_connected, mesh, kubelet, started: clock::now() }
+        Self { view, is_connected, is_pin_replaced, mesh, kubelet, started: clock::now() }
     }
 
     /// Serves the metrics until the future is dropped, which also closes its connections.
@@ -112,6 +114,7 @@ impl Collector for Metrics {
         let bundle_expiry = snapshot.and_then(|snapshot| last_expiry(snapshot.bundle()));
         let policy_current = self.mesh.as_ref().map(|mesh| u64::from(mesh.current().is_ok()));
         let kubelet_available = self.kubelet.as_ref().map(|is_available| u64::from(*is_available.borrow()));
+        let pin_replaced = u64::from(self.is_pin_replaced.load(Ordering::Relaxed));
         for (name, help, value) in [
             ("start_timestamp_seconds", "When the agent started serving.", Some(started)),
             ("ready", "1 once the agent can serve workloads.", Some(u64::from(snapshot.is_some()))),
@@ -120,6 +123,7 @@ impl Collector for Metrics {
             ("renewal_overdue", "1 while an SVID's renewal is overdue.", Some(u64::from(view.is_renewal_overdue))),
             ("svid_expiry_timestamp_seconds", "When the first X.509-SVID expires.", first_expiry),
             ("bundle_expiry_timestamp_seconds", "When the last root in the bundle expires.", bundle_expiry),
+            ("pin_replaced", "1 if the pinned cluster key was replaced after a compromise.", Some(pin_replaced)),
             ("kubelet_available", "1 while the agent can list pods from the kubelet.", kubelet_available),
             ("mesh_policy_current", "1 while the agent has policies to decide traffic by.", policy_current),
         ] {
@@ -166,7 +170,7 @@ mod tests {
     use crate::upstream::Workload;
 
     fn render(view: View) -> String {
-        let metrics = Metrics::new(watch::channel(Arc::new(view)).1, Arc::default(), None, None);
+        let metrics = Metrics::new(watch::channel(Arc::new(view)).1, Arc::default(), Arc::default(), None, None);
         let mut body = String::new();
         text::encode(&mut body, &metrics.into_registry()).unwrap();
         body

@@ -1,6 +1,9 @@
 //! The gRPC implementation of [`Upstream`]. Calls go to any node that responds. A broken watch is reopened using all
 //! known node addresses.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use chancery_client::{Client, Error};
 use futures::StreamExt;
 use proto::access::v1::{ReportPostureRequest, WatchMeshRequest};
@@ -21,12 +24,13 @@ use crate::upstream::{
 pub(crate) struct GrpcUpstream {
     enrollment: Enrollment,
     client: RwLock<Client>,
+    is_pin_replaced: Arc<AtomicBool>,
 }
 
 impl GrpcUpstream {
     pub(crate) fn new(enrollment: Enrollment) -> Self {
         let client = RwLock::new(enrollment.client());
-        Self { enrollment, client }
+        Self { enrollment, client, is_pin_replaced: Arc::default() }
     }
 
     async fn client(&self) -> Client {
@@ -37,9 +41,10 @@ impl GrpcUpstream {
     /// current addresses may still work.
     async fn refresh_endpoints(&self) {
         match self.enrollment.client().refresh_trust().await {
-            Ok(()) => {}
+            Ok(()) => self.is_pin_replaced.store(false, Ordering::Relaxed),
             // The cluster key was replaced. The message says what to do.
             Err(error) if error.reason() == Some(Reason::PreconditionFailed) => {
+                self.is_pin_replaced.store(true, Ordering::Relaxed);
                 tracing::error!(%error, "cannot refresh the trust document");
             }
             Err(error) => tracing::debug!(%error, "cannot refresh the trust document"),
@@ -57,6 +62,10 @@ impl GrpcUpstream {
 }
 
 impl Upstream for GrpcUpstream {
+    fn is_pin_replaced(&self) -> Arc<AtomicBool> {
+        Arc::clone(&self.is_pin_replaced)
+    }
+
     async fn watch(&self) -> Result<SnapshotStream, UpstreamError> {
         self.refresh_endpoints().await;
         let mut stream = self.client().await.agents().watch(WatchRequest { supports_path_prefixes: true }).await;

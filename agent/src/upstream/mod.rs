@@ -12,6 +12,8 @@ mod trust;
 pub(crate) mod wire;
 
 use std::future::Future;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use futures::stream::BoxStream;
 use types::{Posture, Refusal, Time};
@@ -106,4 +108,9 @@ pub trait Upstream: Send + Sync + 'static {
 
     /// Reports decisions about traffic. Returns the positions of the records that must be sent again later.
     fn report_traffic(&self, report: &TrafficReport) -> impl Future<Output = Result<Vec<usize>, UpstreamError>> + Send;
+
+    /// Returns a flag that is set while the cluster reports that a compromise recovery replaced the pinned key.
+    fn is_pin_replaced(&self) -> Arc<AtomicBool> {
+        Arc::default()
+    }
 }

@@ -23,7 +23,7 @@ use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
 use crate::input::values::short_name;
-use crate::output::fields::{format_fields, or_dash, rfc3339, table_time};
+use crate::output::fields::{NodeName, format_fields, or_dash, rfc3339, table_time};
 use crate::output::{Format, List, Row, Show, Table, note, print_line};
 
 /// Subcommands of `approval`.
@@ -117,6 +117,10 @@ struct SignatureView {
 impl ApprovalView {
     /// Returns the name of the request's target resource, or a dash if there is none.
     fn target(&self) -> String {
+        // The JSON mapping writes a 64-bit ID as a string.
+        if let Some(node) = self.request.get("node").and_then(Value::as_str).and_then(|id| id.parse().ok()) {
+            return NodeName(node).to_string();
+        }
         let inner = self.request.get("namespace").and_then(|namespace| namespace.get("name"));
         let target = ["name", "binding", "operatorId", "groupId", "parent"]
             .into_iter()

@@ -115,7 +115,7 @@ pub(crate) async fn run(args: InitArgs, context: &Context) -> Result<(), Failure
     }
     let signer = args.key.load_or_generate_key(&credentials_dir, context)?;
     let seal_passphrase = match &args.seal_passphrase_file {
-        Some(path) => passphrase::read_existing(Some(path), "").map_err(|reason| Failure::new(Exit::Denied, reason))?,
+        Some(path) => passphrase::from_file(path).map_err(|reason| Failure::new(Exit::Denied, reason))?,
         None => SecretBytes::from_vec(Vec::new()),
     };
     let seal_passphrase = seal_passphrase.expose().to_vec();
@@ -220,8 +220,12 @@ impl KeyProtectionArgs {
         if self.dangerous_unencrypted_key {
             return Ok(credentials_dir.create_key(&Protection::DangerousUnencrypted)?);
         }
-        let passphrase = passphrase::read_new(context.passphrase_file(), "new passphrase for the operator's key: ")
-            .map_err(|reason| Failure::new(Exit::Denied, reason))?;
+        let passphrase = passphrase::read_new(
+            context.passphrase_file(),
+            "new passphrase for the operator's key: ",
+            "CHANCERY_PASSPHRASE_FILE",
+        )
+        .map_err(|reason| Failure::new(Exit::Denied, reason))?;
         Ok(credentials_dir.create_key(&Protection::Encrypted(&passphrase, Params::RECOMMENDED))?)
     }
 }

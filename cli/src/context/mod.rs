@@ -291,7 +291,7 @@ impl Context {
 
     /// Reads or prompts for the passphrase of the credentials' private key.
     pub(crate) fn key_passphrase(&self) -> Result<SecretBytes, String> {
-        passphrase::read_existing(self.passphrase_file(), "private key passphrase: ")
+        passphrase::read_existing(self.passphrase_file(), "private key passphrase: ", "CHANCERY_PASSPHRASE_FILE")
     }
 
     /// Parses the short or full name of a resource in `collection` into its full resource name.

@@ -10,14 +10,14 @@ use crypto::SecretBytes;
 /// Maximum length of a passphrase in a file.
 const PASSPHRASE_BYTES_MAX: usize = 1_024;
 
-/// Reads an existing passphrase from `file`, or prompts for it.
+/// Reads an existing passphrase from `file`, or prompts for it. `file_option` names the flag or variable for `file`.
 ///
 /// # Errors
 /// Returns a message for the user if the file cannot be read, or if there is neither a file nor a terminal.
-pub(crate) fn read_existing(file: Option<&Path>, prompt: &str) -> Result<SecretBytes, String> {
+pub(crate) fn read_existing(file: Option<&Path>, prompt: &str, file_option: &str) -> Result<SecretBytes, String> {
     match file {
         Some(path) => from_file(path),
-        None => from_prompt(prompt),
+        None => from_prompt(prompt, file_option),
     }
 }
 
@@ -25,19 +25,19 @@ pub(crate) fn read_existing(file: Option<&Path>, prompt: &str) -> Result<SecretB
 ///
 /// # Errors
 /// Fails if the passphrase cannot be read, is empty, or does not match its confirmation.
-pub(crate) fn read_new(file: Option<&Path>, prompt: &str) -> Result<SecretBytes, String> {
-    let passphrase = read_existing(file, prompt)?;
+pub(crate) fn read_new(file: Option<&Path>, prompt: &str, file_option: &str) -> Result<SecretBytes, String> {
+    let passphrase = read_existing(file, prompt, file_option)?;
     if passphrase.is_empty() {
         return Err("the passphrase is empty".to_owned());
     }
-    if file.is_none() && from_prompt("again: ")?.expose() != passphrase.expose() {
+    if file.is_none() && from_prompt("again: ", file_option)?.expose() != passphrase.expose() {
         return Err("the passphrases do not match".to_owned());
     }
     Ok(passphrase)
 }
 
 /// Reads the first line of a file, which must not be readable by other users.
-fn from_file(path: &Path) -> Result<SecretBytes, String> {
+pub(crate) fn from_file(path: &Path) -> Result<SecretBytes, String> {
     let content = SecretBytes::from_vec(private_file::read_secret(path).map_err(|error| error.to_string())?);
     let line = content.expose().split(|byte| *byte == b'\n').next().unwrap_or_default();
     let line = line.strip_suffix(b"\r").unwrap_or(line);
@@ -47,9 +47,9 @@ fn from_file(path: &Path) -> Result<SecretBytes, String> {
     Ok(SecretBytes::from_vec(line.to_vec()))
 }
 
-fn from_prompt(prompt: &str) -> Result<SecretBytes, String> {
+fn from_prompt(prompt: &str, file_option: &str) -> Result<SecretBytes, String> {
     if !std::io::stdin().is_terminal() {
-        return Err("no terminal to prompt on: set CHANCERY_PASSPHRASE_FILE to a file of mode 0600".to_owned());
+        return Err(format!("no terminal to prompt on: set {file_option} to a file of mode 0600"));
     }
     let text = rpassword::prompt_password(prompt).map_err(|error| format!("cannot read the passphrase: {error}"))?;
     Ok(SecretBytes::from_vec(text.into_bytes()))
@@ -64,11 +64,11 @@ mod tests {
         let dir = tempfile::tempdir().expect("temp dir");
         let path = dir.path().join("passphrase");
         private_file::write(&path, b"correct horse\r\nbattery\n").expect("writes");
-        assert_eq!(read_existing(Some(&path), "").expect("reads").expose(), b"correct horse");
+        assert_eq!(from_file(&path).expect("reads").expose(), b"correct horse");
         private_file::write(&path, b"\n").expect("writes");
-        assert!(read_new(Some(&path), "").is_err(), "a new passphrase must not be empty");
+        assert!(read_new(Some(&path), "", "").is_err(), "a new passphrase must not be empty");
         use std::os::unix::fs::PermissionsExt as _;
         std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o644)).expect("chmod");
-        assert!(read_existing(Some(&path), "").expect_err("read_existing should fail").contains("chmod"));
+        assert!(from_file(&path).expect_err("from_file should fail").contains("chmod"));
     }
 }

@@ -49,14 +49,15 @@ impl BackupScheduler {
         let lookup =
             tokio::task::spawn_blocking(move || Destination::open(&config).ok()??.newest_time(&cluster, node)).await;
         let mut newest = lookup.ok().flatten();
+        self.node.metrics.health.set_last_backup(newest);
         loop {
-            self.node.metrics.health.set_last_backup(newest);
             let mut pause = CHECK_INTERVAL;
             if is_due(newest, interval) {
                 match self.back_up(&destination).await {
                     Ok(()) => newest = Some(clock::now()),
                     Err(()) => pause = RETRY_INTERVAL,
                 }
+                self.node.metrics.health.set_last_backup(newest);
             }
             tokio::select! {
                 () = self.unsealed.stop.cancelled() => return,

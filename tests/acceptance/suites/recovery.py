@@ -3,12 +3,13 @@
 import json
 import shutil
 import unittest
+import urllib.request
 
 from harness import tools
 from harness.cluster import Cluster, Node
 from harness.curl import Curl
 from harness.pki import SUFFIX, CompanyCa
-from harness.process import CommandFailed, run, step, wait_for
+from harness.process import CommandFailed, free_port, run, step, wait_for
 
 PLAINTEXT = "an order"
 
@@ -34,6 +35,8 @@ class CompromisedNode(unittest.TestCase):
         cluster.seal = "passphrase"
         self.configure("old", self.journal)
         cluster.form()
+        self.stale_metrics = f"127.0.0.1:{free_port()}"
+        cluster.add_agent("stale", config=f'metrics_listen = "{self.stale_metrics}"')
         cluster.add_history()
         *_, self.stolen, self.learner = cluster.nodes
         self.old = self.show_pins()
@@ -150,6 +153,7 @@ class CompromisedNode(unittest.TestCase):
         step("finish: the old pin and CA file are refused")
         cluster, cli = self.cluster, self.cluster.cli
         self.assertEqual(cluster.nodes[0].metric("recovery_unfinished"), 1)
+        self.assertIn("\nchancery_agent_pin_replaced 0\n", self.scrape_stale_agent())
         self.recovery("finish")
         wait_for("a certificate under the new API root", lambda: self.accepts(self.new))
         self.assertFalse(self.accepts(self.old))
@@ -159,6 +163,12 @@ class CompromisedNode(unittest.TestCase):
         for pins in (self.old, self.interim):
             self.assertRaisesRegex(CommandFailed, "chancery pin set", self.whoami, pins, token)
         self.assertIn("chancery pin set", self.output("whoami", identity="forgotten"))
+
+        step("an agent that was not pinned again reports it")
+        cluster.agents["stale"].stop()
+        command = ["agent", "run", "--data-dir", self.path("stale"), "--socket", self.path("stale.sock")]
+        cluster.spawn("stale", [tools.chancery(), *command, "--config", self.path("stale.toml")])
+        wait_for("the metric", lambda: "\nchancery_agent_pin_replaced 1\n" in self.scrape_stale_agent())
 
         step("old data decrypts under a restarted node and a new one, and new data uses a new version")
         self.learner.restart()
@@ -285,6 +295,10 @@ class CompromisedNode(unittest.TestCase):
         config = self.cluster.write("web.toml", f'cluster_key = "{pins["cluster_key_hash"]}"\n')
         self.cluster.agents["web"] = self.cluster.spawn("web", [tools.chancery(), *command, "--config", config])
         return self.cluster.agents["web"]
+
+    def scrape_stale_agent(self):
+        with urllib.request.urlopen(f"http://{self.stale_metrics}/metrics", timeout=10) as response:
+            return response.read().decode()
 
     def svid(self):
         self.cluster.cli("svid", "fetch", "--socket", self.socket, "--out", self.path("svid"))

@@ -85,12 +85,17 @@ struct RemovedView {
     /// True if some node has not confirmed the removal. The removed node may then keep serving requests until its lease
     /// from the leader expires.
     propagation_pending: bool,
+    #[serde(skip)]
+    compromised: bool,
 }
 
 impl Show for RemovedView {
     fn text(&self) -> String {
-        let removed =
-            format!("{} was removed: stop it and delete its data directory, which cannot be reused", self.node);
+        let advice = match self.compromised {
+            true => "isolate its machine, and keep its data directory as evidence",
+            false => "stop it and delete its data directory, which cannot be reused",
+        };
+        let removed = format!("{} was removed: {advice}", self.node);
         if self.propagation_pending {
             return format!("{removed}\nwarning: if it is partitioned, it may serve requests until its lease expires");
         }
@@ -160,7 +165,7 @@ pub(crate) async fn remove(node: NodeId, force: bool, compromised: bool, context
             super::recovery::STARTED_NOTE
         });
     }
-    context.print(&RemovedView { node: NodeName(node.0), state: "removed", propagation_pending })
+    context.print(&RemovedView { node: NodeName(node.0), state: "removed", propagation_pending, compromised })
 }
 
 /// Runs `cluster upgrade`.
@@ -196,8 +201,9 @@ mod tests {
 
     #[test]
     fn unconfirmed_removal_warns_about_lease() {
-        let text =
-            |propagation_pending| RemovedView { node: NodeName(2), state: "removed", propagation_pending }.text();
+        let text = |propagation_pending| {
+            RemovedView { node: NodeName(2), state: "removed", propagation_pending, compromised: false }.text()
+        };
         assert!(text(true).contains("until its lease expires"));
         assert!(!text(false).contains("lease"));
     }

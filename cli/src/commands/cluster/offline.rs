@@ -98,7 +98,7 @@ pub(crate) fn set_addresses(args: SetAddressesArgs, context: &Context) -> Result
 /// Runs `cluster recover`.
 pub(crate) async fn recover(args: RecoverArgs, context: &Context) -> Result<(), Failure> {
     private_memory::protect()?;
-    let shares = args.share_file.iter().map(|file| passphrase::read_existing(Some(file), ""));
+    let shares = args.share_file.iter().map(|file| passphrase::from_file(file));
     let options = RecoverOptions {
         shares: shares.collect::<Result<_, _>>().map_err(|reason| Failure::new(Exit::Denied, reason))?,
         config: args.node.load(args.seal_passphrase_file)?,

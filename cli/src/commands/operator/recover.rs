@@ -100,12 +100,12 @@ fn recovery_advice(used_shares: bool) -> String {
 
 /// Reads the passphrase or shares that the node's seal requires. Both are empty for a seal that needs no secret.
 fn read_seal_secrets(args: &RecoverArgs, status: &SealStatus) -> Result<(SecretBytes, Vec<SecretBytes>), Failure> {
-    let read_secret = |file: Option<&std::path::Path>, prompt: &str| {
-        passphrase::read_existing(file, prompt).map_err(|reason| Failure::new(Exit::Denied, reason))
+    let read_secret = |file: Option<&std::path::Path>, prompt: &str, file_option: &str| {
+        passphrase::read_existing(file, prompt, file_option).map_err(|reason| Failure::new(Exit::Denied, reason))
     };
     let empty = || SecretBytes::from_vec(Vec::new());
     if !args.share_file.is_empty() {
-        let shares = args.share_file.iter().map(|file| read_secret(Some(file), ""));
+        let shares = args.share_file.iter().map(|file| read_secret(Some(file), "", "--share-file"));
         return Ok((empty(), shares.collect::<Result<_, _>>()?));
     }
     let has_seal = |kind: &str| status.slots.iter().any(|slot| slot.seal_type == kind);
@@ -113,10 +113,11 @@ fn read_seal_secrets(args: &RecoverArgs, status: &SealStatus) -> Result<(SecretB
         return Ok((empty(), Vec::new()));
     }
     if args.seal_passphrase_file.is_some() || has_seal("passphrase") {
-        return Ok((read_secret(args.seal_passphrase_file.as_deref(), "seal passphrase: ")?, Vec::new()));
+        let secret = read_secret(args.seal_passphrase_file.as_deref(), "seal passphrase: ", "--seal-passphrase-file")?;
+        return Ok((secret, Vec::new()));
     }
     let needed = status.slots.iter().map(|slot| slot.threshold).find(|needed| *needed > 0).unwrap_or(0);
-    let shares = (1..=needed).map(|number| read_secret(None, &format!("share {number} of {needed}: ")));
+    let shares = (1..=needed).map(|number| read_secret(None, &format!("share {number} of {needed}: "), "--share-file"));
     Ok((empty(), shares.collect::<Result<_, _>>()?))
 }
 

@@ -223,11 +223,15 @@ async fn unseal(args: UnsealArgs, context: &Context) -> Result<(), Failure> {
         let use_passphrase =
             args.seal_passphrase_file.is_some() || (args.share_file.is_none() && has_seal("passphrase"));
         if use_passphrase && passphrase.is_none() {
-            let secret = passphrase::read_existing(args.seal_passphrase_file.as_deref(), "seal passphrase: ");
+            let secret = passphrase::read_existing(
+                args.seal_passphrase_file.as_deref(),
+                "seal passphrase: ",
+                "--seal-passphrase-file",
+            );
             passphrase = Some(secret.map_err(|reason| Failure::new(Exit::Denied, reason))?);
         }
         if (args.share_file.is_some() || (has_seal("shamir") && !use_passphrase)) && share.is_none() {
-            let secret = passphrase::read_existing(args.share_file.as_deref(), "seal share: ");
+            let secret = passphrase::read_existing(args.share_file.as_deref(), "seal share: ", "--share-file");
             share = Some(secret.map_err(|reason| Failure::new(Exit::Denied, reason))?);
         }
         // Send only the secret (passphrase or share) that this node's seals use. The other secret may have been read

@@ -89,7 +89,11 @@ pub(crate) async fn add(args: AddArgs, context: &Context) -> Result<(), Failure>
         SealTypeArg::Pkcs11 => Seal::Pkcs11(Pkcs11Seal {}),
         SealTypeArg::AwsKms => Seal::AwsKms(AwsKmsSeal {}),
         SealTypeArg::Passphrase => {
-            let secret = passphrase::read_new(args.seal_passphrase_file.as_deref(), "new seal passphrase: ");
+            let secret = passphrase::read_new(
+                args.seal_passphrase_file.as_deref(),
+                "new seal passphrase: ",
+                "--seal-passphrase-file",
+            );
             let secret = secret.map_err(|reason| Failure::new(Exit::Denied, reason))?;
             Seal::Passphrase(PassphraseSeal { passphrase: secret.expose().to_vec() })
         }

@@ -28,6 +28,10 @@ const PREFACE_BYTES: usize = 24;
 /// Length of the kernel's accept queue. With the default of 128, a burst delays other clients by seconds. With several
 /// thousand, clients of an overloaded node time out in the queue, so that no connection succeeds.
 const LISTEN_BACKLOG: u32 = 512;
+/// The node is overloaded while more than this many tasks wait for a thread. It then pauses after each new connection,
+/// or handshakes would delay the established connections until those time out and reconnect as well.
+const OVERLOAD_QUEUE_DEPTH: usize = 512;
+const OVERLOAD_PAUSE: Duration = Duration::from_millis(10);
 
 /// The source address and TLS client credentials of a connection.
 #[derive(Clone, Debug)]
@@ -108,6 +112,9 @@ async fn accept_loop(
         let _ = tcp.set_nodelay(true);
         let tcp = limiter.admit(Source::from_ip(source.ip()), tcp).await;
         tokio::spawn(handshake(acceptor.clone(), tcp, source, ready.clone()));
+        if tokio::runtime::Handle::current().metrics().global_queue_depth() > OVERLOAD_QUEUE_DEPTH {
+            tokio::time::sleep(OVERLOAD_PAUSE).await;
+        }
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
+use chancery_client::credentials::CredentialsDir;
 use clap::{Args, Subcommand};
 use serde_json::json;
 
@@ -70,8 +71,12 @@ async fn run_agent(args: RunArgs, context: &Context) -> Result<(), Failure> {
         }
         Ok(reloaded.log_level().to_owned())
     })?;
-    let join_token = settings.join.as_deref().map(server::read_join_token).transpose()?;
-    let config = agent::Config { join_token, ..settings.into_config()? };
+    let token_file = settings.join.clone();
+    let mut config = settings.into_config()?;
+    // A join token is single-use, so its file may be missing once the agent has enrolled.
+    let is_enrolled = CredentialsDir::open(&config.data_dir).is_ok_and(|dir| matches!(dir.profile(), Ok(Some(_))));
+    let token_file = token_file.filter(|path| path.exists() || !is_enrolled);
+    config.join_token = token_file.as_deref().map(server::read_join_token).transpose()?;
     let stop = server::stop_signal(until_stdin_closes)?;
     tokio::select! {
         result = agent::run(config, stop) => result.map_err(|error| Failure::new(Exit::Failed, error.to_string())),

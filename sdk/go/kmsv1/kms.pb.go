@@ -515,6 +515,8 @@ const (
 	RotationCause_ROTATION_CAUSE_SCHEDULE RotationCause = 3
 	// The previous version reached a usage threshold, in operations or in bytes.
 	RotationCause_ROTATION_CAUSE_COUNT RotationCause = 4
+	// A compromised node could unwrap the previous version.
+	RotationCause_ROTATION_CAUSE_COMPROMISE RotationCause = 5
 )
 
 // Enum value maps for RotationCause.
@@ -525,6 +527,7 @@ var (
 		2: "ROTATION_CAUSE_OPERATOR",
 		3: "ROTATION_CAUSE_SCHEDULE",
 		4: "ROTATION_CAUSE_COUNT",
+		5: "ROTATION_CAUSE_COMPROMISE",
 	}
 	RotationCause_value = map[string]int32{
 		"ROTATION_CAUSE_UNSPECIFIED": 0,
@@ -532,6 +535,7 @@ var (
 		"ROTATION_CAUSE_OPERATOR":    2,
 		"ROTATION_CAUSE_SCHEDULE":    3,
 		"ROTATION_CAUSE_COUNT":       4,
+		"ROTATION_CAUSE_COMPROMISE":  5,
 	}
 )
 
@@ -4213,13 +4217,14 @@ const file_chancery_kms_v1_kms_proto_rawDesc = "" +
 	"\x16VERSION_STATE_DISABLED\x10\x02\x12\x1b\n" +
 	"\x17VERSION_STATE_DESTROYED\x10\x03\x12\x1c\n" +
 	"\x18VERSION_STATE_PRE_ACTIVE\x10\x04\x12#\n" +
-	"\x1fVERSION_STATE_DESTROY_SCHEDULED\x10\x05*\x9f\x01\n" +
+	"\x1fVERSION_STATE_DESTROY_SCHEDULED\x10\x05*\xbe\x01\n" +
 	"\rRotationCause\x12\x1e\n" +
 	"\x1aROTATION_CAUSE_UNSPECIFIED\x10\x00\x12\x1a\n" +
 	"\x16ROTATION_CAUSE_CREATED\x10\x01\x12\x1b\n" +
 	"\x17ROTATION_CAUSE_OPERATOR\x10\x02\x12\x1b\n" +
 	"\x17ROTATION_CAUSE_SCHEDULE\x10\x03\x12\x18\n" +
-	"\x14ROTATION_CAUSE_COUNT\x10\x04*}\n" +
+	"\x14ROTATION_CAUSE_COUNT\x10\x04\x12\x1d\n" +
+	"\x19ROTATION_CAUSE_COMPROMISE\x10\x05*}\n" +
 	"\fErasureState\x12\x1d\n" +
 	"\x19ERASURE_STATE_UNSPECIFIED\x10\x00\x12\x18\n" +
 	"\x14ERASURE_STATE_ERASED\x10\x01\x12\x19\n" +

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use crypto::hash::Sha256;
 use tempfile::TempPath;
-use types::{NodeId, Time};
+use types::Time;
 
 use super::read::front;
 use super::store::{self, StoredBackup};
@@ -131,43 +131,6 @@ impl Destination {
         let surplus: Vec<String> = others.skip(retain_count.saturating_sub(1)).collect();
         for name in &surplus {
             bucket.delete(name).map_err(BackupError::io(url))?;
-        }
-        Ok(surplus.len())
-    }
-
-    /// Deletes the backups of removed nodes that precede all of this node's own, if it has at least `retain_count`.
-    /// Returns the number deleted. Only backups with the cluster, generation and cluster key of `current` are
-    /// considered, so those from before a restore or a compromise recovery are kept.
-    pub(crate) fn prune_removed_nodes(
-        &self,
-        current: &Manifest,
-        retain_count: usize,
-        is_removed: impl Fn(NodeId) -> bool,
-    ) -> Result<usize, BackupError> {
-        let if_comparable = |backup: StoredBackup| {
-            let manifest = backup.manifest?;
-            let is_comparable = manifest.cluster_id == current.cluster_id
-                && manifest.generation == current.generation
-                && manifest.cluster_spki == current.cluster_spki
-                && backup.name == store::backup_file_name(&manifest);
-            is_comparable.then_some((backup.name, manifest))
-        };
-        let backups = self.describe(&self.names_newest_first()?).into_iter().filter_map(if_comparable);
-        let (own, mut surplus): (Vec<_>, Vec<_>) = backups.partition(|(_, manifest)| manifest.node == current.node);
-        // Compare log indexes, because the nodes' clocks may differ.
-        let oldest = own.iter().map(|(_, manifest)| manifest.index).min();
-        let Some(oldest) = oldest.filter(|_| own.len() >= retain_count) else { return Ok(0) };
-        surplus.retain(|(_, manifest)| manifest.index < oldest && is_removed(NodeId(manifest.node)));
-        for (name, _) in &surplus {
-            let (result, path) = match self {
-                Self::Directory(dir) => (fs::remove_file(dir.join(name)), dir),
-                Self::Bucket { bucket, url } => (bucket.delete(name), url),
-            };
-            match result {
-                // Another node may have deleted it first.
-                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-                result => result.map_err(BackupError::io(path))?,
-            }
         }
         Ok(surplus.len())
     }

@@ -414,35 +414,6 @@ fn bucket_keeps_the_newest_own_backups() {
 }
 
 #[test]
-fn only_superseded_backups_of_removed_nodes_are_pruned() {
-    let (cluster, dir) = (TestCluster::new(), tempfile::tempdir().expect("temp dir"));
-    let destination = super::destination::Destination::Directory(dir.path().to_owned());
-    let manifest =
-        |node: u64, index: u64| Manifest { node, index, created_time_ms: START.0 + index, ..cluster.manifest() };
-    let save = |manifest: Manifest| {
-        let name = store::backup_file_name(&manifest);
-        std::fs::write(dir.path().join(&name), cluster.backup(|parts| parts.manifest = manifest.clone()))
-            .expect("writes");
-        name
-    };
-    let prune = || destination.prune_removed_nodes(&manifest(1, 30), 2, |node| node == NodeId(2)).expect("prunes");
-    let superseded = save(manifest(2, 10));
-    std::fs::copy(dir.path().join(&superseded), dir.path().join("copy.chybackup")).expect("copies");
-    save(Manifest { cluster_id: ClusterId([5; 16]).to_hex(), ..manifest(2, 11) });
-    save(Manifest { generation: cluster.manifest().generation + 1, ..manifest(2, 12) });
-    save(Manifest { cluster_spki: super::hex(&P256Signer::generate().spki_der()), ..manifest(2, 13) });
-    save(manifest(3, 14));
-    save(manifest(2, 25));
-    save(manifest(1, 30));
-    assert_eq!(prune(), 0, "this node has too few backups");
-    save(manifest(1, 20));
-    let mut expected = names(dir.path());
-    expected.retain(|name| *name != superseded);
-    assert_eq!(prune(), 1);
-    assert_eq!(names(dir.path()), expected);
-}
-
-#[test]
 fn damaged_backup_does_not_displace_intact_one() {
     let (cluster, dir) = (TestCluster::new(), tempfile::tempdir().expect("temp dir"));
     let all: Vec<_> = (0..3).map(|day| save_backup(&cluster, dir.path(), day)).collect();

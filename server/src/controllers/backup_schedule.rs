@@ -6,8 +6,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use audit::{Detail, Event, LogName, Outcome, Text};
-use types::{Action, NodeId, Principal, Reason, Refusal, Time};
+use audit::{Detail, Event, Outcome, Text};
+use types::{Action, Principal, Reason, Refusal, Time};
 
 use crate::backup::destination::Destination;
 use crate::backup::{BackupError, hex};
@@ -106,7 +106,6 @@ impl BackupScheduler {
         let internal = |error: &dyn std::fmt::Display| Refusal::new(Reason::Internal, error.to_string());
         let backup = PreparedBackup::prepare(&self.node, &self.unsealed).await?;
         let (config, data_dir) = (self.node.config.backup.clone(), self.node.config.data_dir.clone());
-        let state = self.unsealed.state();
         let task = tokio::task::spawn_blocking(move || {
             let destination = Destination::open(&config).map_err(|error| internal(&error))?;
             let destination = destination.ok_or_else(|| internal(&"no backup destination is configured"))?;
@@ -116,11 +115,7 @@ impl BackupScheduler {
                 Ok(())
             });
             let name = name.map_err(|error| internal(&error))?;
-            // A closed audit log proves the removal. A node that a stale state lacks may have just joined.
-            let is_removed = |node: NodeId| state.audit_log(LogName::Node(node)).closed.is_some();
-            let removed = destination.prune(backup.manifest(), config.keep).and_then(|own| {
-                destination.prune_removed_nodes(backup.manifest(), config.keep, is_removed).map(|others| own + others)
-            });
+            let removed = destination.prune(backup.manifest(), config.keep);
             let written = written.ok_or_else(|| internal(&"no backup was written"))?;
             let (generation, index) = (backup.manifest().generation, backup.manifest().index);
             Ok(CompletedBackup {

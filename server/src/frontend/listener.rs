@@ -28,8 +28,8 @@ const PREFACE_BYTES: usize = 24;
 /// Length of the kernel's accept queue. With the default of 128, a burst delays other clients by seconds. With several
 /// thousand, clients of an overloaded node time out in the queue, so that no connection succeeds.
 const LISTEN_BACKLOG: u32 = 512;
-/// The node is overloaded while more than this many tasks wait for a thread. It then pauses after each new connection,
-/// or handshakes would delay the established connections until those time out and reconnect as well.
+/// While tokio's global queue holds more tasks than this, the accept loop pauses after each connection. Otherwise TLS
+/// handshakes starve the established connections, whose clients then time out and reconnect too.
 const OVERLOAD_QUEUE_DEPTH: usize = 512;
 const OVERLOAD_PAUSE: Duration = Duration::from_millis(10);
 

@@ -61,7 +61,7 @@ impl StreamWakers {
         channels.agents.entry(name.clone()).or_default().subscribe()
     }
 
-    /// Returns the number of agents with a stream. It can include agents that have since disconnected.
+    /// Returns an upper bound on the number of connected agents. Disconnected agents count until they are pruned.
     pub(crate) fn agent_count(&self) -> usize {
         self.0.lock().agents.len()
     }

@@ -16,8 +16,8 @@ use crate::pipeline::query;
 
 /// How often a stream is checked without a wake-up, so that it ends when a credential or role expires.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// A node with more agents than this checks half as often, because the checks and their heartbeats are most of its
-/// idle CPU time. That is still within the shortest `mesh.max_outage`.
+/// Above this many agents, a node checks its streams and sends heartbeats every two seconds, to save CPU time. The
+/// interval must stay below 3 seconds, the minimum of an agent's `mesh.max_outage`.
 const LARGE_FLEET_AGENTS: usize = 2_000;
 
 /// The error that ends a stream.

@@ -19,7 +19,7 @@ pub enum AffectedAgents {
 
 impl State {
     /// Returns the agents that should receive the changes since `older` without delay. Streams also check the state
-    /// every second, which covers what this leaves out, such as an expired role or a refreshed posture.
+    /// periodically, which covers what this leaves out, such as an expired role or a refreshed posture.
     #[must_use]
     pub fn affected_agents(&self, older: &Self) -> AffectedAgents {
         if self.has_shared_data_changed(older) {

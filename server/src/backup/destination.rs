@@ -3,6 +3,7 @@
 //! A backup for S3 is first written to a file in the data directory and checked there. It is then uploaded, downloaded
 //! again and compared, and only then are older backups deleted.
 
+use std::cmp::Reverse;
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -30,17 +31,22 @@ pub(crate) enum Destination {
     Bucket { bucket: Bucket, url: PathBuf },
 }
 
-/// Lists the backups in a directory or under an `s3://bucket/prefix` URL, newest first by name. Blocks. Reads only the
+/// Lists the backups in a directory or under an `s3://bucket/prefix` URL, newest first. Blocks. Reads only the
 /// manifests; use [`super::inspect`] to check integrity.
 ///
 /// # Errors
 /// Fails if the directory or the bucket cannot be read.
 pub fn list(source: &Path) -> Result<Vec<StoredBackup>, BackupError> {
-    let Some(location) = S3Location::from_argument(source).map_err(BackupError::Settings)? else {
-        return store::list(source);
+    let mut backups = match S3Location::from_argument(source).map_err(BackupError::Settings)? {
+        None => store::list(source)?,
+        Some(location) => {
+            let destination = Destination::in_bucket(&location)?;
+            destination.describe(&destination.names_newest_first()?)
+        }
     };
-    let destination = Destination::in_bucket(&location)?;
-    Ok(destination.describe(&destination.names_newest_first()?))
+    // Only the names of scheduled backups sort by time.
+    backups.sort_by_key(|backup| Reverse(backup.manifest.as_ref().map(|manifest| manifest.created_time_ms)));
+    Ok(backups)
 }
 
 /// Downloads the backup at an `s3://` URL to a temporary file, which is deleted when the result is dropped. Returns

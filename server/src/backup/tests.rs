@@ -377,6 +377,15 @@ fn names(dir: &Path) -> Vec<String> {
 }
 
 #[test]
+fn list_sorts_renamed_backups_by_time() {
+    let (cluster, dir) = (TestCluster::new(), tempfile::tempdir().expect("temp dir"));
+    let [older, newer] = [0, 1].map(|day| save_backup(&cluster, dir.path(), day));
+    std::fs::rename(dir.path().join(older), dir.path().join("manual.chybackup")).expect("renames");
+    let listed: Vec<_> = super::list(dir.path()).expect("lists").into_iter().map(|backup| backup.name).collect();
+    assert_eq!(listed, [newer.as_str(), "manual.chybackup"]);
+}
+
+#[test]
 fn prune_deletes_only_oldest_own_backups() {
     let (cluster, dir) = (TestCluster::new(), tempfile::tempdir().expect("temp dir"));
     let all: Vec<_> = (0..5).map(|day| save_backup(&cluster, dir.path(), day)).collect();

@@ -49,7 +49,7 @@ pub(crate) async fn request_unseal(node: Arc<Node>) {
                 Ok(()) => return tracing::info!(peer = %peer.id, "a peer unsealed this node"),
                 // Log each distinct message once, because this can go on for hours.
                 Err(refusal) if logged.insert(refusal.message.clone()) => {
-                    tracing::info!(peer = %peer.id, %refusal, "peer unseal attempt failed");
+                    tracing::info!(peer = %peer.id, error = %refusal.message, "peer unseal attempt failed");
                 }
                 Err(_) => {}
             }

@@ -36,7 +36,7 @@ const RESERVED_FILES: usize = 256;
 const SPARE_FILES_MIN: usize = 2 * RESERVED_FILES;
 /// The time between two entry changes while their CPU cost is measured.
 const CHANGE_INTERVAL: Duration = Duration::from_millis(50);
-const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(300);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The size of the fleet.

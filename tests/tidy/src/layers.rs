@@ -1,9 +1,10 @@
 //! Checks which workspace crates may depend on each other, and on restricted third-party crates. Only direct
 //! dependencies in the manifests are checked. `deny.toml` repeats the third-party restrictions for other tools.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::process::Command;
 
-use cargo_metadata::{DependencyKind, Metadata, MetadataCommand, Package};
+use serde::Deserialize;
 
 use crate::files::TextFile;
 
@@ -106,20 +107,45 @@ pub struct Member {
 /// # Errors
 /// Fails if cargo cannot read the manifests.
 pub fn members(root: &Path) -> Result<Vec<Member>, String> {
-    let metadata = MetadataCommand::new()
-        .manifest_path(root.join("Cargo.toml"))
-        .no_deps()
-        .exec()
+    let output = Command::new(env!("CARGO"))
+        .args(["metadata", "--format-version", "1", "--no-deps"])
+        .current_dir(root)
+        .output()
         .map_err(|e| format!("cargo metadata: {e}"))?;
+    let metadata: Metadata = serde_json::from_slice(&output.stdout)
+        .map_err(|e| format!("cargo metadata: {e}\n{}", String::from_utf8_lossy(&output.stderr)))?;
     Ok(metadata.packages.iter().map(|p| member(&metadata, p)).collect())
+}
+
+/// The output of `cargo metadata`. The `cargo_metadata` crate is not used because it enables a feature of `semver`, a
+/// dependency of Cedar, and `cargo test` would then rebuild most of what `cargo chancery` has built.
+#[derive(Deserialize)]
+struct Metadata {
+    workspace_root: PathBuf,
+    packages: Vec<Package>,
+}
+
+#[derive(Deserialize)]
+struct Package {
+    name: String,
+    manifest_path: PathBuf,
+    dependencies: Vec<Dependency>,
+}
+
+#[derive(Deserialize)]
+struct Dependency {
+    name: String,
+    rename: Option<String>,
+    /// `dev`, `build`, or `None` for a normal dependency.
+    kind: Option<String>,
 }
 
 fn member(metadata: &Metadata, package: &Package) -> Member {
     let dir = package.manifest_path.parent().map(|p| p.strip_prefix(&metadata.workspace_root).unwrap_or(p));
-    let dependencies = package.dependencies.iter().map(|d| (d.name.clone(), d.kind == DependencyKind::Development));
+    let dependencies = package.dependencies.iter().map(|d| (d.name.clone(), d.kind.as_deref() == Some("dev")));
     Member {
-        name: package.name.to_string(),
-        dir: dir.map(|f| f.as_str().replace('\\', "/")).unwrap_or_default(),
+        name: package.name.clone(),
+        dir: dir.map(|f| f.to_string_lossy().replace('\\', "/")).unwrap_or_default(),
         dependencies: dependencies.collect(),
         import_names: package
             .dependencies

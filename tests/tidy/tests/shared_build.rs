@@ -13,14 +13,19 @@ const EXEMPT: [&str; 2] = ["regex-automata ", "regex-syntax "];
 fn cargo_alias_and_tests_enable_same_features() {
     let config = std::fs::read_to_string(tidy::root().join(".cargo/config.toml")).unwrap();
     let features = config.split(' ').skip_while(|word| *word != "--features").nth(1).unwrap();
-    let alias = packages(&["--edges", "no-dev", "--package", "cli", "--features", features]);
-    let tests = packages(&["--workspace"]);
-    let is_exempt = |package: &&String| EXEMPT.iter().any(|name| package.starts_with(name));
-    let rebuilt: Vec<_> = alias.difference(&tests).filter(|package| !is_exempt(package)).collect();
-    assert!(
-        rebuilt.is_empty(),
-        "the tests enable more features of these; add them in .cargo/config.toml: {rebuilt:#?}"
-    );
+    // Dependencies of build scripts and macros are compiled separately, so their features can hide a difference.
+    for (alias_edges, test_edges) in
+        [("no-dev", "normal,build,dev"), ("normal,no-proc-macro", "normal,dev,no-proc-macro")]
+    {
+        let alias = packages(&["--edges", alias_edges, "--package", "cli", "--features", features]);
+        let tests = packages(&["--edges", test_edges, "--workspace"]);
+        let is_exempt = |package: &&String| EXEMPT.iter().any(|name| package.starts_with(name));
+        let rebuilt: Vec<_> = alias.difference(&tests).filter(|package| !is_exempt(package)).collect();
+        assert!(
+            rebuilt.is_empty(),
+            "the tests enable more features of these; add them in .cargo/config.toml: {rebuilt:#?}"
+        );
+    }
 }
 
 /// Returns each package of a build with its enabled features.

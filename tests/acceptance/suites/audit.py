@@ -378,6 +378,10 @@ class Loss(AuditTest):
                 return [path for first, end, path in audit.segments(directory, "*.zst") if first <= index < end]
 
             wait_for("a compressed file", lambda: audit.make_calls(cluster, 4000) and compressed(), timeout=600)
+            # The file may still hold the only copy of its newest records.
+            newer = audit.mark(cluster, victim)
+            for node in cluster.nodes:
+                wait_for(f"{node} to copy the log", lambda: audit.find(cluster, newer, node))
             victim.process.stop()
             compressed()[0].rename(cluster.directory / "moved")
             victim.restart()

@@ -44,7 +44,7 @@ pub fn list(source: &Path) -> Result<Vec<StoredBackup>, BackupError> {
             destination.describe(&destination.names_newest_first()?)
         }
     };
-    // Only the names of scheduled backups sort by time.
+    // Sort by the manifest's time, because a manual or renamed backup can have any name.
     backups.sort_by_key(|backup| Reverse(backup.manifest.as_ref().map(|manifest| manifest.created_time_ms)));
     Ok(backups)
 }

@@ -13,7 +13,8 @@ const EXEMPT: [&str; 2] = ["regex-automata ", "regex-syntax "];
 fn cargo_alias_and_tests_enable_same_features() {
     let config = std::fs::read_to_string(tidy::root().join(".cargo/config.toml")).unwrap();
     let features = config.split(' ').skip_while(|word| *word != "--features").nth(1).unwrap();
-    // Dependencies of build scripts and macros are compiled separately, so their features can hide a difference.
+    // Compare a second time without build scripts and macros. They have their own copy of a crate, which can match
+    // although the copy in the binary differs.
     for (alias_edges, test_edges) in
         [("no-dev", "normal,build,dev"), ("normal,no-proc-macro", "normal,dev,no-proc-macro")]
     {

@@ -36,7 +36,7 @@ $(DENY_PREFIX)/bin/cargo-deny:
 MACOS_TOOLS = $(CURDIR)/target/tools/macos
 check-macos: $(MACOS_TOOLS)/zig/bin/cargo-zigbuild
 	PATH="$(MACOS_TOOLS)/rust/bin:$(MACOS_TOOLS)/zig/bin:$$PATH" cargo-zigbuild check --locked --target-dir target/macos \
-		--target aarch64-apple-darwin --package chancery-client --package cli --no-default-features
+		--target aarch64-apple-darwin --package chancery-client --package chancery-cli --no-default-features
 
 $(MACOS_TOOLS)/zig/bin/cargo-zigbuild:
 	micromamba create --quiet --yes --prefix $(MACOS_TOOLS)/rust -c conda-forge rust=1.96.0 rust-std-aarch64-apple-darwin=1.96.0
@@ -84,7 +84,7 @@ sim-build:
 
 # Builds the chancery, bench and chaos binaries.
 programs:
-	$(BUILD) --package cli --package bench --package chaos --bins
+	$(BUILD) --package chancery-cli --package bench --package chaos --bins
 
 # Builds a tarball, a .deb and an OCI image named IMAGE in DIST_DIR (docs/operate/packages.md). Requires Debian or
 # Ubuntu and Python 3. Set CHANCERY_BIN to package an existing binary.
@@ -92,7 +92,7 @@ DIST_DIR ?= target/packages
 IMAGE ?= chancery
 .PHONY: dist
 dist:
-	$(if $(CHANCERY_BIN),,cargo build --locked --profile dist --package cli)
+	$(if $(CHANCERY_BIN),,cargo build --locked --profile dist --package chancery-cli)
 	SOURCE_DATE_EPOCH=$${SOURCE_DATE_EPOCH:-$$(git log -1 --format=%ct 2>/dev/null || echo 0)} \
 		python3 deploy/package/dist.py $(or $(CHANCERY_BIN),target/dist/chancery) $(DIST_DIR) $(IMAGE)
 
@@ -103,7 +103,7 @@ MDBOOK_PREFIX = $(CURDIR)/target/tools/mdbook-$(MDBOOK_VERSION)
 .PHONY: docs
 docs: $(MDBOOK_PREFIX)/bin/mdbook
 	$(if $(CHANCERY_BIN),,$(BUILD) --bin chancery)
-	CHANCERY_BIN=$(abspath $(or $(CHANCERY_BIN),$(BUILT)/chancery)) $< build book
+	CHANCERY_BIN=$(abspath $(or $(CHANCERY_BIN),$(BUILT)/chancery)) $< build docs/book
 
 $(MDBOOK_PREFIX)/bin/mdbook:
 	{ command -v micromamba >/dev/null && micromamba create --quiet --yes --prefix $(MDBOOK_PREFIX) -c conda-forge mdbook=$(MDBOOK_VERSION); } \
@@ -159,7 +159,7 @@ VAULT_BIN ?= $(VAULT_PREFIX)/bin/vault
 bench-peers: $(VAULT_BIN)
 	$(if $(CHANCERY_BIN),,cargo build --locked --profile dist --bin chancery)
 	GOMODCACHE=$(CURDIR)/target/acceptance/go/mod GOCACHE=$(CURDIR)/target/acceptance/go/cache CGO_ENABLED=0 \
-		go -C bench/peers build -modcacherw -buildvcs=false -o $(CURDIR)/target/tools/peers
+		go -C tests/bench/peers build -modcacherw -buildvcs=false -o $(CURDIR)/target/tools/peers
 	target/tools/peers -repository . -chancery $(abspath $(or $(CHANCERY_BIN),target/dist/chancery)) \
 		-vault $(abspath $(VAULT_BIN)) $(if $(SPIRE_SERVER_BIN),-spire-server $(abspath $(SPIRE_SERVER_BIN))) $(PEERS_ARGS)
 
@@ -198,13 +198,13 @@ FUZZ_SEED ?= 1
 CARGO_FUZZ_VERSION = 0.13.2
 CARGO_FUZZ_PREFIX = $(CURDIR)/target/tools/cargo-fuzz-$(CARGO_FUZZ_VERSION)
 fuzz: fuzz-build
-	fuzz/run target/fuzz/$$(rustc --print host-tuple)/release/fuzzer $(FUZZ_S) $(FUZZ_SEED) $(FUZZ)
+	tests/fuzz/run target/fuzz/$$(rustc --print host-tuple)/release/fuzzer $(FUZZ_S) $(FUZZ_SEED) $(FUZZ)
 
 # Starts from the workspace's lock file, so that the fuzzer tests the dependency versions that are shipped. Sanitizers
 # are off because they require a nightly compiler.
 fuzz-build: $(CARGO_FUZZ_PREFIX)/bin/cargo-fuzz
-	cp Cargo.lock fuzz/libfuzzer/Cargo.lock
-	$< build --fuzz-dir fuzz/libfuzzer --target-dir $(CURDIR)/target/fuzz --target $$(rustc --print host-tuple) \
+	cp Cargo.lock tests/fuzz/libfuzzer/Cargo.lock
+	$< build --fuzz-dir tests/fuzz/libfuzzer --target-dir $(CURDIR)/target/fuzz --target $$(rustc --print host-tuple) \
 		--sanitizer none --no-cfg-fuzzing --codegen-units 16 fuzzer
 
 $(CARGO_FUZZ_PREFIX)/bin/cargo-fuzz:

@@ -1,4 +1,4 @@
-//! Entry points for `fuzz/`, covering input from unprivileged processes, the kubelet and the cluster.
+//! Entry points for `tests/fuzz/`, covering input from unprivileged processes, the kubelet and the cluster.
 
 use proto::access::v1::WatchMeshResponse;
 use proto::ca::v1::{IssueX509SvidResponse, WatchResponse};

@@ -100,7 +100,7 @@ def debian_package(binary, files, version):
 def third_party_licenses():
     """The licenses of the crates that are linked into the binary. Each distinct text appears once."""
     cargo = ["--locked", "--manifest-path", REPOSITORY / "Cargo.toml"]
-    tree = output("cargo", "tree", *cargo, "--package", "cli", "--edges", "normal", "--prefix", "none")
+    tree = output("cargo", "tree", *cargo, "--package", "chancery-cli", "--edges", "normal", "--prefix", "none")
     linked = {tuple(line.split()[:2]) for line in tree.splitlines()}
     host = output("rustc", "--print", "host-tuple").strip()
     metadata = json.loads(output("cargo", "metadata", *cargo, "--format-version", "1", "--filter-platform", host))

@@ -1,4 +1,4 @@
-//! Entry points for `fuzz/` into the parsers of disk and peer data.
+//! Entry points for `tests/fuzz/` into the parsers of disk and peer data.
 //!
 //! The functions return the parsed input, usually re-encoded, and the fuzz target checks the result. The parsers are
 //! otherwise private.

@@ -1,4 +1,4 @@
-// Failover and retries. The decisions match those of the Rust SDK in client/src/retry_policy.rs.
+// Failover and retries. The decisions match those of the Rust SDK in sdk/rust/src/retry_policy.rs.
 
 package chancery
 

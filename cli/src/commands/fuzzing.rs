@@ -1,4 +1,4 @@
-//! Entry points for `fuzz/` into the manifest handling of `key apply`, `entry apply` and `entry import`, and into the
+//! Entry points for `tests/fuzz/` into the manifest handling of `key apply`, `entry apply` and `entry import`, and into the
 //! parsers of `mask`.
 
 use std::path::Path;

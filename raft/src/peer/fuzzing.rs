@@ -1,4 +1,4 @@
-//! Entry points for `fuzz/` that convert each peer message to its openraft type and back.
+//! Entry points for `tests/fuzz/` that convert each peer message to its openraft type and back.
 
 use proto::raft::v1 as wire;
 

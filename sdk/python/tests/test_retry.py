@@ -75,7 +75,7 @@ class Retries(unittest.TestCase):
         self.assertTrue(1 <= self.now <= 2, self.now)
 
     def test_transient_reasons_match_the_rust_sdk(self):
-        source = (Path(__file__).resolve().parents[3] / "client/src/retry_policy.rs").read_text()
+        source = (Path(__file__).resolve().parents[3] / "sdk/rust/src/retry_policy.rs").read_text()
         arm = re.search(r"Reason::NodeNotReady.*?=>", source, re.DOTALL)[0]
         names = {re.sub(r"(?<!^)(?=[A-Z])", "_", name).upper() for name in re.findall(r"Reason::(\w+)", arm)}
         self.assertEqual(_retry._TRANSIENT, names)

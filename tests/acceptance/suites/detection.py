@@ -391,7 +391,7 @@ class Rules(DetectionTest):
 
     def test_pysigma_parses_the_shipped_rules(self):
         parse = tools.detection_client("parse_sigma")
-        names = [path.stem for path in (tools.REPOSITORY / "detect/rules").glob("*.yml")]
+        names = [path.stem for path in (tools.REPOSITORY / "security/detect/rules").glob("*.yml")]
         self.assertIn("probing", names)
         for text in [RANDOM_RULE, *(shop.cluster.json("detect", "rule", "describe", name)["text"] for name in names)]:
             self.assertEqual(int(run(*parse, input=text)), len(re.findall("^title:", text, re.MULTILINE)))

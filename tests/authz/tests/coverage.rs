@@ -28,7 +28,7 @@ fn every_rpc_has_an_sdk_method() {
         RecoveryService.GetPins
         SealService.RecoverOperator
     "#]]
-    .assert_eq(&rpcs_unused_in("client/src/api", |_| true));
+    .assert_eq(&rpcs_unused_in("sdk/rust/src/api", |_| true));
 }
 
 /// The exceptions are called by agents and joining nodes for themselves, by identity providers, or by the console.
@@ -64,7 +64,7 @@ fn new_actions_name_their_cluster_version() {
     let baseline = baseline.expect("`make baseline` should have recorded the actions");
     let ungated = Action::ALL.iter().filter(|action| action.since_version().is_none()).map(|action| action.as_str());
     let new: Vec<&str> = ungated.filter(|name| !baseline.lines().any(|line| line == *name)).collect();
-    assert!(new.is_empty(), "add `, since N` to these actions in types/src/action.rs: {new:?}");
+    assert!(new.is_empty(), "add `, since N` to these actions in common/types/src/action.rs: {new:?}");
 }
 
 /// Lists the selected public RPCs whose request message is not named by the code in `dir`. Each RPC has its own request

@@ -23,11 +23,11 @@ macro_rules! examples {
 }
 
 examples! {
-    files in "../../../client/examples/files.rs";
-    many_values in "../../../client/examples/many_values.rs";
-    mutual_tls in "../../../client/examples/mutual_tls.rs";
-    values in "../../../client/examples/values.rs";
-    workload in "../../../client/examples/workload.rs";
+    files in "../../../sdk/rust/examples/files.rs";
+    many_values in "../../../sdk/rust/examples/many_values.rs";
+    mutual_tls in "../../../sdk/rust/examples/mutual_tls.rs";
+    values in "../../../sdk/rust/examples/values.rs";
+    workload in "../../../sdk/rust/examples/workload.rs";
 }
 
 /// Runs all examples, either as the admin or as the workload `id` that this process is registered as.

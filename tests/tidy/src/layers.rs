@@ -23,7 +23,7 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
     ("proto", &[]),
     ("daemon", &[]),
     ("raft", &["daemon", "proto", "types"]),
-    ("chancery-client", &["proto", "kms", "ca", "crypto", "types"]),
+    ("client", &["proto", "kms", "ca", "crypto", "types"]),
     (
         "server",
         &[
@@ -33,7 +33,7 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
             "console",
             "raft",
             "daemon",
-            "chancery-client",
+            "client",
             "proto",
             "policy",
             "audit",
@@ -43,23 +43,9 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
             "types",
         ],
     ),
-    ("agent", &["daemon", "chancery-client", "proto", "policy", "ca", "crypto", "types"]),
-    ("kubernetes", &["daemon", "chancery-client", "proto", "types"]),
-    (
-        "cli",
-        &[
-            "server",
-            "agent",
-            "kubernetes",
-            "detect",
-            "compliance",
-            "chancery-client",
-            "policy",
-            "audit",
-            "crypto",
-            "types",
-        ],
-    ),
+    ("agent", &["daemon", "client", "proto", "policy", "ca", "crypto", "types"]),
+    ("kubernetes", &["daemon", "client", "proto", "types"]),
+    ("cli", &["server", "agent", "kubernetes", "detect", "compliance", "client", "policy", "audit", "crypto", "types"]),
 ];
 
 /// Additional dependencies allowed in tests.
@@ -92,7 +78,7 @@ const RESTRICTED_CRATES: &[(&str, &str)] = &[
 /// A workspace member and its dependencies.
 #[derive(Debug)]
 pub struct Member {
-    /// Package name.
+    /// Package name, without the `chancery-` prefix.
     pub name: String,
     /// Directory relative to the workspace root, with `/` separators.
     pub dir: String,
@@ -142,9 +128,9 @@ struct Dependency {
 
 fn member(metadata: &Metadata, package: &Package) -> Member {
     let dir = package.manifest_path.parent().map(|p| p.strip_prefix(&metadata.workspace_root).unwrap_or(p));
-    let dependencies = package.dependencies.iter().map(|d| (d.name.clone(), d.kind.as_deref() == Some("dev")));
+    let dependencies = package.dependencies.iter().map(|d| (short_name(&d.name), d.kind.as_deref() == Some("dev")));
     Member {
-        name: package.name.clone(),
+        name: short_name(&package.name),
         dir: dir.map(|f| f.to_string_lossy().replace('\\', "/")).unwrap_or_default(),
         dependencies: dependencies.collect(),
         import_names: package
@@ -153,6 +139,10 @@ fn member(metadata: &Metadata, package: &Package) -> Member {
             .map(|d| d.rename.as_ref().unwrap_or(&d.name).replace('-', "_"))
             .collect(),
     }
+}
+
+fn short_name(package: &str) -> String {
+    package.trim_start_matches("chancery-").to_owned()
 }
 
 /// Reports dependencies that the import table does not allow, and crates missing from the table.
@@ -211,8 +201,7 @@ pub fn check_unused_dependencies(member: &Member, code: &[TextFile]) -> Vec<Stri
 /// Returns whether the crate is a benchmark, test or fuzz crate. These may depend on anything, and nothing depends on
 /// them.
 fn is_exempt(member: &Member) -> bool {
-    ["bench", "fuzz"].contains(&member.dir.as_str())
-        || ["tests/", "bench/"].iter().any(|dir| member.dir.starts_with(dir))
+    member.dir.starts_with("tests/")
 }
 
 #[cfg(test)]

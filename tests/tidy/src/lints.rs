@@ -5,14 +5,24 @@ use proc_macro2::{TokenStream, TokenTree};
 
 use crate::files::RustFile;
 
-/// Crates without sockets, files, clock or global state.
-pub const PURE_CRATES: &[&str] = &["types", "crypto", "kms", "ca", "policy", "audit", "detect", "compliance", "state"];
+/// The directories of the crates without sockets, files, clock or global state.
+pub const PURE_CRATES: &[&str] = &[
+    "common/types",
+    "common/crypto",
+    "kms/core",
+    "ca/core",
+    "access/policy",
+    "audit/core",
+    "security/detect",
+    "security/compliance",
+    "server/state",
+];
 
 /// The attribute required in each pure crate's `lib.rs`.
 const BAN_ATTRIBUTE: &str = "deny(clippy::disallowed_methods, clippy::disallowed_types)";
 
 /// The only file in a pure crate that may generate random bytes.
-const ENTROPY_FILE: &str = "crypto/src/entropy.rs";
+const ENTROPY_FILE: &str = "common/crypto/src/entropy.rs";
 
 /// Reports a manifest without `[lints] workspace = true`.
 pub fn check_workspace_lints(path: &str, manifest: &str) -> Vec<String> {
@@ -92,18 +102,18 @@ mod tests {
     #[test]
     fn pure_crate_without_bans_is_reported() {
         let check = |path: &str, text: &str| check_bans(&RustFile::parse(path, text).unwrap()).len();
-        assert_eq!(check("kms/src/lib.rs", "//! Keys.\n"), 1);
-        assert_eq!(check("kms/src/lib.rs", "//! Keys.\n#![deny(clippy::disallowed_methods)]"), 1);
-        assert_eq!(check("kms/src/lib.rs", "#![deny(clippy::disallowed_methods, clippy::disallowed_types)]"), 0);
-        assert_eq!(check("server/src/lib.rs", "//! The node.\n"), 0);
+        assert_eq!(check("kms/core/src/lib.rs", "//! Keys.\n"), 1);
+        assert_eq!(check("kms/core/src/lib.rs", "//! Keys.\n#![deny(clippy::disallowed_methods)]"), 1);
+        assert_eq!(check("kms/core/src/lib.rs", "#![deny(clippy::disallowed_methods, clippy::disallowed_types)]"), 0);
+        assert_eq!(check("server/app/src/lib.rs", "//! The node.\n"), 0);
     }
 
     #[test]
     fn overriding_ban_is_reported() {
         let source_text = "#[expect(clippy::disallowed_methods, reason = \"why\")]\nfn now() {}";
         let check = |path: &str| check_bans(&RustFile::parse(path, source_text).unwrap()).len();
-        assert_eq!(check("kms/src/life.rs"), 1);
-        assert_eq!(check("crypto/src/entropy.rs"), 0);
+        assert_eq!(check("kms/core/src/life.rs"), 1);
+        assert_eq!(check("common/crypto/src/entropy.rs"), 0);
         assert_eq!(check("server/src/clock.rs"), 0);
     }
 }

@@ -14,7 +14,7 @@ pub type Layers = &'static [&'static [&'static str]];
 /// The layers of each crate that has them, by crate directory.
 pub const LAYERS: &[(&str, Layers)] = &[
     (
-        "server",
+        "server/app",
         &[
             &["common"],
             &["audit_store", "keystore"],
@@ -27,7 +27,7 @@ pub const LAYERS: &[(&str, Layers)] = &[
             &["run"],
         ],
     ),
-    ("state", &[&["model"], &["store"], &["subjects"], &["engine"]]),
+    ("server/state", &[&["model"], &["store"], &["subjects"], &["engine"]]),
     (
         "cli",
         &[

@@ -8,7 +8,7 @@ use syn::visit::{self, Visit};
 use crate::files::RustFile;
 
 /// Files that may contain `unsafe`: locked memory.
-const UNSAFE_ALLOWED_FILES: [&str; 1] = ["crypto/src/locked.rs"];
+const UNSAFE_ALLOWED_FILES: [&str; 1] = ["common/crypto/src/locked.rs"];
 
 /// Directory where time is simulated, so a sleep models a duration and causes no real wait.
 const SIMULATED_TIME_DIR: &str = "tests/sim-raft/";
@@ -223,9 +223,9 @@ mod tests {
     #[test]
     fn unsafe_is_allowed_only_in_listed_files() {
         let text = "fn a() { unsafe { b() } }\nunsafe fn b() {}\n";
-        assert_eq!(check(check_unsafe_code, "crypto/src/locked.rs", text), 0);
-        assert_eq!(check(check_unsafe_code, "kms/src/lib.rs", text), 2);
-        assert_eq!(check(check_unsafe_code, "kms/src/lib.rs", "#![deny(unsafe_code)]"), 0);
+        assert_eq!(check(check_unsafe_code, "common/crypto/src/locked.rs", text), 0);
+        assert_eq!(check(check_unsafe_code, "kms/core/src/lib.rs", text), 2);
+        assert_eq!(check(check_unsafe_code, "kms/core/src/lib.rs", "#![deny(unsafe_code)]"), 0);
     }
 
     #[test]

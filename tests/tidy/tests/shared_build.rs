@@ -18,7 +18,7 @@ fn cargo_alias_and_tests_enable_same_features() {
     for (alias_edges, test_edges) in
         [("no-dev", "normal,build,dev"), ("normal,no-proc-macro", "normal,dev,no-proc-macro")]
     {
-        let alias = packages(&["--edges", alias_edges, "--package", "cli", "--features", features]);
+        let alias = packages(&["--edges", alias_edges, "--package", "chancery-cli", "--features", features]);
         let tests = packages(&["--edges", test_edges, "--workspace"]);
         let is_exempt = |package: &&String| EXEMPT.iter().any(|name| package.starts_with(name));
         let rebuilt: Vec<_> = alias.difference(&tests).filter(|package| !is_exempt(package)).collect();

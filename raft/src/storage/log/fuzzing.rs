@@ -1,4 +1,4 @@
-//! Entry points for `fuzz/` into the parsers of log records and the watermark file.
+//! Entry points for `tests/fuzz/` into the parsers of log records and the watermark file.
 
 #![expect(clippy::expect_used, reason = "a panic in a fuzz target is a finding")]
 

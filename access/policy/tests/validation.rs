@@ -1,0 +1,223 @@
+//! Checks that invalid and hostile policies are rejected with a position and a reason, and that ours are valid.
+
+#![expect(clippy::expect_used, reason = "test helpers may panic")]
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use policy::{
+    Authorizer, Context, Diagnostic, Document, PolicySet, Request, Resource, Statement, statements, validate,
+};
+use types::limits::{POLICY_DEPTH_MAX, POLICY_DIAGNOSTICS_MAX, POLICY_NESTING_MAX, POLICY_STATEMENTS_MAX};
+use types::{Action, NamespaceName, Principal};
+
+fn document(name: &str, text: &str) -> Document {
+    Document { name: name.parse().expect("valid name"), text: text.to_owned(), forbid_only: false }
+}
+
+fn pay() -> NamespaceName {
+    "pay".parse().expect("valid name")
+}
+
+fn when(condition: &str) -> String {
+    format!("permit (principal, action == Action::\"Seal\", resource)\nwhen {{ {condition} }};")
+}
+
+/// Checks that the first error starts with `position` and contains `reason`.
+#[track_caller]
+fn check_rejected(namespace: Option<&NamespaceName>, text: &str, position: &str, reason: &str) {
+    let errors = validate(namespace, &[document("p", text)]).expect_err(reason);
+    let first = errors.first().expect("an error").to_string();
+    assert!(first.starts_with(position) && first.contains(reason), "expected {position} {reason}, got {first}");
+    assert!(errors.len() <= POLICY_DIAGNOSTICS_MAX);
+}
+
+#[test]
+fn invalid_policy_is_rejected_with_position_and_reason() {
+    let conditions = [
+        ("true &&", "p:2:16:", "unexpected token"),
+        ("context.mfaa", "p:2:8:", "mfaa"),
+        ("context.device_compliant", "p:2:8:", "optional attribute"),
+        ("context.risk == 3", "p:2:", "not compatible"),
+        (r#"action == Action::"BatchDecrypt""#, "p:2:18:", r#"name `Action::"Decrypt"`"#),
+        (r#"action == Action::"BatchWriteEntries""#, "p:2:", "CreateEntry"),
+        (r#"action == Action::"WhoAmI""#, "p:2:", "do not govern"),
+        (r#"action == Action::"Decrpyt""#, "p:2:", "unrecognized action"),
+        (r#"principal in Role::"root""#, "p:2:21:", "the roles are admin"),
+        (r#"principal in Group::"groups/sre""#, "p:2:", "only the name"),
+        (r#"principal == User::"alice""#, "p:2:", "ISSUER/NAME"),
+        (r#"principal == Workload::"spiffe://TD/a""#, "p:2:", "SPIFFE ID"),
+        (r#"resource == Key::"cards""#, "p:2:", "NAMESPACE/NAME"),
+    ];
+    for (condition, position, reason) in conditions {
+        check_rejected(None, &when(condition), position, reason);
+    }
+    let policies = [
+        ("permit (principal == ?principal, action, resource);", "p:1:1:", "templates"),
+        ("@id(\"2\") permit (principal, action, resource);\nforbid (principal, action, resource);", "p:2:1:", "ID `2`"),
+        (r#"forbid (principal, action == Action::"Sign", resource) when { resource.labels.a };"#, "p:1:", "are tags"),
+        (r#"@id("a b") permit (principal, action, resource);"#, "p:1:1:", "invalid `@id`"),
+        (r#"forbid (principal == Group::"sre", action, resource);"#, "p:1:1:", "can never apply"),
+        (r#"forbid (principal, action == Action::"use-keys", resource);"#, "p:1:1:", "can never apply"),
+    ];
+    for (text, position, reason) in policies {
+        check_rejected(None, text, position, reason);
+    }
+    assert!(validate(None, &[document("p", ""), document("p", "")]).is_err());
+}
+
+#[test]
+fn namespace_policy_cannot_name_anything_outside() {
+    let scopes = [
+        (r#"action, resource in Namespace::"web""#, "only to resources in it"),
+        (r#"action, resource == Key::"web/cards""#, "only to resources in it"),
+        (r#"action, resource == Service::"spiffe://td/ns/web/api""#, "only to resources in it"),
+        (r#"action, resource == Cluster::"cluster""#, "only to resources in it"),
+        (r#"action in [Action::"Seal", Action::"DestroyNamespace"], resource"#, "cannot affect"),
+    ];
+    for (scope, reason) in scopes {
+        let text = format!("permit (principal, {scope});");
+        check_rejected(Some(&pay()), &text, "p:1:1:", reason);
+        assert_eq!(validate(None, &[document("p", &text)]), Ok(Vec::new()));
+    }
+    let text = r#"permit (principal in Namespace::"web", action, resource == Key::"pay/cards");"#;
+    assert_eq!(validate(Some(&pay()), &[document("p", text)]), Ok(Vec::new()));
+}
+
+#[test]
+fn permit_for_agents_gets_a_warning() {
+    let warnings = |effect: &str| {
+        let text = format!(r#"{effect} (principal, action == Action::"IssueSvid", resource);"#);
+        validate(None, &[document("p", &text)]).expect("valid")
+    };
+    assert!(matches!(warnings("permit").as_slice(), [warning] if warning.message.contains("only forbid agents")));
+    assert_eq!(warnings("forbid"), Vec::<Diagnostic>::new());
+}
+
+#[test]
+fn forbidding_everything_gets_a_warning() {
+    for (text, expected) in [
+        ("forbid (principal, action, resource);", true),
+        ("forbid (principal, action, resource) unless { principal is User };", false),
+        ("forbid (principal is User, action, resource);", false),
+        (r#"forbid (principal, action == Action::"Sign", resource);"#, false),
+        (r#"forbid (principal, action, resource in Namespace::"pay");"#, false),
+        ("permit (principal, action, resource);", false),
+    ] {
+        let warnings = validate(None, &[document("p", text)]).expect(text);
+        assert_eq!(warnings.iter().any(|warning| warning.message.contains("every action")), expected, "{text}");
+    }
+}
+
+#[test]
+fn statements_have_ids_lines_and_annotations() {
+    let text =
+        "// Comment;\npermit (principal, action, resource);\n\n@id(\"no\")\nforbid (principal, action, resource);";
+    let annotations = BTreeMap::from([("id".to_owned(), "no".to_owned())]);
+    let expected = [
+        Statement { id: "namespaces/pay/policies/p#1".into(), line: 2, is_forbid: false, annotations: BTreeMap::new() },
+        Statement { id: "namespaces/pay/policies/p#no".into(), line: 4, is_forbid: true, annotations },
+    ];
+    assert_eq!(statements(Some(&pay()), &document("p", text)), expected);
+}
+
+/// Runs `test` with an eighth of the stack of a runtime's worker thread.
+fn on_small_stack(test: fn()) {
+    std::thread::Builder::new().stack_size(256 * 1_024).spawn(test).expect("spawns").join().expect("passes");
+}
+
+fn is_allowed(text: &str) -> bool {
+    let authorizer = Authorizer::new(Arc::new(PolicySet::compile(None, &[document("p", text)])), None);
+    let request = Request {
+        principal: Principal::parse("operators/alice").expect("valid principal"),
+        groups: BTreeSet::new(),
+        roles: BTreeSet::new(),
+        action: Action::Seal,
+        resource: Resource::Cluster,
+        context: Context::default(),
+    };
+    let decision = authorizer.decide(&request);
+    assert_eq!(decision, authorizer.decide_uncached(&request));
+    decision.is_allowed()
+}
+
+#[test]
+fn hostile_policies_are_rejected() {
+    on_small_stack(|| {
+        let mut doubling = "principal".to_owned();
+        for _ in 0..20 {
+            doubling = format!(r#"(if {doubling} is User in Group::"a" then principal else principal)"#);
+        }
+        let cases = [
+            (when(&format!("{}true{}", "(".repeat(3_000), ")".repeat(3_000))), "nested"),
+            (when(&"[".repeat(3_000)), "nested"),
+            (when(&format!("{}true", "if true then true else ".repeat(300))), "nested"),
+            (when(&format!("{}1 > 0", "1+".repeat(3_000))), "depth"),
+            (when(&format!("context{}", ".a".repeat(3_000))), "depth"),
+            (format!("permit (principal, action, resource){};", " when { true }".repeat(500)), "depth"),
+            (when(&format!("{}true", "!".repeat(3_000))), "too many"),
+            (when(&format!("{doubling} == principal")), "left side of `is`"),
+            (when(&format!(r#"context.risk like "*{}b""#, "a".repeat(5_000))), "`like` patterns"),
+            (when(&format!(r#"context.risk == "{}""#, "a".repeat(9_000))), "statement is larger"),
+            (";".repeat(POLICY_STATEMENTS_MAX + 1), "statements"),
+            (";".repeat(100), "unexpected token"),
+            (" ".repeat(100_000), "policy is larger"),
+            ("\"\\".to_owned(), ""),
+        ];
+        for (text, reason) in cases {
+            check_rejected(None, &text, "p:", reason);
+            assert!(!is_allowed(&text));
+        }
+    });
+}
+
+#[test]
+fn deepest_policies_work_on_a_small_stack() {
+    on_small_stack(|| {
+        let (nesting, depth) = (POLICY_NESTING_MAX - 1, POLICY_DEPTH_MAX - 10);
+        let conditions = [
+            format!("{}context.mfa{}", "!(".repeat(nesting), ")".repeat(nesting)),
+            format!("{}!context.mfa", "context.mfa || ".repeat(depth)),
+            format!("{}1 > 0", "1 + ".repeat(depth)),
+        ];
+        for condition in conditions {
+            assert_eq!(validate(None, &[document("p", &when(&condition))]), Ok(Vec::new()));
+            assert!(is_allowed(&when(&condition)), "{condition}");
+        }
+    });
+}
+
+#[test]
+fn validation_work_is_bounded() {
+    // Every statement is checked for each of the hundreds of types of request, and has thousands of tokens.
+    let statement = format!("permit (principal, action, resource) when {{ [{}1].isEmpty() }};", "1,".repeat(3_900));
+    let errors = validate(None, &[document("p", &statement.repeat(4))]).expect_err("too complex");
+    assert!(errors.iter().any(|error| error.message.contains("too complex")), "{errors:?}");
+}
+
+fn files(dir: &Path, extension: &str) -> Vec<PathBuf> {
+    let paths = std::fs::read_dir(dir).expect("lists").map(|entry| entry.expect("lists").path());
+    let all = paths.flat_map(|path| if path.is_dir() { files(&path, extension) } else { vec![path] });
+    all.filter(|path| path.extension().is_some_and(|found| found == extension)).collect()
+}
+
+#[test]
+fn shipped_and_documented_policies_are_valid() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
+    let read = |path: &Path| std::fs::read_to_string(path).expect("reads");
+    let mut policies: Vec<(PathBuf, String)> = Vec::new();
+    for path in [files(&root.join("access/policy/cedar"), "cedar"), files(&root.join("deploy"), "cedar")].concat() {
+        policies.push((path.clone(), read(&path)));
+    }
+    for path in files(&root.join("docs"), "md") {
+        for block in read(&path).split("```cedar\n").skip(1) {
+            policies.push((path.clone(), block.split("```").next().unwrap_or_default().to_owned()));
+        }
+    }
+    assert!(policies.iter().any(|(path, _)| path.ends_with("docs/reference/policy.md")));
+    for (path, text) in policies {
+        let errors = validate(None, &[document("p", &text)]).err();
+        assert_eq!(errors, None, "{}:\n{text}", path.display());
+    }
+}

@@ -1,0 +1,213 @@
+//! Resolves the field names in rules: the OCSF paths that the sinks emit, and a few normalized names.
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+
+use rsigma_eval::{EventValue, JsonEvent};
+use serde_json::Value;
+use types::Action;
+use types::detection::EvidenceSource;
+
+use crate::rules::{canary, subject};
+use crate::{Event, EventKind, Outcome};
+
+/// The fields of Chancery's own events, apart from the details.
+const NAMES: &[&str] = &[
+    "subject",
+    "kind",
+    "outcome",
+    "method",
+    "target",
+    "attempt",
+    "induced",
+    "own_target",
+    "own_attempt",
+    "address",
+    "count",
+    "weakened",
+    "class_uid",
+    "category_uid",
+    "time",
+    "status",
+    "status_id",
+    "status_code",
+    "metadata.log_name",
+    "metadata.product.name",
+    "actor.user.uid",
+    "actor.user.name",
+    "actor.session.credential_uid",
+    "src_endpoint.ip",
+    "api.operation",
+    "api.service.name",
+    "resources.uid",
+    "resources.namespace",
+    "unmapped.outcome",
+];
+const DETAIL_PREFIX: &str = "unmapped.detail.";
+
+/// Returns whether Chancery's own events can have the field.
+pub(super) fn is_known(name: &str) -> bool {
+    NAMES.contains(&name) || name.starts_with(DETAIL_PREFIX)
+}
+
+/// An event as rules see it.
+pub(super) struct Fields<'a> {
+    pub(super) event: &'a Event,
+    original: Option<JsonEvent<'a>>,
+}
+
+impl<'a> Fields<'a> {
+    pub(super) fn new(event: &'a Event) -> Self {
+        Self { event, original: event.original.as_ref().map(JsonEvent::borrow) }
+    }
+
+    /// Returns a field as text. Of several values, it takes the first.
+    pub(super) fn text(&self, name: &str) -> Option<Cow<'_, str>> {
+        let value = match rsigma_eval::Event::get_field(self, name)? {
+            EventValue::Array(values) => values.into_iter().next()?,
+            value => value,
+        };
+        match value {
+            EventValue::Str(text) => Some(text),
+            other => Some(Cow::Owned(other.as_str()?.into_owned())),
+        }
+    }
+
+    /// Returns what `audit::OcsfEvent` has at the path.
+    fn sink_field(&self, path: &str) -> Option<EventValue<'a>> {
+        let event = self.event;
+        let recorded = || if event.details.contains_key("would_deny") { Outcome::Allow } else { event.outcome };
+        match path {
+            "api.operation" => text(&event.operation),
+            "api.service.name" => text(event.operation.split_once('.')?.0),
+            "resources.uid" => text(&event.resource),
+            "resources.namespace" => text(event.resource.strip_prefix("namespaces/")?.split('/').next()?),
+            "actor.user.uid" | "actor.user.name" => match event.source {
+                EvidenceSource::Agent(_) => text(event.source.to_string()),
+                _ => text(&event.subject),
+            },
+            "actor.session.credential_uid" => text(&event.credential),
+            "src_endpoint.ip" if event.kind != EventKind::Traffic => text(event.address?.to_string()),
+            "status" => text(if recorded() == Outcome::Allow { "Success" } else { "Failure" }),
+            "status_id" => number(if recorded() == Outcome::Allow { 1 } else { 2 }),
+            "status_code" => text(&event.reason),
+            "unmapped.outcome" => text(outcome_name(recorded())),
+            "time" => number(event.at.0),
+            "class_uid" => number(6003),
+            "category_uid" => number(6),
+            "metadata.log_name" => text(event.id.split_once('/')?.0),
+            "metadata.product.name" => text("Chancery"),
+            _ => event.details.get(path.strip_prefix(DETAIL_PREFIX)?).map(EventValue::from),
+        }
+    }
+
+    fn strings(&self) -> impl Iterator<Item = &'a str> {
+        let event = self.event;
+        let fixed = [&event.subject, &event.operation, &event.resource, &event.reason, &event.credential];
+        fixed.into_iter().map(String::as_str).chain(event.details.values().filter_map(Value::as_str))
+    }
+}
+
+impl rsigma_eval::Event for Fields<'_> {
+    fn get_field(&self, path: &str) -> Option<EventValue<'_>> {
+        let event = self.event;
+        match path {
+            "subject" => text(subject::name(event)),
+            "kind" => text(match event.kind {
+                EventKind::Api => "api",
+                EventKind::Authentication => "authentication",
+                EventKind::Traffic => "traffic",
+            }),
+            "outcome" => text(outcome_name(event.outcome)),
+            "method" => text(event.method()),
+            "target" => text(canary::without_version(&event.resource)),
+            "attempt" => text(attempt(event)),
+            "induced" => text(event.induced_by()?),
+            "own_target" | "own_attempt" if event.induced_by().is_some() => text("induced"),
+            "own_target" => self.get_field("target"),
+            "own_attempt" => self.get_field("attempt"),
+            "address" => text(event.address?.to_string()),
+            "count" => number(event.count),
+            "weakened" => text(weakened(event)?),
+            _ => self.original.as_ref().map_or_else(|| self.sink_field(path), |json| json.get_field(path)),
+        }
+    }
+
+    fn any_string_value(&self, matches: &dyn Fn(&str) -> bool) -> bool {
+        self.original.as_ref().map_or_else(|| self.strings().any(matches), |json| json.any_string_value(matches))
+    }
+
+    fn all_string_values(&self) -> Vec<Cow<'_, str>> {
+        self.original
+            .as_ref()
+            .map_or_else(|| self.strings().map(Cow::Borrowed).collect(), |json| json.all_string_values())
+    }
+
+    /// rsigma calls this only to copy the event into its result, which is not used.
+    fn to_json(&self) -> Value {
+        Value::Null
+    }
+}
+
+/// Converts text to a field value. Empty text counts as an absent field.
+fn text<'a>(text: impl Into<Cow<'a, str>>) -> Option<EventValue<'a>> {
+    Some(text.into()).filter(|text| !text.is_empty()).map(EventValue::Str)
+}
+
+fn number(number: u64) -> Option<EventValue<'static>> {
+    Some(EventValue::Int(i64::try_from(number).unwrap_or(i64::MAX)))
+}
+
+const fn outcome_name(outcome: Outcome) -> &'static str {
+    match outcome {
+        Outcome::Allow => "allow",
+        Outcome::Deny => "deny",
+        Outcome::Fail => "fail",
+    }
+}
+
+/// Describes what the subject tried, so that retries are equal. Of a path, only the first segment counts, because the
+/// others often hold IDs.
+fn attempt(event: &Event) -> String {
+    let target = canary::without_version(&event.resource);
+    if event.kind != EventKind::Traffic {
+        return format!("{} {target}", event.method());
+    }
+    let segment = event.text("path").and_then(|path| path.split(['/', '?']).nth(1)).unwrap_or_default();
+    format!("{target}:{} /{segment}", event.number("port").unwrap_or_default())
+}
+
+/// Names what a change made weaker. Changes to detection have this in their `weakened` detail.
+fn weakened(event: &Event) -> Option<&str> {
+    if !event.is_one_of(&[Action::SetApprovalRules]) {
+        return event.text("weakened");
+    }
+    let thresholds = |name| -> Option<BTreeMap<&str, u64>> {
+        let pairs = event.text(name)?.split_whitespace().filter_map(|rule| rule.split_once('='));
+        Some(pairs.filter_map(|(kind, count)| Some((kind, count.parse().ok().filter(|count| *count > 0)?))).collect())
+    };
+    let old = thresholds("old_rules")?;
+    // While there are rules, an operation without a threshold is denied. Giving it one is therefore weaker.
+    let is_lower = |(kind, count): (&str, u64)| old.get(kind).is_none_or(|before| count < *before);
+    thresholds("new_rules").is_none_or(|new| new.into_iter().any(is_lower)).then_some("approval_rules")
+}
+
+#[cfg(test)]
+mod tests {
+    use rsigma_eval::Event as _;
+
+    use super::*;
+
+    /// This is what lets a rule run unchanged in a SIEM.
+    #[test]
+    fn ocsf_fields_equal_those_of_the_sinks() {
+        for line in include_str!("../../../../../audit/core/src/ocsf/samples.jsonl").lines().skip(1).step_by(2) {
+            let event = Event::from_ocsf(line, 1).unwrap().unwrap();
+            let (fields, json) = (Fields::new(&event), JsonEvent::owned(serde_json::from_str(line).unwrap()));
+            let paths = NAMES.iter().skip_while(|name| **name != "class_uid");
+            for path in paths.chain(&["unmapped.detail.version", "unmapped.detail.context"]) {
+                assert_eq!(fields.get_field(path), json.get_field(path), "{path} in {line}");
+            }
+        }
+    }
+}

@@ -1,0 +1,327 @@
+//! Tests each shipped rule with its attack and with harmless activity that resembles it.
+
+use std::collections::BTreeSet;
+
+use serde_json::{Value, json};
+use types::detection::{ResponseStep, Severity, Window};
+
+use super::*;
+use crate::testing::{WEB, alerts, at, record};
+use crate::{Detector, Outcome};
+
+const ADMIN: &str = "operators/eve";
+const CANARY: &str = "namespaces/pay/keys/backup";
+const DENIED: &str = "PERMISSION_DENIED";
+
+fn key(n: u64) -> String {
+    format!("namespaces/pay/keys/k{n}")
+}
+
+fn run(events: impl IntoIterator<Item = Event>) -> Vec<Alert> {
+    alerts(with_canary(), events)
+}
+
+fn with_canary() -> Config {
+    Config { canaries: [CANARY.to_owned()].into(), ..Config::default() }
+}
+
+fn canary_use(second: u64) -> Event {
+    record(second, WEB, "CryptoService.Decrypt", CANARY, DENIED, json!({}))
+}
+
+fn probe(n: u64) -> Event {
+    record(n, WEB, "CryptoService.Encrypt", &key(n), "NOT_FOUND", json!({}))
+}
+
+/// Traffic from `WEB` that no policy permits, with `changes` to its details.
+fn traffic(second: u64, agent: &str, service: u64, changes: Value) -> Event {
+    let mut details = json!({"peer": WEB, "peer_address": "10.0.0.7", "reason": "no_permit", "count": 1});
+    details.as_object_mut().unwrap().extend(changes.as_object().unwrap().clone());
+    let reason = if changes.get("would_deny").is_some() { "" } else { DENIED };
+    record(second, agent, "MeshService.HttpRequest", &format!("namespaces/pay/services/s{service}"), reason, details)
+}
+
+fn maintenance(subject: &str, end: u64) -> Window {
+    let (subject, rules) = (subject.to_owned(), BTreeSet::new());
+    Window { kind: WindowKind::Maintenance, subject, rules, start: at(0), end: at(end), reason: String::new() }
+}
+
+#[test]
+fn shipped_rules_compile_and_are_documented() {
+    for (name, text) in SHIPPED_FILES {
+        SigmaFile::compile(&name.parse().unwrap(), text).unwrap_or_else(|error| panic!("{name}: {error}"));
+    }
+    let reference = include_str!("../../../../docs/reference/detection-rules.md");
+    let names = SHIPPED_FILES.iter().map(|(name, _)| *name).chain(["canary-key", "indicator-match"]);
+    for name in names {
+        let rule = catalog().into_iter().find(|rule| rule.name.as_str() == name).unwrap();
+        assert!(reference.contains(&format!("| `{name}` | {} |", rule.technique)), "{name}");
+    }
+}
+
+#[test]
+fn probing_reports_distinct_denials_and_escalates() {
+    let found = run((0..50).map(probe));
+    assert_eq!(
+        found[0].summary,
+        format!(
+            "{WEB} was denied 10 different calls in 9s, most recently Encrypt {}, whereas a misconfigured client \
+             repeats the same few.",
+            key(9)
+        )
+    );
+    assert_eq!((found[0].first_event, found[0].last_event, found[0].evidence.len()), (at(0), at(9), 10));
+    assert_eq!((found[0].technique.as_str(), found[0].steps.len()), ("T1526", 2));
+    assert_eq!((found[1].last_event, found[1].steps.contains(&ResponseStep::Quarantine)), (at(49), true));
+
+    let slow = run((0..25).map(|n| probe(n * 1_800)));
+    assert_eq!((slow.len(), slow[0].severity, slow[0].steps.len()), (1, Severity::Medium, 0));
+    let reads = run((0..15).map(|n| record(n, ADMIN, "KeyService.GetKey", &key(n), "NOT_FOUND", json!({}))));
+    assert_eq!(reads.len(), 1);
+    let explained =
+        run((0..60).map(|n| record(n, ADMIN, "EvaluationService.EvaluatePolicies", &key(n), DENIED, json!({}))));
+    assert!(!explained.is_empty() && explained.iter().all(|alert| alert.steps.is_empty()));
+}
+
+#[test]
+fn probing_ignores_harmless_denials() {
+    let none = || json!({});
+    let cases: [&dyn Fn(u64) -> Event; 6] = [
+        &|n| record(n, WEB, "CryptoService.Decrypt", &key(n % 3), DENIED, none()),
+        &|n| record(n, ADMIN, &format!("Service.List{n}"), "cluster", DENIED, none()),
+        &|n| record(n, ADMIN, "KeyService.GetKey", &key(n), "NOT_FOUND", json!({"policy": "roles/admin"})),
+        &|n| record(n, "agents/a", "SvidService.IssueX509Svid", &key(n), DENIED, none()),
+        &|n| record(n, WEB, &format!("Service.Call{n}"), "", "CREDENTIAL_REJECTED", json!({"cause": "expired"})),
+        &|n| record(n, WEB, "CryptoService.Sign", &key(n), DENIED, json!({"cause": "raised_risk"})),
+    ];
+    for case in cases {
+        assert_eq!(run((0..60).map(case)), []);
+    }
+}
+
+#[test]
+fn ransomware_reports_many_locked_keys() {
+    let actions = ["KeyService.DisableKey", "KeyService.DestroyKey", "KeyService.ImportKeyVersion"];
+    let found = run((0..10).map(|n| record(n, ADMIN, actions[n as usize % 3], &key(n), "", json!({}))));
+    assert_eq!((found.len(), found[0].rule.as_str(), found[0].severity), (1, "ransomware", Severity::Critical));
+    let retire = |n| record(n, ADMIN, "KeyService.UpdateKey", &key(n), "", json!({"new_min_version": 5}));
+    assert!(matches!(run((0..25).map(retire)).as_slice(), [alert] if alert.steps.is_empty()));
+}
+
+#[test]
+fn ransomware_ignores_routine_key_management() {
+    let version = |key_number, n| format!("{}/versions/{n}", key(key_number));
+    let cases: [&dyn Fn(u64) -> Event; 5] = [
+        &|n| record(n, "nodes/1", "KeyService.DestroyKey", &key(n), "", json!({"cause": "SCHEDULE"})),
+        &|n| record(n, ADMIN, "KeyService.RotateKey", &key(n), "", json!({})),
+        &|n| record(n, ADMIN, "KeyService.DisableKey", &key(n), "", json!({"validate_only": 1})),
+        &|n| record(n, ADMIN, "KeyService.DestroyKey", &key(n), "APPROVAL_REQUIRED", json!({})),
+        &|n| record(n, ADMIN, "KeyService.DisableKey", &version(n % 12, n), "", json!({})),
+    ];
+    for case in cases {
+        assert_eq!(run((0..60).map(case)), []);
+    }
+}
+
+#[test]
+fn lateral_movement_reports_a_scan() {
+    let scan = |changes: Value| run((0..3).map(|n| traffic(n, "agents/a", n, changes.clone()))).remove(0);
+    let alert = scan(json!({}));
+    assert_eq!([alert.rule.as_str(), &alert.subject, &alert.source.to_string()], ["lateral-movement", WEB, "agents/a"]);
+    assert!(alert.steps.contains(&ResponseStep::Isolate));
+    assert!(scan(json!({"would_deny": 1})).steps.is_empty());
+    let anonymous = scan(json!({"peer": "", "reason": "no_certificate"}));
+    assert_eq!((anonymous.subject.as_str(), anonymous.steps.len()), ("10.0.0.7", 0));
+    assert_eq!(run((0..10).map(|n| traffic(n, "agents/a", 0, json!({"path": format!("/p{n}")})))).len(), 1);
+}
+
+#[test]
+fn lateral_movement_ignores_outages_and_never_adds_up_agents() {
+    let cases: [&dyn Fn(u64) -> Event; 4] = [
+        &|n| traffic(n, "agents/a", 0, json!({"path": format!("/orders/{n}")})),
+        &|n| traffic(n, "agents/a", n, json!({"reason": "stale_policy"})),
+        &|n| traffic(n, "agents/a", n, json!({"reason": "certificate_expired"})),
+        &|n| traffic(n, &format!("agents/a{n}"), n, json!({})),
+    ];
+    for case in cases {
+        assert_eq!(run((0..30).map(case)), []);
+    }
+}
+
+#[test]
+fn denials_that_others_can_induce_are_reported_without_steps() {
+    let encrypt = |second, n, reason, details| record(second, WEB, "CryptoService.Encrypt", &key(n), reason, details);
+    let request = |second, service: u64, path: u64, outcome| {
+        let destination = format!("spiffe://example.org/ns/pay/s{service}");
+        let details = json!({"destination": destination, "path": format!("/p{path}")});
+        Event { outcome, ..traffic(second, "agents/a", service, details) }
+    };
+    let allowed = |service| request(0, service, 0, Outcome::Allow);
+    let forged = (0..60).map(|n| record(n, WEB, "CryptoService.Decrypt", &key(n), DENIED, json!({})));
+    let repointed = (0..60).map(|n| encrypt(n, n, DENIED, json!({"alias": "current"})));
+    let revoked = (0..120).map(|n| encrypt(n, n % 60, if n < 60 { "" } else { DENIED }, json!({})));
+    let forwarded = [allowed(0)].into_iter().chain((1..60).map(|n| request(n, 0, n, Outcome::Deny)));
+    // The policy stays in place for longer than the graph counts the allowed requests.
+    let forbidden = (0..5).map(allowed).chain((0..1_000).map(|n| request(n * 100, n % 5, 0, Outcome::Deny)));
+    let cases: [Vec<Event>; 5] =
+        [forged.collect(), repointed.collect(), revoked.collect(), forwarded.collect(), forbidden.collect()];
+    for mut events in cases {
+        // One denial of its own does not make the others count.
+        let last = events.last().unwrap().at;
+        events.extend([probe(999), request(0, 9, 0, Outcome::Deny)].map(|event| Event { at: last, ..event }));
+        let found = run(events);
+        assert!(!found.is_empty() && found.iter().all(|alert| alert.steps.is_empty()), "{found:?}");
+    }
+    let scan = run([allowed(0)].into_iter().chain((0..3).map(|n| request(n, n, 1, Outcome::Deny))));
+    assert!(scan[0].steps.contains(&ResponseStep::Isolate));
+}
+
+#[test]
+fn tampering_reports_only_successful_weakening() {
+    let approvals = |old: &str, new: &str| json!({"old_rules": old, "new_rules": new});
+    let window = |kind: &str| json!({"new_kind": kind, "new_subject": "*"});
+    for (action, reason, details, expected) in [
+        ("SealService.DeleteSeal", "", json!({}), Some(Severity::High)),
+        ("SealService.DeleteSeal", "", json!({"validate_only": 1}), None),
+        ("SealService.AddSeal", DENIED, json!({}), None),
+        ("SealService.SetPeerUnseal", "", json!({"new_peer_unseal": "on"}), Some(Severity::High)),
+        ("SealService.SetPeerUnseal", "", json!({"new_peer_unseal": "off"}), None),
+        ("ApprovalService.SetApprovalRules", "", json!({"old_rules": "destroy=1"}), Some(Severity::High)),
+        ("ApprovalService.SetApprovalRules", "", approvals("destroy=2", "destroy=1"), Some(Severity::High)),
+        ("ApprovalService.SetApprovalRules", "", approvals("destroy=1", "destroy=1 export=1"), Some(Severity::High)),
+        ("ApprovalService.SetApprovalRules", "", approvals("destroy=1 export=1", "destroy=2"), None),
+        ("ApprovalService.SetApprovalRules", "", json!({"new_rules": "destroy=1"}), None),
+        ("SecurityService.UpdateSecuritySettings", "", json!({"weakened": "mode"}), Some(Severity::High)),
+        ("SecurityService.UpdateSecuritySettings", "", json!({"new_mode": "enforce"}), None),
+        ("DetectionService.DeleteCanary", "", json!({"weakened": "canary"}), Some(Severity::High)),
+        ("DetectionService.SetRule", "", json!({"weakened": "rule"}), Some(Severity::Low)),
+        ("DetectionService.SetRule", "", json!({}), None),
+        ("DetectionService.CreateWindow", "", window("maintenance"), Some(Severity::Low)),
+        ("DetectionService.CreateWindow", "", window("drill"), None),
+        ("ComplianceService.CreateException", "", json!({}), Some(Severity::Low)),
+        ("ComplianceService.CreateException", "", json!({"validate_only": 1}), None),
+        ("ComplianceService.DeleteException", "", json!({}), None),
+        ("SubjectService.DeleteHold", "", json!({}), Some(Severity::Low)),
+    ] {
+        let config = Config {
+            disabled_rules: ["tampering".parse().unwrap()].into(),
+            windows: vec![maintenance("*", 60)],
+            ..Config::default()
+        };
+        let found = alerts(config, [record(0, ADMIN, action, "cluster", reason, details.clone())]);
+        assert_eq!(found.first().map(|alert| alert.severity), expected, "{action} {details}");
+    }
+}
+
+#[test]
+fn brute_force_reports_guesses_but_not_expired_credentials() {
+    let login = |n: u64| {
+        let line = json!({"class_uid": 3002, "time": at(n).0, "status_id": 2, "user": {"name": "bob"}}).to_string();
+        Event::from_ocsf(&line, n).unwrap().unwrap()
+    };
+    assert!(matches!(run((0..10).map(login)).as_slice(), [alert] if alert.subject == "bob"));
+    assert_eq!(run((0..10).map(|n| login(n * 120))), []);
+    let guess = |n| record(n, "local-admin", "SealService.RecoverOperator", "", "UNSEAL_FAILED", json!({}));
+    assert_eq!(run((0..10).map(guess)).len(), 1);
+    assert_eq!(run([record(0, WEB, "KeyService.GetKey", "", "CREDENTIAL_REJECTED", json!({"calls": 900}))]), []);
+}
+
+#[test]
+fn canary_reports_any_use_but_no_description() {
+    let (other, version) = (key(1), format!("{CANARY}/versions/1"));
+    for (action, resource, reason, details, steps) in [
+        ("CryptoService.Encrypt", CANARY, "", json!({}), Some(5)),
+        ("MaskingService.Mask", CANARY, "", json!({}), Some(5)),
+        ("MaskingService.Unmask", CANARY, DENIED, json!({}), Some(5)),
+        ("CryptoService.BatchDecrypt", CANARY, "NOT_FOUND", json!({}), Some(5)),
+        ("KeyService.ExportKeyVersion", &version, DENIED, json!({}), Some(5)),
+        ("CryptoService.ReEncrypt", &other, "", json!({"to": CANARY}), Some(5)),
+        ("CryptoService.Decrypt", CANARY, "", json!({}), Some(5)),
+        ("CryptoService.Encrypt", CANARY, DENIED, json!({}), Some(5)),
+        ("CryptoService.Encrypt", CANARY, "", json!({"alias": "current"}), Some(0)),
+        ("CryptoService.ReEncrypt", &other, DENIED, json!({"denied_resource": CANARY}), Some(0)),
+        ("CryptoService.Decrypt", CANARY, DENIED, json!({}), Some(0)),
+        ("CryptoService.DecryptStream", CANARY, "KEY_DISABLED", json!({}), Some(0)),
+        ("CryptoService.Decrypt", CANARY, "INVALID_CIPHERTEXT", json!({}), Some(0)),
+        ("KeyService.GetKey", CANARY, "", json!({}), None),
+        ("KeyService.RotateKey", CANARY, "", json!({}), None),
+        ("CryptoService.Encrypt", "namespaces/pay/keys/backup-2", "", json!({}), None),
+    ] {
+        let found = run([record(0, WEB, action, resource, reason, details)]);
+        assert_eq!(found.first().map(|alert| alert.steps.len()), steps, "{action} {resource}");
+    }
+}
+
+#[test]
+fn indicators_match_addresses_and_presented_certificates() {
+    let hash = "ab".repeat(32);
+    let lists = [("feed".parse().unwrap(), vec!["203.0.113.0/24".to_owned(), hash.clone()])].into();
+    let config = Config { indicators: lists, ..Config::default() };
+    let check = |events: &[Event]| {
+        let found = alerts(config.clone(), events.to_vec());
+        found.into_iter().map(|alert| (alert.subject, alert.severity, alert.steps.len())).next()
+    };
+    let call = |address: &str, credential: &str| Event {
+        address: address.parse().ok(),
+        credential: credential.to_owned(),
+        ..Event::call(at(1), WEB, "CryptoService.Decrypt", &key(1))
+    };
+    assert_eq!(check(&[call("203.0.113.9", "")]), Some((WEB.to_owned(), Severity::High, 5)));
+    let failed = |principal, details| record(0, principal, "KeyService.GetKey", "", "CREDENTIAL_REJECTED", details);
+    let scan = failed("unauthenticated", json!({"from": "203.0.113.9"}));
+    assert_eq!(check(&[scan]), Some(("203.0.113.9".to_owned(), Severity::Medium, 0)));
+    assert_eq!(check(&[failed(WEB, json!({"from": "203.0.113.9", "cause": "revoked"}))]), None);
+
+    let presented = Some((WEB.to_owned(), Severity::Critical, 5));
+    assert_eq!(check(&[traffic(0, "agents/a", 0, json!({"certificate": hash}))]), presented);
+    assert_eq!(check(&[traffic(0, "agents/a", 0, json!({"certificate": hash, "reason": "quarantined"}))]), None);
+    let details = json!({"spiffe_id": WEB, "serial": "01", "certificate": hash, "not_after_ms": at(3_600).0});
+    let issued = record(0, "agents/a", "SvidService.IssueX509Svid", "", "", details);
+    assert_eq!(check(&[issued.clone(), call("203.0.114.9", "svid:01")]), presented);
+    assert_eq!(check(&[issued, call("203.0.114.9", "svid:02")]), None);
+}
+
+#[test]
+fn repeated_matches_are_merged_into_one_alert_a_minute() {
+    let found = run((0..150).map(canary_use));
+    let spans: Vec<_> = found.iter().map(|alert| (alert.first_event, alert.last_event)).collect();
+    assert_eq!(spans, [(at(0), at(0)), (at(1), at(60)), (at(61), at(120)), (at(121), at(149))]);
+    assert_eq!(found[1].evidence.len(), 10);
+}
+
+#[test]
+fn maintenance_windows_and_disabled_rules_drop_alerts() {
+    let during = |window| Config { windows: vec![window], ..with_canary() };
+    let found = alerts(during(maintenance("spiffe://*", 20)), [canary_use(19), canary_use(20)]);
+    assert!(matches!(found.as_slice(), [alert] if alert.first_event == at(20)));
+    assert_eq!(alerts(during(maintenance(WEB, 20)), (0..29).map(probe)), []);
+    assert_eq!(alerts(during(Window { kind: WindowKind::Drill, ..maintenance(WEB, 20) }), [canary_use(0)]).len(), 1);
+    let disabled_rules = ["canary-key", "probing"].map(|name| name.parse().unwrap()).into();
+    assert_eq!(alerts(Config { disabled_rules, ..with_canary() }, (0..20).map(probe).chain([canary_use(20)])), []);
+}
+
+#[test]
+fn correlation_survives_a_checkpoint_and_a_bad_rule() {
+    let (mut detector, mut found) = (Detector::default(), Vec::new());
+    detector.configure(Config::default());
+    (0..9).for_each(|n| detector.observe(&probe(n), &mut found));
+    let mut detector = Detector::load(&detector.save().unwrap()).unwrap();
+    let rules = [("bad".parse().unwrap(), "title: a\n  b: c".to_owned())].into();
+    let errors = detector.configure(Config { rules, ..Config::default() });
+    assert_eq!((errors.len(), errors[0].0.as_str(), errors[0].1.line), (1, "bad", 2));
+    detector.observe(&probe(9), &mut found);
+    assert_eq!((found.len(), found[0].first_event), (1, at(0)));
+}
+
+#[test]
+fn invented_peers_do_not_displace_other_evidence() {
+    let (mut rules, config, mut found) = (Rules::default(), Config::default(), Vec::new());
+    rules.configure(&config, &config);
+    // Each peer adds three groups of more than 600 bytes, so together they exceed the memory limit.
+    let padding = "x".repeat(200);
+    let invented = |n| traffic(2, "agents/liar", 0, json!({"peer": format!("spiffe://example.org/{n}{padding}")}));
+    let honest = |n| traffic(n, "agents/a", n, json!({}));
+    let events = (0..2).map(honest).chain((0..12_000).map(invented)).chain([honest(2)]);
+    events.for_each(|event| rules.observe(&event, &config, &mut found));
+    assert!(matches!(found.as_slice(), [alert] if alert.subject == WEB));
+}

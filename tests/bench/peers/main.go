@@ -1,0 +1,128 @@
+// Command peers compares Chancery with Vault and SPIRE on this machine. Run it with `make bench-peers`.
+//
+// It starts one node of each server on loopback, drives them in turns with the same load generator, and prints a
+// Markdown report. It fails if any call fails or any response is wrong.
+package main
+
+import (
+	"context"
+	"errors"
+	"flag"
+	"fmt"
+	"log"
+	"os"
+	"os/signal"
+	"path/filepath"
+	"regexp"
+	"runtime/debug"
+	"syscall"
+	"time"
+)
+
+var (
+	chanceryPath = flag.String("chancery", "", "path of the chancery binary")
+	vaultPath    = flag.String("vault", "", "path of the vault binary")
+	spirePath    = flag.String("spire-server", "", "path of a spire-server binary, to measure its idle memory too")
+	repository   = flag.String("repository", "../../..", "path of the Chancery repository")
+	rounds       = flag.Int("rounds", 3, "number of turns that each server gets in each case")
+	turnLength   = flag.Duration("turn", 1500*time.Millisecond, "length of a turn")
+	idleTime     = flag.Duration("idle", 20*time.Second, "how long the servers are idle before their memory is read")
+	only         = flag.String("only", "", "run only the cases that match this regular expression, and change no files")
+)
+
+func main() {
+	log.SetFlags(0)
+	flag.Parse()
+	// The load generator shares the cores with the servers, so it trades memory for CPU time.
+	debug.SetGCPercent(800)
+	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
+	defer stop()
+	if err := run(ctx); err != nil {
+		log.Fatal(err)
+	}
+}
+
+func run(ctx context.Context) error {
+	if *chanceryPath == "" || *vaultPath == "" || *rounds < 1 {
+		return errors.New("-chancery and -vault are required, and -rounds must be positive")
+	}
+	cases, err := selectCases(*only)
+	if err != nil {
+		return err
+	}
+	// The data is under target/ because /tmp is often in memory, where a sync costs nothing.
+	work, err := newWorkspace(ctx, filepath.Join(*repository, "target"))
+	if err != nil {
+		return err
+	}
+	defer work.close()
+
+	log.Print("starting the servers")
+	chancery, err := startChancery(work, *chanceryPath, filepath.Join(*repository, "proto/src/gen/descriptors.bin"))
+	if err != nil {
+		return err
+	}
+	vault, err := startVault(work, *vaultPath, true)
+	if err != nil {
+		return err
+	}
+	unaudited, err := startVault(work, *vaultPath, false)
+	if err != nil {
+		return err
+	}
+	processes := []*process{chancery.process(), vault.process()}
+	if *spirePath != "" {
+		spire, err := startSpire(work, *spirePath)
+		if err != nil {
+			return err
+		}
+		processes = append(processes, spire)
+	}
+
+	report := report{date: time.Now().UTC()}
+	time.Sleep(*idleTime)
+	for _, process := range processes {
+		memory, err := process.memory()
+		if err != nil {
+			return err
+		}
+		report.products = append(report.products, product{process.version, memory})
+	}
+	for _, c := range cases {
+		log.Print(c.name)
+		results, err := runCase(ctx, c, []server{chancery, vault, unaudited})
+		if err != nil {
+			return fmt.Errorf("%s: %w", c.name, err)
+		}
+		report.rows = append(report.rows, row{c, results[0], results[1], results[2]})
+	}
+
+	fmt.Printf("%s\n%s", report.summary(), report.details())
+	if *only != "" {
+		return nil
+	}
+	if err := report.write(filepath.Join(*repository, "docs")); err != nil {
+		return err
+	}
+	if report.otherLoad() > otherLoadMax {
+		return errors.New("other processes disturbed the results, so do not commit them: run this on an idle machine")
+	}
+	return nil
+}
+
+func selectCases(pattern string) ([]benchmarkCase, error) {
+	filter, err := regexp.Compile(pattern)
+	if err != nil {
+		return nil, fmt.Errorf("-only: %w", err)
+	}
+	var selected []benchmarkCase
+	for _, c := range allCases {
+		if filter.MatchString(c.name) {
+			selected = append(selected, c)
+		}
+	}
+	if len(selected) == 0 {
+		return nil, fmt.Errorf("-only: no case matches %q", pattern)
+	}
+	return selected, nil
+}

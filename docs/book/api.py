@@ -25,8 +25,8 @@ class Block:
 
 
 def generate(repository):
-    registry = (repository / "server/app/src/services/registry.rs").read_text()
-    routes = dict(re.findall(r'<(\w+::\w+)>\(\)\.http\("(.*?)"\)', registry))
+    registry = "".join(path.read_text() for path in repository.glob("*/*/src/operations.rs"))
+    routes = dict(re.findall(r'<_, (\w+::\w+)>\(\)\.http\("(.*?)"\)', registry))
     paths = sorted((repository / "proto/chancery").glob("*/v1/*.proto"))
     files = [parse(path) for path in paths if path.parents[1].name not in INTERNAL_PACKAGES]
     page_of = {(package(file), block.name): file.name for file in files for block in file.members}

@@ -63,3 +63,14 @@ pub struct MeshGroup {
     /// The users that SCIM has put into those issuers' groups, with their names in ASCII lowercase.
     pub provisioned: BTreeSet<UserId>,
 }
+
+/// What the reachable nodes together know about one agent.
+#[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
+pub struct AgentEnforcement {
+    /// Whether it has a `WatchMesh` stream to any node.
+    pub connected: bool,
+    /// Whether it has reported the current revisions of its policies.
+    pub is_up_to_date: bool,
+    /// The sequence of the last update that it acknowledged.
+    pub acknowledged: u64,
+}

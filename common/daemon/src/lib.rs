@@ -8,6 +8,7 @@ mod open_files;
 pub mod rate_limit;
 mod stream;
 mod supervisor;
+pub mod wake_batch;
 
 pub use eviction::{ConnectionSlot, Source};
 pub use limiter::ConnectionLimiter;

@@ -2,52 +2,35 @@
 //!
 //! Each entry point returns what it parsed, re-encoded where applicable, and the fuzz target checks the invariants.
 
+pub use access_service::fuzzing::{parse_scim_body, scim_filter, security_event};
+pub use audit_store::fuzzing::{audit_file, audit_header, page_token, summary, write_audit_file, write_page_token};
+pub use cluster_service::backup::fuzzing::{manifest, sealed, signed, write_manifest};
+pub use cluster_service::seal::fuzzing::{is_share, seal_record, write_seal_records, write_share};
+pub use kernel::common::node_file::{is_node_file, members_of_file};
+use kernel::common::resource_name;
 use prost::Message as _;
-use proto::{ca::v1 as ca, cluster::v1 as cluster, kms::v1 as kms};
+use proto::ca::v1 as ca;
+use proto::cluster::v1 as cluster;
+use proto::kms::v1 as kms;
 use types::Refusal;
 
-pub use crate::audit_store::fuzzing::{
-    audit_file, audit_header, page_token, summary, write_audit_file, write_page_token,
-};
-pub use crate::backup::fuzzing::{manifest, sealed, signed, write_manifest};
-pub use crate::common::node_file::{is_node_file, members_of_file};
 pub use crate::frontend::grpc::fuzzing::framing;
-pub use crate::frontend::http::scim::parse_scim_body;
-pub use crate::keystore::seal::fuzzing::{is_share, seal_record, write_seal_records, write_share};
-
-use crate::common::resource_name;
-use crate::services::wire;
 
 /// Decodes the state machine's reply to a proposal.
 ///
 /// # Errors
 /// Returns the refusal contained in the reply.
 pub fn reply(bytes: &[u8]) -> Result<state::Reply, Refusal> {
-    crate::node::state_machine::decode_reply(bytes)
+    kernel::node::state_machine::decode_reply(bytes)
 }
 
 /// Parses a key list filter and returns whether it is valid.
 #[must_use]
 pub fn filter(text: &str) -> bool {
-    let filter = crate::services::filter::Filter::new(text, "chancery.kms.v1.Key");
+    let filter = kernel::wire::filter::Filter::new(text, "chancery.kms.v1.Key");
     // Any valid filter must evaluate without panicking, even on an empty key.
     let _ = filter.as_ref().map(|filter| filter.matches(&kms::Key::default()));
     filter.is_ok()
-}
-
-/// Parses a SCIM filter and returns whether it is valid.
-#[must_use]
-pub fn scim_filter(text: &str) -> bool {
-    crate::services::access::scim::filter::ScimFilter::parse(text).is_ok()
-}
-
-/// Parses the claims of a security event from the issuer `corp`, and returns the principals that it affects.
-#[must_use]
-pub fn security_event(claims: &[u8]) -> Option<Vec<types::Principal>> {
-    let issuer = types::IssuerName::parse("corp").ok()?;
-    let claims: serde_json::Map<String, serde_json::Value> = serde_json::from_slice(claims).ok()?;
-    let event = crate::services::access::signals::event::parse(&issuer, "https://idp.example", &claims).ok()?;
-    Some(event.subjects.into_iter().collect())
 }
 
 /// Decodes the request type selected by `which` and converts it to state machine types. Returns whether it is valid, or
@@ -55,30 +38,36 @@ pub fn security_event(claims: &[u8]) -> Option<Vec<types::Principal>> {
 #[must_use]
 pub fn request(which: u8, bytes: &[u8]) -> Option<bool> {
     Some(match which % 10 {
-        0 => wire::kms::parse_key_settings(&kms::CreateKeyRequest::decode(bytes).ok()?).is_ok(),
-        1 => wire::kms::change(&kms::UpdateKeyRequest::decode(bytes).ok()?).is_ok(),
+        0 => kms_service::wire::parse_key_settings(&kms::CreateKeyRequest::decode(bytes).ok()?).is_ok(),
+        1 => kms_service::wire::change(&kms::UpdateKeyRequest::decode(bytes).ok()?).is_ok(),
         2 => {
             let request = kms::EncryptRequest::decode(bytes).ok()?;
-            resource_name::key_or_alias(&request.name).is_ok()
-                & wire::kms::parse_encryption_context(request.context).is_ok()
+            resource_name::key_or_alias(&request.name).is_ok() & ::kms::EncryptionContext::new(request.context).is_ok()
         }
-        3 => wire::ca::parse_entry_body(&ca::Entry::decode(bytes).ok()?).is_ok(),
-        4 => wire::cluster::parse_namespace_settings(&cluster::Namespace::decode(bytes).ok()?).is_ok(),
-        5 => wire::cluster::parse_binding(cluster::GrantRoleRequest::decode(bytes).ok()?.binding.as_ref()).is_ok(),
-        6 => wire::cluster::parse_enrollment_ttl(cluster::EnrollOperatorRequest::decode(bytes).ok()?.ttl.as_ref())
-            .is_ok(),
+        3 => ca_service::wire::identity::parse_entry_body(&ca::Entry::decode(bytes).ok()?).is_ok(),
+        4 => access_service::wire::parse_namespace_settings(&cluster::Namespace::decode(bytes).ok()?).is_ok(),
+        5 => {
+            access_service::wire::parse_binding(cluster::GrantRoleRequest::decode(bytes).ok()?.binding.as_ref()).is_ok()
+        }
+        6 => kernel::wire::principals::parse_enrollment_ttl(
+            cluster::EnrollOperatorRequest::decode(bytes).ok()?.ttl.as_ref(),
+        )
+        .is_ok(),
         7 => {
             let request = kms::ListKeysRequest::decode(bytes).ok()?;
-            let after = wire::page::parse_token(&request.page_token, |text| types::KeyName::parse(text).ok());
-            wire::page::size(request.page_size).is_ok()
+            let after = kernel::wire::page::parse_token(&request.page_token, |text| types::KeyName::parse(text).ok());
+            kernel::wire::page::size(request.page_size).is_ok()
                 & after.is_ok()
                 & resource_name::namespace(&request.parent).is_ok()
         }
         8 => {
             let time = prost_types::Timestamp::decode(bytes).ok()?;
-            let taken = wire::time::time("time", &time);
+            let taken = kernel::wire::time::time("time", &time);
             if let Ok(time) = &taken {
-                assert_eq!(wire::time::timestamp(*time).map(|again| wire::time::time("time", &again)), Some(Ok(*time)));
+                assert_eq!(
+                    kernel::wire::time::timestamp(*time).map(|again| kernel::wire::time::time("time", &again)),
+                    Some(Ok(*time))
+                );
             }
             taken.is_ok()
         }
@@ -92,7 +81,7 @@ pub fn request(which: u8, bytes: &[u8]) -> Option<bool> {
                 resource_name::group(text).is_ok(),
                 resource_name::agent(text).is_ok(),
                 resource_name::operator(text).is_ok(),
-                wire::audit::parse_log_name(text).is_ok(),
+                audit_service::wire::parse_log_name(text).is_ok(),
             ];
             // A resource name must match at most one resource type.
             assert!(

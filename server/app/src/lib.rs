@@ -1,34 +1,25 @@
-//! The Chancery server node. This crate does the network, disk and clock I/O and leaves decisions to the pure crates.
+//! The Chancery node: the kernel with every feature, behind its listeners.
 //!
-//! The modules are layers. Each may import only those listed before it, which a test in `tests/tidy` checks.
-//!
-//! 1. `common`: configuration, the clock, metrics and the data directory.
-//! 2. `audit_store`, the audit logs on disk, and `keystore`, the seals and the keys in memory. Neither imports the other.
-//! 3. `backup`: the backup file format and its verification.
-//! 4. `node`: a running replica, which is empty, sealed or unsealed.
-//! 5. `pipeline`: the stages of every request, such as authentication, authorization and auditing.
-//! 6. `services`, the request handlers, and `controllers`, the background loops. Neither imports the other.
-//! 7. `frontend`: the listeners and protocols.
-//! 8. `lifecycle`: initializing, joining, unsealing, restoring and decommissioning a node, and the peer API.
-//! 9. `run`: the entry point, [`run()`].
+//! - `features` lists the features, and `app` connects them to each other.
+//! - `frontend` has the listeners, gRPC, the JSON API and the console, and `peer_api` the calls between nodes.
+//! - `gauges` samples health and expiry times for `/metrics`, and `trace_export` sends traces.
+//! - [`run()`] is the entry point. The other public items serve the commands that work on a stopped node.
 
-pub mod audit_store;
-pub mod backup;
-mod common;
-mod controllers;
+mod app;
+mod features;
 mod frontend;
 #[doc(hidden)]
 pub mod fuzzing;
-mod keystore;
-mod lifecycle;
-mod node;
-mod pipeline;
+mod gauges;
+mod peer_api;
 mod run;
-mod services;
+mod trace_export;
 
-pub use common::config::{self, Config};
-pub use common::node_file::belongs_to_a_cluster;
-pub use lifecycle::addresses::set_peer_addresses;
-pub use lifecycle::join_socket::{JOIN_ACCEPTED, JOIN_SOCKET};
-pub use lifecycle::{quorum_recovery, restore};
+pub use audit_store;
+pub use cluster_service::backup;
+pub use cluster_service::lifecycle::addresses::set_peer_addresses;
+pub use cluster_service::lifecycle::join_socket::{JOIN_ACCEPTED, JOIN_SOCKET};
+pub use cluster_service::lifecycle::{quorum_recovery, restore};
+pub use config::{self, Config};
+pub use kernel::common::node_file::belongs_to_a_cluster;
 pub use run::{RunError, run};

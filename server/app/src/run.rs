@@ -1,37 +1,34 @@
 //! Runs a node from startup to shutdown: binds the listeners, loads the data directory and serves requests.
 
 use std::io;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use chancery_client::tls::Identity;
+use cluster_service::leadership::transfer_leadership;
+use cluster_service::lifecycle::boot::{initial_phase, join_and_unseal, unseals_automatically};
+use cluster_service::seal;
+use config::Config;
 use crypto::sign::P256Signer;
 use futures::future::BoxFuture;
+use kernel::common::clock;
+use kernel::common::data_dir::{DataDir, DataDirError};
+use kernel::common::node_file::{IDENTITY_FILE, Membership, check_not_removed};
+use kernel::node::connection_limits::Limiters;
+use kernel::node::serving::supplied;
+use kernel::node::{Node, NodeParts, Phase};
 use tokio::net::TcpListener;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio_util::sync::CancellationToken;
+use types::Refusal;
 use types::limits::{NODE_LOCKED_BYTES_MIN, NODE_OPEN_FILES_MIN};
-use types::{Reason, Refusal};
 
-use crate::common::clock;
-use crate::common::config::{Config, SealKind};
-use crate::common::data_dir::{DataDir, DataDirError};
-use crate::common::errors::log_internal;
-use crate::common::node_file::{IDENTITY_FILE, Membership, check_not_removed, pending_seal};
+use crate::app::Chancery;
+use crate::features::FEATURES;
 use crate::frontend;
 use crate::frontend::{health, web};
-use crate::keystore::seal;
-use crate::lifecycle::unseal_retry;
-use crate::lifecycle::{NodeLifecycle, join, join_socket, peer_unseal, sealed_peer_port};
-use crate::node::connection_limits::Limiters;
-use crate::node::issuing::Signers;
-use crate::node::leadership::transfer_leadership;
-use crate::node::serving::supplied;
-use crate::node::{Node, NodeParts, Phase, UnsealInput};
 
 const ADMIN_SOCKET: &str = "admin.sock";
-const RAFT_DIR: &str = "raft";
 /// Timeout for transferring leadership during shutdown.
 const LEADERSHIP_TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum time to wait for in-flight requests during shutdown.
@@ -86,7 +83,7 @@ async fn run_node(mut config: Config, join_token: Option<String>, stop: Cancella
     let hangups = signal(SignalKind::hangup());
     let hangups = hangups.map_err(|error| RunError::Setup(format!("cannot install the SIGHUP handler: {error}")))?;
     let data_dir = DataDir::open(&config.data_dir)?;
-    crate::lifecycle::staging::finish(&data_dir)?;
+    cluster_service::lifecycle::staging::finish(&data_dir)?;
     check_not_removed(&data_dir)??;
     seal::warn_if_type_differs(&data_dir, config.seal);
     let membership = Membership::read(&data_dir)?;
@@ -115,7 +112,7 @@ async fn run_node(mut config: Config, join_token: Option<String>, stop: Cancella
     });
     data_dir.write_json(ADDRESSES_FILE, &addresses)?;
     let phase = membership.map_or(Phase::Empty, |membership| initial_phase(&data_dir, membership));
-    let auto_unseal = !matches!(UnsealMode::detect(&config, &data_dir), UnsealMode::Manual);
+    let auto_unseal = unseals_automatically(&config, &data_dir);
     let parts = NodeParts {
         auto_unseal,
         config,
@@ -125,18 +122,18 @@ async fn run_node(mut config: Config, join_token: Option<String>, stop: Cancella
         api_address,
         peer_address,
         peer_listener: Arc::new(peer),
-        signers: Signers::start()?,
         limiters,
-        lifecycle: &NodeLifecycle,
+        app: &Chancery,
         stop: CancellationToken::new(),
     };
     let node = Node::new(parts, phase);
+    FEATURES.iter().try_for_each(|feature| feature.start(&node))?;
     supplied::load(&node).map_err(RunError::Setup)?;
     #[cfg(test)]
     tests::inject_failure(&node);
     tokio::spawn(node.supervisor.supervise("shutdown", stop_gracefully(stop, Arc::clone(&node))));
     tokio::spawn(node.supervisor.supervise("reload", forward_hangups(hangups, Arc::clone(&node))));
-    node.spawn_finite("trace export", crate::controllers::trace_export::run(Arc::clone(&node)));
+    node.spawn_finite("trace export", crate::trace_export::run(Arc::clone(&node)));
     let serving = serve(Arc::clone(&node), api, health, web, console, pki);
     let startup = join_and_unseal(&node, join_token);
     tokio::pin!(serving);
@@ -187,13 +184,6 @@ async fn serve_until_stopped(
     }
 }
 
-/// Returns the initial phase of a node that belongs to a cluster. Without a seal or a log, the node was interrupted
-/// after admission and still needs the root key.
-fn initial_phase(data_dir: &DataDir, membership: Membership) -> Phase {
-    let has = |name: &str| data_dir.join(name).exists();
-    if has(seal::SEAL_FILE) || has(RAFT_DIR) { Phase::Sealed(membership) } else { Phase::Admitted(membership) }
-}
-
 /// Loads the node's identity key. It is generated on first start and never replaced.
 fn identity(data_dir: &DataDir) -> Result<(P256Signer, Identity), RunError> {
     let setup = |error: &dyn std::fmt::Display| RunError::Setup(error.to_string());
@@ -223,108 +213,6 @@ fn advertised_address(section: &str, configured: Option<&String>, listener: &Tcp
         ))),
         None => Ok(bound.to_string()),
     }
-}
-
-/// How a node is unsealed at startup.
-enum UnsealMode {
-    /// The seal needs no input.
-    Automatic,
-    /// The passphrase is read from this file.
-    PassphraseFile(PathBuf),
-    /// An operator or a peer must unseal the node.
-    Manual,
-}
-
-impl UnsealMode {
-    /// Determines the mode from the node's seals or, if it has none yet, from the seal type that it will use.
-    fn detect(config: &Config, data_dir: &DataDir) -> Self {
-        let record = seal::read(data_dir).ok().flatten();
-        let has = |kind: &str| record.as_ref().is_some_and(|record| record.has_kind(kind));
-        let (automatic, passphrase) = match (&record, pending_seal(config, data_dir)) {
-            (Some(_), _) => {
-                let has_hsm = has("pkcs11") && config.hsm.is_some();
-                (has("file") || has_hsm || (has("awskms") && config.aws_kms.is_some()), has("passphrase"))
-            }
-            // A newly admitted node can create its Shamir seal without the shares.
-            (None, None | Some(SealKind::File | SealKind::Shamir | SealKind::Pkcs11 | SealKind::AwsKms)) => {
-                (true, false)
-            }
-            (None, Some(SealKind::Passphrase)) => (false, true),
-        };
-        match &config.passphrase_file {
-            _ if automatic => Self::Automatic,
-            Some(path) if passphrase => Self::PassphraseFile(path.clone()),
-            _ => Self::Manual,
-        }
-    }
-}
-
-/// Joins a cluster if a join token was given, and unseals the node if that needs no operator.
-async fn join_and_unseal(node: &Arc<Node>, join_token: Option<String>) -> Result<(), Refusal> {
-    if let Some(token) = join_token {
-        join::redeem(node, &token).await?;
-    } else if node.config.waits_for_token
-        && matches!(node.phase(), Phase::Empty)
-        && !Box::pin(join_socket::wait(node)).await?
-    {
-        return Ok(());
-    }
-    if !matches!(node.phase(), Phase::Empty) {
-        sealed_peer_port::start(node).await.map_err(log_internal)?;
-    }
-    if matches!(node.phase(), Phase::Empty) {
-        tracing::info!(
-            "this node does not belong to a cluster yet: run `chancery init`, or start it with a join token"
-        );
-        return Ok(());
-    }
-    let passphrase = match UnsealMode::detect(&node.config, &node.data_dir) {
-        UnsealMode::Automatic => crypto::SecretBytes::from_vec(Vec::new()),
-        UnsealMode::PassphraseFile(path) => seal::read_passphrase(&path)?,
-        UnsealMode::Manual => {
-            tracing::info!("this node is sealed: run `chancery seal unseal`");
-            node.require_manual_unseal();
-            node.spawn_finite("peer unseal", peer_unseal::request_unseal(Arc::clone(node)));
-            return Ok(());
-        }
-    };
-    // An automatic unseal is attributed to the local admin who started the process.
-    let result = node
-        .lifecycle
-        .unseal(
-            node,
-            UnsealInput::Passphrase(passphrase),
-            types::Principal::LocalAdmin,
-            state::RequestOrigin::default(),
-        )
-        .await;
-    match result {
-        Err(refusal) if unseal_retry::is_retryable(node, &refusal) => {
-            tracing::error!(%refusal, "this node is sealed and keeps trying AWS KMS; recovery shares also unseal it");
-            *node.auto_unseal_error.lock() = Some(unseal_retry::public_message(refusal));
-            node.require_manual_unseal();
-            node.spawn_finite("peer unseal", peer_unseal::request_unseal(Arc::clone(node)));
-            node.spawn_finite("unseal retry", unseal_retry::run(Arc::clone(node)));
-            Ok(())
-        }
-        // Stay running, because the HSM may be temporarily unreachable. Do not retry, because repeating a wrong PIN
-        // would lock it.
-        Err(refusal) if is_hsm_failure(node, &refusal) => {
-            tracing::error!(%refusal, "this node remains sealed: run `chancery seal unseal` on its machine to retry the HSM");
-            node.require_manual_unseal();
-            node.spawn_finite("peer unseal", peer_unseal::request_unseal(Arc::clone(node)));
-            Ok(())
-        }
-        result => result,
-    }
-}
-
-fn is_hsm_failure(node: &Node, refusal: &Refusal) -> bool {
-    let record = seal::read(&node.data_dir).ok().flatten();
-    let uses_hsm = record.map_or(pending_seal(&node.config, &node.data_dir) == Some(SealKind::Pkcs11), |record| {
-        record.has_kind("pkcs11")
-    });
-    uses_hsm && refusal.reason == Reason::UnsealFailed
 }
 
 /// Checks the host's resource limits, and derives the connection limits from them.
@@ -388,7 +276,7 @@ async fn serve(
     };
     let pki = async {
         match pki_listener {
-            Some(listener) => frontend::pki::serve(listener, &node).await.map_err(RunError::from),
+            Some(listener) => web::serve_pki(listener, &node).await.map_err(RunError::from),
             None => Ok(()),
         }
     };
@@ -418,8 +306,9 @@ async fn serve_admin(node: Arc<Node>) -> Result<(), RunError> {
 
 #[cfg(test)]
 mod tests {
+    use config::Settings;
+
     use super::*;
-    use crate::common::config::Settings;
 
     const FAILING_DIR: &str = "failing-task";
 

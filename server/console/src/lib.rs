@@ -73,8 +73,7 @@ pub fn serves(path: &str) -> bool {
 }
 
 /// Returns whether the URL's host is `localhost` or a loopback address.
-#[must_use]
-pub fn is_loopback(url: &Url) -> bool {
+fn is_loopback(url: &Url) -> bool {
     match url.host() {
         Some(Host::Domain(name)) => name == "localhost",
         Some(Host::Ipv4(ip)) => ip.is_loopback(),

@@ -34,7 +34,7 @@ mod runner;
 mod scripts;
 // The server's own lease table.
 #[cfg(chancery_sim)]
-#[path = "../../../server/app/src/node/fence/table/mod.rs"]
+#[path = "../../../server/kernel/src/node/fence/table/mod.rs"]
 #[allow(dead_code, reason = "the simulation has no sealed nodes, unlike the server")]
 mod table;
 // The same rustls configurations as in raft's own tests.

@@ -8,7 +8,25 @@ use serde::Deserialize;
 
 use crate::files::TextFile;
 
-/// The import table from ARCHITECTURE.md: each crate and the workspace crates that it may depend on.
+/// What a feature may depend on. No feature is listed, so features depend neither on each other nor on the app.
+const BELOW_FEATURES: &[&str] = &[
+    "kernel",
+    "config",
+    "audit-store",
+    "state",
+    "raft",
+    "daemon",
+    "client",
+    "proto",
+    "policy",
+    "audit",
+    "kms",
+    "ca",
+    "crypto",
+    "types",
+];
+
+/// Each crate and the workspace crates that it may depend on. A crate can have several rows.
 const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
     ("types", &[]),
     ("crypto", &["types"]),
@@ -24,23 +42,27 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
     ("daemon", &[]),
     ("raft", &["daemon", "proto", "types"]),
     ("client", &["proto", "kms", "ca", "crypto", "types"]),
+    ("config", &["state", "client", "ca", "crypto", "types"]),
+    ("audit-store", &["daemon", "audit", "crypto", "types"]),
+    ("kernel", BELOW_FEATURES),
+    ("kms-service", BELOW_FEATURES),
+    ("ca-service", BELOW_FEATURES),
+    ("access-service", BELOW_FEATURES),
+    ("audit-service", BELOW_FEATURES),
+    ("security-service", BELOW_FEATURES),
+    ("security-service", &["detect", "compliance"]),
+    ("cluster-service", BELOW_FEATURES),
+    ("server", BELOW_FEATURES),
     (
         "server",
         &[
-            "state",
-            "detect",
-            "compliance",
+            "kms-service",
+            "ca-service",
+            "access-service",
+            "audit-service",
+            "security-service",
+            "cluster-service",
             "console",
-            "raft",
-            "daemon",
-            "client",
-            "proto",
-            "policy",
-            "audit",
-            "kms",
-            "ca",
-            "crypto",
-            "types",
         ],
     ),
     ("agent", &["daemon", "client", "proto", "policy", "ca", "crypto", "types"]),
@@ -61,10 +83,10 @@ const RESTRICTED_CRATES: &[(&str, &str)] = &[
     ("fpe", "crypto"),
     ("age", "crypto"),
     ("blahaj", "crypto"),
-    ("cryptoki", "server"),
+    ("cryptoki", "cluster-service"),
     ("openraft", "raft"),
     ("raft-log", "raft"),
-    ("sled", "server"),
+    ("sled", "audit-store"),
     ("rcgen", "ca"),
     ("x509-parser", "ca"),
     ("rustls-webpki", "ca"),
@@ -149,13 +171,13 @@ fn short_name(package: &str) -> String {
 pub fn check_imports(members: &[Member]) -> Vec<String> {
     let mut violations = Vec::new();
     for member in members.iter().filter(|m| !is_exempt(m)) {
-        let Some((_, allowed)) = ALLOWED_IMPORTS.iter().find(|(name, _)| *name == member.name) else {
-            violations.push(format!(
-                "`{}` is not in the import table; add it to ARCHITECTURE.md and tests/tidy/src/layers.rs",
-                member.name
-            ));
+        let rows: Vec<_> = ALLOWED_IMPORTS.iter().filter(|(name, _)| *name == member.name).collect();
+        if rows.is_empty() {
+            violations
+                .push(format!("`{}` is not in the import table; add it to tests/tidy/src/layers.rs", member.name));
             continue;
-        };
+        }
+        let allowed: Vec<&str> = rows.iter().flat_map(|(_, allowed)| allowed.iter().copied()).collect();
         for (import, dev) in member.dependencies.iter().filter(|(i, _)| members.iter().any(|m| m.name == *i)) {
             let dev_allowed = *dev
                 && ALLOWED_DEV_IMPORTS

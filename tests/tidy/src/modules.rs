@@ -14,17 +14,14 @@ pub type Layers = &'static [&'static [&'static str]];
 /// The layers of each crate that has them, by crate directory.
 pub const LAYERS: &[(&str, Layers)] = &[
     (
-        "server/app",
+        "server/kernel",
         &[
             &["common"],
-            &["audit_store", "keystore"],
-            &["backup"],
+            &["keystore", "revocation_journal", "wire"],
             &["node"],
             &["pipeline"],
-            &["services", "controllers"],
-            &["frontend"],
-            &["lifecycle"],
-            &["run"],
+            &["http", "controllers"],
+            &["feature"],
         ],
     ),
     ("server/state", &[&["model"], &["store"], &["subjects"], &["engine"]]),

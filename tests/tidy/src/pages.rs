@@ -6,7 +6,7 @@ use std::path::Path;
 
 use crate::files::TextFile;
 
-/// Number of invariants in ARCHITECTURE.md, which are numbered from 1.
+/// Number of invariants in docs/invariants.md, which are numbered from 1.
 const INVARIANT_COUNT: usize = 14;
 
 /// Reports relative links in a Markdown file whose target file or heading does not exist.

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use super::record::{LogPosition, StoredVote};
 use super::store::LogStore;
-use super::wal;
+use super::wal::{self, corrupt_log_error};
 use super::watermark::{Watermark, WatermarkFile};
 use crate::cipher::{LocalNode, RecordCipher};
 use crate::config::Config;
@@ -79,10 +79,6 @@ fn check_watermark(config: &Config, watermark: Option<&Watermark>, log_end: &Wat
             format_vote(watermark.vote)
         ),
     ))
-}
-
-pub(super) fn corrupt_log_error(config: &Config, reason: impl Into<String>) -> OpenError {
-    OpenError::Corrupt { dir: config.log_dir(), reason: reason.into() }
 }
 
 fn format_position(position: Option<LogPosition>) -> String {

@@ -13,7 +13,6 @@ use raft_log::codeq::Decode;
 use raft_log::{ChunkId, Dump, DumpApi, RaftLog, RaftLogAction, RaftLogRecord, WALRecord};
 use types::limits;
 
-use super::open::corrupt_log_error;
 use super::record::LogTypes;
 use super::watermark::Watermark;
 use crate::config::Config;
@@ -169,6 +168,10 @@ fn apply_record(log_end: &mut Watermark, record: RaftLogRecord<LogTypes>) {
 /// Returns whether raft-log failed because another process holds the directory's lock.
 fn is_locked(error: &io::Error) -> bool {
     error.kind() == io::ErrorKind::WouldBlock
+}
+
+pub(super) fn corrupt_log_error(config: &Config, reason: impl Into<String>) -> OpenError {
+    OpenError::Corrupt { dir: config.log_dir(), reason: reason.into() }
 }
 
 #[cfg(test)]

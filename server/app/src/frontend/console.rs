@@ -7,6 +7,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use ::console::{Backend, Call, ClusterInfo, Console, IssuerRequest, Listener};
+use access_service::login_options;
 use axum::Router;
 use axum::extract::{ConnectInfo, Request, State};
 use axum::middleware::{Next, from_fn_with_state};
@@ -17,6 +18,15 @@ use daemon::rate_limit::RateLimiter;
 use futures::future::BoxFuture;
 use http::header::AUTHORIZATION;
 use http::{HeaderMap, HeaderValue, StatusCode};
+use kernel::common::clock;
+use kernel::common::clock::ClockReading;
+use kernel::http::ApiConnection;
+use kernel::http::memory_budget::{CALL_OVERHEAD_BYTES, MemoryBudget};
+use kernel::node::Node;
+use kernel::node::https_fetch::IssuerFetcher;
+use kernel::pipeline::authn::Credentials;
+use kernel::pipeline::bearer::Bearer;
+use kernel::pipeline::context::RequestContext;
 use proto::access::v1::LoginOption;
 use tokio::net::TcpListener;
 use tower::ServiceExt as _;
@@ -25,17 +35,7 @@ use types::{Action, FrontEnd, Reason, Refusal, Time};
 use zeroize::Zeroizing;
 
 use super::LimitedListener;
-use super::listener::ApiConnection;
-use super::memory_budget::{CALL_OVERHEAD_BYTES, MemoryBudget};
-use crate::common::clock;
-use crate::controllers::https_fetch::IssuerFetcher;
-use crate::node::Node;
-use crate::node::lease::ClockReading;
-use crate::pipeline::authn::Credentials;
-use crate::pipeline::bearer::Bearer;
-use crate::pipeline::context::RequestContext;
-use crate::services::access::tokens::login_options;
-use crate::services::registry;
+use crate::features as registry;
 
 /// Requests per second, and the burst, that one listener's logins may send to issuers.
 const ISSUER_RATE: (u64, u64) = (10, 50);

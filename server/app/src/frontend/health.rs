@@ -9,12 +9,13 @@ use axum::extract::State as Shared;
 use axum::http::{StatusCode, header};
 use axum::response::IntoResponse;
 use axum::routing::get;
+use kernel::node::Node;
 use tokio::net::TcpListener;
 use tokio::sync::Mutex;
 use tokio_util::sync::CancellationToken;
 
 use crate::frontend::LimitedListener;
-use crate::node::{Node, gauges};
+use crate::gauges;
 
 /// Serves the endpoints until `stop` is canceled.
 ///

@@ -8,7 +8,9 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use daemon::{ConnectionLimiter, ConnectionSlot, LimitedStream, Source, Supervisor};
+use daemon::{ConnectionLimiter, LimitedStream, Source, Supervisor};
+use kernel::http::ApiConnection;
+use kernel::pipeline::peer_certificates::PeerCertificates;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::mpsc;
@@ -17,11 +19,9 @@ use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::server::Connected;
-use types::{FrontEnd, SpkiHash, limits};
+use types::limits;
 
 use super::plain::accept_with_retry;
-use crate::pipeline::authn::Credentials;
-use crate::pipeline::peer_certificates::PeerCertificates;
 
 /// Length of the HTTP/2 connection preface (RFC 9113 §3.4). Keepalive pings start only after it has been received.
 const PREFACE_BYTES: usize = 24;
@@ -32,19 +32,6 @@ const LISTEN_BACKLOG: u32 = 512;
 /// handshakes starve the established connections, whose clients then time out and reconnect too.
 const OVERLOAD_QUEUE_DEPTH: usize = 512;
 const OVERLOAD_PAUSE: Duration = Duration::from_millis(10);
-
-/// The source address and TLS client credentials of a connection.
-#[derive(Clone, Debug)]
-pub(crate) struct ApiConnection {
-    /// The peer's address.
-    pub source: SocketAddr,
-    /// The peer's certificate chain, leaf first. Empty if the peer presented none.
-    pub certificates: Arc<PeerCertificates>,
-    /// Hash of the leaf's public key, computed once per connection. The key's owner is looked up for each request.
-    pub spki: Option<SpkiHash>,
-    /// The connection's place under the listener's connection limit.
-    pub slot: ConnectionSlot,
-}
 
 /// A connection that has completed its TLS handshake. Dropping it frees its slot under the listener's cap.
 #[derive(Debug)]
@@ -161,31 +148,6 @@ async fn handshake(
     }
 }
 
-impl ApiConnection {
-    /// Returns the credentials of the connection that is attached to a request's `extensions`.
-    pub(super) fn credentials(extensions: &http::Extensions, front_end: FrontEnd) -> Credentials {
-        match extensions.get::<Self>() {
-            Some(Self { source, certificates, spki, .. }) => {
-                let certificates = Arc::clone(certificates);
-                Credentials { certificates, spki: *spki, bearer: None, source: Some(*source), front_end }
-            }
-            None => Credentials::anonymous(front_end),
-        }
-    }
-
-    /// Protects a request's connection from eviction if `is_known` returns true.
-    ///
-    /// Call it for every request: a client can enroll, and the node can unseal, after the handshake.
-    pub(super) fn protect_if(extensions: &http::Extensions, is_known: impl FnOnce() -> bool) {
-        if let Some(Self { slot, .. }) = extensions.get::<Self>()
-            && !slot.is_protected()
-            && is_known()
-        {
-            slot.protect();
-        }
-    }
-}
-
 impl ApiStream {
     /// Returns whether the client negotiated HTTP/2. All other clients get HTTP/1.1.
     pub(super) fn is_http2(&self) -> bool {
@@ -266,7 +228,7 @@ mod tests {
         use tokio_stream::StreamExt as _;
 
         crypto::tls::install_provider();
-        let identity = Identity::self_signed(&crypto::sign::P256Signer::generate(), "a", crate::common::clock::now());
+        let identity = Identity::self_signed(&crypto::sign::P256Signer::generate(), "a", kernel::common::clock::now());
         let identity = identity.expect("self-signed identity");
         let pins = PinSet::new([identity.spki()]);
         let slot = chancery_client::tls::CertificateSlot::new(&identity);

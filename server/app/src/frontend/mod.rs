@@ -8,8 +8,6 @@ pub(crate) mod grpc;
 pub(crate) mod health;
 pub(crate) mod http;
 mod listener;
-mod memory_budget;
-pub(crate) mod pki;
 mod plain;
 pub(crate) mod web;
 
@@ -18,15 +16,15 @@ use std::sync::Arc;
 
 use chancery_client::tls::{AnyKeyClientVerifier, server_config};
 use futures::StreamExt as _;
+use kernel::http::memory_budget::MemoryBudget;
+use kernel::node::Node;
 use tokio::net::TcpListener;
 use tokio_util::task::TaskTracker;
 use types::FrontEnd;
 
 use self::grpc::Router;
 pub(crate) use self::listener::{ApiStream, bind, incoming};
-use self::memory_budget::MemoryBudget;
 pub(crate) use self::plain::LimitedListener;
-use crate::node::Node;
 
 /// Serves gRPC, the JSON API and the console on `listener` until the node stops.
 ///
@@ -39,7 +37,7 @@ pub(crate) async fn serve_api(node: &Arc<Node>, listener: TcpListener) -> io::Re
 
     let budget = MemoryBudget::default();
     let json_api = http::router(node, budget.clone()).map_err(io::Error::other)?;
-    let json_api = json_api.merge(pki::router(node));
+    let json_api = json_api.merge(ca_service::http::pki::router(node));
     let json_api = self::console::mount(node, json_api, budget.clone());
     let router = Router::for_node(node, FrontEnd::Grpc, budget)?.with_health_and_reflection(node)?;
 

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use daemon::wake_batch;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, Stream, StreamExt as _};
@@ -29,7 +30,6 @@ use types::limits::{HEADER_LIST_BYTES_MAX, RAPID_RESETS_MAX, STREAMS_PER_CONNECT
 use super::Router;
 use super::idle::{IdleAction, IdleTimer};
 use super::poll_until_idle::poll_until_idle;
-use crate::common::wake_batch;
 
 /// Idle time after which a keepalive ping is sent.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(20);

@@ -10,6 +10,9 @@ use http_body_util::{Full, StreamBody};
 use hyper::body::Frame;
 use hyper::client::conn::http2::{SendRequest, handshake};
 use hyper_util::rt::{TokioExecutor, TokioIo};
+use kernel::http::memory_budget::MemoryBudget;
+use kernel::pipeline::context;
+use kernel::pipeline::context::ResponseFuture;
 use tokio::net::UnixStream;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
@@ -24,9 +27,6 @@ use types::limits::{REQUEST_BYTES_MAX, REQUEST_TIMEOUT, STREAMS_PER_CONNECTION_M
 use super::connection::{INLINE_TIME_MAX, serve};
 use super::inline::{INLINE_BYTES_MAX, InlineHandler};
 use super::{Method, MethodKind, Router};
-use crate::frontend::memory_budget::MemoryBudget;
-use crate::pipeline::context;
-use crate::pipeline::operation::ResponseFuture;
 
 const INLINE: &str = "test.Service/Inline";
 const SPAWNED: &str = "test.Service/Spawned";

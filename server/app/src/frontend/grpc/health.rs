@@ -4,15 +4,13 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kernel::node::Node;
 use tokio::sync::mpsc;
 use tokio_stream::Stream;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 use tonic_health::pb::health_check_response::ServingStatus;
-use tonic_health::pb::health_server;
-use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
-
-use crate::node::Node;
+use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse, health_server};
 
 /// How often a `Watch` stream checks readiness.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);

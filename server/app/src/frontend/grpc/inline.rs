@@ -13,14 +13,13 @@ use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue};
 use http_body_util::StreamBody;
 use hyper::body::Frame;
+use kernel::pipeline::context::{Response, ResponseFuture};
 use tonic::Status;
 use tonic::body::Body;
 use tonic::metadata::GRPC_CONTENT_TYPE;
 use tracing::instrument::Instrumented;
 
 use super::request_buffer::PREFIX_BYTES;
-use crate::pipeline::context::Response;
-use crate::pipeline::operation::ResponseFuture;
 
 static ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");
 /// Maximum size of a request on the fast path, for any method.

@@ -24,6 +24,11 @@ use http::request::Parts;
 use http::{HeaderMap, HeaderName, Request, Response};
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
+use kernel::common::descriptors;
+use kernel::common::grpc_status::status;
+use kernel::http::ApiConnection;
+use kernel::http::memory_budget::MemoryBudget;
+use kernel::node::Node;
 use tokio_util::task::AbortOnDropHandle;
 use tonic::Status;
 use tonic::body::Body;
@@ -36,12 +41,7 @@ use self::health::Health;
 use self::inline::InlineHandler;
 use self::operation::GrpcOperation;
 use self::request_buffer::{BufferUntil, BufferedBody};
-use super::listener::ApiConnection;
-use super::memory_budget::MemoryBudget;
-use crate::common::descriptors;
-use crate::common::grpc_status::status;
-use crate::node::Node;
-use crate::services::registry::OPERATIONS;
+use crate::features::operations;
 
 static TIMEOUT_HEADER: HeaderName = HeaderName::from_static("grpc-timeout");
 /// Memory reserved per unauthenticated stream for responses that the client does not read.
@@ -85,7 +85,7 @@ impl Router {
     /// Fails if an operation has no RPC in the descriptors.
     pub(super) fn for_node(node: &Arc<Node>, front_end: FrontEnd, budget: MemoryBudget) -> io::Result<Self> {
         let mut methods = HashMap::new();
-        for operation in OPERATIONS {
+        for operation in operations() {
             let rpc = descriptors::method(operation.name);
             let rpc = rpc.ok_or_else(|| io::Error::other(format!("{} is not an RPC", operation.name)))?;
             let grpc = GrpcOperation { operation, node: Arc::clone(node), front_end };

@@ -7,6 +7,11 @@ use futures::stream::BoxStream;
 use futures::{StreamExt as _, TryStreamExt as _};
 use http::request::Parts;
 use http::{Extensions, HeaderMap};
+use kernel::common::grpc_status::status;
+use kernel::http::ApiConnection;
+use kernel::node::Node;
+use kernel::pipeline::context::{RequestContext, Response, ResponseFuture};
+use kernel::pipeline::operation::Operation;
 use tonic::body::Body;
 use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::metadata::MetadataMap;
@@ -19,11 +24,6 @@ use types::{FrontEnd, Reason, Refusal};
 
 use super::inline::InlineHandler;
 use super::request_buffer::BufferedBody;
-use crate::common::grpc_status::status;
-use crate::frontend::listener::ApiConnection;
-use crate::node::Node;
-use crate::pipeline::context::{RequestContext, Response};
-use crate::pipeline::operation::{Handler, Operation, ResponseFuture};
 
 /// An operation bound to a node and a port.
 #[derive(Clone)]
@@ -38,11 +38,10 @@ impl GrpcOperation {
     pub(super) async fn serve(self, request: http::Request<BufferedBody>) -> http::Response<Body> {
         let mut grpc =
             Grpc::new(BytesCodec).apply_max_message_size_config(Some(REQUEST_BYTES_MAX), Some(MESSAGE_BYTES_MAX));
-        match self.operation.handler {
-            Handler::Unary(_) => grpc.unary(service_fn(move |request| self.clone().unary(request)), request).await,
-            Handler::Streaming(_) => {
-                grpc.streaming(service_fn(move |request| self.clone().streaming(request)), request).await
-            }
+        if self.operation.is_streaming() {
+            grpc.streaming(service_fn(move |request| self.clone().streaming(request)), request).await
+        } else {
+            grpc.unary(service_fn(move |request| self.clone().unary(request)), request).await
         }
     }
 

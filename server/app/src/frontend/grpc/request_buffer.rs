@@ -10,10 +10,9 @@ use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use hyper::body::{Body, Frame, Incoming};
+use kernel::http::memory_budget::{CALL_OVERHEAD_BYTES, MemoryBudget, Reservation};
 use tonic::Status;
 use types::limits::REQUEST_BYTES_MAX;
-
-use crate::frontend::memory_budget::{CALL_OVERHEAD_BYTES, MemoryBudget, Reservation};
 
 /// Length of the prefix of each message: a compression flag and a length (gRPC over HTTP/2, "Length-Prefixed-Message").
 pub(crate) const PREFIX_BYTES: usize = 5;

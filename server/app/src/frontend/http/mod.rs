@@ -2,73 +2,61 @@
 //!
 //! It only translates. Authentication, authorization, limits and audit happen in the pipeline, as for gRPC.
 
-mod acme;
 mod connection;
-mod error;
 mod json;
 mod openapi;
 mod route;
-pub(crate) mod scim;
-mod security_events;
 #[cfg(test)]
 mod tests;
 
 use std::sync::{Arc, OnceLock};
 
 use axum::Router;
-use axum::body::Body;
 use axum::extract::{Request, State};
 use axum::middleware::{Next, from_fn};
 use axum::response::{IntoResponse as _, Response};
-use axum::routing::{any, get, post};
+use axum::routing::get;
 use bytes::Bytes;
-use futures::FutureExt as _;
 use http::header::{CACHE_CONTROL, CONTENT_TYPE, ORIGIN, X_CONTENT_TYPE_OPTIONS};
 use http::{HeaderMap, HeaderValue, Method, StatusCode};
-use http_body_util::BodyExt as _;
-use types::limits::{JSON_REQUEST_BYTES_MAX, REQUEST_BYTES_MAX, REQUEST_TIMEOUT, UNAUTHENTICATED_JSON_BYTES_MAX};
+use kernel::http::error::HttpError;
+use kernel::http::memory_budget::MemoryBudget;
+use kernel::http::{ApiConnection, HttpApi, JSON, has_media_type, too_large};
+use kernel::node::Node;
+use kernel::pipeline::context::RequestContext;
+use types::limits::{REQUEST_BYTES_MAX, REQUEST_TIMEOUT};
 use types::{FrontEnd, Reason, Refusal};
 
 pub(super) use self::connection::serve_http1;
-use self::error::HttpError;
 use self::route::{Route, split_verb};
-use super::listener::ApiConnection;
-use super::memory_budget::{CALL_OVERHEAD_BYTES, MemoryBudget};
-use crate::node::Node;
-use crate::pipeline::context::RequestContext;
-use crate::pipeline::mutation::{self, Mutation};
-use crate::services::registry::OPERATIONS;
+use crate::features::{FEATURES, operations};
 
-const JSON: &str = "application/json";
-
-struct HttpApi {
-    node: Arc<Node>,
-    budget: MemoryBudget,
+/// The JSON routes of all operations.
+struct JsonApi {
+    http: Arc<HttpApi>,
     routes: Vec<Route>,
     /// Generated on first use.
     openapi: OnceLock<Bytes>,
-    used_nonces: acme::UsedNonces,
 }
 
-/// Returns the router of the JSON API. Request bodies count against `budget` while they arrive.
+/// Returns the router of the JSON API and of the features' protocols. Request bodies count against `budget` while they
+/// arrive.
 ///
 /// # Errors
-/// Returns a description of the problem if an HTTP binding in the registry is invalid.
+/// Returns a description of the problem if an operation's HTTP binding is invalid.
 pub(super) fn router(node: &Arc<Node>, budget: MemoryBudget) -> Result<Router, String> {
-    let used_nonces = acme::UsedNonces::default();
-    let api = HttpApi { node: Arc::clone(node), budget, routes: routes()?, openapi: OnceLock::new(), used_nonces };
+    let http = Arc::new(HttpApi { node: Arc::clone(node), budget });
+    let protocols = FEATURES.iter().fold(Router::new(), |router, feature| router.merge(feature.routes()));
     Ok(Router::new()
         .route("/v1/openapi.json", get(serve_openapi))
-        .route("/acme/{*path}", any(acme::serve))
-        .route("/scim/v2/{*path}", any(scim::serve))
-        .route("/ssf/{issuer}/events", post(security_events::serve))
+        .merge(protocols.with_state(Arc::clone(&http)))
         .fallback(serve_operation)
         .layer(from_fn(guard_against_browsers))
-        .with_state(Arc::new(api)))
+        .with_state(Arc::new(JsonApi { http, routes: routes()?, openapi: OnceLock::new() })))
 }
 
 fn routes() -> Result<Vec<Route>, String> {
-    let routes: Result<Vec<_>, _> = OPERATIONS.iter().map(Route::parse_all).collect();
+    let routes: Result<Vec<_>, _> = operations().map(Route::parse_all).collect();
     Ok(routes?.into_iter().flatten().collect())
 }
 
@@ -94,12 +82,12 @@ fn is_from_web_page(headers: &HeaderMap) -> bool {
     headers.contains_key(ORIGIN) || headers.get("sec-fetch-site").is_some_and(|site| site != "none")
 }
 
-async fn serve_openapi(State(api): State<Arc<HttpApi>>) -> Response {
+async fn serve_openapi(State(api): State<Arc<JsonApi>>) -> Response {
     let document = api.openapi.get_or_init(|| openapi::document(&api.routes).to_string().into());
     ([(CONTENT_TYPE, JSON)], document.clone()).into_response()
 }
 
-async fn serve_operation(State(api): State<Arc<HttpApi>>, request: Request) -> Result<Response, HttpError> {
+async fn serve_operation(State(api): State<Arc<JsonApi>>, request: Request) -> Result<Response, HttpError> {
     let result = tokio::time::timeout(REQUEST_TIMEOUT.to_std(), api.call(request)).await;
     result.unwrap_or_else(|_| {
         let message = "the request timed out and may have taken effect: retry it with the same `requestId`";
@@ -107,15 +95,15 @@ async fn serve_operation(State(api): State<Arc<HttpApi>>, request: Request) -> R
     })
 }
 
-impl HttpApi {
+impl JsonApi {
     async fn call(&self, request: Request) -> Result<Response, HttpError> {
         let (head, body) = request.into_parts();
         let (route, path_fields) = find_route(&self.routes, &head.method, head.uri.path())?;
         let credentials = ApiConnection::credentials(&head.extensions, FrontEnd::Http).with_bearer(&head.headers);
-        let is_known = || credentials.is_known(&self.node);
+        let is_known = || credentials.is_known(&self.http.node);
         ApiConnection::protect_if(&head.extensions, is_known);
 
-        let body = self.read_body(body, is_known).await?;
+        let body = self.http.read_body(body, is_known).await?;
         if !body.is_empty() && !has_media_type(&head.headers, JSON) {
             let message = "the body must be JSON: send the header `Content-Type: application/json`";
             return Err(HttpError::invalid(StatusCode::UNSUPPORTED_MEDIA_TYPE, message));
@@ -125,53 +113,11 @@ impl HttpApi {
         if message.len() > REQUEST_BYTES_MAX {
             return Err(too_large());
         }
-        let call = route.operation.call(&self.node, RequestContext::new(credentials, &head.headers), &message);
+        let call = route.operation.call(&self.http.node, RequestContext::new(credentials, &head.headers), &message);
         drop(message);
         let response = call.await?;
         let json = json::encode_response(route.rpc.output(), &response.message)?;
         Ok((response.headers, [(CONTENT_TYPE, JSON)], json).into_response())
-    }
-
-    /// Runs a mutation for an identity provider. A conflict is reported as an outage, because providers retry only that.
-    async fn mutate<M: Mutation>(&self, context: &RequestContext, request: M) -> Result<M::Output, HttpError> {
-        if request.encoded_len() > REQUEST_BYTES_MAX {
-            return Err(too_large());
-        }
-        match Box::pin(mutation::serve(&self.node, context.clone(), request)).await {
-            Err(refusal) if refusal.reason == Reason::Conflict => {
-                Err(Refusal::new(Reason::NodeNotReady, "too many changes are in progress: try again").into())
-            }
-            result => Ok(result?.message),
-        }
-    }
-
-    /// Reads the whole body. While it waits for more data, the bytes received so far count against the memory budget.
-    async fn read_body(&self, mut body: Body, is_known: impl Fn() -> bool) -> Result<Vec<u8>, HttpError> {
-        let mut bytes = Vec::new();
-        loop {
-            let frame = match body.frame().now_or_never() {
-                Some(frame) => frame,
-                None => {
-                    let reservation = self.budget.reserve(CALL_OVERHEAD_BYTES + bytes.capacity(), &is_known);
-                    let _reservation =
-                        reservation.map_err(|status| Refusal::new(Reason::NodeNotReady, status.message()))?;
-                    body.frame().await
-                }
-            };
-            let Some(frame) = frame else { break };
-            let frame =
-                frame.map_err(|_| HttpError::invalid(StatusCode::BAD_REQUEST, "the request body is incomplete"))?;
-            bytes.extend_from_slice(&frame.into_data().unwrap_or_default());
-            if bytes.len() > JSON_REQUEST_BYTES_MAX {
-                return Err(too_large());
-            }
-        }
-        if bytes.len() > UNAUTHENTICATED_JSON_BYTES_MAX && !is_known() {
-            self.node.unsealed()?;
-            let message = "a request of this size needs a credential that the node recognizes";
-            return Err(Refusal::new(Reason::CredentialRejected, message).into());
-        }
-        Ok(bytes)
     }
 }
 
@@ -195,16 +141,4 @@ fn find_route<'a>(routes: &'a [Route], method: &Method, path: &str) -> Result<Ma
     let hint =
         if similar.is_empty() { "see /v1/openapi.json".to_owned() } else { format!("use {}", similar.join(" or ")) };
     Err(Refusal::new(Reason::NotFound, format!("the API has no such path: {hint}")).into())
-}
-
-fn has_media_type(headers: &HeaderMap, expected: &str) -> bool {
-    let content_type = headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok()).unwrap_or_default();
-    content_type.split(';').next().is_some_and(|media_type| media_type.trim().eq_ignore_ascii_case(expected))
-}
-
-fn too_large() -> HttpError {
-    let (json, decoded) = (JSON_REQUEST_BYTES_MAX / 1_024, REQUEST_BYTES_MAX / 1_024);
-    let message =
-        format!("the request exceeds {json} KiB of JSON or {decoded} KiB decoded: split it, or use a data key");
-    HttpError::invalid(StatusCode::PAYLOAD_TOO_LARGE, message)
 }

@@ -2,13 +2,14 @@
 
 mod cell;
 mod chart;
+pub(crate) mod diagram;
 mod form;
 
 pub(crate) use cell::{Cell, Kind, Tone, capitalize, duration, enum_name, grouped, short_name, time};
 pub(crate) use chart::Chart;
 pub(crate) use form::{Control, Field, Form};
 
-use super::graph::diagram::Diagram;
+use self::diagram::Diagram;
 
 /// A region of a page.
 pub(crate) struct Section {

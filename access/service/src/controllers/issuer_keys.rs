@@ -1,0 +1,219 @@
+//! Refreshes the signing keys of trusted issuers, and of the JWT issuers that attestors trust.
+//!
+//! The leader fetches the keys by OpenID Connect discovery unless they were configured explicitly. Identity providers
+//! rotate keys without notice, and with outdated keys no user could log in and no machine could attest.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Instant;
+
+use audit::{Detail, Event, Outcome, Text};
+use ca::TrustSource;
+use ca::attest::TokenIssuer;
+use ca::issuer::keys_missing_from;
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
+use kernel::common::clock;
+use kernel::controllers::leader_tick::{TICK_INTERVAL, next_leader_tick};
+use kernel::node::Node;
+use kernel::node::https_fetch::{IssuerFetcher, fetch_error, store_fetch_error};
+use kernel::node::issuer_keys::KeyRefreshRequests;
+use kernel::node::unsealed::UnsealedNode;
+use state::{AttestorCommand, Command, IssuerCommand, State};
+use tokio_util::sync::DropGuard;
+use types::limits::{BUNDLE_REFRESH_MIN, ISSUER_KEYS_REFETCH_INTERVAL, ISSUER_KEYS_REFRESH_INTERVAL};
+use types::{Action, AttestorName, IssuerName, Principal, Reason, Revision};
+
+/// The row that stores an issuer's keys.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+enum Owner {
+    Attestor(AttestorName),
+    Issuer(IssuerName),
+}
+
+/// The parts of such a row that a fetch needs.
+struct Source<'a> {
+    /// The entry that last set the configuration.
+    revision: Revision,
+    url: &'a str,
+    keys: &'a str,
+    ca_certificates: &'a [Vec<u8>],
+    fetch_error: Option<&'a str>,
+}
+
+/// When one owner's keys are fetched next.
+#[derive(Default)]
+struct Schedule {
+    /// The configuration that was last fetched. A new or updated one is due immediately.
+    revision: Option<Revision>,
+    next: Option<Instant>,
+    /// The earliest time for a fetch that a token with an unknown key requests.
+    next_on_request: Option<Instant>,
+    is_running: bool,
+}
+
+/// Refreshes issuer keys until the node is sealed or stopped. A slow issuer does not delay the others.
+pub(super) async fn run(node: Arc<Node>, unsealed: Arc<UnsealedNode>) {
+    let mut schedules = BTreeMap::<Owner, Schedule>::new();
+    let mut refreshes = FuturesUnordered::new();
+    loop {
+        let state = unsealed.state();
+        schedules.retain(|owner, schedule| schedule.is_running || owner.source(&state).is_some());
+        unsealed.local::<KeyRefreshRequests>().remove_obsolete(&state);
+        let owners = if unsealed.is_leader() { Owner::all(&state) } else { Vec::new() };
+        for owner in owners {
+            let Some(revision) = owner.source(&state).map(|source| source.revision) else { continue };
+            let schedule = schedules.entry(owner.clone()).or_default();
+            if schedule.is_running {
+                continue;
+            }
+            let now = Instant::now();
+            let is_due = schedule.revision != Some(revision) || schedule.next <= Some(now);
+            let request = match &owner {
+                Owner::Issuer(name) if is_due || schedule.next_on_request <= Some(now) => {
+                    unsealed.local::<KeyRefreshRequests>().take(name)
+                }
+                Owner::Issuer(_) | Owner::Attestor(_) => None,
+            };
+            if !is_due {
+                if request.is_none() {
+                    continue;
+                }
+                schedule.next_on_request = Some(now + ISSUER_KEYS_REFETCH_INTERVAL.to_std());
+            }
+            (schedule.revision, schedule.is_running) = (Some(revision), true);
+            refreshes.push(refresh(&node, &unsealed, owner, is_due, request));
+        }
+        drop(state);
+        tokio::select! {
+            Some((owner, succeeded)) = refreshes.next() => {
+                let delay = if succeeded { ISSUER_KEYS_REFRESH_INTERVAL } else { BUNDLE_REFRESH_MIN };
+                let schedule = schedules.entry(owner).or_default();
+                (schedule.next, schedule.is_running) = (Some(Instant::now() + delay.to_std()), false);
+            }
+            is_running = next_leader_tick(&unsealed, TICK_INTERVAL) => {
+                if !is_running {
+                    return;
+                }
+            }
+        }
+    }
+}
+
+/// Fetches an owner's keys and stores them if they changed, then wakes the requests that wait for them. Also returns
+/// whether the fetch succeeded. A failure is written to the audit log if it is new or the fetch `is_scheduled`.
+async fn refresh(
+    node: &Node,
+    unsealed: &UnsealedNode,
+    owner: Owner,
+    is_scheduled: bool,
+    _request: Option<DropGuard>,
+) -> (Owner, bool) {
+    let state = unsealed.state();
+    let Some(source) = owner.source(&state) else { return (owner, false) };
+    let (resource, action) = owner.audit_fields();
+    let fetched = fetch_keys(node, &state, &source).await;
+    let error = fetched.as_ref().err().map(|reason| fetch_error(reason));
+    let is_new_status = error.as_deref() != source.fetch_error;
+    if is_new_status {
+        store_fetch_error(unsealed, owner.set_fetch_error(source.revision, error)).await;
+    }
+    match fetched {
+        Ok(keys) if has_same_keys(source.keys, &keys) => {}
+        Ok(keys) => match unsealed.propose_as_leader(owner.update_keys(source.revision, keys)).await {
+            Ok(_) => tracing::info!(%resource, "stored an issuer's new keys"),
+            Err(refusal) => {
+                tracing::debug!(%resource, %refusal, "an issuer's fetched keys were not stored");
+                return (owner, false);
+            }
+        },
+        Err(reason) if is_scheduled || is_new_status => {
+            tracing::warn!(%resource, %reason, "failed to fetch an issuer's keys");
+            let mut event = Event::allowed(clock::now(), Principal::Node(unsealed.node), action);
+            event.resource = Text::sanitize(&resource);
+            event.outcome = Outcome::Fail(Reason::NotFound);
+            event.detail = Detail::new().text("issuer", source.url).text("error", &reason);
+            // No response depends on this audit record, so a failure to write it is ignored.
+            let _unrecorded = unsealed.record_audit(event).await;
+            return (owner, false);
+        }
+        Err(_) => return (owner, false),
+    }
+    (owner, true)
+}
+
+async fn fetch_keys(node: &Node, state: &State, source: &Source<'_>) -> Result<String, String> {
+    let fetcher = IssuerFetcher::new(node, state, source.url, source.ca_certificates)?;
+    let issuer = TokenIssuer {
+        issuer: source.url.to_owned(),
+        audience: String::new(),
+        keys: String::new(),
+        uses_discovery: true,
+    };
+    let configuration = fetcher.fetch(&issuer.configuration_url()).await;
+    let configuration = configuration.map_err(|reason| format!("discovery document: {reason}"))?;
+    let url = issuer.keys_url(&configuration)?;
+    let keys = fetcher.fetch(&url).await.map_err(|reason| format!("JWKS at {url}: {reason}"))?;
+    TokenIssuer::count_usable_keys(&keys).map_err(|refusal| refusal.message)?;
+    Ok(keys)
+}
+
+/// Compares the signing keys of two JWK sets. Some issuers change the order of their keys with every response.
+fn has_same_keys(stored: &str, fetched: &str) -> bool {
+    !stored.is_empty() && keys_missing_from(stored, fetched).is_empty() && keys_missing_from(fetched, stored).is_empty()
+}
+
+impl Owner {
+    fn all(state: &State) -> Vec<Self> {
+        let attestors = state.attestors().map(|(name, _)| Self::Attestor(name.clone()));
+        attestors.chain(state.issuers().map(|(name, _)| Self::Issuer(name.clone()))).collect()
+    }
+
+    /// Returns the owner's row if it exists and uses discovery.
+    fn source<'a>(&self, state: &'a State) -> Option<Source<'a>> {
+        match self {
+            Self::Attestor(name) => {
+                let row = state.attestor(name)?;
+                let TrustSource::Issuer(issuer) = &row.attestor.trust_source else { return None };
+                issuer.uses_discovery.then_some(Source {
+                    revision: row.revision,
+                    url: &issuer.issuer,
+                    keys: &issuer.keys,
+                    ca_certificates: &[],
+                    fetch_error: row.fetch_error.as_deref(),
+                })
+            }
+            Self::Issuer(name) => {
+                let row = state.issuer(name)?;
+                row.issuer.uses_discovery.then_some(Source {
+                    revision: row.set_revision,
+                    url: &row.issuer.url,
+                    keys: &row.issuer.keys,
+                    ca_certificates: &row.issuer.ca_certificates,
+                    fetch_error: row.fetch_error.as_deref(),
+                })
+            }
+        }
+    }
+
+    fn audit_fields(&self) -> (String, Action) {
+        match self {
+            Self::Attestor(name) => (format!("attestors/{name}"), Action::LearnKeys),
+            Self::Issuer(name) => (format!("issuers/{name}"), Action::UpdateIssuerKeys),
+        }
+    }
+
+    fn update_keys(&self, revision: Revision, keys: String) -> Command {
+        match self.clone() {
+            Self::Attestor(name) => AttestorCommand::UpdateKeys { name, revision, keys }.into(),
+            Self::Issuer(name) => IssuerCommand::UpdateKeys { name, revision, keys }.into(),
+        }
+    }
+
+    fn set_fetch_error(&self, revision: Revision, error: Option<String>) -> Command {
+        match self.clone() {
+            Self::Attestor(name) => AttestorCommand::SetFetchError { name, revision, error }.into(),
+            Self::Issuer(name) => IssuerCommand::SetFetchError { name, revision, error }.into(),
+        }
+    }
+}

@@ -1,0 +1,26 @@
+//! The background tasks. Each module reconciles the thing that it is named for.
+
+mod admin_expiry;
+mod binding_pruning;
+mod issuer_keys;
+mod signal_poll;
+mod signal_pruning;
+
+use std::sync::Arc;
+
+use kernel::node::Node;
+use kernel::node::unsealed::UnsealedNode;
+
+/// Spawns the tasks. They run until the node is sealed or stopped, and the node stops if one of them fails.
+pub(crate) fn spawn(node: &Arc<Node>, tasks: &Arc<UnsealedNode>) {
+    let (node, unsealed) = (|| Arc::clone(node), || Arc::clone(tasks));
+    tasks.spawn("admin expiry", admin_expiry::run(unsealed()));
+
+    // These are idle unless this node is the leader.
+    tasks.spawn("issuer key refresh", issuer_keys::run(node(), unsealed()));
+    tasks.spawn("binding pruning", binding_pruning::run(unsealed()));
+    tasks.spawn("signal pruning", signal_pruning::run(unsealed()));
+    for stream in &node().config.signal_polls {
+        tasks.spawn("signal poll", signal_poll::run(node(), unsealed(), stream.clone()));
+    }
+}

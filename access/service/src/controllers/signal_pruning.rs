@@ -1,0 +1,20 @@
+//! Removes expired signals. Runs on the leader, and less often than `pruning`, because it reads the whole table.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use kernel::controllers::leader_tick::next_leader_tick;
+use kernel::node::unsealed::UnsealedNode;
+use state::{Command, SignalCommand};
+
+const INTERVAL: Duration = Duration::from_secs(600);
+
+/// Prunes signals until the node is sealed or stopped.
+pub(super) async fn run(unsealed: Arc<UnsealedNode>) {
+    while next_leader_tick(&unsealed, INTERVAL).await {
+        let is_due = unsealed.state().signals_due();
+        if is_due && let Err(refusal) = unsealed.propose_as_leader(Command::Signal(SignalCommand::Prune)).await {
+            tracing::debug!(%refusal, "failed to prune expired signals");
+        }
+    }
+}

@@ -1,0 +1,16 @@
+//! Handlers for access control: namespaces, operators, roles, groups, policies, issuers, tokens and approvals.
+
+pub(crate) mod approvals;
+mod evaluation;
+pub(crate) mod groups;
+pub(crate) mod issuers;
+mod login_links;
+mod mesh;
+pub(crate) mod namespaces;
+pub(crate) mod operators;
+pub(crate) mod policies;
+mod policy_queue;
+pub(crate) mod roles;
+pub(crate) mod scim;
+pub(crate) mod signals;
+pub(crate) mod tokens;

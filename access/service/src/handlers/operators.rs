@@ -1,0 +1,182 @@
+//! `OperatorService`: manages operators. Its role bindings are in `roles.rs`.
+
+use audit::Detail;
+use kernel::common::{clock, resource_name};
+use kernel::node::unsealed::StateView;
+use kernel::pipeline::authn::Caller;
+use kernel::pipeline::mutation::Mutation;
+use kernel::pipeline::query::Query;
+use kernel::pipeline::target::Target;
+use kernel::pipeline::{mutation, query};
+use kernel::request_fields;
+use kernel::wire::filter::list_page;
+use kernel::wire::{page, principals};
+use proto::cluster::v1 as wire;
+use state::{Command, OperatorCommand, Reply, State};
+use types::{Action, OperatorName, Principal, Reason, Refusal};
+
+use super::roles::check_may_manage_admin;
+use crate::AccessFeature;
+
+fn operator_response(state: &State, name: &OperatorName) -> Result<wire::Operator, Refusal> {
+    let row = state.operator(name).ok_or_else(|| Refusal::not_found("operator", name))?;
+    Ok(principals::operator(state, name, row))
+}
+
+fn parse_operator_name(text: &str) -> Result<OperatorName, Refusal> {
+    OperatorName::parse(text).map_err(resource_name::invalid_name)
+}
+
+impl Mutation<AccessFeature> for wire::EnrollOperatorRequest {
+    const ACTION: Action = Action::EnrollOperator;
+    type Output = wire::Operator;
+    request_fields!(dry);
+
+    fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
+        parse_operator_name(&self.operator_id).map(Target::Operator)
+    }
+
+    fn command(&self, context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
+        if crypto::sign::point_from_spki(&self.spki).is_none() {
+            let text = "`spki` must be the DER SubjectPublicKeyInfo of an ECDSA P-256 key: see `chancery operator key`";
+            return Err(Refusal::new(Reason::InvalidArgument, text));
+        }
+        let ttl = principals::parse_enrollment_ttl(self.ttl.as_ref())?;
+        Ok(Command::Operator(OperatorCommand::Enroll {
+            name: check_may_change(context, parse_operator_name(&self.operator_id)?)?,
+            spki: ca::spki_hash(&self.spki),
+            expires: context.state.time().max(clock::now()).after(ttl),
+        }))
+    }
+
+    fn response(&self, context: &mutation::MutationContext<'_>, _reply: &Reply) -> Result<wire::Operator, Refusal> {
+        operator_response(context.state, &parse_operator_name(&self.operator_id)?)
+    }
+}
+
+impl Mutation<AccessFeature> for wire::RevokeOperatorRequest {
+    const ACTION: Action = Action::RevokeOperator;
+    type Output = wire::Operator;
+    request_fields!(dry);
+
+    fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
+        resource_name::operator(&self.name).map(Target::Operator)
+    }
+
+    fn command(&self, context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
+        context.require_etag(
+            &self.etag,
+            Command::Operator(OperatorCommand::Revoke {
+                name: check_may_change(context, resource_name::operator(&self.name)?)?,
+            }),
+        )
+    }
+
+    fn response(&self, context: &mutation::MutationContext<'_>, _reply: &Reply) -> Result<wire::Operator, Refusal> {
+        operator_response(context.state, &resource_name::operator(&self.name)?)
+    }
+}
+
+impl Mutation<AccessFeature> for wire::SuspendOperatorRequest {
+    const ACTION: Action = Action::SuspendOperator;
+    type Output = wire::Operator;
+    request_fields!(dry);
+
+    fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
+        resource_name::operator(&self.name).map(Target::Operator)
+    }
+
+    fn command(&self, context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
+        context.require_etag(
+            &self.etag,
+            Command::Operator(OperatorCommand::Suspend {
+                name: check_may_change(context, resource_name::operator(&self.name)?)?,
+            }),
+        )
+    }
+
+    fn response(&self, context: &mutation::MutationContext<'_>, _reply: &Reply) -> Result<wire::Operator, Refusal> {
+        operator_response(context.state, &resource_name::operator(&self.name)?)
+    }
+}
+
+impl Mutation<AccessFeature> for wire::ResumeOperatorRequest {
+    const ACTION: Action = Action::ResumeOperator;
+    type Output = wire::Operator;
+    request_fields!(dry);
+
+    fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
+        resource_name::operator(&self.name).map(Target::Operator)
+    }
+
+    fn command(&self, context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
+        context.require_etag(
+            &self.etag,
+            Command::Operator(OperatorCommand::Resume {
+                name: check_may_change(context, resource_name::operator(&self.name)?)?,
+            }),
+        )
+    }
+
+    fn response(&self, context: &mutation::MutationContext<'_>, _reply: &Reply) -> Result<wire::Operator, Refusal> {
+        operator_response(context.state, &resource_name::operator(&self.name)?)
+    }
+}
+
+impl Mutation<AccessFeature> for wire::RenewOperatorRequest {
+    const ACTION: Action = Action::RenewOperator;
+    type Output = wire::Operator;
+    request_fields!(dry);
+
+    fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
+        resource_name::operator(&self.name).map(Target::Operator)
+    }
+
+    fn command(&self, context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
+        let expires =
+            context.state.time().max(clock::now()).after(principals::parse_enrollment_ttl(self.ttl.as_ref())?);
+        context.require_etag(
+            &self.etag,
+            Command::Operator(OperatorCommand::Renew {
+                name: check_may_change(context, resource_name::operator(&self.name)?)?,
+                expires,
+            }),
+        )
+    }
+
+    fn response(&self, context: &mutation::MutationContext<'_>, _reply: &Reply) -> Result<wire::Operator, Refusal> {
+        operator_response(context.state, &resource_name::operator(&self.name)?)
+    }
+}
+
+impl Query<AccessFeature> for wire::ListOperatorsRequest {
+    const ACTION: Action = Action::ListOperators;
+    type Output = wire::ListOperatorsResponse;
+
+    fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
+        Ok(Target::Cluster)
+    }
+
+    async fn execute(
+        self,
+        context: &query::QueryContext<'_>,
+    ) -> Result<(wire::ListOperatorsResponse, Detail), Refusal> {
+        let after = page::parse_token(&self.page_token, |text| OperatorName::parse(text).ok())?;
+        let (filter, size) = ((self.filter.as_str(), "chancery.cluster.v1.Operator"), page::size(self.page_size)?);
+        let page = list_page(filter, size, after, |after, size| {
+            context.state.operators(after, size).map(|(name, row)| principals::operator(&context.state, name, row))
+        })?;
+        let detail = Detail::new().count("items", page.items.len() as u64);
+        Ok((wire::ListOperatorsResponse { operators: page.items, next_page_token: page::token(page.next) }, detail))
+    }
+}
+
+/// Returns `name` if the caller may change that operator's credential. Otherwise a principal that a policy permits to
+/// manage operators could take over an admin's name, or lock an admin out.
+fn check_may_change(context: &mutation::MutationContext<'_>, name: OperatorName) -> Result<OperatorName, Refusal> {
+    let operator = Principal::Operator(name.clone());
+    if context.state.has_admin_role(&operator) {
+        check_may_manage_admin(context, &operator, context.state.is_admin(&name))?;
+    }
+    Ok(name)
+}

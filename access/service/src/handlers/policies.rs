@@ -1,0 +1,175 @@
+//! `PolicyService`: validates, stores and lists Cedar policies.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use audit::Detail;
+use kernel::common::etag::etag;
+use kernel::common::resource_name;
+use kernel::node::Node;
+use kernel::node::policies::documents;
+use kernel::node::unsealed::{StateView, UnsealedNode};
+use kernel::pipeline::authn::Caller;
+use kernel::pipeline::mutation::{ExecuteError, Mutation, MutationContext, Prepared};
+use kernel::pipeline::query::{Query, QueryContext, trim};
+use kernel::pipeline::target::Target;
+use kernel::request_fields;
+use kernel::wire::time::timestamp;
+use policy::Document;
+use proto::access::v1 as wire;
+use state::{Command, PolicyCommand, Reply, State, rows};
+use types::limits::POLICY_SET_FILES_MAX;
+use types::{Action, NamespaceName, PolicyName, Reason, Refusal, Revision};
+
+use super::policy_queue::POLICY_QUEUE;
+use crate::AccessFeature;
+
+/// Number of diagnostics that an error message quotes.
+const DIAGNOSTICS_SHOWN: usize = 3;
+
+impl Mutation<AccessFeature> for wire::ApplyPoliciesRequest {
+    const ACTION: Action = Action::ApplyPolicies;
+    type Output = wire::ApplyPoliciesResponse;
+    request_fields!(dry);
+
+    fn trim(&mut self) {
+        let Some(changes) = &mut self.changes else { return };
+        trim(&mut changes.delete, POLICY_SET_FILES_MAX);
+        changes.set = std::mem::take(&mut changes.set).into_iter().take(POLICY_SET_FILES_MAX + 1).collect();
+    }
+
+    fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
+        parse_parent(&self.parent).map(target)
+    }
+
+    async fn prepare(&self, _node: &Arc<Node>, unsealed: &UnsealedNode) -> Result<Prepared, ExecuteError> {
+        let validated = validate(self, unsealed).await.map_err(ExecuteError::Refused)?;
+        Ok(Prepared::new(validated))
+    }
+
+    fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
+        let Change { namespace, set, delete } = Change::parse(self)?;
+        let command =
+            context.require_etag(&self.etag, Command::Policy(PolicyCommand::Apply { namespace, set, delete }))?;
+        if context.prepared.get() != Some(&context.state.resource_revision(&command)) {
+            return Err(Refusal::new(Reason::Conflict, "the policies changed during validation: try again"));
+        }
+        Ok(command)
+    }
+
+    fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<wire::ApplyPoliciesResponse, Refusal> {
+        Ok(wire::ApplyPoliciesResponse {
+            revision: context.state.policy_revision(parse_parent(&self.parent)?.as_ref()),
+        })
+    }
+}
+
+impl Query<AccessFeature> for wire::ListPoliciesRequest {
+    const ACTION: Action = Action::ListPolicies;
+    type Output = wire::ListPoliciesResponse;
+
+    fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
+        parse_parent(&self.parent).map(target)
+    }
+
+    async fn execute(self, context: &QueryContext<'_>) -> Result<(wire::ListPoliciesResponse, Detail), Refusal> {
+        let state: &State = &context.state;
+        let namespace = context.target.containing_namespace();
+        if let Some(name) = namespace {
+            state.namespace(name).ok_or_else(|| Refusal::not_found("namespace", name))?;
+        }
+        let prefix = namespace.map(|name| format!("namespaces/{name}/")).unwrap_or_default();
+        let to_wire = |(name, row): (&PolicyName, &rows::PolicyDocument)| wire::Policy {
+            name: format!("{prefix}policies/{name}"),
+            text: row.text.clone(),
+            update_time: timestamp(row.updated),
+            updated_by: row.updated_by.to_string(),
+            outdated: row.is_outdated,
+        };
+        let row = state.policy_set(namespace);
+        let policies: Vec<_> = row.into_iter().flat_map(|row| &row.documents).map(to_wire).collect();
+        let detail = Detail::new().count("items", policies.len() as u64);
+        let etag = etag(state, row.map_or(Revision::NONE, |row| row.revision));
+        Ok((wire::ListPoliciesResponse { policies, revision: state.policy_revision(namespace), etag }, detail))
+    }
+}
+
+/// The parsed form of an `ApplyPoliciesRequest`.
+struct Change {
+    namespace: Option<NamespaceName>,
+    set: BTreeMap<PolicyName, String>,
+    delete: BTreeSet<PolicyName>,
+}
+
+impl Change {
+    fn parse(request: &wire::ApplyPoliciesRequest) -> Result<Self, Refusal> {
+        let missing = || Refusal::new(Reason::InvalidArgument, "`changes` is missing: list policies to set or delete");
+        let wire::PolicyChanges { set, delete } = request.changes.as_ref().ok_or_else(missing)?;
+        if set.len().max(delete.len()) > POLICY_SET_FILES_MAX {
+            let text =
+                format!("the cluster and each namespace can have at most {POLICY_SET_FILES_MAX} policies: merge some");
+            return Err(Refusal::new(Reason::LimitExceeded, text));
+        }
+        let parse = |name: &String| PolicyName::parse(name).map_err(resource_name::invalid_name);
+        Ok(Self {
+            namespace: parse_parent(&request.parent)?,
+            set: set
+                .iter()
+                .map(|(name, text)| parse(name).map(|name| (name, text.clone())))
+                .collect::<Result<_, _>>()?,
+            delete: delete.iter().map(parse).collect::<Result<_, _>>()?,
+        })
+    }
+
+    /// Returns the policies that result from applying this change to `current`.
+    fn result(self, current: Option<&rows::PolicySet>) -> Vec<Document> {
+        let mut result = current.map(documents).unwrap_or_default();
+        result.retain(|document| !self.set.contains_key(&document.name) && !self.delete.contains(&document.name));
+        result.extend(self.set.into_iter().map(|(name, text)| Document { name, text, forbid_only: false }));
+        result
+    }
+}
+
+/// Validates the policies that the request would leave, and returns the revision of those that it changes.
+///
+/// Unchanged policies are included, because some limits apply to the whole set. A request that only deletes is not
+/// validated, so that it works whatever the other policies contain.
+async fn validate(request: &wire::ApplyPoliciesRequest, unsealed: &UnsealedNode) -> Result<Revision, Refusal> {
+    let change = Change::parse(request)?;
+    let namespace = change.namespace.clone();
+    // An admin must be able to replace the cluster's policies, and to delete a tenant's, however busy the queue is.
+    let must_wait = namespace.is_some() && !change.set.is_empty();
+    let turn = if must_wait { Some(POLICY_QUEUE.wait(namespace.as_ref()).await) } else { None };
+    let (documents, revision, prefixes) = {
+        let state = unsealed.fresh_state().await?;
+        state.check_policy_change(namespace.as_ref(), &change.set, &change.delete)?;
+        let current = state.policy_set(namespace.as_ref());
+        let revision = current.map_or(Revision::NONE, |row| row.revision);
+        if change.set.is_empty() {
+            return Ok(revision);
+        }
+        (change.result(current), revision, state.path_prefixes().clone())
+    };
+    let task = tokio::task::spawn_blocking(move || {
+        let _turn = turn;
+        policy::validate_with_prefixes(namespace.as_ref(), &documents, Some(&prefixes))
+    });
+    let failed = |_| Refusal::new(Reason::Internal, "the validation of the policies failed unexpectedly");
+    let Err(errors) = task.await.map_err(failed)? else { return Ok(revision) };
+    let shown: Vec<String> = errors.iter().take(DIAGNOSTICS_SHOWN).map(ToString::to_string).collect();
+    let text = format!("invalid policy: {}; `chancery policy validate` lists all errors", shown.join("; "));
+    Err(Refusal::new(Reason::InvalidArgument, text))
+}
+
+/// Parses `cluster` or `namespaces/{ns}`.
+fn parse_parent(parent: &str) -> Result<Option<NamespaceName>, Refusal> {
+    match parent {
+        "cluster" => Ok(None),
+        "" => Err(Refusal::new(Reason::InvalidArgument, "`parent` is missing: use `cluster` or `namespaces/NAME`")),
+        parent => resource_name::namespace(parent).map(Some),
+    }
+}
+
+fn target(namespace: Option<NamespaceName>) -> Target {
+    namespace.map_or(Target::Cluster, Target::Namespace)
+}

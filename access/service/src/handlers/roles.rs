@@ -1,0 +1,180 @@
+//! The role bindings of `OperatorService`.
+//!
+//! A policy can permit these calls to anyone, so the rules that protect the admin role are checked here as well. The
+//! proposal's preconditions keep those checks current (invariant 5).
+
+use audit::Detail;
+use kernel::common::resource_name;
+use kernel::node::unsealed::{StateView, effective_time};
+use kernel::pipeline::authn::Caller;
+use kernel::pipeline::mutation::{Mutation, MutationContext, is_admin};
+use kernel::pipeline::query::{Query, QueryContext};
+use kernel::pipeline::target::Target;
+use kernel::request_fields;
+use kernel::wire::filter::list_page;
+use kernel::wire::{page, principals, time};
+use policy::Settings;
+use proto::cluster::v1 as wire;
+use state::{Command, Reply, RoleCommand, State};
+use types::limits::BINDING_TTL_MAX;
+use types::{Action, Binding, Millis, Principal, Reason, Refusal, Role};
+
+use crate::{AccessFeature, wire as cluster};
+
+impl Mutation<AccessFeature> for wire::GrantRoleRequest {
+    const ACTION: Action = Action::GrantRole;
+    type Output = wire::Binding;
+    request_fields!(dry);
+
+    fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
+        let binding = cluster::parse_binding(self.binding.as_ref())?;
+        // A tenant that could choose its agents could register processes on other tenants' hosts.
+        Ok(if binding.role == Role::Deliverer { Target::Cluster } else { binding_target(&binding) })
+    }
+
+    fn settings(&self, _state: &State) -> Settings {
+        Settings { role: role_of(self.binding.as_ref()), ttl: parse_ttl(self).ok().flatten(), ..Settings::default() }
+    }
+
+    fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
+        let binding = cluster::parse_binding(self.binding.as_ref())?;
+        if self.binding.as_ref().is_some_and(|binding| binding.expire_time.is_some()) {
+            return Err(Refusal::new(Reason::InvalidArgument, "`expire_time` is output only: set `ttl` instead"));
+        }
+        check_may_change(context, &binding)?;
+        Ok(Command::Role(match parse_ttl(self)? {
+            None => RoleCommand::Grant(binding),
+            Some(ttl) => RoleCommand::GrantUntil(binding, effective_time(context.state).after(ttl)),
+        }))
+    }
+
+    fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<wire::Binding, Refusal> {
+        cluster::parse_binding(self.binding.as_ref()).map(|binding| principals::binding(context.state, &binding))
+    }
+}
+
+impl Mutation<AccessFeature> for wire::RevokeRoleRequest {
+    const ACTION: Action = Action::RevokeRole;
+    type Output = wire::RevokeRoleResponse;
+    request_fields!(dry);
+
+    fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
+        cluster::parse_binding(self.binding.as_ref()).map(|binding| binding_target(&binding))
+    }
+
+    fn settings(&self, _state: &State) -> Settings {
+        Settings { role: role_of(self.binding.as_ref()), ..Settings::default() }
+    }
+
+    fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
+        let binding = cluster::parse_binding(self.binding.as_ref())?;
+        check_may_change(context, &binding)?;
+        Ok(Command::Role(RoleCommand::Revoke(binding)))
+    }
+
+    fn response(&self, _context: &MutationContext<'_>, _reply: &Reply) -> Result<wire::RevokeRoleResponse, Refusal> {
+        Ok(wire::RevokeRoleResponse {})
+    }
+}
+
+impl Query<AccessFeature> for wire::ListBindingsRequest {
+    const ACTION: Action = Action::ListBindings;
+    type Output = wire::ListBindingsResponse;
+
+    fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
+        match self.parent.as_str() {
+            "" | "cluster" => Ok(Target::Cluster),
+            parent => resource_name::namespace(parent).map(Target::Namespace),
+        }
+    }
+
+    async fn execute(self, context: &QueryContext<'_>) -> Result<(wire::ListBindingsResponse, Detail), Refusal> {
+        let state: &State = &context.state;
+        let (namespace, now) = (context.target.containing_namespace(), effective_time(state));
+        if let Some(name) = namespace {
+            state.namespace(name).ok_or_else(|| Refusal::not_found("namespace", name))?;
+        }
+        let after = page::parse_token(&self.page_token, parse_page_token)?;
+        let (filter, size) = ((self.filter.as_str(), "chancery.cluster.v1.Binding"), page::size(self.page_size)?);
+        let page = list_page(filter, size, after, |after, size| {
+            state.unexpired_bindings(namespace, after, size, now).map(|binding| principals::binding(state, binding))
+        })?;
+        let next_page_token = page::token(page.next.as_ref().map(page_token));
+        let detail = Detail::new().count("items", page.items.len() as u64);
+        Ok((wire::ListBindingsResponse { bindings: page.items, next_page_token }, detail))
+    }
+}
+
+/// Checks that the caller may change who holds the admin role through `holder`.
+///
+/// Only break-glass admins manage each other, so that a compromised issuer cannot lock them out, and a recovered admin
+/// cannot have a user clear its mark.
+pub(super) fn check_may_manage_admin(
+    context: &MutationContext<'_>,
+    holder: &Principal,
+    is_break_glass: bool,
+) -> Result<(), Refusal> {
+    if is_break_glass {
+        return context
+            .state
+            .check_break_glass_admin(&context.caller.principal, "create or change a break-glass admin");
+    }
+    if is_admin(context) {
+        return Ok(());
+    }
+    let text = format!("this change affects the role `admin` of `{holder}`: only an admin can make it");
+    Err(Refusal::new(Reason::PermissionDenied, text))
+}
+
+fn check_may_change(context: &MutationContext<'_>, binding: &Binding) -> Result<(), Refusal> {
+    if binding.role != Role::Admin {
+        return Ok(());
+    }
+    check_may_manage_admin(context, &binding.principal, matches!(binding.principal, Principal::Operator(_)))
+}
+
+fn binding_target(binding: &Binding) -> Target {
+    binding.scope.namespace().cloned().map_or(Target::Cluster, Target::Namespace)
+}
+
+fn role_of(binding: Option<&wire::Binding>) -> Option<Role> {
+    Role::parse(&binding?.role)
+}
+
+fn parse_ttl(request: &wire::GrantRoleRequest) -> Result<Option<Millis>, Refusal> {
+    let ttl = request.ttl.as_ref().map(|ttl| time::parse_duration("ttl", ttl)).transpose()?;
+    if ttl.is_some_and(|ttl| ttl < Millis::from_secs(1) || ttl > BINDING_TTL_MAX) {
+        let text = format!("`ttl` must be between 1s and {BINDING_TTL_MAX}: omit it for a role that does not expire");
+        return Err(Refusal::new(Reason::InvalidArgument, text));
+    }
+    Ok(ttl)
+}
+
+/// Encodes a binding as a page token. The principal comes last, because a user's name can contain spaces.
+fn page_token(binding: &Binding) -> String {
+    let Binding { principal, role, scope } = binding;
+    format!("{role} {scope} {principal}")
+}
+
+fn parse_page_token(text: &str) -> Option<Binding> {
+    let mut parts = text.splitn(3, ' ').map(str::to_owned);
+    let (role, scope, principal) = (parts.next()?, parts.next()?, parts.next()?);
+    cluster::parse_binding(Some(&wire::Binding { principal, role, scope, expire_time: None })).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use types::Scope;
+
+    use super::*;
+
+    #[test]
+    fn page_token_round_trips_for_every_kind_of_principal() {
+        let scope = Scope::parse("namespaces/pay/labels/env=prod,team=a").expect("valid scope");
+        for principal in ["operators/alice", "agents/web-1", "spiffe://td/ns/a/b", "users/corp/Al Ice", "groups/sre"] {
+            let principal = Principal::parse(principal).expect("valid principal");
+            let binding = Binding { principal, role: Role::KeyUser, scope: scope.clone() };
+            assert_eq!(parse_page_token(&page_token(&binding)), Some(binding));
+        }
+    }
+}

@@ -1,0 +1,289 @@
+//! `ScimService`: the users and groups that issuers provision. `frontend/http/scim` translates SCIM to these calls.
+
+pub(crate) mod filter;
+
+use audit::Detail;
+use kernel::common::resource_name;
+use kernel::node::unsealed::StateView;
+use kernel::pipeline::authn::Caller;
+use kernel::pipeline::mutation::{Mutation, MutationContext};
+use kernel::pipeline::query::{Query, QueryContext, trim};
+use kernel::pipeline::target::Target;
+use kernel::request_fields;
+use kernel::wire::page;
+use kernel::wire::time::timestamp;
+use proto::access::v1 as wire;
+use state::{Command, Reply, ScimAttribute, ScimCommand, ScimGroupChange, ScimUserChange, State};
+use types::limits::{LIST_PAGE_BYTES, SCIM_USERS_MAX};
+use types::{Action, IssuerName, Reason, Refusal, RequestId};
+
+use self::filter::{Kind, ScimFilter};
+use crate::AccessFeature;
+
+/// The parent that lists the users or groups of every issuer (AIP-159).
+const ALL_ISSUERS: &str = "issuers/-";
+/// Maximum length of a list of members.
+const MEMBERS_MAX: usize = SCIM_USERS_MAX as usize;
+
+impl Mutation<AccessFeature> for wire::PutUserRequest {
+    const ACTION: Action = Action::PutUser;
+    type Output = wire::ScimUser;
+    request_fields!(dry);
+
+    fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
+        resource_name::issuer(&self.parent).map(Target::Issuer)
+    }
+
+    fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
+        let (issuer, id) = (resource_name::issuer(&self.parent)?, id_or_new(&self.id, context)?);
+        let change = ScimUserChange {
+            user_name: self.user_name.clone(),
+            external_id: self.external_id.clone(),
+            display_name: self.display_name.clone(),
+            active: self.active,
+            unassign_active: self.unassign_active,
+        };
+        Ok(Command::Scim(if self.id.is_empty() {
+            ScimCommand::CreateUser { issuer, id, change }
+        } else {
+            ScimCommand::UpdateUser { issuer, id, change }
+        }))
+    }
+
+    fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<wire::ScimUser, Refusal> {
+        let (issuer, id) = (resource_name::issuer(&self.parent)?, id_or_new(&self.id, context)?);
+        user(context.state, &issuer, &id, false).ok_or_else(|| Refusal::not_found("user", &id))
+    }
+}
+
+impl Mutation<AccessFeature> for wire::DeleteUserRequest {
+    const ACTION: Action = Action::DeleteUser;
+    type Output = wire::DeleteUserResponse;
+    request_fields!(dry);
+
+    fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
+        parse_name(&self.name, "/users/").map(|(issuer, _)| Target::Issuer(issuer))
+    }
+
+    fn command(&self, _context: &MutationContext<'_>) -> Result<Command, Refusal> {
+        let (issuer, id) = parse_name(&self.name, "/users/")?;
+        Ok(Command::Scim(ScimCommand::DeleteUser { issuer, id: parse_id(id)? }))
+    }
+
+    fn response(&self, _context: &MutationContext<'_>, _reply: &Reply) -> Result<Self::Output, Refusal> {
+        Ok(wire::DeleteUserResponse {})
+    }
+}
+
+impl Query<AccessFeature> for wire::ListUsersRequest {
+    const ACTION: Action = Action::ListUsers;
+    type Output = wire::ListUsersResponse;
+
+    fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
+        list_target(&self.parent)
+    }
+
+    async fn execute(self, context: &QueryContext<'_>) -> Result<(wire::ListUsersResponse, Detail), Refusal> {
+        let Self { parent, page_size, page_token, filter, skip, omit_groups } = self;
+        let listing = Listing { kind: Kind::User, parent, page_size, page_token, filter, skip };
+        let (users, next_page_token, total_size) = listing.run(context, user, omit_groups).await?;
+        let detail = Detail::new().count("items", users.len() as u64);
+        Ok((wire::ListUsersResponse { users, next_page_token, total_size }, detail))
+    }
+}
+
+impl Mutation<AccessFeature> for wire::PutScimGroupRequest {
+    const ACTION: Action = Action::PutScimGroup;
+    type Output = wire::ScimGroup;
+    request_fields!(dry);
+
+    fn trim(&mut self) {
+        trim(&mut self.add_members, MEMBERS_MAX);
+        trim(&mut self.remove_members, MEMBERS_MAX);
+    }
+
+    fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
+        resource_name::issuer(&self.parent).map(Target::Issuer)
+    }
+
+    fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
+        let (issuer, id) = (resource_name::issuer(&self.parent)?, id_or_new(&self.id, context)?);
+        if self.add_members.len().max(self.remove_members.len()) > MEMBERS_MAX {
+            let message = format!("the request lists more than {MEMBERS_MAX} members: split it");
+            return Err(Refusal::new(Reason::InvalidArgument, message));
+        }
+        let change = ScimGroupChange {
+            display_name: self.display_name.clone(),
+            external_id: self.external_id.clone(),
+            replace_members: self.replace_members,
+            add: self.add_members.iter().cloned().collect(),
+            remove: self.remove_members.iter().cloned().collect(),
+        };
+        Ok(Command::Scim(if self.id.is_empty() {
+            ScimCommand::CreateGroup { issuer, id, change }
+        } else {
+            ScimCommand::UpdateGroup { issuer, id, change }
+        }))
+    }
+
+    fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<wire::ScimGroup, Refusal> {
+        let (issuer, id) = (resource_name::issuer(&self.parent)?, id_or_new(&self.id, context)?);
+        group(context.state, &issuer, &id, self.omit_members).ok_or_else(|| Refusal::not_found("group", &id))
+    }
+}
+
+impl Mutation<AccessFeature> for wire::DeleteScimGroupRequest {
+    const ACTION: Action = Action::DeleteScimGroup;
+    type Output = wire::DeleteScimGroupResponse;
+    request_fields!(dry);
+
+    fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
+        parse_name(&self.name, "/groups/").map(|(issuer, _)| Target::Issuer(issuer))
+    }
+
+    fn command(&self, _context: &MutationContext<'_>) -> Result<Command, Refusal> {
+        let (issuer, id) = parse_name(&self.name, "/groups/")?;
+        Ok(Command::Scim(ScimCommand::DeleteGroup { issuer, id: parse_id(id)? }))
+    }
+
+    fn response(&self, _context: &MutationContext<'_>, _reply: &Reply) -> Result<Self::Output, Refusal> {
+        Ok(wire::DeleteScimGroupResponse {})
+    }
+}
+
+impl Query<AccessFeature> for wire::ListScimGroupsRequest {
+    const ACTION: Action = Action::ListScimGroups;
+    type Output = wire::ListScimGroupsResponse;
+
+    fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
+        list_target(&self.parent)
+    }
+
+    async fn execute(self, context: &QueryContext<'_>) -> Result<(wire::ListScimGroupsResponse, Detail), Refusal> {
+        let Self { parent, page_size, page_token, filter, skip, omit_members } = self;
+        let listing = Listing { kind: Kind::Group, parent, page_size, page_token, filter, skip };
+        let (groups, next_page_token, total_size) = listing.run(context, group, omit_members).await?;
+        let detail = Detail::new().count("items", groups.len() as u64);
+        Ok((wire::ListScimGroupsResponse { groups, next_page_token, total_size }, detail))
+    }
+}
+
+/// A request for one page of users or groups.
+struct Listing {
+    kind: Kind,
+    parent: String,
+    page_size: i32,
+    page_token: String,
+    filter: String,
+    skip: u32,
+}
+
+/// Builds the message for a user or group. The flag leaves out its groups or members.
+type Convert<T> = fn(&State, &IssuerName, &str, bool) -> Option<T>;
+
+impl Listing {
+    /// Returns the items, the next page token and the number of matches. Runs on a blocking thread, because a filter
+    /// may read every row.
+    async fn run<T: prost::Message + 'static>(
+        self,
+        context: &QueryContext<'_>,
+        convert: Convert<T>,
+        omit_memberships: bool,
+    ) -> Result<(Vec<T>, String, u64), Refusal> {
+        let state = context.state.clone();
+        let page = tokio::task::spawn_blocking(move || self.read_page(&state, convert, omit_memberships)).await;
+        page.map_err(|_| Refusal::new(Reason::Internal, "the list was interrupted: try again"))?
+    }
+
+    fn read_page<T: prost::Message>(
+        &self,
+        state: &State,
+        convert: Convert<T>,
+        omit_memberships: bool,
+    ) -> Result<(Vec<T>, String, u64), Refusal> {
+        let only = (self.parent != ALL_ISSUERS).then(|| resource_name::issuer(&self.parent)).transpose()?;
+        if let Some(issuer) = only.as_ref().filter(|issuer| state.issuer(issuer).is_none()) {
+            return Err(Refusal::not_found("issuer", issuer));
+        }
+        let (filter, size) = (ScimFilter::parse(&self.filter)?, page::size(self.page_size)?);
+        let after = page::parse_token(&self.page_token, |text| {
+            let (issuer, id) = text.split_once('/')?;
+            Some((IssuerName::parse(issuer).ok()?, id.to_owned()))
+        })?;
+        let mut matches: Vec<(&IssuerName, &str)> = Vec::new();
+        for (issuer, _) in state.issuers() {
+            if only.as_ref().is_none_or(|only| only == issuer) {
+                matches.extend(filter.select(state, issuer, self.kind).into_iter().map(|id| (issuer, id)));
+            }
+        }
+        let start = after.map_or(0, |(issuer, id)| matches.partition_point(|key| *key <= (&issuer, id.as_str())));
+        let (mut items, mut bytes, mut last, mut next) = (Vec::new(), 0, None, None);
+        for (issuer, id) in matches.iter().copied().skip(start).skip(self.skip as usize) {
+            let Some(item) = convert(state, issuer, id, omit_memberships) else { continue };
+            bytes += item.encoded_len();
+            if items.len() == size || (bytes > LIST_PAGE_BYTES && !items.is_empty()) {
+                next = last;
+                break;
+            }
+            items.push(item);
+            last = Some(format!("{issuer}/{id}"));
+        }
+        Ok((items, page::token(next), matches.len() as u64))
+    }
+}
+
+fn list_target(parent: &str) -> Result<Target, Refusal> {
+    if parent == ALL_ISSUERS {
+        Ok(Target::Named(parent.to_owned()))
+    } else {
+        resource_name::issuer(parent).map(Target::Issuer)
+    }
+}
+
+/// Splits `issuers/{issuer}{collection}{id}`.
+fn parse_name<'a>(name: &'a str, collection: &str) -> Result<(IssuerName, &'a str), Refusal> {
+    let invalid = || Refusal::new(Reason::InvalidArgument, format!("`name` must be `issuers/ISSUER{collection}ID`"));
+    let (parent, id) = name.rsplit_once(collection).ok_or_else(invalid)?;
+    Ok((resource_name::issuer(parent)?, id))
+}
+
+/// Returns the given ID, or else the ID of the new resource. That is the request ID, so a retry finds the resource.
+fn id_or_new(id: &str, context: &MutationContext<'_>) -> Result<String, Refusal> {
+    if id.is_empty() { Ok(context.request_id.to_string()) } else { parse_id(id) }
+}
+
+/// Keeps text that cannot be an ID out of the log.
+fn parse_id(id: &str) -> Result<String, Refusal> {
+    let unknown =
+        || Refusal::new(Reason::NotFound, "no user or group has this ID: use the `id` that the server returned");
+    RequestId::parse(id).map(|_| id.to_owned()).ok_or_else(unknown)
+}
+
+fn user(state: &State, issuer: &IssuerName, id: &str, omit_groups: bool) -> Option<wire::ScimUser> {
+    let row = state.scim_user(issuer, id)?;
+    let groups = row.groups.iter().take_while(|_| !omit_groups).filter_map(|id| state.scim_group(issuer, id));
+    Some(wire::ScimUser {
+        name: format!("issuers/{issuer}/users/{id}"),
+        principal: format!("users/{issuer}/{}", row.user_name),
+        user_name: row.user_name.clone(),
+        external_id: row.external_id.clone(),
+        display_name: row.display_name.clone(),
+        active: row.is_active,
+        active_unassigned: row.is_active_unassigned,
+        groups: groups.map(|group| group.display_name.clone()).collect(),
+        create_time: timestamp(row.created),
+        update_time: timestamp(row.updated),
+    })
+}
+
+fn group(state: &State, issuer: &IssuerName, id: &str, omit_members: bool) -> Option<wire::ScimGroup> {
+    let row = state.scim_group(issuer, id)?;
+    Some(wire::ScimGroup {
+        name: format!("issuers/{issuer}/groups/{id}"),
+        display_name: row.display_name.clone(),
+        external_id: row.external_id.clone(),
+        members: state.scim_ids(issuer, ScimAttribute::UserGroup, id).take_while(|_| !omit_members).cloned().collect(),
+        create_time: timestamp(row.created),
+        update_time: timestamp(row.updated),
+    })
+}

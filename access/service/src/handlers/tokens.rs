@@ -1,0 +1,378 @@
+//! `TokenService` and `IssuerService.CreateScimToken`: logins and access tokens (`docs/spec/authentication.md`).
+//!
+//! A token's secret is derived from the root key and the token's ID, like that of a join token. A retry can therefore
+//! return it again, although the log and the state have only its hash.
+
+use std::sync::Arc;
+
+use audit::Detail;
+use ca::issuer::{VerifiedUser, unverified_issuer};
+use crypto::hash::sha256;
+use kernel::common::resource_name;
+use kernel::node::Node;
+use kernel::node::unsealed::{StateView, effective_time};
+use kernel::pipeline::authn::{Caller, Credentials};
+use kernel::pipeline::bearer::encode_token;
+use kernel::pipeline::context::{RequestContext, Response};
+use kernel::pipeline::issuer_jwts::verify_login;
+use kernel::pipeline::mutation::{Mutation, MutationContext};
+use kernel::pipeline::operation::CustomRequest;
+use kernel::pipeline::query::{Query, QueryContext};
+use kernel::pipeline::target::Target;
+use kernel::request_fields;
+use kernel::wire::filter::list_page;
+use kernel::wire::{page, time};
+use proto::access::v1 as wire;
+use state::{AccessTokenCommand, AccessTokenKind, Command, Reply, State, TokenGrant, TokenOrigin, rows};
+use types::{Action, Authentication, Millis, Principal, Reason, Refusal, Time, TokenId, limits};
+
+use crate::AccessFeature;
+
+/// The scope that makes an OAuth 2.0 request an OpenID Connect request.
+const OPENID_SCOPE: &str = "openid";
+
+/// Unauthenticated, because a client needs the response to obtain a credential. It contains nothing secret.
+impl CustomRequest<AccessFeature> for wire::GetLoginOptionsRequest {
+    const NAME: &'static str = "TokenService.GetLoginOptions";
+    type Output = wire::GetLoginOptionsResponse;
+
+    async fn handle(
+        self,
+        node: &Arc<Node>,
+        _context: RequestContext,
+    ) -> Result<Response<wire::GetLoginOptionsResponse>, Refusal> {
+        let unsealed = node.accept_request(Action::Login)?;
+        let issuers = login_options(&unsealed.state());
+        Ok(Response::new(wire::GetLoginOptionsResponse { issuers, audience: unsealed.cluster.audience() }))
+    }
+}
+
+impl Mutation<AccessFeature> for wire::LoginRequest {
+    const ACTION: Action = Action::Login;
+    type Output = wire::LoginResponse;
+    request_fields!(dry);
+
+    /// Rejects an invalid ID token early, so that an unauthenticated client cannot cause a log entry.
+    fn caller(&self, state: &StateView, credentials: &Credentials) -> Result<Caller, Refusal> {
+        let (id, user, _) = verify_id_token(state, &self.id_token)?;
+        Ok(Caller::for_login(id, user, credentials))
+    }
+
+    fn jwt(&self) -> Option<&str> {
+        Some(&self.id_token)
+    }
+
+    fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
+        Ok(Target::Cluster)
+    }
+
+    fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
+        // The issuer may have changed since the caller was authenticated.
+        let (id, user, ttl) = verify_id_token(context.state, &self.id_token)?;
+        let expires = effective_time(context.state).after(ttl);
+        create_command(context, id, (Principal::User(user.user), user.authentication), TokenOrigin::IdToken, expires)
+    }
+
+    fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<wire::LoginResponse, Refusal> {
+        let id = context.caller.token.ok_or_else(|| Refusal::new(Reason::Internal, "the login has no ID"))?;
+        let (token, grant) = reveal(context, id, self.validate_only)?;
+        let (expire_time, principal) = (time::timestamp(grant.expires), grant.principal.to_string());
+        Ok(wire::LoginResponse { token, name: token_name(id), expire_time, principal })
+    }
+}
+
+impl Mutation<AccessFeature> for wire::LogoutRequest {
+    const ACTION: Action = Action::Logout;
+    type Output = wire::LogoutResponse;
+    request_fields!(dry);
+
+    fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
+        Ok(Target::Cluster)
+    }
+
+    fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
+        let id = context.caller.token.ok_or_else(|| {
+            let text = "only a login or an access token can log out: send it as the bearer credential";
+            Refusal::new(Reason::InvalidArgument, text)
+        })?;
+        Ok(Command::AccessToken(AccessTokenCommand::Logout { id }))
+    }
+
+    fn response(&self, _context: &MutationContext<'_>, _reply: &Reply) -> Result<wire::LogoutResponse, Refusal> {
+        Ok(wire::LogoutResponse {})
+    }
+}
+
+impl Mutation<AccessFeature> for wire::CreateAccessTokenRequest {
+    const ACTION: Action = Action::CreateAccessToken;
+    type Output = wire::CreateAccessTokenResponse;
+    request_fields!(dry);
+
+    fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
+        Ok(Target::Cluster)
+    }
+
+    fn settings(&self, _state: &State) -> policy::Settings {
+        policy::Settings { ttl: access_token_ttl(self).ok(), ..policy::Settings::default() }
+    }
+
+    fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
+        let id = derive_id(context);
+        let token = access_token_grant(context, id, access_token_ttl(self)?)?;
+        Ok(Command::AccessToken(AccessTokenCommand::Create { id, token }))
+    }
+
+    fn response(
+        &self,
+        context: &MutationContext<'_>,
+        _reply: &Reply,
+    ) -> Result<wire::CreateAccessTokenResponse, Refusal> {
+        let id = derive_id(context);
+        let (token, grant) = reveal(context, id, self.validate_only)?;
+        let (expire_time, principal) = (time::timestamp(grant.expires), grant.principal.to_string());
+        Ok(wire::CreateAccessTokenResponse { token, name: token_name(id), expire_time, principal })
+    }
+}
+
+impl Mutation<AccessFeature> for wire::CreateScimTokenRequest {
+    const ACTION: Action = Action::CreateScimToken;
+    type Output = wire::CreateScimTokenResponse;
+    request_fields!(dry);
+
+    fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
+        resource_name::issuer(&self.issuer).map(Target::Issuer)
+    }
+
+    fn settings(&self, _state: &State) -> policy::Settings {
+        policy::Settings { ttl: scim_token_ttl(self).ok(), ..policy::Settings::default() }
+    }
+
+    fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
+        if context.caller.authentication.is_token {
+            return Err(cannot_create_tokens());
+        }
+        let issuer = resource_name::issuer(&self.issuer)?;
+        context.state.issuer(&issuer).ok_or_else(|| Refusal::not_found("issuer", &issuer))?;
+        let expires = effective_time(context.state).after(scim_token_ttl(self)?);
+        let authentication = Authentication { is_token: true, ..Authentication::default() };
+        create_command(
+            context,
+            derive_id(context),
+            (Principal::Issuer(issuer), authentication),
+            TokenOrigin::Scim,
+            expires,
+        )
+    }
+
+    fn response(
+        &self,
+        context: &MutationContext<'_>,
+        _reply: &Reply,
+    ) -> Result<wire::CreateScimTokenResponse, Refusal> {
+        let id = derive_id(context);
+        let (token, grant) = reveal(context, id, self.validate_only)?;
+        Ok(wire::CreateScimTokenResponse { token, name: token_name(id), expire_time: time::timestamp(grant.expires) })
+    }
+}
+
+impl Query<AccessFeature> for wire::ListAccessTokensRequest {
+    const ACTION: Action = Action::ListAccessTokens;
+    type Output = wire::ListAccessTokensResponse;
+
+    fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
+        Ok(Target::Cluster)
+    }
+
+    async fn execute(self, context: &QueryContext<'_>) -> Result<(wire::ListAccessTokensResponse, Detail), Refusal> {
+        let after = page::parse_token(&self.page_token, TokenId::from_hex)?;
+        let (filter, size) = ((self.filter.as_str(), "chancery.access.v1.AccessToken"), page::size(self.page_size)?);
+        let now = effective_time(&context.state);
+        let page = list_page(filter, size, after, |after, size| {
+            context.state.active_access_tokens(now, after, size).map(|(id, row)| to_wire(*id, row))
+        })?;
+        let detail = Detail::new().count("items", page.items.len() as u64);
+        let next_page_token = page::token(page.next);
+        Ok((wire::ListAccessTokensResponse { access_tokens: page.items, next_page_token }, detail))
+    }
+}
+
+impl Mutation<AccessFeature> for wire::RevokeAccessTokensRequest {
+    const ACTION: Action = Action::RevokeAccessTokens;
+    type Output = wire::RevokeAccessTokensResponse;
+    request_fields!(dry);
+
+    fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
+        Ok(Target::Cluster)
+    }
+
+    fn command(&self, _context: &MutationContext<'_>) -> Result<Command, Refusal> {
+        // The values are not repeated in the errors: one may be the secret token, passed by mistake.
+        let command = match (self.name.as_str(), self.principal.as_str()) {
+            (name, "") if !name.is_empty() => {
+                let id = name.strip_prefix("accessTokens/").and_then(TokenId::from_hex);
+                id.map(|id| AccessTokenCommand::Revoke { id })
+                    .ok_or("`name` must be accessTokens/ID: `chancery token list` shows the IDs")
+            }
+            ("", principal) if !principal.is_empty() => Principal::parse(principal)
+                .map(|principal| AccessTokenCommand::RevokeAll { principal })
+                .ok_or("`principal` must be users/ISSUER/NAME, operators/NAME, issuers/NAME or a SPIFFE ID"),
+            _ => Err("set exactly one of `name` and `principal`"),
+        };
+        command.map(Command::AccessToken).map_err(|text| Refusal::new(Reason::InvalidArgument, text))
+    }
+
+    fn response(
+        &self,
+        _context: &MutationContext<'_>,
+        reply: &Reply,
+    ) -> Result<wire::RevokeAccessTokensResponse, Refusal> {
+        match reply {
+            Reply::Count(count) => Ok(wire::RevokeAccessTokensResponse { revoked_count: *count }),
+            _ => Err(Refusal::new(Reason::Internal, "the revocation returned no count")),
+        }
+    }
+}
+
+/// Returns the issuers that allow logins.
+pub fn login_options(state: &State) -> Vec<wire::LoginOption> {
+    let issuers = state.issuers().filter_map(|(name, row)| {
+        let login = row.issuer.login.as_ref()?;
+        let other_scopes = login.scopes.iter().filter(|scope| *scope != OPENID_SCOPE).cloned();
+        Some(wire::LoginOption {
+            name: format!("issuers/{name}"),
+            url: row.issuer.url.clone(),
+            client_id: login.client_id.clone(),
+            scopes: std::iter::once(OPENID_SCOPE.to_owned()).chain(other_scopes).collect(),
+            ca_certificates: row.issuer.ca_certificates.clone(),
+        })
+    });
+    issuers.collect()
+}
+
+/// Verifies an ID token, and returns the ID, user and lifetime of its login. The ID depends only on the token's
+/// content, so a token cannot be used twice. The client gets only a generic error.
+fn verify_id_token(state: &State, token: &str) -> Result<(TokenId, VerifiedUser, Millis), Refusal> {
+    let verify = || -> Result<(TokenId, VerifiedUser, Millis), String> {
+        let url = unverified_issuer(token).ok_or("the token is malformed")?;
+        let (name, row) = state.issuer_by_url(&url).ok_or("no issuer has the token's `iss` claim as its URL")?;
+        let ttl = row.issuer.login.as_ref().ok_or("the issuer allows no logins")?.ttl;
+        let user = verify_login(state, name, &row.issuer, token)?;
+        Ok((hash_to_id(&format!("login {}", hex::encode(user.token_hash))), user, ttl))
+    };
+    verify().map_err(|reason| {
+        // Debug level, because unauthenticated clients can trigger this at any rate.
+        tracing::debug!(%reason, "rejected an ID token");
+        let text = "the ID token was rejected: run `chancery login --reauthenticate`, or ask an admin to search the \
+                    audit log for the cause";
+        Refusal::new(Reason::TokenRejected, text)
+    })
+}
+
+/// Derives a token's ID from the request, so that a retry returns the same token. The ID depends on the caller's
+/// credential, so that another credential of the same principal cannot obtain the secret by repeating the request.
+pub(super) fn derive_id(context: &MutationContext<'_>) -> TokenId {
+    let credential = context.caller.credential.as_ref().map_or("", audit::Text::as_str);
+    hash_to_id(&format!("token {} {credential} {}", context.request_id, context.caller.principal))
+}
+
+pub(super) fn hash_to_id(input: &str) -> TokenId {
+    TokenId(sha256(input.as_bytes()).first_chunk::<16>().copied().unwrap_or_default())
+}
+
+/// Builds an access token that acts as the caller.
+pub(super) fn access_token_grant(
+    context: &MutationContext<'_>,
+    id: TokenId,
+    ttl: Millis,
+) -> Result<Box<TokenGrant>, Refusal> {
+    let caller = context.caller;
+    let (origin, credential_expiry) = caller.token_origin(context.state).ok_or_else(cannot_create_tokens)?;
+    let expires = effective_time(context.state).after(ttl).min(credential_expiry);
+    let authentication = Authentication { is_token: true, ..caller.authentication.clone() };
+    new_grant(context, id, (caller.principal.clone(), authentication), origin, expires)
+}
+
+/// Builds the command that stores a login or token.
+fn create_command(
+    context: &MutationContext<'_>,
+    id: TokenId,
+    holder: (Principal, Authentication),
+    origin: TokenOrigin,
+    expires: Time,
+) -> Result<Command, Refusal> {
+    let token = new_grant(context, id, holder, origin, expires)?;
+    Ok(Command::AccessToken(AccessTokenCommand::Create { id, token }))
+}
+
+fn new_grant(
+    context: &MutationContext<'_>,
+    id: TokenId,
+    (principal, authentication): (Principal, Authentication),
+    origin: TokenOrigin,
+    expires: Time,
+) -> Result<Box<TokenGrant>, Refusal> {
+    let secret_hash = sha256(context.keyring.token_secret(context.state.root_epoch(), id)?.expose());
+    let token = Box::new(TokenGrant { secret_hash, principal, authentication, origin, expires });
+    // A concurrent attempt of the same request may have created the token. `apply` recognizes such a retry.
+    if context.state.idempotency_record(&context.caller.principal, context.request_id).is_none() {
+        context.state.check_new_access_token(&id, &token, effective_time(context.state))?;
+    }
+    Ok(token)
+}
+
+/// Returns the text of the token that a request created, and what it grants. A dry run has no usable token to return.
+pub(super) fn reveal<'a>(
+    context: &MutationContext<'a>,
+    id: TokenId,
+    is_dry_run: bool,
+) -> Result<(String, &'a TokenGrant), Refusal> {
+    let unavailable = || {
+        let text = "the token of this request ID is no longer available: send a new request";
+        Refusal::new(Reason::TokenRejected, text)
+    };
+    let grant = &context.state.access_token(&id).filter(|row| row.revoked.is_none()).ok_or_else(unavailable)?.grant;
+    if is_dry_run {
+        return Ok((String::new(), grant));
+    }
+    let secret = context.keyring.find_token_secret(id, &grant.secret_hash).ok_or_else(unavailable)?;
+    Ok((encode_token(id, &secret), grant))
+}
+
+fn access_token_ttl(request: &wire::CreateAccessTokenRequest) -> Result<Millis, Refusal> {
+    parse_ttl(request.ttl.as_ref(), limits::ACCESS_TOKEN_TTL_DEFAULT, limits::ACCESS_TOKEN_TTL_MAX)
+}
+
+fn scim_token_ttl(request: &wire::CreateScimTokenRequest) -> Result<Millis, Refusal> {
+    parse_ttl(request.ttl.as_ref(), limits::SCIM_TOKEN_TTL_DEFAULT, limits::SCIM_TOKEN_TTL_MAX)
+}
+
+pub(super) fn parse_ttl(ttl: Option<&prost_types::Duration>, default: Millis, max: Millis) -> Result<Millis, Refusal> {
+    let ttl = ttl.map_or(Ok(default), |ttl| time::parse_duration("ttl", ttl))?;
+    if (Millis::from_secs(1)..=max).contains(&ttl) {
+        return Ok(ttl);
+    }
+    Err(Refusal::new(Reason::InvalidArgument, format!("`ttl` must be between 1s and {max}")))
+}
+
+fn cannot_create_tokens() -> Refusal {
+    let text = "this credential cannot create tokens: use an operator's key, a login, an SVID or an issuer's JWT";
+    Refusal::new(Reason::PermissionDenied, text)
+}
+
+pub(super) fn token_name(id: TokenId) -> String {
+    format!("accessTokens/{id}")
+}
+
+fn to_wire(id: TokenId, row: &rows::AccessToken) -> wire::AccessToken {
+    let (grant, kind) = (&row.grant, row.grant.kind());
+    let credential = if kind == AccessTokenKind::Created { grant.authentication.kind.as_str() } else { "" };
+    wire::AccessToken {
+        name: token_name(id),
+        kind: if row.unredeemed_link().is_some() { "link" } else { kind.as_str() }.to_owned(),
+        principal: grant.principal.to_string(),
+        credential: credential.to_owned(),
+        mfa: grant.authentication.mfa,
+        create_time: time::timestamp(row.created),
+        expire_time: time::timestamp(row.expires()),
+    }
+}

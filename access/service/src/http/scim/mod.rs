@@ -1,0 +1,255 @@
+//! The SCIM 2.0 endpoint (RFC 7644), `/scim/v2/{issuer}`. It translates each request to `ScimService`.
+//!
+//! Every change is a single call that names only what changes. Nothing is read first, so no update can be lost.
+
+mod changes;
+mod discovery;
+mod error;
+mod query;
+mod resource;
+
+use std::sync::Arc;
+
+use axum::extract::{Request, State};
+use axum::response::{IntoResponse as _, Response};
+use http::header::{CONTENT_TYPE, HOST, LOCATION};
+use http::request::Parts;
+use http::{HeaderValue, Method, StatusCode};
+use kernel::http::{ApiConnection, HttpApi};
+use kernel::pipeline;
+use kernel::pipeline::authn::authenticate;
+use kernel::pipeline::context::RequestContext;
+use percent_encoding::percent_decode_str;
+use proto::access::v1 as wire;
+use serde_json::Value;
+use types::limits::{REQUEST_TIMEOUT, SCIM_USERS_MAX};
+use types::{FrontEnd, IssuerName, Principal, Reason, Refusal};
+
+use self::changes::Changes;
+use self::error::ScimError;
+use self::query::Parameters;
+use crate::handlers::scim::filter::Kind;
+
+const SCIM_JSON: &str = "application/scim+json";
+
+/// Serves a request under `/scim/v2/`.
+pub(super) async fn serve(State(api): State<Arc<HttpApi>>, request: Request) -> Response {
+    let result = tokio::time::timeout(REQUEST_TIMEOUT.to_std(), Box::pin(call(&api, request))).await;
+    let timed_out = || Refusal::new(Reason::NodeNotReady, "the request timed out and may have taken effect: retry it");
+    result.unwrap_or_else(|_| Err(timed_out().into())).unwrap_or_else(|error| error.into_response())
+}
+
+/// Parses a request body in every way that the endpoint does, and returns whether any accepts it. For fuzzing.
+#[must_use]
+pub fn parse_scim_body(body: &[u8]) -> bool {
+    let Ok(body) = parse_json(body) else { return false };
+    let is_change = |kind| Changes::from_patch(kind, &body).is_ok() | Changes::from_resource(kind, &body).is_ok();
+    is_change(Kind::User) | is_change(Kind::Group) | Parameters::from_search(&body).is_ok()
+}
+
+/// One request to an issuer's endpoint.
+struct Call<'a> {
+    api: &'a HttpApi,
+    context: RequestContext,
+    /// `issuers/{issuer}`.
+    parent: String,
+    /// The URL of the issuer's endpoint.
+    base_url: String,
+}
+
+async fn call(api: &HttpApi, request: Request) -> Result<Response, ScimError> {
+    let (head, body) = request.into_parts();
+    let segments = head.uri.path().trim_start_matches("/scim/v2/").trim_end_matches('/').split('/');
+    let segments: Vec<String> =
+        segments.map(|text| percent_decode_str(text).decode_utf8_lossy().into_owned()).collect();
+    let segments: Vec<&str> = segments.iter().map(String::as_str).collect();
+    let (issuer, path) = segments.split_first().ok_or_else(ScimError::no_such_path)?;
+    let issuer = IssuerName::parse(issuer).map_err(|_| ScimError::no_such_path())?;
+    let context = RequestContext::new(ApiConnection::credentials(&head.extensions, FrontEnd::Http), &head.headers);
+    // Only this issuer may make the node parse a large body.
+    let is_known = || {
+        let caller = api.node.unsealed().and_then(|unsealed| authenticate(&unsealed.state(), &context.credentials));
+        caller.is_ok_and(|caller| caller.principal == Principal::Issuer(issuer.clone()))
+    };
+    ApiConnection::protect_if(&head.extensions, is_known);
+    let body = api.read_body(body, is_known).await?;
+    let host = head.uri.authority().map(|authority| authority.as_str());
+    let host = host.or_else(|| head.headers.get(HOST)?.to_str().ok()).unwrap_or("localhost");
+    let base_url = format!("https://{host}/scim/v2/{issuer}");
+    Call { api, context, parent: format!("issuers/{issuer}"), base_url }.route(&head, path, &body).await
+}
+
+impl Call<'_> {
+    async fn route(&self, head: &Parts, path: &[&str], body: &[u8]) -> Result<Response, ScimError> {
+        let (kind, rest) = match path {
+            ["Users", rest @ ..] => (Kind::User, rest),
+            ["Groups", rest @ ..] => (Kind::Group, rest),
+            [".search"] if head.method == Method::POST => {
+                return self.search(&[Kind::User, Kind::Group], &Parameters::from_search(&parse_json(body)?)?).await;
+            }
+            ["Bulk" | "Me"] => return Err(ScimError::new(StatusCode::NOT_IMPLEMENTED, "use /Users and /Groups")),
+            _ => {
+                let document = discovery::document(&self.base_url, path).ok_or_else(ScimError::no_such_path)?;
+                if head.method != Method::GET {
+                    return Err(ScimError::method_not_allowed("GET"));
+                }
+                return Ok(respond(StatusCode::OK, &document));
+            }
+        };
+        let parameters = Parameters::from_query(head.uri.query().unwrap_or_default())?;
+        match (head.method.as_str(), rest) {
+            (_, [""] | [_, _, ..]) => Err(ScimError::no_such_path()),
+            ("GET", []) => self.search(&[kind], &parameters).await,
+            ("POST", [".search"]) => self.search(&[kind], &Parameters::from_search(&parse_json(body)?)?).await,
+            ("POST", []) => {
+                let changes = Changes::from_resource(kind, &parse_json(body)?)?;
+                let created = self.put(kind, "", changes, parameters.returns("members")).await?;
+                let location = created.pointer("/meta/location").and_then(Value::as_str);
+                let location = location.and_then(|url| HeaderValue::from_str(url).ok());
+                let mut response = respond(StatusCode::CREATED, &parameters.project(created));
+                response.headers_mut().extend(location.map(|url| (LOCATION, url)));
+                Ok(response)
+            }
+            ("GET", [id]) => {
+                let filter = format!("id eq {}", Value::from(*id));
+                let (mut found, _) = self.list(kind, &filter, (0, 1), parameters.returns("members")).await?;
+                let found =
+                    found.pop().ok_or_else(|| ScimError::new(StatusCode::NOT_FOUND, "no resource has this ID"))?;
+                Ok(respond(StatusCode::OK, &parameters.project(found)))
+            }
+            ("PUT", [id]) => {
+                let changes = Changes::from_resource(kind, &parse_json(body)?)?;
+                let replaced = self.put(kind, id, changes, parameters.returns("members")).await?;
+                Ok(respond(StatusCode::OK, &parameters.project(replaced)))
+            }
+            ("PATCH", [id]) => {
+                let changes = Changes::from_patch(kind, &parse_json(body)?)?;
+                // Adding one member to a large group should not return all the others (RFC 7644 §3.5.2).
+                let has_body = kind == Kind::User || parameters.selects_attributes();
+                let patched = self.put(kind, id, changes, has_body && parameters.returns("members")).await?;
+                let no_content = StatusCode::NO_CONTENT.into_response();
+                Ok(if has_body { respond(StatusCode::OK, &parameters.project(patched)) } else { no_content })
+            }
+            ("DELETE", [id]) => self.delete(kind, id).await.map(|()| StatusCode::NO_CONTENT.into_response()),
+            (_, []) => Err(ScimError::method_not_allowed("GET, POST")),
+            _ => Err(ScimError::method_not_allowed("GET, PUT, PATCH, DELETE")),
+        }
+    }
+
+    /// Responds with one page of the resources of the given types, which are listed one type after the other.
+    async fn search(&self, kinds: &[Kind], parameters: &Parameters) -> Result<Response, ScimError> {
+        let (mut resources, mut total) = (Vec::new(), 0);
+        let skip = parameters.start_index - 1;
+        for kind in kinds {
+            let next = skip + resources.len() as u64;
+            // A page that ended before the last resource of the previous type must not continue with this one.
+            let count = if next < total { 0 } else { parameters.count.saturating_sub(resources.len()) };
+            let range = (next.saturating_sub(total), count);
+            let (page, matches) = self.list(*kind, &parameters.filter, range, parameters.returns("members")).await?;
+            resources.extend(page.into_iter().take(count).map(|resource| parameters.project(resource)));
+            total += matches;
+        }
+        Ok(respond(StatusCode::OK, &resource::list(resources, total, parameters.start_index)))
+    }
+
+    /// Returns a page and the number of matches. A `count` of 0 is read as 1, because the RPC has no empty pages.
+    async fn list(
+        &self,
+        kind: Kind,
+        filter: &str,
+        (skip, count): (u64, usize),
+        with_members: bool,
+    ) -> Result<(Vec<Value>, u64), ScimError> {
+        let (node, context) = (&self.api.node, self.context.clone());
+        let (parent, filter, page_token) = (self.parent.clone(), filter.to_owned(), String::new());
+        let (skip, page_size) = (skip.min(SCIM_USERS_MAX) as u32, i32::try_from(count.max(1)).unwrap_or(i32::MAX));
+        match kind {
+            Kind::User => {
+                let request = wire::ListUsersRequest { parent, page_size, page_token, filter, skip, omit_groups: true };
+                let page = pipeline::query::serve(node, context, request).await;
+                let page = page.map_err(ScimError::from_list)?.message;
+                Ok((page.users.iter().map(|user| resource::user(&self.base_url, user)).collect(), page.total_size))
+            }
+            Kind::Group => {
+                let omit_members = !with_members;
+                let request = wire::ListScimGroupsRequest { parent, page_size, page_token, filter, skip, omit_members };
+                let page = pipeline::query::serve(node, context, request).await;
+                let page = page.map_err(ScimError::from_list)?.message;
+                Ok((page.groups.iter().map(|group| resource::group(&self.base_url, group)).collect(), page.total_size))
+            }
+        }
+    }
+
+    /// Changes a resource, or creates one if `id` is empty, and returns it.
+    async fn put(&self, kind: Kind, id: &str, changes: Changes, with_members: bool) -> Result<Value, ScimError> {
+        let (parent, id) = (self.parent.clone(), id.to_owned());
+        match kind {
+            Kind::User => {
+                let request = wire::PutUserRequest {
+                    parent,
+                    id,
+                    user_name: changes.user_name,
+                    external_id: changes.external_id,
+                    display_name: changes.display_name,
+                    active: changes.active,
+                    unassign_active: changes.unassign_active,
+                    ..Default::default()
+                };
+                Ok(resource::user(&self.base_url, &self.api.mutate(&self.context, request).await?))
+            }
+            Kind::Group => {
+                let request = wire::PutScimGroupRequest {
+                    parent,
+                    id,
+                    display_name: changes.display_name,
+                    external_id: changes.external_id,
+                    replace_members: changes.replace_members,
+                    add_members: changes.add.into_iter().collect(),
+                    remove_members: changes.remove.into_iter().collect(),
+                    omit_members: !with_members,
+                    ..Default::default()
+                };
+                Ok(resource::group(&self.base_url, &self.api.mutate(&self.context, request).await?))
+            }
+        }
+    }
+
+    async fn delete(&self, kind: Kind, id: &str) -> Result<(), ScimError> {
+        match kind {
+            Kind::User => {
+                let name = format!("{}/users/{id}", self.parent);
+                self.api.mutate(&self.context, wire::DeleteUserRequest { name, ..Default::default() }).await?;
+            }
+            Kind::Group => {
+                let name = format!("{}/groups/{id}", self.parent);
+                self.api.mutate(&self.context, wire::DeleteScimGroupRequest { name, ..Default::default() }).await?;
+            }
+        }
+        Ok(())
+    }
+}
+
+fn parse_json(body: &[u8]) -> Result<Value, ScimError> {
+    match serde_json::from_slice::<Value>(body) {
+        Ok(body) if body.is_object() => Ok(body),
+        Ok(_) => Err(ScimError::bad_request("invalidSyntax", "the body must be a JSON object")),
+        Err(error) => Err(ScimError::bad_request("invalidSyntax", format!("the body is not valid JSON: {error}"))),
+    }
+}
+
+/// Returns a field of a JSON object, unless it is null. SCIM names ignore case (RFC 7643 §2.1).
+fn field<'a>(object: &'a Value, name: &str) -> Option<&'a Value> {
+    let (_, value) = object.as_object()?.iter().find(|(key, _)| key.eq_ignore_ascii_case(name))?;
+    Some(value).filter(|value| !value.is_null())
+}
+
+/// Returns an attribute path in lowercase, without the URN of a core schema.
+fn normalize(path: &str) -> String {
+    let path = path.trim().to_ascii_lowercase();
+    let strip = |schema: &str| path.strip_prefix(&format!("{}:", schema.to_ascii_lowercase())).map(str::to_owned);
+    strip(resource::USER_SCHEMA).or_else(|| strip(resource::GROUP_SCHEMA)).unwrap_or_else(|| path.clone())
+}
+
+fn respond(status: StatusCode, body: &Value) -> Response {
+    (status, [(CONTENT_TYPE, SCIM_JSON)], format!("{body}\n")).into_response()
+}

@@ -1,0 +1,69 @@
+//! Keeps this node's copies of the other nodes' audit logs up to date, and refetches records that went missing.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use audit::{Head, LogName};
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
+use kernel::node::audit_logs;
+use kernel::node::audit_logs::Accept;
+use kernel::node::unsealed::UnsealedNode;
+use tokio::time::sleep;
+
+/// Delay before another attempt if no peer supplied the records, and between checks for new logs and missing ranges.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// Minimum time between two checks of a log's committed head.
+const CHECK_INTERVAL_MIN: Duration = Duration::from_millis(25);
+
+/// Runs until the node is sealed or stopped. Each log is followed separately, so that a peer that does not respond
+/// delays only its own log.
+pub(super) async fn run(unsealed: Arc<UnsealedNode>) {
+    let follow_all = async {
+        let (mut followed, mut followers) = (Vec::new(), FuturesUnordered::new());
+        loop {
+            for Head { log, .. } in unsealed.state().audit_heads() {
+                if matches!(log, LogName::Node(node) if node != unsealed.node) && !followed.contains(&log) {
+                    followed.push(log);
+                    followers.push(follow(&unsealed, log));
+                }
+            }
+            tokio::select! {
+                Some(log) = followers.next() => followed.retain(|other| *other != log),
+                () = sleep(RETRY_DELAY / 4) => {}
+            }
+        }
+    };
+    unsealed.stop.run_until_cancelled(futures::future::join(follow_all, repair_all(&unsealed))).await;
+}
+
+/// Copies a log whenever its committed head advances. Returns its name once the state no longer lists it.
+async fn follow(unsealed: &UnsealedNode, log: LogName) -> LogName {
+    let mut views = unsealed.raft.watch_state();
+    while let Some(head) = unsealed.state().audit_head(log) {
+        // On a nearly full disk, the space that is left is needed for Raft and for this node's own records.
+        if unsealed.check_disk_space().is_ok() {
+            audit_logs::extend_copy(unsealed, &head, Accept::Proven).await;
+        } else {
+            audit_logs::mark_behind(unsealed, log);
+        }
+        let is_complete = unsealed.audit.head(log).is_some_and(|local| local.size >= head.size);
+        sleep(if is_complete { CHECK_INTERVAL_MIN } else { RETRY_DELAY }).await;
+        if is_complete && views.changed().await.is_err() {
+            break;
+        }
+    }
+    sleep(RETRY_DELAY).await;
+    log
+}
+
+async fn repair_all(unsealed: &UnsealedNode) {
+    loop {
+        sleep(RETRY_DELAY).await;
+        if unsealed.check_disk_space().is_ok() {
+            for head in unsealed.state().audit_heads() {
+                audit_logs::repair(unsealed, &head).await;
+            }
+        }
+    }
+}

@@ -1,0 +1,24 @@
+//! The background tasks. Each module reconciles the thing that it is named for.
+
+mod archive;
+mod copies;
+mod retention;
+pub mod sinks;
+
+use std::sync::Arc;
+
+use kernel::node::Node;
+use kernel::node::unsealed::UnsealedNode;
+
+/// Spawns the tasks. They run until the node is sealed or stopped, and the node stops if one of them fails.
+pub(crate) fn spawn(node: &Arc<Node>, tasks: &Arc<UnsealedNode>) {
+    let (node, unsealed) = (|| Arc::clone(node), || Arc::clone(tasks));
+    tasks.spawn("audit copies", copies::run(unsealed()));
+    tasks.spawn("audit retention", retention::Retention::new(node(), unsealed()).run());
+
+    // These are idle unless this node is the leader.
+    tasks.spawn_finite("audit archive", archive::run(node(), unsealed()));
+    for sink in &node().config.audit.sinks {
+        tasks.spawn("audit sink", sinks::run(node(), unsealed(), sink.clone()));
+    }
+}

@@ -1,0 +1,172 @@
+//! The calls with which a client verifies the audit logs: signed heads, records by index, and Merkle proofs.
+
+use std::collections::BTreeMap;
+
+use ::audit::manifest::Manifest;
+use ::audit::{Chunk, Detail, Hash, Record};
+use audit_store::{InclusionProof, ReadError};
+use kernel::node::unsealed::{StateView, effective_time};
+use kernel::node::{audit_logs, audit_signer};
+use kernel::pipeline::authn::Caller;
+use kernel::pipeline::query::{Consistency, Query, QueryContext};
+use kernel::pipeline::target::Target;
+use kernel::wire::page;
+use proto::audit::v1 as wire;
+use types::{Action, Reason, Refusal, limits};
+
+use crate::{AuditFeature, wire as audit};
+
+/// Size of the leaves in one `ReadLeaves` response.
+const CHUNK_BYTES: usize = limits::MESSAGE_BYTES_MAX / 2;
+
+impl Query<AuditFeature> for wire::GetHeadsRequest {
+    const ACTION: Action = Action::GetHead;
+    const CONSISTENCY: Consistency = Consistency::Local;
+    type Output = wire::GetHeadsResponse;
+
+    fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
+        Ok(Target::Cluster)
+    }
+
+    async fn execute(self, context: &QueryContext<'_>) -> Result<(wire::GetHeadsResponse, Detail), Refusal> {
+        let unsealed = context.unsealed;
+        let unreachable = if self.catch_up { audit_logs::catch_up(unsealed).await } else { Vec::new() };
+        // `context.state` is from before the catch-up.
+        let state = unsealed.state();
+        let signer = audit_signer::signer(unsealed)?;
+        let cluster = unsealed.cluster;
+        // The manifest describes the cluster, so it omits records that only this node lacks.
+        let manifest =
+            Manifest { cluster, at: effective_time(&state), heads: state.audit_heads(), gaps: state.audit_gaps() };
+        let (mut checkpoints, mut archived_sizes) = (BTreeMap::new(), BTreeMap::new());
+        for head in &manifest.heads {
+            checkpoints.insert(head.log.to_string(), signer.sign(&head.checkpoint(cluster).to_string()));
+            archived_sizes.insert(head.log.to_string(), state.audit_log(head.log).archive_end);
+        }
+        let local = unsealed.audit.logs().into_iter().filter_map(|log| unsealed.audit.head(log));
+        let status = audit_logs::status(unsealed);
+        let response = wire::GetHeadsResponse {
+            local: local.map(|head| audit::head(&head)).collect(),
+            committed: manifest.heads.iter().map(audit::head).collect(),
+            checkpoints,
+            manifest: signer.sign(&manifest.to_string()),
+            public_key: signer.verifier().to_string(),
+            gaps: audit_logs::gaps(unsealed, &state).iter().map(audit::gap).collect(),
+            archived_sizes,
+            used_bytes: status.used_bytes,
+            budget_bytes: status.budget_bytes,
+            warning: status.warning.unwrap_or_default(),
+            unreachable_nodes: unreachable.iter().map(|node| node.0).collect(),
+            node: unsealed.node.0,
+        };
+        Ok((response, Detail::new()))
+    }
+}
+
+impl Query<AuditFeature> for wire::ListRecordsRequest {
+    const ACTION: Action = Action::ListRecords;
+    const CONSISTENCY: Consistency = Consistency::Local;
+    type Output = wire::ListRecordsResponse;
+
+    fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
+        Ok(Target::Cluster)
+    }
+
+    async fn execute(self, context: &QueryContext<'_>) -> Result<(wire::ListRecordsResponse, Detail), Refusal> {
+        let log = audit::parse_log_name(&self.log)?;
+        let size = page::size(self.page_size)?;
+        let log_size = context.unsealed.audit.head(log).map_or(0, |head| head.size);
+        let records = context.unsealed.audit.records(log, self.start_index, size).await?;
+        // The encoding is canonical, so encoding a record again yields its leaf.
+        let records: Vec<_> = records.iter().map(|record| audit::record(record, record.to_leaf())).collect();
+        let detail = Detail::new().text("log", &log.to_string()).count("items", records.len() as u64);
+        Ok((wire::ListRecordsResponse { records, log_size }, detail))
+    }
+}
+
+impl Query<AuditFeature> for wire::ReadLeavesRequest {
+    const ACTION: Action = Action::ReadLeaves;
+    const CONSISTENCY: Consistency = Consistency::Local;
+    type Output = wire::ReadLeavesResponse;
+
+    fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
+        Ok(Target::Cluster)
+    }
+
+    async fn execute(self, context: &QueryContext<'_>) -> Result<(wire::ReadLeavesResponse, Detail), Refusal> {
+        let log = audit::parse_log_name(&self.log)?;
+        if self.end_index <= self.start_index {
+            let text = "`end_index` must be greater than `start_index`: use the log's size from GetHeads";
+            return Err(Refusal::new(Reason::InvalidArgument, text));
+        }
+        let mut from = self.start_index;
+        let chunk = loop {
+            if from >= self.end_index {
+                break Chunk::default();
+            }
+            match context.unsealed.audit.read(log, from, self.end_index, CHUNK_BYTES).await {
+                Ok(chunk) if chunk.leaves.is_empty() => break Chunk::default(),
+                Ok(chunk) => break chunk,
+                Err(ReadError::Pruned { start: next, .. } | ReadError::Missing { end: next, .. }) if next > from => {
+                    from = next;
+                }
+                Err(error) => return Err(error.into()),
+            }
+        };
+        let (start_index, frontier) = (chunk.start.size(), chunk.start.peak_bytes());
+        let detail = Detail::new()
+            .text("log", &log.to_string())
+            .count("record", start_index)
+            .count("items", chunk.leaves.len() as u64);
+        Ok((wire::ReadLeavesResponse { start_index, frontier, leaves: chunk.leaves }, detail))
+    }
+}
+
+impl Query<AuditFeature> for wire::GetInclusionProofRequest {
+    const ACTION: Action = Action::GetInclusionProof;
+    const CONSISTENCY: Consistency = Consistency::Local;
+    type Output = wire::InclusionProof;
+
+    fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
+        Ok(Target::Cluster)
+    }
+
+    async fn execute(self, context: &QueryContext<'_>) -> Result<(wire::InclusionProof, Detail), Refusal> {
+        let (log, index) = (audit::parse_log_name(&self.log)?, self.index);
+        let Some(InclusionProof { leaf, path }) = context.unsealed.audit.prove(log, index, self.log_size).await? else {
+            let text = format!("this node has no record {index} in the first {} records of log `{log}`", self.log_size);
+            return Err(Refusal::new(Reason::NotFound, text));
+        };
+        let record = Record::from_leaf(&leaf)
+            .map_err(|_| Refusal::new(Reason::Internal, format!("cannot decode record {index} of log `{log}`")))?;
+        let detail = Detail::new().text("log", &log.to_string()).count("record", index);
+        Ok((wire::InclusionProof { record: Some(audit::record(&record, leaf)), hashes: to_bytes(&path) }, detail))
+    }
+}
+
+impl Query<AuditFeature> for wire::GetConsistencyProofRequest {
+    const ACTION: Action = Action::GetConsistencyProof;
+    const CONSISTENCY: Consistency = Consistency::Local;
+    type Output = wire::ConsistencyProof;
+
+    fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
+        Ok(Target::Cluster)
+    }
+
+    async fn execute(self, context: &QueryContext<'_>) -> Result<(wire::ConsistencyProof, Detail), Refusal> {
+        let (log, old, new) = (audit::parse_log_name(&self.log)?, self.old_size, self.new_size);
+        if old > new {
+            return Err(Refusal::new(Reason::InvalidArgument, "`old_size` must not be greater than `new_size`"));
+        }
+        let Some(path) = context.unsealed.audit.prove_consistency(log, old, new).await? else {
+            let text = format!("this node does not have the records of log `{log}` between sizes {old} and {new}");
+            return Err(Refusal::new(Reason::NotFound, text));
+        };
+        let detail = Detail::new().text("log", &log.to_string()).count("old_size", old).count("new_size", new);
+        Ok((wire::ConsistencyProof { hashes: to_bytes(&path) }, detail))
+    }
+}
+
+fn to_bytes(path: &[Hash]) -> Vec<Vec<u8>> {
+    path.iter().map(|hash| hash.0.to_vec()).collect()
+}

@@ -1,0 +1,278 @@
+//! Tests disk failures and the batching of syncs.
+
+use std::io;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use parking_lot::{Condvar, Mutex};
+
+use super::*;
+use crate::disk::LogFile;
+
+/// Wraps the real disk to count syncs, inject failures and block syncs.
+#[derive(Default)]
+struct FaultyDisk {
+    syncs: Arc<AtomicU64>,
+    plan: Arc<FaultPlan>,
+}
+
+#[derive(Default)]
+struct FaultPlan {
+    /// Number of upcoming syncs that fail.
+    sync_failures: AtomicU64,
+    /// Number of upcoming writes that fail after half of their bytes.
+    write_failures: AtomicU64,
+    /// Number of upcoming truncations that fail.
+    truncate_failures: AtomicU64,
+    /// Number of upcoming file creations that fail.
+    create_failures: AtomicU64,
+    /// Syncs block while this is true.
+    blocked: Mutex<bool>,
+    released: Condvar,
+    /// Number of syncs that have started.
+    syncs_started: AtomicU64,
+}
+
+struct FaultyFile {
+    file: Box<dyn LogFile>,
+    syncs: Arc<AtomicU64>,
+    plan: Arc<FaultPlan>,
+}
+
+/// Consumes one pending failure. Returns false if none is left.
+fn take_failure(remaining: &AtomicU64) -> bool {
+    remaining.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |remaining| remaining.checked_sub(1)).is_ok()
+}
+
+impl FaultPlan {
+    fn block_syncs(&self) {
+        *self.blocked.lock() = true;
+    }
+
+    fn unblock_syncs(&self) {
+        *self.blocked.lock() = false;
+        self.released.notify_all();
+    }
+}
+
+impl Disk for FaultyDisk {
+    fn create(&self, path: &Path) -> io::Result<Box<dyn LogFile>> {
+        if take_failure(&self.plan.create_failures) {
+            return Err(io::ErrorKind::StorageFull.into());
+        }
+        let file = RealDisk.create(path)?;
+        Ok(Box::new(FaultyFile { file, syncs: self.syncs.clone(), plan: self.plan.clone() }))
+    }
+
+    fn open(&self, path: &Path, len: u64) -> io::Result<Box<dyn LogFile>> {
+        let file = RealDisk.open(path, len)?;
+        Ok(Box::new(FaultyFile { file, syncs: self.syncs.clone(), plan: self.plan.clone() }))
+    }
+
+    fn publish(&self, from: &Path, to: &Path) -> io::Result<()> {
+        RealDisk.publish(from, to)
+    }
+}
+
+impl LogFile for FaultyFile {
+    fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
+        if take_failure(&self.plan.write_failures) {
+            self.file.append(&bytes[..bytes.len() / 2])?;
+            return Err(io::ErrorKind::StorageFull.into());
+        }
+        self.file.append(bytes)
+    }
+
+    fn sync(&mut self) -> io::Result<()> {
+        self.plan.syncs_started.fetch_add(1, Ordering::SeqCst);
+        self.plan.released.wait_while(&mut self.plan.blocked.lock(), |blocked| *blocked);
+        self.syncs.fetch_add(1, Ordering::SeqCst);
+        if take_failure(&self.plan.sync_failures) {
+            return Err(io::Error::other("injected"));
+        }
+        self.file.sync()
+    }
+
+    fn truncate(&mut self, len: u64) -> io::Result<()> {
+        if take_failure(&self.plan.truncate_failures) {
+            return Err(io::Error::other("injected"));
+        }
+        self.file.truncate(len)
+    }
+}
+
+fn open_faulty(dir: &Path, segment_bytes: u64) -> (AuditStore, Arc<AtomicU64>, Arc<FaultPlan>) {
+    let disk = FaultyDisk::default();
+    let (syncs, plan) = (disk.syncs.clone(), disk.plan.clone());
+    (open_on(Arc::new(disk), dir, &[], segment_bytes).expect("opens"), syncs, plan)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn records_share_sync_and_are_acknowledged_after() {
+    let dir = tempfile::tempdir().expect("temp dir");
+    let (store, syncs, plan) = open_faulty(dir.path(), u64::MAX);
+    let (before, syncs_started) = (syncs.load(Ordering::SeqCst), plan.syncs_started.load(Ordering::SeqCst));
+    plan.block_syncs();
+    let acknowledged = Arc::new(AtomicU64::new(0));
+    let append = |n| {
+        let (store, acknowledged) = (store.clone(), acknowledged.clone());
+        tokio::spawn(async move {
+            let position = store.append(event(n)).await.expect("recorded");
+            acknowledged.fetch_add(1, Ordering::SeqCst);
+            position.index
+        })
+    };
+    let mut appends = vec![append(0)];
+    while plan.syncs_started.load(Ordering::SeqCst) == syncs_started {
+        tokio::task::yield_now().await;
+    }
+    // While the first sync is blocked, a thousand more records queue up and none is acknowledged.
+    appends.extend((1..=1_000).map(append));
+    while store.shared.own.queued() < 1_000 {
+        tokio::task::yield_now().await;
+    }
+    assert_eq!((acknowledged.load(Ordering::SeqCst), store.head(LOG).map(|head| head.size)), (0, Some(0)));
+    plan.unblock_syncs();
+    let mut indices = Vec::new();
+    for append in appends {
+        indices.push(append.await.expect("should finish"));
+    }
+    indices.sort_unstable();
+    assert_eq!(indices, (0..=1_000).collect::<Vec<_>>(), "each record has a unique index");
+    assert_eq!(syncs.load(Ordering::SeqCst) - before, 2, "one sync for the first, one for all the others");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn issuance_records_wait_until_urgent_record_arrives() {
+    let dir = tempfile::tempdir().expect("temp dir");
+    let disk = FaultyDisk::default();
+    let (syncs, disk) = (disk.syncs.clone(), Arc::new(disk) as Arc<dyn Disk>);
+    let store = AuditStore::open_with(dir.path(), NODE, &[], Some(RESERVE_BYTES), |options| {
+        (options.disk, options.issuance_delay) = (disk, (Duration::from_secs(600), Duration::from_secs(600)));
+    });
+    let store = store.expect("opens");
+    let log = &store.shared.own;
+    let submit =
+        async |action| log.append_event(Box::new(Event { action, ..event(0) })).await.expect("queue has capacity");
+    let (_guards, before) = ([store.track_issuance(), store.track_issuance()], syncs.load(Ordering::SeqCst));
+    let first = submit(Action::IssueSvid).await;
+    while log.queued() > 0 {
+        tokio::task::yield_now().await;
+    }
+    let second = submit(Action::IssueJwtSvid).await;
+    submit(Action::Decrypt).await.recorded().await.expect("does not wait for more issuances");
+    assert_eq!((first.recorded().await.ok(), second.recorded().await.ok()), (Some(0), Some(1)));
+    assert_eq!(syncs.load(Ordering::SeqCst) - before, 1, "all three records share one sync");
+}
+
+#[tokio::test]
+async fn nothing_is_acknowledged_after_failed_sync() {
+    let dir = tempfile::tempdir().expect("temp dir");
+    let (store, _, plan) = open_faulty(dir.path(), u64::MAX);
+    fill(&store, 0, 3).await;
+    assert!(!store.has_failed());
+    plan.sync_failures.store(1, Ordering::SeqCst);
+    let error = store.append(event(3)).await.expect_err("the sync failed");
+    assert!(error.reason.contains("sync failed: injected"), "{error}");
+    assert!(store.has_failed());
+    // The disk works again, but the failed sync may have lost data, so the log stays disabled until restart.
+    for n in 3..6 {
+        store.append(event(n)).await.expect_err("still refused");
+    }
+    assert_eq!(store.head(LOG).map(|head| head.size), Some(3), "the head covers only durable records");
+    assert_eq!(store.records(LOG, 0, 10).await.expect("reads").len(), 3, "only durable records are readable");
+    let refusal = types::Refusal::from(error);
+    assert_eq!(refusal.reason, types::Reason::AuditUnavailable);
+    assert!(!refusal.message.contains("injected"));
+    store
+        .append_cluster(0, vec![cluster_leaf(0)])
+        .await
+        .expect("queued")
+        .recorded()
+        .await
+        .expect("the cluster log is unaffected");
+    let head = store.head(LOG).expect("should be present");
+    drop(store);
+    let store = open(dir.path(), &[head]).expect("opens after a restart");
+    assert!(store.head(LOG).is_some_and(|head| head.size >= 3));
+}
+
+#[tokio::test]
+async fn full_disk_fails_writes_then_recovers() {
+    let dir = tempfile::tempdir().expect("temp dir");
+    let (store, _, plan) = open_faulty(dir.path(), u64::MAX);
+    fill(&store, 0, 3).await;
+    assert_eq!(store.reserve_left_bytes(), RESERVE_BYTES);
+    plan.write_failures.store(1, Ordering::SeqCst);
+    fill(&store, 3, 1).await;
+    assert_eq!(store.reserve_left_bytes(), RESERVE_BYTES / 2, "part of the reserve was released");
+    plan.write_failures.store(3, Ordering::SeqCst);
+    for _ in 0..2 {
+        let error = store.append(event(9)).await.expect_err("disk is full");
+        assert!(error.reason.contains("write failed"), "{error}");
+    }
+    assert_eq!(store.reserve_left_bytes(), 0, "the reserve is exhausted before a write is refused");
+    fill(&store, 4, 4).await;
+    let head = store.head(LOG).expect("should be present");
+    assert!(verify(&store, LOG, Vec::new()).await.expect("reads").is_valid());
+    drop(store);
+    assert_eq!(open(dir.path(), &[head]).expect("opens").head(LOG), Some(head));
+}
+
+#[tokio::test]
+async fn failed_truncation_disables_log() {
+    let dir = tempfile::tempdir().expect("temp dir");
+    let (store, _, plan) = open_faulty(dir.path(), u64::MAX);
+    fill(&store, 0, 3).await;
+    // If the truncation fails, the reserve is not used.
+    plan.write_failures.store(1, Ordering::SeqCst);
+    plan.truncate_failures.store(1, Ordering::SeqCst);
+    store.append(event(3)).await.expect_err("write and truncation fail");
+    store.append(event(3)).await.expect_err("the log is disabled");
+    let head = store.head(LOG).expect("should be present");
+    drop(store);
+    let store = open(dir.path(), &[head]).expect("the partial write is truncated at the next start");
+    fill(&store, 3, 1).await;
+}
+
+#[tokio::test]
+async fn failed_rotation_continues_in_current_segment() {
+    let dir = tempfile::tempdir().expect("temp dir");
+    let (store, _, plan) = open_faulty(dir.path(), 1_000);
+    plan.create_failures.store(20, Ordering::SeqCst);
+    fill(&store, 0, 20).await;
+    assert_eq!(files(dir.path()).len(), 1);
+    fill(&store, 20, 20).await;
+    assert!(files(dir.path()).len() > 1, "a new segment is created once there is space");
+    let head = store.head(LOG).expect("should be present");
+    assert!(verify(&store, LOG, Vec::new()).await.expect("reads").is_valid());
+    drop(store);
+    assert_eq!(open_small(dir.path(), &[head], 1_000).expect("opens").head(LOG), Some(head));
+}
+
+/// Manual test: `mount -t tmpfs -o size=4m tmpfs DIR`, then run with `--ignored` and `CHANCERY_SMALL_DISK=DIR`.
+#[tokio::test]
+#[ignore = "needs a file system of 4 MiB, mounted at CHANCERY_SMALL_DISK"]
+async fn real_full_disk_exhausts_reserve_then_recovers() {
+    let disk = std::env::var("CHANCERY_SMALL_DISK").expect("CHANCERY_SMALL_DISK is set to the mount point");
+    let dir = tempfile::tempdir_in(&disk).expect("temp dir");
+    let filler = dir.path().join("filler");
+    std::fs::write(&filler, vec![0; 512 * 1_024]).expect("fills");
+    let store = AuditStore::open(dir.path(), NODE, &[], Some(RESERVE_BYTES)).expect("opens");
+    assert_eq!(store.reserve_left_bytes(), RESERVE_BYTES);
+    let long = Text::sanitize(&"x".repeat(2_000));
+    let mut recorded = 0;
+    while store.append(Event { resource: long.clone(), ..event(0) }).await.is_ok() {
+        recorded += 1;
+        assert!(recorded < 4_000, "the disk never filled up");
+    }
+    assert_eq!(store.reserve_left_bytes(), 0, "the reserve is exhausted before a write is refused");
+    assert!(recorded * 2_000 > RESERVE_BYTES, "only {recorded} records were written");
+    std::fs::remove_file(filler).expect("frees space");
+    store.append(event(0)).await.expect("the log recovers without a restart");
+    let head = store.head(LOG).expect("should be present");
+    assert_eq!(head.size, recorded + 1);
+    assert!(verify(&store, LOG, Vec::new()).await.expect("reads").is_valid());
+    drop(store);
+    assert_eq!(open(dir.path(), &[head]).expect("opens").head(LOG), Some(head));
+}

@@ -1,0 +1,236 @@
+//! The CRLs of the certificate issuers. Every node with a lease signs them from its own state, and caches them until
+//! their contents change (`docs/spec/pki.md`).
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use bytes::Bytes;
+use ca::pki::{self, CrlContents, RevokedCertificate};
+use kernel::common::clock::ClockReading;
+use kernel::common::errors::log_internal;
+use kernel::keystore::certificate_issuers;
+use kernel::keystore::keyring::Keyring;
+use kernel::node::unsealed::UnsealedNode;
+use state::State;
+use state::rows::{CertificateIssuer, CertificateIssuerVersion};
+use tokio::sync::Mutex;
+use types::limits::{CRL_EXPIRED_RETENTION, CRL_MEMORY_BYTES_MAX, CRL_PERIOD, SVID_BACKDATE};
+use types::{CertificateIssuerName, Reason, Refusal, Revision, SpkiHash, Time};
+
+/// The latest CRL of each issuer key.
+#[derive(Debug, Default)]
+pub(crate) struct CrlCache {
+    latest: Arc<Mutex<BTreeMap<SpkiHash, Crl>>>,
+    memory: CrlMemory,
+}
+
+/// The signed CRL of one issuer version.
+#[derive(Clone, Debug)]
+pub(crate) struct Crl {
+    pub(crate) version: u32,
+    pub(crate) der: Bytes,
+    pub(crate) pem: Bytes,
+    number: u128,
+}
+
+/// Returns the CRL of one version of an issuer, or of every version that has a chain, ordered by version.
+///
+/// # Errors
+/// Fails without a lease, because the node may then have missed a revocation. Returns `NotFound` if the issuer does not
+/// exist, or no such version has a chain.
+pub(crate) async fn current(
+    unsealed: &UnsealedNode,
+    name: &CertificateIssuerName,
+    version: Option<u32>,
+) -> Result<Vec<Crl>, Refusal> {
+    let mut cache = Arc::clone(&unsealed.local::<CrlCache>().latest).lock_owned().await;
+    unsealed.lease.check(ClockReading::now())?;
+    let (state, now) = (unsealed.state(), unsealed.clock_monitor.corrected_now());
+    let cached: Option<Vec<Crl>> = {
+        let (issuer, versions) = select(&state, name, version)?;
+        let number = CrlId::of(issuer, now).number;
+        let lookup =
+            |row: &CertificateIssuerVersion| cache.get(&row.key.id).filter(|crl| crl.number == number).cloned();
+        versions.into_iter().map(|(_, row)| lookup(row)).collect()
+    };
+    if let Some(crls) = cached {
+        return Ok(crls);
+    }
+    // The signing task holds the lock even if the caller disconnects, so repeated requests sign each CRL only once.
+    let (keyring, memory, name) =
+        (Arc::clone(&unsealed.keyring), unsealed.local::<CrlCache>().memory.clone(), name.clone());
+    let refresh = move || -> Result<Vec<Crl>, Refusal> {
+        cache.retain(|key, _| state.certificate_issuer_key(key).is_some());
+        let (issuer, versions) = select(&state, &name, version)?;
+        let mut crls = Vec::new();
+        for (version, row) in versions {
+            let crl = match cache.get(&row.key.id) {
+                Some(crl) if crl.number == CrlId::of(issuer, now).number => crl.clone(),
+                _ => sign(&keyring, &memory, &state, issuer, (version, row), now)?,
+            };
+            cache.insert(row.key.id, crl.clone());
+            crls.push(crl);
+        }
+        Ok(crls)
+    };
+    tokio::task::spawn_blocking(refresh).await.map_err(log_internal)?
+}
+
+/// Counts the memory of CRLs. A client that stops reading keeps its CRL in memory, and each revocation causes a new
+/// CRL, so the cache alone does not bound it.
+#[derive(Clone, Debug, Default)]
+struct CrlMemory(Arc<AtomicUsize>);
+
+/// Bytes that count toward a [`CrlMemory`] until they are dropped.
+struct CountedBytes(Vec<u8>, CrlMemory);
+
+impl CrlMemory {
+    fn count(&self, bytes: Vec<u8>) -> Bytes {
+        self.0.fetch_add(bytes.len(), Ordering::Relaxed);
+        Bytes::from_owner(CountedBytes(bytes, self.clone()))
+    }
+
+    fn used(&self) -> usize {
+        self.0.load(Ordering::Relaxed)
+    }
+}
+
+impl AsRef<[u8]> for CountedBytes {
+    fn as_ref(&self) -> &[u8] {
+        &self.0
+    }
+}
+
+impl Drop for CountedBytes {
+    fn drop(&mut self) {
+        let Self(bytes, memory) = self;
+        memory.0.fetch_sub(bytes.len(), Ordering::Relaxed);
+    }
+}
+
+/// The fields that identify an issuer's CRLs. Nodes with the same state compute the same ones throughout a period.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+struct CrlId {
+    this_update: Time,
+    number: u128,
+}
+
+impl CrlId {
+    fn of(issuer: &CertificateIssuer, now: Time) -> Self {
+        let revocation_count = issuer.versions.values().map(|row| row.revocation_count).sum::<u64>();
+        let last_revoked = issuer.versions.values().filter_map(|row| row.last_revoked).max();
+        Self::new(issuer.revision, revocation_count, last_revoked, now)
+    }
+
+    fn new(revision: Revision, revocation_count: u64, last_revoked: Option<Time>, now: Time) -> Self {
+        // A period is used only once it has also begun for clients whose clocks are slow.
+        let period_start = Time(now.before(SVID_BACKDATE).0 / CRL_PERIOD.0 * CRL_PERIOD.0);
+        // A revocation is backdated for the same clients. Its time is in the future if cluster time was reset since.
+        let last_revoked = last_revoked.map(|at| at.before(SVID_BACKDATE)).filter(|at| *at <= now);
+        let this_update = period_start.max(last_revoked.unwrap_or(Time::EPOCH));
+        // 40 bits of seconds, 56 of revision and 32 of count. The count decreases only with a new revision.
+        let seconds = u128::from(this_update.as_unix_seconds());
+        Self { this_update, number: (seconds << 88) | (u128::from(revision.0) << 32) | u128::from(revocation_count) }
+    }
+}
+
+type Version<'a> = (u32, &'a CertificateIssuerVersion);
+
+fn select<'a>(
+    state: &'a State,
+    name: &CertificateIssuerName,
+    version: Option<u32>,
+) -> Result<(&'a CertificateIssuer, Vec<Version<'a>>), Refusal> {
+    let issuer = state.certificate_issuer(name).ok_or_else(|| Refusal::not_found("certificate issuer", name))?;
+    let all = issuer.versions.iter().map(|(number, row)| (*number, row));
+    let versions: Vec<Version<'a>> =
+        all.filter(|(number, row)| row.chain.is_some() && version.is_none_or(|wanted| wanted == *number)).collect();
+    if versions.is_empty() {
+        let message = format!("certificate issuer `{name}` has no such CRL: a version has one once it has a chain");
+        return Err(Refusal::new(Reason::NotFound, message));
+    }
+    Ok((issuer, versions))
+}
+
+fn sign(
+    keyring: &Keyring,
+    memory: &CrlMemory,
+    state: &State,
+    issuer: &CertificateIssuer,
+    (version, row): Version<'_>,
+    now: Time,
+) -> Result<Crl, Refusal> {
+    if memory.used() > CRL_MEMORY_BYTES_MAX {
+        let message = "unfinished downloads of CRLs use too much memory on this node: try another node";
+        return Err(Refusal::new(Reason::LimitExceeded, message));
+    }
+    let CrlId { this_update, number } = CrlId::of(issuer, now);
+    // A CRL covers all certificates with its issuer name, whichever key signed them (RFC 5280 §5). A client may
+    // therefore check a certificate with the CRL of another version.
+    let since = this_update.before(CRL_EXPIRED_RETENTION);
+    let listed = issuer.versions.values().flat_map(|version| state.revoked_certificates(&version.key.id, since));
+    let revoked = listed.filter_map(|(serial, certificate)| {
+        let revocation = certificate.revocation?;
+        // Java ignores an entry until its date.
+        let revoked_at = revocation.at.before(SVID_BACKDATE).min(this_update);
+        Some(RevokedCertificate { serial, revoked_at, reason: revocation.reason })
+    });
+    let next_update = this_update.after(issuer.settings.crl_lifetime);
+    let contents = CrlContents { number, this_update, next_update, revoked: revoked.collect() };
+    let chain = row.chain.as_ref().ok_or_else(|| log_internal("a pending issuer version has no CRL"))?;
+    let key = certificate_issuers::load(keyring, state, &row.key)?;
+    let der = pki::sign_crl(&key, chain, &contents).map_err(log_internal)?;
+    let pem = memory.count(pki::crl_pem(&der).into_bytes());
+    Ok(Crl { version, der: memory.count(der), pem, number })
+}
+
+#[cfg(test)]
+mod tests {
+    use types::Millis;
+
+    use super::*;
+
+    const PERIOD_START: Time = Time(2_000_000 * CRL_PERIOD.0);
+
+    #[test]
+    fn nodes_agree_throughout_a_period() {
+        let at = |now: Time| CrlId::new(Revision(7), 0, None, now);
+        let first = PERIOD_START.after(SVID_BACKDATE);
+        assert_eq!(at(first).this_update, PERIOD_START);
+        assert_eq!(at(first), at(first.after(CRL_PERIOD).before(Millis(1))));
+        assert_eq!(at(first.before(Millis(1))).this_update, PERIOD_START.before(CRL_PERIOD));
+    }
+
+    #[test]
+    fn number_grows_with_every_change() {
+        let now = PERIOD_START.after(Millis::from_secs(300));
+        let ids = [
+            CrlId::new(Revision(7), 0, None, now),
+            CrlId::new(Revision(7), 1, Some(now), now),
+            CrlId::new(Revision(7), 2, Some(now), now),
+            CrlId::new(Revision(1 << 52), 2, Some(now), now),
+            CrlId::new(Revision(1 << 52), 2, Some(now), now.after(CRL_PERIOD)),
+        ];
+        assert!(ids.is_sorted_by(|a, b| a.number < b.number && a.this_update <= b.this_update));
+        assert_eq!(ids[1].this_update, now.before(SVID_BACKDATE));
+    }
+
+    #[test]
+    fn revocation_in_the_future_does_not_postdate_the_crl() {
+        let now = PERIOD_START.after(Millis::from_secs(300));
+        let id = CrlId::new(Revision(7), 1, Some(now.after(Millis::from_days(60))), now);
+        assert_eq!(id.this_update, PERIOD_START);
+    }
+
+    #[test]
+    fn crl_counts_until_its_last_download_ends() {
+        let memory = CrlMemory::default();
+        let cached = memory.count(vec![0; 100]);
+        let download = cached.slice(99..);
+        drop(cached);
+        assert_eq!(memory.used(), 100);
+        drop(download);
+        assert_eq!(memory.used(), 0);
+    }
+}

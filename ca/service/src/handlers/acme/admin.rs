@@ -1,0 +1,165 @@
+//! The `AcmeService` methods with which admins manage ACME keys and accounts.
+
+use audit::Detail;
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use ca::DnsName;
+use ca::acme::{AcmePath, Resource};
+use kernel::common::resource_name;
+use kernel::node::unsealed::{StateView, effective_time};
+use kernel::pipeline::authn::Caller;
+use kernel::pipeline::mutation::{Mutation, MutationContext};
+use kernel::pipeline::query::{Query, QueryContext, trim};
+use kernel::pipeline::target::Target;
+use kernel::request_fields;
+use kernel::wire::filter::list_page;
+use kernel::wire::{page, time};
+use proto::ca::v1 as wire;
+use state::rows::{AcmeKey, AcmeKeySettings};
+use state::{AcmeCommand, Command, Reply};
+use types::limits::{ACME_KEY_SUFFIXES_MAX, ACME_KEY_TTL_DEFAULT};
+use types::{AcmeAccountId, AcmeKeyId, Action, NamespaceName, Refusal};
+
+use super::{derive_id, key_secret, resources};
+use crate::CaFeature;
+
+impl Mutation<CaFeature> for wire::CreateAcmeKeyRequest {
+    const ACTION: Action = Action::CreateAcmeKey;
+    type Output = wire::CreateAcmeKeyResponse;
+    request_fields!(dry);
+
+    fn trim(&mut self) {
+        trim(&mut self.dns_suffixes, ACME_KEY_SUFFIXES_MAX);
+    }
+
+    fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
+        resource_name::certificate_profile(&self.profile).map(|(namespace, _)| Target::Namespace(namespace))
+    }
+
+    fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
+        let (namespace, profile) = resource_name::certificate_profile(&self.profile)?;
+        let ttl = self.ttl.as_ref().map(|ttl| time::parse_duration("ttl", ttl)).transpose()?;
+        let settings = AcmeKeySettings {
+            profile,
+            dns_suffixes: self.dns_suffixes.iter().map(|suffix| DnsName::parse(suffix)).collect::<Result<_, _>>()?,
+            max_accounts: self.max_accounts.max(1),
+            expires: effective_time(context.state).after(ttl.unwrap_or(ACME_KEY_TTL_DEFAULT)),
+        };
+        Ok(Command::Acme(AcmeCommand::CreateKey { namespace, id: new_key_id(context), settings }))
+    }
+
+    fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<Self::Output, Refusal> {
+        let ((namespace, profile), id) = (resource_name::certificate_profile(&self.profile)?, new_key_id(context));
+        let row = context.state.acme_key(&namespace, id).ok_or_else(|| Refusal::not_found("ACME key", &id))?;
+        let hmac_key = if self.validate_only {
+            String::new()
+        } else {
+            URL_SAFE_NO_PAD.encode(key_secret(context.keyring, context.state, &namespace, id)?.expose())
+        };
+        let key = Some(to_wire(&namespace, id, row));
+        let directory_path = AcmePath { namespace, profile, resource: Resource::Directory }.to_string();
+        Ok(wire::CreateAcmeKeyResponse { key, key_id: id.to_hex(), hmac_key, directory_path })
+    }
+}
+
+impl Mutation<CaFeature> for wire::DeleteAcmeKeyRequest {
+    const ACTION: Action = Action::DeleteAcmeKey;
+    type Output = wire::DeleteAcmeKeyResponse;
+    request_fields!(dry);
+
+    fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
+        resource_name::acme_key(&self.name).map(|(namespace, _)| Target::Namespace(namespace))
+    }
+
+    fn command(&self, _context: &MutationContext<'_>) -> Result<Command, Refusal> {
+        let (namespace, id) = resource_name::acme_key(&self.name)?;
+        Ok(Command::Acme(AcmeCommand::DeleteKey { namespace, id }))
+    }
+
+    fn response(&self, _context: &MutationContext<'_>, _reply: &Reply) -> Result<Self::Output, Refusal> {
+        Ok(wire::DeleteAcmeKeyResponse {})
+    }
+}
+
+impl Mutation<CaFeature> for wire::DeactivateAcmeAccountRequest {
+    const ACTION: Action = Action::DeactivateAcmeAccount;
+    type Output = wire::AcmeAccount;
+    request_fields!(dry);
+
+    fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
+        resource_name::acme_account(&self.name).map(|(namespace, _)| Target::Namespace(namespace))
+    }
+
+    fn command(&self, _context: &MutationContext<'_>) -> Result<Command, Refusal> {
+        let (namespace, id) = resource_name::acme_account(&self.name)?;
+        Ok(Command::Acme(AcmeCommand::RevokeAccount { namespace, id }))
+    }
+
+    fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<Self::Output, Refusal> {
+        let (namespace, id) = resource_name::acme_account(&self.name)?;
+        let row = context.state.acme_account(&namespace, id).ok_or_else(|| Refusal::not_found("ACME account", &id))?;
+        Ok(resources::account(&namespace, id, row))
+    }
+}
+
+impl Query<CaFeature> for wire::ListAcmeKeysRequest {
+    const ACTION: Action = Action::ListAcmeKeys;
+    type Output = wire::ListAcmeKeysResponse;
+
+    fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
+        resource_name::namespace(&self.parent).map(Target::Namespace)
+    }
+
+    async fn execute(self, context: &QueryContext<'_>) -> Result<(Self::Output, Detail), Refusal> {
+        let namespace = context.target.namespace()?;
+        context.state.namespace(namespace).ok_or_else(|| Refusal::not_found("namespace", namespace))?;
+        let (after, size) = (page::parse_token(&self.page_token, AcmeKeyId::from_hex)?, page::size(self.page_size)?);
+        let result = list_page((&self.filter, "chancery.ca.v1.AcmeKey"), size, after, |after, size| {
+            context.state.acme_keys(namespace, after, size).map(|(id, row)| to_wire(namespace, id, row))
+        })?;
+        let detail = Detail::new().count("items", result.items.len() as u64);
+        Ok((wire::ListAcmeKeysResponse { keys: result.items, next_page_token: page::token(result.next) }, detail))
+    }
+}
+
+impl Query<CaFeature> for wire::ListAcmeAccountsRequest {
+    const ACTION: Action = Action::ListAcmeAccounts;
+    type Output = wire::ListAcmeAccountsResponse;
+
+    fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
+        resource_name::namespace(&self.parent).map(Target::Namespace)
+    }
+
+    async fn execute(self, context: &QueryContext<'_>) -> Result<(Self::Output, Detail), Refusal> {
+        let namespace = context.target.namespace()?;
+        context.state.namespace(namespace).ok_or_else(|| Refusal::not_found("namespace", namespace))?;
+        let (after, size) =
+            (page::parse_token(&self.page_token, AcmeAccountId::from_hex)?, page::size(self.page_size)?);
+        let result = list_page((&self.filter, "chancery.ca.v1.AcmeAccount"), size, after, |after, size| {
+            context.state.acme_accounts(namespace, after, size).map(|(id, row)| resources::account(namespace, id, row))
+        })?;
+        let detail = Detail::new().count("items", result.items.len() as u64);
+        Ok((
+            wire::ListAcmeAccountsResponse { accounts: result.items, next_page_token: page::token(result.next) },
+            detail,
+        ))
+    }
+}
+
+/// The ID depends on the caller, so that no other caller can create a key with the same ID and secret.
+fn new_key_id(context: &MutationContext<'_>) -> AcmeKeyId {
+    AcmeKeyId(derive_id(&context.caller.principal.to_string(), context.request_id))
+}
+
+fn to_wire(namespace: &NamespaceName, id: AcmeKeyId, row: &AcmeKey) -> wire::AcmeKey {
+    wire::AcmeKey {
+        name: format!("namespaces/{namespace}/acmeKeys/{id}"),
+        profile: format!("namespaces/{namespace}/certificateProfiles/{}", row.settings.profile),
+        dns_suffixes: row.settings.dns_suffixes.iter().map(ToString::to_string).collect(),
+        max_accounts: row.settings.max_accounts,
+        account_count: row.account_count,
+        expire_time: time::timestamp(row.settings.expires),
+        created_by: row.actor.to_string(),
+        create_time: time::timestamp(row.created),
+    }
+}

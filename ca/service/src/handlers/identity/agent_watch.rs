@@ -1,0 +1,185 @@
+//! Builds an agent's `AgentWatch` stream: the entries it serves, the trust bundles and the revocations. The cost of an
+//! update depends on the size of the change, not on the number of entries or agents.
+
+use std::collections::BTreeSet;
+
+use kernel::node::unsealed::effective_time;
+use kernel::pipeline::authn::Caller;
+use kernel::pipeline::watch_stream::StreamEnd;
+use proto::ca::v1 as wire;
+use state::{DeliveryDiff, DeliverySnapshot, State};
+use types::{AgentName, EntryName, NamespaceName, Reason, Refusal};
+
+use crate::handlers::identity::update_builder::UpdateBuilder;
+use crate::wire::identity as ca;
+
+/// The state of one agent's `AgentWatch` stream.
+pub(super) struct AgentWatch {
+    agent: AgentName,
+    caller: Caller,
+    supports_path_prefixes: bool,
+    last_sent: Option<SentState>,
+}
+
+/// The state most recently sent to an agent.
+struct SentState {
+    bundle_sequence: u64,
+    deliveries: DeliverySnapshot,
+}
+
+impl AgentWatch {
+    pub(super) fn new(agent: AgentName, caller: Caller, supports_path_prefixes: bool) -> Self {
+        Self { agent, caller, supports_path_prefixes, last_sent: None }
+    }
+
+    /// Returns the messages to send for `state`: a full snapshot on the first call, then only the changes, which may be
+    /// none.
+    ///
+    /// # Errors
+    /// Fails if the agent's credential is no longer valid. A banned or evicted agent first receives an empty entry
+    /// list, so that it stops serving SVIDs. An agent that has expired or was replaced by another key keeps its cached
+    /// entries.
+    pub(super) fn next_messages(
+        &mut self,
+        state: &State,
+    ) -> Result<Vec<wire::WatchResponse>, StreamEnd<wire::WatchResponse>> {
+        // Look up by key, because another agent may have enrolled under the same name.
+        let current_principal = self.caller.spki.map(|spki| state.principal_by_spki(&spki, effective_time(state)));
+        if !matches!(&current_principal, Some(Ok(principal)) if *principal == self.caller.principal) {
+            tracing::info!(agent = %self.agent, ?current_principal, "closed an agent's watch stream");
+            let refusal = Refusal::new(Reason::CredentialRejected, "the credential was revoked or has expired");
+            let is_revoked = state.agent(&self.agent).is_some_and(|agent| agent.revoked.is_some());
+            if !is_revoked || self.last_sent.is_none() {
+                return Err(refusal.into());
+            }
+            let empty_snapshot = wire::WatchResponse { revision: state.index(), ..wire::WatchResponse::default() };
+            return Err(StreamEnd { final_messages: vec![empty_snapshot], refusal });
+        }
+        let mut messages = messages(state, &self.agent, self.last_sent.as_ref())?;
+        if !self.supports_path_prefixes {
+            withhold_prefixed_identities(&mut messages);
+        }
+        self.last_sent = Some(SentState {
+            bundle_sequence: state.bundle_sequence(),
+            deliveries: state.delivery_snapshot(&self.agent),
+        });
+        Ok(messages)
+    }
+}
+
+fn messages(state: &State, agent: &AgentName, sent: Option<&SentState>) -> Result<Vec<wire::WatchResponse>, Refusal> {
+    let difference = sent.map_or(DeliveryDiff::Full, |sent| state.delivery_diff(&sent.deliveries));
+    let bundle_changed = sent.is_none_or(|sent| sent.bundle_sequence != state.bundle_sequence());
+    let bundle = if bundle_changed { Some(crate::handlers::identity::authorities::bundle(state)?) } else { None };
+    let is_incremental = matches!(difference, DeliveryDiff::Entries(_));
+    let replace_trust = !is_incremental || sent.is_none_or(|sent| state.trust_changed_since(&sent.deliveries));
+    let mut parts = UpdateBuilder::default();
+    match difference {
+        DeliveryDiff::Entries(entries) if entries.is_empty() && bundle.is_none() && !replace_trust => {
+            return Ok(Vec::new());
+        }
+        DeliveryDiff::Entries(entries) => {
+            for (namespace, name, entry) in entries {
+                match entry {
+                    Some(entry) => parts.push_entry(entry_for_agent(state, namespace, name, entry)),
+                    None => parts.push_removed(format!("namespaces/{namespace}/entries/{name}")),
+                }
+            }
+        }
+        DeliveryDiff::Full => {
+            for (namespace, name, entry) in state.entries_delivered_by(agent) {
+                parts.push_entry(entry_for_agent(state, namespace, name, entry));
+            }
+        }
+    }
+    if replace_trust {
+        add_trust_data(state, agent, &mut parts);
+    }
+    let mut messages = parts.finish();
+    for message in &mut messages {
+        (message.revision, message.incremental, message.trust_replaced) =
+            (state.index(), is_incremental, replace_trust);
+    }
+    if let Some(last) = messages.last_mut() {
+        last.bundle = bundle;
+        if replace_trust {
+            let own = state.path_prefixes().iter().filter(|(_, namespace)| state.may_deliver(agent, namespace));
+            last.path_prefixes = own.map(|(prefix, namespace)| (prefix.clone(), namespace.to_string())).collect();
+        }
+        if sent.is_none() {
+            let admission = state.agent(agent).and_then(|row| row.admission.as_ref());
+            let values = admission.into_iter().flat_map(|admission| &admission.values);
+            last.node_selectors = values.map(|(variable, value)| format!("node:{variable}:{value}")).collect();
+        }
+    }
+    Ok(messages)
+}
+
+/// Adapts an update for an older agent, which ignores revocations under path prefixes. The agent gets no entries under
+/// them. If a revocation may apply to such an ID, the agent also gets a revocation that it cannot parse, which makes it
+/// refuse to validate JWT-SVIDs.
+fn withhold_prefixed_identities(messages: &mut [wire::WatchResponse]) {
+    let prefixes = messages.last_mut().map(|last| std::mem::take(&mut last.path_prefixes)).unwrap_or_default();
+    let parents: BTreeSet<String> = prefixes.values().map(|namespace| format!("namespaces/{namespace}")).collect();
+    for message in messages {
+        let withheld = message.entries.extract_if(.., |entry| !entry.path.starts_with("/ns/"));
+        message.removed_entries.extend(withheld.map(|entry| entry.name));
+        let may_be_prefixed = |revocation: &wire::Revocation| {
+            parents.contains(&revocation.parent) && revocation.spiffe_id.split('/').nth(3) != Some("ns")
+        };
+        if message.revocations.iter().any(may_be_prefixed) {
+            message.revocations.push(wire::Revocation::default());
+        }
+    }
+}
+
+fn add_trust_data(state: &State, agent: &AgentName, parts: &mut UpdateBuilder) {
+    for (namespace, subject, row) in state.revocations_for_agent(agent) {
+        // The principal and the reason are for operators; agents do not need them.
+        let revocation = ca::revocation(namespace, subject, row);
+        parts.push_revocation(wire::Revocation { principal: String::new(), reason: String::new(), ..revocation });
+    }
+    for (namespace, id) in state.response_quarantines_for_agent(agent) {
+        let (parent, spiffe_id) = (format!("namespaces/{namespace}"), id.to_string());
+        parts.push_revocation(wire::Revocation { parent, spiffe_id, quarantined: true, ..wire::Revocation::default() });
+    }
+    for (trust_domain, row) in state.federations().filter(|(_, row)| !row.document.is_empty()) {
+        let (trust_domain, document) = (trust_domain.to_string(), row.document.clone());
+        parts.push_foreign_bundle(wire::FederatedBundle { trust_domain, document });
+    }
+}
+
+/// Converts an entry for an agent: adds the namespace's selectors and drops the labels.
+fn entry_for_agent(state: &State, namespace: &NamespaceName, name: &EntryName, entry: &::ca::Entry) -> wire::Entry {
+    let mut entry = ca::entry(state, namespace, name, entry);
+    let namespace_selectors = state.namespace(namespace).map(|row| row.settings.selectors.as_slice());
+    entry.selectors.extend_from_slice(namespace_selectors.unwrap_or_default());
+    // Labels are only for operators.
+    entry.labels.clear();
+    entry
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn old_agent_fails_closed_under_path_prefixes() {
+        let entry = |path: &str| wire::Entry { name: path.to_owned(), path: path.to_owned(), ..wire::Entry::default() };
+        for (revoked, is_unparsable) in [("spiffe://td/billing/api", true), ("", true), ("spiffe://td/ns/pay/a", false)]
+        {
+            let (parent, spiffe_id) = ("namespaces/pay".to_owned(), revoked.to_owned());
+            let mut messages = [wire::WatchResponse {
+                entries: vec![entry("/ns/pay/a"), entry("/billing/api")],
+                revocations: vec![wire::Revocation { parent, spiffe_id, ..wire::Revocation::default() }],
+                path_prefixes: [("/billing".to_owned(), "pay".to_owned())].into(),
+                ..wire::WatchResponse::default()
+            }];
+            withhold_prefixed_identities(&mut messages);
+            let [message] = messages;
+            assert_eq!(message.entries, [entry("/ns/pay/a")]);
+            assert_eq!(message.removed_entries, ["/billing/api"]);
+            assert_eq!(message.revocations.contains(&wire::Revocation::default()), is_unparsable, "{revoked}");
+        }
+    }
+}

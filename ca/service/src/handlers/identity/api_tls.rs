@@ -1,0 +1,111 @@
+//! Operations on the API root and the extra API names. The RPCs belong to `AuthorityService`.
+
+use audit::Detail;
+use kernel::common::clock;
+use kernel::keystore::api_root;
+use kernel::node::unsealed::StateView;
+use kernel::pipeline::authn::Caller;
+use kernel::pipeline::mutation::Mutation;
+use kernel::pipeline::query::{Query, trim};
+use kernel::pipeline::target::Target;
+use kernel::pipeline::{mutation, query};
+use kernel::request_fields;
+use kernel::wire::time::timestamp;
+use proto::ca::v1 as wire;
+use state::rows::ApiRoot;
+use state::{ApiTlsCommand, Command, Reply, State};
+use types::limits::API_NAMES_MAX;
+use types::{Action, Reason, Refusal, SpkiHash};
+
+use crate::CaFeature;
+
+impl Query<CaFeature> for wire::GetApiTlsRequest {
+    const ACTION: Action = Action::GetApiTls;
+    type Output = wire::ApiTls;
+
+    fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
+        Ok(Target::Cluster)
+    }
+
+    async fn execute(self, context: &query::QueryContext<'_>) -> Result<(wire::ApiTls, Detail), Refusal> {
+        Ok((api_tls_response(&context.state)?, Detail::new()))
+    }
+}
+
+impl Mutation<CaFeature> for wire::PrepareApiRootRequest {
+    const ACTION: Action = Action::PrepareApiRoot;
+    type Output = wire::ApiTls;
+    request_fields!(dry);
+
+    fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
+        Ok(Target::Cluster)
+    }
+
+    fn command(&self, context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
+        let root = api_root::generate(context.keyring, context.state, clock::now())?;
+        Ok(Command::ApiTls(ApiTlsCommand::Prepare(root)))
+    }
+
+    fn response(&self, context: &mutation::MutationContext<'_>, _reply: &Reply) -> Result<wire::ApiTls, Refusal> {
+        api_tls_response(context.state)
+    }
+}
+
+impl Mutation<CaFeature> for wire::ActivateApiRootRequest {
+    const ACTION: Action = Action::ActivateApiRoot;
+    type Output = wire::ApiTls;
+    request_fields!(dry);
+
+    fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
+        Ok(Target::Cluster)
+    }
+
+    fn command(&self, _context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
+        let id = SpkiHash::from_hex(&self.id.to_ascii_lowercase()).ok_or_else(|| {
+            let message = "`id` must be the 64 hexadecimal digits that `chancery ca root describe` shows";
+            Refusal::new(Reason::InvalidArgument, message)
+        })?;
+        Ok(Command::ApiTls(ApiTlsCommand::Activate(id)))
+    }
+
+    fn response(&self, context: &mutation::MutationContext<'_>, _reply: &Reply) -> Result<wire::ApiTls, Refusal> {
+        api_tls_response(context.state)
+    }
+}
+
+impl Mutation<CaFeature> for wire::SetApiNamesRequest {
+    const ACTION: Action = Action::SetApiNames;
+    type Output = wire::ApiTls;
+    request_fields!(dry);
+
+    fn trim(&mut self) {
+        trim(&mut self.names, API_NAMES_MAX);
+    }
+
+    fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
+        Ok(Target::Cluster)
+    }
+
+    fn command(&self, _context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
+        Ok(Command::ApiTls(ApiTlsCommand::SetNames(self.names.clone())))
+    }
+
+    fn response(&self, context: &mutation::MutationContext<'_>, _reply: &Reply) -> Result<wire::ApiTls, Refusal> {
+        api_tls_response(context.state)
+    }
+}
+
+fn api_tls_response(state: &State) -> Result<wire::ApiTls, Refusal> {
+    let missing = || Refusal::new(Reason::NoAuthority, "the cluster has no API root yet: try again in a moment");
+    let tls = state.api_tls().ok_or_else(missing)?;
+    let to_wire = |root: &ApiRoot| wire::ApiRoot {
+        id: root.id.to_hex(),
+        certificate: root.certificate.clone(),
+        expire_time: timestamp(root.not_after),
+    };
+    Ok(wire::ApiTls {
+        active_root: Some(to_wire(&tls.active)),
+        prepared_root: tls.prepared.as_ref().map(to_wire),
+        names: tls.names.iter().cloned().collect(),
+    })
+}

@@ -1,0 +1,132 @@
+//! `BundleService` and `AuthorityService`: serve the trust bundle and manage each voter's certificate authority.
+
+use ::ca::{Authority, AuthorityState};
+use audit::Detail;
+use kernel::common::resource_name;
+use kernel::node::unsealed::{StateView, effective_time};
+use kernel::pipeline::authn::Caller;
+use kernel::pipeline::mutation::Mutation;
+use kernel::pipeline::query::{Consistency, Query};
+use kernel::pipeline::target::Target;
+use kernel::pipeline::{mutation, query};
+use kernel::request_fields;
+use kernel::wire::time::duration;
+use proto::ca::v1 as wire;
+use state::{AuthorityCommand, Command, Reply, State};
+use types::{Action, Reason, Refusal};
+
+use crate::CaFeature;
+use crate::wire::identity as ca;
+
+/// Returns the bundle of the cluster's own trust domain in wire form.
+///
+/// # Errors
+/// Fails if the cluster is not initialized or a root has an unsupported key type.
+pub(crate) fn bundle(state: &State) -> Result<wire::Bundle, Refusal> {
+    let bundle =
+        state.bundle().ok_or_else(|| Refusal::new(Reason::NotInitialized, "the cluster is not initialized"))?;
+    let document = bundle.to_json().map_err(|error| {
+        tracing::error!(%error, "cannot serialize the trust bundle");
+        Refusal::new(Reason::Internal, "cannot serialize the trust bundle")
+    })?;
+    let matching =
+        |predicate: fn(&Authority) -> bool| state.authorities().filter(move |authority| predicate(authority));
+    let tainted = || matching(|authority| authority.state == AuthorityState::Tainted);
+    Ok(wire::Bundle {
+        trust_domain: bundle.trust_domain.to_string(),
+        sequence: bundle.sequence,
+        refresh_hint: Some(duration(bundle.refresh_hint)),
+        x509_authorities: bundle.roots,
+        jwt_authorities: matching(Authority::is_in_bundle).map(|authority| authority.jwt_key.clone()).collect(),
+        tainted_x509_authorities: tainted().map(|authority| authority.certificate.clone()).collect(),
+        tainted_jwt_authorities: tainted().map(|authority| authority.jwt_key.clone()).collect(),
+        document,
+    })
+}
+
+impl Query<CaFeature> for wire::GetBundleRequest {
+    const ACTION: Action = Action::GetBundle;
+    const CONSISTENCY: Consistency = Consistency::Local;
+    type Output = wire::Bundle;
+
+    fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
+        Ok(Target::Cluster)
+    }
+
+    async fn execute(self, context: &query::QueryContext<'_>) -> Result<(wire::Bundle, Detail), Refusal> {
+        let bundle = bundle(&context.state)?;
+        let detail = Detail::new().count("sequence", bundle.sequence);
+        Ok((bundle, detail))
+    }
+}
+
+impl Query<CaFeature> for wire::ListAuthoritiesRequest {
+    const ACTION: Action = Action::ListAuthorities;
+    const CONSISTENCY: Consistency = Consistency::Local;
+    type Output = wire::ListAuthoritiesResponse;
+
+    fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
+        Ok(Target::Cluster)
+    }
+
+    async fn execute(
+        self,
+        context: &query::QueryContext<'_>,
+    ) -> Result<(wire::ListAuthoritiesResponse, Detail), Refusal> {
+        let now = effective_time(&context.state);
+        let authorities =
+            context.state.authorities().map(|authority| ca::authority(&context.state, authority, now)).collect();
+        Ok((wire::ListAuthoritiesResponse { authorities }, Detail::new()))
+    }
+}
+
+impl Mutation<CaFeature> for wire::RotateAuthoritiesRequest {
+    const ACTION: Action = Action::RotateAuthorities;
+    type Output = wire::RotateAuthoritiesResponse;
+    request_fields!(dry);
+
+    fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
+        Ok(Target::Cluster)
+    }
+
+    fn command(&self, _context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
+        Ok(Command::Authority(AuthorityCommand::Rotate))
+    }
+
+    fn response(
+        &self,
+        context: &mutation::MutationContext<'_>,
+        _reply: &Reply,
+    ) -> Result<wire::RotateAuthoritiesResponse, Refusal> {
+        let now = effective_time(context.state);
+        let rotating = context
+            .state
+            .authorities()
+            .filter(|stored| stored.rotation_requested.is_some() && stored.deactivated.is_none());
+        let authorities = rotating.map(|authority| ca::authority(context.state, authority, now)).collect();
+        Ok(wire::RotateAuthoritiesResponse { authorities })
+    }
+}
+
+impl Mutation<CaFeature> for wire::TaintAuthorityRequest {
+    const ACTION: Action = Action::TaintAuthority;
+    type Output = wire::Authority;
+    request_fields!(dry);
+
+    fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
+        Ok(Target::Cluster)
+    }
+
+    fn command(&self, _context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
+        Ok(Command::Authority(AuthorityCommand::Taint {
+            authority: resource_name::authority(&self.name)?,
+            force: self.force,
+        }))
+    }
+
+    fn response(&self, context: &mutation::MutationContext<'_>, _reply: &Reply) -> Result<wire::Authority, Refusal> {
+        let key = resource_name::authority(&self.name)?;
+        let stored = context.state.authority(&key).ok_or_else(|| Refusal::not_found("authority", &key))?;
+        Ok(ca::authority(context.state, stored, effective_time(context.state)))
+    }
+}

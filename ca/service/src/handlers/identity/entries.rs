@@ -1,0 +1,214 @@
+//! `EntryService`: manages workload registration entries.
+
+use audit::Detail;
+use kernel::common::etag::check_etag;
+use kernel::common::resource_name;
+use kernel::node::unsealed::StateView;
+use kernel::pipeline::authn::Caller;
+use kernel::pipeline::authz::reauthorize;
+use kernel::pipeline::mutation::Mutation;
+use kernel::pipeline::query::Query;
+use kernel::pipeline::stream::MessageStream;
+use kernel::pipeline::target::Target;
+use kernel::pipeline::watch_stream::WatchTask;
+use kernel::pipeline::{mutation, query};
+use kernel::request_fields;
+use kernel::wire::filter::list_page;
+use kernel::wire::page;
+use policy::Settings;
+use proto::ca::v1 as wire;
+use state::{Command, EntryBody, EntryCommand, Reply, State};
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use types::{Action, EntryName, NamespaceName, Reason, Refusal};
+
+use crate::CaFeature;
+use crate::handlers::identity::update_builder::UpdateBuilder;
+use crate::wire::identity as ca;
+
+/// Returns the named entry, or `NotFound`.
+pub(crate) fn find_entry<'a>(
+    state: &'a State,
+    ns: &NamespaceName,
+    name: &EntryName,
+) -> Result<&'a ::ca::Entry, Refusal> {
+    state.entry(ns, name).ok_or_else(|| Refusal::not_found("entry", name))
+}
+
+fn entry_response(state: &State, full_name: &str) -> Result<wire::Entry, Refusal> {
+    let (ns, entry) = resource_name::entry(full_name)?;
+    Ok(ca::entry(state, &ns, &entry, find_entry(state, &ns, &entry)?))
+}
+
+fn require_entry(entry: Option<&wire::Entry>) -> Result<&wire::Entry, Refusal> {
+    entry.ok_or_else(|| Refusal::new(Reason::InvalidArgument, "`entry` is missing"))
+}
+
+fn entry_settings(body: EntryBody) -> Settings {
+    Settings { labels: Some(body.labels), ttl: Some(body.svid_ttl), ..Settings::default() }
+}
+
+impl Mutation<CaFeature> for wire::CreateEntryRequest {
+    const ACTION: Action = Action::CreateEntry;
+    type Output = wire::Entry;
+    request_fields!(dry);
+
+    fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
+        let ns = resource_name::namespace(&self.parent)?;
+        Ok(Target::Entry(ns, EntryName::parse(&self.entry_id).map_err(resource_name::invalid_name)?))
+    }
+
+    fn settings(&self, _state: &State) -> Settings {
+        require_entry(self.entry.as_ref()).and_then(ca::parse_entry_body).map(entry_settings).unwrap_or_default()
+    }
+
+    fn command(&self, _context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
+        Ok(Command::Entry(EntryCommand::Create {
+            namespace: resource_name::namespace(&self.parent)?,
+            name: EntryName::parse(&self.entry_id).map_err(resource_name::invalid_name)?,
+            body: ca::parse_entry_body(require_entry(self.entry.as_ref())?)?,
+        }))
+    }
+
+    fn response(&self, context: &mutation::MutationContext<'_>, _reply: &Reply) -> Result<wire::Entry, Refusal> {
+        entry_response(context.state, &format!("{}/entries/{}", self.parent, self.entry_id))
+    }
+}
+
+impl Mutation<CaFeature> for wire::UpdateEntryRequest {
+    const ACTION: Action = Action::UpdateEntry;
+    type Output = wire::Entry;
+    request_fields!(dry);
+
+    fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
+        resource_name::entry(&require_entry(self.entry.as_ref())?.name).map(|(ns, entry)| Target::Entry(ns, entry))
+    }
+
+    fn settings(&self, state: &State) -> Settings {
+        let current = require_entry(self.entry.as_ref()).and_then(|entry| entry_response(state, &entry.name));
+        current.and_then(|current| ca::apply_entry_update(self, current)).map(entry_settings).unwrap_or_default()
+    }
+
+    fn command(&self, context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
+        let entry = require_entry(self.entry.as_ref())?;
+        let (namespace, name) = resource_name::entry(&entry.name)?;
+        let current = find_entry(context.state, &namespace, &name)?;
+        check_etag(context.state, &entry.etag, current.revision())?;
+        let body = ca::apply_entry_update(self, ca::entry(context.state, &namespace, &name, current))?;
+        Ok(Command::Entry(EntryCommand::Update { namespace, name, body }))
+    }
+
+    fn response(&self, context: &mutation::MutationContext<'_>, _reply: &Reply) -> Result<wire::Entry, Refusal> {
+        entry_response(context.state, &require_entry(self.entry.as_ref())?.name)
+    }
+}
+
+impl Mutation<CaFeature> for wire::DeleteEntryRequest {
+    const ACTION: Action = Action::DeleteEntry;
+    type Output = wire::DeleteEntryResponse;
+    request_fields!(dry);
+
+    fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
+        resource_name::entry(&self.name).map(|(ns, entry)| Target::Entry(ns, entry))
+    }
+
+    fn command(&self, context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
+        let (namespace, name) = resource_name::entry(&self.name)?;
+        if let Some(entry) = context.state.entry(&namespace, &name) {
+            check_etag(context.state, &self.etag, entry.revision())?;
+        }
+        Ok(Command::Entry(EntryCommand::Delete { namespace, name }))
+    }
+
+    fn response(
+        &self,
+        _context: &mutation::MutationContext<'_>,
+        _reply: &Reply,
+    ) -> Result<wire::DeleteEntryResponse, Refusal> {
+        Ok(wire::DeleteEntryResponse {})
+    }
+}
+
+impl Query<CaFeature> for wire::GetEntryRequest {
+    const ACTION: Action = Action::GetEntry;
+    type Output = wire::Entry;
+
+    fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
+        resource_name::entry(&self.name).map(|(ns, entry)| Target::Entry(ns, entry))
+    }
+
+    async fn execute(self, context: &query::QueryContext<'_>) -> Result<(wire::Entry, Detail), Refusal> {
+        Ok((entry_response(&context.state, &self.name)?, Detail::new()))
+    }
+}
+
+impl Query<CaFeature> for wire::ListEntriesRequest {
+    const ACTION: Action = Action::ListEntries;
+    type Output = wire::ListEntriesResponse;
+
+    fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
+        resource_name::namespace(&self.parent).map(Target::Namespace)
+    }
+
+    async fn execute(self, context: &query::QueryContext<'_>) -> Result<(wire::ListEntriesResponse, Detail), Refusal> {
+        let ns = resource_name::namespace(&self.parent)?;
+        let after = page::parse_token(&self.page_token, |text| EntryName::parse(text).ok())?;
+        let page =
+            list_page((&self.filter, "chancery.ca.v1.Entry"), page::size(self.page_size)?, after, |after, size| {
+                context.state.entries(&ns, after, size).map(|(name, entry)| ca::entry(&context.state, &ns, name, entry))
+            })?;
+        let detail = Detail::new().count("items", page.items.len() as u64);
+        Ok((wire::ListEntriesResponse { entries: page.items, next_page_token: page::token(page.next) }, detail))
+    }
+}
+
+impl Query<CaFeature> for wire::WatchEntriesRequest {
+    const ACTION: Action = Action::WatchEntries;
+    const CONSISTENCY: query::Consistency = query::Consistency::Local;
+    type Output = MessageStream<wire::WatchEntriesResponse>;
+
+    fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
+        resource_name::namespace(&self.parent).map(Target::Namespace)
+    }
+
+    async fn execute(self, context: &query::QueryContext<'_>) -> Result<(Self::Output, Detail), Refusal> {
+        let (ns, caller) = (resource_name::namespace(&self.parent)?, context.caller.clone());
+        context.state.namespace(&ns).ok_or_else(|| Refusal::not_found("namespace", &ns))?;
+        let (sender, receiver) = mpsc::channel(1);
+        let unsealed = context.node.unsealed()?;
+        let mut last_sent: Option<StateView> = None;
+        let next_messages = move |state: &StateView| {
+            reauthorize(&unsealed, state, &caller)?;
+            let messages = watch_messages(state, &ns, last_sent.as_deref());
+            last_sent = Some(state.clone());
+            Ok(messages)
+        };
+        context.unsealed.tasks.spawn(WatchTask::new(context, sender)?.run(next_messages));
+        Ok((Box::pin(ReceiverStream::new(receiver)), Detail::new()))
+    }
+}
+
+/// Returns messages with the namespace's entries that changed since `last_sent`, or with all of them if it is `None`.
+fn watch_messages(state: &State, ns: &NamespaceName, last_sent: Option<&State>) -> Vec<wire::WatchEntriesResponse> {
+    let mut parts = UpdateBuilder::default();
+    let mut unchanged = true;
+    let mut add = |name: &EntryName, entry: Option<&::ca::Entry>| {
+        unchanged = false;
+        match entry {
+            Some(entry) => parts.push_entry(ca::entry(state, ns, name, entry)),
+            None => parts.push_removed(format!("namespaces/{ns}/entries/{name}")),
+        }
+    };
+    match last_sent {
+        Some(last_sent) => state.entry_changes_since(ns, last_sent).for_each(|(name, entry)| add(name, entry)),
+        None => state.entries(ns, None, usize::MAX).items.into_iter().for_each(|(name, entry)| add(name, Some(entry))),
+    }
+    if last_sent.is_some() && unchanged {
+        return Vec::new();
+    }
+    let message = |part: wire::WatchResponse| {
+        let wire::WatchResponse { entries, removed_entries: removed, has_more: more, .. } = part;
+        wire::WatchEntriesResponse { entries, removed_entries: removed, has_more: more }
+    };
+    parts.finish().into_iter().map(message).collect()
+}

@@ -1,0 +1,168 @@
+//! The `PkiService` methods that read, update and delete certificate issuers, and return their CRLs.
+
+use audit::Detail;
+use kernel::common::resource_name;
+use kernel::node::unsealed::StateView;
+use kernel::pipeline::authn::Caller;
+use kernel::pipeline::mutation::{Mutation, MutationContext};
+use kernel::pipeline::query::{Query, QueryContext};
+use kernel::pipeline::target::Target;
+use kernel::request_fields;
+use kernel::wire::filter::list_page;
+use kernel::wire::page;
+use kernel::wire::time::parse_duration;
+use proto::ca::v1 as wire;
+use state::rows::{CertificateIssuer, CertificateIssuerSettings};
+use state::{CertificateIssuerCommand, Command, Reply, State};
+use types::limits::CRL_LIFETIME_DEFAULT;
+use types::{Action, CertificateIssuerName, Refusal};
+
+use super::invalid;
+use crate::wire::pki::{issuer_summary, issuer_with_chains};
+use crate::{CaFeature, crls};
+
+/// The number of fields that can be updated.
+const UPDATE_PATHS_MAX: usize = 2;
+
+impl Mutation<CaFeature> for wire::UpdateCertificateIssuerRequest {
+    const ACTION: Action = Action::UpdateCertificateIssuer;
+    type Output = wire::CertificateIssuer;
+    request_fields!(dry);
+
+    fn trim(&mut self) {
+        if let Some(mask) = &mut self.update_mask {
+            kernel::pipeline::query::trim(&mut mask.paths, UPDATE_PATHS_MAX);
+        }
+    }
+
+    fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
+        target(&required(self.issuer.as_ref())?.name)
+    }
+
+    fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
+        let issuer = required(self.issuer.as_ref())?;
+        let (name, row) = find(context.state, &issuer.name)?;
+        let (requested, mut settings) = (parse_settings(issuer)?, row.settings.clone());
+        let paths = self.update_mask.as_ref().map_or(&[][..], |mask| mask.paths.as_slice());
+        let invalid_mask = || invalid("`update_mask` must name `url`, `crl_lifetime` or both");
+        if !(1..=UPDATE_PATHS_MAX).contains(&paths.len()) {
+            return Err(invalid_mask());
+        }
+        for path in paths {
+            match path.as_str() {
+                "url" => settings.url.clone_from(&requested.url),
+                "crl_lifetime" => settings.crl_lifetime = requested.crl_lifetime,
+                _ => return Err(invalid_mask()),
+            }
+        }
+        let command = Command::CertificateIssuer(CertificateIssuerCommand::Update { name, settings });
+        context.require_etag(&issuer.etag, command)
+    }
+
+    fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<Self::Output, Refusal> {
+        describe(context.state, &required(self.issuer.as_ref())?.name)
+    }
+}
+
+impl Mutation<CaFeature> for wire::DeleteCertificateIssuerRequest {
+    const ACTION: Action = Action::DeleteCertificateIssuer;
+    type Output = wire::DeleteCertificateIssuerResponse;
+    request_fields!(dry);
+
+    fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
+        target(&self.name)
+    }
+
+    fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
+        let name = resource_name::certificate_issuer(&self.name)?;
+        let command = Command::CertificateIssuer(CertificateIssuerCommand::Delete { name, force: self.force });
+        context.require_etag(&self.etag, command)
+    }
+
+    fn response(&self, _context: &MutationContext<'_>, _reply: &Reply) -> Result<Self::Output, Refusal> {
+        Ok(wire::DeleteCertificateIssuerResponse {})
+    }
+}
+
+impl Query<CaFeature> for wire::GetCertificateIssuerRequest {
+    const ACTION: Action = Action::GetCertificateIssuer;
+    type Output = wire::CertificateIssuer;
+
+    fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
+        target(&self.name)
+    }
+
+    async fn execute(self, context: &QueryContext<'_>) -> Result<(Self::Output, Detail), Refusal> {
+        Ok((describe(&context.state, &self.name)?, Detail::new()))
+    }
+}
+
+impl Query<CaFeature> for wire::ListCertificateIssuersRequest {
+    const ACTION: Action = Action::ListCertificateIssuers;
+    type Output = wire::ListCertificateIssuersResponse;
+
+    fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
+        Ok(Target::Cluster)
+    }
+
+    async fn execute(self, context: &QueryContext<'_>) -> Result<(Self::Output, Detail), Refusal> {
+        let after = page::parse_token(&self.page_token, |text| CertificateIssuerName::parse(text).ok())?;
+        let filter = (self.filter.as_str(), "chancery.ca.v1.CertificateIssuer");
+        let state: &State = &context.state;
+        let page = list_page(filter, page::size(self.page_size)?, after, |after, size| {
+            state.certificate_issuers_after(after, size).map(|(name, row)| issuer_summary(state, name, row))
+        })?;
+        let detail = Detail::new().count("items", page.items.len() as u64);
+        let next_page_token = page::token(page.next);
+        Ok((wire::ListCertificateIssuersResponse { issuers: page.items, next_page_token }, detail))
+    }
+}
+
+impl Query<CaFeature> for wire::GetCrlRequest {
+    const ACTION: Action = Action::GetCrl;
+    type Output = wire::GetCrlResponse;
+
+    fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
+        target(&self.name)
+    }
+
+    async fn execute(self, context: &QueryContext<'_>) -> Result<(Self::Output, Detail), Refusal> {
+        let name = resource_name::certificate_issuer(&self.name)?;
+        let signed = crls::current(context.unsealed, &name, (self.version != 0).then_some(self.version)).await?;
+        let crls: Vec<_> = signed.iter().map(|crl| wire::Crl { version: crl.version, der: crl.der.to_vec() }).collect();
+        let detail = Detail::new().count("items", crls.len() as u64);
+        Ok((wire::GetCrlResponse { crls }, detail))
+    }
+}
+
+/// Returns the target of a request for the issuer with the resource name `name`.
+pub(super) fn target(name: &str) -> Result<Target, Refusal> {
+    resource_name::certificate_issuer(name).map(|name| Target::Named(format!("certificateIssuers/{name}")))
+}
+
+pub(super) fn required(issuer: Option<&wire::CertificateIssuer>) -> Result<&wire::CertificateIssuer, Refusal> {
+    issuer.ok_or_else(|| invalid("`issuer` is required"))
+}
+
+/// Looks up an issuer by its resource name.
+pub(super) fn find<'a>(
+    state: &'a State,
+    name: &str,
+) -> Result<(CertificateIssuerName, &'a CertificateIssuer), Refusal> {
+    let name = resource_name::certificate_issuer(name)?;
+    let row = state.certificate_issuer(&name).ok_or_else(|| Refusal::not_found("certificate issuer", &name))?;
+    Ok((name, row))
+}
+
+pub(super) fn describe(state: &State, name: &str) -> Result<wire::CertificateIssuer, Refusal> {
+    find(state, name).map(|(name, row)| issuer_with_chains(state, &name, row))
+}
+
+/// Parses the mutable settings. `apply` checks their limits.
+pub(super) fn parse_settings(issuer: &wire::CertificateIssuer) -> Result<CertificateIssuerSettings, Refusal> {
+    let crl_lifetime = issuer.crl_lifetime.as_ref().map(|lifetime| parse_duration("crl_lifetime", lifetime));
+    Ok(CertificateIssuerSettings {
+        url: (!issuer.url.is_empty()).then(|| issuer.url.trim_end_matches('/').to_owned()),
+        crl_lifetime: crl_lifetime.transpose()?.unwrap_or(CRL_LIFETIME_DEFAULT),
+    })
+}

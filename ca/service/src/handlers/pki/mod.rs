@@ -1,0 +1,38 @@
+//! `PkiService`: certificate issuers, profiles and the inventory of certificates (`docs/spec/pki.md`).
+//!
+//! Handlers that sign or verify build their whole command on a blocking thread, in `Mutation::prepare`. `apply` then
+//! checks it against the current state.
+
+mod certificates;
+mod issuer_versions;
+mod issuers;
+mod profiles;
+
+use std::sync::Arc;
+
+use kernel::common::errors::internal;
+use kernel::keystore::keyring::Keyring;
+use kernel::node::unsealed::UnsealedNode;
+use kernel::pipeline::mutation::{ExecuteError, MutationContext, Prepared};
+use state::{Command, State};
+use types::{Reason, Refusal};
+
+/// A function that builds a command, and may take milliseconds of CPU time.
+pub(super) type CommandBuilder = Box<dyn FnOnce(&Keyring, &State) -> Result<Command, Refusal> + Send>;
+
+/// Runs `build` on a blocking thread. [`prepared_command`] returns its result.
+pub(super) async fn prepare_command(unsealed: &UnsealedNode, build: CommandBuilder) -> Result<Prepared, ExecuteError> {
+    // A refusal from here is final, so a new leader must not base it on a stale state.
+    let state = unsealed.fresh_state().await.map_err(ExecuteError::Refused)?;
+    let keyring = Arc::clone(&unsealed.keyring);
+    let command = unsealed.keyring.run_blocking(move || build(&keyring, &state)).await;
+    Ok(Prepared::new(command.map_err(ExecuteError::Refused)?))
+}
+
+pub(super) fn prepared_command(context: &MutationContext<'_>) -> Result<Command, Refusal> {
+    context.prepared.get::<Command>().cloned().ok_or_else(|| internal("the command was not prepared"))
+}
+
+fn invalid(message: impl Into<String>) -> Refusal {
+    Refusal::new(Reason::InvalidArgument, message.into())
+}

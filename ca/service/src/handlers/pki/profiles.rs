@@ -1,0 +1,130 @@
+//! The `PkiService` methods for certificate profiles. Changes are authorized on the cluster, and reads on the
+//! namespace.
+
+use audit::Detail;
+use kernel::common::resource_name;
+use kernel::node::unsealed::StateView;
+use kernel::pipeline::authn::Caller;
+use kernel::pipeline::mutation::{Mutation, MutationContext};
+use kernel::pipeline::query::{Query, QueryContext, trim};
+use kernel::pipeline::target::Target;
+use kernel::request_fields;
+use kernel::wire::filter::list_page;
+use kernel::wire::page;
+use proto::ca::v1 as wire;
+use state::{CertificateProfileCommand, Command, Reply, State};
+use types::limits::PROFILE_RULES_MAX;
+use types::{Action, CertificateProfileName, Refusal};
+
+use super::invalid;
+use crate::CaFeature;
+use crate::wire::pki;
+
+impl Mutation<CaFeature> for wire::SetCertificateProfileRequest {
+    const ACTION: Action = Action::SetCertificateProfile;
+    type Output = wire::PkiProfile;
+    request_fields!(dry);
+
+    fn trim(&mut self) {
+        if let Some(profile) = &mut self.profile {
+            trim(&mut profile.dns_suffixes, PROFILE_RULES_MAX);
+            trim(&mut profile.ip_ranges, PROFILE_RULES_MAX);
+            trim(&mut profile.usages, PROFILE_RULES_MAX);
+            trim(&mut profile.key_types, PROFILE_RULES_MAX);
+        }
+    }
+
+    fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
+        cluster_target(&required(self)?.name)
+    }
+
+    fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
+        let profile = required(self)?;
+        let (namespace, name) = resource_name::certificate_profile(&profile.name)?;
+        let issuer = resource_name::certificate_issuer(&profile.issuer)?;
+        let spec = Box::new(pki::parse_profile(profile)?);
+        if let Some(chain) = context.state.certificate_issuer(&issuer).and_then(|row| row.active_chain()) {
+            chain.check_profile(&spec)?;
+        }
+        let command = CertificateProfileCommand::Set { namespace, name, issuer, spec };
+        context.require_etag(&profile.etag, Command::CertificateProfile(command))
+    }
+
+    fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<Self::Output, Refusal> {
+        describe(context.state, &required(self)?.name)
+    }
+}
+
+impl Mutation<CaFeature> for wire::DeleteCertificateProfileRequest {
+    const ACTION: Action = Action::DeleteCertificateProfile;
+    type Output = wire::DeleteCertificateProfileResponse;
+    request_fields!(dry);
+
+    fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
+        cluster_target(&self.name)
+    }
+
+    fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
+        let (namespace, name) = resource_name::certificate_profile(&self.name)?;
+        let command = CertificateProfileCommand::Delete { namespace, name };
+        context.require_etag(&self.etag, Command::CertificateProfile(command))
+    }
+
+    fn response(&self, _context: &MutationContext<'_>, _reply: &Reply) -> Result<Self::Output, Refusal> {
+        Ok(wire::DeleteCertificateProfileResponse {})
+    }
+}
+
+impl Query<CaFeature> for wire::GetCertificateProfileRequest {
+    const ACTION: Action = Action::GetCertificateProfile;
+    type Output = wire::PkiProfile;
+
+    fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
+        resource_name::certificate_profile(&self.name).map(|(namespace, _)| Target::Namespace(namespace))
+    }
+
+    async fn execute(self, context: &QueryContext<'_>) -> Result<(Self::Output, Detail), Refusal> {
+        let (_, name) = resource_name::certificate_profile(&self.name)?;
+        Ok((describe(&context.state, &self.name)?, Detail::new().text("certificate_profile", name.as_str())))
+    }
+}
+
+impl Query<CaFeature> for wire::ListCertificateProfilesRequest {
+    const ACTION: Action = Action::ListCertificateProfiles;
+    type Output = wire::ListCertificateProfilesResponse;
+
+    fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
+        resource_name::namespace(&self.parent).map(Target::Namespace)
+    }
+
+    async fn execute(self, context: &QueryContext<'_>) -> Result<(Self::Output, Detail), Refusal> {
+        let (state, namespace): (&State, _) = (&context.state, context.target.namespace()?);
+        state.namespace(namespace).ok_or_else(|| Refusal::not_found("namespace", namespace))?;
+        let after = page::parse_token(&self.page_token, |text| CertificateProfileName::parse(text).ok())?;
+        let filter = (self.filter.as_str(), "chancery.ca.v1.PkiProfile");
+        let page = list_page(filter, page::size(self.page_size)?, after, |after, size| {
+            let rows = state.certificate_profiles(namespace, after, size);
+            rows.map(|(name, row)| pki::profile(state, namespace, name, row))
+        })?;
+        let detail = Detail::new().count("items", page.items.len() as u64);
+        let next_page_token = page::token(page.next);
+        Ok((wire::ListCertificateProfilesResponse { profiles: page.items, next_page_token }, detail))
+    }
+}
+
+/// Returns a target that names the profile but is authorized as the cluster, so that a namespace's policies cannot
+/// permit the change.
+fn cluster_target(name: &str) -> Result<Target, Refusal> {
+    resource_name::certificate_profile(name).map(|_| Target::Named(name.to_owned()))
+}
+
+fn required(request: &wire::SetCertificateProfileRequest) -> Result<&wire::PkiProfile, Refusal> {
+    request.profile.as_ref().ok_or_else(|| invalid("`profile` is required"))
+}
+
+fn describe(state: &State, name: &str) -> Result<wire::PkiProfile, Refusal> {
+    let (namespace, name) = resource_name::certificate_profile(name)?;
+    let row = state.certificate_profile(&namespace, &name);
+    let row = row.ok_or_else(|| Refusal::not_found("certificate profile", &name))?;
+    Ok(pki::profile(state, &namespace, &name, row))
+}

@@ -1,0 +1,136 @@
+//! Serves the CRLs and CA certificates of the certificate issuers under `/pki/`, on the API port and on the optional
+//! plain HTTP listener. All content is public and signed, and clients are not authenticated (`docs/spec/pki.md`).
+
+use std::convert::Infallible;
+use std::sync::Arc;
+
+use axum::Router;
+use axum::body::Body;
+use axum::extract::{Path, State as Shared};
+use axum::http::{StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use axum::routing::get;
+use bytes::Bytes;
+use kernel::common::clock::ClockReading;
+use kernel::node::Node;
+use types::{CertificateIssuerName, Reason, Refusal};
+
+use crate::crls;
+use crate::metrics::pki::PkiMetrics;
+
+const PEM: &str = "application/x-pem-file";
+
+/// Returns the routes.
+pub fn router(node: &Arc<Node>) -> Router {
+    Router::new().route("/pki/{issuer}/{file}", get(serve_file)).with_state(Arc::clone(node))
+}
+
+/// A file of one issuer. The numbers are versions.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum File {
+    CrlDer(u32),
+    /// The CRL of one version, or the CRLs of all versions.
+    CrlPem(Option<u32>),
+    Certificate(u32),
+    /// The chain of the active version.
+    Chain,
+}
+
+impl File {
+    fn parse(name: &str) -> Option<Self> {
+        let (stem, extension) = name.split_once('.')?;
+        let version = stem.parse::<u32>().ok().filter(|version| version.to_string() == stem);
+        match (stem, extension) {
+            ("crls", "pem") => Some(Self::CrlPem(None)),
+            ("chain", "pem") => Some(Self::Chain),
+            (_, "crl") => version.map(Self::CrlDer),
+            (_, "crl.pem") => version.map(|version| Self::CrlPem(Some(version))),
+            (_, "crt") => version.map(Self::Certificate),
+            _ => None,
+        }
+    }
+
+    /// Returns the media type (RFC 2585 §4 for the DER files).
+    const fn content_type(self) -> &'static str {
+        match self {
+            Self::CrlDer(_) => "application/pkix-crl",
+            Self::Certificate(_) => "application/pkix-cert",
+            Self::CrlPem(_) | Self::Chain => PEM,
+        }
+    }
+}
+
+async fn serve_file(Shared(node): Shared<Arc<Node>>, Path((issuer, file)): Path<(String, String)>) -> Response {
+    let not_found = || (StatusCode::NOT_FOUND, "there is no such certificate issuer or file\n").into_response();
+    let (Ok(issuer), Some(file)) = (CertificateIssuerName::parse(&issuer), File::parse(&file)) else {
+        return not_found();
+    };
+    let result = read(&node, &issuer, file).await;
+    if matches!(file, File::CrlDer(_) | File::CrlPem(_)) {
+        node.local::<PkiMetrics>().count_crl_request(match &result {
+            Ok(_) => "served",
+            Err(refusal) if refusal.reason == Reason::NotFound => "not_found",
+            Err(_) => "unavailable",
+        });
+    }
+    let parts = match result {
+        Ok(parts) => parts,
+        Err(refusal) if refusal.reason == Reason::NotFound => return not_found(),
+        Err(_) => {
+            let message = "this node cannot serve a current file: try another node\n";
+            return (StatusCode::SERVICE_UNAVAILABLE, message).into_response();
+        }
+    };
+    let headers = [
+        (header::CONTENT_TYPE, file.content_type().to_owned()),
+        (header::CONTENT_LENGTH, parts.iter().map(Bytes::len).sum::<usize>().to_string()),
+        (header::CACHE_CONTROL, "no-cache".to_owned()),
+    ];
+    // The parts are not joined, so that all responses share the memory of the cached CRLs.
+    (headers, Body::from_stream(futures::stream::iter(parts.into_iter().map(Ok::<Bytes, Infallible>)))).into_response()
+}
+
+/// Returns the parts of a file. A draining node still serves them, because clients have only one URL for a CRL.
+async fn read(node: &Node, name: &CertificateIssuerName, file: File) -> Result<Vec<Bytes>, Refusal> {
+    let unsealed = node.unsealed()?;
+    unsealed.check_alive()?;
+    node.check_not_removed(&unsealed)?;
+    let chain = |version: Option<u32>| -> Result<ca::pki::Chain, Refusal> {
+        unsealed.lease.check(ClockReading::now())?;
+        let state = unsealed.state();
+        let row = state.certificate_issuer(name).and_then(|issuer| match version {
+            Some(version) => issuer.versions.get(&version),
+            None => issuer.active().map(|(_, row)| row),
+        });
+        row.and_then(|row| row.chain.clone()).ok_or_else(|| Refusal::not_found("certificate issuer", name))
+    };
+    Ok(match file {
+        File::CrlDer(version) => {
+            crls::current(&unsealed, name, Some(version)).await?.into_iter().map(|crl| crl.der).collect()
+        }
+        File::CrlPem(version) => {
+            crls::current(&unsealed, name, version).await?.into_iter().map(|crl| crl.pem).collect()
+        }
+        File::Certificate(version) => vec![Bytes::copy_from_slice(chain(Some(version))?.certificate())],
+        File::Chain => vec![Bytes::from(chain(None)?.to_pem())],
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn file_names_match_the_urls_in_certificates() {
+        let urls = ca::pki::IssuerUrls::new("http://pki.example.org", "corp", 12);
+        let parse = |url: &str| File::parse(url.strip_prefix("http://pki.example.org/pki/corp/")?);
+        assert_eq!(parse(&urls.crl), Some(File::CrlDer(12)));
+        assert_eq!(parse(&urls.certificate), Some(File::Certificate(12)));
+        assert_eq!(File::parse("1.crl.pem"), Some(File::CrlPem(Some(1))));
+        assert_eq!(File::parse("crls.pem"), Some(File::CrlPem(None)));
+        assert_eq!(File::parse("chain.pem"), Some(File::Chain));
+        for other in ["", "1", "01.crl", "+1.crl", "x.crl", "x.crl.pem", "1.pem", "chain.crt", "4294967296.crl"] {
+            assert_eq!(File::parse(other), None, "{other}");
+        }
+    }
+}

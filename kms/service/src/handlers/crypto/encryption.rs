@@ -1,0 +1,578 @@
+//! The symmetric encryption methods of `CryptoService`, for single items and batches.
+
+use std::collections::BTreeMap;
+
+use ::kms::{Binding, Ciphertext, CiphertextKind, EncryptionContext, SALT_BYTES};
+use audit::{BatchItem, Detail};
+use chancery_client::checksums::Checksummed;
+use crypto::SecretBytes;
+use kernel::common::resource_name;
+use kernel::node::unsealed::StateView;
+use kernel::pipeline::access::Access;
+use kernel::pipeline::authn::Caller;
+use kernel::pipeline::pseudonym::context_pseudonym;
+use kernel::pipeline::query::{Query, QueryContext};
+use kernel::pipeline::target::Target;
+use proto::kms::v1 as wire;
+use types::{Action, KeyName, NamespaceName, Reason, Refusal, limits};
+
+use super::batch_items::{
+    BatchOutput, ItemOutput, ItemResults, PseudonymFields, batch, check_batch, map_items, verify_checksums,
+};
+use super::key_material::{MaterialCache, invalid_ciphertext, is_key_missing, may_be_lagging, require_version};
+use super::key_usage::{KeyUse, consume_per_item, reauthorize};
+use super::recipient::Recipient;
+use crate::{KmsFeature, wire as kms};
+
+/// An encryption context before validation.
+type ContextPairs = BTreeMap<String, String>;
+
+/// The data that a ciphertext is bound to in addition to its key: namespace, encryption context and AAD.
+pub(crate) struct AssociatedData {
+    namespace: NamespaceName,
+    context: EncryptionContext,
+    aad: Vec<u8>,
+}
+
+impl AssociatedData {
+    pub(crate) fn new(
+        namespace: &NamespaceName,
+        pairs: BTreeMap<String, String>,
+        aad: Vec<u8>,
+    ) -> Result<Self, Refusal> {
+        let associated_data =
+            Self { namespace: namespace.clone(), context: ::kms::EncryptionContext::new(pairs)?, aad };
+        associated_data.binding()?;
+        Ok(associated_data)
+    }
+
+    pub(crate) fn binding(&self) -> Result<Binding<'_>, Refusal> {
+        Binding::new(&self.namespace, &self.context, &self.aad)
+    }
+}
+
+/// Computes pseudonyms of encryption contexts for audit records. Caches the last one, because consecutive items usually
+/// share a context.
+pub(crate) struct ContextPseudonyms<'a> {
+    query_context: &'a QueryContext<'a>,
+    last: Option<(EncryptionContext, [u8; 32])>,
+}
+
+impl<'a> ContextPseudonyms<'a> {
+    pub(crate) const fn new(context: &'a QueryContext<'a>) -> Self {
+        Self { query_context: context, last: None }
+    }
+
+    /// Returns the pseudonym of the encryption context, or `None` if the context is empty.
+    pub(crate) fn pseudonym(
+        &mut self,
+        AssociatedData { context, .. }: AssociatedData,
+    ) -> Result<Option<[u8; 32]>, Refusal> {
+        if context.is_empty() {
+            return Ok(None);
+        }
+        let pseudonym = match &self.last {
+            Some((last, pseudonym)) if *last == context => *pseudonym,
+            _ => context_pseudonym(self.query_context, &context)?,
+        };
+        self.last = Some((context, pseudonym));
+        Ok(Some(pseudonym))
+    }
+}
+
+/// A plaintext waiting to be encrypted.
+struct PlaintextItem {
+    plaintext: SecretBytes,
+    associated_data: AssociatedData,
+    /// For re-encryption, the key version of the source ciphertext.
+    source_version: Option<u32>,
+    /// For re-encryption, the pseudonym of the source encryption context.
+    source_pseudonym: Option<[u8; 32]>,
+}
+
+/// A plaintext with its ciphertext and audit data.
+struct EncryptedItem {
+    plaintext: SecretBytes,
+    ciphertext: Vec<u8>,
+    record: BatchItem,
+}
+
+/// Encrypts each item under the key's primary version. Also returns a context with the state that was used, which may
+/// be newer than the caller's.
+async fn encrypt_items<'a>(
+    context: &QueryContext<'a>,
+    key_use: KeyUse<'_>,
+    items: ItemResults<PlaintextItem>,
+) -> Result<(QueryContext<'a>, ItemResults<EncryptedItem>), Refusal> {
+    let (current, items) = consume_per_item(context, key_use, items, |item| item.plaintext.len()).await?;
+    let encrypted = {
+        let (mut materials, mut pseudonyms) =
+            (MaterialCache::new(&current, key_use.key), ContextPseudonyms::new(&current));
+        // Generate all salts with one system call. Each salt is used once.
+        let mut salts = vec![[0; SALT_BYTES]; items.len()];
+        crypto::entropy::fill(salts.as_flattened_mut());
+        let mut salts = salts.into_iter();
+        let encrypt_one = |(version, item): (u32, PlaintextItem)| {
+            let PlaintextItem { plaintext, associated_data, source_version, source_pseudonym } = item;
+            let (material, salt) = (materials.get(version)?, salts.next().unwrap_or_else(crypto::entropy::array));
+            let ciphertext = ::kms::encrypt(&material, &associated_data.binding()?, salt, plaintext.expose())?;
+            let pseudonym = pseudonyms.pseudonym(associated_data)?;
+            // Re-encryption usually keeps the context, so record the source context only if it differs.
+            let source_pseudonym = source_pseudonym.filter(|source| pseudonym != Some(*source));
+            let record = BatchItem { version, source_version, pseudonym, source_pseudonym };
+            Ok(EncryptedItem { plaintext, ciphertext, record })
+        };
+        map_items(items, encrypt_one).await
+    };
+    Ok((current, encrypted))
+}
+
+/// Converts encrypted items into per-item responses and audit data.
+fn to_batch_output<A>(
+    items: ItemResults<EncryptedItem>,
+    shared_detail: Detail,
+    to_response: impl Fn(EncryptedItem) -> A,
+) -> BatchOutput<A> {
+    let to_output =
+        |encrypted: EncryptedItem| ItemOutput { record: encrypted.record, response: to_response(encrypted) };
+    BatchOutput {
+        items: items.into_iter().map(|item| item.map(to_output)).collect(),
+        shared_detail,
+        pseudonym_fields: PseudonymFields::CONTEXTS,
+    }
+}
+
+async fn encrypt(
+    context: &QueryContext<'_>,
+    action: Action,
+    items: ItemResults<wire::EncryptItem>,
+) -> Result<BatchOutput<wire::EncryptResponse>, Refusal> {
+    let (ns, key) = context.target.key()?;
+    let check = |item: wire::EncryptItem| {
+        let plaintext = SecretBytes::from_vec(item.plaintext);
+        check_plaintext(plaintext.expose())?;
+        let associated_data = AssociatedData::new(&ns, item.context, item.additional_authenticated_data)?;
+        Ok(PlaintextItem { plaintext, associated_data, source_version: None, source_pseudonym: None })
+    };
+    let items = map_items(items, check).await;
+    let key_use = KeyUse { action, target: context.target, key: (&ns, &key), version: None };
+    let (_, encrypted) = encrypt_items(context, key_use, items).await?;
+    Ok(to_batch_output(encrypted, Detail::new(), |EncryptedItem { ciphertext, record, .. }| wire::EncryptResponse {
+        ciphertext,
+        version: record.version,
+        ciphertext_crc32c: None,
+    }))
+}
+
+async fn generate_data_keys(
+    context: &QueryContext<'_>,
+    action: Action,
+    (length_bytes, without_plaintext, recipient_public_key): (u32, bool, &[u8]),
+    items: ItemResults<wire::DataKeyItem>,
+) -> Result<BatchOutput<wire::GenerateDataKeyResponse>, Refusal> {
+    let (ns, key) = context.target.key()?;
+    if without_plaintext && !recipient_public_key.is_empty() {
+        return Err(Refusal::new(
+            Reason::InvalidArgument,
+            "set only one of `without_plaintext` and `recipient_public_key`",
+        ));
+    }
+    let recipient = Recipient::parse(&context.state, recipient_public_key)?;
+    let length = match usize::try_from(length_bytes).unwrap_or(usize::MAX) {
+        0 => 32,
+        length @ 16..=limits::DATA_KEY_BYTES_MAX => length,
+        _ => {
+            let max_bytes = limits::DATA_KEY_BYTES_MAX;
+            let text = format!("`length_bytes` must be between 16 and {max_bytes}, or 0 for the default of 32");
+            return Err(Refusal::new(Reason::InvalidArgument, text));
+        }
+    };
+    let generate = |item: wire::DataKeyItem| {
+        let associated_data = AssociatedData::new(&ns, item.context, item.additional_authenticated_data)?;
+        let plaintext = crypto::entropy::secret_bytes(length);
+        Ok(PlaintextItem { plaintext, associated_data, source_version: None, source_pseudonym: None })
+    };
+    let items = map_items(items, generate).await;
+    let key_use = KeyUse { action, target: context.target, key: (&ns, &key), version: None };
+    let (_, encrypted) = encrypt_items(context, key_use, items).await?;
+    let to_output = |EncryptedItem { plaintext, ciphertext, record }: EncryptedItem| {
+        let (plaintext, ciphertext_for_recipient) =
+            if without_plaintext { (Vec::new(), Vec::new()) } else { recipient.deliver(plaintext)? };
+        let response = wire::GenerateDataKeyResponse {
+            plaintext,
+            ciphertext,
+            version: record.version,
+            plaintext_crc32c: None,
+            ciphertext_crc32c: None,
+            ciphertext_for_recipient,
+        };
+        Ok(ItemOutput { response, record })
+    };
+    Ok(BatchOutput {
+        items: map_items(encrypted, to_output).await,
+        shared_detail: recipient.add_to_detail(Detail::new().count("length_bytes", length as u64)),
+        pseudonym_fields: PseudonymFields::CONTEXTS,
+    })
+}
+
+/// Decrypts a ciphertext with the key of `materials`, and returns the plaintext and key version. A ciphertext of
+/// another key gets the same error as one that fails authentication.
+fn decrypt_item(
+    materials: &mut MaterialCache<'_>,
+    ciphertext: &[u8],
+    associated_data: &AssociatedData,
+) -> Result<(SecretBytes, u32), Refusal> {
+    let parsed = parse_ciphertext(ciphertext, CiphertextKind::Unary)?;
+    materials.check_key_id(parsed.header.key_id)?;
+    let binding = associated_data.binding()?;
+    let material = materials
+        .get_for_input(parsed.header.version, |material| material.matches_commitment(&binding, &parsed.header))?;
+    Ok((::kms::decrypt(&material, &binding, &parsed)?, material.version()))
+}
+
+async fn decrypt(
+    context: &QueryContext<'_>,
+    (ns, key): (&NamespaceName, &KeyName),
+    recipient: Recipient,
+    items: ItemResults<wire::DecryptItem>,
+) -> BatchOutput<wire::DecryptResponse> {
+    let (mut materials, mut pseudonyms) = (MaterialCache::new(context, (ns, key)), ContextPseudonyms::new(context));
+    let name = kms::key_name(ns, key);
+    let decrypt_one = |item: wire::DecryptItem| {
+        let associated_data = AssociatedData::new(ns, item.context, item.additional_authenticated_data)?;
+        let (plaintext, version) = decrypt_item(&mut materials, &item.ciphertext, &associated_data)?;
+        let (plaintext, ciphertext_for_recipient) = recipient.deliver(plaintext)?;
+        let response = wire::DecryptResponse {
+            plaintext,
+            key: name.clone(),
+            version,
+            plaintext_crc32c: None,
+            ciphertext_for_recipient,
+        };
+        let pseudonym = pseudonyms.pseudonym(associated_data)?;
+        let record = BatchItem { version, source_version: None, pseudonym, source_pseudonym: None };
+        Ok(ItemOutput { response, record })
+    };
+    BatchOutput {
+        items: map_items(items, decrypt_one).await,
+        shared_detail: recipient.add_to_detail(Detail::new()),
+        pseudonym_fields: PseudonymFields::CONTEXTS,
+    }
+}
+
+async fn re_encrypt(
+    context: &QueryContext<'_>,
+    (ns, source): (&NamespaceName, &KeyName),
+    destination: &str,
+    items: ItemResults<wire::ReEncryptItem>,
+) -> Result<BatchOutput<wire::ReEncryptResponse>, Refusal> {
+    let destination = match destination {
+        "" => Target::Key(ns.clone(), source.clone()),
+        destination => Target::resolve_key(&context.state, destination)?,
+    };
+    if let Ok((to_ns, to_key)) = destination.key() {
+        context.denied_versions.set_destination((&to_ns, &to_key));
+    }
+    let (to_ns, to_key) = destination.key()?;
+    let (mut materials, mut pseudonyms) = (MaterialCache::new(context, (ns, source)), ContextPseudonyms::new(context));
+    let decrypt_source = |item: wire::ReEncryptItem| {
+        let source_data = AssociatedData::new(ns, item.source_context, item.source_additional_authenticated_data)?;
+        let associated_data =
+            AssociatedData::new(&to_ns, item.destination_context, item.destination_additional_authenticated_data)?;
+        let (plaintext, version) = decrypt_item(&mut materials, &item.ciphertext, &source_data)?;
+        Ok(PlaintextItem {
+            plaintext,
+            associated_data,
+            source_version: Some(version),
+            source_pseudonym: pseudonyms.pseudonym(source_data)?,
+        })
+    };
+    let items = map_items(items, decrypt_source).await;
+    let key_use = KeyUse { action: Action::Encrypt, target: &destination, key: (&to_ns, &to_key), version: None };
+    let (current, mut encrypted) = encrypt_items(context, key_use, items).await?;
+    if current.state.index() != context.state.index() {
+        reauthorize(&current, context.target, (ns, source))?;
+        let recheck_source = |item: EncryptedItem| {
+            if let Some(version) = item.record.source_version {
+                require_version(&current, ns, source, version)?;
+            }
+            Ok(item)
+        };
+        encrypted = encrypted.into_iter().map(|item| item.and_then(recheck_source)).collect();
+    }
+    let (key, source_key) = (kms::key_name(&to_ns, &to_key), kms::key_name(ns, source));
+    let mut shared_detail = Detail::new().text("to", &key);
+    if let Some(alias) = destination.alias() {
+        // If the source key was also named by an alias, that alias already uses the `alias` audit field.
+        let name = if context.target.alias().is_some() { "to_alias" } else { "alias" };
+        shared_detail = shared_detail.text(name, alias.as_str());
+    }
+    Ok(to_batch_output(encrypted, shared_detail, |EncryptedItem { ciphertext, record, .. }| wire::ReEncryptResponse {
+        ciphertext,
+        source_version: record.source_version.unwrap_or_default(),
+        version: record.version,
+        key: key.clone(),
+        ciphertext_crc32c: None,
+        source_key: source_key.clone(),
+    }))
+}
+
+/// Parses a ciphertext and checks that it is of the expected kind.
+fn parse_ciphertext(ciphertext: &[u8], kind: CiphertextKind) -> Result<Ciphertext<'_>, Refusal> {
+    let parsed = Ciphertext::parse(ciphertext)?;
+    let text = match parsed.header.kind {
+        actual if actual == kind => return Ok(parsed),
+        CiphertextKind::Unary => "the ciphertext is a single message, not a stream: use Decrypt",
+        CiphertextKind::Stream => "the ciphertext is a stream: use DecryptStream",
+        CiphertextKind::EnvelopeFile => {
+            "the ciphertext is an envelope file: decrypt it with the client, which sends only the data key to the server"
+        }
+    };
+    Err(Refusal::new(Reason::InvalidArgument, text))
+}
+
+/// Returns the name of the key in namespace `ns` that a ciphertext refers to. A key in another namespace gets the same
+/// error as a failed authentication, so the caller cannot learn whether it exists.
+pub(crate) fn ciphertext_key_name(
+    state: &StateView,
+    ns: &NamespaceName,
+    ciphertext: &[u8],
+    kind: CiphertextKind,
+) -> Result<KeyName, Refusal> {
+    let id = parse_ciphertext(ciphertext, kind)?.header.key_id;
+    let candidate = state.key_by_id(&id).filter(|(candidate, ..)| *candidate == ns);
+    candidate.map(|(_, key, _)| key.clone()).ok_or_else(invalid_ciphertext)
+}
+
+/// Returns true if the ciphertext's key version is unknown or still pre-active on this node. The node may be lagging,
+/// and only a newer state can distinguish that from a forged ciphertext.
+pub(crate) fn is_version_missing(state: &StateView, ciphertext: &[u8]) -> bool {
+    Ciphertext::parse(ciphertext)
+        .is_ok_and(|parsed| may_be_lagging(state.key_version(&parsed.header.key_id, parsed.header.version)))
+}
+
+fn check_plaintext(plaintext: &[u8]) -> Result<(), Refusal> {
+    if plaintext.len() <= limits::UNARY_PLAINTEXT_BYTES_MAX {
+        return Ok(());
+    }
+    Err(Refusal::new(
+        Reason::LimitExceeded,
+        format!(
+            "`plaintext` is {} bytes, but the limit is {}: encrypt it with a data key (GenerateDataKey), as `chancery encrypt` does",
+            plaintext.len(),
+            limits::UNARY_PLAINTEXT_BYTES_MAX
+        ),
+    ))
+}
+
+/// Returns the authorization target of a request that identifies its key by a ciphertext.
+/// If the ciphertext matches no key in the namespace, the handler rejects the request.
+pub(crate) fn ciphertext_target(
+    state: &StateView,
+    parent: &str,
+    ciphertext: &[u8],
+    kind: CiphertextKind,
+) -> Result<Target, Refusal> {
+    let ns = resource_name::namespace(parent)?;
+    let key = ciphertext_key_name(state, &ns, ciphertext, kind).ok();
+    Ok(Target::Ciphertext(ns, key))
+}
+
+impl Query<KmsFeature> for wire::EncryptRequest {
+    const ACTION: Action = Action::Encrypt;
+    type Output = wire::EncryptResponse;
+
+    fn needs_newer_state(&self, state: &StateView) -> bool {
+        is_key_missing(state, &self.name)
+    }
+
+    fn target(&self, state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
+        Target::resolve_key(state, &self.name)
+    }
+
+    fn accesses(&self, _state: &StateView, target: &Target) -> Vec<Access> {
+        vec![Access::new(Self::ACTION, target).with_context(&self.context)]
+    }
+
+    async fn execute(self, context: &QueryContext<'_>) -> Result<(wire::EncryptResponse, Detail), Refusal> {
+        self.verify_checksums()?;
+        let item = wire::EncryptItem {
+            plaintext: self.plaintext,
+            context: self.context,
+            additional_authenticated_data: self.additional_authenticated_data,
+            ..Default::default()
+        };
+        encrypt(context, Self::ACTION, vec![Ok(item)]).await?.into_single()
+    }
+}
+
+batch! {
+    BatchEncrypt(BatchEncryptRequest) -> BatchEncryptResponse,
+    needs |batch, _state, target| Access::for_contexts(Self::ACTION, target, batch.items.iter().map(|item| &item.context)),
+    lacks |batch, state| is_key_missing(state, &batch.name),
+    does |_batch, context, items| encrypt(context, Self::ACTION, items)
+}
+
+impl Query<KmsFeature> for wire::DecryptRequest {
+    const ACTION: Action = Action::Decrypt;
+    type Output = wire::DecryptResponse;
+
+    fn needs_newer_state(&self, state: &StateView) -> bool {
+        is_version_missing(state, &self.ciphertext)
+    }
+
+    fn target(&self, state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
+        ciphertext_target(state, &self.parent, &self.ciphertext, CiphertextKind::Unary)
+    }
+
+    fn accesses(&self, _state: &StateView, target: &Target) -> Vec<Access> {
+        vec![Access::new(Self::ACTION, target).with_context(&self.context).with_recipient(&self.recipient_public_key)]
+    }
+
+    async fn execute(self, context: &QueryContext<'_>) -> Result<(wire::DecryptResponse, Detail), Refusal> {
+        self.verify_checksums()?;
+        let recipient = Recipient::parse(&context.state, &self.recipient_public_key)?;
+        let ns = resource_name::namespace(&self.parent)?;
+        let key = ciphertext_key_name(&context.state, &ns, &self.ciphertext, CiphertextKind::Unary)?;
+        let item = wire::DecryptItem {
+            ciphertext: self.ciphertext,
+            context: self.context,
+            additional_authenticated_data: self.additional_authenticated_data,
+            ..Default::default()
+        };
+        decrypt(context, (&ns, &key), recipient, vec![Ok(item)]).await.into_single()
+    }
+}
+
+batch! {
+    BatchDecrypt(BatchDecryptRequest) -> BatchDecryptResponse,
+    needs |batch, _state, target| {
+        let accesses = Access::for_contexts(Self::ACTION, target, batch.items.iter().map(|item| &item.context));
+        Access::all_with_recipient(accesses, &batch.recipient_public_key)
+    },
+    lacks |batch, state| {
+        is_key_missing(state, &batch.name) || batch.items.iter().any(|item| is_version_missing(state, &item.ciphertext))
+    },
+    does |batch, context, items| async {
+        let (ns, key) = context.target.key()?;
+        let recipient = Recipient::parse(&context.state, &batch.recipient_public_key)?;
+        Ok::<_, Refusal>(decrypt(context, (&ns, &key), recipient, items).await)
+    }
+}
+
+impl Query<KmsFeature> for wire::GenerateDataKeyRequest {
+    const ACTION: Action = Action::GenerateDataKey;
+    type Output = wire::GenerateDataKeyResponse;
+
+    fn needs_newer_state(&self, state: &StateView) -> bool {
+        is_key_missing(state, &self.name)
+    }
+
+    fn target(&self, state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
+        Target::resolve_key(state, &self.name)
+    }
+
+    fn accesses(&self, _state: &StateView, target: &Target) -> Vec<Access> {
+        vec![Access::new(Self::ACTION, target).with_context(&self.context).with_recipient(&self.recipient_public_key)]
+    }
+
+    async fn execute(self, context: &QueryContext<'_>) -> Result<(wire::GenerateDataKeyResponse, Detail), Refusal> {
+        self.verify_checksums()?;
+        let (encryption_context, additional_authenticated_data) = (self.context, self.additional_authenticated_data);
+        let item =
+            wire::DataKeyItem { context: encryption_context, additional_authenticated_data, ..Default::default() };
+        let options = (self.length_bytes, self.without_plaintext, self.recipient_public_key.as_slice());
+        generate_data_keys(context, Self::ACTION, options, vec![Ok(item)]).await?.into_single()
+    }
+}
+
+batch! {
+    BatchGenerateDataKeys(BatchGenerateDataKeysRequest) -> BatchGenerateDataKeysResponse,
+    needs |batch, _state, target| {
+        let accesses = Access::for_contexts(Self::ACTION, target, batch.items.iter().map(|item| &item.context));
+        Access::all_with_recipient(accesses, &batch.recipient_public_key)
+    },
+    lacks |batch, state| is_key_missing(state, &batch.name),
+    does |batch, context, items| {
+        let options = (batch.length_bytes, batch.without_plaintext, batch.recipient_public_key.as_slice());
+        generate_data_keys(context, Self::ACTION, options, items)
+    }
+}
+
+/// Returns true if the destination key is unknown here and may just have been created through another node. Only keys
+/// in `ns` count, because waiting for a key in another namespace would reveal whether it exists.
+fn is_destination_missing(state: &StateView, ns: &str, destination: &str) -> bool {
+    let in_namespace = destination.strip_prefix(ns).is_some_and(|rest| rest.starts_with('/'));
+    in_namespace && is_key_missing(state, destination)
+}
+
+/// Returns the permissions for re-encrypting items with the given source and destination encryption contexts.
+///
+/// Moving data to another key or context also needs Decrypt on the source. The caller could otherwise move it to where
+/// it may decrypt. That access has no recipient, so a policy that pins the recipient denies it.
+fn re_encrypt_accesses(
+    state: &StateView,
+    source: &Target,
+    destination: &str,
+    contexts: &[(&ContextPairs, &ContextPairs)],
+) -> Vec<Access> {
+    // The handler rejects a malformed destination.
+    let destination = Target::resolve_key(state, destination).unwrap_or_else(|_| source.clone());
+    let is_same_key = destination.key().ok() == source.key().ok();
+    let mut accesses = Access::for_contexts(Action::ReEncrypt, source, contexts.iter().map(|(from, _)| *from));
+    accesses.extend(Access::for_contexts(Action::Encrypt, &destination, contexts.iter().map(|(_, to)| *to)));
+    let moved = contexts.iter().filter(|(from, to)| !is_same_key || from != to);
+    accesses.extend(moved.map(|(from, _)| Access::new(Action::Decrypt, source).with_context(from)));
+    accesses
+}
+
+impl Query<KmsFeature> for wire::ReEncryptRequest {
+    const ACTION: Action = Action::ReEncrypt;
+    type Output = wire::ReEncryptResponse;
+
+    fn needs_newer_state(&self, state: &StateView) -> bool {
+        is_version_missing(state, &self.ciphertext)
+            || is_destination_missing(state, &self.parent, &self.destination_name)
+    }
+
+    fn target(&self, state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
+        ciphertext_target(state, &self.parent, &self.ciphertext, CiphertextKind::Unary)
+    }
+
+    fn accesses(&self, state: &StateView, target: &Target) -> Vec<Access> {
+        re_encrypt_accesses(state, target, &self.destination_name, &[(&self.source_context, &self.destination_context)])
+    }
+
+    async fn execute(self, context: &QueryContext<'_>) -> Result<(wire::ReEncryptResponse, Detail), Refusal> {
+        self.verify_checksums()?;
+        let ns = resource_name::namespace(&self.parent)?;
+        let source = ciphertext_key_name(&context.state, &ns, &self.ciphertext, CiphertextKind::Unary)?;
+        let item = wire::ReEncryptItem {
+            ciphertext: self.ciphertext,
+            source_context: self.source_context,
+            source_additional_authenticated_data: self.source_additional_authenticated_data,
+            destination_context: self.destination_context,
+            destination_additional_authenticated_data: self.destination_additional_authenticated_data,
+            ..Default::default()
+        };
+        re_encrypt(context, (&ns, &source), &self.destination_name, vec![Ok(item)]).await?.into_single()
+    }
+}
+
+batch! {
+    BatchReEncrypt(BatchReEncryptRequest) -> BatchReEncryptResponse,
+    needs |batch, state, target| {
+        let contexts = batch.items.iter().map(|item| (&item.source_context, &item.destination_context));
+        re_encrypt_accesses(state, target, &batch.destination_name, &contexts.collect::<Vec<_>>())
+    },
+    lacks |batch, state| {
+        let ns = batch.name.split('/').take(2).collect::<Vec<_>>().join("/");
+        is_key_missing(state, &batch.name)
+            || is_destination_missing(state, &ns, &batch.destination_name)
+            || batch.items.iter().any(|item| is_version_missing(state, &item.ciphertext))
+    },
+    does |batch, context, items| async {
+        let (ns, key) = context.target.key()?;
+        re_encrypt(context, (&ns, &key), &batch.destination_name, items).await
+    }
+}

@@ -1,0 +1,223 @@
+//! Enforces key usage limits (`docs/spec/usage.md`). Quota is consumed before the operation runs, for all items of a
+//! call together.
+
+use ::kms::{Key, Purpose, Usage};
+use kernel::pipeline::authz;
+use kernel::pipeline::query::QueryContext;
+use kernel::pipeline::target::Target;
+use types::{Action, KeyName, NamespaceName, Reason, Refusal};
+
+use super::batch_items::ItemResults;
+use super::key_material::usable_version;
+use crate::handlers::keys::find_key;
+use crate::quota::{Consumed, LimitedVersion, QuotaCache, QuotaError};
+
+/// An operation on a key, which consumes quota if the key has usage limits.
+#[derive(Clone, Copy)]
+pub(crate) struct KeyUse<'a> {
+    pub(crate) action: Action,
+    /// The key or alias that the caller named.
+    pub(crate) target: &'a Target,
+    pub(crate) key: (&'a NamespaceName, &'a KeyName),
+    /// `None` means the primary version.
+    pub(crate) version: Option<u32>,
+}
+
+/// Returns the key purpose that `action` requires.
+pub(crate) const fn required_purpose(action: Action) -> Purpose {
+    match action {
+        Action::Sign | Action::BatchSign | Action::Verify | Action::BatchVerify => Purpose::SignVerify,
+        Action::GenerateMac | Action::BatchGenerateMacs | Action::VerifyMac | Action::BatchVerifyMacs => Purpose::Mac,
+        Action::AsymmetricDecrypt | Action::BatchAsymmetricDecrypt => Purpose::AsymmetricDecrypt,
+        _ => Purpose::EncryptDecrypt,
+    }
+}
+
+/// Consumes one use for each item. Returns a context with the state to use, and the key version for each item.
+///
+/// If the remaining quota is too small, the first items get it and the others fail. If no quota remains, the whole call
+/// fails.
+pub(crate) async fn consume_per_item<'a, T>(
+    context: &QueryContext<'a>,
+    key_use: KeyUse<'_>,
+    items: ItemResults<T>,
+    item_size: impl Fn(&T) -> usize,
+) -> Result<(QueryContext<'a>, ItemResults<(u32, T)>), Refusal> {
+    let sizes: Vec<usize> = items.iter().flatten().map(item_size).collect();
+    let (current, versions, shortfall) = consume_prefix(context, key_use, &sizes).await;
+    if shortfall.is_some() {
+        QuotaCache::of(context.node, context.unsealed).count_refused();
+    }
+    let item_refusal = match shortfall {
+        Some(refusal) if versions.is_empty() || refusal.reason != Reason::UsageExhausted => {
+            record_denied_use(context, key_use, sizes.len(), &refusal);
+            return Err(refusal);
+        }
+        shortfall => {
+            shortfall.unwrap_or_else(|| Refusal::new(Reason::Internal, "no key version was assigned to the item"))
+        }
+    };
+    let mut versions = versions.into_iter();
+    let assigned = items.into_iter().map(|item| {
+        let item = item?;
+        versions.next().map(|version| (version, item)).ok_or_else(|| item_refusal.clone())
+    });
+    Ok((current, assigned.collect()))
+}
+
+/// Returns whether the key's purpose allows `action`. Several purposes allow masking.
+fn supports(key: &Key, action: Action) -> bool {
+    match action {
+        Action::Mask | Action::Remask => key.masking.is_some(),
+        _ => key.algorithm.purpose() == required_purpose(action),
+    }
+}
+
+/// Consumes quota for as many leading items as possible, and returns the refusal if some are left over.
+///
+/// Tries all items at once and halves the count whenever the usage limit is hit. This takes few steps and leaves no
+/// quota unused.
+async fn consume_prefix<'a>(
+    context: &QueryContext<'a>,
+    key_use: KeyUse<'_>,
+    sizes: &[usize],
+) -> (QueryContext<'a>, Vec<u32>, Option<Refusal>) {
+    let mut current = QueryContext { state: context.state.clone(), ..*context };
+    let (mut versions, mut shortfall, mut chunk_len) = (Vec::with_capacity(sizes.len()), None, sizes.len());
+    while chunk_len > 0 && versions.len() < sizes.len() {
+        let remaining = sizes.get(versions.len()..).unwrap_or_default();
+        let chunk = remaining.get(..chunk_len).unwrap_or(remaining);
+        let amount = Usage { uses: chunk.len() as u64, bytes: chunk.iter().sum::<usize>() as u64 };
+        match consume(&current, key_use, amount).await {
+            Ok((newer, version)) => {
+                versions.extend(std::iter::repeat_n(version, chunk.len()));
+                current = newer;
+            }
+            Err(refusal) => {
+                chunk_len = if refusal.reason == Reason::UsageExhausted { chunk.len() / 2 } else { 0 };
+                shortfall = Some(refusal);
+            }
+        }
+    }
+    // Discard the refusal if every item got quota in the end, possibly from another version.
+    let shortfall = shortfall.filter(|_| versions.len() < sizes.len());
+    (current, versions, shortfall)
+}
+
+/// Consumes exactly `amount` or nothing, for an operation that is not a batch item.
+pub(crate) async fn consume_exact<'a>(
+    context: &QueryContext<'a>,
+    key_use: KeyUse<'_>,
+    amount: Usage,
+) -> Result<(QueryContext<'a>, u32), Refusal> {
+    consume(context, key_use, amount).await.inspect_err(|refusal| {
+        QuotaCache::of(context.node, context.unsealed).count_refused();
+        record_denied_use(context, key_use, 1, refusal);
+    })
+}
+
+/// Records `times` denied attempts to encrypt or sign with an unusable key version. Unlike a decryption, these have no
+/// input to verify, so every attempt by an authorized caller counts.
+fn record_denied_use(context: &QueryContext<'_>, key_use: KeyUse<'_>, times: usize, refusal: &Refusal) {
+    let KeyUse { action, key: (namespace, name), version, .. } = key_use;
+    let key = context.state.key(namespace, name).filter(|key| supports(key, action));
+    if let Some(key) = key.filter(|_| refusal.reason.is_version_unusable()) {
+        context.denied_versions.add((namespace, name), version.unwrap_or(key.primary), times as u64);
+    }
+}
+
+/// Consumes `amount`, and returns a context with the state to use, and the key version.
+///
+/// If the version is exhausted in this node's state, retries with a fresh state, which may have a newer version.
+/// Authorization is checked again after any wait.
+async fn consume<'a>(
+    context: &QueryContext<'a>,
+    key_use: KeyUse<'_>,
+    amount: Usage,
+) -> Result<(QueryContext<'a>, u32), Refusal> {
+    match try_consume(context, key_use, amount).await {
+        Ok(consumed) => recheck_after_wait(context, key_use, consumed),
+        Err(QuotaError::MaybeStale(refusal)) => {
+            Box::pin(consume_with_fresh_state(context, key_use, amount, refusal)).await
+        }
+        Err(QuotaError::Refused(refusal)) => Err(refusal),
+    }
+}
+
+/// Retries after a linearizable read.
+async fn consume_with_fresh_state<'a>(
+    context: &QueryContext<'a>,
+    key_use: KeyUse<'_>,
+    amount: Usage,
+    refusal: Refusal,
+) -> Result<(QueryContext<'a>, u32), Refusal> {
+    let state = context.unsealed.fresh_state().await.map_err(|_| refusal)?;
+    let current = QueryContext { state, ..*context };
+    reauthorize(&current, key_use.target, key_use.key)?;
+    match try_consume(&current, key_use, amount).await {
+        Ok(consumed) => recheck_after_wait(&current, key_use, consumed),
+        Err(QuotaError::MaybeStale(refusal)) => {
+            let key = find_key(&current.state, key_use.key.0, key_use.key.1)?;
+            let number = key_use.version.unwrap_or(key.primary);
+            QuotaCache::of(current.node, current.unsealed).cache_refusal(
+                &current.state,
+                (key, number),
+                amount,
+                &refusal,
+            );
+            Err(refusal)
+        }
+        Err(QuotaError::Refused(refusal)) => Err(refusal),
+    }
+}
+
+async fn try_consume(
+    context: &QueryContext<'_>,
+    key_use: KeyUse<'_>,
+    amount: Usage,
+) -> Result<(u32, Consumed), QuotaError> {
+    let KeyUse { action, key: (namespace, name), version, .. } = key_use;
+    let key = find_key(&context.state, namespace, name).map_err(QuotaError::Refused)?;
+    let number = version.unwrap_or(key.primary);
+    let (key, row) = usable_version(context, namespace, name, number).map_err(QuotaError::Refused)?;
+    // A use with the wrong purpose is not counted, because the operation itself rejects it.
+    if !key.usage.is_counted() || !supports(key, action) {
+        return Ok((number, Consumed::Immediately));
+    }
+    let counted = LimitedVersion { namespace, name, key, version: (number, row) };
+    let consumed =
+        Box::pin(QuotaCache::of(context.node, context.unsealed).consume(&context.state, counted, amount)).await?;
+    Ok((number, consumed))
+}
+
+/// Returns the context to run the operation in. If consuming quota required a wait, switches to the current state and
+/// checks again that the caller is authorized and the version is usable.
+fn recheck_after_wait<'a>(
+    context: &QueryContext<'a>,
+    key_use: KeyUse<'_>,
+    (number, consumed): (u32, Consumed),
+) -> Result<(QueryContext<'a>, u32), Refusal> {
+    if consumed == Consumed::Immediately {
+        return Ok((QueryContext { state: context.state.clone(), ..*context }, number));
+    }
+    let current = QueryContext { state: context.unsealed.state(), ..*context };
+    let KeyUse { target, key: (ns, key), .. } = key_use;
+    reauthorize(&current, target, (ns, key))?;
+    usable_version(&current, ns, key, number)?;
+    Ok((current, number))
+}
+
+/// Repeats authorization against a newer state, and checks that the alias, if any, still points to the same key.
+pub(crate) fn reauthorize(
+    current: &QueryContext<'_>,
+    target: &Target,
+    (ns, key): (&NamespaceName, &KeyName),
+) -> Result<(), Refusal> {
+    authz::reauthorize(current.unsealed, &current.state, current.caller)?;
+    match target.alias() {
+        Some(alias) if current.state.alias(ns, alias).map(|row| &row.key) != Some(key) => {
+            Err(Refusal::new(Reason::Conflict, "the alias was changed to another key during the request: try again"))
+        }
+        _ => Ok(()),
+    }
+}

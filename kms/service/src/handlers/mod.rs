@@ -1,0 +1,5 @@
+//! The handlers of the RPCs in `operations`, by area.
+
+pub(crate) mod crypto;
+pub(crate) mod keys;
+pub(crate) mod subjects;

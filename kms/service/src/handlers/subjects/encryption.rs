@@ -1,0 +1,224 @@
+//! `EncryptForSubject` and `DecryptForSubject`, and the creation of keys on first use.
+
+use std::collections::BTreeSet;
+
+use ::audit::{BatchItem, BatchSummary, Detail, add_subjects};
+use ::kms::Ciphertext;
+use ::kms::subject::SUBJECT_KEY_VERSION;
+use crypto::SecretBytes;
+use kernel::common::resource_name;
+use kernel::node::rate_limits::Cost;
+use kernel::node::unsealed::{StateView, node_proposal};
+use kernel::pipeline::access::Access;
+use kernel::pipeline::admission::RECORD_OVERHEAD_BYTES;
+use kernel::pipeline::authn::Caller;
+use kernel::pipeline::authz::reauthorize;
+use kernel::pipeline::query::{Query, QueryContext, trim};
+use kernel::pipeline::target::Target;
+use prost::Message as _;
+use proto::kms::v1 as wire;
+use state::{Command, Entry, State, SubjectCommand};
+use types::limits::BATCH_ITEMS_MAX;
+use types::{Action, Reason, Refusal, SubjectHash};
+
+use super::keys::SubjectKeys;
+use super::namespace_target;
+use crate::KmsFeature;
+use crate::handlers::crypto::batch_items::{ItemResults, check_batch_size, item_error, map_items};
+use crate::handlers::crypto::encryption::{AssociatedData, ContextPseudonyms};
+use crate::handlers::crypto::key_material::invalid_ciphertext;
+use crate::handlers::crypto::recipient::Recipient;
+
+/// A valid input item.
+struct Item<T> {
+    subject: SubjectHash,
+    data: T,
+    associated_data: AssociatedData,
+}
+
+/// The output of an item, and the pseudonym of its encryption context.
+type Output<T> = (T, Option<[u8; 32]>);
+
+impl Query<KmsFeature> for wire::EncryptForSubjectRequest {
+    const ACTION: Action = Action::EncryptForSubject;
+    type Output = wire::EncryptForSubjectResponse;
+
+    fn trim(&mut self) {
+        trim(&mut self.items, BATCH_ITEMS_MAX);
+    }
+
+    fn cost(&self) -> Cost {
+        Cost { batch_items: self.items.len() as u64, ..Cost::default() }
+    }
+
+    fn needs_newer_state(&self, state: &StateView) -> bool {
+        is_namespace_missing(state, &self.parent)
+    }
+
+    fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
+        namespace_target(&self.parent)
+    }
+
+    fn accesses(&self, _state: &StateView, target: &Target) -> Vec<Access> {
+        Access::for_contexts(Self::ACTION, target, self.items.iter().map(|item| &item.context))
+    }
+
+    async fn execute(self, context: &QueryContext<'_>) -> Result<(Self::Output, Detail), Refusal> {
+        let keys = open_keys(context, self.items.len(), self.encoded_len())?;
+        let namespace = context.target.namespace()?;
+        let check = |item: wire::SubjectPlaintext| -> Result<_, Refusal> {
+            let data = SecretBytes::from_vec(item.plaintext);
+            let associated_data = AssociatedData::new(namespace, item.context, item.additional_authenticated_data)?;
+            Ok(Item { subject: keys.hash(&item.subject_id)?, data, associated_data })
+        };
+        let items: ItemResults<_> = self.items.into_iter().map(check).collect();
+        let subjects: BTreeSet<SubjectHash> = items.iter().flatten().map(|item| item.subject).collect();
+        let mut state = state_for(context, &subjects).await?;
+        let missing = subjects.iter().copied().filter(|subject| state.subject(namespace, *subject).is_none());
+        let missing: Vec<SubjectHash> = missing.collect();
+        let mut not_created = Refusal::new(Reason::Conflict, "the subject changed during the request: try again");
+        if !missing.is_empty() {
+            match create_keys(context, &state, &keys, missing).await {
+                // A concurrent call may have stored its own keys, so use those in the state.
+                Ok(()) => state = refresh(context).await?,
+                // The client retries a failed call, but not a failed item.
+                Err(refusal) if refusal.reason == Reason::NoQuorum => return Err(refusal),
+                Err(refusal) => not_created = refusal,
+            }
+        }
+        let mut pseudonyms = ContextPseudonyms::new(context);
+        let encrypt = |Item { subject, data, associated_data }: Item<SecretBytes>| {
+            let material = keys.material(&state, subject)?.ok_or_else(|| not_created.clone())?;
+            let ciphertext =
+                ::kms::encrypt(&material, &associated_data.binding()?, crypto::entropy::array(), data.expose())?;
+            Ok((ciphertext, pseudonyms.pseudonym(associated_data)?))
+        };
+        let outputs = map_items(items, encrypt).await;
+        let detail = summarize(&outputs, subjects);
+        let results = outputs.into_iter().map(|output| match output {
+            Ok((ciphertext, _)) => wire::SubjectEncryptResult { ciphertext, error: None },
+            Err(refusal) => wire::SubjectEncryptResult { error: Some(item_error(refusal)), ..Default::default() },
+        });
+        Ok((wire::EncryptForSubjectResponse { results: results.collect() }, detail))
+    }
+}
+
+impl Query<KmsFeature> for wire::DecryptForSubjectRequest {
+    const ACTION: Action = Action::DecryptForSubject;
+    type Output = wire::DecryptForSubjectResponse;
+
+    fn trim(&mut self) {
+        trim(&mut self.items, BATCH_ITEMS_MAX);
+    }
+
+    fn cost(&self) -> Cost {
+        Cost { batch_items: self.items.len() as u64, ..Cost::default() }
+    }
+
+    fn needs_newer_state(&self, state: &StateView) -> bool {
+        is_namespace_missing(state, &self.parent)
+    }
+
+    fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
+        namespace_target(&self.parent)
+    }
+
+    fn accesses(&self, _state: &StateView, target: &Target) -> Vec<Access> {
+        let accesses = Access::for_contexts(Self::ACTION, target, self.items.iter().map(|item| &item.context));
+        Access::all_with_recipient(accesses, &self.recipient_public_key)
+    }
+
+    async fn execute(self, context: &QueryContext<'_>) -> Result<(Self::Output, Detail), Refusal> {
+        let keys = open_keys(context, self.items.len(), self.encoded_len())?;
+        let recipient = Recipient::parse(&context.state, &self.recipient_public_key)?;
+        let namespace = context.target.namespace()?;
+        let check = |item: wire::SubjectCiphertext| -> Result<_, Refusal> {
+            let associated_data = AssociatedData::new(namespace, item.context, item.additional_authenticated_data)?;
+            Ok(Item { subject: keys.hash(&item.subject_id)?, data: item.ciphertext, associated_data })
+        };
+        let items: ItemResults<_> = self.items.into_iter().map(check).collect();
+        let subjects: BTreeSet<SubjectHash> = items.iter().flatten().map(|item| item.subject).collect();
+        let state = state_for(context, &subjects).await?;
+        let mut pseudonyms = ContextPseudonyms::new(context);
+        let decrypt = |Item { subject, data, associated_data }: Item<Vec<u8>>| {
+            let material = keys.material(&state, subject)?.ok_or_else(invalid_ciphertext)?;
+            let plaintext = ::kms::decrypt(&material, &associated_data.binding()?, &Ciphertext::parse(&data)?)?;
+            Ok((recipient.deliver(plaintext)?, pseudonyms.pseudonym(associated_data)?))
+        };
+        let outputs = map_items(items, decrypt).await;
+        let detail = recipient.add_to_detail(summarize(&outputs, subjects));
+        let results = outputs.into_iter().map(|output| match output {
+            Ok(((plaintext, ciphertext_for_recipient), _)) => {
+                wire::SubjectDecryptResult { plaintext, ciphertext_for_recipient, error: None }
+            }
+            Err(refusal) => wire::SubjectDecryptResult { error: Some(item_error(refusal)), ..Default::default() },
+        });
+        Ok((wire::DecryptForSubjectResponse { results: results.collect() }, detail))
+    }
+}
+
+fn is_namespace_missing(state: &State, parent: &str) -> bool {
+    resource_name::namespace(parent).is_ok_and(|namespace| state.namespace(&namespace).is_none())
+}
+
+/// Checks the size of a batch and the state of its namespace, and returns the namespace's secrets.
+fn open_keys<'a>(context: &'a QueryContext<'_>, items: usize, bytes: usize) -> Result<SubjectKeys<'a>, Refusal> {
+    check_batch_size(items, bytes)?;
+    let namespace = context.target.namespace()?;
+    context.state.check_usable(namespace)?;
+    SubjectKeys::open(&context.unsealed.keyring, &context.state, namespace)
+}
+
+/// Returns a state that is current for `subjects`.
+///
+/// The lease guarantees that a key in the local state has not been erased. Creation is not fenced, so only a
+/// linearizable read can confirm that a subject has no key.
+async fn state_for(context: &QueryContext<'_>, subjects: &BTreeSet<SubjectHash>) -> Result<StateView, Refusal> {
+    let namespace = context.target.namespace()?;
+    if subjects.iter().all(|subject| context.state.subject(namespace, *subject).is_some_and(|row| row.key().is_some()))
+    {
+        return Ok(context.state.clone());
+    }
+    refresh(context).await
+}
+
+/// Returns the latest state, if the call is still allowed in it.
+async fn refresh(context: &QueryContext<'_>) -> Result<StateView, Refusal> {
+    let (state, namespace) = (context.unsealed.fresh_state().await?, context.target.namespace()?);
+    context.unsealed.policies.compile(&state, Some(namespace)).await;
+    reauthorize(context.unsealed, &state, context.caller)?;
+    state.check_usable(namespace)?;
+    Ok(state)
+}
+
+/// Proposes keys for subjects that have no row, in one log entry.
+async fn create_keys(
+    context: &QueryContext<'_>,
+    state: &StateView,
+    keys: &SubjectKeys<'_>,
+    subjects: Vec<SubjectHash>,
+) -> Result<(), Refusal> {
+    context.node.rate_limits.check_disk_allows_changes()?;
+    let (namespace, keys) = (context.target.namespace()?.clone(), keys.generate(subjects));
+    let command = Command::Subject(SubjectCommand::CreateOnFirstUse { namespace, keys });
+    // Try it on a copy first. Otherwise every call to a namespace that is over its quota would add a log entry.
+    let proposal = node_proposal(context.unsealed.node, command.clone());
+    State::clone(state).apply(&Entry { index: state.index() + 1, proposal }).reply?;
+    // The entry's audit record names this node, but the caller causes it.
+    context.caller.admission.charge_audit_bytes(RECORD_OVERHEAD_BYTES as u64);
+    Box::pin(context.unsealed.propose_own(command)).await.map(drop)
+}
+
+/// Returns the audit details of a batch.
+fn summarize<T>(outputs: &[Result<Output<T>, Refusal>], subjects: BTreeSet<SubjectHash>) -> Detail {
+    let mut summary = BatchSummary::default();
+    for output in outputs {
+        summary.add(output.as_ref().map(|(_, pseudonym)| BatchItem {
+            version: SUBJECT_KEY_VERSION,
+            source_version: None,
+            pseudonym: *pseudonym,
+            source_pseudonym: None,
+        }));
+    }
+    summary.add_to_detail(add_subjects(Detail::new(), subjects), "contexts")
+}

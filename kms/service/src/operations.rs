@@ -1,0 +1,67 @@
+//! The feature's RPCs. One line here gives an RPC its gRPC method, its HTTP route and its forwarding.
+
+use kernel::pipeline::operation::{Operation, bidirectional, custom, mutation, query, relayed};
+use proto::kms::v1 as kms;
+
+#[rustfmt::skip]
+pub(crate) static OPERATIONS: &[Operation] = &[
+    // Keys
+    mutation::<_, kms::CreateKeyRequest>().http("POST /v1/{parent=namespaces/*}/keys"),
+    query::<_, kms::ListKeysRequest>().http("GET /v1/{parent=namespaces/*}/keys"),
+    query::<_, kms::GetKeyRequest>().http("GET /v1/{name=namespaces/*/keys/*}"),
+    mutation::<_, kms::UpdateKeyRequest>().http("PATCH /v1/{name=namespaces/*/keys/*}"),
+    query::<_, kms::ListKeyVersionsRequest>().http("GET /v1/{parent=namespaces/*/keys/*}/versions"),
+    mutation::<_, kms::RotateKeyRequest>().http("POST /v1/{name=namespaces/*/keys/*}:rotate"),
+    mutation::<_, kms::ActivateKeyVersionRequest>().http("POST /v1/{name=namespaces/*/keys/*}:activateVersion"),
+    mutation::<_, kms::EnableKeyRequest>().http("POST /v1/{name=namespaces/*/keys/*}:enable"),
+    mutation::<_, kms::DisableKeyRequest>().http("POST /v1/{name=namespaces/*/keys/*}:disable"),
+    mutation::<_, kms::DestroyKeyRequest>().http("POST /v1/{name=namespaces/*/keys/*}:destroy"),
+    mutation::<_, kms::RestoreKeyRequest>().http("POST /v1/{name=namespaces/*/keys/*}:restore"),
+    query::<_, kms::GetPublicKeyRequest>().http("GET /v1/{name=namespaces/*/keys|aliases/*}/publicKey"),
+    mutation::<_, kms::ImportKeyRequest>().http("POST /v1/{key.parent=namespaces/*}/keys:import"),
+    mutation::<_, kms::ImportKeyVersionRequest>().http("POST /v1/{name=namespaces/*/keys/*}:importVersion"),
+    custom::<_, kms::ExportKeyVersionRequest>().http("POST /v1/{name=namespaces/*/keys/*}:exportVersion").forwards::<_, kms::ExportKeyVersionRequest>(),
+    mutation::<_, kms::CreateAliasRequest>().http("POST /v1/{parent=namespaces/*}/aliases"),
+    query::<_, kms::ListAliasesRequest>().http("GET /v1/{parent=namespaces/*}/aliases"),
+    query::<_, kms::GetAliasRequest>().http("GET /v1/{name=namespaces/*/aliases/*}"),
+    mutation::<_, kms::UpdateAliasRequest>().http("PATCH /v1/{name=namespaces/*/aliases/*}"),
+    mutation::<_, kms::DeleteAliasRequest>().http("DELETE /v1/{name=namespaces/*/aliases/*}"),
+    // Cryptographic operations
+    query::<_, kms::EncryptRequest>().http("POST /v1/{name=namespaces/*/keys|aliases/*}:encrypt").inline(),
+    query::<_, kms::DecryptRequest>().http("POST /v1/{parent=namespaces/*}:decrypt").inline(),
+    query::<_, kms::ReEncryptRequest>().http("POST /v1/{parent=namespaces/*}:reEncrypt").inline(),
+    query::<_, kms::GenerateDataKeyRequest>().http("POST /v1/{name=namespaces/*/keys|aliases/*}:generateDataKey").inline(),
+    query::<_, kms::SignRequest>().http("POST /v1/{name=namespaces/*/keys|aliases/*}:sign"),
+    query::<_, kms::VerifyRequest>().http("POST /v1/{name=namespaces/*/keys|aliases/*}:verify"),
+    query::<_, kms::GenerateMacRequest>().http("POST /v1/{name=namespaces/*/keys|aliases/*}:generateMac").inline(),
+    query::<_, kms::VerifyMacRequest>().http("POST /v1/{name=namespaces/*/keys|aliases/*}:verifyMac").inline(),
+    query::<_, kms::AsymmetricDecryptRequest>().http("POST /v1/{name=namespaces/*/keys|aliases/*}:asymmetricDecrypt"),
+    query::<_, kms::GenerateRandomRequest>().http("POST /v1/{parent=namespaces/*}:generateRandom"),
+    query::<_, kms::BatchEncryptRequest>().http("POST /v1/{name=namespaces/*/keys|aliases/*}:batchEncrypt"),
+    query::<_, kms::BatchDecryptRequest>().http("POST /v1/{name=namespaces/*/keys|aliases/*}:batchDecrypt"),
+    query::<_, kms::BatchReEncryptRequest>().http("POST /v1/{name=namespaces/*/keys|aliases/*}:batchReEncrypt"),
+    query::<_, kms::BatchGenerateDataKeysRequest>().http("POST /v1/{name=namespaces/*/keys|aliases/*}:batchGenerateDataKeys"),
+    query::<_, kms::BatchSignRequest>().http("POST /v1/{name=namespaces/*/keys|aliases/*}:batchSign"),
+    query::<_, kms::BatchVerifyRequest>().http("POST /v1/{name=namespaces/*/keys|aliases/*}:batchVerify"),
+    query::<_, kms::BatchGenerateMacsRequest>().http("POST /v1/{name=namespaces/*/keys|aliases/*}:batchGenerateMacs"),
+    query::<_, kms::BatchVerifyMacsRequest>().http("POST /v1/{name=namespaces/*/keys|aliases/*}:batchVerifyMacs"),
+    query::<_, kms::BatchAsymmetricDecryptRequest>().http("POST /v1/{name=namespaces/*/keys|aliases/*}:batchAsymmetricDecrypt"),
+    bidirectional::<_, kms::EncryptStreamRequest, _>(),
+    bidirectional::<_, kms::DecryptStreamRequest, _>(),
+    // Masking
+    query::<_, kms::MaskRequest>().http("POST /v1/{name=namespaces/*/keys|aliases/*}:mask"),
+    query::<_, kms::UnmaskRequest>().http("POST /v1/{name=namespaces/*/keys|aliases/*}:unmask"),
+    query::<_, kms::RemaskRequest>().http("POST /v1/{name=namespaces/*/keys|aliases/*}:remask"),
+    // Data subjects and legal holds. A subject ID must never be in a URL.
+    query::<_, kms::EncryptForSubjectRequest>().http("POST /v1/{parent=namespaces/*}/subjects:encrypt"),
+    query::<_, kms::DecryptForSubjectRequest>().http("POST /v1/{parent=namespaces/*}/subjects:decrypt"),
+    query::<_, kms::LookupSubjectsRequest>().http("POST /v1/{parent=namespaces/*}/subjects:lookup"),
+    query::<_, kms::ListSubjectsRequest>().http("GET /v1/{parent=namespaces/*}/subjects"),
+    mutation::<_, kms::CreateSubjectsRequest>().http("POST /v1/{parent=namespaces/*}/subjects:create"),
+    mutation::<_, kms::EraseSubjectsRequest>().http("POST /v1/{parent=namespaces/*}/subjects:erase"),
+    relayed::<_, kms::GetErasureReceiptRequest>().http("POST /v1/{name=namespaces/*/subjects/*}:getReceipt"),
+    mutation::<_, kms::PurgeSubjectsRequest>().http("POST /v1/{parent=namespaces/*}/subjects:purge"),
+    mutation::<_, kms::CreateHoldRequest>().http("POST /v1/{name=namespaces/*/holds/*}"),
+    query::<_, kms::ListHoldsRequest>().http("GET /v1/{parent=namespaces/*}/holds"),
+    mutation::<_, kms::DeleteHoldRequest>().http("DELETE /v1/{name=namespaces/*/holds/*}"),
+];

@@ -1,0 +1,146 @@
+//! Gathers the facts for the compliance checks, and runs them (docs/reference/compliance-checks.md).
+//!
+//! `facts` reads the replicated state. `integrity` and `activity` read this node's audit logs, each with a limit on
+//! the work per assessment, and continue in the next one.
+
+mod activity;
+mod facts;
+mod integrity;
+
+#[cfg(test)]
+mod tests;
+
+use std::sync::Arc;
+
+use audit::Head;
+use audit_store::AuditStore;
+use compliance::facts::{Integrity, LocalNode, Log, Sink};
+use compliance::{Assessment, Exception};
+use config::SinkTarget;
+use kernel::node::Node;
+use kernel::node::unsealed::{UnsealedNode, effective_time};
+use state::State;
+use state::rows::CloseCause;
+use types::{Reason, Refusal, Time};
+
+use self::activity::ActivitySearch;
+use self::facts::Observations;
+use self::integrity::LogVerifier;
+
+/// The progress through the audit logs that one assessment leaves for the next.
+#[derive(Debug, Default)]
+pub(crate) struct AssessmentProgress(Arc<tokio::sync::Mutex<(LogVerifier, ActivitySearch)>>);
+
+/// Runs every check on this node's state, configuration and audit logs. Assessments on one node run one at a time.
+///
+/// # Errors
+/// Returns [`Reason::Internal`] if the node is shutting down.
+pub(crate) async fn assess(node: &Arc<Node>, unsealed: &UnsealedNode) -> Result<Assessment, Refusal> {
+    let mut progress = Arc::clone(&unsealed.local::<AssessmentProgress>().0).lock_owned().await;
+    let (verifier, search) = &mut *progress;
+    let (state, store) = (unsealed.state(), &unsealed.audit);
+    let now = effective_time(&state);
+
+    let mut logs = Vec::new();
+    for (head, integrity) in verifier.verify_all(store, retained_logs(&state), now).await {
+        let row = state.audit_log(head.log);
+        let lost = row.closed.filter(|log| log.cause != CloseCause::Restored && log.head.size < log.committed_size);
+        logs.push(Log {
+            resource: format!("logs/{}", head.log),
+            integrity,
+            oldest_unarchived: record_time(store, head, row.archive_end.max(row.pruned.size())).await,
+            lost: lost.map(|log| (log.committed_size - log.head.size, log.last_seen)),
+        });
+    }
+    let has_all_records = logs.iter().all(|log| !matches!(log.integrity, Integrity::UnavailableSince(_)));
+    search.update(store, activity::targets(&state, now), now, has_all_records).await;
+    let observations = Observations {
+        local: local_node(node, unsealed, &state).await,
+        logs,
+        searches: search.results(now),
+        history_start: history_start(store, &state, now).await,
+        state_hashes: state
+            .hash_comparisons()
+            .iter()
+            .filter(|(id, _)| **id != unsealed.node)
+            .map(|(id, result)| (*id, *result))
+            .collect(),
+    };
+
+    unsealed.policies.compile(&state, None).await;
+    let authorizer = unsealed.policies.authorizer(&state, None);
+    let run = move || {
+        // The thread holds the lock, so that callers cannot start several assessments by canceling their calls.
+        let _progress = progress;
+        compliance::assess(&facts::gather(&state, &authorizer, observations, now), &exceptions(&state))
+    };
+    let assessment = tokio::task::spawn_blocking(run).await;
+    assessment.map_err(|_| Refusal::new(Reason::Internal, "the compliance assessment was interrupted: try again"))
+}
+
+fn exceptions(state: &State) -> Vec<Exception> {
+    let exceptions = state.exceptions().map(|(name, row)| Exception {
+        name: name.to_string(),
+        check: row.value.check.to_string(),
+        resource: row.value.resource.clone(),
+        owner: row.value.owner.clone(),
+        reason: row.value.reason.clone(),
+        expire_time: row.value.expires,
+    });
+    exceptions.collect()
+}
+
+/// Returns each log's committed head, and the index of its first record that is not pruned.
+fn retained_logs(state: &State) -> Vec<(Head, u64)> {
+    state.audit_heads().into_iter().map(|head| (head, state.audit_log(head.log).pruned.size())).collect()
+}
+
+async fn local_node(node: &Node, unsealed: &UnsealedNode, state: &State) -> LocalNode {
+    let (config, journal) = (&node.config.audit, unsealed.journal.status());
+    let mut remote_sinks = Vec::new();
+    for sink in &config.sinks {
+        if !matches!(sink.target, SinkTarget::Syslog { .. } | SinkTarget::Otlp { .. }) {
+            continue;
+        }
+        let (cursors, mut times) = (state.sink_cursors(&sink.name), Vec::new());
+        let mut has_received = false;
+        for (head, first) in retained_logs(state) {
+            let next = cursors.get(&head.log).copied().unwrap_or(0).max(first);
+            has_received |= next > first && first < head.size;
+            times.extend(record_time(&unsealed.audit, head, next).await);
+        }
+        remote_sinks.push(Sink { name: sink.name.clone(), has_received, oldest_undelivered: times.into_iter().min() });
+    }
+    LocalNode {
+        name: unsealed.node.to_string(),
+        audit_max_age: config.max_age,
+        archive_interval: config.archive.as_ref().map(|archive| archive.interval),
+        remote_sinks,
+        has_journal: journal.enabled,
+        journal_failing_since: journal.failure.map(|failure| failure.since),
+    }
+}
+
+/// Returns a time after which no record was pruned or lost.
+async fn history_start(store: &AuditStore, state: &State, now: Time) -> Time {
+    let mut start = Time::EPOCH;
+    for (head, first) in retained_logs(state) {
+        let closed = state.audit_log(head.log).closed;
+        if first > 0 {
+            let end = closed.map_or(now, |log| log.last_seen);
+            start = start.max(record_time(store, head, first).await.unwrap_or(end));
+        }
+        if let Some(log) = closed.filter(|log| log.head.size < log.committed_size) {
+            start = start.max(log.last_seen);
+        }
+    }
+    start
+}
+
+/// Returns the time of a committed record, or `None` if there is no such record or this node cannot read it.
+async fn record_time(store: &AuditStore, head: Head, index: u64) -> Option<Time> {
+    if index >= head.size {
+        return None;
+    }
+    Some(store.records(head.log, index, 1).await.ok()?.first()?.event.at)
+}

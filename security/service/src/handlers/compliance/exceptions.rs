@@ -1,0 +1,113 @@
+//! The `ComplianceService` methods for exceptions.
+
+use audit::Detail;
+use kernel::common::resource_name;
+use kernel::node::unsealed::{StateView, effective_time};
+use kernel::pipeline::authn::Caller;
+use kernel::pipeline::mutation::{Mutation, MutationContext};
+use kernel::pipeline::query::{Query, QueryContext};
+use kernel::pipeline::target::Target;
+use kernel::request_fields;
+use kernel::wire::time::{parse_duration, timestamp};
+use proto::compliance::v1 as wire;
+use state::rows::{Authored, ComplianceException};
+use state::{Command, ComplianceCommand, Reply, State};
+use types::limits::EXCEPTION_DURATION_MAX;
+use types::{Action, CheckName, ExceptionName, Millis, Refusal};
+
+use super::status::find_check;
+use crate::SecurityFeature;
+use crate::handlers::security::detection::{invalid, page_by_name};
+
+impl Mutation<SecurityFeature> for wire::CreateExceptionRequest {
+    const ACTION: Action = Action::CreateException;
+    type Output = wire::Exception;
+    request_fields!(dry);
+
+    fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
+        exception_name(&self.name).map(|_| Target::Named(self.name.clone()))
+    }
+
+    fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
+        let check = CheckName::parse(find_check(&self.check)?.id).map_err(|error| invalid(error.to_string()))?;
+        let duration = self.duration.as_ref().ok_or_else(|| invalid("`duration` is required"))?;
+        let duration = parse_duration("duration", duration)?;
+        if duration == Millis::ZERO || duration > EXCEPTION_DURATION_MAX {
+            return Err(invalid(format!("`duration` must be positive and at most {EXCEPTION_DURATION_MAX}")));
+        }
+        if !matches!(self.resource.as_str(), "" | "cluster") && !self.resource.contains('/') {
+            return Err(invalid(
+                "`resource` must be a full name as `chancery compliance check` prints it, such as \
+                 `namespaces/default/keys/orders`",
+            ));
+        }
+        let exception = ComplianceException {
+            check,
+            resource: (!self.resource.is_empty()).then(|| self.resource.clone()),
+            owner: self.owner.clone(),
+            reason: self.reason.clone(),
+            expires: effective_time(context.state).after(duration),
+        };
+        Ok(ComplianceCommand::CreateException { name: exception_name(&self.name)?, exception }.into())
+    }
+
+    fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<Self::Output, Refusal> {
+        let name = exception_name(&self.name)?;
+        let row = context.state.exception(&name).ok_or_else(|| Refusal::not_found("exception", &name))?;
+        Ok(to_wire(context.state, &name, row))
+    }
+}
+
+impl Mutation<SecurityFeature> for wire::DeleteExceptionRequest {
+    const ACTION: Action = Action::DeleteException;
+    type Output = wire::DeleteExceptionResponse;
+    request_fields!(dry);
+
+    fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
+        exception_name(&self.name).map(|_| Target::Named(self.name.clone()))
+    }
+
+    fn command(&self, _context: &MutationContext<'_>) -> Result<Command, Refusal> {
+        Ok(ComplianceCommand::DeleteException(exception_name(&self.name)?).into())
+    }
+
+    fn response(&self, _context: &MutationContext<'_>, _reply: &Reply) -> Result<Self::Output, Refusal> {
+        Ok(wire::DeleteExceptionResponse {})
+    }
+}
+
+impl Query<SecurityFeature> for wire::ListExceptionsRequest {
+    const ACTION: Action = Action::ListExceptions;
+    type Output = wire::ListExceptionsResponse;
+
+    fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
+        Ok(Target::Cluster)
+    }
+
+    async fn execute(self, context: &QueryContext<'_>) -> Result<(Self::Output, Detail), Refusal> {
+        let all = context.state.exceptions().map(|(name, row)| (name.to_string(), to_wire(&context.state, name, row)));
+        let filter = (self.filter.as_str(), "chancery.compliance.v1.Exception");
+        let (exceptions, next_page_token, detail) =
+            page_by_name(&all.collect(), filter, self.page_size, &self.page_token)?;
+        Ok((wire::ListExceptionsResponse { exceptions, next_page_token }, detail))
+    }
+}
+
+fn exception_name(name: &str) -> Result<ExceptionName, Refusal> {
+    resource_name::cluster_scoped(name, "exceptions", ExceptionName::parse)
+}
+
+fn to_wire(state: &State, name: &ExceptionName, row: &Authored<ComplianceException>) -> wire::Exception {
+    let exception = &row.value;
+    wire::Exception {
+        name: format!("exceptions/{name}"),
+        check: exception.check.to_string(),
+        resource: exception.resource.clone().unwrap_or_default(),
+        owner: exception.owner.clone(),
+        reason: exception.reason.clone(),
+        expire_time: timestamp(exception.expires),
+        expired: exception.expires <= effective_time(state),
+        created_by: row.actor.to_string(),
+        create_time: timestamp(row.updated),
+    }
+}

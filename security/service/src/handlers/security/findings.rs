@@ -1,0 +1,168 @@
+//! The `FindingService` methods. The readers of a namespace see the findings about its workloads.
+
+use audit::Detail;
+use kernel::common::resource_name;
+use kernel::node::unsealed::{StateView, effective_time};
+use kernel::pipeline::authn::Caller;
+use kernel::pipeline::mutation::{Mutation, MutationContext};
+use kernel::pipeline::query::{Query, QueryContext};
+use kernel::pipeline::target::Target;
+use kernel::request_fields;
+use kernel::wire::filter::list_page;
+use kernel::wire::page;
+use kernel::wire::time::timestamp;
+use proto::security::v1 as wire;
+use state::rows::Finding;
+use state::{Command, FindingCommand, FindingId, Page, Reply, State};
+use types::detection::{Evidence, Verdict};
+use types::{Action, NamespaceName, Refusal, Scope};
+
+use super::detection::invalid;
+use super::responses;
+use crate::SecurityFeature;
+
+impl Query<SecurityFeature> for wire::ListFindingsRequest {
+    const ACTION: Action = Action::ListFindings;
+    type Output = wire::ListFindingsResponse;
+
+    fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
+        if self.parent.is_empty() {
+            return Ok(Target::Cluster);
+        }
+        resource_name::namespace(&self.parent).map(Target::Namespace)
+    }
+
+    async fn execute(self, context: &QueryContext<'_>) -> Result<(Self::Output, Detail), Refusal> {
+        let state: &State = &context.state;
+        let namespace = context.target.containing_namespace();
+        if let Some(name) = namespace {
+            state.namespace(name).ok_or_else(|| Refusal::not_found("namespace", name))?;
+        }
+        let after = page::parse_token(&self.page_token, |text| text.parse::<FindingId>().ok())?;
+        let filter = (self.filter.as_str(), "chancery.security.v1.Finding");
+        let result = list_page(filter, page::size(self.page_size)?, after, |after, size| {
+            let older = state.findings().rev().skip_while(|(id, _)| after.is_some_and(|after| *id >= after));
+            let mut rest = older.filter(|(_, row)| namespace.is_none() || row.namespace.as_ref() == namespace);
+            let taken: Vec<(&FindingId, &Finding)> = rest.by_ref().take(size).collect();
+            let next = rest.next().and(taken.last()).map(|(id, _)| **id);
+            Page { items: taken.into_iter().map(|(id, row)| to_wire(state, *id, row, namespace)).collect(), next }
+        })?;
+        let detail = Detail::new().count("items", result.items.len() as u64);
+        Ok((wire::ListFindingsResponse { findings: result.items, next_page_token: page::token(result.next) }, detail))
+    }
+}
+
+impl Query<SecurityFeature> for wire::GetFindingRequest {
+    const ACTION: Action = Action::GetFinding;
+    type Output = wire::Finding;
+
+    /// A caller with a cluster-wide role is authorized for the cluster, so that a namespace's policies cannot hide its
+    /// findings from an admin. `denial` gives the same error for both targets.
+    fn target(&self, state: &StateView, caller: &Caller) -> Result<Target, Refusal> {
+        let id = finding_id(&self.name)?;
+        let groups = state.groups_of(&caller.principal, &caller.authentication.external_groups);
+        let has_cluster_role =
+            state.active_bindings(&caller.principal, &groups, effective_time(state)).iter().any(|binding| {
+                binding.scope == Scope::Cluster && policy::roles::actions(binding.role).contains(&Self::ACTION)
+            });
+        Ok(match state.finding(id).and_then(|row| row.namespace.clone()) {
+            Some(namespace) if !has_cluster_role => Target::Namespace(namespace),
+            _ => Target::Named(format!("findings/{id}")),
+        })
+    }
+
+    async fn execute(self, context: &QueryContext<'_>) -> Result<(Self::Output, Detail), Refusal> {
+        let finding = describe(&context.state, finding_id(&self.name)?, context.target.containing_namespace())?;
+        let detail = Detail::new().text("finding", &finding.name);
+        Ok((finding, detail))
+    }
+}
+
+impl Mutation<SecurityFeature> for wire::ResolveFindingRequest {
+    const ACTION: Action = Action::ResolveFinding;
+    type Output = wire::Finding;
+    request_fields!(dry);
+
+    fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
+        finding_id(&self.name).map(|id| Target::Named(format!("findings/{id}")))
+    }
+
+    fn command(&self, _context: &MutationContext<'_>) -> Result<Command, Refusal> {
+        let verdict = Verdict::parse(&self.verdict)
+            .ok_or_else(|| invalid("`verdict` must be `malicious`, `benign` or `drill`"))?;
+        Ok(FindingCommand::Resolve { id: finding_id(&self.name)?, verdict, comment: self.comment.clone() }.into())
+    }
+
+    fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<Self::Output, Refusal> {
+        describe(context.state, finding_id(&self.name)?, None)
+    }
+}
+
+fn finding_id(name: &str) -> Result<FindingId, Refusal> {
+    let id = name.strip_prefix("findings/").and_then(|id| id.parse().ok());
+    id.ok_or_else(|| invalid("`name` must have the form findings/{id}, such as `findings/42`"))
+}
+
+/// Returns a finding with its evidence. `reader` is the namespace that the call is limited to.
+fn describe(state: &State, id: FindingId, reader: Option<&NamespaceName>) -> Result<wire::Finding, Refusal> {
+    let row = state.finding(id).ok_or_else(|| Refusal::not_found("finding", &id))?;
+    let item = |item: &Evidence| wire::Evidence {
+        record: item.record.clone(),
+        event_time: timestamp(item.at),
+        description: redact(&item.description, reader),
+    };
+    Ok(wire::Finding { evidence: row.evidence.iter().map(item).collect(), ..to_wire(state, id, row, reader) })
+}
+
+/// Converts a finding without its evidence.
+fn to_wire(state: &State, id: FindingId, row: &Finding, reader: Option<&NamespaceName>) -> wire::Finding {
+    let resolution = row.resolution.as_ref();
+    wire::Finding {
+        name: format!("findings/{id}"),
+        rule: format!("rules/{}", row.rule),
+        title: row.title.clone(),
+        summary: redact(&row.summary, reader),
+        severity: row.severity.to_string(),
+        technique: row.technique.clone(),
+        subject: row.subject.clone(),
+        namespace: row.namespace.as_ref().map(|name| format!("namespaces/{name}")).unwrap_or_default(),
+        state: if resolution.is_some() { "resolved" } else { "open" }.to_owned(),
+        sources: row.sources.keys().map(ToString::to_string).collect(),
+        evidence: Vec::new(),
+        alert_count: row.alert_count,
+        first_event_time: timestamp(row.first_event),
+        last_event_time: timestamp(row.last_event),
+        create_time: timestamp(row.created),
+        drill: row.is_drill(),
+        verdict: resolution.map(|resolution| resolution.verdict.to_string()).unwrap_or_default(),
+        comment: resolution.map(|resolution| resolution.comment.clone()).unwrap_or_default(),
+        resolved_by: resolution.map(|resolution| resolution.actor.to_string()).unwrap_or_default(),
+        resolve_time: resolution.and_then(|resolution| timestamp(resolution.at)),
+        response: state.response(id).map(|response| responses::to_wire(id, response, row)),
+    }
+}
+
+/// Hides the resources of other namespaces from a namespace's reader. A denied call's record names the key behind an
+/// alias or a ciphertext, which the caller may not learn (invariant 10).
+fn redact(text: &str, reader: Option<&NamespaceName>) -> String {
+    let Some(own) = reader else { return text.to_owned() };
+    let is_foreign = |word: &str| {
+        let resource = word.split_once("namespaces/").and_then(|(_, rest)| rest.split_once('/'));
+        resource.is_some_and(|(namespace, _)| namespace != own.as_str())
+    };
+    let words = text.split(' ').map(|word| if is_foreign(word) { "(another namespace)" } else { word });
+    words.collect::<Vec<_>>().join(" ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn tenant_does_not_see_resources_of_other_namespaces() {
+        let text = "Decrypt `namespaces/payroll/keys/b` and namespaces/pay/keys/a: denied";
+        let pay = NamespaceName::parse("pay").unwrap();
+        assert_eq!(redact(text, Some(&pay)), "Decrypt (another namespace) and namespaces/pay/keys/a: denied");
+        assert_eq!(redact(text, None), text);
+    }
+}

@@ -1,0 +1,84 @@
+//! `GetServiceGraph`: which identities called which services and used which keys, which only the leader knows.
+
+use audit::Detail;
+use detect::activity::{Edge, EdgeKind};
+use kernel::common::resource_name;
+use kernel::node::unsealed::{StateView, UnsealedNode};
+use kernel::pipeline::authn::Caller;
+use kernel::pipeline::query::{Query, QueryContext};
+use kernel::pipeline::relay::RelayedQuery;
+use kernel::pipeline::target::Target;
+use kernel::wire::time::timestamp;
+use proto::security::v1 as wire;
+use state::State;
+use types::{Action, NamespaceName, NodeId, Principal, Reason, Refusal};
+
+use super::status::leader_progress;
+use crate::SecurityFeature;
+
+/// Number of edges in a response, unless the request sets it.
+const EDGES_DEFAULT: usize = 200;
+/// Maximum number of edges in a response.
+const EDGES_MAX: usize = 1_000;
+
+impl RelayedQuery<SecurityFeature> for wire::GetServiceGraphRequest {
+    const HAS_SIDE_EFFECTS: bool = false;
+
+    fn candidate_nodes(&self, unsealed: &UnsealedNode) -> Vec<NodeId> {
+        unsealed.raft.leader().into_iter().collect()
+    }
+}
+
+impl Query<SecurityFeature> for wire::GetServiceGraphRequest {
+    const ACTION: Action = Action::GetServiceGraph;
+    type Output = wire::ServiceGraph;
+
+    fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
+        if self.parent.is_empty() {
+            return Ok(Target::Cluster);
+        }
+        resource_name::namespace(&self.parent).map(Target::Namespace)
+    }
+
+    async fn execute(self, context: &QueryContext<'_>) -> Result<(wire::ServiceGraph, Detail), Refusal> {
+        let max_edges = match usize::try_from(self.max_edges) {
+            Ok(0) => EDGES_DEFAULT,
+            Ok(requested) => requested.min(EDGES_MAX),
+            Err(_) => return Err(Refusal::new(Reason::InvalidArgument, "`max_edges` must not be negative")),
+        };
+        let namespace = context.target.containing_namespace();
+        if let Some(name) = namespace {
+            context.state.namespace(name).ok_or_else(|| Refusal::not_found("namespace", name))?;
+        }
+        let starting = || Refusal::new(Reason::NodeNotReady, "the detector is starting: try again in a moment");
+        let progress = leader_progress(context.unsealed).await?.ok_or_else(starting)?;
+        let is_inside = |edge: &Edge, name: &NamespaceName| match edge.target_namespace() {
+            "" => types::SpiffeId::parse(&edge.target).is_ok_and(|id| context.state.path_prefixes().owns(name, &id)),
+            named => named == name.as_str(),
+        };
+        let edges = progress.snapshot.activity.edges.iter();
+        let visible =
+            edges.filter(|edge| edge.kind != EdgeKind::Api && namespace.is_none_or(|name| is_inside(edge, name)));
+        let graph = wire::ServiceGraph {
+            total_edge_count: visible.clone().count() as u64,
+            edges: visible.take(max_edges).map(|edge| to_wire(&context.state, namespace, edge)).collect(),
+        };
+        Ok((graph, Detail::new()))
+    }
+}
+
+/// Converts an edge. The graph of a namespace does not reveal responses to callers outside it.
+fn to_wire(state: &State, namespace: Option<&NamespaceName>, edge: &Edge) -> wire::ServiceEdge {
+    let may_see = |caller: &Principal| {
+        namespace.is_none_or(|name| matches!(caller, Principal::Workload(id) if state.path_prefixes().owns(name, id)))
+    };
+    wire::ServiceEdge {
+        caller: edge.caller.clone(),
+        target: edge.target.clone(),
+        kind: if edge.kind == EdgeKind::Key { "key" } else { "service" }.to_owned(),
+        allowed_count: edge.allowed,
+        denied_count: edge.denied,
+        last_seen_time: timestamp(edge.last_seen),
+        caller_contained: Principal::parse(&edge.caller).is_some_and(|who| may_see(&who) && state.is_contained(&who)),
+    }
+}

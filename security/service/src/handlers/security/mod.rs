@@ -1,0 +1,9 @@
+//! Threat detection and automated response: their configuration, findings, responses and metrics.
+
+pub(crate) mod detection;
+mod findings;
+mod graph;
+pub(crate) mod responses;
+mod rules;
+mod settings;
+mod status;

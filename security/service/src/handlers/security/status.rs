@@ -1,0 +1,46 @@
+//! `GetSecurityStatus`: the seven security metrics and the health of the detector, which only the leader has.
+
+use audit::Detail;
+use kernel::node::unsealed::{StateView, UnsealedNode, no_leader};
+use kernel::pipeline::authn::Caller;
+use kernel::pipeline::query::{Query, QueryContext};
+use kernel::pipeline::relay::RelayedQuery;
+use kernel::pipeline::target::Target;
+use proto::security::v1 as wire;
+use types::{Action, NodeId, Refusal};
+
+use crate::SecurityFeature;
+use crate::detection::{Detection, Progress, status};
+
+impl RelayedQuery<SecurityFeature> for wire::GetSecurityStatusRequest {
+    const HAS_SIDE_EFFECTS: bool = false;
+
+    fn candidate_nodes(&self, unsealed: &UnsealedNode) -> Vec<NodeId> {
+        unsealed.raft.leader().into_iter().collect()
+    }
+}
+
+impl Query<SecurityFeature> for wire::GetSecurityStatusRequest {
+    const ACTION: Action = Action::GetSecurityStatus;
+    type Output = wire::SecurityStatus;
+
+    fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
+        Ok(Target::Cluster)
+    }
+
+    async fn execute(self, context: &QueryContext<'_>) -> Result<(wire::SecurityStatus, Detail), Refusal> {
+        let progress = leader_progress(context.unsealed).await?;
+        Ok((status::build(&context.state, progress), Detail::new()))
+    }
+}
+
+/// Returns the detector's progress, or `None` if it is still starting.
+///
+/// # Errors
+/// Fails if this node is not the leader, which means that the request could not be relayed.
+pub(super) async fn leader_progress(unsealed: &UnsealedNode) -> Result<Option<Progress>, Refusal> {
+    if !unsealed.is_leader() {
+        return Err(no_leader());
+    }
+    Ok(unsealed.local::<Detection>().await_progress().await)
+}

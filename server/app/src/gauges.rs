@@ -1,0 +1,187 @@
+//! Samples a node's health and every expiry time for a scrape of `/metrics` (docs/reference/metrics.md).
+//!
+//! The values come from the state and the file system, not from events, so they are correct right after a restart.
+
+use std::collections::BTreeMap;
+
+use ca::TrustSource;
+use ca::federation::parse_bundle;
+use kernel::common::clock::ClockReading;
+use kernel::common::health_metrics::Expiry;
+use kernel::common::metrics::Metrics;
+use kernel::node::Node;
+use kernel::node::authority::active_authority;
+use kernel::node::unsealed::{StateView, UnsealedNode, effective_time};
+use state::{AccessTokenKind, State};
+use types::{NodeId, Principal, Time};
+
+use crate::features::FEATURES;
+
+/// Updates all gauges and renders the metrics. Blocks. The caller must not run two scrapes at once, because one would
+/// render gauges that the other is replacing.
+///
+/// # Errors
+/// Does not fail in practice, because writing to a string cannot fail.
+pub(crate) fn scrape(node: &Node) -> Result<String, std::fmt::Error> {
+    let unsealed = node.unsealed().ok();
+    for feature in FEATURES {
+        feature.sample_metrics(node, unsealed.as_deref());
+    }
+    node.metrics.sealed.set(i64::from(unsealed.is_none()));
+    let health = &node.metrics.health;
+    health.ready.set(i64::from(node.check_ready().is_ok()));
+    health.resident_bytes.set(to_i64(resident_bytes().unwrap_or(0)));
+    health.backup_interval.set(to_i64(node.config.backup.interval.map_or(0, |interval| interval.as_secs())));
+    // A file system that cannot be read counts as full.
+    let disk = rustix::fs::statvfs(node.data_dir.path()).ok();
+    health.disk_available_bytes.set(to_i64(disk.as_ref().map_or(0, |fs| fs.f_bavail.saturating_mul(fs.f_frsize))));
+    health.disk_size_bytes.set(to_i64(disk.as_ref().map_or(0, |fs| fs.f_blocks.saturating_mul(fs.f_frsize))));
+
+    let mut expiries = Vec::new();
+    for (setting, at) in health.supplied_certificates.lock().iter() {
+        expiries.push(Expiry { kind: "supplied_certificate", name: (*setting).to_owned(), at: *at });
+    }
+    health.failing_fetches.clear();
+    if let Some(unsealed) = unsealed {
+        let state = unsealed.state();
+        sample_cluster(&node.metrics, &unsealed, &state);
+        expiries.extend(node.certificates.expiries());
+        expiries.extend(state_expiries(&state, unsealed.node, effective_time(&state)));
+    } else {
+        let (leader, lease) = (&node.metrics.leader, &node.metrics.lease);
+        for gauge in [leader, lease, &health.has_leader, &health.replication_lag, &health.journal_enabled] {
+            gauge.set(0);
+        }
+    }
+    health.set_expiries(expiries);
+    node.metrics.render()
+}
+
+fn sample_cluster(metrics: &Metrics, unsealed: &UnsealedNode, state: &StateView) {
+    let (health, status) = (&metrics.health, unsealed.raft.status());
+    metrics.leader.set(i64::from(unsealed.is_leader()));
+    metrics.applied.set(to_i64(status.applied.unwrap_or(0)));
+    metrics.lease.set(i64::from(unsealed.lease.check(ClockReading::now()).is_ok()));
+    metrics.audit_records.set(to_i64(unsealed.audit_head().size));
+    let comparisons = state.hash_comparisons();
+    let matching = comparisons.values().filter(|result| **result == state::Comparison::Equal).count();
+    metrics.state_hash_matching.set(to_i64(matching as u64));
+    metrics.state_hash_mismatched.set(to_i64((comparisons.len() - matching) as u64));
+    health.has_leader.set(i64::from(status.leader.is_some()));
+    health.term.set(to_i64(status.term));
+    health.voters.set(to_i64(status.members.voters.len() as u64));
+    health.replication_lag.set(to_i64(status.lag.values().flatten().copied().max().unwrap_or(0)));
+    health.journal_enabled.set(i64::from(unsealed.journal.is_enabled()));
+    health.recovery_unfinished.set(i64::from(state.unfinished_recovery().is_some()));
+    for (kind, count) in [
+        ("federation", state.federations().filter(|(_, row)| row.fetch_error.is_some()).count()),
+        ("issuer", state.issuers().filter(|(_, row)| row.fetch_error.is_some()).count()),
+        ("attestor", state.attestors().filter(|(_, row)| row.fetch_error.is_some()).count()),
+    ] {
+        health.failing_fetches.get_or_create(&[("kind", kind)]).set(to_i64(count as u64));
+    }
+}
+
+/// Returns the expiry times in the state. A kind has one for each object only if the state allows few such objects.
+fn state_expiries(state: &State, node: NodeId, now: Time) -> Vec<Expiry> {
+    let mut expiries = Vec::new();
+    let mut add = |kind: &'static str, name: String, at: Option<Time>| {
+        expiries.extend(at.map(|at| Expiry { kind, name, at }));
+    };
+    add("api_root", String::new(), state.api_tls().map(|tls| tls.active.not_after));
+    add("ca", String::new(), active_authority(state, node).ok().map(|authority| authority.not_after));
+    add("last_admin", String::new(), state.last_admin_expiry(now));
+
+    let operators = state.operators(None, usize::MAX).items.into_iter().filter(|(_, row)| row.revoked.is_none());
+    add("operator", String::new(), operators.map(|(_, row)| row.expires).filter(|at| *at > now).min());
+    // An attested agent enrolls again by itself.
+    let agents = state.agents(None, usize::MAX).items.into_iter();
+    let agents = agents.filter(|(_, row)| row.revoked.is_none() && row.admission.is_none());
+    add("agent", String::new(), agents.map(|(_, row)| row.expires).filter(|at| *at > now).min());
+
+    for (name, row) in state.certificate_issuers() {
+        add("certificate_issuer", name.to_string(), row.active_chain().map(|chain| chain.not_after()));
+    }
+    for (name, row) in state.federations() {
+        let bundle = parse_bundle(name, &row.document).ok();
+        add("federated_bundle", name.to_string(), bundle.and_then(|bundle| last_expiry(&bundle.roots)));
+    }
+    for (name, row) in state.attestors() {
+        if let TrustSource::Roots(machines) = &row.attestor.trust_source {
+            add("attestor_roots", name.to_string(), last_expiry(&machines.roots));
+        }
+    }
+    for (issuer, at) in scim_token_expiries(state) {
+        add("scim_token", issuer, Some(at));
+    }
+    expiries
+}
+
+/// Returns when each issuer's last SCIM token expires. Expired tokens count, so that an alert outlasts the expiry.
+fn scim_token_expiries(state: &State) -> BTreeMap<String, Time> {
+    let mut expiries = BTreeMap::new();
+    for (_, token) in state.active_access_tokens(Time::EPOCH, None, usize::MAX).items {
+        if let (AccessTokenKind::Scim, Principal::Issuer(issuer)) = (token.grant.kind(), &token.grant.principal) {
+            let latest = expiries.entry(issuer.to_string()).or_insert(Time::EPOCH);
+            *latest = token.expires().max(*latest);
+        }
+    }
+    expiries
+}
+
+/// Returns when the last of some DER certificates expires.
+fn last_expiry(roots: &[Vec<u8>]) -> Option<Time> {
+    roots.iter().filter_map(|root| ca::keys::validity(root).ok()).map(|valid| valid.end).max()
+}
+
+fn resident_bytes() -> Option<u64> {
+    let pages: u64 = std::fs::read_to_string("/proc/self/statm").ok()?.split(' ').nth(1)?.parse().ok()?;
+    Some(pages.saturating_mul(rustix::param::page_size() as u64))
+}
+
+fn to_i64(value: u64) -> i64 {
+    i64::try_from(value).unwrap_or(i64::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use ca_service::metrics::pki::{PkiMetrics, PkiSample};
+    use kernel::common::locals::Locals;
+    use kernel::common::metrics::Metrics;
+    use kernel::node::App as _;
+    use security_service::detection::status::sample_names;
+
+    use crate::app::Chancery;
+
+    /// Returns the name of every metric, without `chancery_` and `_total`.
+    fn metric_names() -> BTreeSet<String> {
+        let locals = Locals::default();
+        let metrics = Metrics::new(|registry| Chancery.register_metrics(&locals, registry));
+        let sample = PkiSample { issuers: Vec::new(), certificates: [("valid", 0); 3], expiring: 0 };
+        locals.get::<PkiMetrics>().set_sample(Some(sample));
+        let text = metrics.render().unwrap();
+        let rendered = text.lines().filter_map(|line| line.strip_prefix("# TYPE chancery_")?.split(' ').next());
+        let mut names: BTreeSet<String> = rendered.map(str::to_owned).collect();
+        names.extend(sample_names().into_iter().map(str::to_owned));
+        // A family without samples is not rendered, and a registry lists its contents only in its debug output.
+        for descriptor in format!("{metrics:?}").split("Descriptor { name: \"").skip(1) {
+            let (name, rest) = descriptor.split_once('"').unwrap();
+            let has_unit = rest.split_once(", unit: ").unwrap().1.starts_with("Some(Seconds)");
+            names.insert(format!("{name}{}", if has_unit { "_seconds" } else { "" }));
+        }
+        names
+    }
+
+    #[test]
+    fn reference_lists_every_metric() {
+        let page = include_str!("../../../docs/reference/metrics.md");
+        let section = page.split("\n## ").find(|section| section.starts_with("Node\n")).unwrap();
+        let listed = section.lines().filter_map(|line| line.strip_prefix("| `chancery_")?.split('`').next());
+        let listed: BTreeSet<String> = listed.map(|name| name.trim_end_matches("_total").to_owned()).collect();
+        let exported = metric_names();
+        let different: Vec<_> = listed.symmetric_difference(&exported).collect();
+        assert!(different.is_empty(), "add these to docs/reference/metrics.md, or remove them: {different:?}");
+    }
+}

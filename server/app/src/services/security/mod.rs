@@ -1,9 +1,0 @@
-//! Threat detection and automated response: their configuration, findings, responses and metrics.
-
-pub(super) mod detection;
-mod findings;
-mod graph;
-pub(crate) mod responses;
-mod rules;
-mod settings;
-mod status;

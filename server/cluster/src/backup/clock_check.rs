@@ -1,0 +1,57 @@
+//! Checks the machine's clock before a restore (docs/spec/backup.md §5).
+
+use types::{Millis, Time};
+
+use super::BackupError;
+
+/// How far the clock may be behind the cluster's last known time. This allows for skew between machines.
+const CLOCK_BEHIND_MAX: Millis = Millis::from_hours(1);
+/// How far the clock may be ahead of the cluster's last known time. A larger gap suggests a wrong clock.
+const CLOCK_AHEAD_MAX: Millis = Millis::from_days(60);
+
+/// Rejects a machine clock that is too far from the cluster's last known time. After the restore, cluster time
+/// continues from this clock, and anything that expires as a result stays expired.
+///
+/// # Errors
+/// Returns [`BackupError::Clock`], stating whether the clock is ahead or behind.
+pub(crate) fn check_clock(now: Time, created: Time, cluster_time: Time) -> Result<(), BackupError> {
+    let last_known = created.max(cluster_time);
+    let clock_error = |reason: String| Err(BackupError::Clock { now, reason });
+    if now.after(CLOCK_BEHIND_MAX) < last_known {
+        return clock_error(format!(
+            "earlier than {}, the time of the backup or of the cluster's last known activity",
+            last_known.to_rfc3339()
+        ));
+    }
+    if now > last_known.after(CLOCK_AHEAD_MAX) {
+        let days = now.since(last_known).0 / Millis::from_days(1).0;
+        return clock_error(format!(
+            "{days} days after {}, the cluster's last known activity",
+            last_known.to_rfc3339()
+        ));
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn is_accepted(now: u64, created: u64, cluster_time: u64) -> bool {
+        check_clock(Time(now), Time(created), Time(cluster_time)).is_ok()
+    }
+
+    #[test]
+    fn rejects_implausible_clock() {
+        let (day, at) = (Millis::from_days(1).0, 1_795_305_600_000);
+        assert!(
+            is_accepted(at, at, at)
+                && is_accepted(at + 60 * day, at, at)
+                && is_accepted(at - Millis::from_hours(1).0, at, at)
+        );
+        assert!(!is_accepted(at - Millis::from_hours(1).0 - 1, at, at), "behind the backup's creation time");
+        assert!(!is_accepted(at, at - day, at + day), "behind cluster time");
+        assert!(!is_accepted(at + 60 * day + 1, at, at) && !is_accepted(0, at, at), "too far ahead, or not set");
+        assert!(is_accepted(at + 90 * day, at, at + 40 * day), "the journal's time counts");
+    }
+}

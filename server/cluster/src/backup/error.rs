@@ -1,0 +1,133 @@
+//! Errors from creating, verifying and restoring backups.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use crypto::recipients::AgeDecryptError;
+use kernel::revocation_journal::replay::ReplayError;
+use types::{Refusal, SpkiHash, Time};
+
+/// An error reading, verifying or restoring a backup.
+#[derive(Debug, thiserror::Error)]
+pub enum BackupError {
+    /// A file operation failed.
+    #[error("`{}`: {source}", path.display())]
+    Io {
+        /// The file or directory.
+        path: PathBuf,
+        /// The underlying I/O error.
+        source: io::Error,
+    },
+    /// The file is not a backup in a supported format version.
+    #[error("`{}` is not a version 1 backup", path.display())]
+    NotABackup {
+        /// The file.
+        path: PathBuf,
+    },
+    /// The backup is truncated, modified, or not signed by the key that it names.
+    #[error("the backup is damaged: {0}")]
+    Damaged(String),
+    /// None of the given backup keys matches a recipient.
+    #[error("none of the given backup keys can decrypt the backup; it is encrypted to {}", recipients.join(", "))]
+    NoIdentity {
+        /// The recipients that the backup is encrypted to.
+        recipients: Vec<String>,
+    },
+    /// The backup is not signed by the pinned cluster key.
+    #[error(
+        "the backup is from another cluster: it is signed by cluster key {found}, but the pinned cluster key is \
+         {pinned}; if a compromise recovery replaced the key, pass `--cluster-key` twice: with the key of the backup's \
+         time, from your records, and then with the current key"
+    )]
+    OtherCluster {
+        /// Hash of the key that signed the backup.
+        found: SpkiHash,
+        /// Hash of the expected key.
+        pinned: SpkiHash,
+    },
+    /// The backup was created by a newer build.
+    #[error("the backup has state machine version {found}, but this build supports only versions up to {supported}")]
+    UnsupportedVersion {
+        /// The backup's state machine version.
+        found: u32,
+        /// The newest version that this build supports.
+        supported: u32,
+    },
+    /// The data directory is not empty.
+    #[error("`{}` is not empty: restore the backup into a directory that is empty or does not exist", path.display())]
+    NotEmpty {
+        /// The data directory.
+        path: PathBuf,
+    },
+    /// A revocation journal is invalid from its first line or belongs to another cluster.
+    #[error("`{}`: {source}", path.display())]
+    Journal {
+        /// The journal file.
+        path: PathBuf,
+        /// The underlying error.
+        source: audit::JournalError,
+    },
+    /// This machine's clock is implausible.
+    #[error("this machine's clock reads {}, which is {reason}: cluster time would continue from this value", now.to_rfc3339())]
+    Clock {
+        /// The clock's current time.
+        now: Time,
+        /// How the clock is wrong.
+        reason: String,
+    },
+    /// The settings are incomplete or inconsistent.
+    #[error("{0}")]
+    Settings(String),
+    /// A recovery was refused; nothing was changed.
+    #[error("{}", .0.message)]
+    Refused(Refusal),
+    /// A step of the restore failed.
+    #[error("{0}")]
+    Failed(String),
+}
+
+impl BackupError {
+    pub(crate) fn io(path: &Path) -> impl Fn(io::Error) -> Self {
+        move |source| Self::Io { path: path.to_owned(), source }
+    }
+
+    /// Maps an error from reading the backup's content. Errors caused by truncation or corruption become `Damaged`.
+    pub(crate) fn from_read(path: &Path) -> impl Fn(io::Error) -> Self {
+        move |source| match source.kind() {
+            io::ErrorKind::UnexpectedEof => Self::Damaged("unexpected end of file".to_owned()),
+            io::ErrorKind::InvalidData | io::ErrorKind::Other => Self::Damaged(source.to_string()),
+            _ => Self::Io { path: path.to_owned(), source },
+        }
+    }
+
+    pub(crate) fn from_decrypt(error: AgeDecryptError, recipients: &[String], path: &Path) -> Self {
+        match error {
+            AgeDecryptError::NoMatchingIdentity => Self::NoIdentity { recipients: recipients.to_vec() },
+            AgeDecryptError::Header => Self::Damaged("the encrypted body has an invalid header".to_owned()),
+            AgeDecryptError::Io(source) => Self::from_read(path)(source),
+        }
+    }
+
+    /// Returns true if the backup itself is invalid, as opposed to an I/O or usage error.
+    #[must_use]
+    pub fn is_damage(&self) -> bool {
+        matches!(self, Self::NotABackup { .. } | Self::Damaged(_))
+    }
+}
+
+impl From<Refusal> for BackupError {
+    fn from(refusal: Refusal) -> Self {
+        Self::Damaged(refusal.message)
+    }
+}
+
+impl From<ReplayError> for BackupError {
+    fn from(error: ReplayError) -> Self {
+        match error {
+            ReplayError::NotInitialized => Self::Failed("the cluster is not initialized".to_owned()),
+            ReplayError::Read(path, source) => Self::Io { path, source },
+            ReplayError::Journal(path, source) => Self::Journal { path, source },
+            ReplayError::Refused(refusal) => refusal.into(),
+        }
+    }
+}

@@ -1,0 +1,65 @@
+//! Fuzzing entry points for backups. They wrap fuzzed data in valid outer layers so that the inner parsers are reached.
+
+#![expect(clippy::expect_used, reason = "a panic in a fuzz target is a finding")]
+
+use std::io::Write as _;
+
+use crypto::recipients::{Identity, Recipient, encrypt};
+use crypto::sign::P256Signer;
+
+use super::manifest::Manifest;
+use super::{END_MAGIC, MAGIC, SIGNATURE_BYTES_MAX, signed_message};
+
+/// Parses a manifest and re-encodes it.
+#[must_use]
+pub fn manifest(bytes: &[u8]) -> Option<Vec<u8>> {
+    Manifest::parse(bytes).ok().and_then(|manifest| manifest.to_bytes().ok())
+}
+
+/// Builds a manifest for a cluster whose cluster key is `key`.
+#[must_use]
+pub fn write_manifest(key: &P256Signer, recipient: &Recipient) -> Vec<u8> {
+    let manifest = Manifest {
+        cluster_id: "01".repeat(16),
+        trust_domain: types::TrustDomain::parse("example.org").expect("valid name"),
+        generation: 1,
+        cluster_spki: super::hex(&key.spki_der()),
+        index: 7,
+        term: 1,
+        state_time_ms: 1,
+        created_time_ms: 2,
+        node: 1,
+        state_version: 1,
+        root_epochs: vec![1],
+        namespaces: 0,
+        keys: 0,
+        audit_leaves: 0,
+        recipients: vec![recipient.to_string()],
+        build: "fuzz".to_owned(),
+    };
+    manifest.to_bytes().expect("encodes")
+}
+
+/// Builds a backup from `manifest` and `body`, signed by `key`.
+#[must_use]
+pub fn signed(manifest: &[u8], body: &[u8], key: &P256Signer) -> Vec<u8> {
+    let front = [&MAGIC[..], &(manifest.len() as u32).to_be_bytes(), manifest].concat();
+    let digests = [crypto::hash::sha256(&front), crypto::hash::sha256(body)].concat();
+    let hashes = [&digests[..], &(body.len() as u64).to_be_bytes()].concat();
+    let mut signature = key.sign(&signed_message(&hashes));
+    let length = signature.len() as u8;
+    signature.resize(SIGNATURE_BYTES_MAX, 0);
+    [&front[..], body, &hashes, &[length], &signature, &END_MAGIC].concat()
+}
+
+/// Builds a backup whose encrypted body is a head section that contains `head`, followed by `rest` unchanged.
+#[must_use]
+pub fn sealed(manifest: &[u8], head: &[u8], rest: &[u8], key: &P256Signer, identity: &Identity) -> Vec<u8> {
+    let front = [&MAGIC[..], &(manifest.len() as u32).to_be_bytes(), manifest].concat();
+    let head = [&crypto::hash::sha256(&front)[..], head].concat();
+    let mut sealing = encrypt(&[identity.recipient()], Vec::new()).expect("seals");
+    for part in [&(head.len() as u32).to_be_bytes()[..], &head, &[0; 4], rest] {
+        sealing.write_all(part).expect("seals");
+    }
+    signed(manifest, &sealing.finish().expect("seals"), key)
+}

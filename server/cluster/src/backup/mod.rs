@@ -1,0 +1,58 @@
+//! Backups: the cluster's state at one log index, encrypted to keys that are held outside the cluster
+//! (docs/spec/backup.md).
+//!
+//! `write` and `read` implement the file format, `verify` checks the contents, and `store` manages the backup
+//! directory; `destination` chooses between that and S3. For a restore, `clock_check` checks the
+//! clock, and `generation` starts the next cluster generation. Nothing here needs a running node:
+//! `prepared_backup` takes a backup, and `lifecycle::restore` restores one.
+
+pub(crate) mod clock_check;
+pub(crate) mod destination;
+mod error;
+pub mod fuzzing;
+pub(crate) mod generation;
+pub mod manifest;
+pub(crate) mod probe;
+mod read;
+mod section;
+pub(crate) mod store;
+pub(crate) mod verify;
+pub(crate) mod write;
+
+#[cfg(test)]
+mod tests;
+
+use crypto::LockedSecret;
+pub use destination::{download, list};
+pub use error::BackupError;
+pub use kernel::revocation_journal::read_journal;
+pub use kernel::revocation_journal::replay::{JournalReport, Reconciliation};
+pub use manifest::Manifest;
+pub(crate) use manifest::hex;
+pub use read::{InspectedBackup, inspect};
+pub use state::PendingReview;
+pub use state::rows::QuarantineReason;
+pub use store::StoredBackup;
+pub use verify::{VerifiedBackup, verify};
+
+/// The first bytes of every backup. The last of them is the format version.
+const MAGIC: [u8; 8] = *b"CHYBKUP\x01";
+/// The last bytes of every backup.
+const END_MAGIC: [u8; 8] = *b"CHYBEND\x01";
+/// Maximum length of the manifest.
+const MANIFEST_BYTES_MAX: u32 = 1 << 16;
+/// Size of the signature field. A DER-encoded P-256 signature has at most 72 bytes.
+const SIGNATURE_BYTES_MAX: usize = 80;
+/// Length of the trailer: two hashes, the body length, the signature with its length, and the end marker.
+const TRAILER_BYTES: usize = 32 + 32 + 8 + 1 + SIGNATURE_BYTES_MAX + 8;
+
+/// A root key and the epoch by which wrapped namespace keys refer to it.
+pub(crate) struct RootKey {
+    pub(crate) epoch: u32,
+    pub(crate) key: LockedSecret,
+}
+
+/// Returns the message that the cluster key signs.
+fn signed_message(hashes: &[u8]) -> Vec<u8> {
+    [b"chancery backup v1", hashes].concat()
+}

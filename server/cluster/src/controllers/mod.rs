@@ -1,0 +1,43 @@
+//! The background tasks. Each module reconciles the thing that it is named for.
+
+mod backup_schedule;
+mod compromise_recovery;
+mod membership;
+mod node_loop;
+mod node_report;
+mod peer_allowlist;
+mod removal;
+mod root_key_rotation;
+
+use std::sync::Arc;
+
+use kernel::node::Node;
+use kernel::node::unsealed::UnsealedNode;
+
+use self::backup_schedule::BackupScheduler;
+use self::peer_allowlist::PeerPinner;
+use self::root_key_rotation::RootKeyRotator;
+use crate::lifecycle::startup::RaftResources;
+use crate::peer_discovery::PeerDiscovery;
+
+/// Spawns the tasks. They run until the node is sealed or stopped, and the node stops if one of them fails.
+pub(crate) fn spawn(node: &Arc<Node>, tasks: &Arc<UnsealedNode>, resources: RaftResources) {
+    let (node, unsealed) = (|| Arc::clone(node), || Arc::clone(tasks));
+    let RaftResources { storage_cipher, discovered_peers, members, seals } = resources;
+    let pinner = PeerPinner {
+        node: node(),
+        unsealed: unsealed(),
+        members: members.clone(),
+        discovered_peers: Arc::clone(&discovered_peers),
+    };
+    tasks.spawn("peer key pinning", pinner.run());
+    tasks.spawn("peer discovery", PeerDiscovery { node: node(), unsealed: unsealed(), discovered_peers }.run());
+    tasks.spawn("node controller", node_loop::run(node(), unsealed(), members));
+    tasks
+        .spawn("root key rotation", RootKeyRotator { node: node(), unsealed: unsealed(), seals, storage_cipher }.run());
+    tasks.spawn_finite("scheduled backups", BackupScheduler { node: node(), unsealed: unsealed() }.run());
+
+    // These are idle unless this node is the leader.
+    tasks.spawn("membership", membership::run(node(), unsealed()));
+    tasks.spawn("compromise recovery", compromise_recovery::run(unsealed()));
+}

@@ -1,0 +1,50 @@
+//! Reports this node's clock, audit log head and addresses to the cluster.
+
+use kernel::common::clock::ClockReading;
+use kernel::node::Node;
+use kernel::node::unsealed::UnsealedNode;
+use state::{Command, NodeChange, NodeCommand};
+use types::limits;
+
+use crate::status::build_node_report;
+
+/// The step of the node loop that sends reports.
+#[derive(Default)]
+pub(super) struct NodeReporter {
+    last_report: Option<ClockReading>,
+}
+
+impl NodeReporter {
+    /// Once a second, commits a node report with this node's clock and the head of its audit log.
+    pub(super) async fn reconcile(&mut self, node: &Node, unsealed: &UnsealedNode) {
+        let now = ClockReading::now();
+        let interval = limits::NODE_REPORT_INTERVAL.to_std();
+        if self.last_report.is_some_and(|last| now.boot.saturating_sub(last.boot) < interval) {
+            return;
+        }
+        record_own_addresses(node, unsealed).await;
+        let report = build_node_report(node, unsealed);
+        match unsealed.propose_own(Command::Node(NodeCommand::Report(report))).await {
+            Ok(_) => self.last_report = Some(now),
+            Err(refusal) => tracing::debug!(%refusal, "failed to commit the audit log head"),
+        }
+    }
+}
+
+/// Records this node's advertised addresses in the replicated state, if they changed.
+async fn record_own_addresses(node: &Node, unsealed: &UnsealedNode) {
+    let state = unsealed.state();
+    let Some(row) = state.node(unsealed.node) else { return };
+    let unchanged = row.info.peer_address == node.peer_address && row.info.api_address == node.api_address;
+    // Without a lease the local state may be stale, and the leader may be unable to reach the new address.
+    if unchanged || !unsealed.has_leader_and_lease() {
+        return;
+    }
+    let change = NodeChange::Addresses { peer: node.peer_address.clone(), api: node.api_address.clone() };
+    match unsealed.propose_own(Command::Node(NodeCommand::Update { node: unsealed.node, change })).await {
+        Ok(_) => {
+            tracing::info!(peer = %node.peer_address, api = %node.api_address, "the cluster recorded this node's new addresses")
+        }
+        Err(refusal) => tracing::warn!(%refusal, "failed to record this node's new addresses; retrying"),
+    }
+}

@@ -1,0 +1,376 @@
+//! `ClusterService`: cluster status, nodes, join tokens, the trust document and `WhoAmI`. `Init` is in `init.rs`.
+
+pub(crate) mod backups;
+pub(crate) mod init;
+pub(crate) mod join_tokens;
+pub(crate) mod maintenance;
+pub(crate) mod membership;
+mod recovery;
+pub(crate) mod settings;
+
+use audit::Detail;
+use chancery_client::Address;
+use chancery_client::join_token::{JoinToken, TokenKind};
+use futures::future::join_all;
+use kernel::common::resource_name;
+use kernel::node::unsealed::{StateView, effective_time};
+use kernel::pipeline::authn::{Caller, Credentials};
+use kernel::pipeline::join_tokens::{authenticate_join_token, parse_join_token};
+use kernel::pipeline::mutation::Mutation;
+use kernel::pipeline::query::{Consistency, Query};
+use kernel::pipeline::target::Target;
+use kernel::pipeline::{mutation, query};
+use kernel::request_fields;
+use kernel::wire::{principals, time};
+use proto::cluster::v1 as wire;
+use proto::member::v1 as member;
+use state::rows::Node as Row;
+use state::{Command, JoinKind, JoinTokenCommand, NodeCommand, NodeInfo, Reply, State};
+use types::{Action, AgentName, NodeId, Principal, Reason, Refusal, TokenId, limits};
+
+use super::cluster::join_tokens::choose_seal;
+use super::cluster::settings::{pending_clock_jump, unconfirmed_clock_jump};
+use crate::ClusterFeature;
+use crate::peers::hello;
+
+impl Mutation<ClusterFeature> for wire::CreateJoinTokenRequest {
+    const ACTION: Action = Action::CreateJoinToken;
+    type Output = wire::CreateJoinTokenResponse;
+    request_fields!(dry);
+
+    fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
+        Ok(Target::Cluster)
+    }
+
+    fn command(&self, context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
+        // A token is valid only while its creator is, and the state can tell that only for a break-glass admin.
+        context.state.check_break_glass_admin(&context.caller.principal, "create a join token")?;
+        if context.state.unfinished_recovery().is_some_and(|row| !row.has_new_root_key()) {
+            let text = "a join token would derive from the root key that a compromised node had: try again when \
+                        `chancery cluster recovery status` shows that it was replaced";
+            return Err(Refusal::new(Reason::PreconditionFailed, text));
+        }
+        let id = derive_token_id(context);
+        let secret = context.keyring.token_secret(context.state.root_epoch(), id)?;
+        let ttl = self.ttl.as_ref().map(|ttl| time::parse_duration("ttl", ttl)).transpose()?;
+        let ttl = ttl.unwrap_or(limits::JOIN_TOKEN_TTL_DEFAULT);
+        Ok(Command::JoinToken(JoinTokenCommand::Create {
+            id,
+            secret_hash: crypto::hash::sha256(secret.expose()),
+            kind: join_kind(self)?,
+            expires: context.state.time().after(ttl),
+            allowed_namespaces: self
+                .allowed_namespaces
+                .iter()
+                .map(|name| resource_name::namespace(name))
+                .collect::<Result<_, _>>()?,
+        }))
+    }
+
+    fn response(
+        &self,
+        context: &mutation::MutationContext<'_>,
+        _reply: &Reply,
+    ) -> Result<wire::CreateJoinTokenResponse, Refusal> {
+        let id = derive_token_id(context);
+        let row = context.state.token(&id).ok_or_else(|| {
+            Refusal::new(
+                Reason::TokenRejected,
+                "the join token created by this request ID was used or revoked, or has expired",
+            )
+        })?;
+        // A dry run does not store the token, so there is no usable token to return.
+        let token = if self.validate_only { String::new() } else { token(context, id, row, join_kind(self)?)? };
+        Ok(wire::CreateJoinTokenResponse {
+            token,
+            expire_time: time::timestamp(row.expires),
+            name: format!("tokens/{id}"),
+        })
+    }
+}
+
+/// Derives the token ID from the caller and the request ID, so that a retry after a lost response returns the same
+/// token.
+fn derive_token_id(context: &mutation::MutationContext<'_>) -> TokenId {
+    let input = format!("{} {}", context.caller.principal, context.request_id);
+    let hash = crypto::hash::sha256(input.as_bytes());
+    TokenId(hash.first_chunk::<16>().copied().unwrap_or_default())
+}
+
+fn join_kind(request: &wire::CreateJoinTokenRequest) -> Result<JoinKind, Refusal> {
+    match wire::JoinTokenKind::try_from(request.kind) {
+        Ok(wire::JoinTokenKind::Node) if request.replaces == 0 => Ok(JoinKind::Node),
+        Ok(wire::JoinTokenKind::Node) => Ok(JoinKind::Replacement(NodeId(request.replaces))),
+        Ok(_) if request.replaces != 0 => {
+            Err(Refusal::new(Reason::InvalidArgument, "`replaces` is only valid for node join tokens"))
+        }
+        Ok(wire::JoinTokenKind::Agent) => {
+            AgentName::parse(&request.agent_id).map(JoinKind::Agent).map_err(resource_name::invalid_name)
+        }
+        Ok(wire::JoinTokenKind::Unspecified) | Err(_) => {
+            Err(Refusal::new(Reason::InvalidArgument, "`kind` must be node or agent"))
+        }
+    }
+}
+
+fn token(
+    context: &mutation::MutationContext<'_>,
+    id: TokenId,
+    token_row: &state::rows::Token,
+    kind: JoinKind,
+) -> Result<String, Refusal> {
+    let internal = |_| Refusal::new(Reason::Internal, "cannot encode the join token");
+    let row = context
+        .state
+        .cluster()
+        .ok_or_else(|| Refusal::new(Reason::NotInitialized, "the cluster is not initialized"))?;
+    let secret = context.keyring.find_token_secret(id, &token_row.secret_hash).ok_or_else(|| {
+        let text = "the join token cannot be shown again because the root key it was derived from is no longer available: create a new token";
+        Refusal::new(Reason::TokenRejected, text)
+    })?;
+    let token = JoinToken {
+        cluster_id: row.id,
+        kind: match kind {
+            JoinKind::Node | JoinKind::Replacement(_) => TokenKind::Node,
+            JoinKind::Agent(name) => TokenKind::Agent(name),
+        },
+        endpoints: context.state.nodes().filter_map(|(_, node)| Address::parse(&node.info.api_address).ok()).collect(),
+        cluster_key_hash: ca::spki_hash(&row.spki),
+        id,
+        secret,
+        expires: token_row.expires,
+    };
+    token.encode().map(|text| text.to_string()).map_err(internal)
+}
+
+impl Mutation<ClusterFeature> for wire::RedeemNodeTokenRequest {
+    const ACTION: Action = Action::RedeemNodeToken;
+    type Output = wire::RedeemNodeTokenResponse;
+    request_fields!();
+
+    fn caller(&self, state: &StateView, proof: &Credentials) -> Result<Caller, Refusal> {
+        authenticate_join_token(state, proof, &self.token)
+    }
+
+    fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
+        Ok(Target::Cluster)
+    }
+
+    fn command(&self, context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
+        let token = parse_join_token(&self.token)?;
+        let spki = context
+            .caller
+            .spki
+            .ok_or_else(|| Refusal::new(Reason::CredentialRejected, "the caller presented no client certificate"))?;
+        let parse_address = |field: &str, text: &str| {
+            let parsed = Address::parse(text).map(|parse_address| parse_address.to_string());
+            parsed.map_err(|error| Refusal::new(Reason::InvalidArgument, format!("`{field}`: {error}")))
+        };
+        Ok(Command::Node(NodeCommand::RedeemToken {
+            token: token.id,
+            secret_hash: crypto::hash::sha256(token.secret.expose()),
+            info: NodeInfo {
+                spki,
+                peer_address: parse_address("peer_address", &self.peer_address)?,
+                api_address: parse_address("api_address", &self.api_address)?,
+                seals: choose_seal(context.state, &self.seal_types)?.with_recovery(),
+            },
+            learner: self.learner,
+        }))
+    }
+
+    fn response(
+        &self,
+        context: &mutation::MutationContext<'_>,
+        reply: &Reply,
+    ) -> Result<wire::RedeemNodeTokenResponse, Refusal> {
+        let Reply::Node(node) = reply else {
+            return Err(Refusal::new(Reason::Internal, "redeeming the join token did not add a node"));
+        };
+        let row = context
+            .state
+            .cluster()
+            .ok_or_else(|| Refusal::new(Reason::NotInitialized, "the cluster is not initialized"))?;
+        let members = context.state.nodes().map(|(id, node)| node_status(context.state, id, node, None)).collect();
+        // A new node has one seal, or an awskms seal and its recovery shares. `SealKind` sorts awskms last.
+        let seal = context.state.node(*node).and_then(|admitted| admitted.info.seals.last());
+        let seal_type = seal.map(ToString::to_string).unwrap_or_default();
+        Ok(wire::RedeemNodeTokenResponse { node: node.0, cluster_id: row.id.to_hex(), nodes: members, seal_type })
+    }
+}
+
+impl Query<ClusterFeature> for wire::WhoAmIRequest {
+    const ACTION: Action = Action::WhoAmI;
+    const CONSISTENCY: Consistency = Consistency::Local;
+    type Output = wire::WhoAmIResponse;
+
+    fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
+        Ok(Target::Cluster)
+    }
+
+    async fn execute(self, context: &query::QueryContext<'_>) -> Result<(wire::WhoAmIResponse, Detail), Refusal> {
+        let principal = &context.caller.principal;
+        let expires = match principal {
+            Principal::Operator(name) => context.state.operator(name).map(|row| row.expires),
+            Principal::Agent(name) => context.state.agent(name).map(|row| row.expires),
+            _ => None,
+        };
+        let state: &State = &context.state;
+        let authentication = &context.caller.authentication;
+        let groups = state.groups_of(principal, &authentication.external_groups);
+        let bindings = state.active_bindings(principal, &groups, effective_time(state));
+        let response = wire::WhoAmIResponse {
+            principal: principal.to_string(),
+            expire_time: context.caller.expires.or(expires).and_then(time::timestamp),
+            bindings: bindings.into_iter().map(|binding| principals::binding(state, binding)).collect(),
+            groups: groups.iter().map(|name| format!("groups/{name}")).collect(),
+            credential: authentication.kind.as_str().to_owned(),
+            is_token: authentication.is_token,
+            mfa: authentication.mfa,
+        };
+        Ok((response, Detail::new()))
+    }
+}
+
+impl Query<ClusterFeature> for wire::GetStatusRequest {
+    const ACTION: Action = Action::GetClusterStatus;
+    /// Local, because status is needed most when there is no quorum.
+    const CONSISTENCY: Consistency = Consistency::Local;
+    type Output = wire::ClusterStatus;
+
+    fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
+        Ok(Target::Cluster)
+    }
+
+    async fn execute(self, context: &query::QueryContext<'_>) -> Result<(wire::ClusterStatus, Detail), Refusal> {
+        let requests = context
+            .state
+            .nodes()
+            .map(|(id, node)| async move { (id, node, hello(context.node, context.unsealed, id).await) });
+        let responses = join_all(requests).await;
+        let raft = context.unsealed.raft.status();
+        let hellos = responses.iter().filter_map(|(_, _, hello)| hello.as_ref());
+        let signing: Vec<u64> =
+            hellos.filter(|hello| hello.signers.contains(&hello.node)).map(|hello| hello.node).collect();
+        let status = |(id, node, hello): &(NodeId, &Row, Option<member::HelloResponse>)| {
+            let health = match context.state.hash_comparisons().get(id) {
+                Some(state::Comparison::Different { .. }) => {
+                    Err("this node's state differs from that of the responding node: see the logs of both")
+                }
+                _ => check_health(hello.as_ref(), &signing),
+            };
+            wire::NodeStatus {
+                voting: raft.members.is_voter(*id),
+                healthy: health.is_ok(),
+                unhealthy_reason: health.err().unwrap_or_default().to_owned(),
+                ..node_status(&context.state, *id, node, hello.as_ref())
+            }
+        };
+        let mut nodes: Vec<_> = responses.iter().map(status).collect();
+        let healthy = nodes.iter().filter(|node| node.healthy && node.voting).count();
+        // Nodes that were removed but are still in the Raft membership.
+        let leaving = raft.members.all.iter().filter(|(id, _)| context.state.node(**id).is_none());
+        nodes.extend(leaving.map(|(id, member)| wire::NodeStatus {
+            node: id.0,
+            peer_address: member.address.clone(),
+            spki_sha256: member.spki.to_hex(),
+            role: wire::NodeRole::Leaving.into(),
+            unhealthy_reason: "this node is being removed".to_owned(),
+            voting: raft.members.is_voter(*id),
+            ..Default::default()
+        }));
+        let majority = raft.members.voters.len() / 2 + 1;
+        let row = context.state.cluster();
+        let settings = context.state.settings();
+        let response = wire::ClusterStatus {
+            cluster_id: context.unsealed.cluster.to_hex(),
+            trust_domain: row.map(|row| row.trust_domain.to_string()).unwrap_or_default(),
+            nodes,
+            leader: raft.leader.map_or(0, |leader| leader.0),
+            term: raft.term,
+            responding_node: context.unsealed.node.0,
+            failures_tolerated: u32::try_from(healthy.saturating_sub(majority)).unwrap_or(0),
+            commit_index: raft.committed.unwrap_or(0),
+            cluster_time: time::timestamp(context.state.time()),
+            state_version: context.state.version(),
+            state_version_supported: context.state.max_supported_version().unwrap_or(0),
+            lease_duration: Some(time::duration(settings.lease)),
+            previous_lease_duration: settings.previous_lease.map(time::duration),
+            limits: Some(self::settings::cluster_limits(&context.state)),
+            pending_clock_jump: pending_clock_jump(&context.state),
+            unconfirmed_clock_jump: unconfirmed_clock_jump(&context.state),
+            recovered_operators: recovered_admins(&context.state),
+            certificate_issuer_warnings: context.node.app.renewal_warnings(&context.state),
+            recovery_start_time: context.state.unfinished_recovery().and_then(|row| time::timestamp(row.started)),
+            peer_unseal_enabled: context.state.peer_unseal().is_some_and(|row| row.enabled),
+        };
+        Ok((response, Detail::new()))
+    }
+}
+
+/// Checks that a node can serve requests now, or returns the reason why not. `signing` lists the reachable nodes that
+/// can sign with their own CA.
+fn check_health<'a>(hello: Option<&'a member::HelloResponse>, signing: &[u64]) -> Result<(), &'a str> {
+    let hello = hello.ok_or("this node does not respond on its peer port")?;
+    if !hello.ready {
+        return Err(&hello.not_ready_reason);
+    }
+    // This check is not in `Node::check_ready`, because it depends on other nodes. Also, a new CA may be waiting for
+    // agents, and they can reach only nodes that report ready.
+    if !hello.signers.iter().any(|signer| signing.contains(signer)) {
+        return Err(
+            "this node cannot issue certificates, because no reachable voter can sign: see `chancery ca status`",
+        );
+    }
+    Ok(())
+}
+
+/// Returns the admins whose only authority comes from break-glass recovery, up to a display limit.
+fn recovered_admins(state: &State) -> Vec<wire::Operator> {
+    let names = state.recovered_admins(state.time()).take(limits::RECOVERY_RESERVE);
+    names.filter_map(|name| state.operator(name).map(|row| principals::operator(state, name, row))).collect()
+}
+
+fn node_status(state: &State, id: NodeId, row: &Row, hello: Option<&member::HelloResponse>) -> wire::NodeStatus {
+    let info = &row.info;
+    let own_authorities = state.authorities().filter(|authority| authority.node == id);
+    // Prefer the active authority, then the newest.
+    let authority =
+        own_authorities.max_by_key(|authority| (authority.state == ca::AuthorityState::Active, authority.generated));
+    let local_index = state.index();
+    wire::NodeStatus {
+        node: id.0,
+        api_address: info.api_address.clone(),
+        peer_address: info.peer_address.clone(),
+        // The two enums use the same numbers: `member.proto` copies them from `cluster.proto`.
+        role: hello.map_or(0, |hello| hello.role),
+        applied_index: hello.map_or(0, |hello| hello.applied_index),
+        lag: hello.map_or(0, |hello| local_index.saturating_sub(hello.applied_index)),
+        reachable: hello.is_some(),
+        sealed: hello.is_some_and(|hello| hello.sealed),
+        authority_state: authority.map(|authority| authority.state.to_string()).unwrap_or_default(),
+        authority_expire_time: authority.and_then(|authority| {
+            let expiry = if authority.state == ca::AuthorityState::Active {
+                authority.signing_deadline()
+            } else {
+                authority.not_after
+            };
+            time::timestamp(expiry)
+        }),
+        spki_sha256: info.spki.to_hex(),
+        draining: hello.is_some_and(|hello| hello.draining),
+        voter: row.is_voter,
+        voting: false,
+        healthy: false,
+        unhealthy_reason: String::new(),
+        replaces: row.replaces.map_or(0, |old| old.0),
+        journal: hello.and_then(|hello| hello.journal.as_ref()).filter(|journal| journal.enabled).map(|journal| {
+            let since = Some(journal.failure_start_ms).filter(|since| *since > 0);
+            wire::JournalStatus {
+                index: journal.index,
+                failure_start_time: since.and_then(|since| time::timestamp(types::Time(since))),
+                failure_reason: journal.failure_reason.clone(),
+            }
+        }),
+    }
+}

@@ -1,0 +1,135 @@
+//! Handlers for the cluster-wide lease, limits and time. The RPCs belong to `ClusterService` in `cluster.rs`.
+
+use kernel::pipeline::authn::Caller;
+use kernel::pipeline::mutation::{Mutation, MutationContext};
+use kernel::pipeline::target::Target;
+use kernel::request_fields;
+use kernel::wire::time;
+use proto::cluster::v1 as wire;
+use state::{ClusterCommand, ClusterLimits, Command, Reply, State};
+use types::{Action, Reason, Refusal};
+
+use crate::ClusterFeature;
+
+impl Mutation<ClusterFeature> for wire::SetLeaseRequest {
+    const ACTION: Action = Action::SetLease;
+    type Output = wire::SetLeaseResponse;
+    request_fields!(dry);
+
+    fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
+        Ok(Target::Cluster)
+    }
+
+    fn command(&self, _context: &MutationContext<'_>) -> Result<Command, Refusal> {
+        let lease = self.lease_duration.as_ref().ok_or_else(|| {
+            Refusal::new(
+                Reason::InvalidArgument,
+                "`lease` is missing: specify how long a node may serve without contact with the leader",
+            )
+        })?;
+        Ok(Command::Cluster(ClusterCommand::SetLease { duration: time::parse_duration("lease", lease)? }))
+    }
+
+    fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<wire::SetLeaseResponse, Refusal> {
+        let settings = context.state.settings();
+        Ok(wire::SetLeaseResponse {
+            lease_duration: Some(time::duration(settings.lease)),
+            previous_lease_duration: settings.previous_lease.map(time::duration),
+        })
+    }
+}
+
+impl Mutation<ClusterFeature> for wire::SetLimitsRequest {
+    const ACTION: Action = Action::SetLimits;
+    type Output = wire::ClusterLimits;
+    request_fields!(dry);
+
+    fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
+        Ok(Target::Cluster)
+    }
+
+    fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
+        if self.max_agents.or(self.max_entries).or(self.max_bindings).or(self.max_namespace_bindings).is_none() {
+            return Err(Refusal::new(Reason::InvalidArgument, "nothing to change: specify at least one limit"));
+        }
+        let old = context.state.limits();
+        Ok(Command::Cluster(ClusterCommand::SetLimits(ClusterLimits {
+            agents: self.max_agents.unwrap_or(old.agents),
+            entries: self.max_entries.unwrap_or(old.entries),
+            bindings: self.max_bindings.unwrap_or(old.bindings),
+            namespace_bindings: self.max_namespace_bindings.unwrap_or(old.namespace_bindings),
+        })))
+    }
+
+    fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<wire::ClusterLimits, Refusal> {
+        Ok(cluster_limits(context.state))
+    }
+}
+
+impl Mutation<ClusterFeature> for wire::ResetTimeRequest {
+    const ACTION: Action = Action::ResetTime;
+    type Output = wire::ResetTimeResponse;
+    request_fields!(dry);
+
+    fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
+        Ok(Target::Cluster)
+    }
+
+    fn command(&self, _context: &MutationContext<'_>) -> Result<Command, Refusal> {
+        Ok(Command::Cluster(ClusterCommand::ResetTime))
+    }
+
+    fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<wire::ResetTimeResponse, Refusal> {
+        Ok(wire::ResetTimeResponse { cluster_time: time::timestamp(context.state.time()) })
+    }
+}
+
+impl Mutation<ClusterFeature> for wire::ConfirmTimeRequest {
+    const ACTION: Action = Action::ConfirmTime;
+    type Output = wire::ConfirmTimeResponse;
+    request_fields!(dry);
+
+    fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
+        Ok(Target::Cluster)
+    }
+
+    fn command(&self, _context: &MutationContext<'_>) -> Result<Command, Refusal> {
+        let to = self.to_time.as_ref().map(|to| time::time("to", to)).transpose()?.ok_or_else(|| {
+            let text = "`to` is missing: specify the end time of the clock jump that you are confirming";
+            Refusal::new(Reason::InvalidArgument, text)
+        })?;
+        Ok(Command::Cluster(ClusterCommand::ConfirmTime { to }))
+    }
+
+    fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<wire::ConfirmTimeResponse, Refusal> {
+        Ok(wire::ConfirmTimeResponse { cluster_time: time::timestamp(context.state.time()) })
+    }
+}
+
+/// Returns the cluster's limits and their use.
+pub(crate) fn cluster_limits(state: &State) -> wire::ClusterLimits {
+    let (limits, used) = (state.limits(), state.limit_usage());
+    let usage = |limit, used| Some(wire::LimitUsage { limit, used });
+    wire::ClusterLimits {
+        agents: usage(limits.agents, used.agents),
+        entries: usage(limits.entries, used.entries),
+        bindings: usage(limits.bindings, used.bindings),
+        namespace_bindings: usage(limits.namespace_bindings, used.namespace_bindings),
+    }
+}
+
+/// Returns the clock jump that blocks destruction until an admin confirms it, for `cluster status`.
+pub(crate) fn unconfirmed_clock_jump(state: &State) -> Option<wire::ClockJump> {
+    let step = state.unconfirmed_clock_jump()?;
+    Some(wire::ClockJump { from_time: time::timestamp(step.from), to_time: time::timestamp(step.to) })
+}
+
+/// Returns the pending clock jump that pauses rotation and cleanup, for `cluster status`.
+pub(crate) fn pending_clock_jump(state: &State) -> Option<wire::PendingClockJump> {
+    state.pending_clock_jump().map(|jump| wire::PendingClockJump {
+        from_time: time::timestamp(jump.from),
+        to_time: time::timestamp(jump.to),
+        agreed_duration: Some(time::duration(jump.agreed_for)),
+        required_duration: Some(time::duration(types::limits::CLOCK_AGREEMENT_PERIOD)),
+    })
+}

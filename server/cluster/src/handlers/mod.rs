@@ -1,0 +1,4 @@
+//! The handlers of the RPCs in `operations`, by area.
+
+pub(crate) mod cluster;
+pub(crate) mod seal;

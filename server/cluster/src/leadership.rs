@@ -1,0 +1,59 @@
+//! Transfers Raft leadership to another voter.
+
+use kernel::node::Node;
+use kernel::node::unsealed::{UnsealedNode, no_leader};
+use types::{NodeId, Reason, Refusal, limits};
+
+use crate::peers::hello;
+
+/// Transfers leadership to `to`, or to the most up-to-date voter, and waits until that node is the leader.
+pub async fn transfer_leadership(node: &Node, unsealed: &UnsealedNode, to: Option<NodeId>) -> Result<NodeId, Refusal> {
+    let successor = choose_successor(node, unsealed, to).await?;
+    let result = unsealed.raft.transfer_leader(successor, limits::CALL_TIMEOUT.to_std()).await;
+    result
+        .map(|()| successor)
+        .map_err(|error| Refusal::new(Reason::NoQuorum, format!("leadership transfer failed: {error}")))
+}
+
+/// Chooses the next leader: `to`, or the most up-to-date voter. The node must respond first, because a transfer to a
+/// node that is down would cause an election.
+pub(crate) async fn choose_successor(
+    node: &Node,
+    unsealed: &UnsealedNode,
+    to: Option<NodeId>,
+) -> Result<NodeId, Refusal> {
+    if !unsealed.is_leader() {
+        return Err(no_leader());
+    }
+    let precondition_failed = |text: String| Refusal::new(Reason::PreconditionFailed, text);
+    let successors = unsealed.raft.transfer_candidates();
+    let candidates = match to {
+        Some(to) if unsealed.state().node(to).is_none() => return Err(Refusal::not_found("node", &to)),
+        Some(to) if !unsealed.raft.membership().is_voter(to) => {
+            return Err(precondition_failed(format!(
+                "{to} is a learner: promote it first with `chancery cluster promote {to}`"
+            )));
+        }
+        Some(to) => vec![to],
+        None => successors,
+    };
+    if candidates.is_empty() {
+        return Err(precondition_failed("there is no other voter to transfer leadership to".to_owned()));
+    }
+    let mut last_refusal = no_leader();
+    for successor in candidates {
+        match hello(node, unsealed, successor).await {
+            Some(status) if status.sealed => {
+                last_refusal = precondition_failed(format!("{successor} is sealed and cannot become the leader"))
+            }
+            Some(status) if status.draining => {
+                last_refusal = precondition_failed(format!("{successor} is draining and cannot become the leader"))
+            }
+            None => {
+                last_refusal = precondition_failed(format!("{successor} is unreachable and cannot become the leader"))
+            }
+            Some(_) => return Ok(successor),
+        }
+    }
+    Err(last_refusal)
+}

@@ -1,0 +1,133 @@
+//! Brings a starting node as far as it can get without an operator: joins a cluster and unseals.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use config::{Config, SealKind};
+use kernel::common::data_dir::DataDir;
+use kernel::common::errors::log_internal;
+use kernel::common::node_file::{Membership, pending_seal};
+use kernel::node::{Node, Phase};
+use types::{Reason, Refusal};
+
+use crate::lifecycle::unseal::UnsealInput;
+use crate::lifecycle::{join, join_socket, peer_unseal, sealed_peer_port, unseal, unseal_retry};
+use crate::phase_control::PhaseControl;
+use crate::seal;
+
+const RAFT_DIR: &str = "raft";
+
+/// Returns the initial phase of a node that belongs to a cluster. Without a seal or a log, the node was interrupted
+/// after admission and still needs the root key.
+pub fn initial_phase(data_dir: &DataDir, membership: Membership) -> Phase {
+    let has = |name: &str| data_dir.join(name).exists();
+    if has(seal::SEAL_FILE) || has(RAFT_DIR) { Phase::Sealed(membership) } else { Phase::Admitted(membership) }
+}
+
+/// Returns whether the node can unseal without an operator.
+pub fn unseals_automatically(config: &Config, data_dir: &DataDir) -> bool {
+    !matches!(UnsealMode::detect(config, data_dir), UnsealMode::Manual)
+}
+
+/// Joins a cluster if a join token was given, and unseals the node if that needs no operator.
+///
+/// # Errors
+/// Fails if the join token is refused, or the seal cannot be used and retrying would not help.
+pub async fn join_and_unseal(node: &Arc<Node>, join_token: Option<String>) -> Result<(), Refusal> {
+    if let Some(token) = join_token {
+        join::redeem(node, &token).await?;
+    } else if node.config.waits_for_token
+        && matches!(node.phase(), Phase::Empty)
+        && !Box::pin(join_socket::wait(node)).await?
+    {
+        return Ok(());
+    }
+    if !matches!(node.phase(), Phase::Empty) {
+        sealed_peer_port::start(node).await.map_err(log_internal)?;
+    }
+    if matches!(node.phase(), Phase::Empty) {
+        tracing::info!(
+            "this node does not belong to a cluster yet: run `chancery init`, or start it with a join token"
+        );
+        return Ok(());
+    }
+    let passphrase = match UnsealMode::detect(&node.config, &node.data_dir) {
+        UnsealMode::Automatic => crypto::SecretBytes::from_vec(Vec::new()),
+        UnsealMode::PassphraseFile(path) => seal::read_passphrase(&path)?,
+        UnsealMode::Manual => {
+            tracing::info!("this node is sealed: run `chancery seal unseal`");
+            node.require_manual_unseal();
+            node.spawn_finite("peer unseal", peer_unseal::request_unseal(Arc::clone(node)));
+            return Ok(());
+        }
+    };
+    // An automatic unseal is attributed to the local admin who started the process.
+    let result = unseal::unseal(
+        node,
+        UnsealInput::Passphrase(passphrase),
+        types::Principal::LocalAdmin,
+        state::RequestOrigin::default(),
+    )
+    .await;
+    match result {
+        Err(refusal) if unseal_retry::is_retryable(node, &refusal) => {
+            tracing::error!(%refusal, "this node is sealed and keeps trying AWS KMS; recovery shares also unseal it");
+            *node.local::<PhaseControl>().auto_unseal_error.lock() = Some(unseal_retry::public_message(refusal));
+            node.require_manual_unseal();
+            node.spawn_finite("peer unseal", peer_unseal::request_unseal(Arc::clone(node)));
+            node.spawn_finite("unseal retry", unseal_retry::run(Arc::clone(node)));
+            Ok(())
+        }
+        // Stay running, because the HSM may be temporarily unreachable. Do not retry, because repeating a wrong PIN
+        // would lock it.
+        Err(refusal) if is_hsm_failure(node, &refusal) => {
+            tracing::error!(%refusal, "this node remains sealed: run `chancery seal unseal` on its machine to retry the HSM");
+            node.require_manual_unseal();
+            node.spawn_finite("peer unseal", peer_unseal::request_unseal(Arc::clone(node)));
+            Ok(())
+        }
+        result => result,
+    }
+}
+
+/// How a node is unsealed at startup.
+enum UnsealMode {
+    /// The seal needs no input.
+    Automatic,
+    /// The passphrase is read from this file.
+    PassphraseFile(PathBuf),
+    /// An operator or a peer must unseal the node.
+    Manual,
+}
+
+impl UnsealMode {
+    /// Determines the mode from the node's seals or, if it has none yet, from the seal type that it will use.
+    fn detect(config: &Config, data_dir: &DataDir) -> Self {
+        let record = seal::read(data_dir).ok().flatten();
+        let has = |kind: &str| record.as_ref().is_some_and(|record| record.has_kind(kind));
+        let (automatic, passphrase) = match (&record, pending_seal(config, data_dir)) {
+            (Some(_), _) => {
+                let has_hsm = has("pkcs11") && config.hsm.is_some();
+                (has("file") || has_hsm || (has("awskms") && config.aws_kms.is_some()), has("passphrase"))
+            }
+            // A newly admitted node can create its Shamir seal without the shares.
+            (None, None | Some(SealKind::File | SealKind::Shamir | SealKind::Pkcs11 | SealKind::AwsKms)) => {
+                (true, false)
+            }
+            (None, Some(SealKind::Passphrase)) => (false, true),
+        };
+        match &config.passphrase_file {
+            _ if automatic => Self::Automatic,
+            Some(path) if passphrase => Self::PassphraseFile(path.clone()),
+            _ => Self::Manual,
+        }
+    }
+}
+
+fn is_hsm_failure(node: &Node, refusal: &Refusal) -> bool {
+    let record = seal::read(&node.data_dir).ok().flatten();
+    let uses_hsm = record.map_or(pending_seal(&node.config, &node.data_dir) == Some(SealKind::Pkcs11), |record| {
+        record.has_kind("pkcs11")
+    });
+    uses_hsm && refusal.reason == Reason::UnsealFailed
+}

@@ -1,0 +1,479 @@
+//! Restores a backup into the data directory of the first node of a new cluster generation (docs/spec/backup.md §5).
+//!
+//! All files are staged inside the data directory and committed at the end, so a partial restore is never visible. Only
+//! S3 and AWS KMS are contacted: `chancery server` starts from the resulting directory.
+
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use audit::{Chunk, Frontier, LogName};
+use audit_store::AuditStore;
+use config::{Config, Port, SealKind};
+use crypto::recipients::Identity;
+use crypto::sign::P256Signer;
+use crypto::{LockedSecret, SecretBytes};
+use kernel::common::clock;
+use kernel::common::data_dir::DataDir;
+use kernel::common::node_file::{IDENTITY_FILE, Membership, write_members};
+use kernel::keystore::keyring::Keyring;
+use kernel::keystore::root_key::Root;
+use kernel::revocation_journal::replay;
+use prost::Message as _;
+use raft::{Member, Members};
+use state::{NodeInfo, State};
+use tokio::runtime::Handle;
+use types::{ClusterId, Generation, NodeId, SpkiHash, Time, limits};
+
+use super::staging;
+use crate::backup::generation::{GenerationParams, NewGeneration, start_generation};
+use crate::backup::verify::{DecryptedBackup, decrypt_and_verify};
+use crate::backup::{BackupError, Reconciliation, VerifiedBackup, clock_check};
+use crate::seal::{AwsKmsSeal, NewSeal, SealContext};
+use crate::storage_cipher::StorageCipher;
+use crate::{seal, trust_document};
+
+/// Options for [`restore`].
+#[derive(Debug)]
+pub struct RestoreOptions {
+    /// Configuration of the first node: its data directory, addresses and seal.
+    pub config: Config,
+    /// The backup file.
+    pub backup: PathBuf,
+    /// The private keys to decrypt the backup with.
+    pub identities: Vec<Identity>,
+    /// All surviving revocation journals. Their revocations are replayed onto the backup.
+    pub journals: Vec<PathBuf>,
+    /// Skips the plausibility check of this machine's clock.
+    pub trusts_clock: bool,
+    /// Hashes of the cluster's keys, newest last, of which one must have signed the backup. If empty, any signer is
+    /// accepted. A key from after the backup starts a compromise recovery.
+    pub pinned: Vec<SpkiHash>,
+    /// Whether the secrets of the old nodes may be compromised.
+    pub compromised: bool,
+    /// The latest generation known to have existed, if later than the backup's. The new generation is greater than
+    /// this.
+    pub latest_generation: Generation,
+    /// The number of shares and the threshold for a Shamir seal.
+    pub shares: Option<(u8, u8)>,
+}
+
+/// The result of a restore. A node can now be started from the data directory.
+#[derive(Debug)]
+pub struct RestoreOutcome {
+    /// The result of verifying the backup.
+    pub verified: VerifiedBackup,
+    /// The ID of the restored node.
+    pub node: NodeId,
+    /// The new generation.
+    pub generation: Generation,
+    /// Number of namespaces in restore quarantine.
+    pub quarantined: u64,
+    /// What an admin has to review.
+    pub review: state::PendingReview,
+    /// The result of replaying the revocation journals.
+    pub reconciliation: Reconciliation,
+    /// Whether the restored cluster has an admin. If not, one must be recovered with a seal.
+    pub has_admin: bool,
+    /// The shares of the new Shamir seal, if any. This is the only copy.
+    pub shares: Vec<SecretBytes>,
+}
+
+/// A progress step of a restore. Tests use these to interrupt it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Step {
+    /// This many bytes of the backup have been read.
+    Reading(u64),
+    /// The backup has been decrypted and verified.
+    Verified,
+    /// The node's identity key and seal have been written.
+    SealWritten,
+    /// The audit log has been written.
+    AuditWritten,
+    /// The state snapshot has been written.
+    StateWritten,
+    /// All files are in the staging directory and synced, but not yet committed.
+    Staged,
+}
+
+/// A callback for each step. Returning an error aborts the restore.
+pub type StepCallback<'a> = &'a mut (dyn FnMut(Step) -> Result<(), BackupError> + Send);
+
+/// Restores a backup. Must run on a blocking thread of a runtime.
+///
+/// # Errors
+/// Fails if the backup is invalid, the data directory is not empty, the settings are unusable, or an I/O operation
+/// fails. The data directory is then unchanged.
+pub fn restore(options: &RestoreOptions, on_step: StepCallback<'_>) -> Result<RestoreOutcome, BackupError> {
+    let data = &options.config.data_dir;
+    let existed = data.exists();
+    let dir = open_empty(data)?;
+    let restored = restore_into(options, &dir, on_step);
+    if restored.is_err() {
+        // Best effort: the next attempt removes any leftovers.
+        let _ = fs::remove_dir_all(dir.join(staging::INCOMPLETE));
+        if !existed && check_empty(data).is_ok() {
+            let _ = fs::remove_file(dir.join(staging::LOCK)).and_then(|()| fs::remove_dir(data));
+        }
+    }
+    restored
+}
+
+/// Replaces the node's data directory with `restored`, which [`restore`] wrote while the node ran without a cluster.
+/// Does nothing if there is no complete restore, or if the node belongs to a cluster.
+///
+/// # Errors
+/// Fails if the data directory is in use, has the files of a former node, or cannot be replaced.
+pub fn adopt(restored: &Path, data: &Path) -> Result<(), String> {
+    if !kernel::common::node_file::belongs_to_a_cluster(restored) {
+        return Ok(());
+    }
+    if kernel::common::node_file::belongs_to_a_cluster(data) {
+        tracing::warn!(dir = %restored.display(), "this node belongs to a cluster, so the restore is not used");
+        return Ok(());
+    }
+    let dir = DataDir::open(data).map_err(|error| error.to_string())?;
+    if dir.join("audit").exists() {
+        return Err(format!("`{}` has the files of a former node: restore to an empty volume", data.display()));
+    }
+    let parent = data.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    let moved = fs::remove_dir_all(data).and_then(|()| fs::rename(restored, data));
+    moved
+        .and_then(|()| File::open(parent)?.sync_all())
+        .map_err(|error| format!("cannot move `{}` to `{}`: {error}", restored.display(), data.display()))?;
+    tracing::info!(dir = %restored.display(), "moved the restored files to the data directory");
+    Ok(())
+}
+
+/// Like [`restore`], but leaves the staging directory behind on failure, as a crash would.
+pub(crate) fn restore_into(
+    options: &RestoreOptions,
+    data: &DataDir,
+    on_step: StepCallback<'_>,
+) -> Result<RestoreOutcome, BackupError> {
+    let RestoreOptions { config, backup, identities, pinned, .. } = options;
+    let addresses = Addresses::from_config(config)?;
+    let kind = seal_kind(options)?;
+    let passphrase = passphrase(config, kind, options.shares.is_some())?;
+    let mut progress_result = Ok(());
+    let decrypted = decrypt_and_verify(backup, identities, pinned, &mut |bytes| {
+        if progress_result.is_ok() {
+            progress_result = on_step(Step::Reading(bytes));
+        }
+    });
+    progress_result?;
+    let DecryptedBackup { verified, state, roots } = decrypted?;
+    let (reconciled, reconciliation) = replay::reconcile(&state, &options.journals, pinned)?;
+    let now = clock::now();
+    if !options.trusts_clock {
+        clock_check::check_clock(now, Time(verified.inspected.manifest.created_time_ms), reconciled.state.time())?;
+    }
+    if reconciled.state.version() < kind.min_version() {
+        return Err(BackupError::Settings(format!(
+            "the backup's cluster version has no {kind} seal: restore it with `--seal shamir`, then run \
+             `chancery cluster upgrade` and `chancery seal add --type {kind}`"
+        )));
+    }
+    on_step(Step::Verified)?;
+
+    let signer = P256Signer::generate();
+    let info = NodeInfo {
+        spki: ca::spki_hash(&signer.spki_der()),
+        peer_address: addresses.peer.clone(),
+        api_address: addresses.api.clone(),
+        seals: kind.with_recovery(),
+    };
+    let (backup, compromised) = (Some(verified.inspected.body_sha256), options.compromised || reconciled.is_exposed);
+    let latest_generation = reconciled.latest_generation.max(options.latest_generation);
+    let (quarantine, applied) = (reconciled.quarantine, reconciled.replayed_count);
+    let params = GenerationParams {
+        latest_generation,
+        backup,
+        info,
+        compromised,
+        quarantine,
+        replayed_revocations: applied,
+        audit_copies: Vec::new(),
+        now,
+    };
+    let new_generation = start_generation(reconciled.state, params)?;
+    let cluster =
+        verified.inspected.manifest.cluster().ok_or_else(|| failed(&"the manifest has an invalid cluster ID"))?;
+    let [root] = roots.as_slice() else { return Err(failed(&"the backup must contain exactly one root key")) };
+    let key = LockedSecret::new(root.key.expose()).map_err(|error| failed(&error))?;
+    let root = Root::from_locked(root.epoch, key);
+    let dir = create_staging_dir(&data.join(staging::INCOMPLETE))?;
+    dir.write_private(IDENTITY_FILE, signer.to_pkcs8().expose()).map_err(|error| failed(&error))?;
+    let shares = write_seal(options, kind, &dir, &passphrase, cluster, &root)?;
+    on_step(Step::SealWritten)?;
+    write_audit(options, &verified, &dir, &new_generation)?;
+    on_step(Step::AuditWritten)?;
+    write_state(&dir, cluster, &root, &new_generation, &signer, &addresses.peer)?;
+    write_trust_document(&dir, &new_generation, &Keyring::new(cluster, [root]))?;
+    on_step(Step::StateWritten)?;
+    let trust_domain = verified.inspected.manifest.trust_domain.clone();
+    Membership::new(cluster, new_generation.node, trust_domain).write(&dir).map_err(|error| failed(&error))?;
+    sync_tree(dir.path())?;
+    on_step(Step::Staged)?;
+    staging::commit(data).map_err(|error| failed(&error))?;
+    sync_parent(data.path());
+    let quarantined = new_generation.state.quarantines().count() as u64;
+    let (generation, has_admin) =
+        (new_generation.state.generation(), new_generation.state.has_admin(new_generation.state.time()));
+    Ok(RestoreOutcome {
+        verified,
+        node: new_generation.node,
+        generation,
+        quarantined,
+        review: new_generation.state.pending_review(),
+        reconciliation,
+        has_admin,
+        shares,
+    })
+}
+
+/// The node's advertised addresses.
+struct Addresses {
+    peer: String,
+    api: String,
+}
+
+impl Addresses {
+    fn from_config(config: &Config) -> Result<Self, BackupError> {
+        Ok(Self { peer: advertised_address("peer", &config.peer)?, api: advertised_address("api", &config.api)? })
+    }
+}
+
+/// Returns the advertised address of a port. A restore binds no port, so the address must come from the settings.
+fn advertised_address(port_name: &str, port: &Port) -> Result<String, BackupError> {
+    match &port.advertise {
+        Some(address) => Ok(address.clone()),
+        None if port.listen.ip().is_unspecified() || port.listen.port() == 0 => Err(BackupError::Settings(format!(
+            "{} is not a reachable address: set `{port_name}.advertise` (--{port_name}-advertise) to the host and port that \
+             clients and peers use, as for `chancery server`",
+            port.listen
+        ))),
+        None => Ok(port.listen.to_string()),
+    }
+}
+
+/// Returns the seal type of the restored node: the configured one, or Shamir if shares were requested. There is no
+/// default.
+fn seal_kind(options: &RestoreOptions) -> Result<SealKind, BackupError> {
+    options.config.seal.or(options.shares.map(|_| SealKind::Shamir)).ok_or_else(|| {
+        let text = "no seal type was chosen for the restored node: pass --seal-shares-dir (shamir), --seal-passphrase-file, \
+                    `--seal pkcs11`, or `--seal file` for development";
+        BackupError::Settings(text.to_owned())
+    })
+}
+
+/// Checks that the seal options are consistent, and reads the passphrase if the seal needs one.
+fn passphrase(config: &Config, kind: SealKind, has_shares: bool) -> Result<SecretBytes, BackupError> {
+    let settings_error = |text: &str| BackupError::Settings(text.to_owned());
+    match (kind, &config.passphrase_file, has_shares) {
+        (SealKind::Shamir, _, false) => {
+            Err(settings_error("the shamir seal needs a directory for its shares: pass --seal-shares-dir"))
+        }
+        (SealKind::AwsKms, _, false) => {
+            Err(settings_error("the awskms seal needs a directory for its recovery shares: pass --seal-shares-dir"))
+        }
+        (SealKind::File | SealKind::Passphrase | SealKind::Pkcs11, _, true) => {
+            Err(settings_error("only the shamir and awskms seals have shares: pass --seal shamir"))
+        }
+        (SealKind::Passphrase, None, _) => Err(settings_error("the passphrase seal needs --seal-passphrase-file")),
+        (SealKind::Passphrase, Some(path), _) => {
+            seal::read_passphrase(path).map_err(|refusal| BackupError::Settings(refusal.message))
+        }
+        _ => Ok(SecretBytes::from_vec(Vec::new())),
+    }
+}
+
+fn write_seal(
+    options: &RestoreOptions,
+    kind: SealKind,
+    dir: &DataDir,
+    passphrase: &SecretBytes,
+    cluster: ClusterId,
+    root: &Root,
+) -> Result<Vec<SecretBytes>, BackupError> {
+    let (new_seal, shares) = match (kind, options.shares) {
+        (SealKind::Passphrase, _) => (NewSeal::Passphrase(passphrase.expose()), Vec::new()),
+        (SealKind::Shamir | SealKind::AwsKms, Some((shares, threshold))) => {
+            let (quorum, shares) = seal::generate_shares(cluster, threshold, shares).map_err(|error| failed(&error))?;
+            (NewSeal::Shamir(quorum), shares)
+        }
+        (SealKind::Pkcs11, _) => (NewSeal::Pkcs11, Vec::new()),
+        _ => (NewSeal::File, Vec::new()),
+    };
+    let context =
+        SealContext { dir, cluster, hsm: options.config.hsm.as_ref(), aws_kms: options.config.aws_kms.as_ref() };
+    let mut seals = vec![new_seal];
+    if kind == SealKind::AwsKms {
+        seals.push(NewSeal::AwsKms(AwsKmsSeal::generate(context.aws_kms, cluster).map_err(|error| failed(&error))?));
+    }
+    seal::seal(context, seals, root).map_err(|error| failed(&error))?;
+    Ok(shares)
+}
+
+/// Writes the cluster audit log: the records from the backup, followed by the record of the restore. The closed logs of
+/// the previous nodes are created without records.
+fn write_audit(
+    options: &RestoreOptions,
+    verified: &VerifiedBackup,
+    dir: &DataDir,
+    new_generation: &NewGeneration,
+) -> Result<(), BackupError> {
+    let (store, state) = (open_audit_store(dir, new_generation.node, &options.config)?, &new_generation.state);
+    for head in state.audit_heads().into_iter().filter(|head| head.log != LogName::Cluster) {
+        AuditLogWriter::start(&store, state, head.log).map_err(|error| failed(&error))?;
+    }
+    let mut writer = AuditLogWriter::start(&store, state, LogName::Cluster).map_err(|error| failed(&error))?;
+    let mut batch = Vec::new();
+    verified.inspected.read_audit_leaves(&options.identities, &mut |leaf| {
+        batch.push(leaf.to_vec());
+        if batch.len() < limits::PAGE_SIZE_MAX { Ok(()) } else { writer.append(std::mem::take(&mut batch)) }
+    })?;
+    batch.extend(new_generation.record.clone());
+    writer.append(batch).map_err(|error| failed(&error))?;
+    let head = store.head(LogName::Cluster);
+    store.close();
+    if head == Some(state.cluster_audit_head()) {
+        return Ok(());
+    }
+    Err(failed(&"the restored audit log does not match the audit head in the state"))
+}
+
+/// Opens the audit logs in a data directory that no running node uses.
+pub(crate) fn open_audit_store(dir: &DataDir, node: NodeId, config: &Config) -> Result<AuditStore, BackupError> {
+    AuditStore::open(&dir.join("audit"), node, &[], config.audit.reserve_bytes).map_err(|error| failed(&error))
+}
+
+/// Writes one audit log of a new generation. Its methods block.
+pub(crate) struct AuditLogWriter<'a> {
+    store: &'a AuditStore,
+    pub(crate) log: LogName,
+    /// The tree of all records so far, including the pruned ones.
+    pub(crate) end: Frontier,
+}
+
+impl<'a> AuditLogWriter<'a> {
+    /// Creates `log` in `store`, starting at the first record that is not pruned in `state`.
+    pub(crate) fn start(store: &'a AuditStore, state: &State, log: LogName) -> io::Result<Self> {
+        let mut writer = Self { store, log, end: state.audit_log(log).pruned };
+        writer.append(Vec::new())?;
+        Ok(writer)
+    }
+
+    /// Appends and syncs the next records.
+    pub(crate) fn append(&mut self, leaves: Vec<Vec<u8>>) -> io::Result<()> {
+        let chunk = Chunk { start: self.end.clone(), leaves };
+        self.end = chunk.end_frontier();
+        Handle::current().block_on(self.store.insert(self.log, chunk)).map_err(io::Error::other)
+    }
+}
+
+/// Writes the state as the initial Raft snapshot, and a membership with this node as the only voter.
+pub(crate) fn write_state(
+    dir: &DataDir,
+    cluster: ClusterId,
+    root: &Root,
+    new_generation: &NewGeneration,
+    signer: &P256Signer,
+    peer_address: &str,
+) -> Result<(), BackupError> {
+    let member = Member { address: peer_address.to_owned(), spki: ca::spki_hash(&signer.spki_der()) };
+    let config = raft::Config::new(cluster, new_generation.node, dir.path());
+    let cipher = StorageCipher::new(&[], root, new_generation.node).map_err(|error| failed(&error))?;
+    raft::seed(&config, Arc::new(cipher), member.clone(), new_generation.state.index(), |out| {
+        state::write_snapshot(&new_generation.state, out)
+    })
+    .map_err(|error| failed(&error))?;
+    let mut members = Members::default();
+    members.all.insert(new_generation.node, member);
+    members.voters.insert(new_generation.node);
+    write_members(dir, &members).map_err(|error| failed(&error))
+}
+
+/// Stores the trust document of the new generation, which the node serves until it is first unsealed.
+pub(crate) fn write_trust_document(
+    dir: &DataDir,
+    new_generation: &NewGeneration,
+    keyring: &Keyring,
+) -> Result<(), BackupError> {
+    let state = &new_generation.state;
+    let document = trust_document::sign(state, keyring, state.key_set()).map_err(|refusal| failed(&refusal.message))?;
+    dir.write_private(trust_document::TRUST_FILE, &document.encode_to_vec()).map_err(|error| failed(&error))
+}
+
+/// Locks the data directory, which must be absent or empty, and restricts it to its owner.
+pub(crate) fn open_empty(data: &Path) -> Result<DataDir, BackupError> {
+    check_empty(data)?;
+    // Service managers and `mkdir` create it with mode 0755. If this fails, `DataDir::open` reports the mode or the owner.
+    if fs::metadata(data).is_ok_and(|metadata| metadata.uid() == rustix::process::geteuid().as_raw()) {
+        let _ = fs::set_permissions(data, fs::Permissions::from_mode(0o700));
+    }
+    let dir = DataDir::open(data).map_err(|error| {
+        failed(&format!("{error}; restore as the node's user, into a directory that this user owns"))
+    })?;
+    // Another restore may have completed before the lock was taken.
+    check_empty(data)?;
+    Ok(dir)
+}
+
+/// Accepts only what an interrupted restore leaves behind, and the `lost+found` of a mount point.
+fn check_empty(data: &Path) -> Result<(), BackupError> {
+    let entries = match fs::read_dir(data) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        entries => entries.map_err(BackupError::io(data))?,
+    };
+    for entry in entries {
+        let name = entry.map_err(BackupError::io(data))?.file_name();
+        if ![staging::INCOMPLETE, staging::LOCK, "lost+found"].iter().any(|ignored| name == *ignored) {
+            return Err(BackupError::NotEmpty { path: data.to_owned() });
+        }
+    }
+    Ok(())
+}
+
+/// Creates or clears the staging directory. It is locked, so concurrent restores cannot interfere.
+pub(crate) fn create_staging_dir(temporary: &Path) -> Result<DataDir, BackupError> {
+    let dir = DataDir::open(temporary).map_err(|error| failed(&error))?;
+    let io = BackupError::io(temporary);
+    for entry in fs::read_dir(temporary).map_err(&io)? {
+        let path = entry.map_err(&io)?.path();
+        if path.file_name().is_some_and(|name| name == "lock") {
+            continue;
+        }
+        if path.is_dir() { fs::remove_dir_all(&path) } else { fs::remove_file(&path) }.map_err(&io)?;
+    }
+    Ok(dir)
+}
+
+/// Syncs the parent directory, so that a newly created data directory is durable. Ignores errors, because the parent of
+/// an existing data directory may be unreadable.
+fn sync_parent(data: &Path) {
+    let _ = sync(parent(data));
+}
+
+/// Syncs a directory recursively. Its contents must be durable before it is renamed.
+pub(crate) fn sync_tree(dir: &Path) -> Result<(), BackupError> {
+    for entry in fs::read_dir(dir).map_err(BackupError::io(dir))? {
+        let path = entry.map_err(BackupError::io(dir))?.path();
+        if path.is_dir() { sync_tree(&path) } else { sync(&path) }?;
+    }
+    sync(dir)
+}
+
+fn parent(data: &Path) -> &Path {
+    data.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
+}
+
+fn sync(path: &Path) -> Result<(), BackupError> {
+    File::open(path).and_then(|file| file.sync_all()).map_err(BackupError::io(path))
+}
+
+pub(crate) fn failed(error: &dyn std::fmt::Display) -> BackupError {
+    BackupError::Failed(error.to_string())
+}

@@ -1,0 +1,296 @@
+//! Unseals and seals a node (docs/spec/seal.md). Once the root keys are decrypted, `startup` starts the components.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Instant;
+
+use audit::{Detail, Event, Text};
+use crypto::SecretBytes;
+use kernel::common::clock;
+use kernel::common::errors::log_internal;
+use kernel::common::node_file::{Membership, read_members};
+use kernel::keystore::root_key::Root;
+use kernel::node::unsealed::UnsealedNode;
+use kernel::node::{Node, Phase};
+use state::RequestOrigin;
+use types::{Action, NodeId, Principal, Reason, Refusal};
+
+use crate::lifecycle::startup::{begin_audit, finish_or_stop, start_raft};
+use crate::lifecycle::{join, sealed_peer_port};
+use crate::phase_control::PhaseControl;
+use crate::seal::{SealContext, SealCredential, SealError, seal_refusal};
+use crate::{manual_seal, seal};
+
+/// Unseals the node by decrypting the root key with `input`.
+///
+/// A newly admitted node instead fetches the root key from a peer and protects it with its own seal. If a share does
+/// not reach the threshold, the node keeps the share and stays sealed.
+///
+/// # Errors
+/// Returns `UNSEAL_FAILED` for a wrong passphrase or share. Also fails if the node's files are damaged.
+pub(crate) async fn unseal(
+    node: &Arc<Node>,
+    input: UnsealInput,
+    principal: Principal,
+    origin: RequestOrigin,
+) -> Result<(), Refusal> {
+    let result = try_unseal(node, input, principal, origin).await;
+    if result.is_err() {
+        node.local::<PhaseControl>().failed_unseals.fetch_add(1, Ordering::Relaxed);
+    }
+    result
+}
+
+async fn try_unseal(
+    node: &Arc<Node>,
+    input: UnsealInput,
+    principal: Principal,
+    origin: RequestOrigin,
+) -> Result<(), Refusal> {
+    let _guard = node.local::<PhaseControl>().phase_lock.lock().await;
+    if principal == Principal::Unauthenticated {
+        super::remote_unseal::check(node, &input)?;
+    }
+    let membership = match node.phase() {
+        Phase::Unsealed(_) => return Ok(()),
+        Phase::Empty => {
+            let text = "this node does not belong to a cluster yet, so there is nothing to unseal";
+            return Err(Refusal::new(Reason::NotInitialized, text));
+        }
+        Phase::Removed(_) => return node.unsealed().map(drop),
+        Phase::Admitted(membership) => return unseal_admitted_node(node, membership, &input, principal, origin).await,
+        Phase::Sealed(membership) => membership,
+    };
+    check_raft_log_present(node, &membership)?;
+    let (roots, method) = match input {
+        UnsealInput::Passphrase(passphrase) => decrypt_root_keys(node, &membership, passphrase).await?,
+        UnsealInput::Share(text) => match submit_share(node, &membership, &text)? {
+            Some(decrypted) => decrypted,
+            None => return Ok(()),
+        },
+    };
+    complete_unseal(node, membership, roots, UnsealSource { principal, origin, method: Some(method) }).await
+}
+
+/// Unseals the node with root keys received from peer `peer`. Does nothing if the node is no longer waiting for peer
+/// unseal.
+///
+/// # Errors
+/// Fails if the node cannot be unsealed with these keys.
+pub(crate) async fn unseal_from_peer(node: &Arc<Node>, roots: Vec<Root>, peer: NodeId) -> Result<(), Refusal> {
+    let _guard = node.local::<PhaseControl>().phase_lock.lock().await;
+    // An operator may have unsealed the node in the meantime, and may even have sealed it again.
+    let Phase::Sealed(membership) = node.phase() else { return Ok(()) };
+    if !node.local::<PhaseControl>().peer_unseal_allowed() {
+        return Ok(());
+    }
+    check_raft_log_present(node, &membership)?;
+    let method = format!("root key from nodes/{}", peer.0);
+    complete_unseal(
+        node,
+        membership,
+        roots,
+        UnsealSource { principal: Principal::Node(peer), origin: RequestOrigin::default(), method: Some(method) },
+    )
+    .await
+}
+
+/// Unseals a newly admitted node, which fetches the root key from a peer and protects it with its own seal.
+async fn unseal_admitted_node(
+    node: &Arc<Node>,
+    membership: Membership,
+    input: &UnsealInput,
+    principal: Principal,
+    origin: RequestOrigin,
+) -> Result<(), Refusal> {
+    let UnsealInput::Passphrase(passphrase) = input else {
+        return Err(seal_refusal(&SealError::NoShares));
+    };
+    let root = join::obtain_root_key(node, &membership, passphrase.expose()).await?;
+    complete_unseal(node, membership, vec![root], UnsealSource { principal, origin, method: None }).await
+}
+
+async fn complete_unseal(
+    node: &Arc<Node>,
+    membership: Membership,
+    roots: Vec<Root>,
+    source: UnsealSource,
+) -> Result<(), Refusal> {
+    sealed_peer_port::stop(node).await;
+    match start_unsealed(node, membership, roots, source).await {
+        Ok(unsealed) => {
+            node.local::<PhaseControl>().disable_peer_unseal();
+            *node.local::<PhaseControl>().auto_unseal_error.lock() = None;
+            // Clear the marker that an operator sealed this node. Peer unseal is disabled while the marker exists, so
+            // the node was unsealed with one of its own seals.
+            manual_seal::unmark(&node.data_dir);
+            crate::trust_document::remove_stored(&node.data_dir);
+            node.set_phase(Phase::Unsealed(unsealed));
+        }
+        Err(refusal) => {
+            sealed_peer_port::start(node).await.map_err(log_internal)?;
+            return Err(refusal);
+        }
+    }
+    tracing::info!("unsealed the node");
+    Ok(())
+}
+
+/// Stores a share. Once the threshold is reached, returns the decrypted root keys and a description of the shares for
+/// the audit record.
+fn submit_share(
+    node: &Node,
+    membership: &Membership,
+    text: &SecretBytes,
+) -> Result<Option<(Vec<Root>, String)>, Refusal> {
+    let cluster = membership.cluster();
+    let record = seal::read(&node.data_dir).map_err(|error| seal_refusal(&error))?;
+    let record = record.ok_or_else(no_seal_file)?;
+    let text = std::str::from_utf8(text.expose()).unwrap_or_default();
+    // Two share sets exist while the shares are being replaced. Each share identifies the set that it belongs to.
+    let mut matched = Err(SealError::NoShares);
+    for quorum in record.quorums() {
+        match quorum.parse_share(cluster, text) {
+            Ok(share) => {
+                matched = Ok((quorum, share));
+                break;
+            }
+            Err(why) => matched = Err(why.into()),
+        }
+    }
+    let (quorum, share) = matched.map_err(|error| seal_refusal(&error))?;
+    let mut shares = node.local::<PhaseControl>().shares.lock();
+    let now = Instant::now();
+    shares.add(&quorum.id, share, now);
+    if shares.count(&quorum.id, now) < quorum.threshold {
+        return Ok(None);
+    }
+    let collected = shares.take(&quorum.id);
+    let numbers: Vec<_> = collected.iter().map(|share| share.index.to_string()).collect();
+    let key = quorum.combine(&collected).map_err(|_| seal_refusal(&SealError::UnsealFailed))?;
+    let seal_context = SealContext::new(node, cluster);
+    let decrypted =
+        seal::unseal(&record, seal_context, SealCredential::ShamirKey(&key)).map_err(|error| seal_refusal(&error))?;
+    Ok(Some((decrypted.roots, format!("seal {}, shares {}", decrypted.slot, numbers.join(", ")))))
+}
+
+/// Who unsealed the node and how, for the audit record.
+struct UnsealSource {
+    principal: Principal,
+    origin: RequestOrigin,
+    method: Option<String>,
+}
+
+/// Starts the node with its root keys and writes the unseal audit record. On failure, stops everything that was
+/// started.
+async fn start_unsealed(
+    node: &Arc<Node>,
+    membership: Membership,
+    roots: Vec<Root>,
+    source: UnsealSource,
+) -> Result<Arc<UnsealedNode>, Refusal> {
+    let id = membership.node();
+    // Both steps read a lot of data and are independent, so run them concurrently.
+    let (started, audit) = tokio::join!(start_raft(node, membership, roots), begin_audit(node, id));
+    let started = started.map_err(log_internal)?;
+    let unsealed = finish_or_stop(node, started, audit).await.map_err(log_internal)?;
+    match record_unseal(node, &unsealed, source).await {
+        Ok(()) => Ok(unsealed),
+        Err(refusal) => {
+            unsealed.close().await;
+            Err(refusal)
+        }
+    }
+}
+
+/// Refuses to unseal a node that has lost its Raft log and durable watermark.
+///
+/// A voter would have forgotten its votes. A learner would have lost log entries that the leader counts as replicated.
+/// A node that has never run Raft passes this check, because `members.json` lists voters only once Raft has run.
+fn check_raft_log_present(node: &Node, membership: &Membership) -> Result<(), Refusal> {
+    let members = read_members(&node.data_dir).map_err(log_internal)?;
+    if members.voters.is_empty() || node.data_dir.join("raft.witness").exists() {
+        return Ok(());
+    }
+    let (role, lost) = if members.is_voter(membership.node()) {
+        ("voter", "its votes")
+    } else {
+        ("learner", "the entries that it acknowledged")
+    };
+    let text = format!(
+        "this {role} has lost its Raft log, including {lost}: empty the data directory and join it as a new node"
+    );
+    Err(Refusal::new(Reason::PreconditionFailed, text))
+}
+
+/// Writes the unseal audit record. It includes the number of failed attempts, which a sealed node cannot record.
+async fn record_unseal(node: &Node, unsealed: &UnsealedNode, source: UnsealSource) -> Result<(), Refusal> {
+    let mut event = Event::allowed(clock::now(), source.principal, Action::Unseal);
+    (event.source, event.front_end) = (source.origin.source, source.origin.front_end);
+    event.resource = Text::sanitize(&format!("nodes/{}", unsealed.node.0));
+    event.detail =
+        Detail::new().count("failed_attempts", node.local::<PhaseControl>().failed_unseals.swap(0, Ordering::Relaxed));
+    if let Some(method) = source.method {
+        event.detail = event.detail.text("unseal_method", &method);
+    }
+    unsealed.record_audit(event).await
+}
+
+async fn decrypt_root_keys(
+    node: &Arc<Node>,
+    membership: &Membership,
+    passphrase: SecretBytes,
+) -> Result<(Vec<Root>, String), Refusal> {
+    let record = seal::read(&node.data_dir).map_err(|error| seal_refusal(&error))?;
+    let record = record.ok_or_else(no_seal_file)?;
+    let only_shares = !record.has_automatic_seal() && !record.has_kind("passphrase");
+    if let Some(quorum) = record.quorum().filter(|_| passphrase.is_empty() && only_shares) {
+        let text = format!(
+            "this node's seal needs {} shares: submit each with `chancery seal unseal --share-file FILE`",
+            quorum.threshold
+        );
+        return Err(Refusal::new(Reason::InvalidArgument, text));
+    }
+    let cluster = membership.cluster();
+    let node = Arc::clone(node);
+    // Argon2id is slow and memory-intensive, so keep it off the async worker threads.
+    let decrypted = tokio::task::spawn_blocking(move || {
+        let seal_context = SealContext::new(&node, cluster);
+        let offer = match passphrase.is_empty() {
+            true => SealCredential::Nothing,
+            false => SealCredential::Passphrase(passphrase.expose()),
+        };
+        seal::unseal(&record, seal_context, offer)
+    });
+    let decrypted = decrypted.await.map_err(log_internal)?.map_err(|error| seal_refusal(&error))?;
+    Ok((decrypted.roots, format!("seal {}, {}", decrypted.slot, decrypted.kind)))
+}
+
+fn no_seal_file() -> Refusal {
+    Refusal::new(Reason::UnsealFailed, "seal.json is missing from the data directory")
+}
+
+/// Seals the node: stops its tasks and Raft, and wipes all keys from memory.
+///
+/// # Errors
+/// Returns `SEALED` or `NOT_INITIALIZED` if the node is not unsealed.
+pub(crate) async fn seal_node(node: &Arc<Node>) -> Result<(), Refusal> {
+    let _guard = node.local::<PhaseControl>().phase_lock.lock().await;
+    let unsealed = node.unsealed()?;
+    node.local::<PhaseControl>().disable_peer_unseal();
+    let trust_domain = unsealed.state().trust_domain().cloned();
+    let trust_domain =
+        trust_domain.ok_or_else(|| Refusal::new(Reason::NotInitialized, "the cluster is not initialized"))?;
+    node.set_phase(Phase::Sealed(Membership::new(unsealed.cluster, unsealed.node, trust_domain)));
+    unsealed.close().await;
+    tracing::info!("sealed the node");
+    sealed_peer_port::start(node).await.map_err(log_internal)
+}
+
+/// The secret that a caller supplies to unseal a node.
+pub(crate) enum UnsealInput {
+    /// A passphrase. Empty for a seal that needs no input.
+    Passphrase(crypto::SecretBytes),
+    /// One Shamir share in text form.
+    Share(crypto::SecretBytes),
+}

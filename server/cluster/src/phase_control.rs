@@ -1,0 +1,66 @@
+//! What a node keeps while it changes its phase: locks, unseal attempts and shares.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use parking_lot::Mutex;
+use tokio::sync::Semaphore;
+use tokio::task::JoinHandle;
+use tokio_util::sync::CancellationToken;
+
+use crate::key_transfers::KeyTransfers;
+use crate::seal::ShareCollector;
+
+/// Local state that outlives sealing.
+pub(crate) struct PhaseControl {
+    /// Serializes phase changes such as initializing, unsealing and sealing.
+    pub(crate) phase_lock: tokio::sync::Mutex<()>,
+    /// Limits remote unseal attempts to one at a time. Attempts on the local socket have their own semaphore.
+    pub(crate) remote_unseal: Arc<Semaphore>,
+    pub(crate) local_unseal: Arc<Semaphore>,
+    /// Failed unseal attempts since the node was last unsealed. Reported in the audit record of the next successful
+    /// one.
+    pub(crate) failed_unseals: AtomicU64,
+    /// Why the last automatic unseal failed. Set only while the node keeps retrying it.
+    pub(crate) auto_unseal_error: Mutex<Option<String>>,
+    /// Shamir shares submitted so far, kept until the threshold is reached.
+    pub(crate) shares: Mutex<ShareCollector>,
+    /// The task that serves the peer port while Raft is not running, and the token that stops it.
+    pub(crate) sealed_port: tokio::sync::Mutex<Option<(JoinHandle<()>, CancellationToken)>>,
+    /// True while the node is about to be removed. The node has returned its serving lease and does not request
+    /// another.
+    pub(crate) retired: AtomicBool,
+    /// True while peers may unseal this node: from startup until the first unseal, unless an operator had sealed it.
+    pub(crate) peer_unseal_allowed: AtomicBool,
+    /// The peers to which this node is currently sending the root key.
+    pub(crate) key_transfers: KeyTransfers,
+}
+
+impl Default for PhaseControl {
+    fn default() -> Self {
+        Self {
+            phase_lock: tokio::sync::Mutex::default(),
+            remote_unseal: Arc::new(Semaphore::new(1)),
+            local_unseal: Arc::new(Semaphore::new(1)),
+            failed_unseals: AtomicU64::new(0),
+            auto_unseal_error: Mutex::default(),
+            shares: Mutex::default(),
+            sealed_port: tokio::sync::Mutex::default(),
+            retired: AtomicBool::new(false),
+            peer_unseal_allowed: AtomicBool::new(false),
+            key_transfers: KeyTransfers::default(),
+        }
+    }
+}
+
+impl PhaseControl {
+    /// Returns whether peers may still unseal this node.
+    pub(crate) fn peer_unseal_allowed(&self) -> bool {
+        self.peer_unseal_allowed.load(Ordering::Relaxed)
+    }
+
+    /// Disables peer unseal for the rest of this process. Only the node's own seals can unseal it afterward.
+    pub(crate) fn disable_peer_unseal(&self) {
+        self.peer_unseal_allowed.store(false, Ordering::Relaxed);
+    }
+}

@@ -1,0 +1,180 @@
+//! Creates a backup on an unsealed node: first collects its contents, then writes them in one pass.
+
+use std::io::{self, Write};
+use std::sync::Arc;
+use std::time::Duration;
+
+use audit::LogName;
+use audit_store::ReadError;
+use crypto::LockedSecret;
+use crypto::recipients::Recipient;
+use crypto::sign::P256Signer;
+use kernel::common::clock;
+use kernel::node::Node;
+use kernel::node::journal::MarkPolicy;
+use kernel::node::unsealed::{StateView, UnsealedNode};
+use tokio::runtime::Handle;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, TryAcquireError};
+use types::{Reason, Refusal, limits};
+
+use crate::backup::manifest::BackupOrigin;
+use crate::backup::probe::Probe;
+use crate::backup::write::{BackupContent, WrittenBackup, write};
+use crate::backup::{Manifest, RootKey, probe};
+
+/// How long to wait for this node's copy of the cluster audit log to catch up with the state.
+const AUDIT_CATCH_UP_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The immutable contents of a backup, ready to be written.
+pub(crate) struct PreparedBackup {
+    core: Arc<UnsealedNode>,
+    state: StateView,
+    manifest: Manifest,
+    recipients: Vec<Recipient>,
+    signer: P256Signer,
+    roots: Vec<RootKey>,
+    probes: Vec<Probe>,
+    /// Limits the node to one backup at a time.
+    _permit: OwnedSemaphorePermit,
+}
+
+impl PreparedBackup {
+    /// Captures the latest state and creates the probes. Uses a linearizable read, or this node's own state if there is
+    /// no quorum.
+    ///
+    /// # Errors
+    /// Fails if no recipients are configured, another backup is running on this node, or a stored key cannot be
+    /// unwrapped.
+    pub(crate) async fn prepare(node: &Arc<Node>, unsealed: &Arc<UnsealedNode>) -> Result<Self, Refusal> {
+        let recipients = node.config.backup.recipients.clone();
+        if recipients.is_empty() {
+            let text = "this node has no backup recipients: set `backup.recipients` in its configuration to the output of \
+                        `chancery backup keygen`, and restart it";
+            return Err(Refusal::new(Reason::PreconditionFailed, text));
+        }
+        let permit =
+            Arc::clone(&node.local::<RunningBackups>().0).try_acquire_owned().map_err(|error| match error {
+                TryAcquireError::NoPermits => Refusal::new(
+                    Reason::PreconditionFailed,
+                    "another backup is in progress on this node: try again later",
+                ),
+                TryAcquireError::Closed => kernel::node::unsealed::no_leader(),
+            })?;
+        let state = match unsealed.fresh_state().await {
+            Ok(state) => state,
+            Err(refusal) => {
+                tracing::warn!(%refusal, "cannot confirm the latest state with the cluster; backing up this node's local state");
+                unsealed.state()
+            }
+        };
+        wait_for_audit_log(unsealed, &state).await?;
+        let task_core = Arc::clone(unsealed);
+        let task = tokio::task::spawn_blocking(move || BackupInputs::collect(&task_core, &state, &recipients, permit));
+        // A journal that ends before the backup cannot show what was revoked after the backup. Write a mark now, to
+        // record that the journal is complete up to this point.
+        if let Err(refusal) = unsealed.sync_journal(MarkPolicy::Always).await {
+            tracing::warn!(%refusal, "the revocation journal may end before this backup");
+        }
+        let BackupInputs { state, manifest, recipients, signer, roots, probes, permit } =
+            task.await.map_err(|error| Refusal::new(Reason::Internal, error.to_string()))??;
+        Ok(Self { core: Arc::clone(unsealed), state, manifest, recipients, signer, roots, probes, _permit: permit })
+    }
+
+    /// Returns the backup's manifest.
+    pub(crate) fn manifest(&self) -> &Manifest {
+        &self.manifest
+    }
+
+    /// Writes the backup to `out`. Must run on a blocking thread of the runtime.
+    ///
+    /// # Errors
+    /// Fails if writing to `out` fails or the audit log cannot be read, for example because it was pruned meanwhile.
+    pub(crate) fn write(&self, out: &mut impl Write) -> io::Result<WrittenBackup> {
+        let (handle, end) = (Handle::current(), self.state.cluster_audit_head().size);
+        let Self { core: unsealed, state, manifest, recipients, signer, roots, probes, .. } = self;
+        let content = BackupContent { manifest, recipients, signer, roots, probes, state };
+        write(out, &content, &mut |write_leaf| {
+            let mut next = state.audit_log(LogName::Cluster).pruned.size();
+            while next < end {
+                let limit = usize::try_from(end - next).unwrap_or(usize::MAX).min(limits::PAGE_SIZE_MAX);
+                let page = handle.block_on(unsealed.audit.leaves(LogName::Cluster, next, limit));
+                let page = page.map_err(|error| match error {
+                    ReadError::Pruned { .. } => io::Error::other(
+                        "the cluster audit log was pruned while the backup was being written: try again",
+                    ),
+                    error => io::Error::other(error),
+                })?;
+                if page.is_empty() {
+                    return Err(io::Error::other("the audit log is shorter than expected"));
+                }
+                for leaf in page {
+                    write_leaf(&leaf)?;
+                    next += 1;
+                }
+            }
+            Ok(())
+        })
+    }
+}
+
+/// The keys and probes of a backup, prepared on a blocking thread.
+struct BackupInputs {
+    state: StateView,
+    manifest: Manifest,
+    recipients: Vec<Recipient>,
+    signer: P256Signer,
+    roots: Vec<RootKey>,
+    probes: Vec<Probe>,
+    permit: OwnedSemaphorePermit,
+}
+
+impl BackupInputs {
+    fn collect(
+        unsealed: &UnsealedNode,
+        state: &StateView,
+        recipients: &[Recipient],
+        permit: OwnedSemaphorePermit,
+    ) -> Result<Self, Refusal> {
+        let internal = |error: &dyn std::fmt::Display| Refusal::new(Reason::Internal, error.to_string());
+        let row =
+            state.cluster().ok_or_else(|| Refusal::new(Reason::NotInitialized, "the cluster is not initialized"))?;
+        let pkcs8 = unsealed.keyring.cluster_key(state.root_epoch(), &row.key_wrapped)?;
+        let signer = P256Signer::from_pkcs8(pkcs8.expose()).map_err(|error| internal(&error))?;
+        // All keys in the state are wrapped under the active root key.
+        let root = unsealed.keyring.root(state.root_epoch())?;
+        let key = LockedSecret::new(root.dangerous_bytes()).map_err(|error| internal(&error))?;
+        let roots = vec![RootKey { epoch: root.epoch, key }];
+        let probes = probe::create_all(state, &unsealed.keyring)?;
+        let origin = BackupOrigin { node: unsealed.node, term: unsealed.raft.status().term, now: clock::now() };
+        let epochs = roots.iter().map(|root| root.epoch).collect();
+        let manifest = Manifest::from_state(state, origin, epochs, recipients);
+        let manifest = manifest.ok_or_else(|| internal(&"the cluster is not initialized"))?;
+        let recipients = recipients.to_vec();
+        Ok(Self { state: state.clone(), manifest, recipients, signer, roots, probes, permit })
+    }
+}
+
+/// Waits until this node's copy of the cluster audit log has every record that `state` covers.
+async fn wait_for_audit_log(unsealed: &UnsealedNode, state: &StateView) -> Result<(), Refusal> {
+    let required_size = state.cluster_audit_head().size;
+    let incomplete_error = || {
+        let text = "this node's copy of the cluster audit log is incomplete: try again, or use another node";
+        Refusal::new(Reason::AuditUnavailable, text)
+    };
+    let mut head = unsealed.audit.subscribe(LogName::Cluster).ok_or_else(incomplete_error)?;
+    let caught_up = head.wait_for(|head| head.size >= required_size);
+    tokio::time::timeout(AUDIT_CATCH_UP_TIMEOUT, caught_up)
+        .await
+        .map_err(|_| incomplete_error())?
+        .map(drop)
+        .map_err(|_| incomplete_error())
+}
+
+/// Limits backups to one at a time.
+struct RunningBackups(Arc<Semaphore>);
+
+impl Default for RunningBackups {
+    fn default() -> Self {
+        Self(Arc::new(Semaphore::new(1)))
+    }
+}

@@ -1,0 +1,69 @@
+//! The file seal. Its private key is stored in the data directory, so access to the disk gives access to all keys. For
+//! development only.
+
+use crypto::{Secret, sealed_box};
+use kernel::common::data_dir::DataDir;
+use serde::{Deserialize, Serialize};
+
+use super::SealError;
+use super::hex::Hex;
+use super::slot::{Seal, SealContext, SealCredential};
+
+const KEY_FILE: &str = "seal.key";
+
+/// The parameters of a file seal in `seal.json`.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct FileSeal {
+    recipient: Hex<32>,
+}
+
+impl FileSeal {
+    /// Generates a key and stores it in a private file.
+    pub(super) fn generate(dir: &DataDir) -> Result<Self, SealError> {
+        let key = crypto::entropy::secret::<32>();
+        let seal = Self::from_key(&key)?;
+        dir.write_private(KEY_FILE, key.expose())?;
+        Ok(seal)
+    }
+
+    /// Creates a seal whose key is discarded, for dry runs.
+    pub(super) fn ephemeral() -> Result<Self, SealError> {
+        Self::from_key(&crypto::entropy::secret::<32>())
+    }
+
+    fn from_key(key: &Secret<32>) -> Result<Self, SealError> {
+        let recipient = sealed_box::public_key(key).map_err(|_| SealError::UnsealFailed)?;
+        Ok(Self { recipient: Hex(recipient) })
+    }
+
+    /// Deletes the key file. Call this once no seal in `seal.json` uses it.
+    pub(super) fn delete_key(dir: &DataDir) -> Result<(), SealError> {
+        Ok(dir.remove(KEY_FILE)?)
+    }
+}
+
+impl Seal for FileSeal {
+    fn kind(&self) -> &'static str {
+        "file"
+    }
+
+    fn recipient(&self) -> [u8; 32] {
+        self.recipient.0
+    }
+
+    /// Reads the private key from the key file. Returns `None` if the caller supplied a secret, because that is meant
+    /// for another seal type.
+    fn private_key(
+        &self,
+        context: SealContext<'_>,
+        input: SealCredential<'_>,
+    ) -> Result<Option<Secret<32>>, SealError> {
+        if !matches!(input, SealCredential::Nothing) {
+            return Ok(None);
+        }
+        let bytes = context.dir.read_private(KEY_FILE)?.map(crypto::SecretBytes::from_vec);
+        let bytes = bytes.ok_or(SealError::UnsealFailed)?;
+        Secret::from_slice(bytes.expose()).map(Some).ok_or(SealError::UnsealFailed)
+    }
+}

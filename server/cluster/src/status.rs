@@ -1,0 +1,89 @@
+//! What a node says about itself: its `Hello` response, and the report that it commits to the log.
+
+use kernel::common::clock;
+use kernel::common::clock::ClockReading;
+use kernel::node::authority::signing_nodes;
+use kernel::node::journal::JournalStatus;
+use kernel::node::unsealed::UnsealedNode;
+use kernel::node::{Node, Phase};
+use proto::member::v1 as wire;
+use raft::Role;
+use state::NodeReport;
+
+/// Builds this node's status for a `Hello` response.
+pub fn hello_response(node: &Node) -> wire::HelloResponse {
+    // Low disk space makes a node unhealthy but leaves `/readyz` alone: the node still decrypts, and a load balancer
+    // would otherwise drop every node when all disks fill at the same rate.
+    let not_ready = node.check_ready().and_then(|()| node.unsealed()?.check_disk_space()).err();
+    let (ready, not_ready_reason) = (not_ready.is_none(), not_ready.map(|cause| cause.message).unwrap_or_default());
+    match node.phase() {
+        Phase::Unsealed(unsealed) => {
+            let status = unsealed.raft.status();
+            let role = match status.role {
+                Role::Leader => wire::NodeRole::Leader,
+                Role::Follower => wire::NodeRole::Follower,
+                Role::Learner => wire::NodeRole::Learner,
+                Role::Candidate => wire::NodeRole::Candidate,
+                Role::Stopped => wire::NodeRole::Unspecified,
+            };
+            wire::HelloResponse {
+                node: unsealed.node.0,
+                cluster_id: unsealed.cluster.0.to_vec(),
+                sealed: false,
+                applied_index: status.applied.unwrap_or(0),
+                role: role.into(),
+                leader: status.leader.map_or(0, |leader| leader.0),
+                term: status.term,
+                draining: node.is_draining(),
+                journal: Some(journal_status_to_proto(&unsealed.journal.status())),
+                ready,
+                not_ready_reason,
+                signers: signers(&unsealed),
+            }
+        }
+        Phase::Sealed(membership) | Phase::Admitted(membership) => wire::HelloResponse {
+            node: membership.node().0,
+            cluster_id: membership.cluster().0.to_vec(),
+            sealed: true,
+            not_ready_reason,
+            ..Default::default()
+        },
+        Phase::Empty | Phase::Removed(_) => {
+            wire::HelloResponse { sealed: true, not_ready_reason, ..Default::default() }
+        }
+    }
+}
+
+/// Builds this node's report: its clock, audit log head, API address and supported features.
+pub(crate) fn build_node_report(node: &Node, unsealed: &UnsealedNode) -> NodeReport {
+    // Read the clock first, so that the audit log head covers every request served up to that time.
+    let (clock, head) = (clock::now(), unsealed.audit_head());
+    NodeReport {
+        node: unsealed.node,
+        clock,
+        audit_size: head.size,
+        audit_root: head.root.0,
+        api_address: node.api_address.clone(),
+        max_version: node.config.state_version,
+        serves_bundle: node.config.web.listen.is_some(),
+        state_hash: unsealed.state().hash_checkpoint(),
+    }
+}
+
+/// Returns the nodes that can sign certificates for this node. Empty if this node cannot serve.
+fn signers(unsealed: &UnsealedNode) -> Vec<u64> {
+    if unsealed.lease.check(ClockReading::now()).is_err() || unsealed.check_audit_writable().is_err() {
+        return Vec::new();
+    }
+    signing_nodes(unsealed).into_iter().map(|node| node.0).collect()
+}
+
+fn journal_status_to_proto(status: &JournalStatus) -> wire::JournalStatus {
+    let JournalStatus { enabled: kept, index, failure: behind } = status;
+    wire::JournalStatus {
+        enabled: *kept,
+        index: *index,
+        failure_start_ms: behind.as_ref().map_or(0, |behind| behind.since.0),
+        failure_reason: behind.as_ref().map(|behind| behind.reason.clone()).unwrap_or_default(),
+    }
+}

@@ -1,0 +1,906 @@
+//! Node configuration from a TOML file, `CHANCERY_*` environment variables and flags, in increasing order of
+//! precedence.
+//!
+//! Each source produces a [`Settings`] with optional fields. [`Config`] is the merged result with defaults applied. An
+//! unknown key is an error that reports the line and the expected keys.
+
+mod acme;
+mod audit;
+mod audit_archive;
+mod audit_sinks;
+mod aws_kms;
+mod compliance;
+mod connections;
+mod console;
+mod journal;
+mod kubernetes;
+mod limits;
+mod loopback;
+mod pkcs11;
+mod pki;
+mod s3;
+mod signals;
+mod tls;
+mod traces;
+mod web;
+
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+pub use audit_archive::{ArchiveConfig, ArchiveLocation, ArchiveSettings};
+pub use audit_sinks::{SinkConfig, SinkKind, SinkSettings, SinkTarget, SinkTls};
+pub use aws_kms::{AwsKmsConfig, AwsKmsSettings};
+use crypto::recipients::{RECIPIENTS_MAX, Recipient};
+pub use journal::JournalSettings;
+pub use limits::LimitSettings;
+pub use pkcs11::{Pkcs11Config, Pkcs11Settings, TokenSelector};
+pub use s3::S3Location;
+use serde::Deserialize;
+pub use signals::{PollConfig, PollCredentials, PollSettings, SignalSettings};
+pub use state::SealKind;
+pub use tls::TlsSettings;
+pub use traces::{SampleRatio, TracingConfig, TracingSettings};
+use types::Millis;
+pub use web::{WebConfig, WebSettings};
+
+pub use self::acme::{AcmeConfig, AcmeSettings};
+pub use self::audit::{AuditConfig, AuditSettings, WhenFull};
+pub use self::compliance::ComplianceSettings;
+pub use self::connections::ConnectionSettings;
+pub use self::console::{ConsoleConfig, ConsoleSettings};
+pub use self::kubernetes::{KubernetesConfig, KubernetesSettings};
+pub use self::pki::PkiSettings;
+
+/// Logs Chancery at `info`, and dependencies only for warnings or errors.
+const LOG_LEVEL_DEFAULT: &str = "info,openraft=error,chunked_wal=warn,raft_log=warn,sled=warn";
+
+/// Default number of scheduled backups to keep.
+const BACKUP_KEEP_DEFAULT: usize = 7;
+
+/// Minimum interval between scheduled backups.
+const BACKUP_INTERVAL_MIN: Millis = Millis::from_secs(60);
+
+/// Settings from one source: a file, the environment or flags. Unset fields fall back to another source or the default.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct Settings {
+    /// The node's data directory. Each node needs its own.
+    pub data_dir: Option<PathBuf>,
+    /// The gRPC API for workloads, admins and apps.
+    pub api: Listener,
+    /// The connection limits of the API port.
+    pub connections: ConnectionSettings,
+    /// An operator-supplied certificate for the API.
+    pub tls: TlsSettings,
+    /// The port for traffic between nodes.
+    pub peer: Listener,
+    /// Health and metrics, plain HTTP.
+    pub health: Listener,
+    /// The web port, which publishes the trust domain's public keys.
+    pub web: WebSettings,
+    /// The web console.
+    pub console: ConsoleSettings,
+    /// The plain HTTP listener for CRLs and CA certificates.
+    pub pki: PkiSettings,
+    /// The seal that protects the root key on this node's disk.
+    pub seal: SealSettings,
+    /// The audit log.
+    pub audit: AuditSettings,
+    /// Backups.
+    pub backup: BackupSettings,
+    /// The revocation journal.
+    pub journal: JournalSettings,
+    /// The Shared Signals receiver.
+    pub signals: SignalSettings,
+    /// Continuous compliance.
+    pub compliance: ComplianceSettings,
+    /// The validation of ACME challenges.
+    pub acme: AcmeSettings,
+    /// The Kubernetes API server that reviews the tokens of agents.
+    pub kubernetes: KubernetesSettings,
+    /// Rate limits.
+    pub limits: LimitSettings,
+    /// The export of request traces.
+    pub tracing: TracingSettings,
+    /// Diagnostic logging.
+    pub log: LogSettings,
+}
+
+/// The listen and advertised addresses of a port.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct Listener {
+    /// Address and port to bind. Port 0 selects a free port.
+    pub listen: Option<SocketAddr>,
+    /// The `host:port` that clients and peers connect to. Defaults to the bound address.
+    pub advertise: Option<String>,
+}
+
+/// The seal type and its inputs.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct SealSettings {
+    /// `file` (development only: the key is stored with the data), `passphrase`, `shamir`, `pkcs11` or `awskms`.
+    #[serde(rename = "type")]
+    pub kind: Option<SealKind>,
+    /// File from which the passphrase seal reads its passphrase at startup. If unset, the node waits for `chancery seal
+    /// unseal`.
+    pub passphrase_file: Option<PathBuf>,
+    /// The HSM for the pkcs11 seal.
+    pub pkcs11: Pkcs11Settings,
+    /// The AWS KMS key for the awskms seal.
+    pub awskms: AwsKmsSettings,
+}
+
+/// Backup recipients and the backup schedule.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct BackupSettings {
+    /// Public keys (`age1…`) to encrypt backups to, as printed by `chancery backup keygen`. They can be set only in the
+    /// node's configuration.
+    pub recipients: Option<Vec<String>>,
+    /// Directory for scheduled backups. Without this or `url`, none are written.
+    pub dir: Option<PathBuf>,
+    /// `s3://bucket/prefix` for scheduled backups, instead of `dir`.
+    pub url: Option<String>,
+    /// URL of an S3-compatible service. Defaults to AWS.
+    pub endpoint: Option<String>,
+    /// The bucket's region.
+    pub region: Option<String>,
+    /// PEM file with the CAs that verify the endpoint. Defaults to the system trust store.
+    pub ca_file: Option<PathBuf>,
+    /// Interval between scheduled backups, for example `6h`. At least one minute.
+    pub every: Option<String>,
+    /// Number of scheduled backups to keep.
+    pub keep: Option<usize>,
+}
+
+/// Level and format of the log on stderr.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct LogSettings {
+    /// A `tracing` filter such as `info` or `warn,raft=debug`.
+    pub level: Option<String>,
+    /// `text` or `json`.
+    pub format: Option<LogFormat>,
+}
+
+/// The output format of the log.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum LogFormat {
+    /// Human-readable text.
+    #[default]
+    Text,
+    /// One JSON object per line.
+    Json,
+}
+
+/// A node's resolved configuration, with defaults applied.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Config {
+    /// The node's data directory.
+    pub data_dir: PathBuf,
+    /// The gRPC API.
+    pub api: Port,
+    /// The connection limits of the API port.
+    pub connections: ConnectionSettings,
+    /// The files of the operator-supplied API certificate and its key.
+    pub api_certificate: Option<(PathBuf, PathBuf)>,
+    /// The port for traffic between nodes.
+    pub peer: Port,
+    /// Health and metrics.
+    pub health: Port,
+    /// The web port, and the CAs trusted when fetching foreign bundles.
+    pub web: WebConfig,
+    /// The web console.
+    pub console: ConsoleConfig,
+    /// The address that serves CRLs and CA certificates over plain HTTP, if any.
+    pub pki_listen: Option<SocketAddr>,
+    /// The seal type for a node that has no seal yet. There is no default: `init` or the joined cluster decides.
+    pub seal: Option<SealKind>,
+    /// File from which the passphrase seal reads its passphrase at startup.
+    pub passphrase_file: Option<PathBuf>,
+    /// The HSM for the pkcs11 seal. It may be set even if the node was created with another seal.
+    pub hsm: Option<Pkcs11Config>,
+    /// The AWS KMS key for the awskms seal. It too may be set if the node was created with another seal.
+    pub aws_kms: Option<AwsKmsConfig>,
+    /// The audit logs.
+    pub audit: AuditConfig,
+    /// Backups.
+    pub backup: BackupConfig,
+    /// Path of the revocation journal, if it is a file.
+    pub journal: Option<PathBuf>,
+    /// Location of the revocation journal, if it is in S3. At most one of this and `journal` is set.
+    pub journal_bucket: Option<S3Location>,
+    /// The streams of security events that the leader polls.
+    pub signal_polls: Vec<PollConfig>,
+    /// Interval between the leader's compliance assessments.
+    pub compliance_interval: Duration,
+    /// The validation of ACME challenges.
+    pub acme: AcmeConfig,
+    /// The Kubernetes API server that reviews the tokens of agents.
+    pub kubernetes: KubernetesConfig,
+    /// The rate limits that the configuration sets. The others have their default values.
+    pub limits: types::LimitValues,
+    /// Where request traces are sent, if anywhere.
+    pub tracing: Option<TracingConfig>,
+    /// A `tracing` filter.
+    pub log_level: String,
+    /// The log format.
+    pub log_format: LogFormat,
+    /// Joins the cluster as a learner. It can be set only on the command line, because it applies once, when the join
+    /// token is redeemed.
+    pub join_as_learner: bool,
+    /// Whether a node without a cluster accepts a join token on a socket. It can be set only on the command line.
+    pub waits_for_token: bool,
+    /// The newest state machine version that this node advertises. Tests override it to simulate another build.
+    pub state_version: u32,
+}
+
+/// Resolved backup settings.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct BackupConfig {
+    /// Public keys to encrypt backups to. If empty, no backup can be created.
+    pub recipients: Vec<Recipient>,
+    /// Directory for scheduled backups.
+    pub dir: Option<PathBuf>,
+    /// S3 location for scheduled backups. At most one of this and `dir` is set.
+    pub bucket: Option<S3Location>,
+    /// Interval between scheduled backups.
+    pub interval: Option<Duration>,
+    /// Number of scheduled backups to keep.
+    pub keep: usize,
+}
+
+impl BackupConfig {
+    /// Returns the directory or the S3 URL of scheduled backups, if one is configured.
+    #[must_use]
+    pub fn destination(&self) -> Option<String> {
+        self.bucket.as_ref().map(ToString::to_string).or_else(|| self.dir.as_ref().map(|dir| dir.display().to_string()))
+    }
+}
+
+/// The resolved addresses of a port.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Port {
+    /// Address and port to bind.
+    pub listen: SocketAddr,
+    /// The advertised address, if it differs from the bound address.
+    pub advertise: Option<String>,
+}
+
+/// An invalid configuration. The message names the setting and what was expected.
+#[derive(Debug, thiserror::Error)]
+pub enum ConfigError {
+    /// The file cannot be read.
+    #[error("cannot read configuration file `{}`: {source}", path.display())]
+    Unreadable {
+        /// The configuration file.
+        path: PathBuf,
+        /// The underlying I/O error.
+        source: std::io::Error,
+    },
+    /// The file has a syntax error, an unknown key or an invalid value.
+    #[error("invalid configuration file `{}`: {reason}", path.display())]
+    Invalid {
+        /// The configuration file.
+        path: PathBuf,
+        /// The line and column, and what was found and expected there.
+        reason: String,
+    },
+    /// An environment variable has an invalid value.
+    #[error("invalid environment variable `{name}`: {reason}")]
+    Variable {
+        /// The variable's name.
+        name: &'static str,
+        /// A description of the expected value.
+        reason: String,
+    },
+    /// A passphrase file is set for a seal that does not use one.
+    #[error(
+        "a passphrase file was given, but the seal is `{0}`: set `seal.type` to \"passphrase\" (--seal passphrase)"
+    )]
+    PassphraseWithoutSeal(SealKind),
+    /// An advertised address is not `host:port`.
+    #[error(
+        "`{port}.advertise` (--{port}-advertise) must be host:port, with a DNS name or a reachable IP address, for example node-1.example.org:7443, not `{text}`"
+    )]
+    Advertise {
+        /// `api` or `peer`.
+        port: &'static str,
+        /// The value that was given.
+        text: String,
+    },
+    /// A connection limit is too low.
+    #[error("invalid `[connections]` settings: {0}")]
+    Connections(String),
+    /// The PKCS#11 settings are incomplete or inconsistent.
+    #[error("invalid `[seal.pkcs11]` settings: {0}")]
+    Hsm(String),
+    /// The AWS KMS settings are incomplete or invalid.
+    #[error("invalid `[seal.awskms]` settings: {0}")]
+    AwsKms(String),
+    /// The audit settings are invalid.
+    #[error("invalid `[audit]` settings: {0}")]
+    Audit(String),
+    /// A rate limit is unknown or has an invalid value.
+    #[error("invalid `[limits]` settings: {0}")]
+    Limits(String),
+    /// A stream of security events is misconfigured.
+    #[error("invalid `[[signals.poll]]` settings: {0}")]
+    Signals(String),
+    /// The compliance settings are invalid.
+    #[error("invalid `[compliance]` settings: {0}")]
+    Compliance(String),
+    /// The tracing settings are invalid.
+    #[error("invalid `[tracing]` settings: {0}")]
+    Tracing(&'static str),
+    /// The ACME settings are invalid.
+    #[error("invalid `[acme]` settings: {0}")]
+    Acme(String),
+    /// The Kubernetes settings are invalid.
+    #[error("invalid `[kubernetes]` settings: {0}")]
+    Kubernetes(String),
+    /// The backup settings are invalid.
+    #[error("invalid `[backup]` settings: {0}")]
+    Backup(String),
+    /// The S3 settings of the revocation journal are invalid.
+    #[error("invalid `[journal]` settings: {0}")]
+    JournalBucket(String),
+    /// The path of the revocation journal is unsuitable.
+    #[error("the revocation journal `{}` {reason}", path.display())]
+    Journal {
+        /// The configured path.
+        path: PathBuf,
+        /// Why the path is unsuitable.
+        reason: String,
+    },
+    /// Only one of the API's certificate and key is set.
+    #[error("set both `tls.certificate` and `tls.key` (--tls-certificate, --tls-key), or neither")]
+    IncompleteTls,
+    /// The web port settings are invalid.
+    #[error("invalid `[web]` settings: {0}")]
+    Web(String),
+    /// The console settings are invalid.
+    #[error("invalid `[console]` settings: {0}")]
+    Console(String),
+    /// No data directory is configured.
+    #[error("no data directory: set `data_dir` in the configuration, CHANCERY_DATA_DIR, or --data-dir")]
+    NoDataDir,
+}
+
+impl Settings {
+    /// Reads settings from a TOML file.
+    ///
+    /// # Errors
+    /// Fails if the file is unreadable or invalid. A parse error includes the line, the column and what was expected.
+    pub fn from_file(path: &Path) -> Result<Self, ConfigError> {
+        let text = std::fs::read_to_string(path)
+            .map_err(|source| ConfigError::Unreadable { path: path.to_owned(), source })?;
+        Self::from_toml(&text).map_err(|reason| ConfigError::Invalid { path: path.to_owned(), reason })
+    }
+
+    fn from_toml(text: &str) -> Result<Self, String> {
+        toml::from_str(text).map_err(|error| error.to_string().trim_end().to_owned())
+    }
+
+    /// Reads the `CHANCERY_*` variables through `lookup`.
+    ///
+    /// # Errors
+    /// Fails if a variable has an invalid value.
+    pub fn from_variables(lookup: impl Fn(&str) -> Option<String>) -> Result<Self, ConfigError> {
+        fn parse_variable<T: serde::de::DeserializeOwned>(
+            name: &'static str,
+            value: Option<String>,
+        ) -> Result<Option<T>, ConfigError> {
+            value
+                .map(|text| {
+                    toml::Value::String(text)
+                        .try_into()
+                        .map_err(|e: toml::de::Error| ConfigError::Variable { name, reason: e.message().to_owned() })
+                })
+                .transpose()
+        }
+        Ok(Self {
+            data_dir: lookup("CHANCERY_DATA_DIR").map(PathBuf::from),
+            api: Listener {
+                listen: parse_variable("CHANCERY_API_LISTEN", lookup("CHANCERY_API_LISTEN"))?,
+                advertise: lookup("CHANCERY_API_ADVERTISE"),
+            },
+            connections: ConnectionSettings::from_variables(&lookup)?,
+            tls: TlsSettings::from_variables(&lookup),
+            peer: Listener {
+                listen: parse_variable("CHANCERY_PEER_LISTEN", lookup("CHANCERY_PEER_LISTEN"))?,
+                advertise: lookup("CHANCERY_PEER_ADVERTISE"),
+            },
+            health: Listener {
+                listen: parse_variable("CHANCERY_HEALTH_LISTEN", lookup("CHANCERY_HEALTH_LISTEN"))?,
+                advertise: None,
+            },
+            web: WebSettings {
+                listen: parse_variable("CHANCERY_WEB_LISTEN", lookup("CHANCERY_WEB_LISTEN"))?,
+                ..WebSettings::from_variables(&lookup)
+            },
+            pki: PkiSettings { listen: parse_variable("CHANCERY_PKI_LISTEN", lookup("CHANCERY_PKI_LISTEN"))? },
+            console: ConsoleSettings {
+                enabled: lookup("CHANCERY_CONSOLE_ENABLED").map(|text| parse_console_enabled(&text)).transpose()?,
+                url: lookup("CHANCERY_CONSOLE_URL"),
+                listen: parse_variable("CHANCERY_CONSOLE_LISTEN", lookup("CHANCERY_CONSOLE_LISTEN"))?,
+            },
+            seal: SealSettings {
+                kind: parse_variable("CHANCERY_SEAL_TYPE", lookup("CHANCERY_SEAL_TYPE"))?,
+                passphrase_file: lookup("CHANCERY_SEAL_PASSPHRASE_FILE").map(PathBuf::from),
+                awskms: AwsKmsSettings::from_variables(&lookup),
+                pkcs11: Pkcs11Settings::from_variables(&lookup)
+                    .map_err(|reason| ConfigError::Variable { name: pkcs11::SLOT_VARIABLE, reason })?,
+            },
+            audit: AuditSettings {
+                reserve_bytes: lookup("CHANCERY_AUDIT_RESERVE_BYTES")
+                    .map(|text| parse_reserve_bytes(&text))
+                    .transpose()?,
+                ..AuditSettings::default()
+            },
+            backup: BackupSettings {
+                recipients: lookup("CHANCERY_BACKUP_RECIPIENTS")
+                    .map(|text| text.split(',').map(|one| one.trim().to_owned()).collect()),
+                dir: lookup("CHANCERY_BACKUP_DIR").map(PathBuf::from),
+                url: lookup("CHANCERY_BACKUP_URL"),
+                every: lookup("CHANCERY_BACKUP_EVERY"),
+                keep: lookup("CHANCERY_BACKUP_KEEP").map(|text| parse_backup_keep(&text)).transpose()?,
+                ..BackupSettings::default()
+            },
+            journal: JournalSettings {
+                file: lookup("CHANCERY_JOURNAL_FILE").map(PathBuf::from),
+                url: lookup("CHANCERY_JOURNAL_URL"),
+                ..JournalSettings::default()
+            },
+            signals: SignalSettings::default(),
+            compliance: ComplianceSettings { every: lookup("CHANCERY_COMPLIANCE_EVERY") },
+            acme: AcmeSettings::default(),
+            kubernetes: KubernetesSettings::default(),
+            limits: LimitSettings::default(),
+            tracing: TracingSettings::default(),
+            log: LogSettings {
+                level: lookup("CHANCERY_LOG_LEVEL"),
+                format: parse_variable("CHANCERY_LOG_FORMAT", lookup("CHANCERY_LOG_FORMAT"))?,
+            },
+        })
+    }
+
+    /// Merges two sources. Fields that are set in `overrides` take precedence.
+    #[must_use]
+    pub fn overridden_by(self, overrides: Self) -> Self {
+        let Self {
+            data_dir,
+            api,
+            connections,
+            tls,
+            peer,
+            health,
+            web,
+            console,
+            pki,
+            seal,
+            audit,
+            backup,
+            journal,
+            signals,
+            compliance,
+            acme,
+            kubernetes,
+            limits,
+            tracing,
+            log,
+        } = self;
+        Self {
+            data_dir: overrides.data_dir.or(data_dir),
+            api: api.overridden_by(overrides.api),
+            connections: connections.overridden_by(overrides.connections),
+            tls: tls.overridden_by(overrides.tls),
+            peer: peer.overridden_by(overrides.peer),
+            health: health.overridden_by(overrides.health),
+            web: web.overridden_by(overrides.web),
+            console: console.overridden_by(overrides.console),
+            pki: PkiSettings { listen: overrides.pki.listen.or(pki.listen) },
+            seal: SealSettings {
+                kind: overrides.seal.kind.or(seal.kind),
+                passphrase_file: overrides.seal.passphrase_file.or(seal.passphrase_file),
+                pkcs11: seal.pkcs11.overridden_by(overrides.seal.pkcs11),
+                awskms: seal.awskms.overridden_by(overrides.seal.awskms),
+            },
+            audit: audit.overridden_by(overrides.audit),
+            backup: BackupSettings {
+                recipients: overrides.backup.recipients.or(backup.recipients),
+                dir: overrides.backup.dir.or(backup.dir),
+                url: overrides.backup.url.or(backup.url),
+                endpoint: overrides.backup.endpoint.or(backup.endpoint),
+                region: overrides.backup.region.or(backup.region),
+                ca_file: overrides.backup.ca_file.or(backup.ca_file),
+                every: overrides.backup.every.or(backup.every),
+                keep: overrides.backup.keep.or(backup.keep),
+            },
+            journal: journal.overridden_by(overrides.journal),
+            signals: signals.overridden_by(overrides.signals),
+            compliance: ComplianceSettings { every: overrides.compliance.every.or(compliance.every) },
+            acme: acme.overridden_by(overrides.acme),
+            kubernetes: kubernetes.overridden_by(overrides.kubernetes),
+            limits: limits.overridden_by(overrides.limits),
+            tracing: tracing.overridden_by(overrides.tracing),
+            log: LogSettings { level: overrides.log.level.or(log.level), format: overrides.log.format.or(log.format) },
+        }
+    }
+}
+
+fn parse_reserve_bytes(text: &str) -> Result<u64, ConfigError> {
+    let reason = |_| "expected a whole number of bytes".to_owned();
+    text.parse()
+        .map_err(reason)
+        .map_err(|reason| ConfigError::Variable { name: "CHANCERY_AUDIT_RESERVE_BYTES", reason })
+}
+
+fn parse_backup_keep(text: &str) -> Result<usize, ConfigError> {
+    let invalid = |_| "expected a whole number".to_owned();
+    text.parse().map_err(invalid).map_err(|reason| ConfigError::Variable { name: "CHANCERY_BACKUP_KEEP", reason })
+}
+
+fn parse_console_enabled(text: &str) -> Result<bool, ConfigError> {
+    let invalid = |_| "expected `true` or `false`".to_owned();
+    text.parse().map_err(invalid).map_err(|reason| ConfigError::Variable { name: "CHANCERY_CONSOLE_ENABLED", reason })
+}
+
+impl BackupSettings {
+    fn resolve(self) -> Result<BackupConfig, ConfigError> {
+        let parse =
+            |text: &String| Recipient::parse(text).map_err(|reason| format!("`recipients`: `{text}` is {reason}"));
+        let recipients = self.recipients.unwrap_or_default();
+        if recipients.len() > RECIPIENTS_MAX {
+            return Err(ConfigError::Backup(format!("`recipients` may have at most {RECIPIENTS_MAX} entries")));
+        }
+        let recipients: Result<Vec<_>, _> = recipients.iter().map(parse).collect();
+        let recipients = recipients.map_err(ConfigError::Backup)?;
+        let every = self.every.as_deref().map(parse_interval).transpose().map_err(ConfigError::Backup)?;
+        let bucket = S3Location::resolve(self.url.as_deref(), self.endpoint, self.region, self.ca_file);
+        let bucket = bucket.map_err(ConfigError::Backup)?;
+        if bucket.is_some() && self.dir.is_some() {
+            return Err(ConfigError::Backup("`dir` and `url` are both set: remove one".to_owned()));
+        }
+        if every.is_some() && (recipients.is_empty() || (self.dir.is_none() && bucket.is_none())) {
+            let text =
+                "`every` requires `recipients`, and `dir` or `url`: generate a recipient with `chancery backup keygen`";
+            return Err(ConfigError::Backup(text.to_owned()));
+        }
+        let keep = self.keep.unwrap_or(BACKUP_KEEP_DEFAULT);
+        if keep == 0 {
+            return Err(ConfigError::Backup("`keep` must be at least 1".to_owned()));
+        }
+        Ok(BackupConfig { recipients, dir: self.dir, bucket, interval: every, keep })
+    }
+}
+
+/// Whether the text is an IP address or a valid DNS name, with an explicit port.
+pub fn is_host_and_port(text: &str) -> bool {
+    let fits_certificate = |host: &str| {
+        host.parse::<std::net::IpAddr>().is_ok_and(|ip| !ip.is_unspecified())
+            || ca::DnsName::parse(host.trim_end_matches('.')).is_ok()
+    };
+    chancery_client::Address::parse(text)
+        .is_ok_and(|address| address.as_str().eq_ignore_ascii_case(text) && fits_certificate(&address.host()))
+}
+
+/// Parses the interval between scheduled backups.
+fn parse_interval(text: &str) -> Result<Duration, String> {
+    let interval: Millis = text.parse().map_err(|error| format!("`every`: {error}"))?;
+    if interval < BACKUP_INTERVAL_MIN {
+        return Err(format!("`every` must be at least {BACKUP_INTERVAL_MIN}"));
+    }
+    Ok(interval.to_std())
+}
+
+impl Listener {
+    fn overridden_by(self, overrides: Self) -> Self {
+        Self { listen: overrides.listen.or(self.listen), advertise: overrides.advertise.or(self.advertise) }
+    }
+
+    fn check_advertise(&self, port: &'static str) -> Result<(), ConfigError> {
+        match &self.advertise {
+            Some(text) if !is_host_and_port(text) => Err(ConfigError::Advertise { port, text: text.clone() }),
+            _ => Ok(()),
+        }
+    }
+
+    fn resolve(self, default: ([u8; 4], u16)) -> Port {
+        Port { listen: self.listen.unwrap_or_else(|| SocketAddr::from(default)), advertise: self.advertise }
+    }
+}
+
+impl Config {
+    /// Loads a node's configuration. Flags override environment variables, which override the file.
+    ///
+    /// # Errors
+    /// Fails if a source is invalid or no data directory is set.
+    pub fn load(file: Option<&Path>, flags: Settings) -> Result<Self, ConfigError> {
+        let from_file = file.map(Settings::from_file).transpose()?.unwrap_or_default();
+        let from_variables = Settings::from_variables(|name| std::env::var(name).ok())?;
+        Self::resolve(from_file.overridden_by(from_variables).overridden_by(flags))
+    }
+
+    /// Validates the settings and applies the defaults.
+    ///
+    /// # Errors
+    /// Fails if the settings are inconsistent or no data directory is set.
+    pub fn resolve(settings: Settings) -> Result<Self, ConfigError> {
+        let Settings {
+            data_dir,
+            api,
+            connections,
+            tls,
+            peer,
+            health,
+            web,
+            console,
+            pki,
+            seal,
+            audit,
+            backup,
+            journal,
+            signals,
+            compliance,
+            acme,
+            kubernetes,
+            limits,
+            tracing,
+            log,
+        } = settings;
+        let kind = match (seal.kind, &seal.passphrase_file) {
+            (None | Some(SealKind::Passphrase), Some(_)) => Some(SealKind::Passphrase),
+            (Some(other), Some(_)) => return Err(ConfigError::PassphraseWithoutSeal(other)),
+            (kind, None) => kind,
+        };
+        api.check_advertise("api")?;
+        peer.check_advertise("peer")?;
+        let hsm = seal.pkcs11.resolve().map_err(ConfigError::Hsm)?;
+        if kind == Some(SealKind::Pkcs11) && hsm.is_none() {
+            return Err(ConfigError::Hsm("the seal type is `pkcs11`, but no HSM is configured".to_owned()));
+        }
+        let aws_kms = seal.awskms.resolve(std::env::var("AWS_REGION").ok()).map_err(ConfigError::AwsKms)?;
+        if kind == Some(SealKind::AwsKms) && aws_kms.is_none() {
+            return Err(ConfigError::AwsKms("the seal type is `awskms`, but `key_id` is not set".to_owned()));
+        }
+        let data_dir = data_dir.ok_or(ConfigError::NoDataDir)?;
+        Ok(Self {
+            journal_bucket: journal.resolve_bucket()?,
+            journal: journal.resolve(&data_dir)?,
+            audit: audit.resolve(&data_dir)?,
+            data_dir,
+            api: api.resolve(([0, 0, 0, 0], 7443)),
+            connections: connections.resolve()?,
+            api_certificate: tls.resolve()?,
+            peer: peer.resolve(([0, 0, 0, 0], 7444)),
+            health: health.resolve(([127, 0, 0, 1], 7445)),
+            web: web.resolve().map_err(ConfigError::Web)?,
+            console: console.resolve().map_err(ConfigError::Console)?,
+            pki_listen: pki.listen,
+            seal: kind,
+            passphrase_file: seal.passphrase_file,
+            hsm,
+            aws_kms,
+            backup: backup.resolve()?,
+            signal_polls: signals.resolve()?,
+            compliance_interval: compliance.resolve().map_err(ConfigError::Compliance)?,
+            acme: acme.resolve().map_err(ConfigError::Acme)?,
+            kubernetes: kubernetes.resolve().map_err(ConfigError::Kubernetes)?,
+            limits: limits.resolve()?,
+            tracing: tracing.resolve().map_err(ConfigError::Tracing)?,
+            log_level: log.level.unwrap_or_else(|| LOG_LEVEL_DEFAULT.to_owned()),
+            log_format: log.format.unwrap_or_default(),
+            join_as_learner: false,
+            waits_for_token: false,
+            state_version: state::VERSION_NEWEST,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn parse_error_reports_line_and_expected_keys() {
+        let error = Settings::from_toml("data_dir = \"/d\"\n[api]\nlisen = \"127.0.0.1:1\"\n").unwrap_err();
+        assert!(error.contains("line 3"), "{error}");
+        assert!(error.contains("`lisen`") && error.contains("`listen`"), "{error}");
+        let error = Settings::from_toml("[seal]\ntype = \"wax\"\n").unwrap_err();
+        assert!(error.contains("line 2") && error.contains("`passphrase`"), "{error}");
+    }
+
+    #[test]
+    fn flags_override_variables_which_override_file() {
+        let file =
+            Settings::from_toml("data_dir = \"/file\"\n[log]\nlevel = \"warn\"\n[seal]\ntype = \"passphrase\"\n");
+        let variables = Settings::from_variables(|name| match name {
+            "CHANCERY_DATA_DIR" => Some("/variable".to_owned()),
+            "CHANCERY_LOG_LEVEL" => Some("debug".to_owned()),
+            _ => None,
+        });
+        let flags = Settings { data_dir: Some("/flag".into()), ..Settings::default() };
+        let config =
+            Config::resolve(file.expect("valid").overridden_by(variables.expect("valid")).overridden_by(flags))
+                .expect("resolves");
+        assert_eq!(config.data_dir, PathBuf::from("/flag"));
+        assert_eq!(config.log_level, "debug");
+        assert_eq!(config.seal, Some(SealKind::Passphrase));
+    }
+
+    #[test]
+    fn error_names_invalid_variable() {
+        let error = Settings::from_variables(|name| (name == "CHANCERY_API_LISTEN").then(|| "here".to_owned()));
+        let text = error.unwrap_err().to_string();
+        assert!(text.contains("CHANCERY_API_LISTEN"), "{text}");
+    }
+
+    #[test]
+    fn full_example_parses_and_covers_every_setting() {
+        let text = include_str!("../../../deploy/conf/chancery_full.toml");
+        let shipped = Settings::from_toml(text).expect("the shipped example is valid");
+        let Settings {
+            data_dir,
+            api,
+            connections,
+            tls,
+            peer,
+            health,
+            web,
+            console,
+            pki,
+            seal,
+            audit,
+            backup,
+            journal,
+            signals,
+            compliance,
+            acme,
+            kubernetes,
+            limits,
+            tracing,
+            log,
+        } = shipped;
+        let web = web.resolve().expect("web settings are complete");
+        assert!(web.listen.is_some() && web.issuer.is_some() && web.certificate.is_some() && web.authorities.is_some());
+        assert!(console.enabled.is_some() && console.url.is_some() && console.listen.is_some());
+        assert!(console.resolve().is_ok());
+        assert!(pki.listen.is_some());
+        assert!(tracing.sample_ratio.is_some() && tracing.headers_file.is_some() && tracing.ca_file.is_some());
+        assert!(tracing.key.is_some() && tracing.resolve().is_ok());
+        assert!(connections.max.is_some() && connections.per_address.is_some());
+        assert!(backup.dir.is_some() && backup.every.is_some() && backup.keep.is_some());
+        assert!(backup.clone().resolve().is_ok_and(|backup| !backup.recipients.is_empty()));
+        assert!(compliance.every.is_some() && compliance.resolve().is_ok());
+        assert!(acme.dns_resolvers.is_some() && acme.http_port.is_some() && acme.allowed_networks.is_some());
+        assert!(acme.resolve().is_ok());
+        assert!(kubernetes.api_server.is_some() && kubernetes.ca_file.is_some() && kubernetes.token_file.is_some());
+        assert!(kubernetes.resolve().is_ok());
+        assert!(signals.resolve().is_ok_and(|streams| !streams.is_empty()));
+        assert!(journal.file.is_some() && limits != LimitSettings::default());
+        assert!(tls.resolve().is_ok_and(|files| files.is_some()));
+        assert!(data_dir.is_some() && seal.kind.is_some() && seal.passphrase_file.is_some());
+        assert!(seal.awskms.clone().resolve(None).is_ok_and(|key| key.is_some_and(|key| key.ca_file.is_some())));
+        let token = seal.pkcs11.clone();
+        assert!(token.slot.is_none() && token.key.is_some() && token.resolve().is_ok_and(|token| token.is_some()));
+        assert!(log.level.is_some() && log.format.is_some() && audit.reserve_bytes.is_some());
+        assert!(audit.max_size.is_some() && audit.max_age.is_some() && audit.min_age.is_some());
+        assert!(audit.when_full.is_some() && audit.clone().resolve(Path::new("/var/lib/chancery")).is_ok());
+        let archive = audit.archive.as_ref().expect("the archive is configured");
+        assert!(archive.endpoint.is_some() && archive.region.is_some());
+        assert!(archive.ca_file.is_some() && archive.interval.is_some());
+        for port in [&api, &peer] {
+            assert!(port.listen.is_some() && port.advertise.is_some());
+        }
+        assert!(health.listen.is_some());
+    }
+
+    #[test]
+    fn scheduled_backups_require_directory_and_recipient() {
+        let recipient = "age1ql3z7hjy54pw3hyww5ayyfg7zqgvc7w3j2elw8zmrj2kg5sfn9aqmcac8p";
+        let resolved = |text: &str| {
+            let settings = Settings::from_toml(&format!("data_dir = \"/d\"\n[backup]\n{text}"));
+            Config::resolve(settings.expect("valid")).map(|config| config.backup)
+        };
+        let complete = resolved(&format!("recipients = [\"{recipient}\"]\ndir = \"/b\"\nevery = \"6h\"\n"));
+        let complete = complete.expect("resolves");
+        assert_eq!((complete.interval, complete.keep), (Some(Duration::from_secs(21_600)), 7));
+        assert_eq!(complete.recipients.len(), 1);
+        for invalid in [
+            "every = \"6h\"\ndir = \"/b\"\n".to_owned(),
+            format!("every = \"6h\"\nrecipients = [\"{recipient}\"]\n"),
+            format!("dir = \"/b\"\nevery = \"0h\"\nrecipients = [\"{recipient}\"]\n"),
+            format!("dir = \"/b\"\nevery = \"6\"\nrecipients = [\"{recipient}\"]\n"),
+            "recipients = [\"age1nobody\"]\n".to_owned(),
+            "keep = 0\n".to_owned(),
+        ] {
+            assert!(matches!(resolved(&invalid), Err(ConfigError::Backup(_))), "{invalid}");
+        }
+    }
+
+    #[test]
+    fn backups_and_journal_go_to_a_path_or_a_bucket() {
+        let resolved =
+            |text: &str| Config::resolve(Settings::from_toml(&format!("data_dir = '/d'\n{text}")).expect("valid"));
+        let config = resolved("backup.url = 's3://b/backups/'\njournal.url = 's3://j'").expect("resolves");
+        assert_eq!(config.backup.bucket.expect("is set").to_string(), "s3://b/backups");
+        assert_eq!(config.journal_bucket.expect("is set").to_string(), "s3://j");
+        for (text, expected) in [
+            ("backup = { url = 's3://b', dir = '/b' }", "both set"),
+            ("backup = { dir = '/b', region = 'eu-west-1' }", "only to an s3:// URL"),
+            ("journal = { url = 's3://j', file = '/j' }", "both set"),
+            ("journal.url = '/j'", "must be s3://bucket/prefix"),
+        ] {
+            let error = resolved(text).expect_err(text).to_string();
+            assert!(error.contains(expected), "{text}: {error}");
+        }
+    }
+
+    #[test]
+    fn journal_must_be_outside_data_directory() {
+        let temp = tempfile::tempdir().expect("temp dir");
+        let (data, linked) = (temp.path().join("data"), temp.path().join("linked"));
+        std::fs::create_dir_all(data.join("sub")).expect("created");
+        std::os::unix::fs::symlink(data.join("sub"), &linked).expect("linked");
+        let resolved = |file: PathBuf| {
+            let journal = JournalSettings { file: Some(file), ..JournalSettings::default() };
+            Config::resolve(Settings { data_dir: Some(data.clone()), journal, ..Settings::default() })
+        };
+        let outside = temp.path().join("chancery.journal");
+        assert_eq!(resolved(outside.clone()).expect("resolves").journal, Some(outside));
+        assert!(resolved(temp.path().join("data.journal")).is_ok(), "a shared name prefix is allowed");
+        for inside in [data.join("journal"), data.join("not/there/journal"), linked.join("journal"), temp.path().into()]
+        {
+            let error = resolved(inside).expect_err("refused");
+            assert!(matches!(error, ConfigError::Journal { .. }), "{error}");
+        }
+    }
+
+    #[test]
+    fn rejects_passphrase_for_file_seal() {
+        let settings = Settings::from_toml("data_dir = \"/d\"\n[seal]\ntype = \"file\"\npassphrase_file = \"/p\"\n")
+            .expect("valid");
+        assert!(matches!(Config::resolve(settings), Err(ConfigError::PassphraseWithoutSeal(SealKind::File))));
+    }
+
+    #[test]
+    fn pkcs11_seal_requires_hsm_settings() {
+        let settings = |text: &str| Settings::from_toml(&format!("data_dir = \"/d\"\n{text}")).expect("valid");
+        let bare = Config::resolve(settings("[seal]\ntype = \"pkcs11\"\n"));
+        assert!(matches!(bare, Err(ConfigError::Hsm(_))));
+        let complete = "[seal.pkcs11]\nmodule = \"/lib/token.so\"\ntoken = \"kms\"\npin_file = \"/run/pin\"\n";
+        let config = Config::resolve(settings(complete)).expect("resolves");
+        assert!(config.seal.is_none() && config.hsm.is_some(), "an HSM may be configured without being the seal type");
+    }
+
+    #[test]
+    fn issuer_must_be_plain_https_url() {
+        let resolved = |text: &str| {
+            let settings = Settings::from_toml(&format!("data_dir = \"/d\"\n[web]\n{text}"));
+            Config::resolve(settings.expect("valid")).map(|config| config.web)
+        };
+        let complete =
+            resolved("listen = \"127.0.0.1:0\"\nissuer = \"https://id.example.org/pay\"\n").expect("resolves");
+        assert_eq!(complete.issuer.as_deref(), Some("https://id.example.org/pay"));
+        for invalid in [
+            "issuer = \"http://id.example.org\"\n",
+            "issuer = \"https://id.example.org/\"\n",
+            "issuer = \"https://id.example.org/a?b\"\n",
+            "issuer = \"https://id.example.org/:a\"\n",
+            "issuer = \"https://\"\n",
+            "certificate = \"/c.pem\"\n",
+        ] {
+            assert!(matches!(resolved(invalid), Err(ConfigError::Web(_))), "{invalid}");
+        }
+    }
+
+    #[test]
+    fn data_directory_is_required() {
+        assert!(matches!(Config::resolve(Settings::default()), Err(ConfigError::NoDataDir)));
+    }
+}

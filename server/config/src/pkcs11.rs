@@ -1,0 +1,137 @@
+//! The `[seal.pkcs11]` section: the HSM that the pkcs11 seal uses.
+
+use std::path::PathBuf;
+
+use serde::Deserialize;
+
+/// PKCS#11 settings from one source. Unset fields fall back to another source.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct Pkcs11Settings {
+    /// Path of the PKCS#11 module, the HSM vendor's shared library. It is loaded into the node's process.
+    pub module: Option<PathBuf>,
+    /// The label of the PKCS#11 token.
+    pub token: Option<String>,
+    /// The token's slot ID, for tokens whose labels are not unique.
+    pub slot: Option<u64>,
+    /// The label of the AES key in the token. Defaults to `chancery-seal`.
+    pub key: Option<String>,
+    /// A file with mode 0600 that contains the PIN.
+    pub pin_file: Option<PathBuf>,
+}
+
+/// Resolved PKCS#11 settings.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Pkcs11Config {
+    /// Path of the PKCS#11 module.
+    pub module: PathBuf,
+    /// Selects one of the module's tokens.
+    pub selector: TokenSelector,
+    /// The label of the AES key in the token.
+    pub key: String,
+    /// A file with mode 0600 that contains the PIN.
+    pub pin_file: PathBuf,
+}
+
+/// Identifies a PKCS#11 token.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum TokenSelector {
+    /// The token with this label.
+    Label(String),
+    /// The token in this slot.
+    Slot(u64),
+}
+
+const KEY_LABEL_DEFAULT: &str = "chancery-seal";
+
+impl Pkcs11Settings {
+    /// Reads the `CHANCERY_SEAL_PKCS11_*` variables.
+    pub(super) fn from_variables(lookup: &impl Fn(&str) -> Option<String>) -> Result<Self, String> {
+        let number = |text: String| text.parse().map_err(|_| "expected a whole number".to_owned());
+        Ok(Self {
+            module: lookup("CHANCERY_SEAL_PKCS11_MODULE").map(PathBuf::from),
+            token: lookup("CHANCERY_SEAL_PKCS11_TOKEN"),
+            slot: lookup(SLOT_VARIABLE).map(number).transpose()?,
+            key: lookup("CHANCERY_SEAL_PKCS11_KEY"),
+            pin_file: lookup("CHANCERY_SEAL_PKCS11_PIN_FILE").map(PathBuf::from),
+        })
+    }
+
+    pub(super) fn overridden_by(self, overrides: Self) -> Self {
+        Self {
+            module: overrides.module.or(self.module),
+            token: overrides.token.or(self.token),
+            slot: overrides.slot.or(self.slot),
+            key: overrides.key.or(self.key),
+            pin_file: overrides.pin_file.or(self.pin_file),
+        }
+    }
+
+    /// Validates the settings. Returns `None` if none of them is set.
+    pub(crate) fn resolve(self) -> Result<Option<Pkcs11Config>, String> {
+        if self == Self::default() {
+            return Ok(None);
+        }
+        let selector = match (self.token, self.slot) {
+            (Some(label), None) => TokenSelector::Label(label),
+            (None, Some(slot)) => TokenSelector::Slot(slot),
+            (None, None) => return Err("`token` is missing: set it to the token's label, or set `slot`".to_owned()),
+            (Some(_), Some(_)) => return Err("`token` and `slot` are both set: remove one".to_owned()),
+        };
+        Ok(Some(Pkcs11Config {
+            module: self.module.ok_or("`module` is missing: set it to the path of the HSM vendor's PKCS#11 library")?,
+            selector,
+            key: self.key.unwrap_or_else(|| KEY_LABEL_DEFAULT.to_owned()),
+            pin_file: self
+                .pin_file
+                .ok_or("`pin_file` is missing: set it to a file with mode 0600 that contains the PIN")?,
+        }))
+    }
+}
+
+/// The only numeric PKCS#11 variable, and so the only one that can fail to parse.
+pub(super) const SLOT_VARIABLE: &str = "CHANCERY_SEAL_PKCS11_SLOT";
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn complete_settings() -> Pkcs11Settings {
+        Pkcs11Settings {
+            module: Some("/lib/token.so".into()),
+            token: Some("kms".to_owned()),
+            pin_file: Some("/run/pin".into()),
+            ..Pkcs11Settings::default()
+        }
+    }
+
+    #[test]
+    fn error_names_missing_setting() {
+        let config = complete_settings().resolve().expect("resolves").expect("HSM is configured");
+        assert_eq!((config.selector, config.key.as_str()), (TokenSelector::Label("kms".to_owned()), "chancery-seal"));
+        assert_eq!(Pkcs11Settings::default().resolve(), Ok(None));
+        for (settings, missing) in [
+            (Pkcs11Settings { module: None, ..complete_settings() }, "`module`"),
+            (Pkcs11Settings { token: None, ..complete_settings() }, "`token` is missing"),
+            (Pkcs11Settings { slot: Some(3), ..complete_settings() }, "both"),
+            (Pkcs11Settings { pin_file: None, ..complete_settings() }, "`pin_file`"),
+        ] {
+            let error = settings.resolve().expect_err("settings are invalid");
+            assert!(error.contains(missing), "{error}");
+        }
+    }
+
+    #[test]
+    fn variables_override_file() {
+        let lookup = |name: &str| match name {
+            SLOT_VARIABLE => Some("7".to_owned()),
+            "CHANCERY_SEAL_PKCS11_KEY" => Some("other".to_owned()),
+            _ => None,
+        };
+        let variables = Pkcs11Settings::from_variables(&lookup).expect("reads");
+        let merged = Pkcs11Settings { token: None, ..complete_settings() }.overridden_by(variables);
+        let config = merged.resolve().expect("resolves").expect("HSM is configured");
+        assert_eq!((config.selector, config.key.as_str()), (TokenSelector::Slot(7), "other"));
+        assert!(Pkcs11Settings::from_variables(&|name| (name == SLOT_VARIABLE).then(|| "x".to_owned())).is_err());
+    }
+}

@@ -1,0 +1,39 @@
+//! The `[tls]` section: an operator-supplied certificate for the API port.
+
+use std::path::PathBuf;
+
+use serde::Deserialize;
+
+use crate::ConfigError;
+
+/// A certificate that the API presents to standard TLS clients instead of the one under the API root.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct TlsSettings {
+    /// The certificate chain, leaf first.
+    pub certificate: Option<PathBuf>,
+    /// The leaf's private key.
+    pub key: Option<PathBuf>,
+}
+
+impl TlsSettings {
+    pub(super) fn from_variables(lookup: &impl Fn(&str) -> Option<String>) -> Self {
+        Self {
+            certificate: lookup("CHANCERY_TLS_CERTIFICATE").map(PathBuf::from),
+            key: lookup("CHANCERY_TLS_KEY").map(PathBuf::from),
+        }
+    }
+
+    pub(super) fn overridden_by(self, overrides: Self) -> Self {
+        Self { certificate: overrides.certificate.or(self.certificate), key: overrides.key.or(self.key) }
+    }
+
+    /// Returns the paths of the certificate and the key, if they are set.
+    pub(crate) fn resolve(self) -> Result<Option<(PathBuf, PathBuf)>, ConfigError> {
+        match (self.certificate, self.key) {
+            (None, None) => Ok(None),
+            (Some(certificate), Some(key)) => Ok(Some((certificate, key))),
+            _ => Err(ConfigError::IncompleteTls),
+        }
+    }
+}

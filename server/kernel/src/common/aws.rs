@@ -1,0 +1,102 @@
+//! What the S3 and KMS clients share: HTTP options, a runtime for blocking callers, and errors that are safe to log.
+//!
+//! Credentials come from `object_store`'s chain: environment variables, a web identity token, the container's
+//! credentials, then the instance's.
+
+use std::io;
+use std::path::Path;
+use std::sync::{Arc, LazyLock};
+use std::time::Duration;
+
+use config::S3Location;
+use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, Checksum};
+use object_store::prefix::PrefixStore;
+use object_store::{Certificate, ClientOptions, ObjectStore, RetryConfig};
+use tokio::runtime::{Builder, Runtime};
+
+/// Time limit for one request.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+/// Retries of one S3 request. Further retries are left to the caller, which counts them as failures.
+const REQUEST_RETRIES: usize = 2;
+/// Maximum length of an error message, in characters.
+const ERROR_LENGTH_MAX: usize = 400;
+
+/// Runs the requests of blocking callers, which can outlive the node's own runtime. It starts on first use.
+static RUNTIME: LazyLock<io::Result<Runtime>> =
+    LazyLock::new(|| Builder::new_multi_thread().worker_threads(1).thread_name("aws").enable_all().build());
+
+/// Creates a client for the objects under a prefix. This reads certificate files, but sends no request.
+pub fn open_s3(location: &S3Location) -> Result<Arc<dyn ObjectStore>, String> {
+    let S3Location { bucket, prefix, endpoint, region, ca_file } = location.clone();
+    let retry = RetryConfig { max_retries: REQUEST_RETRIES, retry_timeout: REQUEST_TIMEOUT, ..Default::default() };
+    let mut builder = AmazonS3Builder::from_env()
+        .with_bucket_name(bucket)
+        .with_client_options(client_options(endpoint.as_deref(), ca_file.as_deref())?)
+        .with_retry(retry)
+        // A bucket with object lock rejects uploads that have no checksum.
+        .with_checksum_algorithm(Checksum::SHA256);
+    if let Some(endpoint) = endpoint {
+        builder = builder.with_config(AmazonS3ConfigKey::S3Endpoint, endpoint);
+    }
+    if let Some(region) = region {
+        builder = builder.with_region(region);
+    }
+    let store = builder.build().map_err(|error| describe(&error))?;
+    Ok(Arc::new(PrefixStore::new(store, prefix)))
+}
+
+/// Returns the HTTP options for an endpoint. With `ca_file`, only the CAs in that file are trusted.
+pub fn client_options(endpoint: Option<&str>, ca_file: Option<&Path>) -> Result<ClientOptions, String> {
+    let allow_http = endpoint.is_some_and(|endpoint| endpoint.starts_with("http://"));
+    let options = ClientOptions::new().with_timeout(REQUEST_TIMEOUT).with_allow_http(allow_http);
+    let Some(file) = ca_file else { return Ok(options) };
+    let pem = std::fs::read(file).map_err(|error| format!("`{}`: {error}", file.display()))?;
+    let roots = Certificate::from_pem_bundle(&pem).unwrap_or_default();
+    if roots.is_empty() {
+        return Err(format!("`{}` contains no valid PEM certificates", file.display()));
+    }
+    Ok(roots.into_iter().fold(options.with_no_system_certificates(true), ClientOptions::with_root_certificate))
+}
+
+/// Runs a request and blocks the calling thread until it ends.
+pub fn block_on<T: Send + 'static>(request: impl Future<Output = T> + Send + 'static) -> io::Result<T> {
+    let runtime = RUNTIME.as_ref().map_err(|error| io::Error::other(error.to_string()))?;
+    let (sender, receiver) = std::sync::mpsc::channel();
+    runtime.spawn(async move { sender.send(request.await).is_ok() });
+    receiver.recv().map_err(io::Error::other)
+}
+
+/// Describes an error and its root cause, without credentials.
+pub fn describe(error: &dyn std::error::Error) -> String {
+    let mut cause = error;
+    while let Some(source) = cause.source() {
+        cause = source;
+    }
+    let (message, cause) = (error.to_string(), cause.to_string());
+    redact(&if message.contains(&cause) { message } else { format!("{message}: {cause}") })
+}
+
+/// Removes URL queries, which hold the web identity token, and XML responses, which can quote the session token. Only
+/// the error code of a response is kept.
+fn redact(message: &str) -> String {
+    let (text, xml) = message.split_once('<').unwrap_or((message, ""));
+    let code = xml.split_once("Code>").and_then(|(_, rest)| rest.split('<').next());
+    let words: Vec<&str> = text.split_whitespace().filter_map(|word| word.split('?').next()).chain(code).collect();
+    words.join(" ").chars().filter(|c| !c.is_control()).take(ERROR_LENGTH_MAX).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn errors_omit_credentials() {
+        assert_eq!(
+            redact(
+                "Error performing POST https://sts.example/?WebIdentityToken=secret - 403: <?xml?><Error>\
+                 <Code>AccessDenied</Code><CanonicalRequest>x-amz-security-token:secret</CanonicalRequest></Error>"
+            ),
+            "Error performing POST https://sts.example/ - 403: AccessDenied"
+        );
+    }
+}

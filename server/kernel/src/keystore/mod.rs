@@ -1,0 +1,13 @@
+//! The key material that an unsealed node holds in memory. All other keys depend on the `root_key`:
+//!
+//! - `keyring` wraps and unwraps the keys in the state, and `key_cache` holds those in use.
+//! - `key_sets` replaces the cluster key and the namespace keys after a compromise.
+//! - `ca_keys`, `api_root` and `certificate_issuers` hold the keys that sign certificates.
+
+pub mod api_root;
+pub mod ca_keys;
+pub mod certificate_issuers;
+pub(crate) mod key_cache;
+pub mod key_sets;
+pub mod keyring;
+pub mod root_key;

@@ -1,0 +1,140 @@
+//! Writes the audit record and metrics of a request.
+
+use std::time::Instant;
+
+use audit::{Detail, Outcome, Text};
+use futures::FutureExt as _;
+use types::{Action, Reason, Refusal, RequestId};
+
+use super::authn::{Caller, Credentials, identify_rejected};
+use super::denied_versions::DeniedVersions;
+use super::issuer_jwts::describe_rejected;
+use super::target::Target;
+use crate::common::trace;
+use crate::node::Node;
+
+/// The audit and metrics context of a request in progress.
+#[derive(Debug)]
+pub struct AuditScope<'a> {
+    pub(crate) node: &'a Node,
+    pub(crate) action: Action,
+    pub(crate) started: Instant,
+    /// Key versions that the request needed but was not allowed to use.
+    pub denied_versions: DeniedVersions,
+}
+
+impl<'a> AuditScope<'a> {
+    /// Starts the scope of a request for `action`.
+    pub fn new(node: &'a Node, action: Action) -> Self {
+        Self { node, action, started: Instant::now(), denied_versions: DeniedVersions::default() }
+    }
+
+    /// Writes the audit record to this node's log and updates the metrics. If the record cannot be written, an error
+    /// replaces the response.
+    pub fn finish<T>(
+        &self,
+        unsealed: &crate::node::unsealed::UnsealedNode,
+        caller: &Caller,
+        target: Option<&Target>,
+        request_id: Option<RequestId>,
+        result: Result<(T, Detail), Refusal>,
+    ) -> impl Future<Output = Result<T, Refusal>> {
+        let (result, audit_outcome) = match result {
+            Ok((result, detail)) => (Ok(result), (Outcome::Allow, detail)),
+            Err(refusal) => {
+                let audit_outcome = (outcome(refusal.reason), Detail::new());
+                (Err(refusal), audit_outcome)
+            }
+        };
+        let span = trace::child("audit sync");
+        self.record(unsealed, caller, target, request_id, audit_outcome).map(|recorded| {
+            drop(span);
+            self.record_metrics(&result);
+            recorded.and(result)
+        })
+    }
+
+    /// Writes an audit record with the given outcome to this node's log.
+    pub fn record(
+        &self,
+        unsealed: &crate::node::unsealed::UnsealedNode,
+        caller: &Caller,
+        target: Option<&Target>,
+        request_id: Option<RequestId>,
+        (outcome, detail): (Outcome, Detail),
+    ) -> impl Future<Output = Result<(), Refusal>> {
+        let mut event = caller.event(self.action);
+        event.resource = Text::sanitize(&target.map(ToString::to_string).unwrap_or_default());
+        event.request_id = request_id;
+        event.outcome = outcome;
+        let detail = self.denied_versions.add_to_detail(target, detail).merge(&caller.authorization.detail);
+        event.detail = match target.and_then(Target::alias) {
+            Some(alias) => detail.text("alias", alias.as_str()),
+            None => detail,
+        };
+        caller.admission.charge_audit_bytes(super::admission::record_bytes(&event));
+        unsealed.record_audit(event)
+    }
+
+    /// Counts an authentication failure. These are aggregated before they are written to the audit log.
+    pub(crate) fn count_authn_failure(&self, credentials: &Credentials, refusal: &Refusal) {
+        count_authn_failure(self.node, self.action, credentials, None, refusal);
+    }
+
+    /// Updates the request metrics without writing an audit record. Call it directly when `apply` writes the record or
+    /// the caller is unauthenticated.
+    pub(crate) fn record_metrics<T>(&self, result: &Result<T, Refusal>) {
+        let outcome = result.as_ref().map_or_else(|refusal| outcome(refusal.reason).as_str(), |_| "allow");
+        self.node.metrics.record_request(self.action, outcome, self.started.elapsed());
+    }
+}
+
+/// Counts `refusal` as an authentication failure if a credential or join token was rejected. `jwt` is the JWT in the
+/// request message, if that is the credential.
+pub(crate) fn count_authn_failure(
+    node: &Node,
+    action: Action,
+    credentials: &Credentials,
+    jwt: Option<&str>,
+    refusal: &Refusal,
+) {
+    if !matches!(refusal.reason, Reason::CredentialRejected | Reason::TokenRejected) {
+        return;
+    }
+    let token = jwt.or_else(|| credentials.bearer.as_ref().map(|bearer| bearer.expose()));
+    let identified = node.unsealed().ok().and_then(|unsealed| {
+        let state = unsealed.state();
+        match jwt.is_none().then(|| identify_rejected(&state, credentials)).flatten() {
+            Some((caller, cause)) => Some((caller.event(action), cause)),
+            None => describe_rejected(&state, action, token?),
+        }
+    });
+    let kind = match (action, token) {
+        (Action::Login, _) => "id_token",
+        (Action::ReceiveSecurityEvent, _) => "security_event",
+        (_, Some(_)) => "bearer",
+        (_, None) => "other",
+    };
+    node.metrics.record_authn_failure(kind, identified.as_ref().map_or("unknown", |(_, cause)| *cause));
+    match identified {
+        Some((mut event, cause)) => {
+            (event.source, event.front_end) = (credentials.source, Some(credentials.front_end));
+            event.outcome = Outcome::Deny(refusal.reason);
+            event.detail = event.detail.text("cause", cause);
+            node.authn_failures.count_identified(event);
+        }
+        None => node.authn_failures.count(action, credentials.source),
+    }
+}
+
+/// Classifies a refusal as an access denial or as a failure to execute.
+pub const fn outcome(reason: Reason) -> Outcome {
+    match reason {
+        Reason::NotFound
+        | Reason::PermissionDenied
+        | Reason::CredentialRejected
+        | Reason::TokenRejected
+        | Reason::OutsideNamespace => Outcome::Deny(reason),
+        _ => Outcome::Fail(reason),
+    }
+}

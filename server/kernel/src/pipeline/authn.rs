@@ -1,0 +1,341 @@
+//! Authentication: maps a request's bearer credential, or else its connection's client certificate, to a principal
+//! (docs/spec/authentication.md).
+//!
+//! A certificate identifies an operator or agent with an enrolled key, or a workload with an SVID. Node keys are
+//! accepted only on the peer port. Unknown, revoked and expired credentials all produce the same error.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use audit::{Event, Text};
+use ca::acme::Thumbprint;
+use ca::issuer::VerifiedUser;
+use ca::{AuthorityState, Bundle, Bundles};
+use http::HeaderMap;
+use proto::member::v1::ForwardRequest;
+use rustls::pki_types::CertificateDer;
+use state::{CredentialError, State, TokenGrant, TokenOrigin};
+use types::{
+    Action, Authentication, CredentialKind, FrontEnd, IssuerName, Principal, Reason, Refusal, SpkiHash, Time, TokenId,
+};
+
+use crate::common::clock;
+use crate::node::rate_limits::Admission;
+use crate::node::unsealed::{StateView, UnsealedNode, effective_time};
+use crate::node::{Node, issuer_keys};
+use crate::pipeline::authz::Authorization;
+use crate::pipeline::bearer::{Bearer, Holder, token_credential};
+use crate::pipeline::peer_certificates::{PeerCertificates, VerifiedSvid};
+
+/// An authenticated caller.
+#[derive(Clone, Debug)]
+pub struct Caller {
+    /// The caller's identity.
+    pub principal: Principal,
+    /// The hash of the key that the caller proved it holds. `None` for a bearer credential.
+    pub spki: Option<SpkiHash>,
+    /// How the caller was authenticated.
+    pub authentication: Authentication,
+    /// The login or access token that the caller presented, or the login that it is creating.
+    pub token: Option<TokenId>,
+    /// When the caller's bearer credential expires.
+    pub expires: Option<Time>,
+    /// The remote address, if the request came over the network.
+    pub source: Option<SocketAddr>,
+    /// The protocol over which the request arrived.
+    pub front_end: FrontEnd,
+    /// The credential that authenticated the caller, as audit records name it (docs/spec/audit.md §2).
+    pub credential: Option<Text>,
+    /// Who pays for the call's audit records. A stream counts toward the limits while its task holds the caller.
+    pub admission: Admission,
+    /// What the request was authorized for.
+    pub authorization: Authorization,
+    /// The login or JWT that this caller's new access tokens depend on. `None` for all other credentials.
+    origin: Option<TokenOrigin>,
+    /// Whether a JWT or code in the request authenticated the caller, so that `credentials` do not identify it.
+    is_from_message: bool,
+    /// What the client presented, kept so that the caller can be authenticated again.
+    credentials: Credentials,
+}
+
+impl Caller {
+    fn new(principal: Principal, credential: Option<Text>, credentials: &Credentials) -> Self {
+        Self {
+            principal,
+            spki: None,
+            authentication: Authentication::default(),
+            token: None,
+            expires: None,
+            source: credentials.source,
+            front_end: credentials.front_end,
+            admission: Admission::default(),
+            authorization: Authorization::default(),
+            credential,
+            origin: None,
+            is_from_message: false,
+            credentials: credentials.clone(),
+        }
+    }
+
+    fn for_key(principal: Principal, spki: SpkiHash, credentials: &Credentials) -> Self {
+        let credential = credentials.certificates.key_credential(spki);
+        Self { spki: Some(spki), ..Self::new(principal, Some(credential), credentials) }
+    }
+
+    fn for_svid(VerifiedSvid { id, serial, agent }: VerifiedSvid, spki: SpkiHash, credentials: &Credentials) -> Self {
+        let mut caller = Self::for_key(Principal::Workload(id), spki, credentials);
+        caller.authentication = Authentication { kind: CredentialKind::X509Svid, agent, ..Authentication::default() };
+        if let Some(serial) = serial {
+            caller.credential = Some(credentials.certificates.svid_credential(serial));
+        }
+        caller
+    }
+
+    fn for_bearer(holder: Holder, credentials: &Credentials) -> Self {
+        let Holder { principal, authentication, credential, expires, token, origin } = holder;
+        let caller = Self::new(principal, Some(credential), credentials);
+        Self { authentication, token, expires: Some(expires), origin, ..caller }
+    }
+
+    /// Returns the caller of a login whose ID token has been verified. `id` is the login that it creates.
+    pub fn for_login(id: TokenId, user: VerifiedUser, credentials: &Credentials) -> Self {
+        let caller = Self::new(Principal::User(user.user), Some(token_credential(id, true)), credentials);
+        Self { authentication: user.authentication, token: Some(id), is_from_message: true, ..caller }
+    }
+
+    /// Returns the caller that has presented the code of the login link for the token `id`.
+    pub fn for_login_link(id: TokenId, grant: &TokenGrant, credentials: &Credentials) -> Self {
+        let caller = Self::new(grant.principal.clone(), Some(token_credential(id, false)), credentials);
+        Self { authentication: grant.authentication.clone(), token: Some(id), is_from_message: true, ..caller }
+    }
+
+    /// Returns the caller of a security event whose signature has been verified.
+    pub fn for_issuer(name: IssuerName, credentials: &Credentials) -> Self {
+        let authentication = Authentication { kind: CredentialKind::Jwt, ..Authentication::default() };
+        Self { authentication, is_from_message: true, ..Self::new(Principal::Issuer(name), None, credentials) }
+    }
+
+    /// Returns the caller of an ACME request whose signature by `key` has been verified.
+    pub fn for_acme(principal: Principal, key: Thumbprint, credentials: &Credentials) -> Self {
+        let credential = Text::sanitize(&format!("jwk:{key}"));
+        Self { is_from_message: true, ..Self::new(principal, Some(credential), credentials) }
+    }
+
+    /// Returns the origin of an access token that the caller creates, and when the caller's credential expires. Returns
+    /// `None` for agents and access tokens, which cannot create any.
+    pub fn token_origin(&self, state: &State) -> Option<(TokenOrigin, Time)> {
+        match (self.spki, &self.principal) {
+            (None, _) => self.origin.clone().zip(self.expires),
+            (Some(spki), Principal::Operator(name)) => Some((TokenOrigin::Key(spki), state.operator(name)?.expires)),
+            (Some(_), Principal::Workload(_)) => {
+                self.credentials.certificates.svid_origin(state, effective_time(state))
+            }
+            (Some(_), _) => None,
+        }
+    }
+
+    /// Returns an audit event for an allowed call by this caller.
+    pub fn event(&self, action: Action) -> Event {
+        Event {
+            source: self.source,
+            front_end: Some(self.front_end),
+            credential: self.credential.clone(),
+            ..Event::allowed(clock::now(), self.principal.clone(), action)
+        }
+    }
+
+    /// Returns the credentials of the caller's connection.
+    pub fn credentials(&self) -> Credentials {
+        self.credentials.clone()
+    }
+
+    /// Authenticates the same credential against `state`. A JWT in the request message is not verified again: its
+    /// handler does that when it builds the command.
+    ///
+    /// # Errors
+    /// Fails like [`authenticate`].
+    pub(crate) fn reauthenticate(&self, state: &StateView) -> Result<Self, Refusal> {
+        if self.is_from_message {
+            return Ok(self.clone());
+        }
+        // A change to an issuer can map the same JWT to another user.
+        let caller = authenticate(state, &self.credentials)?;
+        if caller.principal == self.principal { Ok(caller) } else { Err(rejected()) }
+    }
+}
+
+/// What is known about a client before authentication.
+#[derive(Clone, Debug)]
+pub struct Credentials {
+    /// The certificate chain, leaf first. Empty if the client presented none.
+    pub certificates: Arc<PeerCertificates>,
+    /// The hash of the leaf's public key. `None` without a certificate.
+    pub spki: Option<SpkiHash>,
+    /// The request's bearer credential. If there is one, the certificate is not used.
+    pub bearer: Option<Arc<Bearer>>,
+    /// The remote address.
+    pub source: Option<SocketAddr>,
+    /// The protocol over which the request arrived.
+    pub front_end: FrontEnd,
+}
+
+impl Credentials {
+    /// Returns the credentials of a client with no certificate and no network address.
+    pub fn anonymous(front_end: FrontEnd) -> Self {
+        Self { certificates: Arc::default(), spki: None, bearer: None, source: None, front_end }
+    }
+
+    /// Adds the bearer credential in a request's headers, if there is one. The admin socket accepts none.
+    pub fn with_bearer(self, headers: &HeaderMap) -> Self {
+        if self.bearer.is_some() || self.front_end == FrontEnd::AdminSocket {
+            return self;
+        }
+        Self { bearer: self.certificates.bearer_cache.read(headers), ..self }
+    }
+
+    /// Returns whether the client presented neither a certificate nor a bearer credential.
+    pub fn is_empty(&self) -> bool {
+        self.certificates.is_empty() && self.bearer.is_none()
+    }
+
+    /// Catches up with the leader if the bearer credential is a token or has a key that this node does not know yet,
+    /// unless unknown callers have caused too many such reads.
+    pub(super) async fn catch_up_with_bearer(&self, node: &Node, unsealed: &UnsealedNode) {
+        let Some(bearer) = &self.bearer else { return };
+        let is_unknown = {
+            let state = unsealed.state();
+            bearer.is_unknown(&state, effective_time(&state))
+        };
+        if is_unknown && node.rate_limits.allow_unknown_caller_read() {
+            Box::pin(issuer_keys::refresh_if_unknown(unsealed, bearer.expose())).await;
+            // Without a quorum, the credential stays unknown and is rejected.
+            let _unconfirmed = Box::pin(unsealed.fresh_state()).await;
+        }
+    }
+
+    /// Returns whether `node` would authenticate the client. Use it only to give known clients priority.
+    pub fn is_known(&self, node: &Node) -> bool {
+        node.unsealed().is_ok_and(|unsealed| authenticate(&unsealed.state(), self).is_ok())
+    }
+
+    /// Builds the message that forwards this client's encoded `request` to another node.
+    pub(super) fn forward(&self, action: Action, request: Vec<u8>) -> ForwardRequest {
+        ForwardRequest {
+            action: action.as_str().to_owned(),
+            request,
+            caller_certificates: self.certificates.to_der(),
+            source: self.source.map(|source| source.to_string()).unwrap_or_default(),
+            front_end: self.front_end.as_str().to_owned(),
+            bearer_token: self.bearer.as_ref().map(|bearer| bearer.expose().to_owned()).unwrap_or_default(),
+        }
+    }
+
+    /// Reads the client's credentials from a forwarded request.
+    pub fn from_forwarded(request: &ForwardRequest) -> Self {
+        let chain = &request.caller_certificates;
+        Self {
+            certificates: Arc::new(PeerCertificates::new(chain.iter().cloned().map(CertificateDer::from))),
+            spki: chain.first().and_then(|leaf| ca::spki_hash_of_cert(leaf).ok()),
+            bearer: (!request.bearer_token.is_empty()).then(|| Arc::new(Bearer::new(&request.bearer_token))),
+            source: request.source.parse().ok(),
+            // Requests from the admin socket are never forwarded, so another node cannot claim one.
+            front_end: [FrontEnd::Http, FrontEnd::Console]
+                .into_iter()
+                .find(|front_end| front_end.as_str() == request.front_end)
+                .unwrap_or(FrontEnd::Grpc),
+        }
+    }
+}
+
+/// Authenticates a request.
+///
+/// # Errors
+/// Returns [`Reason::CredentialRejected`], with the same message for every cause.
+pub fn authenticate(state: &StateView, credentials: &Credentials) -> Result<Caller, Refusal> {
+    let now = effective_time(state);
+    if let Some(bearer) = &credentials.bearer {
+        return match bearer.identify(state, now) {
+            Some((holder, None)) => Ok(Caller::for_bearer(holder, credentials)),
+            Some((_, Some(_))) | None => Err(bearer_rejected()),
+        };
+    }
+    let spki = credentials.spki.ok_or_else(rejected)?;
+    match state.principal_by_spki(&spki, now) {
+        // Node keys are accepted only on the peer port.
+        Ok(Principal::Node(_)) => return Err(rejected()),
+        Ok(principal) if state.is_quarantined_by_response(&principal) => return Err(rejected()),
+        Ok(principal) => return Ok(Caller::for_key(principal, spki, credentials)),
+        Err(CredentialError::Unknown) => {}
+        Err(CredentialError::Revoked | CredentialError::Expired) => return Err(rejected()),
+    }
+    let svid = credentials.certificates.svid(now, state.bundle_sequence(), || untainted_roots(state));
+    let svid = svid.filter(|svid| svid_rejection(state, svid).is_none()).ok_or_else(rejected)?;
+    Ok(Caller::for_svid(svid, spki, credentials))
+}
+
+/// Identifies a client whose credential was once valid, and says why it no longer is. This is only for the audit log:
+/// the caller is not authenticated, and must not learn the cause.
+pub(crate) fn identify_rejected(state: &StateView, credentials: &Credentials) -> Option<(Caller, &'static str)> {
+    let now = effective_time(state);
+    if let Some(bearer) = &credentials.bearer {
+        let (holder, cause) = bearer.identify(state, now)?;
+        return Some((Caller::for_bearer(holder, credentials), cause?));
+    }
+    let spki = credentials.spki?;
+    if let Some(holder) = state.spki_holder(&spki) {
+        let cause = match state.principal_by_spki(&spki, now) {
+            Ok(_) => state.is_quarantined_by_response(holder).then_some("revoked")?,
+            Err(CredentialError::Expired) => "expired",
+            Err(CredentialError::Revoked | CredentialError::Unknown) => "revoked",
+        };
+        return Some((Caller::for_key(holder.clone(), spki, credentials), cause));
+    }
+    let (certificates, roots) = (&credentials.certificates, || untainted_roots(state));
+    let (cause, svid) = match certificates.svid(now, state.bundle_sequence(), roots) {
+        Some(svid) => (svid_rejection(state, &svid)?, svid),
+        None => ("expired", certificates.expired_svid(now, roots)?),
+    };
+    Some((Caller::for_svid(svid, spki, credentials), cause))
+}
+
+/// Returns why an SVID with a valid chain is not accepted.
+fn svid_rejection(state: &StateView, svid: &VerifiedSvid) -> Option<&'static str> {
+    state.svid_rejection(&svid.id, svid.serial.as_ref())
+}
+
+/// Returns the roots that are not tainted, that is, not marked as compromised. A tainted root stays in the bundle until
+/// workloads have replaced their SVIDs. The API rejects it immediately, because an attacker with its key could
+/// impersonate any workload.
+fn untainted_roots(state: &StateView) -> Bundles {
+    let untainted = state.authorities().filter(|authority| authority.state != AuthorityState::Tainted);
+    Bundles::new(
+        state
+            .trust_domain()
+            .map(|trust_domain| Bundle::from_authorities(trust_domain.clone(), state.bundle_sequence(), untainted)),
+    )
+}
+
+/// Returns the caller for a join token request. It has no identity yet, only the connection's key, which is about to be
+/// enrolled.
+///
+/// # Errors
+/// Returns [`Reason::CredentialRejected`] if no certificate was presented.
+pub fn join_token_caller(credentials: &Credentials) -> Result<Caller, Refusal> {
+    let spki = credentials.spki.ok_or_else(rejected)?;
+    Ok(Caller::for_key(Principal::JoinToken, spki, credentials))
+}
+
+fn rejected() -> Refusal {
+    Refusal::new(
+        Reason::CredentialRejected,
+        "the credential is unknown, revoked or expired: use an enrolled identity (CHANCERY_IDENTITY) or a current SVID",
+    )
+}
+
+fn bearer_rejected() -> Refusal {
+    Refusal::new(
+        Reason::CredentialRejected,
+        "the bearer token is invalid, revoked or expired: run `chancery login` or get a new token; for a JWT, check \
+         its issuer, audience and required claims",
+    )
+}

@@ -1,0 +1,318 @@
+//! Authorization: builds policy requests from the applied state, and decides them.
+
+use std::sync::{Arc, LazyLock};
+
+use audit::Detail;
+use policy::roles::{
+    ACME_ACCOUNT, AGENT, ANY_AUTHENTICATED, BREAK_GLASS, CERTIFICATE_HOLDER, ISSUER, JOIN_TOKEN, LOCAL_ADMIN, NODE,
+    SEAL, SUSPENDED_APPROVER,
+};
+use policy::{Authorizer, Context, Decision, RecordedContext, Request};
+use state::State;
+use types::detection::ResponseStep;
+use types::limits::POLICY_REQUEST_WORK_MAX;
+use types::{Action, Authentication, CredentialKind, Principal, Reason, Refusal, Role};
+
+use super::access::Access;
+use super::authn::Caller;
+use super::denial;
+use super::target::Target;
+use crate::node::unsealed::{StateView, UnsealedNode, effective_time};
+
+/// The policy name in audit records for a call that a fixed table allows.
+static BUILT_IN: LazyLock<Arc<str>> = LazyLock::new(|| "built-in".into());
+
+/// What a caller's request was checked for, and how that was decided.
+#[derive(Clone, Debug, Default)]
+pub struct Authorization {
+    /// Kept so that the request can be authorized again against a newer state. `None` if it was denied.
+    accesses: Option<Arc<Vec<Access>>>,
+    /// The deciding policy and the context that it saw, for the audit record.
+    pub detail: Detail,
+}
+
+impl Authorization {
+    /// Returns the action of the first access, or `None` if the request was denied.
+    pub fn allowed_action(&self) -> Option<Action> {
+        self.accesses.as_ref()?.first().map(|access| access.action)
+    }
+}
+
+/// Checks that the caller is allowed every one of `accesses`, and stores the result in `caller`.
+///
+/// # Errors
+/// Returns `PERMISSION_DENIED`, or `NOT_FOUND` if the caller may not learn whether the target exists.
+pub(super) fn authorize_request(
+    unsealed: &UnsealedNode,
+    state: &StateView,
+    caller: &mut Caller,
+    action: Action,
+    accesses: Vec<Access>,
+) -> Result<(), Refusal> {
+    // The record of a batch of entries has the namespace as its resource, so it does not imply the first access.
+    let (result, detail) = check_all(unsealed, state, caller, &accesses, action == Action::BatchWriteEntries);
+    caller.authorization = Authorization { accesses: result.is_ok().then(|| Arc::new(accesses)), detail };
+    result
+}
+
+/// Returns whether the caller of a denied request is allowed the weaker `access`. If so, that decision replaces the
+/// denial in `caller`.
+pub(super) fn authorize_fallback(
+    unsealed: &UnsealedNode,
+    state: &StateView,
+    caller: &mut Caller,
+    access: Access,
+) -> bool {
+    let accesses = vec![access];
+    let (result, detail) = check_all(unsealed, state, caller, &accesses, false);
+    if result.is_ok() {
+        caller.authorization = Authorization { accesses: Some(Arc::new(accesses)), detail };
+    }
+    result.is_ok()
+}
+
+/// Checks a permission that a handler needs in addition to those of its request.
+///
+/// # Errors
+/// Fails like [`authorize_request`].
+pub fn authorize(
+    unsealed: &UnsealedNode,
+    state: &StateView,
+    caller: &Caller,
+    action: Action,
+    target: &Target,
+) -> Result<(), Refusal> {
+    check_all(unsealed, state, caller, &[Access::new(action, target)], false).0
+}
+
+/// Authenticates the caller and authorizes its request again. A stream calls this before each message, and other
+/// handlers after they have waited.
+///
+/// # Errors
+/// Returns [`Reason::CredentialRejected`] if the credential is no longer valid. Otherwise fails like
+/// [`authorize_request`].
+pub fn reauthorize(unsealed: &UnsealedNode, state: &StateView, caller: &Caller) -> Result<(), Refusal> {
+    let accesses = caller.authorization.accesses.as_deref().map_or(&[][..], Vec::as_slice);
+    check_all(unsealed, state, &caller.reauthenticate(state)?, accesses, false).0
+}
+
+/// Builds the policy request for a hypothetical call. `context` supplies the time, address, encryption context and
+/// settings; everything else comes from `authentication` and the state.
+pub fn request(
+    state: &State,
+    principal: &Principal,
+    authentication: &Authentication,
+    action: Action,
+    target: &Target,
+    context: Context,
+) -> Request {
+    let resource = Access::new(action, target).with_settings(context.settings.clone()).resource(state);
+    build_request(state, principal, authentication, (action, resource), context)
+}
+
+/// Decides a request. Cedar governs operators, users, workloads and the delivery of SVIDs. Fixed tables govern the
+/// calls of nodes, issuers, ACME clients and joining machines, and an agent's calls about itself, so that no policy can
+/// break them.
+pub fn decide(authorizer: &Authorizer, state: &State, request: &Request) -> Decision {
+    let built_in = |actions: &[Action]| match actions.contains(&request.action) {
+        true => Decision::Permit(Arc::clone(&BUILT_IN)),
+        false => Decision::NoPermit,
+    };
+    match &request.principal {
+        Principal::LocalAdmin => built_in(LOCAL_ADMIN),
+        Principal::JoinToken => built_in(JOIN_TOKEN),
+        Principal::Seal => built_in(SEAL),
+        Principal::AcmeAccount(..) => built_in(ACME_ACCOUNT),
+        Principal::CertificateHolder(_) => built_in(CERTIFICATE_HOLDER),
+        Principal::Unauthenticated | Principal::Group(_) => Decision::NoPermit,
+        _ if ANY_AUTHENTICATED.contains(&request.action) => built_in(ANY_AUTHENTICATED),
+        // Only a verified ID token authenticates the caller of this action.
+        Principal::User(_) if request.action == Action::Login => built_in(&[Action::Login]),
+        // Only a valid code authenticates the caller of this action, and creating the link was authorized.
+        _ if request.action == Action::RedeemLoginLink => built_in(&[Action::RedeemLoginLink]),
+        Principal::Node(_) => built_in(NODE),
+        Principal::Issuer(_) => built_in(ISSUER),
+        Principal::Agent(_) if AGENT.contains(&request.action) => built_in(AGENT),
+        Principal::Agent(_) | Principal::Operator(_) | Principal::User(_) | Principal::Workload(_) => {
+            match authorizer.decide(request) {
+                denial if !denial.is_allowed() && is_break_glass(state, request) => {
+                    Decision::Permit("break-glass".into())
+                }
+                decision => decision,
+            }
+        }
+    }
+}
+
+/// Returns whether an admin with an enrolled key is administering policy, which no policy can deny.
+fn is_break_glass(state: &State, request: &Request) -> bool {
+    BREAK_GLASS.contains(&request.action)
+        && matches!(request.principal, Principal::Operator(_))
+        && request.context.credential == CredentialKind::Key
+        && !request.context.is_token
+        && state.bindings_of(&request.principal).any(|binding| binding.role == Role::Admin)
+}
+
+/// Decides `accesses` in order. Returns the audit details of the denied one, or else of the first. They name a denied
+/// access if it differs from the first, or if `names_first` is set.
+fn check_all(
+    unsealed: &UnsealedNode,
+    state: &StateView,
+    caller: &Caller,
+    accesses: &[Access],
+    names_first: bool,
+) -> (Result<(), Refusal>, Detail) {
+    let Some(first) = accesses.first() else {
+        return (Err(Refusal::new(Reason::Internal, "the request was not authorized")), Detail::new());
+    };
+    let usable = check_not_suspended(state, &caller.principal, first.action);
+    if let Err(refusal) = usable.and_then(|()| check_token_restrictions(caller, first.action)) {
+        return (Err(refusal), Detail::new());
+    }
+    let (now, source_ip) = (effective_time(state), caller.source.map(|source| source.ip().to_canonical()));
+    let (mut first_detail, mut allowed, mut work) = (None, Vec::<&Access>::new(), 0_usize);
+    for access in accesses {
+        // Accesses that differ only in their encryption context are decided once, unless a policy reads it.
+        if allowed.iter().any(|other| {
+            (other.action, &other.target, &other.settings, other.recipient)
+                == (access.action, &access.target, &access.settings, access.recipient)
+        }) {
+            continue;
+        }
+        // A tenant chooses both its policies and its batches, and this thread serves other tenants too. The caller was
+        // allowed the earlier accesses, so it may know that the namespace exists.
+        if work > POLICY_REQUEST_WORK_MAX {
+            let text = "the namespace's policies are too complex to check every item of this request: send smaller \
+                        batches, or narrow the scopes of the policies";
+            return (Err(Refusal::new(Reason::LimitExceeded, text)), Detail::new());
+        }
+        let authorizer = unsealed.policies.authorizer(state, access.target.containing_namespace());
+        let reads_context = authorizer.reads("encryption_context");
+        let encryption_context = if reads_context { access.encryption_context.clone() } else { Default::default() };
+        let (recipient, settings) =
+            (access.recipient.map(kms::RecipientPublicKey::fingerprint), access.settings.clone());
+        let context = Context { now, source_ip, encryption_context, recipient, settings, ..Context::default() };
+        let resource = access.resource(state);
+        let request =
+            build_request(state, &caller.principal, &caller.authentication, (access.action, resource), context);
+        let may_reach_target = is_within_reach(state, &caller.principal, access);
+        let decision = if may_reach_target { decide(&authorizer, state, &request) } else { Decision::NoPermit };
+        if !decision.is_allowed() {
+            let mut detail = audit_detail(&request, &decision);
+            if names_first || access.action != first.action || access.target != first.target {
+                detail = detail
+                    .text("denied_action", access.action.name())
+                    .text("denied_resource", &access.target.to_string());
+            }
+            if is_denied_by_raised_risk(&authorizer, state, &request) {
+                detail = detail.text("cause", "raised_risk");
+            }
+            let has_own_target = may_reach_target && matches!(caller.principal, Principal::Agent(_));
+            return (Err(denial::refusal(state, &request, &access.target, &decision, has_own_target)), detail);
+        }
+        first_detail.get_or_insert_with(|| audit_detail(&request, &decision));
+        if accesses.len() > 1 {
+            work = work.saturating_add(authorizer.namespace_work(&request));
+            if !reads_context {
+                allowed.push(access);
+            }
+        }
+    }
+    (Ok(()), first_detail.unwrap_or_default())
+}
+
+/// Returns whether a denied request would be allowed if no automated response had raised its principal's risk level.
+/// The detectors must not count such a denial as a new attack.
+fn is_denied_by_raised_risk(authorizer: &Authorizer, state: &State, request: &Request) -> bool {
+    if state.response_with_step(&request.principal, ResponseStep::RaiseRisk).is_none() {
+        return false;
+    }
+    let mut unraised = request.clone();
+    unraised.context.risk = state.stored_signals(&request.principal).risk;
+    decide(authorizer, state, &unraised).is_allowed()
+}
+
+fn build_request(
+    state: &State,
+    principal: &Principal,
+    authentication: &Authentication,
+    (action, resource): (Action, policy::Resource),
+    context: Context,
+) -> Request {
+    let groups = state.groups_of(principal, &authentication.external_groups);
+    let bindings = state.active_bindings(principal, &groups, context.now);
+    let roles = policy::roles_on(principal, bindings, &resource, &context.settings);
+    let signals = state.signals_of(principal, authentication);
+    let host_agent = match principal {
+        Principal::Agent(name) => Some(name),
+        _ => authentication.agent.as_ref(),
+    };
+    let context = Context {
+        credential: authentication.kind,
+        is_token: authentication.is_token,
+        mfa: authentication.mfa,
+        authenticated_at: authentication.authenticated_at,
+        risk: signals.risk,
+        device_compliant: signals.device_compliant,
+        posture: host_agent.and_then(|agent| state.posture(agent)).cloned(),
+        ..context
+    };
+    Request { principal: principal.clone(), groups, roles, action, resource, context }
+}
+
+/// Confines an agent to itself and the entries that it delivers (invariant 13), an issuer to itself, and an ACME client
+/// to its namespace.
+pub fn is_within_reach(state: &State, principal: &Principal, access: &Access) -> bool {
+    match (principal, &access.target) {
+        (Principal::Agent(agent), Target::Agent(name)) => agent == name,
+        (Principal::Agent(agent), Target::Entry(ns, name)) => {
+            state.entry(ns, name).is_some_and(|entry| state.is_parent(agent, ns, entry))
+        }
+        (Principal::Issuer(issuer), Target::Issuer(name)) => issuer == name,
+        (Principal::AcmeAccount(own, _) | Principal::CertificateHolder(own), target) => {
+            target.containing_namespace() == Some(own)
+        }
+        (Principal::Agent(_) | Principal::Issuer(_), _) => ANY_AUTHENTICATED.contains(&access.action),
+        _ => true,
+    }
+}
+
+fn audit_detail(request: &Request, decision: &Decision) -> Detail {
+    let mut detail = Detail::new();
+    if let Some(policy) = decision.policy() {
+        detail = detail.text("policy", policy);
+    }
+    if matches!(decision, Decision::Error { .. }) {
+        detail = detail.count("policy_error", 1);
+    }
+    match RecordedContext::encode(request) {
+        Some(context) => detail.text("policy_context", &context),
+        None => detail,
+    }
+}
+
+/// Keeps a created access token from obtaining a credential that would outlive it.
+fn check_token_restrictions(caller: &Caller, action: Action) -> Result<(), Refusal> {
+    if caller.authentication.is_token
+        && matches!(
+            action,
+            Action::EnrollOperator | Action::RenewOperator | Action::CreateJoinToken | Action::CreateAcmeKey
+        )
+    {
+        let text = "an access token cannot create or extend other credentials: use the credential that created it";
+        return Err(Refusal::new(Reason::PermissionDenied, text));
+    }
+    Ok(())
+}
+
+fn check_not_suspended(state: &StateView, principal: &Principal, action: Action) -> Result<(), Refusal> {
+    // Check against cluster time first, so that most calls do not read the clock.
+    let until = state.suspension_end(principal, state.time()).filter(|until| effective_time(state) < *until);
+    let Some(until) = until else { return Ok(()) };
+    if ANY_AUTHENTICATED.contains(&action) || (state.approval_rules().is_some() && SUSPENDED_APPROVER.contains(&action))
+    {
+        return Ok(());
+    }
+    let text = format!("`{principal}` is suspended until {until}: another admin can run `chancery operator resume`");
+    Err(Refusal::new(Reason::PermissionDenied, text))
+}

@@ -1,0 +1,293 @@
+//! Bearer credentials: the cluster's own tokens, its JWT-SVIDs, and the JWTs of trusted issuers
+//! (docs/spec/authentication.md).
+//!
+//! A JWT's signature is verified once for each connection and set of keys. Expiry and revocation are checked on every
+//! call.
+
+use std::sync::Arc;
+
+use audit::Text;
+use ca::issuer::UnverifiedJwt;
+use ca::{AuthorityState, Bundle, JwtKey};
+use crypto::Secret;
+use crypto::hash::sha256;
+use http::HeaderMap;
+use http::header::AUTHORIZATION;
+use parking_lot::Mutex;
+use state::rows::Issuer;
+use state::{AccessTokenKind, State, TokenOrigin};
+use types::limits::BEARER_BYTES_MAX;
+use types::{Authentication, CredentialKind, IssuerName, Millis, Principal, Revision, SpiffeId, Time, TokenId};
+use zeroize::Zeroizing;
+
+/// The start of every login and access token. Secret scanners can search for it.
+const TOKEN_PREFIX: &str = "chy_";
+/// The start of the code in a login link.
+const LINK_CODE_PREFIX: &str = "chy_link_";
+/// Replaces an unusable `Authorization` header, so that the client certificate is not used instead.
+const MALFORMED: &str = "malformed";
+
+/// A bearer credential that a client presented.
+pub struct Bearer {
+    text: Zeroizing<String>,
+    form: Form,
+    verification: Mutex<Option<Verification>>,
+}
+
+/// The bearer credential that a connection last presented, with its SHA-256.
+#[derive(Debug, Default)]
+pub(crate) struct BearerCache(Mutex<Option<([u8; 32], Arc<Bearer>)>>);
+
+/// The holder of an authentic bearer credential, which may have expired or been revoked.
+#[derive(Clone, Debug)]
+pub(super) struct Holder {
+    pub(super) principal: Principal,
+    pub(super) authentication: Authentication,
+    /// The name of the credential in audit records.
+    pub(super) credential: Text,
+    pub(super) expires: Time,
+    /// The login or access token, unless the credential is a JWT.
+    pub(super) token: Option<TokenId>,
+    /// The origin of the access tokens that the holder creates. `None` if it cannot create any.
+    pub(super) origin: Option<TokenOrigin>,
+}
+
+enum Form {
+    Token { id: TokenId, secret_hash: [u8; 32] },
+    Jwt(UnverifiedJwt),
+    Malformed,
+}
+
+/// The cached result of verifying a JWT.
+struct Verification {
+    /// The bundle's sequence and the issuer's revision, which identify the keys and settings that were used.
+    inputs: (u64, Option<Revision>),
+    /// A failure is cached only for this second, because the JWT may not have been valid yet.
+    unix_seconds: u64,
+    holder: Option<Holder>,
+}
+
+/// Returns the text of a login or access token.
+pub fn encode_token(id: TokenId, secret: &Secret<32>) -> String {
+    format!("{TOKEN_PREFIX}{id}_{}", hex::encode(secret.expose()))
+}
+
+/// Returns the code of the login link for the token `id`. It is not a bearer credential.
+pub fn encode_link_code(id: TokenId, secret: &Secret<32>) -> String {
+    format!("{LINK_CODE_PREFIX}{id}_{}", hex::encode(secret.expose()))
+}
+
+/// Returns the token ID in the code of a login link, and the SHA-256 of the code's secret.
+pub fn parse_link_code(code: &str) -> Option<(TokenId, [u8; 32])> {
+    match parse_token(code.strip_prefix(LINK_CODE_PREFIX)?)? {
+        Form::Token { id, secret_hash } => Some((id, secret_hash)),
+        Form::Jwt(_) | Form::Malformed => None,
+    }
+}
+
+/// Returns the name of a login or access token in audit records.
+pub(super) fn token_credential(id: TokenId, is_login: bool) -> Text {
+    Text::sanitize(&format!("{}:{id}", if is_login { "login" } else { "token" }))
+}
+
+impl BearerCache {
+    /// Returns the credential in the `Authorization: Bearer` header (RFC 6750 §2.1). Other schemes are ignored.
+    pub(super) fn read(&self, headers: &HeaderMap) -> Option<Arc<Bearer>> {
+        let mut presented = headers.get_all(AUTHORIZATION).into_iter().filter_map(|value| {
+            let (scheme, rest) = value.as_bytes().split_at_checked("Bearer".len())?;
+            scheme.eq_ignore_ascii_case(b"Bearer").then_some(rest)
+        });
+        let text = presented.next()?.strip_prefix(b" ").and_then(|bytes| str::from_utf8(bytes).ok()).map(str::trim);
+        let is_only = presented.next().is_none();
+        let text = text.filter(|text| is_only && (1..=BEARER_BYTES_MAX).contains(&text.len())).unwrap_or(MALFORMED);
+        // Compare hashes, because a proxy may send the tokens of several clients over one connection.
+        let digest = sha256(text.as_bytes());
+        let mut last = self.0.lock();
+        if let Some((_, bearer)) = last.as_ref().filter(|(last_digest, _)| *last_digest == digest) {
+            return Some(Arc::clone(bearer));
+        }
+        let bearer = Arc::new(Bearer::new(text));
+        *last = Some((digest, Arc::clone(&bearer)));
+        Some(bearer)
+    }
+}
+
+impl Bearer {
+    /// Wraps a token without verifying it.
+    pub fn new(text: &str) -> Self {
+        let form = match text.strip_prefix(TOKEN_PREFIX) {
+            Some(rest) => parse_token(rest),
+            None => UnverifiedJwt::parse(text).map(Form::Jwt),
+        };
+        let text = Zeroizing::new(text.to_owned());
+        Self { text, form: form.unwrap_or(Form::Malformed), verification: Mutex::default() }
+    }
+
+    /// Returns the secret text, to forward it to another node.
+    pub fn expose(&self) -> &str {
+        &self.text
+    }
+
+    /// Returns the holder of an authentic credential. If the credential has expired or been revoked, also returns that
+    /// cause, and the caller must reject it.
+    pub(super) fn identify(&self, state: &State, now: Time) -> Option<(Holder, Option<&'static str>)> {
+        match &self.form {
+            Form::Token { id, secret_hash } => {
+                let row = state.access_token(id)?;
+                let (grant, is_login) = (&row.grant, row.grant.kind() == AccessTokenKind::Login);
+                if !crypto::constant_time::eq(&grant.secret_hash, secret_hash) {
+                    return None;
+                }
+                let holder = Holder {
+                    principal: grant.principal.clone(),
+                    authentication: grant.authentication.clone(),
+                    credential: token_credential(*id, is_login),
+                    expires: grant.expires,
+                    token: Some(*id),
+                    origin: is_login.then_some(TokenOrigin::Login(*id)),
+                };
+                Some((holder, state.access_token_rejection(row, now)))
+            }
+            Form::Jwt(jwt) => {
+                let holder = self.verify_cached(state, jwt, now)?;
+                let rejection = if now >= holder.expires {
+                    Some("expired")
+                } else {
+                    state.origin_rejection(&holder.principal, &holder.authentication, holder.origin.as_ref()?, now)
+                };
+                Some((holder, rejection))
+            }
+            Form::Malformed => None,
+        }
+    }
+
+    /// Returns whether the credential names a token or an issuer's key that `state` lacks, but a newer state may have.
+    pub(super) fn is_unknown(&self, state: &State, now: Time) -> bool {
+        match &self.form {
+            Form::Token { id, .. } => state.access_token(id).is_none(),
+            Form::Jwt(jwt) => bearer_issuer(state, jwt).is_some_and(|(_, row)| {
+                self.verify_cached(state, jwt, now).is_none() && row.issuer.may_discover_key(jwt.key_id.as_deref())
+            }),
+            Form::Malformed => false,
+        }
+    }
+
+    fn verify_cached(&self, state: &State, jwt: &UnverifiedJwt, now: Time) -> Option<Holder> {
+        let issuer = bearer_issuer(state, jwt);
+        let inputs = (state.bundle_sequence(), issuer.map(|(_, row)| row.revision));
+        let unix_seconds = now.as_unix_seconds();
+        if let Some(cached) = self.verification.lock().as_ref()
+            && cached.inputs == inputs
+            && (cached.holder.is_some() || cached.unix_seconds == unix_seconds)
+        {
+            return cached.holder.clone();
+        }
+        let verified = self.verify(state, jwt, issuer, now);
+        // Debug level, because unauthenticated clients can trigger this at any rate.
+        let holder = verified.inspect_err(|reason| tracing::debug!(%reason, "rejected a bearer JWT")).ok();
+        *self.verification.lock() = Some(Verification { inputs, unix_seconds, holder: holder.clone() });
+        holder
+    }
+
+    /// Verifies a JWT. An expired one is verified as of its last valid moment, so that the audit log can name its
+    /// holder.
+    fn verify(
+        &self,
+        state: &State,
+        jwt: &UnverifiedJwt,
+        issuer: Option<(&IssuerName, &Issuer)>,
+        now: Time,
+    ) -> Result<Holder, String> {
+        let cluster = state.cluster().ok_or("the cluster is not initialized")?;
+        let audience = cluster.id.audience();
+        let time = now.min(jwt.expires.ok_or("the token has no expiry time")?.before(Millis(1)));
+        // A subject in our trust domain is always verified as a JWT-SVID, so that no issuer can bypass its revocation.
+        let subject = jwt.subject.as_deref().and_then(|subject| SpiffeId::parse(subject).ok());
+        if let Some(id) = subject.filter(|id| Some(id.trust_domain()) == state.trust_domain()) {
+            let mut untainted = state.authorities().filter(|authority| authority.state != AuthorityState::Tainted);
+            let signer = untainted
+                .find(|authority| Some(JwtKey::from_point(authority.jwt_key.clone()).key_id) == jwt.key_id)
+                .ok_or("the JWT-SVID is not signed by a trusted authority")?;
+            let bundle = Bundle::from_authorities(id.trust_domain().clone(), 0, [signer]);
+            let svid = ca::jwt::verify(&self.text, &audience, &[&bundle], time).map_err(|error| error.to_string())?;
+            let serial = svid.serial().ok_or("the JWT-SVID has no serial number")?;
+            let (kind, agent) = (CredentialKind::JwtSvid, svid.agent());
+            return Ok(Holder {
+                principal: Principal::Workload(svid.spiffe_id),
+                authentication: Authentication { kind, agent, ..Authentication::default() },
+                credential: Text::sanitize(&format!("jwt-svid:{}", serial.to_hex())),
+                expires: svid.expires,
+                token: None,
+                origin: Some(TokenOrigin::Svid { serial: Some(serial), authority: signer.key }),
+            });
+        }
+        let (name, row) = issuer.ok_or("no issuer with this URL accepts bearer JWTs")?;
+        let user = row.issuer.verify_user(name, &self.text, &[audience.as_str()], time)?;
+        Ok(Holder {
+            principal: Principal::User(user.user),
+            authentication: user.authentication,
+            credential: Text::sanitize(&format!("jwt:{:.32}", hex::encode(user.token_hash))),
+            expires: user.expires,
+            token: None,
+            origin: Some(TokenOrigin::Jwt { key_id: user.key_id }),
+        })
+    }
+}
+
+impl std::fmt::Debug for Bearer {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Bearer(redacted)")
+    }
+}
+
+/// Returns the issuer that a JWT names, if it accepts bearer JWTs.
+fn bearer_issuer<'a>(state: &'a State, jwt: &UnverifiedJwt) -> Option<(&'a IssuerName, &'a Issuer)> {
+    state.issuer_by_url(jwt.issuer.as_deref()?).filter(|(_, row)| row.issuer.accepts_bearer_jwts)
+}
+
+/// Parses `{id}_{secret}`.
+fn parse_token(text: &str) -> Option<Form> {
+    let (id, digits) = text.split_once('_')?;
+    let mut secret = Zeroizing::new([0_u8; 32]);
+    hex::decode_to_slice(digits, secret.as_mut_slice()).ok()?;
+    Some(Form::Token { id: TokenId::from_hex(id)?, secret_hash: sha256(secret.as_slice()) })
+}
+
+#[cfg(test)]
+mod tests {
+    use http::HeaderValue;
+
+    use super::*;
+
+    fn read(values: &[&str]) -> Option<Arc<Bearer>> {
+        let headers = values.iter().map(|value| (AUTHORIZATION, HeaderValue::from_str(value).expect("valid header")));
+        BearerCache::default().read(&headers.collect())
+    }
+
+    #[test]
+    fn unusable_header_is_still_a_bearer_credential() {
+        let too_long = format!("Bearer {}", "a".repeat(BEARER_BYTES_MAX + 1));
+        let cases: [(&[&str], Option<&str>); 7] = [
+            (&[], None),
+            (&["Basic YTpi"], None),
+            (&["bearer  abc"], Some("abc")),
+            (&["Bearer"], Some(MALFORMED)),
+            (&["Bearer "], Some(MALFORMED)),
+            (&["Bearer a", "Bearer b"], Some(MALFORMED)),
+            (&[too_long.as_str()], Some(MALFORMED)),
+        ];
+        for (values, expected) in cases {
+            assert_eq!(read(values).as_deref().map(Bearer::expose), expected);
+        }
+    }
+
+    #[test]
+    fn token_round_trips_and_is_redacted() {
+        let text = encode_token(TokenId([1; 16]), &Secret::from_bytes([0xab; 32]));
+        let bearer = Bearer::new(&text);
+        let expected = (TokenId([1; 16]), sha256(&[0xab; 32]));
+        assert!(matches!(bearer.form, Form::Token { id, secret_hash } if (id, secret_hash) == expected));
+        assert!(!format!("{bearer:?}").contains("abab"));
+        assert!(matches!(Bearer::new(&format!("{text}00")).form, Form::Malformed));
+    }
+}

@@ -1,0 +1,64 @@
+//! Verifies ID tokens, and explains to the audit log why a JWT that a trusted issuer signed was rejected.
+
+use audit::{Detail, Event, Text};
+use ca::issuer::{JwtRejection, TrustedIssuer, VerifiedUser, unverified_issuer};
+use state::State;
+use types::id::LOGIN_NONCE_PREFIX;
+use types::{Action, IssuerName, Principal};
+
+use crate::common::clock;
+use crate::node::unsealed::effective_time;
+
+/// Verifies that an ID token allows a login at this cluster now.
+///
+/// # Errors
+/// Returns the reason, which the client must not learn.
+pub fn verify_login(
+    state: &State,
+    name: &IssuerName,
+    issuer: &TrustedIssuer,
+    token: &str,
+) -> Result<VerifiedUser, JwtRejection> {
+    let user = issuer.verify_id_token(name, token, effective_time(state))?;
+    let cluster = state.cluster().ok_or("the cluster is not initialized")?;
+    let own_prefix = ca::spki_hash(&cluster.spki).login_nonce_prefix();
+    let is_foreign = |nonce: &String| nonce.starts_with(LOGIN_NONCE_PREFIX) && !nonce.starts_with(own_prefix.as_str());
+    if user.claims.get("nonce").is_some_and(|nonces| nonces.iter().any(is_foreign)) {
+        return Err(JwtRejection::new("wrong_audience", "the token's nonce names another cluster"));
+    }
+    let signals = state.signals_of(&Principal::User(user.user.clone()), &user.authentication);
+    match signals.rejects(&user.authentication) {
+        Some(cause) => Err(JwtRejection::new(cause, "the issuer has deactivated the user or ended this session")),
+        None => Ok(user),
+    }
+}
+
+/// Returns the audit event and the cause for a JWT that did not authenticate `action`, if a trusted issuer signed it.
+/// The event has no principal, because a shared issuer also signs tokens for other organizations.
+pub(super) fn describe_rejected(state: &State, action: Action, token: &str) -> Option<(Event, &'static str)> {
+    let (name, row) = state.issuer_by_url(&unverified_issuer(token)?)?;
+    let issuer = &row.issuer;
+    let (claims, hash) = issuer.signed_claims(token)?;
+    let rejection = match action {
+        Action::Login => verify_login(state, name, issuer, token).err()?,
+        Action::ReceiveSecurityEvent => match &issuer.signals_audience {
+            Some(audience) => issuer.verify_event(token, audience).err()?,
+            None => JwtRejection::from("the issuer has no signals audience"),
+        },
+        _ if issuer.accepts_bearer_jwts => {
+            let audience = state.cluster()?.id.audience();
+            issuer.verify_user(name, token, &[audience.as_str()], effective_time(state)).err()?
+        }
+        _ => JwtRejection::from("the issuer does not accept bearer JWTs"),
+    };
+    let mut event = Event::allowed(clock::now(), Principal::Unauthenticated, action);
+    event.resource = Text::sanitize(&format!("issuers/{name}"));
+    event.credential = Some(Text::sanitize(&format!("jwt:{:.32}", hex::encode(hash))));
+    event.detail = Detail::new().text("error", &rejection.reason);
+    for (field, claim) in [("user", issuer.username_claim.as_str()), ("audience", "aud")] {
+        if let Some(values) = claims.get(claim) {
+            event.detail = event.detail.text(field, &values.iter().map(String::as_str).collect::<Vec<_>>().join(" "));
+        }
+    }
+    Some((event, rejection.cause))
+}

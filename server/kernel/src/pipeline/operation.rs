@@ -1,0 +1,260 @@
+//! API operations with their message types erased, so that every front end can call any of them with protobuf bytes.
+
+use std::any::type_name;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::future::{BoxFuture, ready};
+use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _};
+use prost::Message;
+use tracing::Instrument as _;
+use tracing::instrument::Instrumented;
+use types::{Reason, Refusal};
+
+use super::audit_scope::count_authn_failure;
+use super::authn::Credentials;
+use super::context::{RequestContext, Response, ResponseFuture};
+use super::mutation::erased::{AnyMutation, erase};
+use super::mutation::{ExecuteError, Mutation, execution};
+use super::query::{AnyQuery, Query};
+use super::relay::{AnyRelayedQuery, RelayedQuery};
+use super::stream::{MessageStream, StreamRequest};
+use super::{query, relay};
+use crate::common::trace::Span;
+use crate::node::Node;
+use crate::node::unsealed::UnsealedNode;
+
+/// The encoded response to a forwarded request and its log index, which is zero if nothing was proposed.
+pub type ForwardedFuture<'a> = BoxFuture<'a, Result<(Vec<u8>, u64), ExecuteError>>;
+
+type UnaryHandler = for<'a> fn(&'a Arc<Node>, RequestContext, &[u8]) -> Result<ResponseFuture<'a, Vec<u8>>, Refusal>;
+type StreamHandler =
+    for<'a> fn(&'a Arc<Node>, RequestContext, MessageStream<Bytes>) -> ResponseFuture<'a, MessageStream<Vec<u8>>>;
+type Decoder<T> = fn(&[u8]) -> Result<T, Refusal>;
+
+/// One RPC of the API.
+pub struct Operation {
+    /// `Service.Method`.
+    pub name: &'static str,
+    handler: Handler,
+    /// Decodes the mutation that the leader executes when another node has forwarded the request.
+    mutation: Option<Decoder<AnyMutation>>,
+    /// The HTTP binding; see [`Operation::http`].
+    pub http: Option<&'static str>,
+    /// See [`Operation::inline`].
+    pub is_inline: bool,
+    /// The Rust names of the request and response types, which a test compares with the .proto files.
+    pub message_types: fn() -> (&'static str, &'static str),
+}
+
+/// How an operation enters the pipeline.
+enum Handler {
+    Query(Decoder<AnyQuery<Vec<u8>>>),
+    Relayed(Decoder<AnyRelayedQuery>),
+    Mutation(Decoder<AnyMutation>),
+    Custom(UnaryHandler),
+    Streaming(StreamHandler),
+}
+
+/// A request that does not fit [`Query`] or [`Mutation`] alone, usually because a sealed node must serve it. The
+/// handler is responsible for its own access control and audit record.
+pub trait CustomRequest<F>: Message + Default + 'static {
+    /// `Service.Method`.
+    const NAME: &'static str;
+    /// The response message.
+    type Output: Message;
+
+    /// Handles the request.
+    fn handle(
+        self,
+        node: &Arc<Node>,
+        context: RequestContext,
+    ) -> impl Future<Output = Result<Response<<Self as CustomRequest<F>>::Output>, Refusal>> + Send;
+}
+
+impl Operation {
+    const fn new<Request, Output>(name: &'static str, handler: Handler) -> Self {
+        let message_types = || (type_name::<Request>(), type_name::<Output>());
+        Self { name, handler, mutation: None, http: None, is_inline: false, message_types }
+    }
+
+    /// Serves the operation over HTTP. `binding` is `METHOD PATH [body=FIELD]`, with the path syntax of AIP-127. By
+    /// default the body is the whole request.
+    pub const fn http(self, binding: &'static str) -> Self {
+        Self { http: Some(binding), ..self }
+    }
+
+    /// Marks a handler that computes for only microseconds, so that gRPC runs it without spawning a task (ADR 0020).
+    pub const fn inline(self) -> Self {
+        Self { is_inline: true, ..self }
+    }
+
+    /// Marks a [`CustomRequest`] whose handler has the leader run `M`, such as to consume an approval, and does the
+    /// rest on the receiving node.
+    pub const fn forwards<F: 'static, M: Mutation<F>>(self) -> Self {
+        Self { mutation: Some(decode_mutation::<F, M>), ..self }
+    }
+
+    /// Returns whether the operation responds with a stream.
+    pub const fn is_streaming(&self) -> bool {
+        matches!(self.handler, Handler::Streaming(_))
+    }
+
+    /// Returns whether another node may forward the operation to this one.
+    pub const fn is_forwarded(&self) -> bool {
+        self.mutation.is_some() || matches!(self.handler, Handler::Relayed(_))
+    }
+
+    /// Executes an encoded request that another node has forwarded with its caller's credentials.
+    pub fn call_forwarded<'a>(
+        &'a self,
+        node: &'a Arc<Node>,
+        unsealed: &'a UnsealedNode,
+        credentials: &'a Credentials,
+        request: &'a [u8],
+    ) -> ForwardedFuture<'a> {
+        Box::pin(async move {
+            if let Handler::Relayed(decode) = self.handler {
+                let query = decode(request).map_err(ExecuteError::Refused)?;
+                let response = relay::execute(node, unsealed, query, credentials).await;
+                return response.map(|response| (response, 0)).map_err(ExecuteError::Refused);
+            }
+            if !unsealed.is_leader() {
+                return Err(ExecuteError::NotLeader);
+            }
+            let message = self.mutation.ok_or_else(wrong_kind).and_then(|decode| decode(request));
+            let message = message.map_err(ExecuteError::Refused)?;
+            let caller = execution::authenticate_fresh(node, unsealed, &message, credentials).await;
+            let caller = caller.inspect_err(|refusal| {
+                count_authn_failure(node, message.action(), credentials, message.jwt(), refusal)
+            });
+            execution::execute(node, unsealed, message, caller.map_err(ExecuteError::Refused)?).await
+        })
+    }
+
+    /// Calls a unary operation with an encoded request, and returns the encoded response.
+    pub fn call<'a>(
+        &self,
+        node: &'a Arc<Node>,
+        context: RequestContext,
+        request: &[u8],
+    ) -> Instrumented<ResponseFuture<'a, Vec<u8>>> {
+        let (span, trace) = (self.span(&context), self.start_trace(node, &context));
+        // Decode the request at once, so that the front end can free its buffer.
+        let call: Result<ResponseFuture<'a, Vec<u8>>, Refusal> = match self.handler {
+            Handler::Query(decode) => decode(request).map(|query| query::serve_unary(node, context, query)),
+            Handler::Relayed(decode) => decode(request).map(|query| relay::serve(node, context, query).boxed()),
+            Handler::Mutation(decode) => decode(request).map(|message| execution::serve(node, context, message)),
+            Handler::Custom(handler) => handler(node, context, request),
+            Handler::Streaming(_) => Err(wrong_kind()),
+        };
+        let call = call.unwrap_or_else(|refusal| Box::pin(ready(Err(refusal))));
+        traced(trace, call).instrument(span)
+    }
+
+    /// Calls a streaming operation with encoded requests, and returns the encoded responses.
+    pub async fn call_streaming(
+        &self,
+        node: &Arc<Node>,
+        context: RequestContext,
+        requests: MessageStream<Bytes>,
+    ) -> Result<Response<MessageStream<Vec<u8>>>, Refusal> {
+        let Handler::Streaming(handler) = self.handler else { return Err(wrong_kind()) };
+        let (span, trace) = (self.span(&context), self.start_trace(node, &context));
+        traced(trace, handler(node, context, requests)).instrument(span).await
+    }
+
+    /// Starts the request's OpenTelemetry span, if it is sampled.
+    fn start_trace(&self, node: &Node, context: &RequestContext) -> Option<Span> {
+        node.tracer.as_ref()?.start_request(self.name, context.credentials.front_end.as_str(), context.trace_parent)
+    }
+
+    fn span(&self, context: &RequestContext) -> tracing::Span {
+        let Credentials { source, front_end, .. } = &context.credentials;
+        tracing::debug_span!("request", method = self.name, ?source, front_end = front_end.as_str())
+    }
+}
+
+/// Declares a request that any node serves from its own state.
+pub const fn query<F: 'static, Q: Query<F, Output: Message> + Message + Default>() -> Operation {
+    let handler = Handler::Query(|bytes| Ok(AnyQuery::unary(decode::<Q>(bytes)?)));
+    Operation::new::<Q, Q::Output>(Q::ACTION.as_str(), handler)
+}
+
+/// Declares a request that changes state. Followers forward it to the leader.
+pub const fn mutation<F: 'static, M: Mutation<F>>() -> Operation {
+    Operation::new::<M, M::Output>(M::ACTION.as_str(), Handler::Mutation(decode_mutation::<F, M>)).forwards::<F, M>()
+}
+
+/// Declares a query that is relayed to a node that can serve it.
+pub const fn relayed<F: 'static, Q: RelayedQuery<F>>() -> Operation {
+    let handler = Handler::Relayed(|bytes| Ok(AnyRelayedQuery::new(decode::<Q>(bytes)?)));
+    Operation::new::<Q, Q::Output>(Q::ACTION.as_str(), handler)
+}
+
+/// Declares a [`CustomRequest`].
+pub const fn custom<F: 'static, R: CustomRequest<F>>() -> Operation {
+    let handler: UnaryHandler = |node, context, bytes| {
+        let response = decode::<R>(bytes)?.handle(node, context);
+        Ok(Box::pin(async { Ok(response.await?.map(|message| message.encode_to_vec())) }))
+    };
+    Operation::new::<R, R::Output>(R::NAME, Handler::Custom(handler))
+}
+
+/// Declares a query with one request message and a stream of responses.
+pub const fn server_streaming<F: 'static, Q, Output>() -> Operation
+where
+    Q: Query<F, Output = MessageStream<Output>> + Message + Default,
+    Output: Message + 'static,
+{
+    let handler: StreamHandler = |node, context, requests| {
+        Box::pin(async move {
+            let request: Q = decode(&StreamRequest::read_first(requests).await.first?)?;
+            query::serve_streaming(node, context, AnyQuery::new(request, encode_all)).await
+        })
+    };
+    Operation::new::<Q, Output>(Q::ACTION.as_str(), Handler::Streaming(handler))
+}
+
+/// Declares a query with a stream of requests and a stream of responses.
+pub const fn bidirectional<F: 'static, M, Output>() -> Operation
+where
+    M: Message + Default + 'static,
+    StreamRequest<M>: Query<F, Output = MessageStream<Output>>,
+    Output: Message + 'static,
+{
+    let handler: StreamHandler = |node, context, requests| {
+        Box::pin(async move {
+            let request = StreamRequest::<M>::read_first(decode_all(requests)).await;
+            query::serve_streaming(node, context, AnyQuery::new(request, encode_all)).await
+        })
+    };
+    Operation::new::<M, Output>(<StreamRequest<M>>::ACTION.as_str(), Handler::Streaming(handler))
+}
+
+fn traced<'a, T: Send + 'a>(trace: Option<Span>, call: ResponseFuture<'a, T>) -> ResponseFuture<'a, T> {
+    match trace {
+        Some(span) => span.wrap(call, |refusal: &Refusal| refusal.reason.as_str()),
+        None => call,
+    }
+}
+
+fn decode_mutation<F: 'static, M: Mutation<F>>(bytes: &[u8]) -> Result<AnyMutation, Refusal> {
+    Ok(erase(decode::<M>(bytes)?))
+}
+
+fn decode<M: Message + Default>(bytes: &[u8]) -> Result<M, Refusal> {
+    M::decode(bytes).map_err(|error| Refusal::new(Reason::InvalidArgument, error.to_string()))
+}
+
+fn decode_all<M: Message + Default + 'static>(messages: MessageStream<Bytes>) -> MessageStream<M> {
+    messages.map(|bytes| decode(&bytes?)).boxed()
+}
+
+fn encode_all<M: Message + 'static>(messages: MessageStream<M>) -> MessageStream<Vec<u8>> {
+    messages.map_ok(|message| message.encode_to_vec()).boxed()
+}
+
+fn wrong_kind() -> Refusal {
+    Refusal::new(Reason::Internal, "the front end confused a unary and a streaming operation")
+}

@@ -1,6 +1,8 @@
 //! The error type of commands. It prints as `error: <message>`, optionally followed by `  try: <hint>`,
 //! or as an object with `-o json` and `-o yaml`.
 
+use std::path::Path;
+
 use chancery_client::credentials::{CredentialsError, KeyFileError};
 use chancery_client::envelope::EnvelopeError;
 use chancery_client::pki_file::LoadError;
@@ -46,6 +48,11 @@ impl Failure {
     /// Returns the child program's exit code, if this failure passes one on.
     pub(crate) fn child_exit_code(&self) -> Option<u8> {
         self.child_exit
+    }
+
+    /// Converts an error from accessing a file. The message is "cannot VERB `PATH`: ERROR".
+    pub(crate) fn from_file_error(verb: &str, path: &Path, error: &std::io::Error) -> Self {
+        Self::new(Exit::Failed, format!("cannot {verb} `{}`: {error}", path.display()))
     }
 
     /// Converts an error from writing the output. A broken pipe, as with `| head -1`, exits silently.

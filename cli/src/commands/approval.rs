@@ -5,13 +5,12 @@
 use std::collections::BTreeMap;
 use std::io::IsTerminal as _;
 
-use chancery_client::proto::FILE_DESCRIPTOR_SET;
 use chancery_client::proto::cluster::v1::{
     Approval, ApprovalRules, ApproveRequest, DeleteApprovalRequest, GetApprovalRequest, GetApprovalRulesRequest,
     ListApprovalsRequest, SetApprovalRulesRequest, Signature,
 };
 use clap::{Args, Subcommand};
-use prost_reflect::{DescriptorPool, DynamicMessage};
+use prost_reflect::DynamicMessage;
 use prost_types::Timestamp;
 use serde::Serialize;
 use serde_json::Value;
@@ -24,7 +23,7 @@ use crate::failure::Failure;
 use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
 use crate::input::values::short_name;
 use crate::output::fields::{NodeName, format_fields, or_dash, rfc3339, table_time};
-use crate::output::{Format, List, Row, Show, Table, note, print_line};
+use crate::output::{Format, List, Row, Show, Table, api_json, note, print_line};
 
 /// Subcommands of `approval`.
 #[derive(Subcommand, Debug)]
@@ -367,7 +366,7 @@ fn undecodable_request(approval: &Approval) -> Failure {
 /// Decodes a request to JSON. Returns `None` if the action is unknown or the JSON would omit part of the request.
 fn request_to_json(action: &str, request: &[u8]) -> Option<Value> {
     let (service, method) = action.split_once('.')?;
-    let pool = DescriptorPool::decode(FILE_DESCRIPTOR_SET).ok()?;
+    let pool = api_json::descriptors()?;
     let services = pool
         .services()
         .filter(|descriptor| descriptor.name() == service && descriptor.package_name().starts_with("chancery."));

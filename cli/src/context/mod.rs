@@ -12,7 +12,6 @@ use chancery_client::proto::cluster::v1::GetNamespaceRequest;
 use chancery_client::{Address, Client, Config};
 use crypto::SecretBytes;
 use crypto::sign::P256Signer;
-use serde::Serialize;
 use types::{AgentName, EntryName, KeyName, Millis, NameError, NamespaceName, NodeId, Reason, SpkiHash};
 
 use self::credentials::Credential;
@@ -21,7 +20,8 @@ pub(crate) use self::global_args::GlobalArgs;
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::input::{passphrase, values};
-use crate::output::{self, Format, Show};
+use crate::output::api_json::ApiJson;
+use crate::output::{self, Format, Row, Show, ToValue};
 
 /// Default for `--timeout`.
 const DEFAULT_TIMEOUT: Millis = Millis::from_secs(10);
@@ -69,6 +69,11 @@ impl Context {
         format!("namespaces/{}", self.globals.namespace)
     }
 
+    /// Returns the resource name of the `--namespace` on the command line, or an empty name for the whole cluster.
+    pub(crate) fn explicit_parent(&self) -> String {
+        if self.is_explicit("namespace") { self.parent() } else { String::new() }
+    }
+
     /// Returns the time limit for a request.
     pub(crate) fn timeout(&self) -> std::time::Duration {
         self.globals.timeout.unwrap_or(DEFAULT_TIMEOUT).to_std()
@@ -105,14 +110,34 @@ impl Context {
         self.globals.passphrase_file.as_deref()
     }
 
-    /// Prints a result in the selected output format.
-    pub(crate) fn print(&self, value: &impl Show) -> Result<(), Failure> {
-        output::print(self.format(), value)
+    /// Prints a view in the selected output format.
+    pub(crate) fn print(&self, view: &(impl Show + ToValue)) -> Result<(), Failure> {
+        output::print(self.format(), &|| view.to_value(), &|| view.text())
     }
 
     /// Prints `text` in the table format, and otherwise `value` as JSON or YAML.
-    pub(crate) fn print_as(&self, value: &impl Serialize, text: &str) -> Result<(), Failure> {
-        output::print_as(self.format(), value, || text.to_owned())
+    pub(crate) fn print_as(&self, value: &dyn ToValue, text: &str) -> Result<(), Failure> {
+        output::print(self.format(), &|| value.to_value(), &|| text.to_owned())
+    }
+
+    /// Prints an API message in the selected output format.
+    pub(crate) fn print_message(&self, message: &(impl Show + ApiJson)) -> Result<(), Failure> {
+        output::print(self.format(), &|| message.to_json(), &|| message.text())
+    }
+
+    /// Prints `text` in the table format, and otherwise `message` as JSON or YAML.
+    pub(crate) fn print_message_as(&self, message: &dyn ApiJson, text: &str) -> Result<(), Failure> {
+        output::print(self.format(), &|| message.to_json(), &|| text.to_owned())
+    }
+
+    /// Prints API messages as a table or an array.
+    pub(crate) fn print_messages<M: Row + ApiJson>(&self, messages: Vec<M>) -> Result<(), Failure> {
+        output::print(self.format(), &|| messages.to_json(), &|| output::table_text(&messages))
+    }
+
+    /// Prints `text` in the table format, and otherwise an object with the name of a resource that was removed.
+    pub(crate) fn print_removed(&self, name: &str, text: &str) -> Result<(), Failure> {
+        self.print_as(&serde_json::json!({ "name": name }), text)
     }
 
     /// Parses a key name into its full resource name.

@@ -1,8 +1,9 @@
 //! Formats the fields that many views share. In JSON, times are RFC 3339 and durations are seconds with an `s` suffix.
 
+use chancery_client::trust::TrustDocument;
 use prost_types::{Duration, Timestamp};
 use serde::{Serialize, Serializer};
-use types::NodeId;
+use types::{NodeId, SpkiHash};
 
 use crate::input::values::{format_date, format_minute, from_wire_duration, from_wire_time};
 use crate::output::printable;
@@ -35,6 +36,11 @@ pub(crate) fn json_duration(duration: Option<&Duration>) -> Option<String> {
     Some(if rest == 0 { format!("{whole}s") } else { format!("{whole}.{rest:03}s") })
 }
 
+/// Formats a time for text output, to the second, or `-` if it is absent.
+pub(crate) fn full_time(time: Option<&Timestamp>) -> String {
+    rfc3339(time).unwrap_or_else(|| "-".to_owned())
+}
+
 /// Formats a time for a table, to the minute, or `-` if it is absent.
 pub(crate) fn table_time(time: Option<&Timestamp>) -> String {
     time.map_or_else(|| "-".to_owned(), |time| format_minute(from_wire_time(time)))
@@ -62,9 +68,24 @@ pub(crate) fn or_dash(text: &str) -> String {
     if text.is_empty() { "-".to_owned() } else { text.to_owned() }
 }
 
+/// Formats a flag as `yes` or `no`.
+pub(crate) fn yes_no(value: bool) -> String {
+    if value { "yes" } else { "no" }.to_owned()
+}
+
+/// Spells a protobuf enum value as the flags do, such as `key-compromise`.
+pub(crate) fn enum_name(name: &str, prefix: &str) -> String {
+    name.trim_start_matches(prefix).to_lowercase().replace('_', "-")
+}
+
 /// Formats the status column of a resource that the cluster fetches, with the error if the last fetch failed.
 pub(crate) fn fetch_status(status: &str, error: &str) -> String {
     if error.is_empty() { status.to_owned() } else { format!("{status} ({error})") }
+}
+
+/// Returns the hash of the cluster key, as `--cluster-key` takes it.
+pub(crate) fn cluster_key_hash(trust: &TrustDocument) -> SpkiHash {
+    SpkiHash(crypto::hash::sha256(&trust.wire().cluster_spki))
 }
 
 /// Encodes a DER certificate as a PEM block.

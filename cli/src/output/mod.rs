@@ -1,6 +1,7 @@
 //! Prints results: human-readable tables, or JSON and YAML with stable field names. Results go to stdout and everything
 //! else to stderr.
 
+pub(crate) mod api_json;
 pub(crate) mod fields;
 pub(crate) mod progress;
 
@@ -9,6 +10,7 @@ use std::io::Write as _;
 
 use clap::ValueEnum as _;
 use serde::Serialize;
+use serde_json::Value;
 
 use crate::exit::Exit;
 use crate::failure::Failure;
@@ -41,13 +43,26 @@ impl Format {
     }
 }
 
-/// A result that can be printed in every format. JSON and YAML come from `Serialize`, and the table format from `text`.
-pub(crate) trait Show: Serialize {
+/// A value that can be printed as JSON or YAML. Converting it to a [`Value`] first means that the JSON and YAML writers
+/// are compiled once, and not for each view.
+pub(crate) trait ToValue {
+    /// Returns the value as JSON.
+    fn to_value(&self) -> serde_json::Result<Value>;
+}
+
+impl<T: Serialize> ToValue for T {
+    fn to_value(&self) -> serde_json::Result<Value> {
+        serde_json::to_value(self)
+    }
+}
+
+/// A view or an API message that can be printed in the table format.
+pub(crate) trait Show {
     /// Returns human-readable text without a trailing newline. If it is empty, nothing is printed.
     fn text(&self) -> String;
 }
 
-/// A list of resources, printed as a table or a JSON array.
+/// A list of views, printed as a table or a JSON array.
 #[derive(Serialize, Debug)]
 #[serde(transparent)]
 pub(crate) struct List<T>(pub Vec<T>);
@@ -60,44 +75,46 @@ pub(crate) trait Row {
     fn add_to(&self, table: &mut Table);
 }
 
-impl<T: Row + Serialize> Show for List<T> {
+impl<T: Row> Show for List<T> {
     fn text(&self) -> String {
-        let mut table = T::table();
-        for item in &self.0 {
-            item.add_to(&mut table);
-        }
-        table.text()
+        table_text(&self.0)
     }
 }
 
-/// Prints a result in the given format.
-///
-/// # Errors
-/// Fails if the result cannot be serialized or stdout cannot be written.
-pub(crate) fn print(format: Format, value: &impl Show) -> Result<(), Failure> {
-    print_as(format, value, || value.text())
+/// Renders a table with one row for each item.
+pub(crate) fn table_text<T: Row>(items: &[T]) -> String {
+    let mut table = T::table();
+    for item in items {
+        item.add_to(&mut table);
+    }
+    table.text()
 }
 
-/// Prints `value` as JSON or YAML, or the result of `text` in the table format.
+/// Prints the result of `text` in the table format, and otherwise that of `value` as JSON or YAML.
 ///
 /// # Errors
 /// Fails if the value cannot be serialized or stdout cannot be written.
-pub(crate) fn print_as(format: Format, value: &impl Serialize, text: impl FnOnce() -> String) -> Result<(), Failure> {
+pub(crate) fn print(
+    format: Format,
+    value: &dyn Fn() -> serde_json::Result<Value>,
+    text: &dyn Fn() -> String,
+) -> Result<(), Failure> {
+    let value = || value().map_err(|error| serialization_error(&error));
     let text = match format {
         Format::Table => text(),
-        Format::Json => serde_json::to_string_pretty(value).map_err(|error| serialization_error(&error))?,
-        Format::Yaml => serde_saphyr::to_string(value).map_err(|error| serialization_error(&error))?,
+        Format::Json => format!("{:#}", value()?),
+        Format::Yaml => serde_saphyr::to_string(&value()?).map_err(|error| serialization_error(&error))?,
     };
     print_line(text.trim_end_matches('\n'))
 }
 
 /// Prints a failure to stderr. The JSON form is a single line, so that a script can separate it from earlier notes.
 pub(crate) fn print_failure(format: Format, failure: &Failure) {
-    let structured = match format {
+    let structured = failure.to_value().ok().and_then(|value| match format {
         Format::Table => None,
-        Format::Json => serde_json::to_string(failure).ok(),
-        Format::Yaml => serde_saphyr::to_string(failure).ok().map(|yaml| format!("---\n{}", yaml.trim_end())),
-    };
+        Format::Json => Some(value.to_string()),
+        Format::Yaml => serde_saphyr::to_string(&value).ok().map(|yaml| format!("---\n{}", yaml.trim_end())),
+    });
     note(&structured.unwrap_or_else(|| failure.to_string()));
 }
 
@@ -105,11 +122,11 @@ pub(crate) fn print_failure(format: Format, failure: &Failure) {
 ///
 /// # Errors
 /// Fails if the item cannot be serialized or stdout cannot be written.
-pub(crate) fn print_item(format: Format, value: &impl Show) -> Result<(), Failure> {
+pub(crate) fn print_item(format: Format, value: &(impl Show + ToValue)) -> Result<(), Failure> {
     match format {
-        Format::Json => print_line(&serde_json::to_string(value).map_err(|error| serialization_error(&error))?),
+        Format::Json => print_line(&value.to_value().map_err(|error| serialization_error(&error))?.to_string()),
         Format::Table => print_line(&value.text()),
-        Format::Yaml => print_line("---").and_then(|()| print(format, value)),
+        Format::Yaml => print_line("---").and_then(|()| print(format, &|| value.to_value(), &String::new)),
     }
 }
 
@@ -219,7 +236,7 @@ mod tests {
             names: Vec<String>,
         }
         let value = Example { next_rotation_time: None, names: vec!["a: b".to_owned()] };
-        let yaml = serde_saphyr::to_string(&value).expect("yaml");
+        let yaml = serde_saphyr::to_string(&value.to_value().expect("JSON")).expect("yaml");
         assert!(yaml.contains("next_rotation_time: null") && yaml.contains("names:"), "{yaml}");
     }
 

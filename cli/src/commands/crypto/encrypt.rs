@@ -141,7 +141,7 @@ impl IoArgs {
     }
 
     /// Prints the result. If the raw data went to stdout, prints the summary to stderr instead.
-    pub(crate) fn print_result(&self, context: &Context, view: impl Show) -> Result<(), Failure> {
+    pub(crate) fn print_result(&self, context: &Context, view: impl Show + Serialize) -> Result<(), Failure> {
         if self.output.is_none() && context.format() == Format::Table {
             note(&view.text());
             return Ok(());
@@ -169,8 +169,7 @@ pub(crate) fn read_failure(path: Option<&Path>, error: &std::io::Error) -> Failu
 
 /// Opens a file for reading with a large buffer, and returns it with its size.
 pub(crate) async fn open_file(path: &Path) -> Result<(tokio::fs::File, u64), Failure> {
-    let failed =
-        |error: std::io::Error| Failure::new(Exit::Failed, format!("cannot read `{}`: {error}", path.display()));
+    let failed = |error: std::io::Error| Failure::from_file_error("read", path, &error);
     let mut file = tokio::fs::File::open(path).await.map_err(failed)?;
     file.set_max_buf_size(1_024 * 1_024);
     let metadata = file.metadata().await.map_err(failed)?;

@@ -1,0 +1,121 @@
+//! Converts API messages to JSON with the proto3 JSON mapping, as the HTTP API does.
+//!
+//! Two of the mapping's options differ from the HTTP API's responses, so that messages match `--filter`, manifests and
+//! the other commands' output: fields have their `.proto` names, and 64-bit integers are numbers. The API accepts both.
+
+use std::sync::LazyLock;
+
+use chancery_client::proto;
+use prost_reflect::{DescriptorPool, DynamicMessage, SerializeOptions};
+use serde::ser::Error as _;
+use serde::{Serialize as _, Serializer};
+use serde_json::{Error, Value};
+
+/// An API message that commands print in full, or a list of such messages.
+pub(crate) trait ApiJson {
+    /// Returns the JSON form. Empty scalar and repeated fields are included, and unset messages are omitted.
+    fn to_json(&self) -> Result<Value, Error>;
+}
+
+impl<M: ApiJson> ApiJson for Vec<M> {
+    fn to_json(&self) -> Result<Value, Error> {
+        self.iter().map(M::to_json).collect()
+    }
+}
+
+impl<M: ApiJson> ApiJson for Option<M> {
+    fn to_json(&self) -> Result<Value, Error> {
+        self.as_ref().map_or(Ok(Value::Null), M::to_json)
+    }
+}
+
+macro_rules! printable_messages {
+    ($($package:ident: $($message:ident),+;)+) => {
+        $($(impl ApiJson for proto::$package::v1::$message {
+            fn to_json(&self) -> Result<Value, Error> {
+                let name = concat!("chancery.", stringify!($package), ".v1.", stringify!($message));
+                convert(name, &prost::Message::encode_to_vec(self))
+            }
+        })+)+
+
+        #[cfg(test)]
+        const PRINTABLE: &[(&str, &[&str])] = &[$((stringify!($package), &[$(stringify!($message)),+])),+];
+    };
+}
+
+// A message that contains a secret needs a view instead. A test checks this list.
+printable_messages! {
+    access: AccessToken, Group, Policy, ScimUser, SignalRecord;
+    ca: AcmeAccount, AcmeKey, Entry, PkiProfile, Revocation;
+    cluster: Binding, ClockJump, ClusterLimits, JoinToken, Namespace, Operator, PendingClockJump, WhoAmIResponse;
+    compliance: Exception;
+    kms: Alias, Hold, Key, KeyVersion, RotationForecast, Subject;
+    security: Canary, Finding, IndicatorList, Response, Rule, Window;
+}
+
+/// Serializes a message inside a view: `#[serde(serialize_with = "api_json::serialize")]`.
+pub(crate) fn serialize<S: Serializer>(message: &dyn ApiJson, serializer: S) -> Result<S::Ok, S::Error> {
+    message.to_json().map_err(S::Error::custom)?.serialize(serializer)
+}
+
+/// Returns the API's descriptors, or `None` if the embedded set cannot be decoded.
+pub(crate) fn descriptors() -> Option<&'static DescriptorPool> {
+    static POOL: LazyLock<Option<DescriptorPool>> =
+        LazyLock::new(|| DescriptorPool::decode(proto::FILE_DESCRIPTOR_SET).ok());
+    POOL.as_ref()
+}
+
+fn convert(name: &str, encoded: &[u8]) -> Result<Value, Error> {
+    let descriptor = descriptors().and_then(|pool| pool.get_message_by_name(name));
+    let descriptor = descriptor.ok_or_else(|| Error::custom(format!("unknown message type `{name}`")))?;
+    let options =
+        SerializeOptions::new().skip_default_fields(false).use_proto_field_name(true).stringify_64_bit_integers(false);
+    let message = DynamicMessage::decode(descriptor, encoded).map_err(Error::custom)?;
+    message.serialize_with_options(serde_json::value::Serializer, &options)
+}
+
+#[cfg(test)]
+mod tests {
+    use prost_reflect::MessageDescriptor;
+    use serde_json::json;
+
+    use super::*;
+
+    fn descriptor(name: &str) -> MessageDescriptor {
+        descriptors().expect("descriptors").get_message_by_name(name).expect(name)
+    }
+
+    fn has_secret(message: &MessageDescriptor) -> bool {
+        message.fields().any(|field| {
+            let is_secret = field.options().get_field_by_name("debug_redact").and_then(|value| value.as_bool());
+            is_secret == Some(true) || field.kind().as_message().is_some_and(has_secret)
+        })
+    }
+
+    #[test]
+    fn printable_messages_have_no_secret_fields() {
+        assert!(has_secret(&descriptor("chancery.cluster.v1.CreateJoinTokenResponse")));
+        for (package, messages) in PRINTABLE {
+            for message in *messages {
+                assert!(!has_secret(&descriptor(&format!("chancery.{package}.v1.{message}"))), "{message}");
+            }
+        }
+    }
+
+    #[test]
+    fn list_is_an_array_with_the_field_names_of_filters() {
+        let create_time = Some(prost_types::Timestamp { seconds: 60, nanos: 500_000_000 });
+        let revocation = proto::ca::v1::Revocation { sequence: 7, create_time, ..Default::default() };
+        let expected = json!([{
+            "spiffe_id": "",
+            "serial": "",
+            "quarantined": false,
+            "create_time": "1970-01-01T00:01:00.500Z",
+            "principal": "",
+            "reason": "",
+            "sequence": 7,
+            "parent": "",
+        }]);
+        assert_eq!(vec![revocation].to_json().expect("JSON"), expected);
+    }
+}

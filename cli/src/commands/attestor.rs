@@ -10,15 +10,14 @@ use chancery_client::proto::ca::v1::{
 };
 use clap::{ArgGroup, Args, Subcommand};
 use serde::Serialize;
-use serde_json::json;
-use types::{AttestorName, NamespaceName, Reason, SpkiHash};
+use types::{AttestorName, NamespaceName, Reason};
 
 use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
 use crate::input::values::short_name;
-use crate::output::fields::{fetch_status, rfc3339};
+use crate::output::fields::{cluster_key_hash, enum_name, fetch_status, rfc3339};
 use crate::output::{List, Row, Table, note};
 
 /// Subcommands of `attestor`.
@@ -109,8 +108,7 @@ impl From<TokenIssuer> for IssuerView {
 
 impl From<Attestor> for AttestorView {
     fn from(wire: Attestor) -> Self {
-        let status =
-            wire.status().as_str_name().trim_start_matches("ATTESTOR_STATUS_").to_lowercase().replace('_', "-");
+        let status = enum_name(wire.status().as_str_name(), "ATTESTOR_STATUS_");
         let (issuer, kubernetes, roots) = match wire.trust_source {
             Some(TrustSource::Issuer(source)) => (Some(IssuerView::from(source)), None, 0),
             Some(TrustSource::Kubernetes(KubernetesTokens { audience })) => {
@@ -178,7 +176,7 @@ pub(crate) async fn run(command: AttestorCommand, context: &Context) -> Result<(
             };
             let deleted = agents.delete_attestor(request).await.map_err(Failure::from);
             deleted.map_err(|failure| failure.hint_for(Reason::NotFound, "chancery attestor list"))?;
-            context.print_as(&json!({ "name": name }), &format!("deleted {name}"))
+            context.print_removed(&name, &format!("deleted {name}"))
         }
     }
 }
@@ -213,7 +211,7 @@ async fn set(args: SetArgs, context: &Context) -> Result<(), Failure> {
         "on each machine, run: chancery agent run --attestor {} --cluster {} --cluster-key {} --addr {} {evidence_flags}",
         args.attestor,
         trust.statement().cluster_id,
-        SpkiHash(crypto::hash::sha256(&trust.wire().cluster_spki)),
+        cluster_key_hash(&trust),
         addresses.join(",")
     ));
     Ok(())

@@ -16,7 +16,7 @@ use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
-use crate::output::fields::{fetch_status, or_dash, rfc3339, table_time};
+use crate::output::fields::{enum_name, fetch_status, or_dash, rfc3339, table_time};
 use crate::output::{List, Row, Table, note};
 
 /// Subcommands of `federation`.
@@ -85,8 +85,7 @@ impl From<Relationship> for RelationshipView {
             EndpointProfile::HttpsWeb => "https_web",
             EndpointProfile::HttpsSpiffe => "https_spiffe",
         };
-        let status = wire.status().as_str_name().trim_start_matches("RELATIONSHIP_STATUS_");
-        let status = status.to_lowercase().replace('_', "-");
+        let status = enum_name(wire.status().as_str_name(), "RELATIONSHIP_STATUS_");
         Self {
             endpoint_profile,
             status,

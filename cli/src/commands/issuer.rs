@@ -9,7 +9,7 @@ use chancery_client::proto::access::v1::{
 use chancery_client::{Client, Error};
 use clap::{Args, Subcommand};
 use serde::Serialize;
-use types::{IssuerName, Millis, Reason, SpkiHash};
+use types::{IssuerName, Millis, Reason};
 
 use super::token::print_created;
 use crate::context::Context;
@@ -18,7 +18,9 @@ use crate::failure::Failure;
 use crate::input::jwks_file;
 use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
 use crate::input::values::{parse_cluster_scoped_name, parse_duration, short_name, to_wire_duration};
-use crate::output::fields::{fetch_status, format_fields, json_duration, or_dash, rfc3339, table_duration};
+use crate::output::fields::{
+    cluster_key_hash, enum_name, fetch_status, format_fields, json_duration, or_dash, rfc3339, table_duration,
+};
 use crate::output::{List, Row, Show, Table};
 
 const LIST_HINT: &str = "chancery issuer list";
@@ -153,7 +155,7 @@ struct DescribeView {
 
 impl From<Issuer> for IssuerView {
     fn from(wire: Issuer) -> Self {
-        let status = wire.status().as_str_name().trim_start_matches("ISSUER_STATUS_").to_lowercase().replace('_', "-");
+        let status = enum_name(wire.status().as_str_name(), "ISSUER_STATUS_");
         Self {
             name: wire.name,
             url: wire.url,
@@ -349,7 +351,7 @@ async fn describe(client: &Client, name: &str) -> Result<DescribeView, Failure> 
     Ok(DescribeView {
         issuer,
         audience: trust.statement().cluster_id.audience(),
-        cluster_key_hash: SpkiHash(crypto::hash::sha256(&trust.wire().cluster_spki)).to_hex(),
+        cluster_key_hash: cluster_key_hash(&trust).to_hex(),
         addresses,
         scim_url: format!("https://{host}/scim/v2/{id}"),
         events_url: format!("https://{host}/ssf/{id}/events"),

@@ -141,8 +141,7 @@ pub(crate) fn run(command: JournalCommand, context: &Context) -> Result<(), Fail
 }
 
 fn verify(file: &Path, pinned: Option<SpkiHash>) -> Result<JournalView, Failure> {
-    let bytes = read_journal(file)
-        .map_err(|error| Failure::new(Exit::Failed, format!("cannot read `{}`: {error}", file.display())))?;
+    let bytes = read_journal(file).map_err(|error| Failure::from_file_error("read", file, &error))?;
     let journal = verify_journal(&bytes, pinned).map_err(|error| {
         let exit = if matches!(error, JournalError::WrongClusterKey { .. } | JournalError::KeyReplaced(_)) {
             Exit::Untrusted

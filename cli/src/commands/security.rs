@@ -43,7 +43,7 @@ pub(crate) async fn run(command: SecurityCommand, context: &Context) -> Result<(
             context.print_as(&status_json(&status), &status_text(&status))
         }
         SecurityCommand::Graph(GraphArgs { limit }) => {
-            let parent = context.explicit_namespace().map(|name| format!("namespaces/{name}")).unwrap_or_default();
+            let parent = context.explicit_parent();
             let graph =
                 client.security().service_graph(wire::GetServiceGraphRequest { parent, max_edges: limit }).await?;
             let shown = graph.edges.len() as u64;

@@ -45,8 +45,7 @@ impl EncryptionContextArgs {
 }
 
 fn read_aad_file(path: &std::path::Path) -> Result<Vec<u8>, Failure> {
-    let aad = std::fs::read(path)
-        .map_err(|error| Failure::new(Exit::Failed, format!("cannot read `{}`: {error}", path.display())))?;
+    let aad = std::fs::read(path).map_err(|error| Failure::from_file_error("read", path, &error))?;
     if aad.len() > AAD_BYTES_MAX {
         let message = format!(
             "`{}` exceeds the limit of {AAD_BYTES_MAX} bytes for additional authenticated data",

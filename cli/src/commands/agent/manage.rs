@@ -2,7 +2,6 @@
 
 use chancery_client::proto::ca::v1::{DeleteAgentRequest, ListAgentsRequest, RevokeAgentRequest};
 use clap::Subcommand;
-use serde_json::json;
 use types::Reason;
 
 use crate::commands::agent::views::AgentView;
@@ -51,7 +50,7 @@ pub(crate) async fn run(command: ManageCommand, context: &Context) -> Result<(),
             };
             let deleted = agents.delete(request).await.map_err(Failure::from);
             deleted.map_err(|failure| failure.hint_for(Reason::NotFound, "chancery agent list"))?;
-            context.print_as(&json!({ "name": name }), &format!("evicted {name}"))
+            context.print_removed(&name, &format!("evicted {name}"))
         }
         ManageCommand::Ban { agent } => {
             let request = RevokeAgentRequest {

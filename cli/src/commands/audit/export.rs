@@ -12,7 +12,7 @@ use chancery_client::Client;
 use serde::Serialize;
 
 use super::report::serialize_gaps;
-use super::signed::{Heads, file_failure, read_leaves, skip_gaps};
+use super::signed::{Heads, read_leaves, skip_gaps};
 use super::{CATCH_UP_POLL_INTERVAL, offline, warn_unreachable};
 use crate::context::Context;
 use crate::context::all_nodes::Nodes;
@@ -55,7 +55,7 @@ pub(super) async fn run(out: &Path, client: &Client, context: &Context) -> Resul
     let target = resolve_target(out)?;
     let parent = target.parent().unwrap_or(&target);
     let staging = tempfile::Builder::new().prefix(".chancery-export-").tempdir_in(parent);
-    let staging = staging.map_err(|error| file_failure("create a directory in", parent, &error))?;
+    let staging = staging.map_err(|error| Failure::from_file_error("create a directory in", parent, &error))?;
     let reached = Nodes::connect(client, context).await.reached;
     let mut nodes: Vec<Client> = reached.into_iter().filter(|node| !node.sealed).map(|node| node.client).collect();
     if nodes.is_empty() {
@@ -78,7 +78,7 @@ pub(super) async fn run(out: &Path, client: &Client, context: &Context) -> Resul
         let message = format!("the downloaded records failed verification: {problem}");
         return Err(Failure::new(Exit::Unverified, message).hint("chancery audit verify"));
     }
-    publish(staging.path(), &target).map_err(|error| file_failure("create", out, &error))?;
+    publish(staging.path(), &target).map_err(|error| Failure::from_file_error("create", out, &error))?;
     warn_unreachable(&heads);
     context.print(&ExportView {
         dir: out.display().to_string(),
@@ -140,7 +140,9 @@ impl LogWriter {
 
     fn discard(self) -> Result<(), Failure> {
         match fs::remove_dir_all(&self.dir) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(file_failure("remove", &self.dir, &error)),
+            Err(error) if error.kind() != io::ErrorKind::NotFound => {
+                Err(Failure::from_file_error("remove", &self.dir, &error))
+            }
             _ => Ok(()),
         }
     }
@@ -157,7 +159,7 @@ pub(crate) fn resolve_target(out: &Path) -> Result<PathBuf, Failure> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => std::path::absolute(out),
         Err(error) => Err(error),
     };
-    path.map_err(|error| file_failure("write to", out, &error))
+    path.map_err(|error| Failure::from_file_error("write to", out, &error))
 }
 
 /// Syncs a finished directory and renames it to `target`.
@@ -261,5 +263,5 @@ async fn read_from_any(
 
 fn write(path: &Path, bytes: &[u8]) -> Result<(), Failure> {
     let created = path.parent().map_or(Ok(()), fs::create_dir_all);
-    created.and_then(|()| fs::write(path, bytes)).map_err(|error| file_failure("write", path, &error))
+    created.and_then(|()| fs::write(path, bytes)).map_err(|error| Failure::from_file_error("write", path, &error))
 }

@@ -10,7 +10,7 @@ use clap::Args;
 use serde::Serialize;
 
 use super::RecordView;
-use super::signed::{Heads, file_failure, open_checkpoint, open_manifest, read_note, skip_gaps};
+use super::signed::{Heads, open_checkpoint, open_manifest, read_note, skip_gaps};
 use crate::context::Context;
 use crate::context::all_nodes::Nodes;
 use crate::exit::Exit;
@@ -111,7 +111,7 @@ async fn prove_inclusion(record_id: RecordId, client: &Client, context: &Context
 }
 
 async fn prove_consistency(path: &Path, client: &Client, context: &Context) -> Result<(), Failure> {
-    let old_checkpoint = read_note(path).map_err(|error| file_failure("read", path, &error))?;
+    let old_checkpoint = read_note(path).map_err(|error| Failure::from_file_error("read", path, &error))?;
     let (heads, file) = (Heads::fetch(client).await?, path.display());
     if open_manifest(&old_checkpoint, &heads.key).is_ok() {
         let hint = "use `chancery audit verify --checkpoint`, or save one log with `chancery audit checkpoint --log`";

@@ -78,7 +78,7 @@ pub(super) fn open_checkpoint(note: &str, key: &NoteVerifier) -> Result<Head, St
 /// Reads and verifies a file that `audit checkpoint` wrote, with or without `--log`. Omits empty logs, with which any
 /// data is consistent.
 pub(super) fn read_saved(path: &Path, key: &NoteVerifier, earlier: &[NoteVerifier]) -> Result<Vec<SavedHead>, Failure> {
-    let note = read_note(path).map_err(|error| file_failure("read", path, &error))?;
+    let note = read_note(path).map_err(|error| Failure::from_file_error("read", path, &error))?;
     let key = find_signer(&note, key, earlier);
     let heads = open_manifest(&note, key).map(|manifest| manifest.heads);
     let heads = heads.or_else(|_| open_checkpoint(&note, key).map(|head| vec![head]));
@@ -116,11 +116,6 @@ pub(super) fn read_file(path: &Path, max_bytes: u64) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     File::open(path)?.take(max_bytes).read_to_end(&mut bytes)?;
     Ok(bytes)
-}
-
-/// Returns the failure for an I/O error, such as "cannot read `path`: ...".
-pub(crate) fn file_failure(verb: &str, path: &Path, error: &io::Error) -> Failure {
-    Failure::new(Exit::Failed, format!("cannot {verb} `{}`: {error}", path.display()))
 }
 
 /// Returns the first index of `log`, at or after `index`, that is in none of the gaps.

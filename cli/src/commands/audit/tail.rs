@@ -9,7 +9,6 @@ use clap::Args;
 
 use super::record_view::{RecordView, note_gap, note_unreachable};
 use super::search::FilterArgs;
-use super::signed::file_failure;
 use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
@@ -121,7 +120,7 @@ impl Position {
             // Fail before printing records whose position could not be saved.
             let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
             rustix::fs::access(dir, rustix::fs::Access::WRITE_OK)
-                .map_err(|errno| file_failure("write", path, &std::io::Error::from(errno)))?;
+                .map_err(|errno| Failure::from_file_error("write", path, &std::io::Error::from(errno)))?;
             match private_file::read(path) {
                 Ok(bytes) => cursor.push_str(String::from_utf8_lossy(&bytes).trim()),
                 Err(error) if error.is_missing() => {}

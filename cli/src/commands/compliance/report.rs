@@ -12,7 +12,6 @@ use clap::Args;
 
 use super::verify::{ReportView, verify_dir};
 use crate::commands::audit::export::{publish, resolve_target};
-use crate::commands::audit::signed::file_failure;
 use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
@@ -35,11 +34,11 @@ pub(super) async fn run(args: ReportArgs, context: &Context) -> Result<(), Failu
     let target = resolve_target(&out)?;
     let parent = target.parent().unwrap_or(&target);
     let staging = tempfile::Builder::new().prefix(".chancery-report-").tempdir_in(parent);
-    let staging = staging.map_err(|error| file_failure("create a directory in", parent, &error))?;
+    let staging = staging.map_err(|error| Failure::from_file_error("create a directory in", parent, &error))?;
     let client = context.client().await?;
     let key = download(&client, framework.unwrap_or_default(), staging.path()).await?;
     let manifest = verify_dir(staging.path(), &key)?;
-    publish(staging.path(), &target).map_err(|error| file_failure("create", &out, &error))?;
+    publish(staging.path(), &target).map_err(|error| Failure::from_file_error("create", &out, &error))?;
     context.print(&ReportView::new("wrote", &out, &manifest, &key))
 }
 
@@ -67,7 +66,7 @@ fn append(dir: &Path, name: &str, data: &[u8]) -> Result<(), Failure> {
     }
     let path = dir.join(name);
     let file = OpenOptions::new().create(true).append(true).open(&path);
-    file.and_then(|mut file| file.write_all(data)).map_err(|error| file_failure("write", &path, &error))
+    file.and_then(|mut file| file.write_all(data)).map_err(|error| Failure::from_file_error("write", &path, &error))
 }
 
 #[cfg(test)]

@@ -11,7 +11,7 @@ use ::crypto::hash::Sha256;
 use clap::Args;
 use serde::Serialize;
 
-use crate::commands::audit::signed::{file_failure, read_key, read_note};
+use crate::commands::audit::signed::{read_key, read_note};
 use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
@@ -78,7 +78,7 @@ pub(super) fn run(args: &VerifyArgs, context: &Context) -> Result<(), Failure> {
 pub(super) fn verify_dir(dir: &Path, key: &NoteVerifier) -> Result<Manifest, Failure> {
     let unverified =
         |reason: String| Failure::new(Exit::Unverified, format!("the report failed verification: {reason}"));
-    let unreadable = |error: io::Error| file_failure("read", dir, &error);
+    let unreadable = |error: io::Error| Failure::from_file_error("read", dir, &error);
     let mut missing: BTreeSet<&str> = FILE_NAMES.into_iter().chain([MANIFEST_NAME]).collect();
     for entry in fs::read_dir(dir).map_err(unreadable)? {
         let entry = entry.map_err(unreadable)?;
@@ -95,11 +95,11 @@ pub(super) fn verify_dir(dir: &Path, key: &NoteVerifier) -> Result<Manifest, Fai
         return Err(unverified(format!("`{name}` is missing")));
     }
     let path = dir.join(MANIFEST_NAME);
-    let note = read_note(&path).map_err(|error| file_failure("read", &path, &error))?;
+    let note = read_note(&path).map_err(|error| Failure::from_file_error("read", &path, &error))?;
     let manifest = open_manifest(&note, key).map_err(|reason| unverified(format!("`{MANIFEST_NAME}`: {reason}")))?;
     for (name, digest) in manifest.files() {
         let path = dir.join(name);
-        if hash_file(&path).map_err(|error| file_failure("read", &path, &error))? != digest {
+        if hash_file(&path).map_err(|error| Failure::from_file_error("read", &path, &error))? != digest {
             return Err(unverified(format!("`{name}` was changed after it was signed")));
         }
     }

@@ -214,8 +214,7 @@ impl SignatureArgs {
 /// Reads `file` if it is given, and otherwise decodes `base64`. `option` is the flag name used in error messages.
 pub(crate) fn read_file_or_base64(file: Option<&Path>, base64: Option<&str>, option: &str) -> Result<Vec<u8>, Failure> {
     match (file, base64) {
-        (Some(path), _) => std::fs::read(path)
-            .map_err(|error| Failure::new(Exit::Failed, format!("cannot read `{}`: {error}", path.display()))),
+        (Some(path), _) => std::fs::read(path).map_err(|error| Failure::from_file_error("read", path, &error)),
         (None, text) => STANDARD
             .decode(text.unwrap_or_default().trim())
             .map_err(|_| Failure::new(Exit::Invalid, format!("`{option}` is not valid base64"))),

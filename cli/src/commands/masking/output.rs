@@ -6,7 +6,6 @@ use std::path::{Path, PathBuf};
 use tempfile::{NamedTempFile, SpooledTempFile};
 use tokio::io::AsyncWriteExt as _;
 
-use crate::commands::audit::signed::file_failure;
 use crate::exit::Exit;
 use crate::failure::Failure;
 
@@ -27,15 +26,15 @@ impl Output {
     /// Prepares to write to `path`, or to stdout if it is `None`.
     pub(super) fn create(path: Option<&Path>) -> Result<Self, Failure> {
         let Some(path) = path else { return Ok(Self::Stdout(SpooledTempFile::new(MEMORY_BYTES_MAX))) };
-        let temporary =
-            NamedTempFile::new_in(directory_of(path)).map_err(|error| file_failure("write", path, &error))?;
+        let temporary = NamedTempFile::new_in(directory_of(path))
+            .map_err(|error| Failure::from_file_error("write", path, &error))?;
         Ok(Self::File { temporary, path: path.to_owned() })
     }
 
     pub(super) fn write(&mut self, bytes: &[u8]) -> Result<(), Failure> {
         match self {
             Self::File { temporary, path } => {
-                temporary.write_all(bytes).map_err(|error| file_failure("write", path, &error))
+                temporary.write_all(bytes).map_err(|error| Failure::from_file_error("write", path, &error))
             }
             Self::Stdout(spool) => spool.write_all(bytes).map_err(|error| spool_failure(&error)),
         }
@@ -45,7 +44,7 @@ impl Output {
     pub(super) async fn finish(self) -> Result<(), Failure> {
         match self {
             Self::File { temporary, path } => {
-                persist(temporary, &path).map_err(|error| file_failure("write", &path, &error))
+                persist(temporary, &path).map_err(|error| Failure::from_file_error("write", &path, &error))
             }
             Self::Stdout(spool) => copy_to_stdout(spool).await,
         }

@@ -6,7 +6,6 @@ use clap::Args;
 use serde::Serialize;
 
 use crate::context::Context;
-use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::output::{Show, printable};
 
@@ -35,8 +34,7 @@ impl Report {
     /// Prints the report and writes the JUnit file. Returns `failure` if a check failed.
     pub(super) fn finish(&self, args: &JunitArgs, failure: Failure, context: &Context) -> Result<(), Failure> {
         if let Some(path) = &args.junit {
-            std::fs::write(path, self.junit())
-                .map_err(|error| Failure::new(Exit::Failed, format!("cannot write `{}`: {error}", path.display())))?;
+            std::fs::write(path, self.junit()).map_err(|error| Failure::from_file_error("write", path, &error))?;
         }
         context.print(self)?;
         if self.failed() == 0 { Ok(()) } else { Err(failure) }

@@ -5,6 +5,7 @@ use chancery_client::proto::cluster::v1::{
 };
 use clap::{Args, Subcommand};
 use serde::Serialize;
+use serde_json::json;
 use types::{NodeId, Reason};
 
 use crate::context::Context;
@@ -36,17 +37,6 @@ pub(crate) struct ApproveArgs {
 }
 
 #[derive(Serialize)]
-struct PeerUnsealView {
-    enabled: bool,
-}
-
-impl Show for PeerUnsealView {
-    fn text(&self) -> String {
-        format!("peer unseal: {}", if self.enabled { "on" } else { "off" })
-    }
-}
-
-#[derive(Serialize)]
 struct ApprovedView {
     node: NodeName,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -63,18 +53,6 @@ impl Show for ApprovedView {
     }
 }
 
-#[derive(Serialize)]
-struct CanceledView {
-    node: NodeName,
-    approved: bool,
-}
-
-impl Show for CanceledView {
-    fn text(&self) -> String {
-        format!("{} has no unseal approval and must be unsealed manually", self.node)
-    }
-}
-
 /// Runs a `seal peer-unseal` subcommand.
 pub(crate) async fn peer_unseal(command: PeerUnsealCommand, context: &Context) -> Result<(), Failure> {
     let client = context.client().await?;
@@ -88,7 +66,7 @@ pub(crate) async fn peer_unseal(command: PeerUnsealCommand, context: &Context) -
         PeerUnsealCommand::On => set(true).await?,
         PeerUnsealCommand::Off => set(false).await?,
     };
-    context.print(&PeerUnsealView { enabled })
+    context.print_as(&json!({ "enabled": enabled }), if enabled { "peer unseal: on" } else { "peer unseal: off" })
 }
 
 /// Runs `seal approve`.
@@ -112,5 +90,7 @@ async fn cancel(node: u64, context: &Context) -> Result<(), Failure> {
     let request =
         CancelUnsealGrantRequest { node, validate_only: context.dry_run(), ..CancelUnsealGrantRequest::default() };
     context.client().await?.seal().cancel_unseal_grant(request).await?;
-    context.print(&CanceledView { node: NodeName(node), approved: false })
+    let node = NodeName(node);
+    let text = format!("{node} has no unseal approval and must be unsealed manually");
+    context.print_as(&json!({ "node": node, "approved": false }), &text)
 }

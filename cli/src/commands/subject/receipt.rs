@@ -7,7 +7,7 @@ use clap::Args;
 use serde_json::{Value, json};
 use types::Time;
 
-use crate::commands::audit::signed::{file_failure, read_key, read_note};
+use crate::commands::audit::signed::{read_key, read_note};
 use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
@@ -28,7 +28,7 @@ pub(crate) struct VerifyArgs {
 /// Runs `subject verify`.
 pub(super) fn verify(args: &VerifyArgs, context: &Context) -> Result<(), Failure> {
     let key = read_key(&args.key)?;
-    let note = read_note(&args.receipt).map_err(|error| file_failure("read", &args.receipt, &error))?;
+    let note = read_note(&args.receipt).map_err(|error| Failure::from_file_error("read", &args.receipt, &error))?;
     let unverified =
         |reason: &str| Failure::new(Exit::Unverified, format!("cannot verify `{}`: {reason}", args.receipt.display()));
     let receipt = Receipt::open(&note, &key).map_err(|error| unverified(&error.to_string()))?;

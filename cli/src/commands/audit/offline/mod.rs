@@ -14,9 +14,7 @@ use audit::{Chunk, Frontier, GapCause, Head, LogName};
 
 use super::log_check::{LogCheck, Source, expected_logs};
 use super::report::Report;
-use super::signed::{
-    SavedHead, file_failure, find_signer, open_checkpoint, open_manifest, read_file, read_note, skip_gaps,
-};
+use super::signed::{SavedHead, find_signer, open_checkpoint, open_manifest, read_file, read_note, skip_gaps};
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::output::printable;
@@ -108,7 +106,7 @@ fn find_cluster_dir(dir: &Path, key: &NoteVerifier) -> Result<PathBuf, Failure> 
 
 /// Returns the sorted names in a directory.
 fn list(dir: &Path) -> Result<Vec<String>, Failure> {
-    let failure = |error: io::Error| file_failure("read", dir, &error);
+    let failure = |error: io::Error| Failure::from_file_error("read", dir, &error);
     let mut names = Vec::new();
     for entry in std::fs::read_dir(dir).map_err(failure)? {
         names.push(entry.map_err(failure)?.file_name().to_string_lossy().into_owned());

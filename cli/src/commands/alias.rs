@@ -4,16 +4,14 @@ use chancery_client::proto::kms::v1::{
     Alias, CreateAliasRequest, DeleteAliasRequest, GetAliasRequest, ListAliasesRequest, UpdateAliasRequest,
 };
 use clap::{Args, Subcommand};
-use prost_types::Timestamp;
-use serde::Serialize;
 use types::{AliasName, Reason};
 
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
 use crate::input::values::{key_display_name, short_name};
-use crate::output::fields::{format_fields, rfc3339, table_time};
-use crate::output::{Format, List, Row, Show, Table, print_line};
+use crate::output::fields::{format_fields, table_time};
+use crate::output::{Row, Show, Table};
 
 /// Subcommands of `alias`.
 #[derive(Subcommand, Debug)]
@@ -61,40 +59,26 @@ pub(crate) struct AliasNameArgs {
     name: String,
 }
 
-/// Output form of an `Alias`.
-#[derive(Serialize, Debug)]
-struct AliasView {
-    name: String,
-    key: String,
-    create_time: Option<String>,
-    etag: String,
-    #[serde(skip)]
-    created: Option<Timestamp>,
-}
-
-impl From<Alias> for AliasView {
-    fn from(wire: Alias) -> Self {
-        let Alias { name, key, create_time, etag } = wire;
-        Self { name, key, create_time: rfc3339(create_time.as_ref()), etag, created: create_time }
-    }
-}
-
-impl Row for AliasView {
+impl Row for Alias {
     fn table() -> Table {
         Table::new(["ALIAS", "KEY", "CREATED"])
     }
 
     fn add_to(&self, table: &mut Table) {
-        table.row([key_display_name(&self.name), short_name(&self.key).to_owned(), table_time(self.created.as_ref())]);
+        table.row([
+            key_display_name(&self.name),
+            short_name(&self.key).to_owned(),
+            table_time(self.create_time.as_ref()),
+        ]);
     }
 }
 
-impl Show for AliasView {
+impl Show for Alias {
     fn text(&self) -> String {
         format_fields(&[
             ("name", self.name.clone()),
             ("key", self.key.clone()),
-            ("created", table_time(self.created.as_ref())),
+            ("created", table_time(self.create_time.as_ref())),
             ("etag", self.etag.clone()),
         ])
     }
@@ -151,12 +135,12 @@ async fn list(args: FilterArgs, context: &Context) -> Result<(), Failure> {
         };
         keys.list_aliases(request).await.map(|page| (page.aliases, page.next_page_token))
     };
-    context.print(&List(fetch_all_pages(fetch).await?.into_iter().map(AliasView::from).collect()))
+    context.print_messages(fetch_all_pages(fetch).await?)
 }
 
 async fn describe(name: &str, context: &Context) -> Result<(), Failure> {
     let request = GetAliasRequest { name: context.alias_name(name)? };
-    context.print(&AliasView::from(context.client().await?.keys().get_alias(request).await?))
+    context.print_message(&context.client().await?.keys().get_alias(request).await?)
 }
 
 async fn delete(name: &str, context: &Context) -> Result<(), Failure> {
@@ -174,10 +158,6 @@ async fn delete(name: &str, context: &Context) -> Result<(), Failure> {
 }
 
 fn print_result(context: &Context, action: &str, alias: Alias) -> Result<(), Failure> {
-    match context.format() {
-        Format::Table => {
-            print_line(&format!("{action} {} → {}", key_display_name(&alias.name), short_name(&alias.key)))
-        }
-        _ => context.print(&AliasView::from(alias)),
-    }
+    context
+        .print_message_as(&alias, &format!("{action} {} → {}", key_display_name(&alias.name), short_name(&alias.key)))
 }

@@ -5,7 +5,7 @@ use std::sync::LazyLock;
 use chancery_client::proto::kms::v1 as kms;
 use clap::builder::PossibleValuesParser;
 
-/// Returns the algorithm's name as it appears in JSON, such as `AES_256_GCM`.
+/// Returns the algorithm's name without the enum's prefix, such as `AES_256_GCM`.
 pub(crate) fn algorithm_name(algorithm: kms::Algorithm) -> String {
     algorithm.as_str_name().trim_start_matches("ALGORITHM_").to_owned()
 }

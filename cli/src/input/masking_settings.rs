@@ -1,25 +1,22 @@
-//! The masking settings of a key, as flags of `key create`, fields of a manifest and output of `key describe`.
+//! The masking settings of a key, as flags of `key create`, fields of a manifest and rows of `key describe`.
 
 use chancery_client::proto::kms::v1::{MaskingSettings, MaskingTemplate};
 use clap::{Args, ValueEnum};
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 
 /// Masking settings. The cluster checks them against the algorithm and applies the defaults.
-#[derive(Args, Serialize, Deserialize, Clone, PartialEq, Eq, Debug, Default)]
+#[derive(Args, Deserialize, Clone, PartialEq, Eq, Debug, Default)]
 #[serde(deny_unknown_fields, default)]
 pub(crate) struct MaskingSettingsArgs {
     /// With ff1-aes-256: the format of the values; cannot be changed later. FF1 is not authenticated, so unmasking with
     /// the wrong version gives a plausible wrong value
     #[arg(long, value_enum)]
-    #[serde(skip_serializing_if = "Option::is_none")]
     template: Option<Template>,
     /// With --template custom: every character that is encrypted, for example 0123456789abcdef
     #[arg(long, value_name = "CHARACTERS", allow_hyphen_values = true, required_if_eq("template", "custom"))]
-    #[serde(skip_serializing_if = "Option::is_none")]
     alphabet: Option<String>,
     /// With --template custom: the characters that stay in place
     #[arg(long, value_name = "CHARACTERS", allow_hyphen_values = true, requires = "alphabet")]
-    #[serde(skip_serializing_if = "Option::is_none")]
     separators: Option<String>,
     /// With ff1-aes-256 or aes-256-siv: leading characters that a partial view shows; cannot be changed later
     /// [default: 0]
@@ -31,7 +28,7 @@ pub(crate) struct MaskingSettingsArgs {
     reveal_last: Option<u32>,
 }
 
-#[derive(ValueEnum, Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(ValueEnum, Deserialize, Clone, Copy, PartialEq, Eq, Debug)]
 #[serde(rename_all = "kebab-case")]
 enum Template {
     /// 12 to 19 digits that pass the Luhn check; the last four are kept

@@ -19,8 +19,7 @@ use serde::Serialize;
 use types::Reason;
 use types::limits::WRAPPED_KEY_BYTES_MAX;
 
-use super::{CreateArgs, KeyChangeView, failure_with_versions_hint, newest_version};
-use crate::commands::key::views::KeyView;
+use super::{CreateArgs, failure_with_versions_hint, newest_version};
 use crate::commands::pending_approval::PendingFile;
 use crate::context::Context;
 use crate::exit::Exit;
@@ -188,7 +187,7 @@ pub(super) async fn import(args: ImportArgs, context: &Context) -> Result<(), Fa
         ),
         (false, false) => format!("{action} {name} v{version}, check value {check_value}"),
     };
-    context.print(&KeyChangeView { summary, key: KeyView::from(response) })
+    context.print_message_as(&response, &summary)
 }
 
 /// Returns the file in the credentials directory that stores the wrapped key while this import waits for approval.

@@ -10,7 +10,7 @@ mod import_export;
 mod public_key;
 pub(crate) mod receipt;
 pub(crate) mod rewrap_status;
-pub(crate) mod views;
+mod views;
 
 use chancery_client::Error;
 use chancery_client::api::Keys;
@@ -19,12 +19,12 @@ use chancery_client::proto::kms::v1::{
     Key, KeyVersion, ListKeyVersionsRequest, ListKeysRequest, RestoreKeyRequest, RotateKeyRequest, UpdateKeyRequest,
 };
 use clap::{Args, Subcommand};
-use serde::Serialize;
 use types::{KeyName, Millis, Reason};
 
 use super::key::apply::ApplyArgs;
 use super::key::rewrap_status::RewrapStatusArgs;
-use crate::commands::key::views::{KeyView, VersionView};
+use crate::commands::key::receipt::receipt_text;
+use crate::commands::key::views::{VersionView, next_rotation_suffix};
 use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
@@ -36,7 +36,7 @@ use crate::input::usage_limits::UsageArgs;
 use crate::input::values::{
     format_minute, from_wire_time, parse_duration, parse_version, short_name, to_wire_duration,
 };
-use crate::output::{List, Show};
+use crate::output::List;
 
 /// Subcommands of `key`.
 #[derive(Subcommand, Debug)]
@@ -247,21 +247,6 @@ pub(crate) struct KeyChangeArgs {
     min_version: Option<u32>,
 }
 
-/// Output of a command that changes a key: the updated key, or a summary in table format.
-#[derive(Serialize)]
-#[serde(transparent)]
-struct KeyChangeView {
-    key: KeyView,
-    #[serde(skip)]
-    summary: String,
-}
-
-impl Show for KeyChangeView {
-    fn text(&self) -> String {
-        self.summary.clone()
-    }
-}
-
 /// Runs a `key` subcommand.
 pub(crate) async fn run(command: KeyCommand, context: &Context) -> Result<(), Failure> {
     let result = match command {
@@ -294,14 +279,14 @@ async fn create(args: CreateArgs, context: &Context) -> Result<(), Failure> {
     if is_rsa(request.algorithm()) {
         client = client.with_timeout(context.rsa_timeout());
     }
-    let key = KeyView::from(client.keys().create(request).await?);
+    let key = client.keys().create(request).await?;
     let summary = format!(
         "created {}/keys/{name} v{}{}",
         context.parent(),
         key.primary_version.max(1),
-        key.next_rotation_suffix()
+        next_rotation_suffix(&key)
     );
-    context.print(&KeyChangeView { summary, key })
+    context.print_message_as(&key, &summary)
 }
 
 impl CreateArgs {
@@ -326,7 +311,7 @@ impl CreateArgs {
 }
 
 async fn list(args: &FilterArgs, context: &Context) -> Result<(), Failure> {
-    context.print(&List(fetch_keys(args, context).await?.into_iter().map(KeyView::from).collect()))
+    context.print_messages(fetch_keys(args, context).await?)
 }
 
 pub(crate) async fn fetch_keys(args: &FilterArgs, context: &Context) -> Result<Vec<Key>, Failure> {
@@ -345,7 +330,7 @@ pub(crate) async fn fetch_keys(args: &FilterArgs, context: &Context) -> Result<V
 
 async fn describe(key: &str, context: &Context) -> Result<(), Failure> {
     let request = GetKeyRequest { name: context.key_or_alias_name(key)? };
-    context.print(&KeyView::from(context.client().await?.keys().get(request).await?))
+    context.print_message(&context.client().await?.keys().get(request).await?)
 }
 
 async fn versions(key: &str, context: &Context) -> Result<(), Failure> {
@@ -378,7 +363,7 @@ async fn rotate(args: RotateArgs, context: &Context) -> Result<(), Failure> {
         validate_only: context.dry_run(),
         ..RotateKeyRequest::default()
     };
-    let key = KeyView::from(keys.rotate(request).await?);
+    let key = keys.rotate(request).await?;
     let (primary, short) = (key.primary_version, short_name(&key.name));
     let summary = if pre_active && context.dry_run() {
         format!("{short} would get a pre-active version; v{primary} remains primary")
@@ -393,7 +378,7 @@ async fn rotate(args: RotateArgs, context: &Context) -> Result<(), Failure> {
     } else {
         format!("{short} → v{primary} primary; older versions are unchanged")
     };
-    context.print(&KeyChangeView { summary, key })
+    context.print_message_as(&key, &summary)
 }
 
 /// Returns the key's most recently created version.
@@ -411,27 +396,25 @@ async fn activate(args: KeyVersionArgs, context: &Context) -> Result<(), Failure
         validate_only: context.dry_run(),
         ..ActivateKeyVersionRequest::default()
     };
-    let response = keys.activate(request).await.map_err(|error| failure_with_versions_hint(error, &key))?;
-    let key = KeyView::from(response);
-    context.print(&KeyChangeView {
-        summary: format!("{} → v{version} primary; older versions are unchanged", short_name(&key.name)),
-        key,
-    })
+    let key = keys.activate(request).await.map_err(|error| failure_with_versions_hint(error, &key))?;
+    context.print_message_as(
+        &key,
+        &format!("{} → v{version} primary; older versions are unchanged", short_name(&key.name)),
+    )
 }
 
 async fn restore(args: KeyOrVersionArgs, context: &Context) -> Result<(), Failure> {
     let (name, keys) = (context.key_name(&args.key)?, context.client().await?.keys());
     let (version, version_suffix) = (args.version.unwrap_or(0), format_version_suffix(args.version));
     let request = RestoreKeyRequest { name, version, validate_only: context.dry_run(), ..RestoreKeyRequest::default() };
-    let response = keys.restore(request).await.map_err(|error| failure_with_versions_hint(error, &args.key))?;
-    let key = KeyView::from(response);
+    let key = keys.restore(request).await.map_err(|error| failure_with_versions_hint(error, &args.key))?;
     let version_flag = args.version.map(|version| format!(" --version {version}")).unwrap_or_default();
     let summary = format!(
         "{}{version_suffix} restored but disabled; to use it, run `chancery key enable {}{version_flag}`",
         short_name(&key.name),
         args.key
     );
-    context.print(&KeyChangeView { summary, key })
+    context.print_message_as(&key, &summary)
 }
 
 /// Converts an error to a failure, suggesting `key versions` if a version is missing or in the wrong state.
@@ -470,7 +453,6 @@ async fn set_enabled(args: KeyOrVersionArgs, context: &Context, toggle: Toggle) 
         let hint = format!("chancery key versions {}", args.key);
         Failure::from(error).hint_if_mentions(Reason::NotFound, "key version", hint)
     })?;
-    let key = KeyView::from(key);
     let version_suffix = format_version_suffix(args.version);
     let primary_note = match toggle {
         Toggle::Disable if args.version == Some(key.primary_version) => {
@@ -481,10 +463,7 @@ async fn set_enabled(args: KeyOrVersionArgs, context: &Context, toggle: Toggle) 
         }
         _ => String::new(),
     };
-    context.print(&KeyChangeView {
-        summary: format!("{}{version_suffix} {action}{primary_note}", short_name(&key.name)),
-        key,
-    })
+    context.print_message_as(&key, &format!("{}{version_suffix} {action}{primary_note}", short_name(&key.name)))
 }
 
 async fn destroy(args: DestroyArgs, context: &Context) -> Result<(), Failure> {
@@ -493,7 +472,7 @@ async fn destroy(args: DestroyArgs, context: &Context) -> Result<(), Failure> {
     let (name, keys) = (context.key_name(&target.key)?, context.client().await?.keys());
     let version = target.version.unwrap_or(0);
     let request = DestroyKeyRequest { name, version, erase_now, force, validate_only, ..DestroyKeyRequest::default() };
-    let response = keys.destroy(request).await.map_err(|error| {
+    let key = keys.destroy(request).await.map_err(|error| {
         let disable = target.version.map_or_else(
             || format!("chancery key disable {}", target.key),
             |version| format!("chancery key disable {} --version {version}", target.key),
@@ -514,12 +493,11 @@ async fn destroy(args: DestroyArgs, context: &Context) -> Result<(), Failure> {
     })?;
     let due = match target.version {
         Some(number) => {
-            let mut scheduled = response.destroy_scheduled_versions.iter();
+            let mut scheduled = key.destroy_scheduled_versions.iter();
             scheduled.find(|version| version.version == number).and_then(|version| version.scheduled_destroy_time)
         }
-        None => response.scheduled_destroy_time,
+        None => key.scheduled_destroy_time,
     };
-    let key = KeyView::from(response);
     let version = format_version_suffix(target.version);
     let summary = match due {
         Some(due) => format!(
@@ -530,11 +508,12 @@ async fn destroy(args: DestroyArgs, context: &Context) -> Result<(), Failure> {
             target.version.map(|version| format!(" --version {version}")).unwrap_or_default(),
         ),
         None => {
-            let receipt = key.receipts.first().map(|receipt| format!("\n{}", receipt.text())).unwrap_or_default();
+            let receipt =
+                key.receipts.first().map(|receipt| format!("\n{}", receipt_text(receipt))).unwrap_or_default();
             format!("{}{version} destroyed{receipt}", short_name(&key.name))
         }
     };
-    context.print(&KeyChangeView { summary, key })
+    context.print_message_as(&key, &summary)
 }
 
 async fn update(args: UpdateArgs, context: &Context) -> Result<(), Failure> {
@@ -586,13 +565,12 @@ async fn update(args: UpdateArgs, context: &Context) -> Result<(), Failure> {
     let response = keys.update(request).await;
     let key =
         response.map_err(|error| Failure::from(error).hint_for(Reason::VersionInUse, version_usage_hint(&args.key)))?;
-    let key = KeyView::from(key);
     let rotation_note = match key.rotation_period {
         _ if !paths.iter().any(|path| path.starts_with("rotat")) => String::new(),
-        None if key.next_rotation_suffix().is_empty() => "; automatic rotation is off".to_owned(),
-        _ => key.next_rotation_suffix(),
+        None if next_rotation_suffix(&key).is_empty() => "; automatic rotation is off".to_owned(),
+        _ => next_rotation_suffix(&key),
     };
-    context.print(&KeyChangeView { summary: format!("{} updated{rotation_note}", short_name(&key.name)), key })
+    context.print_message_as(&key, &format!("{} updated{rotation_note}", short_name(&key.name)))
 }
 
 /// Returns the hint for a version that is still in use: the command that shows what to rewrap first.

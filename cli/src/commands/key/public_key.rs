@@ -9,7 +9,6 @@ use serde::Serialize;
 use types::Reason;
 
 use crate::context::Context;
-use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::input::algorithms::algorithm_name;
 use crate::input::values::{key_display_name, parse_version};
@@ -74,8 +73,7 @@ pub(super) async fn run(args: PublicKeyArgs, context: &Context) -> Result<(), Fa
 
 /// Writes a file with default permissions, since a public key is not secret.
 fn write_public_file(path: &Path, bytes: &[u8]) -> Result<(), Failure> {
-    std::fs::write(path, bytes)
-        .map_err(|error| Failure::new(Exit::Failed, format!("cannot write `{}`: {error}", path.display())))
+    std::fs::write(path, bytes).map_err(|error| Failure::from_file_error("write", path, &error))
 }
 
 /// Output view of a key version's public key.

@@ -1,72 +1,11 @@
-//! Output view of a destruction receipt: which nodes have erased the key material, and where copies may remain.
+//! Text output of a destruction receipt: which nodes have erased the key material, and where copies may remain.
 
 use chancery_client::proto::kms::v1 as kms;
-use serde::Serialize;
 
-use crate::output::fields::{NodeName, rfc3339, table_time};
+use crate::output::fields::{NodeName, table_time};
 
-/// The fields of a destruction receipt, as printed in every output format.
-#[derive(Serialize, Debug)]
-pub(crate) struct ReceiptView {
-    versions: Vec<u32>,
-    destroy_time: Option<String>,
-    index: u64,
-    erased: bool,
-    erase_due_time: Option<String>,
-    nodes: Vec<ErasureView>,
-    backup_cutoff_time: Option<String>,
-    root_epoch: u32,
-    #[serde(skip)]
-    text: String,
-}
-
-#[derive(Serialize, Debug)]
-struct ErasureView {
-    node: NodeName,
-    state: &'static str,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    index: Option<u64>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    erase_time: Option<String>,
-}
-
-impl From<&kms::DestructionReceipt> for ReceiptView {
-    fn from(wire: &kms::DestructionReceipt) -> Self {
-        Self {
-            versions: wire.versions.clone(),
-            destroy_time: rfc3339(wire.destroy_time.as_ref()),
-            index: wire.index,
-            erased: wire.erased,
-            erase_due_time: rfc3339(wire.erase_due_time.as_ref()),
-            nodes: wire.nodes.iter().map(ErasureView::from).collect(),
-            backup_cutoff_time: rfc3339(wire.backup_cutoff_time.as_ref()),
-            root_epoch: wire.root_epoch,
-            text: text(wire),
-        }
-    }
-}
-
-impl ReceiptView {
-    /// Returns the human-readable text.
-    pub(crate) fn text(&self) -> &str {
-        &self.text
-    }
-}
-
-impl From<&kms::NodeErasure> for ErasureView {
-    fn from(wire: &kms::NodeErasure) -> Self {
-        let state = match wire.state() {
-            kms::ErasureState::Erased => "ERASED",
-            kms::ErasureState::Pending => "PENDING",
-            kms::ErasureState::Removed => "REMOVED",
-            kms::ErasureState::Unspecified => "UNSPECIFIED",
-        };
-        let index = (wire.index > 0).then_some(wire.index);
-        Self { node: NodeName(wire.node), state, index, erase_time: rfc3339(wire.erase_time.as_ref()) }
-    }
-}
-
-fn text(wire: &kms::DestructionReceipt) -> String {
+/// Formats a receipt, with one line for each node.
+pub(crate) fn receipt_text(wire: &kms::DestructionReceipt) -> String {
     let mut lines = vec![format!(
         "destroyed {} at {} (log index {})",
         format_ranges(&wire.versions),
@@ -147,6 +86,6 @@ mod tests {
               node-2  still has the key material on disk, wrapped and encrypted, until 1970-01-02T00:01Z at the latest
               node-3  was removed before erasing the key material: erase or destroy its disk
               backups taken before 1970-01-01T00:01Z may contain the key material, wrapped under root key epochs up to 1"#]]
-        .assert_eq(ReceiptView::from(&wire).text());
+        .assert_eq(&receipt_text(&wire));
     }
 }

@@ -1,6 +1,6 @@
 //! `chancery namespace`: manages namespaces and their limits.
 
-pub(crate) mod views;
+mod views;
 
 use std::collections::BTreeSet;
 
@@ -12,13 +12,14 @@ use clap::builder::PossibleValuesParser;
 use clap::{Args, Subcommand};
 use types::{Limit, Millis, NamespaceName, Profile, Reason};
 
-use crate::commands::namespace::views::NamespaceView;
+use crate::commands::key::receipt::receipt_text;
+use crate::commands::namespace::views::destruction_status;
 use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
 use crate::input::values::{parse_duration, to_wire_duration};
-use crate::output::{Format, List, counted, print_line};
+use crate::output::counted;
 
 /// Subcommands of `namespace`.
 #[derive(Subcommand, Debug)]
@@ -328,12 +329,12 @@ async fn list(args: FilterArgs, context: &Context) -> Result<(), Failure> {
         let request = ListNamespacesRequest { page_size: PAGE_SIZE, page_token, filter: args.filter.clone() };
         namespaces.list(request).await.map(|page| (page.namespaces, page.next_page_token))
     };
-    context.print(&List(fetch_all_pages(fetch).await?.into_iter().map(NamespaceView::from).collect()))
+    context.print_messages(fetch_all_pages(fetch).await?)
 }
 
 async fn describe(name: &NamespaceName, context: &Context) -> Result<(), Failure> {
     let request = GetNamespaceRequest { name: format!("namespaces/{name}") };
-    context.print(&NamespaceView::from(context.client().await?.namespaces().get(request).await?))
+    context.print_message(&context.client().await?.namespaces().get(request).await?)
 }
 
 async fn update(args: UpdateArgs, context: &Context) -> Result<(), Failure> {
@@ -372,22 +373,19 @@ async fn destroy(args: DestroyArgs, context: &Context) -> Result<(), Failure> {
             .hint_if_mentions(Reason::PreconditionFailed, "deletion protection", unprotect)
             .hint_for(Reason::VersionInUse, format!("chancery key list --namespace {name}"))
     })?;
-    let view = NamespaceView::from(response);
-    let summary = match &view.scheduled_destroy_time {
+    let summary = match &response.scheduled_destroy_time {
         Some(_) => format!(
             "namespaces/{name} ({}) is {}; to cancel before then, run `chancery namespace restore {name}`",
-            counted(view.key_count, "key"),
-            view.destruction_status()
+            counted(response.key_count, "key"),
+            destruction_status(&response)
         ),
         None => {
-            let receipt = view.receipt.as_ref().map(|receipt| format!("\n{}", receipt.text())).unwrap_or_default();
-            format!("namespaces/{name} {}{receipt}", view.destruction_status())
+            let receipt =
+                response.receipt.as_ref().map(|receipt| format!("\n{}", receipt_text(receipt))).unwrap_or_default();
+            format!("namespaces/{name} {}{receipt}", destruction_status(&response))
         }
     };
-    match context.format() {
-        Format::Table => print_line(&summary),
-        _ => context.print(&view),
-    }
+    context.print_message_as(&response, &summary)
 }
 
 async fn restore(name: &NamespaceName, context: &Context) -> Result<(), Failure> {
@@ -401,10 +399,7 @@ async fn restore(name: &NamespaceName, context: &Context) -> Result<(), Failure>
 }
 
 fn print_result(context: &Context, action: &str, namespace: Namespace) -> Result<(), Failure> {
-    match context.format() {
-        Format::Table => print_line(&format!("{action} {}", namespace.name)),
-        _ => context.print(&NamespaceView::from(namespace)),
-    }
+    context.print_message_as(&namespace, &format!("{action} {}", namespace.name))
 }
 
 #[cfg(test)]

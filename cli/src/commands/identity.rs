@@ -5,8 +5,6 @@ use chancery_client::proto::ca::v1::{
     Revocation, RevokeSvidsRequest,
 };
 use clap::{Args, Subcommand};
-use prost_types::Timestamp;
-use serde::Serialize;
 use types::Reason;
 
 use super::entry::fetch_entries;
@@ -14,8 +12,8 @@ use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
-use crate::output::fields::{rfc3339, table_time};
-use crate::output::{List, Row, Table, note};
+use crate::output::fields::table_time;
+use crate::output::{Row, Table, note};
 
 /// Subcommands of `identity`.
 #[derive(Subcommand, Debug)]
@@ -68,53 +66,19 @@ pub(crate) struct RevokeArgs {
     reason: String,
 }
 
-/// Output form of a quarantine or revocation.
-#[derive(Serialize)]
-pub(crate) struct RevocationView {
-    #[serde(skip_serializing_if = "String::is_empty")]
-    spiffe_id: String,
-    #[serde(skip_serializing_if = "String::is_empty")]
-    serial: String,
-    quarantined: bool,
-    create_time: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    expire_time: Option<String>,
-    principal: String,
-    reason: String,
-    #[serde(skip)]
-    since: Option<Timestamp>,
+fn subject(revocation: &Revocation) -> String {
+    if revocation.serial.is_empty() { revocation.spiffe_id.clone() } else { format!("serial {}", revocation.serial) }
 }
 
-impl From<Revocation> for RevocationView {
-    fn from(wire: Revocation) -> Self {
-        Self {
-            create_time: rfc3339(wire.create_time.as_ref()),
-            expire_time: rfc3339(wire.expire_time.as_ref()),
-            since: wire.create_time,
-            spiffe_id: wire.spiffe_id,
-            serial: wire.serial,
-            quarantined: wire.quarantined,
-            principal: wire.principal,
-            reason: wire.reason,
-        }
-    }
-}
-
-impl RevocationView {
-    fn subject(&self) -> String {
-        if self.serial.is_empty() { self.spiffe_id.clone() } else { format!("serial {}", self.serial) }
-    }
-}
-
-impl Row for RevocationView {
+impl Row for Revocation {
     fn table() -> Table {
         Table::new(["IDENTITY", "STATE", "CREATED", "CREATED BY", "REASON"])
     }
 
     fn add_to(&self, table: &mut Table) {
         let state = if self.quarantined { "quarantined" } else { "earlier SVIDs revoked" };
-        let (since, by) = (table_time(self.since.as_ref()), self.principal.clone());
-        table.row([self.subject(), state.to_owned(), since, by, self.reason.clone()]);
+        let (since, by) = (table_time(self.create_time.as_ref()), self.principal.clone());
+        table.row([subject(self), state.to_owned(), since, by, self.reason.clone()]);
     }
 }
 
@@ -130,7 +94,7 @@ pub(crate) async fn run(command: IdentityCommand, context: &Context) -> Result<(
                 let request = ListRevocationsRequest { parent, page_size: PAGE_SIZE, page_token, filter };
                 identities.list(request).await.map(|page| (page.revocations, page.next_page_token))
             };
-            return context.print(&List(fetch_all_pages(fetch).await?.into_iter().map(RevocationView::from).collect()));
+            return context.print_messages(fetch_all_pages(fetch).await?);
         }
         IdentityCommand::Quarantine(IdentityArgs { spiffe_id: identity, entry, reason }) => {
             let spiffe_id = spiffe_id(identity, entry, context).await?;
@@ -153,9 +117,9 @@ pub(crate) async fn run(command: IdentityCommand, context: &Context) -> Result<(
         }
     };
     let add_hint = |failure: Failure| failure.hint_for(Reason::PreconditionFailed, "chancery identity list");
-    let view = RevocationView::from(response.map_err(Failure::from).map_err(add_hint)?);
-    let spiffe_id = view.spiffe_id.clone();
-    context.print_as(&view, &format!("{action} {}", view.subject()))?;
+    let revocation = response.map_err(Failure::from).map_err(add_hint)?;
+    let spiffe_id = revocation.spiffe_id.clone();
+    context.print_message_as(&revocation, &format!("{action} {}", subject(&revocation)))?;
     if action != "released" && !spiffe_id.is_empty() {
         warn_if_unregistered(&spiffe_id, context).await;
     }

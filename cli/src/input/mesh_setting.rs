@@ -1,4 +1,4 @@
-//! The `mesh` field of a registration entry, as flags, manifests and output spell it.
+//! The `mesh` field of a registration entry, as flags, manifests and tables spell it.
 
 use chancery_client::proto::ca::v1::MeshMode;
 use clap::ValueEnum;

@@ -3,7 +3,7 @@
 mod apply;
 mod import;
 mod prune;
-pub(crate) mod views;
+mod views;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,7 +17,6 @@ use clap::{Args, Subcommand};
 use serde::Serialize;
 use types::{EntryName, Millis, NamespaceName, Reason, Time, TrustDomain};
 
-use crate::commands::entry::views::EntryView;
 use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
@@ -25,7 +24,7 @@ use crate::input::encryption_context::parse_key_value;
 use crate::input::mesh_setting::MeshSetting;
 use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
 use crate::input::values::{parse_duration, parse_future_time, short_name, to_wire_duration, to_wire_time};
-use crate::output::{Format, List, Show, note, print_item, print_line};
+use crate::output::{Show, api_json, note, print_item};
 
 /// Delay before `entry watch` reconnects to another node.
 const RECONNECT_DELAY: Duration = Duration::from_millis(500);
@@ -235,7 +234,7 @@ async fn create(args: CreateArgs, context: &Context) -> Result<(), Failure> {
 }
 
 async fn list(args: FilterArgs, context: &Context) -> Result<(), Failure> {
-    context.print(&List(fetch_entries(&args, context).await?.into_iter().map(EntryView::from).collect()))
+    context.print_messages(fetch_entries(&args, context).await?)
 }
 
 pub(crate) async fn fetch_entries(args: &FilterArgs, context: &Context) -> Result<Vec<Entry>, Failure> {
@@ -304,10 +303,10 @@ fn print_changes(
 ) -> Result<(), Failure> {
     for entry in entries.into_iter().filter(|entry| known.get(&entry.name) != Some(entry)).collect::<Vec<_>>() {
         let change = if known.insert(entry.name.clone(), entry.clone()).is_some() { "updated" } else { "added" };
-        print_item(context.format(), &ChangeView { change, entry: EntryView::from(entry) })?;
+        print_item(context.format(), &ChangeView { change, entry })?;
     }
     for entry in removed.into_iter().filter_map(|name| known.remove(&name)) {
-        print_item(context.format(), &ChangeView { change: "deleted", entry: EntryView::from(entry) })?;
+        print_item(context.format(), &ChangeView { change: "deleted", entry })?;
     }
     Ok(())
 }
@@ -316,19 +315,20 @@ fn print_changes(
 #[derive(Serialize)]
 struct ChangeView {
     change: &'static str,
-    entry: EntryView,
+    #[serde(serialize_with = "api_json::serialize")]
+    entry: Entry,
 }
 
 impl Show for ChangeView {
     fn text(&self) -> String {
-        let EntryView { name, spiffe_id, selectors, .. } = &self.entry;
+        let Entry { name, spiffe_id, selectors, .. } = &self.entry;
         format!("{:<7}  {}  {spiffe_id}  {}", self.change, short_name(name), selectors.join(" "))
     }
 }
 
 async fn describe(entry: &str, context: &Context) -> Result<(), Failure> {
     let request = GetEntryRequest { name: context.entry_name(entry)? };
-    context.print(&EntryView::from(context.client().await?.entries().get(request).await?))
+    context.print_message(&context.client().await?.entries().get(request).await?)
 }
 
 async fn update(args: UpdateArgs, context: &Context) -> Result<(), Failure> {
@@ -400,10 +400,7 @@ async fn delete(entry: &str, context: &Context) -> Result<(), Failure> {
 }
 
 fn print_result(context: &Context, action: &str, entry: Entry) -> Result<(), Failure> {
-    match context.format() {
-        Format::Table => print_line(&format!("{action} entries/{} → {}", short_name(&entry.name), entry.spiffe_id)),
-        _ => context.print(&EntryView::from(entry)),
-    }
+    context.print_message_as(&entry, &format!("{action} entries/{} → {}", short_name(&entry.name), entry.spiffe_id))
 }
 
 #[cfg(test)]

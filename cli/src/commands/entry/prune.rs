@@ -6,13 +6,12 @@ use types::{Millis, Time};
 
 use super::apply::validate_and_apply;
 use super::fetch_entries;
-use crate::commands::entry::views::EntryView;
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::input::manifest::entries::Step;
 use crate::input::pagination::FilterArgs;
 use crate::input::values::{from_wire_time, now, parse_duration};
-use crate::output::{List, note};
+use crate::output::note;
 
 /// Arguments of `entry prune`.
 #[derive(Args, Debug)]
@@ -30,7 +29,7 @@ pub(super) async fn run(args: PruneArgs, context: &Context) -> Result<(), Failur
     let orphans = orphans(fetch_entries(&FilterArgs::default(), context).await?, now().before(args.older_than));
     let steps: Vec<Step> = orphans.iter().cloned().map(Step::delete).collect();
     validate_and_apply(&context.client().await?, context.namespace(), &steps, context.dry_run()).await?;
-    context.print(&List(orphans.into_iter().map(EntryView::from).collect()))?;
+    context.print_messages(orphans)?;
     let label = if context.dry_run() { "entries that would be deleted" } else { "deleted entries" };
     note(&format!("{label}: {}", steps.len()));
     Ok(())

@@ -2,7 +2,6 @@
 
 use chancery_client::proto::kms::v1::{CreateHoldRequest, DeleteHoldRequest, Hold, ListHoldsRequest};
 use clap::{Args, Subcommand};
-use serde::Serialize;
 use types::{HoldName, Reason};
 
 use crate::commands::subject::ids::lookup;
@@ -11,8 +10,8 @@ use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
 use crate::input::values::short_name;
-use crate::output::fields::rfc3339;
-use crate::output::{List, Row, Table};
+use crate::output::fields::full_time;
+use crate::output::{Row, Table};
 
 /// Subcommands of `hold`.
 #[derive(Subcommand, Debug)]
@@ -41,16 +40,6 @@ pub(crate) struct CreateArgs {
     reason: String,
 }
 
-/// Output form of a `Hold`.
-#[derive(Serialize, Debug)]
-struct HoldView {
-    name: String,
-    subject: String,
-    reason: String,
-    create_time: Option<String>,
-    created_by: String,
-}
-
 /// Runs a `hold` subcommand.
 pub(crate) async fn run(command: HoldCommand, context: &Context) -> Result<(), Failure> {
     match command {
@@ -71,10 +60,10 @@ async fn create(args: CreateArgs, context: &Context) -> Result<(), Failure> {
         validate_only: context.dry_run(),
         ..CreateHoldRequest::default()
     };
-    let view = HoldView::from(subjects.create_hold(request).await?);
+    let hold = subjects.create_hold(request).await?;
     let scope =
-        if view.subject.is_empty() { format!("every subject of {}", context.parent()) } else { view.subject.clone() };
-    context.print_as(&view, &format!("placed hold {} on {scope}", args.name))
+        if hold.subject.is_empty() { format!("every subject of {}", context.parent()) } else { hold.subject.clone() };
+    context.print_message_as(&hold, &format!("placed hold {} on {scope}", args.name))
 }
 
 async fn list(args: FilterArgs, context: &Context) -> Result<(), Failure> {
@@ -84,7 +73,7 @@ async fn list(args: FilterArgs, context: &Context) -> Result<(), Failure> {
         let request = ListHoldsRequest { parent, page_size: PAGE_SIZE, page_token, filter };
         subjects.list_holds(request).await.map(|page| (page.holds, page.next_page_token))
     };
-    context.print(&List(fetch_all_pages(fetch).await?.into_iter().map(HoldView::from).collect()))
+    context.print_messages(fetch_all_pages(fetch).await?)
 }
 
 async fn delete(hold: &HoldName, context: &Context) -> Result<(), Failure> {
@@ -92,7 +81,7 @@ async fn delete(hold: &HoldName, context: &Context) -> Result<(), Failure> {
     let request = DeleteHoldRequest { name: name.clone(), validate_only: context.dry_run(), ..Default::default() };
     let deleted = context.client().await?.subjects().delete_hold(request).await;
     deleted.map_err(|error| Failure::from(error).hint_for(Reason::NotFound, "chancery hold list"))?;
-    context.print_as(&serde_json::json!({ "name": name }), &format!("released hold {hold}"))
+    context.print_removed(&name, &format!("released hold {hold}"))
 }
 
 fn full_name(hold: &HoldName, context: &Context) -> String {
@@ -116,21 +105,15 @@ impl CreateArgs {
     }
 }
 
-impl From<Hold> for HoldView {
-    fn from(Hold { name, subject, reason, create_time, created_by }: Hold) -> Self {
-        Self { name, subject, reason, create_time: rfc3339(create_time.as_ref()), created_by }
-    }
-}
-
-impl Row for HoldView {
+impl Row for Hold {
     fn table() -> Table {
         Table::new(["HOLD", "SUBJECT", "CREATED", "BY", "REASON"])
     }
 
     fn add_to(&self, table: &mut Table) {
         let subject = if self.subject.is_empty() { "all" } else { short_name(&self.subject) };
-        let created = self.create_time.as_deref().unwrap_or("-");
-        let cells = [short_name(&self.name), subject, created, self.created_by.as_str(), self.reason.as_str()];
+        let created = full_time(self.create_time.as_ref());
+        let cells = [short_name(&self.name), subject, created.as_str(), self.created_by.as_str(), self.reason.as_str()];
         table.row(cells.map(str::to_owned));
     }
 }

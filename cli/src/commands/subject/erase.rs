@@ -13,7 +13,6 @@ use types::Millis;
 use types::limits::BATCH_ITEMS_MAX;
 
 use super::ids::{IdArgs, lookup};
-use super::print_subjects;
 use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
@@ -88,12 +87,12 @@ pub(super) async fn erase(args: EraseArgs, context: &Context) -> Result<(), Fail
     };
     let erased = subjects.erase(request).await?.subjects;
     if context.dry_run() {
-        return print_subjects(context, erased);
+        return context.print_messages(erased);
     }
     let count = counted(ids.len() as u64, "subject");
     if args.defer {
         note(&format!("erased {count}; the nodes erase their disks within a day, and {LATER_HINT}"));
-        return print_subjects(context, erased);
+        return context.print_messages(erased);
     }
     note(&format!("erased {count}; waiting for the nodes to erase their disks (if you stop now, {LATER_HINT})"));
     let delivered = args.receipts.deliver(&subjects, ids.into_iter().zip(found), context).await;

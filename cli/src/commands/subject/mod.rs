@@ -7,7 +7,6 @@ mod receipt;
 
 use chancery_client::proto::kms::v1::{CreateSubjectsRequest, ListSubjectsRequest, PurgeSubjectsRequest, Subject};
 use clap::{Args, Subcommand};
-use serde::Serialize;
 use types::Reason;
 use types::limits::BATCH_ITEMS_MAX;
 
@@ -16,8 +15,8 @@ use crate::context::Context;
 use crate::failure::Failure;
 use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
 use crate::input::values::short_name;
-use crate::output::fields::{format_fields, or_dash, rfc3339};
-use crate::output::{List, Row, Show, Table, counted};
+use crate::output::fields::{format_fields, full_time, or_dash};
+use crate::output::{Row, Show, Table, counted};
 
 /// Subcommands of `subject`.
 #[derive(Subcommand, Debug)]
@@ -57,16 +56,6 @@ pub(crate) struct CreateArgs {
     recreate: bool,
 }
 
-/// Output form of a `Subject`.
-#[derive(Serialize, Debug)]
-struct SubjectView {
-    name: String,
-    state: String,
-    create_time: Option<String>,
-    erase_time: Option<String>,
-    holds: Vec<String>,
-}
-
 /// Runs a `subject` subcommand.
 pub(crate) async fn run(command: SubjectCommand, context: &Context) -> Result<(), Failure> {
     match command {
@@ -102,13 +91,13 @@ async fn create(args: CreateArgs, context: &Context) -> Result<(), Failure> {
         })?;
         created.extend(response.subjects);
     }
-    print_subjects(context, created)
+    context.print_messages(created)
 }
 
 async fn describe(args: &IdArgs, context: &Context) -> Result<(), Failure> {
     let ids = [args.read_one()?];
     let found = lookup(&context.client().await?.subjects(), context.parent(), &ids).await?;
-    found.into_iter().try_for_each(|subject| context.print(&SubjectView::from(subject)))
+    found.into_iter().try_for_each(|subject| context.print_message(&subject))
 }
 
 async fn list(args: FilterArgs, context: &Context) -> Result<(), Failure> {
@@ -118,7 +107,7 @@ async fn list(args: FilterArgs, context: &Context) -> Result<(), Failure> {
         let request = ListSubjectsRequest { parent, page_size: PAGE_SIZE, page_token, filter };
         subjects.list(request).await.map(|page| (page.subjects, page.next_page_token))
     };
-    print_subjects(context, fetch_all_pages(fetch).await?)
+    context.print_messages(fetch_all_pages(fetch).await?)
 }
 
 async fn purge(context: &Context) -> Result<(), Failure> {
@@ -137,45 +126,31 @@ async fn purge(context: &Context) -> Result<(), Failure> {
     }
 }
 
-fn print_subjects(context: &Context, subjects: Vec<Subject>) -> Result<(), Failure> {
-    context.print(&List(subjects.into_iter().map(SubjectView::from).collect()))
+/// Returns the state, creation time, erasure time and holds as text.
+fn cells(subject: &Subject) -> [String; 4] {
+    let holds: Vec<&str> = subject.holds.iter().map(|hold| short_name(hold)).collect();
+    [
+        subject.state.clone(),
+        full_time(subject.create_time.as_ref()),
+        full_time(subject.erase_time.as_ref()),
+        or_dash(&holds.join(",")),
+    ]
 }
 
-impl From<Subject> for SubjectView {
-    fn from(Subject { name, state, create_time, erase_time, holds }: Subject) -> Self {
-        Self {
-            name,
-            state,
-            create_time: rfc3339(create_time.as_ref()),
-            erase_time: rfc3339(erase_time.as_ref()),
-            holds,
-        }
-    }
-}
-
-impl SubjectView {
-    /// Returns the state, creation time, erasure time and holds as text.
-    fn cells(&self) -> [String; 4] {
-        let time = |time: &Option<String>| or_dash(time.as_deref().unwrap_or_default());
-        let holds: Vec<&str> = self.holds.iter().map(|hold| short_name(hold)).collect();
-        [self.state.clone(), time(&self.create_time), time(&self.erase_time), or_dash(&holds.join(","))]
-    }
-}
-
-impl Row for SubjectView {
+impl Row for Subject {
     fn table() -> Table {
         Table::new(["SUBJECT", "STATE", "CREATED", "ERASED", "HOLDS"])
     }
 
     fn add_to(&self, table: &mut Table) {
-        let [state, created, erased, holds] = self.cells();
+        let [state, created, erased, holds] = cells(self);
         table.row([short_name(&self.name).to_owned(), state, created, erased, holds]);
     }
 }
 
-impl Show for SubjectView {
+impl Show for Subject {
     fn text(&self) -> String {
-        let ([state, created, erased, holds], name) = (self.cells(), self.name.clone());
+        let ([state, created, erased, holds], name) = (cells(self), self.name.clone());
         format_fields(&[("name", name), ("state", state), ("created", created), ("erased", erased), ("holds", holds)])
     }
 }

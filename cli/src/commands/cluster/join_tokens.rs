@@ -17,7 +17,7 @@ use crate::failure::Failure;
 use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
 use crate::input::values::{format_minute, from_wire_time, parse_duration, parse_node_id, to_wire_duration};
 use crate::output::fields::{NodeName, or_dash, rfc3339, table_time};
-use crate::output::{List, Row, Show, Table};
+use crate::output::{Row, Show, Table};
 
 /// The subcommands of `cluster token`.
 #[derive(Subcommand, Debug)]
@@ -102,24 +102,6 @@ impl Show for TokenView {
     }
 }
 
-/// Output form of a join token, without its secret.
-#[derive(Serialize)]
-pub(crate) struct JoinTokenView {
-    name: String,
-    kind: String,
-    agent: String,
-    replaces: NodeName,
-    creator: String,
-    expire_time: Option<String>,
-    #[serde(skip)]
-    expires: String,
-}
-
-#[derive(Serialize)]
-struct RevokedView {
-    name: String,
-}
-
 /// Runs a `cluster token` subcommand.
 pub(crate) async fn run(command: TokenCommand, context: &Context) -> Result<(), Failure> {
     match command {
@@ -131,7 +113,7 @@ pub(crate) async fn run(command: TokenCommand, context: &Context) -> Result<(), 
                 let page = client.cluster().list_join_tokens(request).await?;
                 Ok((page.join_tokens, page.next_page_token))
             });
-            context.print(&List(tokens.await?.into_iter().map(JoinTokenView::from).collect()))
+            context.print_messages(tokens.await?)
         }
         TokenCommand::Revoke { id } => {
             let name = format!("tokens/{}", id.strip_prefix("tokens/").unwrap_or(&id));
@@ -142,7 +124,7 @@ pub(crate) async fn run(command: TokenCommand, context: &Context) -> Result<(), 
             };
             let revoked = context.client().await?.cluster().revoke_join_token(request).await;
             revoked.map_err(|error| Failure::from(error).hint_for(Reason::NotFound, "chancery cluster token list"))?;
-            context.print(&RevokedView { name })
+            context.print_removed(&name, &format!("revoked {name}"))
         }
     }
 }
@@ -196,23 +178,7 @@ async fn create_token(request: CreateJoinTokenRequest, out: Option<PathBuf>, con
     })
 }
 
-impl From<JoinToken> for JoinTokenView {
-    fn from(token: JoinToken) -> Self {
-        let JoinToken { name, kind, agent, replaces, creator, expire_time } = token;
-        let expires = table_time(expire_time.as_ref());
-        Self {
-            name,
-            kind,
-            agent,
-            replaces: NodeName(replaces),
-            creator,
-            expire_time: rfc3339(expire_time.as_ref()),
-            expires,
-        }
-    }
-}
-
-impl Row for JoinTokenView {
+impl Row for JoinToken {
     fn table() -> Table {
         Table::new(["ID", "KIND", "AGENT", "REPLACES", "CREATOR", "EXPIRES"])
     }
@@ -223,15 +189,9 @@ impl Row for JoinTokenView {
             id,
             self.kind.clone(),
             or_dash(&self.agent),
-            self.replaces.to_string(),
+            NodeName(self.replaces).to_string(),
             self.creator.clone(),
-            self.expires.clone(),
+            table_time(self.expire_time.as_ref()),
         ]);
-    }
-}
-
-impl Show for RevokedView {
-    fn text(&self) -> String {
-        format!("revoked {}", self.name)
     }
 }

@@ -2,7 +2,6 @@
 
 use chancery_client::proto::cluster::v1::{ClusterLimits, GetStatusRequest, LimitUsage, SetLimitsRequest};
 use clap::{Args, Subcommand};
-use serde::Serialize;
 
 use crate::context::Context;
 use crate::exit::Exit;
@@ -57,48 +56,20 @@ pub(crate) async fn run(command: LimitsCommand, context: &Context) -> Result<(),
             cluster.set_limits(request).await?
         }
     };
-    context.print(&LimitsView::from(limits))
+    context.print_message(&limits)
 }
 
-#[derive(Serialize)]
-struct LimitsView {
-    agents: UsageView,
-    entries: UsageView,
-    bindings: UsageView,
-    namespace_bindings: UsageView,
-}
-
-#[derive(Serialize)]
-struct UsageView {
-    limit: u32,
-    used: u32,
-}
-
-impl From<ClusterLimits> for LimitsView {
-    fn from(wire: ClusterLimits) -> Self {
-        let view = |usage: Option<LimitUsage>| {
-            let LimitUsage { limit, used } = usage.unwrap_or_default();
-            UsageView { limit, used }
-        };
-        Self {
-            agents: view(wire.agents),
-            entries: view(wire.entries),
-            bindings: view(wire.bindings),
-            namespace_bindings: view(wire.namespace_bindings),
-        }
-    }
-}
-
-impl Show for LimitsView {
+impl Show for ClusterLimits {
     fn text(&self) -> String {
         let mut table = Table::new(["NAME", "USED", "LIMIT"]);
         for (name, usage) in [
-            ("agents", &self.agents),
-            ("entries", &self.entries),
-            ("bindings", &self.bindings),
-            ("namespace-bindings", &self.namespace_bindings),
+            ("agents", self.agents),
+            ("entries", self.entries),
+            ("bindings", self.bindings),
+            ("namespace-bindings", self.namespace_bindings),
         ] {
-            table.row([name.to_owned(), usage.used.to_string(), usage.limit.to_string()]);
+            let LimitUsage { limit, used } = usage.unwrap_or_default();
+            table.row([name.to_owned(), used.to_string(), limit.to_string()]);
         }
         table.text()
     }

@@ -23,36 +23,6 @@ const MEMBERSHIP_TIMEOUT: Duration = Duration::from_secs(60);
 /// Interval between status polls during that wait.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-#[derive(Serialize)]
-struct LeaderView {
-    leader: NodeName,
-}
-
-impl Show for LeaderView {
-    fn text(&self) -> String {
-        format!("{} is the leader", self.leader)
-    }
-}
-
-#[derive(Serialize)]
-struct DrainView {
-    node: NodeName,
-    draining: bool,
-    leader: NodeName,
-}
-
-impl Show for DrainView {
-    fn text(&self) -> String {
-        let node = self.node;
-        if self.draining {
-            let undo_command = format!("`chancery cluster drain {node} --undo`");
-            format!("{node} is drained: clients use other nodes until it restarts or you run {undo_command}")
-        } else {
-            format!("{node} is serving requests again")
-        }
-    }
-}
-
 /// Runs `cluster transfer-leader`.
 pub(crate) async fn transfer_leader(node: Option<NodeId>, context: &Context) -> Result<(), Failure> {
     let client = context.client().await?;
@@ -68,14 +38,22 @@ pub(crate) async fn transfer_leader(node: Option<NodeId>, context: &Context) -> 
         validate_only: context.dry_run(),
     };
     let response = client.cluster().transfer_leader(request).await?;
-    context.print(&LeaderView { leader: NodeName(response.leader) })
+    let leader = NodeName(response.leader);
+    context.print_as(&json!({ "leader": leader }), &format!("{leader} is the leader"))
 }
 
 /// Runs `cluster drain`.
 pub(crate) async fn drain(node: NodeId, undo: bool, context: &Context) -> Result<(), Failure> {
     let request = DrainNodeRequest { node: node.0, undo, validate_only: context.dry_run() };
     let response = context.client().await?.cluster().drain_node(request).await?;
-    context.print(&DrainView { node: NodeName(node.0), draining: !undo, leader: NodeName(response.leader) })
+    let (node, leader) = (NodeName(node.0), NodeName(response.leader));
+    let text = if undo {
+        format!("{node} is serving requests again")
+    } else {
+        let undo_command = format!("`chancery cluster drain {node} --undo`");
+        format!("{node} is drained: clients use other nodes until it restarts or you run {undo_command}")
+    };
+    context.print_as(&json!({ "node": node, "draining": !undo, "leader": leader }), &text)
 }
 
 #[derive(Serialize)]
@@ -100,17 +78,6 @@ impl Show for RemovedView {
             return format!("{removed}\nwarning: if it is partitioned, it may serve requests until its lease expires");
         }
         removed
-    }
-}
-
-#[derive(Serialize)]
-struct VersionView {
-    state_version: u32,
-}
-
-impl Show for VersionView {
-    fn text(&self) -> String {
-        format!("the state machine is at version {}", self.state_version)
     }
 }
 
@@ -173,7 +140,8 @@ pub(crate) async fn upgrade(context: &Context) -> Result<(), Failure> {
     let client = context.client().await?;
     let response =
         client.cluster().upgrade(UpgradeRequest { validate_only: context.dry_run(), ..Default::default() }).await?;
-    context.print(&VersionView { state_version: response.version })
+    let version = response.version;
+    context.print_as(&json!({ "state_version": version }), &format!("the state machine is at version {version}"))
 }
 
 /// Polls the cluster status until `is_done` returns true, or fails with `timeout_message` after `MEMBERSHIP_TIMEOUT`.

@@ -2,18 +2,20 @@
 //! status`.
 
 use chancery_client::proto::cluster::v1::{
-    ClockJump, ClusterStatus, ConfirmTimeRequest, GetStatusRequest, PendingClockJump, ResetTimeRequest, SetLeaseRequest,
+    ClockJump, ClusterStatus, ConfirmTimeRequest, GetStatusRequest, Operator, PendingClockJump, ResetTimeRequest,
+    SetLeaseRequest,
 };
 use clap::Subcommand;
 use serde::Serialize;
+use serde_json::json;
 use types::{Millis, Reason};
 
-use crate::commands::operator::views::OperatorView;
+use crate::commands::operator::views::recovery_summary;
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::input::values::{from_wire_duration, parse_duration, to_wire_duration};
 use crate::output::fields::{json_duration, rfc3339, table_duration, table_time};
-use crate::output::{Show, printable};
+use crate::output::{Show, api_json, printable};
 
 /// Subcommands of `cluster lease`.
 #[derive(Subcommand, Debug)]
@@ -42,36 +44,18 @@ pub(crate) struct SettingsView {
     summary: String,
     #[serde(skip)]
     is_default_lease: bool,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pending_clock_jump: Option<PendingClockJumpView>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    unconfirmed_clock_jump: Option<ClockJumpView>,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    recovered_operators: Vec<OperatorView>,
+    #[serde(skip_serializing_if = "Option::is_none", serialize_with = "api_json::serialize")]
+    pending_clock_jump: Option<PendingClockJump>,
+    #[serde(skip_serializing_if = "Option::is_none", serialize_with = "api_json::serialize")]
+    unconfirmed_clock_jump: Option<ClockJump>,
+    #[serde(skip_serializing_if = "Vec::is_empty", serialize_with = "api_json::serialize")]
+    recovered_operators: Vec<Operator>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     certificate_issuer_warnings: Vec<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     recovery_start_time: Option<String>,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     peer_unseal_enabled: bool,
-}
-
-#[derive(Serialize, Debug)]
-struct PendingClockJumpView {
-    from_time: Option<String>,
-    to_time: Option<String>,
-    agreed_duration: Option<String>,
-    required_duration: Option<String>,
-    #[serde(skip)]
-    text: String,
-}
-
-#[derive(Serialize, Debug)]
-struct ClockJumpView {
-    from_time: Option<String>,
-    to_time: Option<String>,
-    #[serde(skip)]
-    text: String,
 }
 
 impl SettingsView {
@@ -93,10 +77,10 @@ impl SettingsView {
             summary,
             is_default_lease: previous_lease.is_none()
                 && lease.map(from_wire_duration) == Some(types::limits::NODE_LEASE_DEFAULT),
-            pending_clock_jump: wire.pending_clock_jump.as_ref().map(PendingClockJumpView::from_wire),
-            unconfirmed_clock_jump: wire.unconfirmed_clock_jump.as_ref().map(ClockJumpView::from_wire),
+            pending_clock_jump: wire.pending_clock_jump,
+            unconfirmed_clock_jump: wire.unconfirmed_clock_jump,
             peer_unseal_enabled: wire.peer_unseal_enabled,
-            recovered_operators: wire.recovered_operators.iter().cloned().map(OperatorView::from).collect(),
+            recovered_operators: wire.recovered_operators.clone(),
             certificate_issuer_warnings: wire.certificate_issuer_warnings.clone(),
             recovery_start_time: rfc3339(wire.recovery_start_time.as_ref()),
         }
@@ -105,8 +89,8 @@ impl SettingsView {
     /// Returns one line for each non-default setting or condition that needs attention.
     pub(crate) fn warnings(&self) -> Vec<String> {
         let lease = Some(self.summary.clone()).filter(|_| !self.is_default_lease && self.lease_duration.is_some());
-        let clock_jump = self.pending_clock_jump.iter().map(|clock_jump| clock_jump.text.clone());
-        let step = self.unconfirmed_clock_jump.iter().map(|step| step.text.clone());
+        let clock_jump = self.pending_clock_jump.iter().map(pending_jump_warning);
+        let step = self.unconfirmed_clock_jump.iter().map(unconfirmed_jump_warning);
         let peers = self
             .peer_unseal_enabled
             .then(|| "peer unseal: on (a restarted voter is unsealed automatically)".to_owned());
@@ -127,13 +111,13 @@ impl SettingsView {
 }
 
 /// Returns the warning for an admin that was created by `operator recover` and has not been reviewed.
-fn recovered_admin_warning(operator: &OperatorView) -> Option<String> {
+fn recovered_admin_warning(operator: &Operator) -> Option<String> {
     let recovery = operator.recovery.as_ref()?;
     let name = &operator.name;
     Some(format!(
         "{name} became admin through {}: if this is unexpected, run `chancery operator revoke`; otherwise an admin that \
          was not itself recovered must re-enroll it with `chancery operator enroll`",
-        recovery.summary()
+        recovery_summary(recovery)
     ))
 }
 
@@ -143,36 +127,24 @@ impl Show for SettingsView {
     }
 }
 
-impl PendingClockJumpView {
-    fn from_wire(wire: &PendingClockJump) -> Self {
-        let text = format!(
-            "clock jump pending: time jumped from {} to {}; scheduled rotation, destruction and cleanup are paused until \
-             a majority of clocks has agreed for {} ({} so far)",
-            table_time(wire.from_time.as_ref()),
-            table_time(wire.to_time.as_ref()),
-            table_duration(wire.required_duration.as_ref()),
-            table_duration(wire.agreed_duration.as_ref()),
-        );
-        Self {
-            from_time: rfc3339(wire.from_time.as_ref()),
-            to_time: rfc3339(wire.to_time.as_ref()),
-            agreed_duration: json_duration(wire.agreed_duration.as_ref()),
-            required_duration: json_duration(wire.required_duration.as_ref()),
-            text,
-        }
-    }
+fn pending_jump_warning(jump: &PendingClockJump) -> String {
+    format!(
+        "clock jump pending: time jumped from {} to {}; scheduled rotation, destruction and cleanup are paused until \
+         a majority of clocks has agreed for {} ({} so far)",
+        table_time(jump.from_time.as_ref()),
+        table_time(jump.to_time.as_ref()),
+        table_duration(jump.required_duration.as_ref()),
+        table_duration(jump.agreed_duration.as_ref()),
+    )
 }
 
-impl ClockJumpView {
-    fn from_wire(wire: &ClockJump) -> Self {
-        let text = format!(
-            "cluster time advanced from {} to {} in steps of more than an hour: scheduled destructions are paused until \
-             `chancery cluster confirm-time`, or `reset-time` if the clocks were wrong",
-            table_time(wire.from_time.as_ref()),
-            table_time(wire.to_time.as_ref()),
-        );
-        Self { from_time: rfc3339(wire.from_time.as_ref()), to_time: rfc3339(wire.to_time.as_ref()), text }
-    }
+fn unconfirmed_jump_warning(jump: &ClockJump) -> String {
+    format!(
+        "cluster time advanced from {} to {} in steps of more than an hour: scheduled destructions are paused until \
+         `chancery cluster confirm-time`, or `reset-time` if the clocks were wrong",
+        table_time(jump.from_time.as_ref()),
+        table_time(jump.to_time.as_ref()),
+    )
 }
 
 /// Runs a `cluster lease` subcommand.
@@ -197,17 +169,6 @@ pub(crate) async fn lease(command: LeaseCommand, context: &Context) -> Result<()
     context.print(&view)
 }
 
-#[derive(Serialize)]
-struct ResetView {
-    cluster_time: Option<String>,
-}
-
-impl Show for ResetView {
-    fn text(&self) -> String {
-        format!("cluster time was reset: {}", self.cluster_time.as_deref().unwrap_or("set"))
-    }
-}
-
 /// Runs `cluster reset-time`.
 pub(crate) async fn reset_time(context: &Context) -> Result<(), Failure> {
     let response = context
@@ -218,40 +179,33 @@ pub(crate) async fn reset_time(context: &Context) -> Result<(), Failure> {
         .await;
     let response = response
         .map_err(|error| Failure::from(error).hint_for(Reason::PreconditionFailed, "chancery cluster status"))?;
-    context.print(&ResetView { cluster_time: rfc3339(response.cluster_time.as_ref()) })
-}
-
-#[derive(Serialize)]
-struct ConfirmView {
-    cluster_time: Option<String>,
-}
-
-impl Show for ConfirmView {
-    fn text(&self) -> String {
-        match &self.cluster_time {
-            Some(time) => format!("confirmed cluster time {time}"),
-            None => "there is nothing to confirm".to_owned(),
-        }
-    }
+    let time = rfc3339(response.cluster_time.as_ref());
+    let text = format!("cluster time was reset: {}", time.as_deref().unwrap_or("set"));
+    context.print_as(&json!({ "cluster_time": time }), &text)
 }
 
 /// Runs `cluster confirm-time`.
 pub(crate) async fn confirm_time(context: &Context) -> Result<(), Failure> {
     let cluster = context.client().await?.cluster();
     let Some(step) = cluster.status(GetStatusRequest {}).await?.unconfirmed_clock_jump else {
-        return context.print(&ConfirmView { cluster_time: None });
+        return print_confirmed(None, context);
     };
     let request =
         ConfirmTimeRequest { to_time: step.to_time, validate_only: context.dry_run(), ..ConfirmTimeRequest::default() };
     let response = cluster.confirm_time(request).await;
     let response = response
         .map_err(|error| Failure::from(error).hint_for(Reason::PreconditionFailed, "chancery cluster status"))?;
-    context.print(&ConfirmView { cluster_time: rfc3339(response.cluster_time.as_ref()) })
+    print_confirmed(rfc3339(response.cluster_time.as_ref()), context)
+}
+
+fn print_confirmed(time: Option<String>, context: &Context) -> Result<(), Failure> {
+    let text = time.as_ref().map(|time| format!("confirmed cluster time {time}"));
+    context.print_as(&json!({ "cluster_time": time }), text.as_deref().unwrap_or("there is nothing to confirm"))
 }
 
 #[cfg(test)]
 mod tests {
-    use chancery_client::proto::cluster::v1::{Operator, Recovery};
+    use chancery_client::proto::cluster::v1::Recovery;
 
     use super::*;
 

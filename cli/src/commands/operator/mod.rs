@@ -23,7 +23,6 @@ use types::{ClusterId, Millis, OperatorName, Reason, Role, SpkiHash};
 use super::init::KeyProtectionArgs;
 use super::operator::recover::RecoverArgs;
 use super::role::{binding, parse_role, role_scope};
-use crate::commands::operator::views::OperatorView;
 use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
@@ -31,7 +30,8 @@ use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
 use crate::input::values::{
     from_wire_time, now, parse_cluster_id, parse_cluster_scoped_name, parse_duration, to_wire_duration,
 };
-use crate::output::{Format, List, Show, note};
+use crate::output::fields::{cluster_key_hash, full_time, table_date};
+use crate::output::{Format, Show, note};
 
 /// Subcommands of `operator`.
 #[derive(Subcommand, Debug)]
@@ -238,13 +238,16 @@ async fn enroll(args: EnrollArgs, context: &Context) -> Result<(), Failure> {
 
     let trust = client.trust_document();
     let addresses: Vec<String> = client.addresses().map(ToString::to_string).collect();
-    let (view, statement) = (OperatorView::from(operator), trust.statement());
-    context.print_as(&view, &format!("enrolled {} until {}", view.name, view.expiry_date()))?;
+    let statement = trust.statement();
+    context.print_message_as(
+        &operator,
+        &format!("enrolled {} until {}", operator.name, table_date(operator.expire_time.as_ref())),
+    )?;
     note(&format!(
         "on the operator's machine, run: chancery operator key join {} --cluster {} --cluster-key {} --addr {}",
-        view.name,
+        operator.name,
         statement.cluster_id,
-        SpkiHash(crypto::hash::sha256(&trust.wire().cluster_spki)),
+        cluster_key_hash(&trust),
         addresses.join(",")
     ));
     Ok(())
@@ -278,7 +281,7 @@ async fn list(args: FilterArgs, context: &Context) -> Result<(), Failure> {
         let request = ListOperatorsRequest { page_size: PAGE_SIZE, page_token, filter: args.filter.clone() };
         operators.list(request).await.map(|page| (page.operators, page.next_page_token))
     };
-    context.print(&List(fetch_all_pages(fetch).await?.into_iter().map(OperatorView::from).collect()))
+    context.print_messages(fetch_all_pages(fetch).await?)
 }
 
 async fn revoke(operator: &str, context: &Context) -> Result<(), Failure> {
@@ -287,16 +290,15 @@ async fn revoke(operator: &str, context: &Context) -> Result<(), Failure> {
         validate_only: context.dry_run(),
         ..RevokeOperatorRequest::default()
     };
-    let revoked: Operator = context.client().await?.operators().revoke(request).await.map_err(|error| {
+    let operator: Operator = context.client().await?.operators().revoke(request).await.map_err(|error| {
         let hint = format!("chancery operator suspend {operator}, to block the operator in the meantime");
         Failure::from(error).hint_for(Reason::ApprovalRequired, hint)
     })?;
-    let view = OperatorView::from(revoked);
-    context.print_as(&view, &format!("revoked {}", view.name))?;
+    context.print_message_as(&operator, &format!("revoked {}", operator.name))?;
     note(&format!(
         "note: operators, roles, entries and attestors that it created remain; review them with \
          `chancery audit search --principal {}`",
-        view.name
+        operator.name
     ));
     Ok(())
 }
@@ -307,10 +309,10 @@ async fn suspend(operator: &str, context: &Context) -> Result<(), Failure> {
         validate_only: context.dry_run(),
         ..SuspendOperatorRequest::default()
     };
-    let view = OperatorView::from(context.client().await?.operators().suspend(request).await?);
-    let end = view.suspension_end_time.as_deref().unwrap_or("-");
-    let text = format!("suspended {} until {end}; `chancery operator revoke` removes it permanently", view.name);
-    context.print_as(&view, &text)
+    let operator = context.client().await?.operators().suspend(request).await?;
+    let end = full_time(operator.suspension_end_time.as_ref());
+    let text = format!("suspended {} until {end}; `chancery operator revoke` removes it permanently", operator.name);
+    context.print_message_as(&operator, &text)
 }
 
 async fn resume(operator: &str, context: &Context) -> Result<(), Failure> {
@@ -319,8 +321,8 @@ async fn resume(operator: &str, context: &Context) -> Result<(), Failure> {
         validate_only: context.dry_run(),
         ..ResumeOperatorRequest::default()
     };
-    let view = OperatorView::from(context.client().await?.operators().resume(request).await?);
-    context.print_as(&view, &format!("resumed {}", view.name))
+    let operator = context.client().await?.operators().resume(request).await?;
+    context.print_message_as(&operator, &format!("resumed {}", operator.name))
 }
 
 async fn renew(operator: Option<&str>, ttl: Option<Millis>, context: &Context) -> Result<(), Failure> {
@@ -338,8 +340,11 @@ async fn renew(operator: Option<&str>, ttl: Option<Millis>, context: &Context) -
         ..RenewOperatorRequest::default()
     };
     let renewed = client.operators().renew(request).await;
-    let view = OperatorView::from(renewed.map_err(|error| Failure::from(error).hint_for(Reason::NotFound, hint))?);
-    context.print_as(&view, &format!("renewed {} until {}", view.name, view.expiry_date()))
+    let operator = renewed.map_err(|error| Failure::from(error).hint_for(Reason::NotFound, hint))?;
+    context.print_message_as(
+        &operator,
+        &format!("renewed {} until {}", operator.name, table_date(operator.expire_time.as_ref())),
+    )
 }
 
 fn public_key(file: Option<&PathBuf>) -> Result<Vec<u8>, Failure> {

@@ -14,12 +14,12 @@ use crypto::SecretBytes;
 use types::{Millis, OperatorName, Reason};
 
 use crate::commands::init::{Enrollment, KeyProtectionArgs, admin_channel, save_profile};
-use crate::commands::operator::views::OperatorView;
 use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::input::passphrase;
 use crate::input::values::{parse_duration, to_wire_duration};
+use crate::output::fields::table_date;
 use crate::output::note;
 
 /// Arguments of `operator recover`.
@@ -81,10 +81,14 @@ pub(crate) async fn run(args: RecoverArgs, context: &Context) -> Result<(), Fail
         operator: operator.name.clone(),
     };
     save_profile(&credentials_dir, &enrollment, context, &mut ClusterServiceClient::new(channel)).await?;
-    let view = OperatorView::from(operator);
-    context.print_as(
-        &view,
-        &format!("enrolled {} as admin until {} → {}", view.name, view.expiry_date(), credentials_dir.path().display()),
+    context.print_message_as(
+        &operator,
+        &format!(
+            "enrolled {} as admin until {} → {}",
+            operator.name,
+            table_date(operator.expire_time.as_ref()),
+            credentials_dir.path().display()
+        ),
     )?;
     note(&recovery_advice(!shares.is_empty()));
     Ok(())

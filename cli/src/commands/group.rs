@@ -4,16 +4,14 @@ use chancery_client::proto::access::v1::{
     CreateGroupRequest, DeleteGroupRequest, GetGroupRequest, Group, ListGroupsRequest, UpdateGroupRequest,
 };
 use clap::{ArgGroup, Args, Subcommand};
-use prost_types::Timestamp;
-use serde::Serialize;
 use types::{GroupName, Member, Reason};
 
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
 use crate::input::values::{parse_cluster_scoped_name, short_name};
-use crate::output::fields::{format_fields, or_dash, rfc3339, table_time};
-use crate::output::{List, Row, Show, Table, counted};
+use crate::output::fields::{format_fields, or_dash, table_time};
+use crate::output::{Row, Show, Table, counted};
 
 /// Subcommands of `group`.
 #[derive(Subcommand, Debug)]
@@ -71,26 +69,7 @@ pub(crate) struct GroupNameArgs {
     name: String,
 }
 
-/// Output form of a `Group`.
-#[derive(Serialize, Debug)]
-struct GroupView {
-    name: String,
-    members: Vec<String>,
-    description: String,
-    update_time: Option<String>,
-    etag: String,
-    #[serde(skip)]
-    updated: Option<Timestamp>,
-}
-
-impl From<Group> for GroupView {
-    fn from(wire: Group) -> Self {
-        let Group { name, members, description, update_time, etag } = wire;
-        Self { name, members, description, update_time: rfc3339(update_time.as_ref()), etag, updated: update_time }
-    }
-}
-
-impl Row for GroupView {
+impl Row for Group {
     fn table() -> Table {
         Table::new(["GROUP", "MEMBERS", "UPDATED", "DESCRIPTION"])
     }
@@ -99,18 +78,18 @@ impl Row for GroupView {
         table.row([
             short_name(&self.name).to_owned(),
             self.members.len().to_string(),
-            table_time(self.updated.as_ref()),
+            table_time(self.update_time.as_ref()),
             or_dash(&self.description),
         ]);
     }
 }
 
-impl Show for GroupView {
+impl Show for Group {
     fn text(&self) -> String {
         let mut fields = vec![
             ("name", self.name.clone()),
             ("description", or_dash(&self.description)),
-            ("updated", table_time(self.updated.as_ref())),
+            ("updated", table_time(self.update_time.as_ref())),
             ("etag", self.etag.clone()),
         ];
         fields.extend(self.members.iter().map(|member| ("member", member.clone())));
@@ -170,12 +149,12 @@ async fn list(args: FilterArgs, context: &Context) -> Result<(), Failure> {
         let request = ListGroupsRequest { page_size: PAGE_SIZE, page_token, filter: args.filter.clone() };
         groups.list(request).await.map(|page| (page.groups, page.next_page_token))
     };
-    context.print(&List(fetch_all_pages(fetch).await?.into_iter().map(GroupView::from).collect()))
+    context.print_messages(fetch_all_pages(fetch).await?)
 }
 
 async fn describe(name: String, context: &Context) -> Result<(), Failure> {
     let group = context.client().await?.groups().get(GetGroupRequest { name }).await?;
-    context.print(&GroupView::from(group))
+    context.print_message(&group)
 }
 
 async fn delete(name: String, context: &Context) -> Result<(), Failure> {
@@ -194,7 +173,7 @@ async fn delete(name: String, context: &Context) -> Result<(), Failure> {
 
 fn print_result(context: &Context, action: &str, group: Group) -> Result<(), Failure> {
     let text = format!("{action} {} with {}", group.name, counted(group.members.len() as u64, "member"));
-    context.print_as(&GroupView::from(group), &text)
+    context.print_message_as(&group, &text)
 }
 
 /// Parses the short or full name of a group, and returns the full name.
@@ -205,15 +184,4 @@ fn parse_name(text: &str) -> Result<String, String> {
 fn parse_member(text: &str) -> Result<String, String> {
     let member = Member::parse(text).ok_or_else(|| format!("`{text}` cannot be a member: use {}", Member::FORMS))?;
     Ok(member.to_string())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn group_output_fields_are_filterable() {
-        let view = GroupView::from(Group::default());
-        crate::commands::tests::assert_fields_filterable("chancery.access.v1.Group", &view);
-    }
 }

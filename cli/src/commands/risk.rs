@@ -2,14 +2,12 @@
 
 use chancery_client::proto::access::v1::{ListSignalsRequest, SetRiskRequest, SignalRecord};
 use clap::{Args, Subcommand};
-use prost_types::Timestamp;
-use serde::Serialize;
 
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
-use crate::output::fields::{rfc3339, table_time};
-use crate::output::{List, Row, Show, Table};
+use crate::output::fields::{table_time, yes_no};
+use crate::output::{Row, Show, Table};
 
 /// Subcommands of `risk`.
 #[derive(Subcommand, Debug)]
@@ -33,35 +31,7 @@ pub(crate) struct SetArgs {
     level: String,
 }
 
-/// Output form of a `SignalRecord`.
-#[derive(Serialize, Debug)]
-struct SignalView {
-    principal: String,
-    risk: String,
-    device_compliant: Option<bool>,
-    sessions_revoke_time: Option<String>,
-    deactivated: bool,
-    update_time: Option<String>,
-    #[serde(skip)]
-    revoked: Option<Timestamp>,
-}
-
-impl From<SignalRecord> for SignalView {
-    fn from(wire: SignalRecord) -> Self {
-        let SignalRecord { principal, risk, device_compliant, sessions_revoke_time, deactivated, update_time } = wire;
-        Self {
-            principal,
-            risk,
-            device_compliant,
-            sessions_revoke_time: rfc3339(sessions_revoke_time.as_ref()),
-            deactivated,
-            update_time: rfc3339(update_time.as_ref()),
-            revoked: sessions_revoke_time,
-        }
-    }
-}
-
-impl Row for SignalView {
+impl Row for SignalRecord {
     fn table() -> Table {
         Table::new(["PRINCIPAL", "RISK", "DEVICE", "SESSIONS REVOKED", "DEACTIVATED"])
     }
@@ -72,13 +42,12 @@ impl Row for SignalView {
             Some(false) => "not compliant",
             None => "-",
         };
-        let revoked = self.revoked.as_ref().map_or_else(|| "-".to_owned(), |time| table_time(Some(time)));
-        let deactivated = if self.deactivated { "yes" } else { "no" };
-        table.row([self.principal.clone(), self.risk.clone(), device.to_owned(), revoked, deactivated.to_owned()]);
+        let revoked = table_time(self.sessions_revoke_time.as_ref());
+        table.row([self.principal.clone(), self.risk.clone(), device.to_owned(), revoked, yes_no(self.deactivated)]);
     }
 }
 
-impl Show for SignalView {
+impl Show for SignalRecord {
     fn text(&self) -> String {
         format!("set the risk level of {} to {}", self.principal, self.risk)
     }
@@ -91,14 +60,14 @@ pub(crate) async fn run(command: RiskCommand, context: &Context) -> Result<(), F
         RiskCommand::Set(SetArgs { principal, level }) => {
             let validate_only = context.dry_run();
             let request = SetRiskRequest { principal, risk: level, validate_only, ..Default::default() };
-            context.print(&SignalView::from(signals.set_risk(request).await?))
+            context.print_message(&signals.set_risk(request).await?)
         }
         RiskCommand::List(args) => {
             let fetch = async |page_token| {
                 let request = ListSignalsRequest { page_size: PAGE_SIZE, page_token, filter: args.filter.clone() };
                 signals.list(request).await.map(|page| (page.signals, page.next_page_token))
             };
-            context.print(&List(fetch_all_pages(fetch).await?.into_iter().map(SignalView::from).collect()))
+            context.print_messages(fetch_all_pages(fetch).await?)
         }
     }
 }

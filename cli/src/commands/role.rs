@@ -4,8 +4,6 @@ use chancery_client::proto::cluster::v1::{
     Binding, GrantRoleRequest, ListBindingsRequest, ListNamespacesRequest, RevokeRoleRequest,
 };
 use clap::{Args, Subcommand};
-use prost_types::Timestamp;
-use serde::Serialize;
 use types::path_prefixes::is_under;
 use types::{Labels, Millis, NamespaceName, Principal, Reason, Role, Scope, SpiffeId};
 
@@ -15,8 +13,8 @@ use crate::failure::Failure;
 use crate::input::encryption_context::parse_key_value;
 use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
 use crate::input::values::{parse_duration, to_wire_duration};
-use crate::output::fields::{rfc3339, table_time};
-use crate::output::{List, Row, Table, note};
+use crate::output::fields::table_time;
+use crate::output::{Row, Table, note};
 
 /// Subcommands of `role`.
 #[derive(Subcommand, Debug)]
@@ -82,38 +80,23 @@ impl RoleArgs {
     }
 }
 
-/// Output view of a role binding.
-#[derive(Serialize, Debug)]
-pub(crate) struct BindingView {
-    pub(crate) principal: String,
-    pub(crate) role: String,
-    pub(crate) scope: String,
-    expire_time: Option<String>,
-    #[serde(skip)]
-    expires: Option<Timestamp>,
+/// Returns ` until TIME` for a binding that expires, and otherwise nothing.
+pub(super) fn until(binding: &Binding) -> String {
+    binding.expire_time.as_ref().map(|time| format!(" until {}", table_time(Some(time)))).unwrap_or_default()
 }
 
-impl BindingView {
-    /// Returns ` until TIME` for a binding that expires, and otherwise nothing.
-    pub(super) fn until(&self) -> String {
-        self.expires.as_ref().map(|time| format!(" until {}", table_time(Some(time)))).unwrap_or_default()
-    }
-}
-
-impl From<Binding> for BindingView {
-    fn from(wire: Binding) -> Self {
-        let Binding { principal, role, scope, expire_time } = wire;
-        Self { principal, role, scope, expire_time: rfc3339(expire_time.as_ref()), expires: expire_time }
-    }
-}
-
-impl Row for BindingView {
+impl Row for Binding {
     fn table() -> Table {
         Table::new(["PRINCIPAL", "ROLE", "SCOPE", "EXPIRES"])
     }
 
     fn add_to(&self, table: &mut Table) {
-        table.row([self.principal.clone(), self.role.clone(), self.scope.clone(), table_time(self.expires.as_ref())]);
+        table.row([
+            self.principal.clone(),
+            self.role.clone(),
+            self.scope.clone(),
+            table_time(self.expire_time.as_ref()),
+        ]);
     }
 }
 
@@ -199,7 +182,7 @@ async fn revoke(args: RoleArgs, context: &Context) -> Result<(), Failure> {
 
 async fn list(args: FilterArgs, context: &Context) -> Result<(), Failure> {
     let operators = context.client().await?.operators();
-    let parent = context.explicit_namespace().map(|name| format!("namespaces/{name}")).unwrap_or_default();
+    let parent = context.explicit_parent();
     let fetch = async |page_token| {
         let (filter, parent) = (args.filter.clone(), parent.clone());
         let request = ListBindingsRequest { page_size: PAGE_SIZE, page_token, filter, parent };
@@ -209,13 +192,18 @@ async fn list(args: FilterArgs, context: &Context) -> Result<(), Failure> {
         None => Failure::from(error).or_hint_for(Reason::PermissionDenied, "chancery role list --namespace NAME"),
         Some(_) => Failure::from(error),
     })?;
-    context.print(&List(bindings.into_iter().map(BindingView::from).collect()))
+    context.print_messages(bindings)
 }
 
 fn print_binding(context: &Context, action: &str, preposition: &str, binding: Binding) -> Result<(), Failure> {
-    let view = BindingView::from(binding);
-    let text = format!("{action} {} in {} {preposition} {}{}", view.role, view.scope, view.principal, view.until());
-    context.print_as(&view, &text)
+    let text = format!(
+        "{action} {} in {} {preposition} {}{}",
+        binding.role,
+        binding.scope,
+        binding.principal,
+        until(&binding)
+    );
+    context.print_message_as(&binding, &text)
 }
 
 pub(super) fn binding(principal: String, role: Role, scope: Option<NamespaceName>) -> Binding {

@@ -14,8 +14,8 @@ use crate::context::Context;
 use crate::failure::Failure;
 use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
 use crate::input::values::{parse_duration, short_name, to_wire_duration};
-use crate::output::fields::{or_dash, rfc3339, table_time};
-use crate::output::{Format, List, Row, Table, counted, note};
+use crate::output::fields::{or_dash, rfc3339, table_time, yes_no};
+use crate::output::{Format, Row, Table, counted, note};
 
 /// Subcommands of `token`.
 #[derive(Subcommand, Debug)]
@@ -42,20 +42,6 @@ pub(crate) enum TokenCommand {
     },
 }
 
-/// Output form of an `AccessToken`.
-#[derive(Serialize)]
-pub(crate) struct AccessTokenView {
-    name: String,
-    kind: String,
-    principal: String,
-    credential: String,
-    mfa: bool,
-    create_time: Option<String>,
-    expire_time: Option<String>,
-    #[serde(skip)]
-    expires: String,
-}
-
 /// Output form of a new token.
 #[derive(Serialize)]
 struct CreatedView<'a> {
@@ -64,22 +50,7 @@ struct CreatedView<'a> {
     expire_time: Option<String>,
 }
 
-impl From<AccessToken> for AccessTokenView {
-    fn from(wire: AccessToken) -> Self {
-        Self {
-            name: wire.name,
-            kind: wire.kind,
-            principal: wire.principal,
-            credential: wire.credential,
-            mfa: wire.mfa,
-            create_time: rfc3339(wire.create_time.as_ref()),
-            expire_time: rfc3339(wire.expire_time.as_ref()),
-            expires: table_time(wire.expire_time.as_ref()),
-        }
-    }
-}
-
-impl Row for AccessTokenView {
+impl Row for AccessToken {
     fn table() -> Table {
         Table::new(["ID", "KIND", "PRINCIPAL", "CREATED WITH", "MFA", "EXPIRES"])
     }
@@ -90,8 +61,8 @@ impl Row for AccessTokenView {
             self.kind.clone(),
             self.principal.clone(),
             or_dash(&self.credential),
-            if self.mfa { "yes" } else { "no" }.to_owned(),
-            self.expires.clone(),
+            yes_no(self.mfa),
+            table_time(self.expire_time.as_ref()),
         ]);
     }
 }
@@ -111,7 +82,7 @@ pub(crate) async fn run(command: TokenCommand, context: &Context) -> Result<(), 
                 let request = ListAccessTokensRequest { page_size: PAGE_SIZE, page_token, filter: args.filter.clone() };
                 tokens.list(request).await.map(|page| (page.access_tokens, page.next_page_token))
             };
-            context.print(&List(fetch_all_pages(fetch).await?.into_iter().map(AccessTokenView::from).collect()))
+            context.print_messages(fetch_all_pages(fetch).await?)
         }
         TokenCommand::Revoke { id, principal } => {
             let name = id.map(|id| format!("accessTokens/{}", id.trim_start_matches("accessTokens/")));

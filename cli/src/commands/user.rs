@@ -2,14 +2,13 @@
 
 use chancery_client::proto::access::v1::{ListUsersRequest, ScimUser};
 use clap::{Args, Subcommand};
-use serde::Serialize;
 use types::{IssuerName, Reason};
 
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::input::pagination::{PAGE_SIZE, fetch_all_pages};
-use crate::output::fields::{or_dash, rfc3339};
-use crate::output::{List, Row, Table};
+use crate::output::fields::or_dash;
+use crate::output::{Row, Table};
 
 /// Subcommands of `user`.
 #[derive(Subcommand, Debug)]
@@ -26,38 +25,7 @@ pub(crate) struct ListArgs {
     issuer: Option<IssuerName>,
 }
 
-/// Output form of a `ScimUser`.
-#[derive(Serialize, Debug)]
-struct UserView {
-    name: String,
-    principal: String,
-    user_name: String,
-    external_id: String,
-    display_name: String,
-    active: bool,
-    groups: Vec<String>,
-    create_time: Option<String>,
-    update_time: Option<String>,
-}
-
-impl From<ScimUser> for UserView {
-    fn from(mut user: ScimUser) -> Self {
-        user.groups.sort();
-        Self {
-            name: user.name,
-            principal: user.principal,
-            user_name: user.user_name,
-            external_id: user.external_id,
-            display_name: user.display_name,
-            active: user.active,
-            groups: user.groups,
-            create_time: rfc3339(user.create_time.as_ref()),
-            update_time: rfc3339(user.update_time.as_ref()),
-        }
-    }
-}
-
-impl Row for UserView {
+impl Row for ScimUser {
     fn table() -> Table {
         Table::new(["USER", "NAME", "STATUS", "GROUPS"])
     }
@@ -83,7 +51,8 @@ async fn list(args: ListArgs, context: &Context) -> Result<(), Failure> {
             ListUsersRequest { parent: parent.clone(), page_size: PAGE_SIZE, page_token, ..Default::default() };
         scim.list_users(request).await.map(|page| (page.users, page.next_page_token))
     };
-    let mut users: Vec<UserView> = fetch_all_pages(fetch).await?.into_iter().map(UserView::from).collect();
+    let mut users = fetch_all_pages(fetch).await?;
+    users.iter_mut().for_each(|user| user.groups.sort());
     users.sort_by(|a, b| a.principal.cmp(&b.principal));
-    context.print(&List(users))
+    context.print_messages(users)
 }

@@ -11,8 +11,8 @@ use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::input::values::{namespace_of, short_name};
-use crate::output::fields::{rfc3339, table_time};
-use crate::output::{Format, List, Row, Table, note, printable};
+use crate::output::fields::table_time;
+use crate::output::{Format, List, Row, Table, api_json, note, printable};
 
 /// Selects whose policies a command works on.
 #[derive(Args, Debug)]
@@ -31,17 +31,12 @@ pub(crate) struct DescribeArgs {
     parent: ParentArgs,
 }
 
-/// Output view of a policy.
+/// A policy with the number of its statements.
 #[derive(Serialize, Debug)]
 struct PolicyView {
-    name: String,
+    #[serde(flatten, serialize_with = "api_json::serialize")]
+    policy: Policy,
     statements: usize,
-    update_time: Option<String>,
-    updated_by: String,
-    outdated: bool,
-    text: String,
-    #[serde(skip)]
-    updated: String,
 }
 
 impl ParentArgs {
@@ -52,16 +47,8 @@ impl ParentArgs {
 }
 
 impl From<Policy> for PolicyView {
-    fn from(wire: Policy) -> Self {
-        Self {
-            statements: statements(&wire).len(),
-            update_time: rfc3339(wire.update_time.as_ref()),
-            updated: table_time(wire.update_time.as_ref()),
-            name: wire.name,
-            updated_by: wire.updated_by,
-            outdated: wire.outdated,
-            text: wire.text,
-        }
+    fn from(policy: Policy) -> Self {
+        Self { statements: statements(&policy).len(), policy }
     }
 }
 
@@ -71,9 +58,10 @@ impl Row for PolicyView {
     }
 
     fn add_to(&self, table: &mut Table) {
-        let state = if self.outdated { "outdated: only forbids" } else { "active" };
-        let name = short_name(&self.name).to_owned();
-        table.row([name, self.statements.to_string(), self.updated.clone(), self.updated_by.clone(), state.to_owned()]);
+        let Policy { name, update_time, updated_by, outdated, .. } = &self.policy;
+        let state = if *outdated { "outdated: only forbids" } else { "active" };
+        let (name, updated) = (short_name(name).to_owned(), table_time(update_time.as_ref()));
+        table.row([name, self.statements.to_string(), updated, updated_by.clone(), state.to_owned()]);
     }
 }
 
@@ -112,10 +100,11 @@ pub(super) async fn describe(args: DescribeArgs, context: &Context) -> Result<()
     let stored = fetch(&context.client().await?, &parent).await?;
     let found = stored.policies.into_iter().find(|stored| stored.name == full_name);
     let view = PolicyView::from(found.ok_or_else(|| not_found(name, &parent))?);
+    let Policy { name, text, update_time, updated_by, outdated } = &view.policy;
     if context.format() == Format::Table {
-        let command = format!("chancery policy apply {}.cedar {}", short_name(&view.name), parent_flag(&parent));
-        note(&printable(&format!("{}, applied at {} by {}", view.name, view.updated, view.updated_by)));
-        if view.outdated {
+        let command = format!("chancery policy apply {}.cedar {}", short_name(name), parent_flag(&parent));
+        note(&printable(&format!("{name}, applied at {} by {updated_by}", table_time(update_time.as_ref()))));
+        if *outdated {
             note(&format!(
                 "warning: after a restore, only its `forbid` statements are in effect until you run: {command}"
             ));
@@ -124,7 +113,7 @@ pub(super) async fn describe(args: DescribeArgs, context: &Context) -> Result<()
         }
     }
     let printable_line = |line: &str| line.split('\t').map(printable).collect::<Vec<_>>().join("\t");
-    context.print_as(&view, &view.text.lines().map(printable_line).collect::<Vec<_>>().join("\n"))
+    context.print_as(&view, &text.lines().map(printable_line).collect::<Vec<_>>().join("\n"))
 }
 
 /// Fetches the policies of `parent`.

@@ -2,7 +2,6 @@
 
 use chancery_client::proto::ca::v1::{AcmeAccount, DeactivateAcmeAccountRequest, ListAcmeAccountsRequest};
 use clap::Subcommand;
-use serde::Serialize;
 use types::Reason;
 
 use super::acme_key::full_name;
@@ -10,8 +9,8 @@ use crate::context::Context;
 use crate::failure::Failure;
 use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
 use crate::input::values::short_name;
-use crate::output::fields::{or_dash, rfc3339};
-use crate::output::{List, Row, Table};
+use crate::output::fields::{full_time, or_dash};
+use crate::output::{Row, Table};
 
 /// Subcommands of `pki acme-account`.
 #[derive(Subcommand, Debug)]
@@ -23,20 +22,6 @@ pub(crate) enum AcmeAccountCommand {
         /// ID of the account
         id: String,
     },
-}
-
-/// Output form of an `AcmeAccount`.
-#[derive(Serialize, Debug)]
-struct AccountView {
-    name: String,
-    profile: String,
-    status: String,
-    contacts: Vec<String>,
-    acme_key: String,
-    dns_suffixes: Vec<String>,
-    thumbprint: String,
-    create_time: Option<String>,
-    last_use_time: Option<String>,
 }
 
 /// Runs a `pki acme-account` subcommand.
@@ -54,7 +39,7 @@ async fn list(args: FilterArgs, context: &Context) -> Result<(), Failure> {
         let request = ListAcmeAccountsRequest { parent, page_size: PAGE_SIZE, page_token, filter };
         acme.list_accounts(request).await.map(|page| (page.accounts, page.next_page_token))
     };
-    context.print(&List(fetch_all_pages(fetch).await?.into_iter().map(AccountView::from).collect()))
+    context.print_messages(fetch_all_pages(fetch).await?)
 }
 
 async fn deactivate(id: &str, context: &Context) -> Result<(), Failure> {
@@ -62,29 +47,13 @@ async fn deactivate(id: &str, context: &Context) -> Result<(), Failure> {
     let request = DeactivateAcmeAccountRequest { name, validate_only: context.dry_run(), ..Default::default() };
     let account = context.client().await?.acme().deactivate_account(request).await;
     let hint = "chancery pki acme-account list --namespace NAMESPACE";
-    let view = AccountView::from(account.map_err(|error| Failure::from(error).hint_for(Reason::NotFound, hint))?);
+    let account = account.map_err(|error| Failure::from(error).hint_for(Reason::NotFound, hint))?;
     let text =
-        format!("deactivated ACME account {}; its certificates stay valid until revoked", short_name(&view.name));
-    context.print_as(&view, &text)
+        format!("deactivated ACME account {}; its certificates stay valid until revoked", short_name(&account.name));
+    context.print_message_as(&account, &text)
 }
 
-impl From<AcmeAccount> for AccountView {
-    fn from(account: AcmeAccount) -> Self {
-        Self {
-            name: account.name,
-            profile: account.profile,
-            status: account.status,
-            contacts: account.contacts,
-            acme_key: account.acme_key,
-            dns_suffixes: account.dns_suffixes,
-            thumbprint: account.thumbprint,
-            create_time: rfc3339(account.create_time.as_ref()),
-            last_use_time: rfc3339(account.last_use_time.as_ref()),
-        }
-    }
-}
-
-impl Row for AccountView {
+impl Row for AcmeAccount {
     fn table() -> Table {
         Table::new(["ID", "PROFILE", "STATUS", "DNS SUFFIXES", "CONTACTS", "LAST USED"])
     }
@@ -96,7 +65,7 @@ impl Row for AccountView {
             self.status.clone(),
             or_dash(&self.dns_suffixes.join(",")),
             or_dash(&self.contacts.join(",")),
-            or_dash(self.last_use_time.as_deref().unwrap_or_default()),
+            full_time(self.last_use_time.as_ref()),
         ]);
     }
 }

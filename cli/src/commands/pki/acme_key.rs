@@ -10,8 +10,8 @@ use crate::context::Context;
 use crate::failure::Failure;
 use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
 use crate::input::values::{parse_duration, parse_lowercase, short_name, to_wire_duration};
-use crate::output::fields::{format_fields, or_dash, rfc3339};
-use crate::output::{List, Row, Table};
+use crate::output::fields::{format_fields, full_time, or_dash, rfc3339};
+use crate::output::{Row, Table, api_json};
 
 /// Subcommands of `pki acme-key`.
 #[derive(Subcommand, Debug)]
@@ -44,24 +44,11 @@ pub(crate) struct CreateArgs {
     max_accounts: u32,
 }
 
-/// Output form of an `AcmeKey`.
-#[derive(Serialize, Debug)]
-struct KeyView {
-    name: String,
-    profile: String,
-    dns_suffixes: Vec<String>,
-    max_accounts: u32,
-    account_count: u32,
-    expire_time: Option<String>,
-    create_time: Option<String>,
-    created_by: String,
-}
-
 /// Output of `pki acme-key create`.
 #[derive(Serialize)]
 struct CreatedView {
-    #[serde(flatten)]
-    key: KeyView,
+    #[serde(flatten, serialize_with = "api_json::serialize")]
+    key: AcmeKey,
     directory_url: String,
     key_id: String,
     hmac_key: String,
@@ -97,7 +84,7 @@ async fn create(args: CreateArgs, context: &Context) -> Result<(), Failure> {
     })?;
     let address = context.addresses().first().or_else(|| client.addresses().next()).map_or("HOST", Address::as_str);
     let view = CreatedView {
-        key: KeyView::from(created.key.clone().unwrap_or_default()),
+        key: created.key.clone().unwrap_or_default(),
         directory_url: format!("https://{address}{}", created.directory_path),
         key_id: created.key_id.clone(),
         hmac_key: created.hmac_key.clone(),
@@ -113,7 +100,7 @@ async fn list(args: FilterArgs, context: &Context) -> Result<(), Failure> {
         let request = ListAcmeKeysRequest { parent, page_size: PAGE_SIZE, page_token, filter };
         acme.list_keys(request).await.map(|page| (page.keys, page.next_page_token))
     };
-    context.print(&List(fetch_all_pages(fetch).await?.into_iter().map(KeyView::from).collect()))
+    context.print_messages(fetch_all_pages(fetch).await?)
 }
 
 async fn delete(id: &str, context: &Context) -> Result<(), Failure> {
@@ -123,7 +110,7 @@ async fn delete(id: &str, context: &Context) -> Result<(), Failure> {
     deleted.map_err(|error| {
         Failure::from(error).hint_for(Reason::NotFound, "chancery pki acme-key list --namespace NAMESPACE")
     })?;
-    context.print_as(&serde_json::json!({ "name": name }), &format!("deleted ACME key {}", short_name(&name)))
+    context.print_removed(&name, &format!("deleted ACME key {}", short_name(&name)))
 }
 
 impl CreatedView {
@@ -133,7 +120,7 @@ impl CreatedView {
             ("directory", directory_url.clone()),
             ("key ID", key_id.clone()),
             ("HMAC key", hmac_key.clone()),
-            ("expires", key.expire_time.clone().unwrap_or_default()),
+            ("expires", rfc3339(key.expire_time.as_ref()).unwrap_or_default()),
         ]);
         // The HMAC key may start with a hyphen, so it needs the `=`.
         format!(
@@ -146,22 +133,7 @@ impl CreatedView {
     }
 }
 
-impl From<AcmeKey> for KeyView {
-    fn from(key: AcmeKey) -> Self {
-        Self {
-            name: key.name,
-            profile: key.profile,
-            dns_suffixes: key.dns_suffixes,
-            max_accounts: key.max_accounts,
-            account_count: key.account_count,
-            expire_time: rfc3339(key.expire_time.as_ref()),
-            create_time: rfc3339(key.create_time.as_ref()),
-            created_by: key.created_by,
-        }
-    }
-}
-
-impl Row for KeyView {
+impl Row for AcmeKey {
     fn table() -> Table {
         Table::new(["ID", "PROFILE", "DNS SUFFIXES", "ACCOUNTS", "EXPIRES", "CREATED BY"])
     }
@@ -172,7 +144,7 @@ impl Row for KeyView {
             short_name(&self.profile).to_owned(),
             or_dash(&self.dns_suffixes.join(",")),
             format!("{} of {}", self.account_count, self.max_accounts),
-            or_dash(self.expire_time.as_deref().unwrap_or_default()),
+            full_time(self.expire_time.as_ref()),
             self.created_by.clone(),
         ]);
     }

@@ -45,11 +45,7 @@ pub(super) fn write_public(path: &Path, content: &str) -> Result<(), Failure> {
         file.as_file().sync_all()?;
         file.persist(path).map(drop).map_err(|error| error.error)
     };
-    write().map_err(|error| write_error(path, &error))
-}
-
-pub(super) fn write_error(path: &Path, error: &std::io::Error) -> Failure {
-    Failure::new(Exit::Failed, format!("cannot write `{}`: {error}", path.display()))
+    write().map_err(|error| Failure::from_file_error("write", path, &error))
 }
 
 /// Returns whether a file has a private key in any form, including an encrypted one.

@@ -15,7 +15,7 @@ use serde::Serialize;
 use types::{Millis, Reason};
 use zeroize::Zeroizing;
 
-use super::files::{check_output, to_pem, write_error, write_public};
+use super::files::{check_output, to_pem, write_public};
 use super::issuer::KeyType;
 use super::profile::profile_name;
 use super::views::CertificateView;
@@ -73,7 +73,7 @@ pub(super) async fn run(args: IssueArgs, pki: &Pki, context: &Context) -> Result
         }
     };
     if !context.dry_run() {
-        std::fs::create_dir_all(dir).map_err(|error| write_error(dir, &error))?;
+        std::fs::create_dir_all(dir).map_err(|error| Failure::from_file_error("write", dir, &error))?;
         key.as_ref().map(LocalKey::save_pending).transpose()?;
     }
     let request = CreateCertificateRequest {

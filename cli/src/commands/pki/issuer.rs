@@ -11,7 +11,6 @@ use chancery_client::proto::ca::v1::{
     UpdateCertificateIssuerRequest,
 };
 use clap::{Args, Subcommand, ValueEnum};
-use serde_json::json;
 use types::{CertificateIssuerName, Millis, Reason};
 
 use super::files::{check_output, print_or_write, to_pem, write_public};
@@ -339,7 +338,7 @@ async fn delete(name: String, force: bool, pki: &Pki, context: &Context) -> Resu
         ..DeleteCertificateIssuerRequest::default()
     };
     pki.delete_issuer(request).await?;
-    context.print_as(&json!({ "name": name }), &format!("deleted certificate issuer {}", short_name(&name)))
+    context.print_removed(&name, &format!("deleted certificate issuer {}", short_name(&name)))
 }
 
 fn find_version(issuer: &CertificateIssuer, state: VersionState) -> Option<&CertificateIssuerVersion> {

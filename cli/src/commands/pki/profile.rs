@@ -6,17 +6,14 @@ use chancery_client::proto::ca::v1::{
     ListCertificateProfilesRequest, PkiProfile, SetCertificateProfileRequest,
 };
 use clap::{ArgGroup, Args, Subcommand, ValueEnum};
-use serde_json::json;
 use types::{CertificateProfileName, Millis, Reason};
 
 use super::issuer::parse_issuer;
-use super::views::ProfileView;
 use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
 use crate::input::values::{parse_duration, parse_lowercase, short_name, to_wire_duration};
-use crate::output::List;
 
 /// The options of `pki profile update`, of which it needs at least one.
 const UPDATE_FLAGS: [&str; 13] = [
@@ -165,9 +162,9 @@ pub(super) async fn run(command: ProfileCommand, context: &Context) -> Result<()
                 let request = ListCertificateProfilesRequest { parent, page_size: PAGE_SIZE, page_token, filter };
                 pki.list_profiles(request).await.map(|page| (page.profiles, page.next_page_token))
             };
-            context.print(&List(fetch_all_pages(fetch).await?.into_iter().map(ProfileView::from).collect()))
+            context.print_messages(fetch_all_pages(fetch).await?)
         }
-        ProfileCommand::Describe { name } => context.print(&ProfileView::from(get(&name, &pki, context).await?)),
+        ProfileCommand::Describe { name } => context.print_message(&get(&name, &pki, context).await?),
         ProfileCommand::Delete { name } => {
             let name = profile_name(&name, context)?;
             let request = DeleteCertificateProfileRequest {
@@ -176,7 +173,7 @@ pub(super) async fn run(command: ProfileCommand, context: &Context) -> Result<()
                 ..DeleteCertificateProfileRequest::default()
             };
             pki.delete_profile(request).await?;
-            context.print_as(&json!({ "name": name }), &format!("deleted profile {}", short_name(&name)))
+            context.print_removed(&name, &format!("deleted profile {}", short_name(&name)))
         }
     }
 }
@@ -244,7 +241,7 @@ async fn set(verb: &str, profile: PkiProfile, pki: &Pki, context: &Context) -> R
         validate_only: context.dry_run(),
         request_id: String::new(),
     };
-    context.print_as(&ProfileView::from(pki.set_profile(request).await?), &summary)
+    context.print_message_as(&pki.set_profile(request).await?, &summary)
 }
 
 #[cfg(test)]

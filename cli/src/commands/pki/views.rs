@@ -1,15 +1,16 @@
-//! Output forms of certificate issuers, profiles and certificates. Their JSON field names are those of the API.
+//! Output of certificate issuers, profiles and certificates. The JSON field names are those of the API.
 
 use chancery_client::proto::ca::v1::{
-    Certificate, CertificateIssuer, CertificateIssuerVersion, CertificateKeyType, CertificateUsage, IssuerKeyType,
-    PkiProfile,
+    Certificate, CertificateIssuer, CertificateIssuerVersion, IssuerKeyType, PkiProfile,
 };
 use prost_types::{Duration, Timestamp};
 use serde::{Serialize, Serializer};
 
 use super::files::to_pem;
 use crate::input::values::short_name;
-use crate::output::fields::{format_fields, json_duration, or_dash, rfc3339, table_duration, table_time};
+use crate::output::fields::{
+    enum_name, format_fields, json_duration, or_dash, rfc3339, table_duration, table_time, yes_no,
+};
 use crate::output::{Row, Show, Table};
 
 /// Output form of a `CertificateIssuer`.
@@ -26,22 +27,6 @@ pub(super) struct CertificateIssuerView {
     crl_lifetime: DurationField,
     versions: Vec<VersionView>,
     create_time: TimeField,
-    etag: String,
-}
-
-/// Output form of a `PkiProfile`.
-#[derive(Serialize)]
-pub(super) struct ProfileView {
-    name: String,
-    issuer: String,
-    dns_suffixes: Vec<String>,
-    allow_wildcards: bool,
-    ip_ranges: Vec<String>,
-    usages: Vec<String>,
-    key_types: Vec<String>,
-    default_ttl: DurationField,
-    max_ttl: DurationField,
-    acme: bool,
     etag: String,
 }
 
@@ -160,28 +145,7 @@ impl Show for CertificateIssuerView {
     }
 }
 
-impl From<PkiProfile> for ProfileView {
-    fn from(wire: PkiProfile) -> Self {
-        let usage = |usage: CertificateUsage| enum_name(usage.as_str_name(), "CERTIFICATE_USAGE_");
-        let key_type = |key_type: CertificateKeyType| enum_name(key_type.as_str_name(), "CERTIFICATE_KEY_TYPE_");
-        let (usages, key_types) = (wire.usages().map(usage).collect(), wire.key_types().map(key_type).collect());
-        Self {
-            usages,
-            key_types,
-            name: wire.name,
-            issuer: wire.issuer,
-            dns_suffixes: wire.dns_suffixes,
-            allow_wildcards: wire.allow_wildcards,
-            ip_ranges: wire.ip_ranges,
-            default_ttl: DurationField(wire.default_ttl),
-            max_ttl: DurationField(wire.max_ttl),
-            acme: wire.acme,
-            etag: wire.etag,
-        }
-    }
-}
-
-impl Row for ProfileView {
+impl Row for PkiProfile {
     fn table() -> Table {
         Table::new(["NAME", "ISSUER", "TTL", "ACME", "ALLOWED NAMES"])
     }
@@ -190,26 +154,28 @@ impl Row for ProfileView {
         table.row([
             short_name(&self.name).to_owned(),
             short_name(&self.issuer).to_owned(),
-            self.default_ttl.text(),
-            yes_or_no(self.acme),
+            table_duration(self.default_ttl.as_ref()),
+            yes_no(self.acme),
             [self.dns_suffixes.as_slice(), self.ip_ranges.as_slice()].concat().join(", "),
         ]);
     }
 }
 
-impl Show for ProfileView {
+impl Show for PkiProfile {
     fn text(&self) -> String {
+        let usages = self.usages().map(|usage| enum_name(usage.as_str_name(), "CERTIFICATE_USAGE_"));
+        let key_types = self.key_types().map(|key_type| enum_name(key_type.as_str_name(), "CERTIFICATE_KEY_TYPE_"));
         format_fields(&[
             ("name", self.name.clone()),
             ("issuer", short_name(&self.issuer).to_owned()),
             ("DNS suffixes", or_dash(&self.dns_suffixes.join(", "))),
-            ("wildcards", yes_or_no(self.allow_wildcards)),
+            ("wildcards", yes_no(self.allow_wildcards)),
             ("IP ranges", or_dash(&self.ip_ranges.join(", "))),
-            ("usages", self.usages.join(", ")),
-            ("key types", self.key_types.join(", ")),
-            ("default TTL", self.default_ttl.text()),
-            ("maximum TTL", self.max_ttl.text()),
-            ("ACME", yes_or_no(self.acme)),
+            ("usages", usages.collect::<Vec<_>>().join(", ")),
+            ("key types", key_types.collect::<Vec<_>>().join(", ")),
+            ("default TTL", table_duration(self.default_ttl.as_ref())),
+            ("maximum TTL", table_duration(self.max_ttl.as_ref())),
+            ("ACME", yes_no(self.acme)),
         ])
     }
 }
@@ -300,17 +266,8 @@ impl Serialize for DurationField {
     }
 }
 
-/// Spells a protobuf enum value as the flags do, such as `key-compromise`.
-fn enum_name(name: &str, prefix: &str) -> String {
-    name.trim_start_matches(prefix).to_lowercase().replace('_', "-")
-}
-
 fn key_type_name(key_type: IssuerKeyType) -> String {
     enum_name(key_type.as_str_name(), "ISSUER_KEY_TYPE_")
-}
-
-fn yes_or_no(value: bool) -> String {
-    if value { "yes" } else { "no" }.to_owned()
 }
 
 #[cfg(test)]
@@ -322,7 +279,6 @@ mod tests {
     fn output_fields_are_filterable() {
         let issuer = CertificateIssuerView::from(CertificateIssuer::default());
         assert_fields_filterable("chancery.ca.v1.CertificateIssuer", &issuer);
-        assert_fields_filterable("chancery.ca.v1.PkiProfile", &ProfileView::from(PkiProfile::default()));
         assert_fields_filterable("chancery.ca.v1.Certificate", &CertificateView::from(Certificate::default()));
     }
 }

@@ -4,16 +4,14 @@ use chancery_client::proto::compliance::v1::{
     CreateExceptionRequest, DeleteExceptionRequest, Exception, ListExceptionsRequest,
 };
 use clap::{Args, Subcommand};
-use serde::Serialize;
-use serde_json::json;
 use types::{ExceptionName, Millis, Reason};
 
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
 use crate::input::values::{parse_cluster_scoped_name, parse_duration, short_name, to_wire_duration};
-use crate::output::fields::{or_dash, rfc3339};
-use crate::output::{List, Row, Table};
+use crate::output::fields::full_time;
+use crate::output::{Row, Table};
 
 /// Subcommands of `compliance exception`.
 #[derive(Subcommand, Debug)]
@@ -73,7 +71,7 @@ async fn list(filter: &str, context: &Context) -> Result<(), Failure> {
         let request = ListExceptionsRequest { page_size: PAGE_SIZE, page_token, filter: filter.to_owned() };
         service.list_exceptions(request).await.map(|page| (page.exceptions, page.next_page_token))
     };
-    context.print(&List(fetch_all_pages(fetch).await?.into_iter().map(ExceptionView::from).collect()))
+    context.print_messages(fetch_all_pages(fetch).await?)
 }
 
 async fn create(args: CreateArgs, context: &Context) -> Result<(), Failure> {
@@ -87,44 +85,22 @@ async fn create(args: CreateArgs, context: &Context) -> Result<(), Failure> {
         validate_only: context.dry_run(),
         ..CreateExceptionRequest::default()
     };
-    let view = ExceptionView::from(context.client().await?.compliance().create_exception(request).await?);
-    let text = format!("created {}, which expires at {}", view.name, view.expire_time.as_deref().unwrap_or("-"));
-    context.print_as(&view, &text)
+    let exception = context.client().await?.compliance().create_exception(request).await?;
+    let text = format!("created {}, which expires at {}", exception.name, full_time(exception.expire_time.as_ref()));
+    context.print_message_as(&exception, &text)
 }
 
 async fn delete(name: String, context: &Context) -> Result<(), Failure> {
     let request = DeleteExceptionRequest { name: name.clone(), validate_only: context.dry_run(), ..Default::default() };
     context.client().await?.compliance().delete_exception(request).await?;
-    context.print_as(&json!({"name": name}), &format!("deleted {name}"))
+    context.print_removed(&name, &format!("deleted {name}"))
 }
 
 fn parse_exception_name(text: &str) -> Result<String, String> {
     parse_cluster_scoped_name(text, "exceptions", ExceptionName::parse)
 }
 
-/// Output form of an `Exception`.
-#[derive(Serialize, Debug)]
-struct ExceptionView {
-    name: String,
-    check: String,
-    resource: String,
-    owner: String,
-    reason: String,
-    expire_time: Option<String>,
-    expired: bool,
-    created_by: String,
-    create_time: Option<String>,
-}
-
-impl From<Exception> for ExceptionView {
-    fn from(wire: Exception) -> Self {
-        let Exception { name, check, resource, owner, reason, expire_time, expired, created_by, create_time } = wire;
-        let [expire_time, create_time] = [expire_time, create_time].map(|at| rfc3339(at.as_ref()));
-        Self { name, check, resource, owner, reason, expire_time, expired, created_by, create_time }
-    }
-}
-
-impl Row for ExceptionView {
+impl Row for Exception {
     fn table() -> Table {
         Table::new(["EXCEPTION", "CHECK", "RESOURCE", "OWNER", "STATE", "EXPIRES", "REASON"])
     }
@@ -136,7 +112,7 @@ impl Row for ExceptionView {
             if self.resource.is_empty() { "all".to_owned() } else { self.resource.clone() },
             self.owner.clone(),
             if self.expired { "expired" } else { "active" }.to_owned(),
-            or_dash(self.expire_time.as_deref().unwrap_or_default()),
+            full_time(self.expire_time.as_ref()),
             self.reason.clone(),
         ]);
     }

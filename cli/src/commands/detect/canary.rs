@@ -3,7 +3,6 @@
 use chancery_client::proto::kms::v1::CreateKeyRequest;
 use chancery_client::proto::security::v1::{Canary, CreateCanaryRequest, DeleteCanaryRequest, ListCanariesRequest};
 use clap::{Args, Subcommand};
-use serde::Serialize;
 use serde_json::json;
 use types::Reason;
 
@@ -11,8 +10,8 @@ use crate::context::Context;
 use crate::failure::Failure;
 use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
 use crate::input::values::short_name;
-use crate::output::fields::{or_dash, rfc3339};
-use crate::output::{List, Row, Table};
+use crate::output::fields::full_time;
+use crate::output::{Row, Table};
 
 /// Subcommands of `detect canary`.
 #[derive(Subcommand, Debug)]
@@ -53,7 +52,7 @@ async fn list(filter: &str, context: &Context) -> Result<(), Failure> {
     };
     let prefix = context.explicit_namespace().map(|name| format!("namespaces/{name}/")).unwrap_or_default();
     let canaries = fetch_all_pages(fetch).await?.into_iter().filter(|canary| canary.key.starts_with(&prefix));
-    context.print(&List(canaries.map(CanaryView::from).collect()))
+    context.print_messages(canaries.collect())
 }
 
 async fn create(key: String, context: &Context) -> Result<(), Failure> {
@@ -73,7 +72,7 @@ async fn create(key: String, context: &Context) -> Result<(), Failure> {
         }
         result => (result?, format!("marked {key} as a canary: any use of it is now a finding")),
     };
-    context.print_as(&CanaryView::from(canary), &text)
+    context.print_message_as(&canary, &text)
 }
 
 async fn delete(key: String, context: &Context) -> Result<(), Failure> {
@@ -82,30 +81,12 @@ async fn delete(key: String, context: &Context) -> Result<(), Failure> {
     context.print_as(&json!({"key": key}), &format!("{key} is no longer a canary"))
 }
 
-/// Output form of a `Canary`.
-#[derive(Serialize, Debug)]
-struct CanaryView {
-    key: String,
-    updated_by: String,
-    update_time: Option<String>,
-}
-
-impl From<Canary> for CanaryView {
-    fn from(Canary { key, updated_by, update_time }: Canary) -> Self {
-        Self { key, updated_by, update_time: rfc3339(update_time.as_ref()) }
-    }
-}
-
-impl Row for CanaryView {
+impl Row for Canary {
     fn table() -> Table {
         Table::new(["KEY", "SINCE", "BY"])
     }
 
     fn add_to(&self, table: &mut Table) {
-        table.row([
-            self.key.clone(),
-            or_dash(self.update_time.as_deref().unwrap_or_default()),
-            self.updated_by.clone(),
-        ]);
+        table.row([self.key.clone(), full_time(self.update_time.as_ref()), self.updated_by.clone()]);
     }
 }

@@ -6,17 +6,16 @@ use chancery_client::proto::security::v1::{
     DeleteIndicatorListRequest, IndicatorList, ListIndicatorListsRequest, SetIndicatorListRequest,
 };
 use clap::{Args, Subcommand};
-use serde::Serialize;
 use types::{IndicatorListName, Reason};
 
-use super::{print_deleted, read_text};
+use super::read_text;
 use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
 use crate::input::values::{parse_cluster_scoped_name, short_name};
-use crate::output::fields::{or_dash, rfc3339};
-use crate::output::{List, Row, Table, counted};
+use crate::output::fields::full_time;
+use crate::output::{Row, Table, counted};
 
 const LIST_HINT: &str = "chancery detect indicator list";
 
@@ -54,7 +53,7 @@ pub(crate) struct ApplyArgs {
 /// Runs a `detect indicator` subcommand.
 pub(super) async fn run(command: IndicatorCommand, context: &Context) -> Result<(), Failure> {
     let result = match command {
-        IndicatorCommand::List(args) => list(&args.filter, context).await.and_then(|all| context.print(&List(all))),
+        IndicatorCommand::List(args) => list(&args.filter, context).await.and_then(|all| context.print_messages(all)),
         IndicatorCommand::Describe(args) => describe(&args.name, context).await,
         IndicatorCommand::Apply(args) => apply(args, context).await,
         IndicatorCommand::Delete(args) => delete(args.name, context).await,
@@ -62,20 +61,20 @@ pub(super) async fn run(command: IndicatorCommand, context: &Context) -> Result<
     result.map_err(|failure| failure.hint_for(Reason::NotFound, LIST_HINT))
 }
 
-async fn list(filter: &str, context: &Context) -> Result<Vec<IndicatorListView>, Failure> {
+async fn list(filter: &str, context: &Context) -> Result<Vec<IndicatorList>, Failure> {
     let detection = context.client().await?.detection();
     let fetch = async |page_token| {
         let request = ListIndicatorListsRequest { page_size: PAGE_SIZE, page_token, filter: filter.to_owned() };
         detection.list_indicator_lists(request).await.map(|page| (page.indicator_lists, page.next_page_token))
     };
-    Ok(fetch_all_pages(fetch).await?.into_iter().map(IndicatorListView::from).collect())
+    Ok(fetch_all_pages(fetch).await?)
 }
 
 async fn describe(name: &str, context: &Context) -> Result<(), Failure> {
     let missing =
         || Failure::new(Exit::NotFound, format!("indicator list `{}` not found", short_name(name))).hint(LIST_HINT);
-    let view = list(&format!("name = \"{name}\""), context).await?.pop().ok_or_else(missing)?;
-    context.print_as(&view, &view.indicators.join("\n"))
+    let found = list(&format!("name = \"{name}\""), context).await?.pop().ok_or_else(missing)?;
+    context.print_message_as(&found, &found.indicators.join("\n"))
 }
 
 async fn apply(args: ApplyArgs, context: &Context) -> Result<(), Failure> {
@@ -85,40 +84,23 @@ async fn apply(args: ApplyArgs, context: &Context) -> Result<(), Failure> {
         validate_only: context.dry_run(),
         ..SetIndicatorListRequest::default()
     };
-    let view = IndicatorListView::from(context.client().await?.detection().set_indicator_list(request).await?);
-    let text = format!("applied {} with {}", view.name, counted(view.indicators.len() as u64, "indicator"));
-    context.print_as(&view, &text)
+    let list = context.client().await?.detection().set_indicator_list(request).await?;
+    let text = format!("applied {} with {}", list.name, counted(list.indicators.len() as u64, "indicator"));
+    context.print_message_as(&list, &text)
 }
 
 async fn delete(name: String, context: &Context) -> Result<(), Failure> {
     let request =
         DeleteIndicatorListRequest { name: name.clone(), validate_only: context.dry_run(), ..Default::default() };
     context.client().await?.detection().delete_indicator_list(request).await?;
-    print_deleted(context, &name)
+    context.print_removed(&name, &format!("deleted {name}"))
 }
 
 fn parse_list_name(text: &str) -> Result<String, String> {
     parse_cluster_scoped_name(text, "indicatorLists", IndicatorListName::parse)
 }
 
-/// Output form of an `IndicatorList`.
-#[derive(Serialize, Debug)]
-struct IndicatorListView {
-    name: String,
-    indicators: Vec<String>,
-    updated_by: String,
-    update_time: Option<String>,
-    etag: String,
-}
-
-impl From<IndicatorList> for IndicatorListView {
-    fn from(wire: IndicatorList) -> Self {
-        let IndicatorList { name, indicators, updated_by, update_time, etag } = wire;
-        Self { name, indicators, updated_by, update_time: rfc3339(update_time.as_ref()), etag }
-    }
-}
-
-impl Row for IndicatorListView {
+impl Row for IndicatorList {
     fn table() -> Table {
         Table::new(["LIST", "INDICATORS", "UPDATED", "BY"])
     }
@@ -127,7 +109,7 @@ impl Row for IndicatorListView {
         table.row([
             short_name(&self.name).to_owned(),
             self.indicators.len().to_string(),
-            or_dash(self.update_time.as_deref().unwrap_or_default()),
+            full_time(self.update_time.as_ref()),
             self.updated_by.clone(),
         ]);
     }

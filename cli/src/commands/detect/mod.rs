@@ -15,7 +15,6 @@ use serde_json::json;
 use types::{Millis, RuleName};
 
 use crate::context::Context;
-use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::input::values::{parse_cluster_scoped_name, parse_duration, short_name, to_wire_duration};
 use crate::output::fields::{format_fields, json_duration, or_dash, table_duration};
@@ -96,13 +95,5 @@ fn short_names(names: &[String]) -> String {
 }
 
 fn read_text(path: &Path) -> Result<String, Failure> {
-    std::fs::read_to_string(path).map_err(|error| unreadable(path, &error))
-}
-
-fn unreadable(path: &Path, error: &std::io::Error) -> Failure {
-    Failure::new(Exit::Failed, format!("cannot read `{}`: {error}", path.display()))
-}
-
-fn print_deleted(context: &Context, name: &str) -> Result<(), Failure> {
-    context.print_as(&json!({"name": name}), &format!("deleted {name}"))
+    std::fs::read_to_string(path).map_err(|error| Failure::from_file_error("read", path, &error))
 }

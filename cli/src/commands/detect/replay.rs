@@ -11,8 +11,8 @@ use types::detection::{Alert, ResponseStep, Severity};
 use types::limits::LEARNING_PERIOD_DEFAULT;
 use types::{IndicatorListName, Millis, TrustDomain};
 
+use super::read_text;
 use super::validate::read_rules;
-use super::{read_text, unreadable};
 use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
@@ -84,7 +84,7 @@ pub(super) fn run(args: &ReplayArgs, context: &Context) -> Result<(), Failure> {
     } else {
         std::fs::File::open(&args.file).and_then(|file| read_lines(BufReader::new(file), &mut replay))
     };
-    let errors = read.map_err(|error| unreadable(&args.file, &error))?;
+    let errors = read.map_err(|error| Failure::from_file_error("read", &args.file, &error))?;
     let (findings, lines) = replay.finish();
     let text = format_text(&findings, lines);
     context.print_as(&ReplayView { findings: findings.into_iter().map(FindingView::from).collect(), lines }, &text)?;

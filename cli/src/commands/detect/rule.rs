@@ -6,18 +6,17 @@ use chancery_client::proto::security::v1::{
     DeleteRuleRequest, ListRulesRequest, Rule, SetRuleRequest, UpdateSecuritySettingsRequest,
 };
 use clap::{Args, Subcommand};
-use serde::Serialize;
 use serde_json::json;
 use types::Reason;
 
-use super::{parse_rule_name, print_deleted, read_text, validate};
+use super::{parse_rule_name, read_text, validate};
 use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
 use crate::input::values::short_name;
-use crate::output::fields::{format_fields, or_dash, rfc3339};
-use crate::output::{List, Row, Show, Table, printable};
+use crate::output::fields::{format_fields, or_dash};
+use crate::output::{Row, Show, Table, printable};
 
 const LIST_HINT: &str = "chancery detect rule list";
 
@@ -59,7 +58,7 @@ pub(crate) struct ApplyArgs {
 /// Runs a `detect rule` subcommand.
 pub(super) async fn run(command: RuleCommand, context: &Context) -> Result<(), Failure> {
     let result = match command {
-        RuleCommand::List(args) => list(&args.filter, context).await.and_then(|rules| context.print(&List(rules))),
+        RuleCommand::List(args) => list(&args.filter, context).await.and_then(|rules| context.print_messages(rules)),
         RuleCommand::Describe(args) => describe(&args.name, context).await,
         RuleCommand::Apply(args) => apply(&args.files, context).await,
         RuleCommand::Delete(args) => delete(args.name, context).await,
@@ -70,18 +69,18 @@ pub(super) async fn run(command: RuleCommand, context: &Context) -> Result<(), F
     result.map_err(|failure| failure.hint_for(Reason::NotFound, LIST_HINT))
 }
 
-async fn list(filter: &str, context: &Context) -> Result<Vec<RuleView>, Failure> {
+async fn list(filter: &str, context: &Context) -> Result<Vec<Rule>, Failure> {
     let detection = context.client().await?.detection();
     let fetch = async |page_token| {
         let request = ListRulesRequest { page_size: PAGE_SIZE, page_token, filter: filter.to_owned() };
         detection.list_rules(request).await.map(|page| (page.rules, page.next_page_token))
     };
-    Ok(fetch_all_pages(fetch).await?.into_iter().map(RuleView::from).collect())
+    Ok(fetch_all_pages(fetch).await?)
 }
 
 async fn describe(name: &str, context: &Context) -> Result<(), Failure> {
     let missing = || Failure::new(Exit::NotFound, format!("rule `{}` not found", short_name(name))).hint(LIST_HINT);
-    context.print(&list(&format!("name = \"{name}\""), context).await?.pop().ok_or_else(missing)?)
+    context.print_message(&list(&format!("name = \"{name}\""), context).await?.pop().ok_or_else(missing)?)
 }
 
 async fn apply(files: &[PathBuf], context: &Context) -> Result<(), Failure> {
@@ -105,11 +104,11 @@ async fn apply(files: &[PathBuf], context: &Context) -> Result<(), Failure> {
         for (path, request) in files.iter().zip(&requests) {
             let rule = detection.set_rule(SetRuleRequest { validate_only, ..request.clone() }).await;
             let rule = rule.map_err(|error| Failure::from(error).with_prefix(&path.display().to_string()))?;
-            rules.push(RuleView::from(rule));
+            rules.push(rule);
         }
     }
-    let line = |rule: &RuleView| format!("applied {}{}", rule.name, if rule.disabled { " (disabled)" } else { "" });
-    context.print_as(&rules, &rules.iter().map(line).collect::<Vec<_>>().join("\n"))
+    let line = |rule: &Rule| format!("applied {}{}", rule.name, if rule.disabled { " (disabled)" } else { "" });
+    context.print_message_as(&rules, &rules.iter().map(line).collect::<Vec<_>>().join("\n"))
 }
 
 fn name_of(path: &Path) -> Result<String, Failure> {
@@ -120,7 +119,7 @@ fn name_of(path: &Path) -> Result<String, Failure> {
 async fn delete(name: String, context: &Context) -> Result<(), Failure> {
     let request = DeleteRuleRequest { name: name.clone(), validate_only: context.dry_run(), ..Default::default() };
     context.client().await?.detection().delete_rule(request).await?;
-    print_deleted(context, &name)
+    context.print_removed(&name, &format!("deleted {name}"))
 }
 
 async fn set_disabled(name: String, disabled: bool, context: &Context) -> Result<(), Failure> {
@@ -132,59 +131,19 @@ async fn set_disabled(name: String, disabled: bool, context: &Context) -> Result
     context.print_as(&json!({"name": name, "disabled": disabled}), &format!("{verb} {name}"))
 }
 
-/// Output form of a `Rule`.
-#[derive(Serialize, Debug)]
-struct RuleView {
-    name: String,
-    title: String,
-    description: String,
-    severity: String,
-    technique: String,
-    steps: Vec<String>,
-    shipped: bool,
-    disabled: bool,
-    text: String,
-    error: String,
-    updated_by: String,
-    update_time: Option<String>,
-    etag: String,
-}
-
-impl From<Rule> for RuleView {
-    fn from(wire: Rule) -> Self {
-        Self {
-            update_time: rfc3339(wire.update_time.as_ref()),
-            name: wire.name,
-            title: wire.title,
-            description: wire.description,
-            severity: wire.severity,
-            technique: wire.technique,
-            steps: wire.steps,
-            shipped: wire.shipped,
-            disabled: wire.disabled,
-            text: wire.text,
-            error: wire.error,
-            updated_by: wire.updated_by,
-            etag: wire.etag,
-        }
+fn status(rule: &Rule) -> String {
+    match (rule.error.as_str(), rule.disabled) {
+        ("", false) => "enabled".to_owned(),
+        ("", true) => "disabled".to_owned(),
+        (error, _) => format!("invalid ({error})"),
     }
 }
 
-impl RuleView {
-    fn status(&self) -> String {
-        match (self.error.as_str(), self.disabled) {
-            ("", false) => "enabled".to_owned(),
-            ("", true) => "disabled".to_owned(),
-            (error, _) => format!("invalid ({error})"),
-        }
-    }
-
-    fn origin(&self) -> String {
-        if self.shipped { "shipped".to_owned() } else { self.updated_by.clone() }
-    }
+fn origin(rule: &Rule) -> String {
+    if rule.shipped { "shipped".to_owned() } else { rule.updated_by.clone() }
 }
 
-impl Row for RuleView {
+impl Row for Rule {
     fn table() -> Table {
         Table::new(["RULE", "SEVERITY", "ATT&CK", "TITLE", "FROM", "STATUS"])
     }
@@ -195,13 +154,13 @@ impl Row for RuleView {
             or_dash(&self.severity),
             or_dash(&self.technique),
             or_dash(&self.title),
-            self.origin(),
-            self.status(),
+            origin(self),
+            status(self),
         ]);
     }
 }
 
-impl Show for RuleView {
+impl Show for Rule {
     fn text(&self) -> String {
         let fields = format_fields(&[
             ("name", self.name.clone()),
@@ -210,8 +169,8 @@ impl Show for RuleView {
             ("severity", or_dash(&self.severity)),
             ("ATT&CK", or_dash(&self.technique)),
             ("response", or_dash(&self.steps.join(", "))),
-            ("from", self.origin()),
-            ("status", self.status()),
+            ("from", origin(self)),
+            ("status", status(self)),
         ]);
         format!("{fields}\n\n{}", self.text.lines().map(printable).collect::<Vec<_>>().join("\n"))
     }

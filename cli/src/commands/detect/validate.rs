@@ -11,7 +11,6 @@ use types::RuleName;
 use types::detection::{ResponseStep, Severity};
 use types::limits::RULE_BYTES_MAX;
 
-use super::unreadable;
 use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
@@ -67,12 +66,12 @@ pub(super) fn read_rules(paths: &[PathBuf]) -> Result<Vec<RuleInfo>, Failure> {
 }
 
 fn list_files(path: &Path) -> Result<BTreeSet<PathBuf>, Failure> {
-    if !path.metadata().map_err(|error| unreadable(path, &error))?.is_dir() {
+    if !path.metadata().map_err(|error| Failure::from_file_error("read", path, &error))?.is_dir() {
         return Ok(BTreeSet::from([path.to_owned()]));
     }
     let mut files = BTreeSet::new();
-    for entry in std::fs::read_dir(path).map_err(|error| unreadable(path, &error))? {
-        let file = entry.map_err(|error| unreadable(path, &error))?.path();
+    for entry in std::fs::read_dir(path).map_err(|error| Failure::from_file_error("read", path, &error))? {
+        let file = entry.map_err(|error| Failure::from_file_error("read", path, &error))?.path();
         if file.extension().is_some_and(|extension| extension == "yml" || extension == "yaml") {
             files.insert(file);
         }

@@ -2,19 +2,18 @@
 
 use chancery_client::proto::security::v1::{CreateWindowRequest, DeleteWindowRequest, ListWindowsRequest, Window};
 use clap::{Args, Subcommand};
-use serde::Serialize;
 use types::detection::WindowKind;
 use types::{Millis, Reason, Time, WindowName};
 
-use super::{parse_rule_name, print_deleted, short_names};
+use super::{parse_rule_name, short_names};
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
 use crate::input::values::{
     parse_cluster_scoped_name, parse_duration, parse_future_time, short_name, to_wire_duration, to_wire_time,
 };
-use crate::output::fields::{or_dash, rfc3339};
-use crate::output::{List, Row, Table};
+use crate::output::fields::{full_time, or_dash};
+use crate::output::{Row, Table};
 
 /// Subcommands of `detect window`.
 #[derive(Subcommand, Debug)]
@@ -83,7 +82,7 @@ async fn list(filter: &str, context: &Context) -> Result<(), Failure> {
         let request = ListWindowsRequest { page_size: PAGE_SIZE, page_token, filter: filter.to_owned() };
         detection.list_windows(request).await.map(|page| (page.windows, page.next_page_token))
     };
-    context.print(&List(fetch_all_pages(fetch).await?.into_iter().map(WindowView::from).collect()))
+    context.print_messages(fetch_all_pages(fetch).await?)
 }
 
 async fn create(args: CreateArgs, context: &Context) -> Result<(), Failure> {
@@ -99,44 +98,22 @@ async fn create(args: CreateArgs, context: &Context) -> Result<(), Failure> {
         validate_only: context.dry_run(),
         ..CreateWindowRequest::default()
     };
-    let view = WindowView::from(context.client().await?.detection().create_window(request).await?);
-    let text = format!("created {} ({kind}), which ends at {}", view.name, view.end_time.as_deref().unwrap_or("-"));
-    context.print_as(&view, &text)
+    let window = context.client().await?.detection().create_window(request).await?;
+    let text = format!("created {} ({kind}), which ends at {}", window.name, full_time(window.end_time.as_ref()));
+    context.print_message_as(&window, &text)
 }
 
 async fn delete(name: String, context: &Context) -> Result<(), Failure> {
     let request = DeleteWindowRequest { name: name.clone(), validate_only: context.dry_run(), ..Default::default() };
     context.client().await?.detection().delete_window(request).await?;
-    print_deleted(context, &name)
+    context.print_removed(&name, &format!("deleted {name}"))
 }
 
 fn parse_window_name(text: &str) -> Result<String, String> {
     parse_cluster_scoped_name(text, "windows", WindowName::parse)
 }
 
-/// Output form of a `Window`.
-#[derive(Serialize, Debug)]
-struct WindowView {
-    name: String,
-    kind: String,
-    subject: String,
-    rules: Vec<String>,
-    start_time: Option<String>,
-    end_time: Option<String>,
-    reason: String,
-    updated_by: String,
-    update_time: Option<String>,
-}
-
-impl From<Window> for WindowView {
-    fn from(wire: Window) -> Self {
-        let Window { name, kind, subject, rules, start_time, end_time, reason, updated_by, update_time } = wire;
-        let [start_time, end_time, update_time] = [start_time, end_time, update_time].map(|at| rfc3339(at.as_ref()));
-        Self { name, kind, subject, rules, start_time, end_time, reason, updated_by, update_time }
-    }
-}
-
-impl Row for WindowView {
+impl Row for Window {
     fn table() -> Table {
         Table::new(["WINDOW", "KIND", "SUBJECT", "RULES", "START", "END", "REASON"])
     }
@@ -147,8 +124,8 @@ impl Row for WindowView {
             self.kind.clone(),
             self.subject.clone(),
             if self.rules.is_empty() { "all".to_owned() } else { short_names(&self.rules) },
-            or_dash(self.start_time.as_deref().unwrap_or_default()),
-            or_dash(self.end_time.as_deref().unwrap_or_default()),
+            full_time(self.start_time.as_ref()),
+            full_time(self.end_time.as_ref()),
             or_dash(&self.reason),
         ]);
     }

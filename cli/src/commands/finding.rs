@@ -5,17 +5,16 @@ use chancery_client::proto::security::v1::{
 };
 use clap::builder::PossibleValuesParser;
 use clap::{Args, Subcommand};
-use serde::Serialize;
 use types::detection::{Severity, Verdict};
 use types::{Millis, Reason};
 
-use super::response::{ResponseView, steps_text};
+use super::response::steps_text;
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
 use crate::input::values::{from_wire_time, now, short_name};
-use crate::output::fields::{format_fields, or_dash, rfc3339};
-use crate::output::{List, Row, Show, Table, counted, printable};
+use crate::output::fields::{format_fields, full_time, or_dash, rfc3339};
+use crate::output::{Row, Show, Table, counted, printable};
 
 /// Subcommands of `finding`.
 #[derive(Subcommand, Debug)]
@@ -81,7 +80,7 @@ pub(crate) async fn run(command: FindingCommand, context: &Context) -> Result<()
 
 async fn list(args: ListArgs, context: &Context) -> Result<(), Failure> {
     let findings = context.client().await?.findings();
-    let parent = context.explicit_namespace().map(|name| format!("namespaces/{name}")).unwrap_or_default();
+    let parent = context.explicit_parent();
     let filter = args.to_filter();
     let fetch = async |page_token| {
         let request =
@@ -92,12 +91,12 @@ async fn list(args: ListArgs, context: &Context) -> Result<(), Failure> {
         true => Failure::from(error).hint_for(Reason::PermissionDenied, "chancery finding list --namespace NAME"),
         false => Failure::from(error),
     })?;
-    context.print(&List(found.into_iter().map(FindingView::from).collect()))
+    context.print_messages(found)
 }
 
 async fn describe(id: u64, context: &Context) -> Result<(), Failure> {
     let request = GetFindingRequest { name: format!("findings/{id}") };
-    context.print(&FindingView::from(context.client().await?.findings().get(request).await?))
+    context.print_message(&context.client().await?.findings().get(request).await?)
 }
 
 async fn resolve(args: ResolveArgs, context: &Context) -> Result<(), Failure> {
@@ -113,7 +112,7 @@ async fn resolve(args: ResolveArgs, context: &Context) -> Result<(), Failure> {
     if let Some(response) = &finding.response {
         text += &format!("\nresponse: {}", response_text(response));
     }
-    context.print_as(&FindingView::from(finding), &text)
+    context.print_message_as(&finding, &text)
 }
 
 fn parse_id(text: &str) -> Result<u64, String> {
@@ -141,80 +140,7 @@ impl ListArgs {
     }
 }
 
-/// Output form of a `Finding`.
-#[derive(Serialize, Debug)]
-struct FindingView {
-    name: String,
-    rule: String,
-    title: String,
-    summary: String,
-    severity: String,
-    technique: String,
-    subject: String,
-    namespace: String,
-    state: String,
-    sources: Vec<String>,
-    evidence: Vec<EvidenceView>,
-    alert_count: u64,
-    first_event_time: Option<String>,
-    last_event_time: Option<String>,
-    create_time: Option<String>,
-    drill: bool,
-    verdict: String,
-    comment: String,
-    resolved_by: String,
-    resolve_time: Option<String>,
-    response: Option<ResponseView>,
-    #[serde(skip)]
-    age: Millis,
-    #[serde(skip)]
-    wire_response: Option<Response>,
-}
-
-/// Output form of an `Evidence`.
-#[derive(Serialize, Debug)]
-struct EvidenceView {
-    record: String,
-    event_time: Option<String>,
-    description: String,
-}
-
-impl From<Finding> for FindingView {
-    fn from(wire: Finding) -> Self {
-        let evidence = wire.evidence.into_iter().map(|item| EvidenceView {
-            event_time: rfc3339(item.event_time.as_ref()),
-            record: item.record,
-            description: item.description,
-        });
-        Self {
-            name: wire.name,
-            rule: wire.rule,
-            title: wire.title,
-            summary: wire.summary,
-            severity: wire.severity,
-            technique: wire.technique,
-            subject: wire.subject,
-            namespace: wire.namespace,
-            state: wire.state,
-            sources: wire.sources,
-            evidence: evidence.collect(),
-            alert_count: wire.alert_count,
-            first_event_time: rfc3339(wire.first_event_time.as_ref()),
-            last_event_time: rfc3339(wire.last_event_time.as_ref()),
-            create_time: rfc3339(wire.create_time.as_ref()),
-            drill: wire.drill,
-            verdict: wire.verdict,
-            comment: wire.comment,
-            resolved_by: wire.resolved_by,
-            resolve_time: rfc3339(wire.resolve_time.as_ref()),
-            response: wire.response.clone().map(ResponseView::from),
-            age: wire.create_time.as_ref().map_or(Millis::ZERO, |created| now().since(from_wire_time(created))),
-            wire_response: wire.response,
-        }
-    }
-}
-
-impl Row for FindingView {
+impl Row for Finding {
     fn table() -> Table {
         Table::new(["ID", "AGE", "SEVERITY", "TITLE", "SUBJECT", "RESPONSE", "STATE"])
     }
@@ -222,33 +148,35 @@ impl Row for FindingView {
     fn add_to(&self, table: &mut Table) {
         table.row([
             short_name(&self.name).to_owned(),
-            age_text(self.age),
+            age_text(self),
             self.severity.clone(),
-            self.labeled_title(),
+            labeled_title(self),
             self.subject.clone(),
-            or_dash(self.wire_response.as_ref().map_or("", |response| response.state.as_str())),
+            or_dash(self.response.as_ref().map_or("", |response| response.state.as_str())),
             if self.verdict.is_empty() { self.state.clone() } else { self.verdict.clone() },
         ]);
     }
 }
 
-impl Show for FindingView {
+impl Show for Finding {
     fn text(&self) -> String {
-        let time = |time: &Option<String>| or_dash(time.as_deref().unwrap_or_default());
         let state = match self.verdict.as_str() {
             "" => self.state.clone(),
-            verdict => format!("resolved as {verdict} by {} at {}", self.resolved_by, time(&self.resolve_time)),
+            verdict => {
+                format!("resolved as {verdict} by {} at {}", self.resolved_by, full_time(self.resolve_time.as_ref()))
+            }
         };
+        let (first, last) = (full_time(self.first_event_time.as_ref()), full_time(self.last_event_time.as_ref()));
         let mut fields = vec![
             ("name", self.name.clone()),
             ("severity", self.severity.clone()),
             ("subject", self.subject.clone()),
             ("rule", short_name(&self.rule).to_owned()),
             ("ATT&CK", or_dash(&self.technique)),
-            ("events", format!("{} to {}", time(&self.first_event_time), time(&self.last_event_time))),
-            ("detected", format!("{} ({} ago)", time(&self.create_time), age_text(self.age))),
+            ("events", format!("{first} to {last}")),
+            ("detected", format!("{} ({} ago)", full_time(self.create_time.as_ref()), age_text(self))),
             ("reported", format!("{} from {}", counted(self.alert_count, "alert"), self.sources.join(", "))),
-            ("response", self.wire_response.as_ref().map_or_else(|| "none".to_owned(), response_text)),
+            ("response", self.response.as_ref().map_or_else(|| "none".to_owned(), response_text)),
             ("state", state),
         ];
         if !self.comment.is_empty() {
@@ -256,48 +184,46 @@ impl Show for FindingView {
         }
         let mut evidence = Table::new(["TIME", "RECORD", "EVENT"]);
         for item in &self.evidence {
-            evidence.row([time(&item.event_time), item.record.clone(), item.description.clone()]);
+            evidence.row([full_time(item.event_time.as_ref()), item.record.clone(), item.description.clone()]);
         }
         let evidence =
             if self.evidence.is_empty() { String::new() } else { format!("\n\nEvidence:\n{}", evidence.text()) };
         format!(
             "{}\n{}\n\n{}{evidence}\n\nNext:\n  {}",
-            printable(&self.labeled_title()),
+            printable(&labeled_title(self)),
             printable(&self.summary),
             format_fields(&fields),
-            self.next_commands().join("\n  ")
+            next_commands(self).join("\n  ")
         )
     }
 }
 
-impl FindingView {
-    fn labeled_title(&self) -> String {
-        if self.drill { format!("{} (drill)", self.title) } else { self.title.clone() }
-    }
+fn labeled_title(finding: &Finding) -> String {
+    if finding.drill { format!("{} (drill)", finding.title) } else { finding.title.clone() }
+}
 
-    fn next_commands(&self) -> Vec<String> {
-        let id = short_name(&self.name);
-        if short_name(&self.rule) == types::detection::COMPLIANCE_RULE {
-            let check = format!("chancery compliance check --check {}", printable(short_name(&self.subject)));
-            let resolve = self.verdict.is_empty().then(|| format!("chancery finding resolve {id} --verdict benign"));
-            return [check].into_iter().chain(resolve).collect();
-        }
-        // The principal of a traffic record is the agent that reported it.
-        let is_traffic = self.sources.iter().all(|source| source.starts_with("agents/"));
-        let principal = self.sources.first().filter(|_| is_traffic).unwrap_or(&self.subject);
-        // An attacker may have chosen the subject, and the line is meant to be pasted into a shell.
-        let principal = printable(principal).replace('\'', r"'\''");
-        let since = self.first_event_time.as_ref().map(|time| format!(" --since {time}")).unwrap_or_default();
-        let mut commands = vec![format!("chancery audit search --principal '{principal}'{since}")];
-        if self.wire_response.as_ref().is_some_and(|response| response.state == "active") {
-            commands.push(format!("chancery response undo {id}"));
-        }
-        if self.verdict.is_empty() {
-            commands.push(format!("chancery finding resolve {id} --verdict malicious"));
-            commands.push(format!("chancery finding resolve {id} --verdict benign"));
-        }
-        commands
+fn next_commands(finding: &Finding) -> Vec<String> {
+    let id = short_name(&finding.name);
+    if short_name(&finding.rule) == types::detection::COMPLIANCE_RULE {
+        let check = format!("chancery compliance check --check {}", printable(short_name(&finding.subject)));
+        let resolve = finding.verdict.is_empty().then(|| format!("chancery finding resolve {id} --verdict benign"));
+        return [check].into_iter().chain(resolve).collect();
     }
+    // The principal of a traffic record is the agent that reported it.
+    let is_traffic = finding.sources.iter().all(|source| source.starts_with("agents/"));
+    let principal = finding.sources.first().filter(|_| is_traffic).unwrap_or(&finding.subject);
+    // An attacker may have chosen the subject, and the line is meant to be pasted into a shell.
+    let principal = printable(principal).replace('\'', r"'\''");
+    let since = rfc3339(finding.first_event_time.as_ref()).map(|time| format!(" --since {time}")).unwrap_or_default();
+    let mut commands = vec![format!("chancery audit search --principal '{principal}'{since}")];
+    if finding.response.as_ref().is_some_and(|response| response.state == "active") {
+        commands.push(format!("chancery response undo {id}"));
+    }
+    if finding.verdict.is_empty() {
+        commands.push(format!("chancery finding resolve {id} --verdict malicious"));
+        commands.push(format!("chancery finding resolve {id} --verdict benign"));
+    }
+    commands
 }
 
 fn response_text(response: &Response) -> String {
@@ -307,8 +233,9 @@ fn response_text(response: &Response) -> String {
     printable(&format!("{}{until}: {}{reason}", response.state, steps_text(response)))
 }
 
-/// Formats an age in one unit, such as `45s` or `3h`.
-fn age_text(age: Millis) -> String {
+/// Formats a finding's age in one unit, such as `45s` or `3h`.
+fn age_text(finding: &Finding) -> String {
+    let age = finding.create_time.as_ref().map_or(Millis::ZERO, |created| now().since(from_wire_time(created)));
     match age.0 / 1_000 {
         seconds @ ..120 => format!("{seconds}s"),
         seconds @ 120..7_200 => format!("{}m", seconds / 60),
@@ -320,12 +247,6 @@ fn age_text(age: Millis) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::commands::tests::assert_fields_filterable;
-
-    #[test]
-    fn output_fields_are_filterable() {
-        assert_fields_filterable("chancery.security.v1.Finding", &FindingView::from(Finding::default()));
-    }
 
     #[test]
     fn flags_narrow_the_filter() {
@@ -340,14 +261,14 @@ mod tests {
     #[test]
     fn traffic_is_searched_under_its_agent() {
         let (subject, sources) = ("spiffe://td/ns/a/web".to_owned(), vec!["agents/edge".to_owned()]);
-        let text = FindingView::from(Finding { subject, sources, ..Finding::default() }).text();
+        let text = Finding { subject, sources, ..Finding::default() }.text();
         assert!(text.contains("audit search --principal 'agents/edge'"), "{text}");
     }
 
     #[test]
     fn hostile_text_cannot_reach_the_terminal_or_the_shell() {
         let (subject, summary) = ("users/ci/a'; reboot".to_owned(), "\u{1b}[2J".to_owned());
-        let text = FindingView::from(Finding { subject, summary, ..Finding::default() }).text();
+        let text = Finding { subject, summary, ..Finding::default() }.text();
         assert!(text.contains(r"--principal 'users/ci/a'\''; reboot'") && !text.contains('\u{1b}'), "{text}");
     }
 }

@@ -5,7 +5,7 @@ use chancery_client::proto::security::v1::{
     UpdateSecuritySettingsRequest,
 };
 use clap::{Args, Subcommand};
-use serde::Serialize;
+use serde_json::json;
 use types::{Millis, Time};
 
 use crate::context::Context;
@@ -13,8 +13,8 @@ use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
 use crate::input::values::{from_wire_time, now, parse_duration, short_name, to_wire_duration};
-use crate::output::fields::{format_fields, json_duration, or_dash, rfc3339, table_duration, table_time};
-use crate::output::{List, Row, Show, Table, printable};
+use crate::output::fields::{format_fields, json_duration, or_dash, table_duration, table_time};
+use crate::output::{Row, Show, Table, printable};
 
 /// Without `--all`, `response list` shows monitored and skipped responses for this long.
 const RECENT: Millis = Millis::from_hours(24);
@@ -73,44 +73,13 @@ pub(crate) struct ModeArgs {
     duration: Option<Millis>,
 }
 
-/// Output form of a `Response`.
-#[derive(Serialize, Debug)]
-pub(crate) struct ResponseView {
-    name: String,
-    finding: String,
-    rule: String,
-    subject: String,
-    steps: Vec<String>,
-    agents: Vec<String>,
-    state: String,
-    reason: String,
-    drill: bool,
-    create_time: Option<String>,
-    effective_time: Option<String>,
-    expire_time: Option<String>,
-    end_time: Option<String>,
-    undone_by: String,
-    #[serde(skip)]
-    wire: Response,
-}
-
-/// Output form of the settings that concern responses.
-#[derive(Serialize, Debug)]
-struct ModeView {
-    mode: String,
-    max_contained: u32,
-    response_duration: Option<String>,
-    #[serde(skip)]
-    duration_text: String,
-}
-
 /// Runs a `response` subcommand.
 pub(crate) async fn run(command: ResponseCommand, context: &Context) -> Result<(), Failure> {
     let (client, validate_only) = (context.client().await?, context.dry_run());
     match command {
         ResponseCommand::List(ListArgs { all, filter: FilterArgs { filter } }) => {
             let responses = client.responses();
-            let parent = context.explicit_namespace().map(|name| format!("namespaces/{name}")).unwrap_or_default();
+            let parent = context.explicit_parent();
             let fetch = async |page_token| {
                 let (parent, filter) = (parent.clone(), filter.clone());
                 let request = ListResponsesRequest { parent, page_size: PAGE_SIZE, page_token, filter };
@@ -118,19 +87,19 @@ pub(crate) async fn run(command: ResponseCommand, context: &Context) -> Result<(
             };
             let (rows, now) = (fetch_all_pages(fetch).await?, now());
             let shown = rows.into_iter().filter(|row| all || !filter.is_empty() || is_current(row, now));
-            context.print(&List(shown.map(ResponseView::from).collect()))
+            context.print_messages(shown.collect())
         }
         ResponseCommand::Undo(UndoArgs { id, reason }) => {
             let name = format!("responses/{id}");
             let request = UndoResponseRequest { name, reason, validate_only, ..Default::default() };
-            context.print(&ResponseView::from(client.responses().undo(request).await?))
+            context.print_message(&client.responses().undo(request).await?)
         }
         ResponseCommand::Mode(ModeArgs { mode: None, max_contained: None, duration: None }) => {
             if validate_only {
                 let failure = Failure::new(Exit::Usage, "`--dry-run` needs a change to validate");
                 return Err(failure.hint("pass a mode, `--max-contained` or `--duration`"));
             }
-            context.print(&ModeView::from(client.security().settings(GetSecuritySettingsRequest::default()).await?))
+            print_mode(&client.security().settings(GetSecuritySettingsRequest::default()).await?, context)
         }
         ResponseCommand::Mode(ModeArgs { mode, max_contained, duration }) => {
             let response_duration = duration.map(to_wire_duration);
@@ -141,7 +110,7 @@ pub(crate) async fn run(command: ResponseCommand, context: &Context) -> Result<(
                 validate_only,
                 ..Default::default()
             };
-            context.print(&ModeView::from(client.security().update_settings(request).await?))
+            print_mode(&client.security().update_settings(request).await?, context)
         }
     }
 }
@@ -155,78 +124,47 @@ pub(crate) fn steps_text(response: &Response) -> String {
     response.steps.iter().map(describe).collect::<Vec<_>>().join(", ")
 }
 
-impl From<Response> for ResponseView {
-    fn from(wire: Response) -> Self {
-        Self {
-            name: wire.name.clone(),
-            finding: wire.finding.clone(),
-            rule: wire.rule.clone(),
-            subject: wire.subject.clone(),
-            steps: wire.steps.clone(),
-            agents: wire.agents.clone(),
-            state: wire.state.clone(),
-            reason: wire.reason.clone(),
-            drill: wire.drill,
-            create_time: rfc3339(wire.create_time.as_ref()),
-            effective_time: rfc3339(wire.effective_time.as_ref()),
-            expire_time: rfc3339(wire.expire_time.as_ref()),
-            end_time: rfc3339(wire.end_time.as_ref()),
-            undone_by: wire.undone_by.clone(),
-            wire,
-        }
-    }
-}
-
-impl Row for ResponseView {
+impl Row for Response {
     fn table() -> Table {
         Table::new(["ID", "STATE", "SUBJECT", "RULE", "STEPS", "STARTED", "ENDS", "NOTE"])
     }
 
     fn add_to(&self, table: &mut Table) {
-        let wire = &self.wire;
-        let note = match wire.state.as_str() {
+        let note = match self.state.as_str() {
             "monitored" => "not enforced: monitor mode",
-            "active" if wire.effective_time.is_none() => "propagating",
-            _ => wire.reason.as_str(),
+            "active" if self.effective_time.is_none() => "propagating",
+            _ => self.reason.as_str(),
         };
         table.row([
-            short_name(&wire.name).to_owned(),
-            if wire.drill { format!("{} (drill)", wire.state) } else { wire.state.clone() },
-            wire.subject.clone(),
-            short_name(&wire.rule).to_owned(),
-            steps_text(wire),
-            table_time(wire.create_time.as_ref()),
-            table_time(wire.end_time.as_ref().or(wire.expire_time.as_ref())),
+            short_name(&self.name).to_owned(),
+            if self.drill { format!("{} (drill)", self.state) } else { self.state.clone() },
+            self.subject.clone(),
+            short_name(&self.rule).to_owned(),
+            steps_text(self),
+            table_time(self.create_time.as_ref()),
+            table_time(self.end_time.as_ref().or(self.expire_time.as_ref())),
             or_dash(note),
         ]);
     }
 }
 
-impl Show for ResponseView {
+impl Show for Response {
     fn text(&self) -> String {
-        printable(&format!("undid {} for {}: {}", self.name, self.subject, steps_text(&self.wire)))
+        printable(&format!("undid {} for {}: {}", self.name, self.subject, steps_text(self)))
     }
 }
 
-impl From<SecuritySettings> for ModeView {
-    fn from(wire: SecuritySettings) -> Self {
-        Self {
-            response_duration: json_duration(wire.response_duration.as_ref()),
-            duration_text: table_duration(wire.response_duration.as_ref()),
-            max_contained: wire.max_contained,
-            mode: wire.mode,
-        }
-    }
-}
-
-impl Show for ModeView {
-    fn text(&self) -> String {
-        format_fields(&[
-            ("mode", self.mode.clone()),
-            ("max contained", self.max_contained.to_string()),
-            ("duration", self.duration_text.clone()),
-        ])
-    }
+/// Prints the settings that concern responses.
+fn print_mode(settings: &SecuritySettings, context: &Context) -> Result<(), Failure> {
+    let SecuritySettings { mode, max_contained, response_duration, .. } = settings;
+    let duration = response_duration.as_ref();
+    let text = format_fields(&[
+        ("mode", mode.clone()),
+        ("max contained", max_contained.to_string()),
+        ("duration", table_duration(duration)),
+    ]);
+    let view = json!({ "mode": mode, "max_contained": max_contained, "response_duration": json_duration(duration) });
+    context.print_as(&view, &text)
 }
 
 /// Returns whether `response list` shows a response without `--all`.
@@ -253,7 +191,7 @@ mod tests {
             agents: vec!["agents/edge".to_owned()],
             ..Response::default()
         };
-        let text = List(vec![ResponseView::from(response)]).text();
+        let text = crate::output::table_text(&[response]);
         assert!(text.contains("throttle, isolate at agents/edge") && text.contains("not enforced"), "{text}");
     }
 }

@@ -130,8 +130,8 @@ class Company(contextlib.ExitStack):
         self.encrypt(agent_socket, CANARY, namespace)
 
         def contained():
-            responses = [finding["response"] for finding in self.findings(subject) if finding["response"]]
-            return next((each for each in responses if each["state"] == "active" and each["effective_time"]), None)
+            responses = [finding["response"] for finding in self.findings(subject) if "response" in finding]
+            return next((each for each in responses if each["state"] == "active" and "effective_time" in each), None)
 
         return wait_for(f"the containment of {name}", contained)["name"].removeprefix("responses/"), agent_socket
 

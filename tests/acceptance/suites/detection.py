@@ -287,7 +287,7 @@ class Attacks(DetectionTest):
             report_traffic("west", [traffic_record(subject, "search", "/public/") | fields])
         finding = self.assert_finding(subject, "rogue-certificate", "T1649", "services/search", ["agents/west"])
         self.assertIn(digest.hex(), finding["summary"])
-        self.assertIsNone(finding["response"])
+        self.assertNotIn("response", finding)
 
     def test_tampering(self):
         shop.cluster.add_operator("mallory", "auditor")
@@ -298,7 +298,7 @@ class Attacks(DetectionTest):
         with self.assertRaisesRegex(CommandFailed, "tampering.* cannot"):
             shop.cluster.cli("detect", "rule", "disable", "tampering", identity="mallory")
         finding = self.assert_finding("operators/mallory", "tampering", "T1562", "UpdateSecuritySettings")
-        self.assertIsNone(finding["response"])
+        self.assertNotIn("response", finding)
 
     # The names of these tests sort last, so that the others run during the learning period.
 

@@ -5,6 +5,21 @@
 //!
 //! Results go to stdout and everything else to stderr. Secrets are read from files, prompts or stdin, never from
 //! arguments.
+//!
+//! Each module uses only those above it:
+//!
+//! | Module | Contents |
+//! |---|---|
+//! | `exit`, `failure` | Exit codes; error messages and hints |
+//! | `input`, `process` | Parses values, passphrases and manifests; disables core dumps, reloads the log level |
+//! | `output` | Tables, JSON and YAML |
+//! | `context` | Turns global options and named contexts into credentials and a client |
+//! | `commands`, `dev` | Each command's flags, calls and output, by noun; the development cluster and its tour |
+//! | `args` | The command tree, help examples, and which global flags each command accepts |
+//! | `dispatch` | Maps a parsed command to its function |
+//!
+//! To print an API message, list it in `output::api_json` and implement `Row` or `Show` for its text. Write a view
+//! struct only if the output adds to a message or hides a part of it.
 
 mod args;
 mod commands;

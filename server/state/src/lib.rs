@@ -5,19 +5,67 @@
 //! authorize requests or see plaintext secrets: key material arrives wrapped and join tokens arrive hashed. The
 //! encodings are specified in `docs/spec/state.md`.
 //!
-//! Each module imports only those above it:
+//! # Layers
 //!
-//! - `model`: commands and rows, one file per area, such as keys or nodes;
-//! - `store`: tables, indexes, the state hash, snapshots and the consistency check;
-//! - `subjects`: each area's command classification, handlers and queries;
-//! - `engine`: the steps that every entry goes through, such as idempotency, preconditions and audit.
+//! Each module imports only those above it.
+//!
+//! | Module | Contents |
+//! |---|---|
+//! | `model` | Commands, the cluster version that each needs, and rows; one file per subject, such as aliases |
+//! | `store` | The tables (`schema.rs`), indexes, the stored encoding ([`codec`]), the state hash and snapshots |
+//! | `queries` | The queries that almost every area needs: the cluster, its time, nodes and namespaces |
+//! | `areas` | Each area's command classification, handlers and other queries |
+//! | `engine` | The steps that every entry goes through: idempotency, preconditions, approvals and audit |
+//!
+//! # Areas
+//!
+//! Each area imports only those above it. `checks.rs` has the validation and quota checks that they share.
+//!
+//! | Area | Contents |
+//! |---|---|
+//! | `audit_logs` | The pruned, archived and delivered ranges of each audit log |
+//! | `seal` | Root key rotation, peer unseal and the allowed seal types |
+//! | `access` | Operators, join tokens, roles, groups, policies, approvals, logins, provisioned users and signals |
+//! | `identity` | Registration entries, agents, attestors, authorities, SVID revocations and federation |
+//! | `keys` | Keys, versions, aliases, usage, destruction and erasure |
+//! | `data_subjects` | The keys of data subjects, and legal holds |
+//! | `pki` | Certificate issuers, profiles and the inventory |
+//! | `acme` | ACME keys, accounts and orders |
+//! | `security` | Detection rules, findings, responses and compliance |
+//! | `namespaces` | Creating, changing and destroying namespaces |
+//! | `compromise` | Replacing the cluster's secrets after a node was compromised |
+//! | `backup` | Restoring, and the revocation journal |
+//! | `cluster` | Initialization, nodes, cluster time, the version, leases and limits |
+//!
+//! # Making a change
+//!
+//! Read `docs/spec/compatibility.md` first. The compiler asks for each step after the first.
+//!
+//! - **A command:** add the variant and its `min_version` arm to its file in `model`. Then add an arm to `describe`, an
+//!   arm to `apply` and the handler to its file in `areas`.
+//! - **A table:** add one line to `store/schema.rs`. If it has an index, write to it in `store/write.rs`.
+//! - **A new enum of commands:** add one line each to `model/command.rs` and `areas/mod.rs`.
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
+mod areas;
 mod engine;
 mod model;
+mod queries;
 mod store;
-mod subjects;
 
+pub use areas::access::credentials::CredentialError;
+pub use areas::access::mesh::MeshFeed;
+pub use areas::acme::orders::AcmeValidation;
+pub use areas::backup::access::PendingReview;
+pub use areas::backup::journal::PendingJournalRecord;
+pub use areas::backup::reconcile::ReconciledBackup;
+pub use areas::compromise::exposure::ManualRotation;
+pub use areas::identity::affected_agents::AffectedAgents;
+pub use areas::identity::deliveries::{DeliveryDiff, DeliverySnapshot};
+pub use areas::keys::activity::IdlePeriod;
+pub use areas::keys::destruction::DestructionDue;
+pub use areas::keys::erasure::{ErasureReceipt, ErasureStatus};
+pub use areas::keys::rotation::{RotationDue, RotationForecast};
 pub use engine::divergence::{Comparison, HashMonitor};
 pub use model::{
     AccessTokenCommand, AccessTokenKind, AgentCommand, AliasCommand, ApiTlsCommand, ApprovalCommand, AttestorCommand,
@@ -35,22 +83,9 @@ pub use model::{ClusterLimits, ComplianceCommand, DetectionCommand, FindingComma
 pub use model::{CompromiseCommand, KeyReplacement, ReplacedKey};
 pub use model::{HoldCommand, SubjectCommand};
 pub use model::{LoginLink, ScimAttribute, ScimGroupChange, ScimUserChange, SecurityEvent, SignalChange};
+pub use queries::page::Page;
 pub use store::snapshot::{SnapshotError, read_snapshot, write_snapshot};
 pub use store::{State, codec};
-pub use subjects::access::credentials::CredentialError;
-pub use subjects::access::mesh::MeshFeed;
-pub use subjects::acme::orders::AcmeValidation;
-pub use subjects::backup::access::PendingReview;
-pub use subjects::backup::journal::PendingJournalRecord;
-pub use subjects::backup::reconcile::ReconciledBackup;
-pub use subjects::compromise::exposure::ManualRotation;
-pub use subjects::identity::affected_agents::AffectedAgents;
-pub use subjects::identity::deliveries::{DeliveryDiff, DeliverySnapshot};
-pub use subjects::keys::activity::IdlePeriod;
-pub use subjects::keys::destruction::DestructionDue;
-pub use subjects::keys::erasure::{ErasureReceipt, ErasureStatus};
-pub use subjects::keys::rotation::{RotationDue, RotationForecast};
-pub use subjects::page::Page;
 
 /// The rows of the state's tables. They have their own module because many share a name with an API message.
 pub mod rows {

@@ -27,7 +27,7 @@ pub const LAYERS: &[(&str, Layers)] = &[
             &["run"],
         ],
     ),
-    ("server/state", &[&["model"], &["store"], &["subjects"], &["engine"]]),
+    ("server/state", &[&["model"], &["store"], &["queries"], &["areas"], &["engine"]]),
     (
         "cli",
         &[

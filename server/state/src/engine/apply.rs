@@ -13,14 +13,14 @@ use types::{Reason, Refusal};
 
 use super::idempotency::Lookup;
 use super::{approval_check, idempotency, preconditions};
+use crate::areas;
+use crate::areas::context::ApplyContext;
+use crate::areas::description::{Actor, Description};
 use crate::model::{
     AuditLeaf, ClusterCommand, Command, Effect, Entry, NodeCommand, Outcome, PostureCommand, Proposal, Reply,
     UsageCommand,
 };
 use crate::store::State;
-use crate::subjects;
-use crate::subjects::context::ApplyContext;
-use crate::subjects::description::{Actor, Description};
 
 /// The result of a command, before its audit record is built.
 struct CommandResult {
@@ -39,7 +39,7 @@ impl State {
             return Outcome { reply: Err(Refusal::new(Reason::Internal, message)), record: None, effects: Vec::new() };
         }
         self.progress_mut().index = *index;
-        let description = subjects::describe(&proposal.command);
+        let description = areas::describe(&proposal.command);
         let result = match idempotency::lookup(self, proposal) {
             Lookup::New => {
                 let result = self.execute(*index, proposal, &description);
@@ -78,7 +78,7 @@ impl State {
         };
         let reply = match approval_check::check(ctx.state, proposal, &description.approval, ctx.leader_time) {
             Ok(approval) => {
-                subjects::apply(&mut ctx, &proposal.command).inspect(|_| approval_check::consume(&mut ctx, approval))
+                areas::apply(&mut ctx, &proposal.command).inspect(|_| approval_check::consume(&mut ctx, approval))
             }
             Err(refusal) => Err(refusal),
         };

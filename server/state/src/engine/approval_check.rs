@@ -3,12 +3,12 @@
 use audit::Detail;
 use types::{Member, Principal, Reason, Refusal, Revision, Time};
 
+use crate::areas;
+use crate::areas::access::approvals::approver_names;
+use crate::areas::context::{ApplyContext, refuse};
+use crate::areas::description::{Approval, ApprovalContext};
 use crate::model::{Command, GroupCommand, Proposal, RoleCommand};
 use crate::store::State;
-use crate::subjects;
-use crate::subjects::access::approvals::approver_names;
-use crate::subjects::context::{ApplyContext, refuse};
-use crate::subjects::description::{Approval, ApprovalContext};
 
 impl State {
     /// Runs the command on a copy of the state and returns whether it would change anything. Preconditions and
@@ -27,7 +27,7 @@ impl State {
             effects: Vec::new(),
             detail: Detail::new(),
         };
-        subjects::apply(&mut ctx, &proposal.command)?;
+        areas::apply(&mut ctx, &proposal.command)?;
         Ok(!ctx.effects.is_empty() || copy.content_hash() != self.content_hash())
     }
 
@@ -36,7 +36,7 @@ impl State {
     /// # Errors
     /// Returns the errors of [`State::check_change_approved`].
     pub fn check_approved(&self, proposal: &Proposal) -> Result<(), Refusal> {
-        let rule = subjects::describe(&proposal.command).approval;
+        let rule = areas::describe(&proposal.command).approval;
         check(self, proposal, &rule, self.time().max(proposal.at)).map(drop)
     }
 }
@@ -117,8 +117,9 @@ fn changed_grantee<'a>(state: &'a State, command: &'a Command, since: Revision) 
 
 /// Deletes the approval request after its change was made, so that it cannot be used twice.
 pub(crate) fn consume(ctx: &mut ApplyContext<'_>, approval: Option<Revision>) {
-    let row = approval.and_then(|approval_id| Some((approval_id, ctx.state.remove_approval(approval_id)?)));
-    let Some((approval_id, row)) = row else { return };
+    let Some(approval_id) = approval else { return };
+    let Some(approvers) = ctx.state.approval_table().get(&approval_id).map(approver_names) else { return };
+    ctx.state.remove_approval(&approval_id);
     ctx.audit_text("approval", &format!("approvals/{}", approval_id.0));
-    ctx.audit_text("approved_by", &approver_names(&row));
+    ctx.audit_text("approved_by", &approvers);
 }

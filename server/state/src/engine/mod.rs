@@ -1,4 +1,4 @@
-//! Applies log entries. This module holds the steps that all commands share; `subjects` holds the rest.
+//! Applies log entries. This module holds the steps that all commands share; `areas` holds the rest.
 
 mod apply;
 mod approval_check;

@@ -3,23 +3,23 @@
 
 use types::{Preconditions, Reason, Refusal, Revision, Time};
 
+use crate::areas;
+use crate::areas::description::Target;
 use crate::model::{Command, Proposal};
 use crate::store::State;
-use crate::subjects;
-use crate::subjects::description::Target;
 
 impl State {
     /// Returns the current revisions that a decision about `command` depends on. Call it before authorizing, on the
     /// same state.
     #[must_use]
     pub fn preconditions(&self, command: &Command, valid_until: Time) -> Preconditions {
-        current(self, &subjects::describe(command).target, valid_until)
+        current(self, &areas::describe(command).target, valid_until)
     }
 
     /// Returns the revision of the resource that the command changes, or `Revision::NONE` if it does not exist.
     #[must_use]
     pub fn resource_revision(&self, command: &Command) -> Revision {
-        subjects::describe(command).target.resource_revision(self)
+        areas::describe(command).target.resource_revision(self)
     }
 }
 

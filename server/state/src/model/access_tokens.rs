@@ -47,6 +47,15 @@ pub enum AccessTokenCommand {
     },
 }
 
+impl AccessTokenCommand {
+    pub(super) fn min_version(&self) -> u32 {
+        match self {
+            Self::CreateLink { .. } | Self::RedeemLink { .. } => 2,
+            Self::Create { .. } | Self::Logout { .. } | Self::Revoke { .. } | Self::RevokeAll { .. } => 1,
+        }
+    }
+}
+
 /// The credential with which a token was obtained.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum TokenOrigin {

@@ -86,6 +86,21 @@ pub enum AcmeCommand {
     Prune,
 }
 
+impl AcmeCommand {
+    pub(super) fn min_version(&self) -> u32 {
+        match self {
+            Self::CreateKey { .. }
+            | Self::DeleteKey { .. }
+            | Self::CreateAccount { .. }
+            | Self::RevokeAccount { .. }
+            | Self::Signed { .. }
+            | Self::RevokeByKey { .. }
+            | Self::RecordValidation { .. }
+            | Self::Prune => 2,
+        }
+    }
+}
+
 /// What an account asks for. An `index` is the position of an authorization in its order.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum AcmeChange {

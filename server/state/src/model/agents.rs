@@ -42,6 +42,14 @@ pub enum AgentCommand {
     },
 }
 
+impl AgentCommand {
+    pub(super) fn min_version(&self) -> u32 {
+        match self {
+            Self::RedeemToken { .. } | Self::Revoke { .. } | Self::AckBundle { .. } | Self::Prune { .. } => 1,
+        }
+    }
+}
+
 /// How an agent joined without a join token.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Admission {

@@ -33,6 +33,14 @@ pub enum AliasCommand {
     },
 }
 
+impl AliasCommand {
+    pub(super) fn min_version(&self) -> u32 {
+        match self {
+            Self::Create { .. } | Self::Update { .. } | Self::Delete { .. } => 1,
+        }
+    }
+}
+
 /// An alternative name for a key.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Alias {

@@ -36,6 +36,14 @@ pub enum AuditCommand {
     },
 }
 
+impl AuditCommand {
+    pub(super) fn min_version(&self) -> u32 {
+        match self {
+            Self::Prune { .. } | Self::Archived { .. } | Self::Delivered { .. } => 1,
+        }
+    }
+}
+
 /// Why records are pruned.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum PruneCause {

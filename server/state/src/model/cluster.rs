@@ -51,6 +51,21 @@ pub enum ClusterCommand {
     SetLimits(ClusterLimits),
 }
 
+impl ClusterCommand {
+    pub(super) fn min_version(&self) -> u32 {
+        match self {
+            Self::SetLimits(_) => 2,
+            Self::Init(..)
+            | Self::OpenGeneration(..)
+            | Self::RaiseVersion { .. }
+            | Self::SetLease { .. }
+            | Self::SettleLease { .. }
+            | Self::ResetTime
+            | Self::ConfirmTime { .. } => 1,
+        }
+    }
+}
+
 /// The parameters of [`ClusterCommand::Init`].
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct NewCluster {

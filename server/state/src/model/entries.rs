@@ -45,6 +45,18 @@ pub enum EntryCommand {
     },
 }
 
+impl EntryCommand {
+    pub(super) fn min_version(&self) -> u32 {
+        match self {
+            Self::Create { .. }
+            | Self::Update { .. }
+            | Self::Delete { .. }
+            | Self::WriteBatch(..)
+            | Self::Prune { .. } => 1,
+        }
+    }
+}
+
 /// The contents of a registration entry. The `ca` crate validates them against the namespace.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct EntryBody {

@@ -28,6 +28,14 @@ pub enum FindingCommand {
     Prune,
 }
 
+impl FindingCommand {
+    pub(super) fn min_version(&self) -> u32 {
+        match self {
+            Self::Report(..) | Self::Resolve { .. } | Self::Prune => 2,
+        }
+    }
+}
+
 /// One or more alerts of a rule about a subject.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Finding {

@@ -39,6 +39,14 @@ pub enum IssuerCommand {
     },
 }
 
+impl IssuerCommand {
+    pub(super) fn min_version(&self) -> u32 {
+        match self {
+            Self::Set { .. } | Self::Delete { .. } | Self::UpdateKeys { .. } | Self::SetFetchError { .. } => 1,
+        }
+    }
+}
+
 /// A trusted issuer.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Issuer {

@@ -7,6 +7,10 @@ use types::{
     Revision, SpkiHash, SubjectHash, Time,
 };
 
+/// A key's highest version number is written to the revocation journal whenever it is a multiple of this interval. The
+/// interval is less than the number of versions that a restore skips.
+pub(crate) const VERSION_JOURNAL_INTERVAL: u32 = types::limits::KEY_VERSION_STEP / 4;
+
 /// A change that must be written to the revocation journal.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct JournalRow {

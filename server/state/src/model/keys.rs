@@ -1,5 +1,6 @@
 //! Keys and key versions.
 
+use kms::{Algorithm, RotationCause};
 use serde::{Deserialize, Serialize};
 use types::{KeyId, KeyName, NamespaceName, NodeId, Time};
 
@@ -15,7 +16,7 @@ pub enum KeyCommand {
         /// ID that identifies the key in ciphertexts.
         id: KeyId,
         /// The key's algorithm.
-        algorithm: kms::Algorithm,
+        algorithm: Algorithm,
         /// Settings that can be changed later.
         settings: kms::KeySettings,
         /// Material of version 1, with the secret wrapped under the namespace's key.
@@ -39,7 +40,7 @@ pub enum KeyCommand {
         /// The last version that the proposer saw; the new version is the next one. This prevents duplicate rotations.
         expected_last_version: u32,
         /// What triggered the rotation.
-        cause: kms::RotationCause,
+        cause: RotationCause,
         /// Material of the new version, with the secret wrapped under the namespace's key.
         material: kms::WrappedMaterial,
     },
@@ -109,6 +110,57 @@ pub enum KeyCommand {
     },
 }
 
+impl KeyCommand {
+    pub(super) fn min_version(&self) -> u32 {
+        match self {
+            Self::Create { settings, .. } if settings.masking.is_some() => 2,
+            Self::Create { algorithm, .. } => algorithm_version(*algorithm),
+            Self::AddVersion { cause: RotationCause::Compromise, .. } => 2,
+            Self::Update { .. }
+            | Self::AddVersion { .. }
+            | Self::AddPreActiveVersion { .. }
+            | Self::ActivateVersion { .. }
+            | Self::SetEnabled { .. }
+            | Self::Destroy { .. }
+            | Self::Restore { .. }
+            | Self::ExecuteDestruction { .. } => 1,
+        }
+    }
+}
+
+/// Has no wildcard, so that a new value does not compile until it is given a version.
+const fn algorithm_version(algorithm: Algorithm) -> u32 {
+    match algorithm {
+        Algorithm::Aes256Gcm
+        | Algorithm::ChaCha20Poly1305
+        | Algorithm::HmacSha256
+        | Algorithm::HmacSha384
+        | Algorithm::HmacSha512
+        | Algorithm::Ed25519
+        | Algorithm::EcdsaP256Sha256
+        | Algorithm::EcdsaP384Sha384
+        | Algorithm::RsaPss2048Sha256
+        | Algorithm::RsaPss3072Sha256
+        | Algorithm::RsaPss4096Sha512
+        | Algorithm::RsaPkcs12048Sha256
+        | Algorithm::RsaPkcs13072Sha256
+        | Algorithm::RsaPkcs14096Sha512
+        | Algorithm::RsaOaep2048Sha256
+        | Algorithm::RsaOaep3072Sha256
+        | Algorithm::RsaOaep4096Sha256
+        | Algorithm::RsaAesKeyWrap3072Sha256
+        | Algorithm::RsaAesKeyWrap4096Sha256
+        | Algorithm::RsaPss4096Sha256
+        | Algorithm::RsaPkcs14096Sha256 => 1,
+        Algorithm::Ff1Aes256
+        | Algorithm::Aes256Siv
+        | Algorithm::HmacSha256Token
+        | Algorithm::MlDsa44
+        | Algorithm::MlDsa65
+        | Algorithm::MlDsa87 => 2,
+    }
+}
+
 /// Records what one log entry destroyed and which nodes held that material, for the erasure receipt. This row is
 /// removed together with the key's tombstone.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -138,3 +190,15 @@ pub struct ErasureReport {
 
 /// Table key of a key version. It uses the key's ID instead of its name, so listing keys never scans versions.
 pub(crate) type VersionKey = (KeyId, u32);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_algorithm_has_a_supported_version() {
+        for &algorithm in Algorithm::ALL {
+            assert!(algorithm_version(algorithm) <= crate::VERSION_NEWEST, "{algorithm:?}");
+        }
+    }
+}

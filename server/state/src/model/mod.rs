@@ -28,7 +28,6 @@ mod issuers;
 mod join_tokens;
 mod journal;
 mod keys;
-mod min_version;
 mod namespaces;
 mod nodes;
 mod operators;

@@ -55,6 +55,24 @@ pub enum NamespaceCommand {
     },
 }
 
+impl NamespaceCommand {
+    pub(super) fn min_version(&self) -> u32 {
+        match self {
+            Self::Create { settings, .. } | Self::Update { settings, .. }
+                if settings.subjects_max.is_some() || !settings.path_prefixes.is_empty() =>
+            {
+                2
+            }
+            Self::Create { .. }
+            | Self::Update { .. }
+            | Self::Release { .. }
+            | Self::Destroy { .. }
+            | Self::Restore { .. }
+            | Self::ExecuteDestruction { .. } => 1,
+        }
+    }
+}
+
 /// The restore quarantine of a namespace, which blocks its use until an admin releases it.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Quarantine {

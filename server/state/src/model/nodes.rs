@@ -65,6 +65,23 @@ pub enum NodeCommand {
     },
 }
 
+impl NodeCommand {
+    pub(super) fn min_version(&self) -> u32 {
+        match self {
+            Self::RedeemToken { info: NodeInfo { seals, .. }, .. }
+            | Self::Update { change: NodeChange::Seals(seals), .. } => {
+                seals.iter().map(|kind| kind.min_version()).max().unwrap_or(1)
+            }
+            Self::Report(..)
+            | Self::Update { .. }
+            | Self::Promote { .. }
+            | Self::Remove { .. }
+            | Self::SettleDeparture { .. }
+            | Self::ReportErasure { .. } => 1,
+        }
+    }
+}
+
 /// A node's addresses and identity.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct NodeInfo {

@@ -62,6 +62,18 @@ pub enum CertificateIssuerCommand {
     },
 }
 
+impl CertificateIssuerCommand {
+    pub(super) fn min_version(&self) -> u32 {
+        match self {
+            Self::Create { .. }
+            | Self::Update { .. }
+            | Self::Renew { .. }
+            | Self::Import { .. }
+            | Self::Delete { .. } => 2,
+        }
+    }
+}
+
 /// A change to a certificate profile.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum CertificateProfileCommand {
@@ -83,6 +95,14 @@ pub enum CertificateProfileCommand {
         /// Profile name.
         name: CertificateProfileName,
     },
+}
+
+impl CertificateProfileCommand {
+    pub(super) fn min_version(&self) -> u32 {
+        match self {
+            Self::Set { .. } | Self::Delete { .. } => 2,
+        }
+    }
 }
 
 /// A change to the inventory of certificates. `Create` and `Revoke` reply with the serial number.
@@ -117,6 +137,14 @@ pub enum CertificateCommand {
     /// Removes one batch of certificates, and the retired issuer versions, that expired long ago. Proposed by the
     /// leader.
     Prune,
+}
+
+impl CertificateCommand {
+    pub(super) fn min_version(&self) -> u32 {
+        match self {
+            Self::Create { .. } | Self::Revoke { .. } | Self::RevokeDestroyed { .. } | Self::Prune => 2,
+        }
+    }
 }
 
 /// A CA outside the SPIFFE bundle that signs ordinary certificates.

@@ -19,3 +19,11 @@ pub enum PostureCommand {
         agent: AgentName,
     },
 }
+
+impl PostureCommand {
+    pub(super) fn min_version(&self) -> u32 {
+        match self {
+            Self::Change { .. } | Self::Refresh { .. } => 1,
+        }
+    }
+}

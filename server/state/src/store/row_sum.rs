@@ -3,7 +3,7 @@
 //! It detects diverged replicas and corrupt snapshots. It is not collision resistant against an attacker who can choose
 //! rows, so the audit log and encrypted files do not rely on it.
 
-use serde::Serialize;
+use super::codec::{Encode, encode_row};
 
 /// The sum of row hashes modulo 2^256, which is independent of row order.
 #[derive(Clone, Copy, PartialEq, Eq, Default)]
@@ -11,12 +11,12 @@ pub(crate) struct RowSum([u64; 4]);
 
 impl RowSum {
     /// Adds a row.
-    pub(crate) fn add(&mut self, table: u8, key: &impl Serialize, row: &impl Serialize) {
+    pub(crate) fn add(&mut self, table: u8, key: &dyn Encode, row: &dyn Encode) {
         self.merge(&Self::from_row(table, key, row));
     }
 
     /// Subtracts a row that was added before.
-    pub(crate) fn subtract(&mut self, table: u8, key: &impl Serialize, row: &impl Serialize) {
+    pub(crate) fn subtract(&mut self, table: u8, key: &dyn Encode, row: &dyn Encode) {
         let Self(other) = Self::from_row(table, key, row);
         let mut borrow = false;
         for (limb, other) in self.0.iter_mut().zip(other) {
@@ -49,13 +49,8 @@ impl RowSum {
     }
 
     /// Returns SHA-256(table ‖ key ‖ row) as a number.
-    fn from_row(table: u8, key: &impl Serialize, row: &impl Serialize) -> Self {
-        Self::from_encoded(&encode_row(table, key, row))
-    }
-
-    /// Returns the hash of an already encoded row as a number.
-    pub(crate) fn from_encoded(row: &[u8]) -> Self {
-        let hash = crypto::hash::sha256(row);
+    fn from_row(table: u8, key: &dyn Encode, row: &dyn Encode) -> Self {
+        let hash = crypto::hash::sha256(&encode_row(table, key, row));
         let mut limbs = [0; 4];
         for (limb, chunk) in limbs.iter_mut().zip(hash.chunks_exact(8)) {
             *limb = chunk.try_into().map(u64::from_le_bytes).unwrap_or_default();
@@ -68,17 +63,6 @@ impl std::fmt::Debug for RowSum {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         self.to_bytes().iter().try_for_each(|byte| write!(f, "{byte:02x}"))
     }
-}
-
-/// Initial buffer capacity, large enough for most rows to be encoded without reallocating.
-const ROW_CAPACITY: usize = 512;
-
-/// Encodes a row for snapshots and hashing: the table number, then the pair of key and row.
-pub(crate) fn encode_row(table: u8, key: &impl Serialize, row: &impl Serialize) -> Vec<u8> {
-    let mut encoded = Vec::with_capacity(ROW_CAPACITY);
-    encoded.push(table);
-    crate::store::codec::encode_into(&mut encoded, &(key, row));
-    encoded
 }
 
 #[cfg(test)]

@@ -7,8 +7,9 @@ use std::sync::mpsc;
 use std::thread;
 
 use super::State;
-use super::table::TableId;
-use super::write::{RowError, write_rows};
+use super::codec::{DecodeError, encode_row};
+use super::schema::PROGRESS;
+use super::table::AnyTable;
 
 /// Prefix of every snapshot. The last byte is the format version.
 const MAGIC: [u8; 8] = *b"CHYSTAT\x01";
@@ -45,6 +46,20 @@ pub enum SnapshotError {
     Trailing,
 }
 
+/// An error while decoding a stored row.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum RowError {
+    /// The table is unknown, so a newer build wrote the row.
+    #[error("row of table {0}, which this build does not support: if a newer build wrote it, upgrade this node")]
+    UnknownTable(u8),
+    /// The bytes are not a valid row of their table.
+    #[error("cannot decode a row of table {0} ({1}): if a newer build wrote it, upgrade this node")]
+    Malformed(u8, DecodeError),
+    /// The row has no bytes, not even a table number.
+    #[error("empty row")]
+    Empty,
+}
+
 /// Serializes `state`, passing buffers of arbitrary size to `sink` in order. The caller splits them into chunks.
 ///
 /// # Errors
@@ -53,18 +68,17 @@ pub fn write_snapshot(state: &State, sink: &mut dyn FnMut(&[u8]) -> io::Result<(
     let mut buffer = Vec::with_capacity(BUFFER_BYTES * 2);
     buffer.extend_from_slice(&MAGIC);
     let mut rows: u64 = 0;
-    write_rows(state, &mut |row: &[u8]| {
+    for row in state.encoded_rows() {
         let length = u32::try_from(row.len()).ok().filter(|length| (1..=ROW_BYTES_MAX).contains(length));
         let length = length.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "row is empty or too long"))?;
         buffer.extend_from_slice(&length.to_be_bytes());
-        buffer.extend_from_slice(row);
+        buffer.extend_from_slice(&row);
         rows = rows.saturating_add(1);
         if buffer.len() >= BUFFER_BYTES {
             sink(&buffer)?;
             buffer.clear();
         }
-        Ok::<(), io::Error>(())
-    })?;
+    }
     buffer.extend_from_slice(&END.to_be_bytes());
     buffer.extend_from_slice(&rows.to_be_bytes());
     buffer.extend_from_slice(&state.hash());
@@ -100,6 +114,27 @@ pub fn read_snapshot(reader: &mut dyn Read) -> Result<State, SnapshotError> {
     }
 }
 
+impl State {
+    /// Encodes every row, ordered by table number and then by key.
+    pub(super) fn encoded_rows(&self) -> impl Iterator<Item = Vec<u8>> {
+        let tables = self.tables().into_iter();
+        let (earlier, later): (Vec<_>, Vec<_>) = tables.partition(|table| table.number() < PROGRESS);
+        let progress = encode_row(PROGRESS, &(), &self.progress);
+        earlier.into_iter().flat_map(encode_table).chain([progress]).chain(later.into_iter().flat_map(encode_table))
+    }
+
+    /// Decodes and inserts one of the rows from [`State::encoded_rows`].
+    pub(super) fn read_row(&mut self, bytes: &[u8]) -> Result<(), RowError> {
+        let (&table, bytes) = bytes.split_first().ok_or(RowError::Empty)?;
+        let read = Self::row_reader(table).ok_or(RowError::UnknownTable(table))?;
+        read(self, bytes).map_err(|error| RowError::Malformed(table, error))
+    }
+}
+
+fn encode_table(table: &dyn AnyTable) -> impl Iterator<Item = Vec<u8>> {
+    table.rows().map(|(key, row)| encode_row(table.number(), key, row))
+}
+
 /// Reads all rows, and returns the state and the row count. Key rows are sent to a second thread. That splits the work
 /// about evenly, because key rows are short but are inserted into three trees.
 fn read_rows(reader: &mut dyn Read, key_sender: mpsc::Sender<Vec<u8>>) -> Result<(State, u64), SnapshotError> {
@@ -116,7 +151,7 @@ fn read_rows(reader: &mut dyn Read, key_sender: mpsc::Sender<Vec<u8>>) -> Result
         row.resize(usize::try_from(length).unwrap_or(0), 0);
         reader.read_exact(&mut row)?;
         rows = rows.saturating_add(1);
-        if row.first() != Some(&(TableId::Keys as u8)) {
+        if row.first() != Some(&state.key_table.number()) {
             state.read_row(&row)?;
             continue;
         }
@@ -150,4 +185,19 @@ fn read_array<const N: usize>(reader: &mut dyn Read) -> io::Result<[u8; N]> {
     let mut bytes = [0; N];
     reader.read_exact(&mut bytes)?;
     Ok(bytes)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_declared_table_numbers_are_read() {
+        let mut state = State::new();
+        let last = state.tables().last().expect("has tables").number();
+        for number in 0..=u8::MAX {
+            let error = state.read_row(&[number]).expect_err("the row has no contents");
+            assert_eq!(error == RowError::UnknownTable(number), !(1..=last).contains(&number), "{error}");
+        }
+    }
 }

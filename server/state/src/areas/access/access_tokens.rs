@@ -1,0 +1,297 @@
+//! Handles logins, created access tokens, login links and SCIM tokens (`docs/spec/authentication.md`).
+//!
+//! A created token is checked against its origin on every use, so revoking a key or an SVID needs no change here.
+
+use audit::AccessEvent;
+use ca::{AuthorityState, Serial};
+use types::approvals::ApprovalKind;
+use types::limits::{
+    ACCESS_TOKEN_RETENTION, ACCESS_TOKEN_TTL_MAX, ACCESS_TOKENS_MAX, ACCESS_TOKENS_PER_PRINCIPAL_MAX,
+    ACCESS_TOKENS_PER_TENANT_MAX, LOGIN_LINK_TTL, LOGIN_TTL_MAX, LOGINS_PER_USER_MAX, SCIM_TOKEN_TTL_MAX,
+    SCIM_TOKENS_PER_ISSUER_MAX,
+};
+use types::{Action, Authentication, Principal, Reason, Refusal, SpiffeId, Time, TokenId};
+
+use super::credentials::CredentialError;
+use crate::areas::checks;
+use crate::areas::context::{ApplyContext, HandlerResult, refuse};
+use crate::areas::description::{Actor, Approval, Description, Impact, Target};
+use crate::model::{AccessToken, AccessTokenCommand, AccessTokenKind, LoginLink, Reply, TokenGrant, TokenOrigin};
+use crate::queries::page::{Page, page, range_after};
+use crate::store::State;
+
+pub(crate) fn describe(command: &AccessTokenCommand) -> Description<'_> {
+    let token_name = |id: &TokenId| format!("accessTokens/{id}");
+    let (action, name, approval, impact) = match command {
+        AccessTokenCommand::Create { id, token } => {
+            let (action, approval) = match token.kind() {
+                AccessTokenKind::Login => (Action::Login, Approval::Never),
+                AccessTokenKind::Created => (Action::CreateAccessToken, Approval::Never),
+                AccessTokenKind::Scim => (Action::CreateScimToken, Approval::Always(ApprovalKind::Policy)),
+            };
+            (action, token_name(id), approval, Impact::GROWS)
+        }
+        AccessTokenCommand::CreateLink { id, .. } => {
+            (Action::CreateLoginLink, token_name(id), Approval::Never, Impact::GROWS)
+        }
+        AccessTokenCommand::RedeemLink { id, .. } => {
+            (Action::RedeemLoginLink, token_name(id), Approval::Never, Impact::NONE)
+        }
+        AccessTokenCommand::Logout { id } => (Action::Logout, token_name(id), Approval::Never, Impact::REVOKES),
+        AccessTokenCommand::Revoke { id } => {
+            (Action::RevokeAccessTokens, token_name(id), Approval::Never, Impact::REVOKES)
+        }
+        AccessTokenCommand::RevokeAll { .. } => {
+            (Action::RevokeAccessTokens, "accessTokens".to_owned(), Approval::Never, Impact::REVOKES)
+        }
+    };
+    Description::new(action, Target::named(name), Actor::Caller, approval, impact)
+}
+
+pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &AccessTokenCommand) -> HandlerResult {
+    let (principal, count) = match command {
+        AccessTokenCommand::Create { id, token } => return create(ctx, *id, token, None),
+        AccessTokenCommand::CreateLink { id, token, code_hash } => return create_link(ctx, *id, token, *code_hash),
+        AccessTokenCommand::RedeemLink { id, code_hash } => return redeem_link(ctx, *id, code_hash),
+        AccessTokenCommand::Logout { id } | AccessTokenCommand::Revoke { id } => {
+            let is_logout = matches!(command, AccessTokenCommand::Logout { .. });
+            let holder = ctx.state.access_token(id).map(|row| row.grant.principal.clone());
+            let holder = holder.filter(|holder| !is_logout || holder == ctx.actor);
+            let holder = holder.ok_or_else(|| Refusal::not_found("access token", id))?;
+            (holder, revoke_where(ctx, |other, grant| other == id || grant.origin == TokenOrigin::Login(*id)))
+        }
+        AccessTokenCommand::RevokeAll { principal } => {
+            (principal.clone(), revoke_where(ctx, |_, grant| grant.principal == *principal))
+        }
+    };
+    ctx.audit_text("holder", &principal.to_string());
+    ctx.audit_count("revoked_tokens", count);
+    Ok(Reply::Count(count))
+}
+
+/// Revokes the logins and tokens whose principal and authentication match, and returns their number. A token has the
+/// same principal and claims as the login that created it.
+pub(crate) fn revoke_matching(
+    ctx: &mut ApplyContext<'_>,
+    matches: impl Fn(&Principal, &Authentication) -> bool,
+) -> u64 {
+    revoke_where(ctx, |_, grant| matches(&grant.principal, &grant.authentication))
+}
+
+/// Revokes the unexpired tokens that match, and returns their number.
+pub(super) fn revoke_where(ctx: &mut ApplyContext<'_>, matches: impl Fn(&TokenId, &TokenGrant) -> bool) -> u64 {
+    let rows = ctx.state.access_token_table().iter();
+    let rows = rows.filter(|(id, row)| row.is_active(ctx.now) && matches(id, &row.grant));
+    let rows: Vec<(TokenId, AccessToken)> = rows.map(|(id, row)| (*id, row.clone())).collect();
+    let count = rows.len() as u64;
+    for (id, row) in rows {
+        // A restore ends all tokens of the other kinds.
+        if row.grant.kind() == AccessTokenKind::Scim {
+            ctx.add_to_journal(AccessEvent::ScimTokenRevoked { id: id.to_hex() });
+        }
+        ctx.state.put_access_token(id, AccessToken { revoked: Some(ctx.leader_time), ..row });
+        ctx.bump_global_revision();
+    }
+    count
+}
+
+impl State {
+    /// Returns a login or token, even if it has recently expired or was recently revoked.
+    #[must_use]
+    pub fn access_token(&self, id: &TokenId) -> Option<&AccessToken> {
+        self.access_token_table().get(id)
+    }
+
+    /// Returns a page of the logins and tokens that are neither revoked nor expired at `now`, ordered by ID.
+    #[must_use]
+    pub fn active_access_tokens(
+        &self,
+        now: Time,
+        after: Option<&TokenId>,
+        size: usize,
+    ) -> Page<(&TokenId, &AccessToken), TokenId> {
+        let rows = self.access_token_table().range(range_after(after)).filter(|(_, row)| row.is_active(now));
+        page(rows, size, |(id, _)| **id)
+    }
+
+    /// Returns why a login or token does not authenticate at `now`, as the cause in an audit record.
+    #[must_use]
+    pub fn access_token_rejection(&self, row: &AccessToken, now: Time) -> Option<&'static str> {
+        let is_usable = row.revoked.is_none() && row.unredeemed_link().is_none();
+        if is_usable { self.grant_rejection(&row.grant, now) } else { Some("revoked") }
+    }
+
+    /// Returns the token of the login link with this code, if both the code and the token are valid at `now`. The link
+    /// may have been redeemed already.
+    #[must_use]
+    pub fn linked_access_token(&self, id: &TokenId, code_hash: &[u8; 32], now: Time) -> Option<&AccessToken> {
+        let row = self.access_token(id)?;
+        let link = row.link?;
+        let is_code_valid = crypto::constant_time::eq(&link.code_hash, code_hash) && now < link.expires;
+        (is_code_valid && row.revoked.is_none() && self.grant_rejection(&row.grant, now).is_none()).then_some(row)
+    }
+
+    /// Returns why a correctly signed SVID does not authenticate, as the cause in an audit record.
+    #[must_use]
+    pub fn svid_rejection(&self, id: &SpiffeId, serial: Option<&Serial>) -> Option<&'static str> {
+        if self.check_svid(id, serial).is_err() {
+            return Some("revoked");
+        }
+        // A workload may have roles outside its own namespace. Reject it once that namespace is destroyed or scheduled
+        // for destruction, so that those roles stop working too.
+        let owner = self.path_prefixes().owner(id);
+        owner.is_some_and(|namespace| self.check_not_closed(&namespace).is_err()).then_some("namespace_closed")
+    }
+
+    /// Returns why a principal that was authenticated by `origin` is no longer accepted at `now`, as the cause in an
+    /// audit record.
+    #[must_use]
+    pub fn origin_rejection(
+        &self,
+        principal: &Principal,
+        authentication: &Authentication,
+        origin: &TokenOrigin,
+        now: Time,
+    ) -> Option<&'static str> {
+        match (principal, origin) {
+            _ if self.is_quarantined_by_response(principal) => Some("revoked"),
+            (Principal::User(user), _) if self.issuer(user.issuer()).is_none() => Some("revoked"),
+            (Principal::User(_), TokenOrigin::Login(id)) => {
+                let login = self.access_token(id).filter(|row| row.grant.origin == TokenOrigin::IdToken);
+                login.map_or(Some("revoked"), |row| self.access_token_rejection(row, now))
+            }
+            (Principal::User(_), TokenOrigin::IdToken | TokenOrigin::Jwt { .. }) => {
+                self.signals_of(principal, authentication).rejects(authentication)
+            }
+            (Principal::Issuer(name), TokenOrigin::Scim) => self.issuer(name).is_none().then_some("revoked"),
+            (Principal::Operator(_), TokenOrigin::Key(spki)) => match self.principal_by_spki(spki, now) {
+                Ok(holder) if holder == *principal => self.suspension_end(principal, now).map(|_| "suspended"),
+                Err(CredentialError::Expired) => Some("expired"),
+                Ok(_) | Err(CredentialError::Revoked | CredentialError::Unknown) => Some("revoked"),
+            },
+            (Principal::Workload(id), TokenOrigin::Svid { serial, authority }) => {
+                let authority = self.authority(authority);
+                let is_trusted =
+                    authority.is_some_and(|row| row.is_in_bundle() && row.state != AuthorityState::Tainted);
+                if is_trusted { self.svid_rejection(id, serial.as_ref()) } else { Some("revoked") }
+            }
+            _ => Some("revoked"),
+        }
+    }
+
+    /// Checks that a login or token can be created at `now`. The leader calls this before it proposes one, so that a
+    /// replayed ID token causes no log entry.
+    ///
+    /// # Errors
+    /// Returns `TokenRejected` if the ID is taken or the token would not authenticate, and `LimitExceeded` if there are
+    /// too many tokens or the lifetime is too long.
+    pub fn check_new_access_token(&self, id: &TokenId, grant: &TokenGrant, now: Time) -> Result<(), Refusal> {
+        let kind = grant.kind();
+        let (what, max_ttl, max_count) = match kind {
+            AccessTokenKind::Login => ("login", LOGIN_TTL_MAX, LOGINS_PER_USER_MAX),
+            AccessTokenKind::Created => ("access token", ACCESS_TOKEN_TTL_MAX, ACCESS_TOKENS_PER_PRINCIPAL_MAX),
+            AccessTokenKind::Scim => ("SCIM token", SCIM_TOKEN_TTL_MAX, SCIM_TOKENS_PER_ISSUER_MAX),
+        };
+        checks::deadline(&format!("the {what}"), grant.expires, now, max_ttl)?;
+        if self.access_token_table().contains(id) || self.grant_rejection(grant, now).is_some() {
+            let message =
+                format!("the credential for this {what} was already used or is no longer valid: get a new one");
+            return refuse(Reason::TokenRejected, message);
+        }
+        let (mut of_principal, mut of_tenant, mut total) = (0_usize, 0_usize, 0_usize);
+        let rows = self.access_token_table().iter().map(|(_, row)| row);
+        for row in rows.filter(|row| row.grant.kind() == kind && self.time() < row.prune_time()) {
+            of_principal += usize::from(row.grant.principal == grant.principal);
+            of_tenant += usize::from(is_same_tenant(self, &row.grant.principal, &grant.principal));
+            total += 1;
+        }
+        let (holder, max) = if of_principal >= max_count {
+            (format!("`{}`", grant.principal), max_count)
+        } else if of_tenant >= ACCESS_TOKENS_PER_TENANT_MAX {
+            ("the issuer or namespace".to_owned(), ACCESS_TOKENS_PER_TENANT_MAX)
+        } else if total >= ACCESS_TOKENS_MAX {
+            ("the cluster".to_owned(), ACCESS_TOKENS_MAX)
+        } else {
+            return Ok(());
+        };
+        let message = format!(
+            "{holder} has reached the limit of {max} {what}s: reuse one, or revoke some and wait {ACCESS_TOKEN_RETENTION}"
+        );
+        refuse(Reason::LimitExceeded, message)
+    }
+
+    fn grant_rejection(&self, grant: &TokenGrant, now: Time) -> Option<&'static str> {
+        if now >= grant.expires {
+            return Some("expired");
+        }
+        self.origin_rejection(&grant.principal, &grant.authentication, &grant.origin, now)
+    }
+}
+
+impl AccessToken {
+    fn is_active(&self, now: Time) -> bool {
+        self.revoked.is_none() && now < self.expires()
+    }
+
+    /// Returns the cluster time from which the row can be deleted, and no longer counts toward the limits.
+    fn prune_time(&self) -> Time {
+        match self.revoked {
+            Some(revoked) => revoked.max(self.created).after(ACCESS_TOKEN_RETENTION),
+            None => self.expires().max(self.created.after(ACCESS_TOKEN_RETENTION)),
+        }
+    }
+}
+
+/// Stores a token. Creating one also prunes the old rows, so their number is bounded without a background task.
+fn create(ctx: &mut ApplyContext<'_>, id: TokenId, grant: &TokenGrant, link: Option<LoginLink>) -> HandlerResult {
+    let kind = grant.kind();
+    if kind != AccessTokenKind::Scim && grant.principal != *ctx.actor {
+        return refuse(Reason::PermissionDenied, "a principal can create tokens only for itself");
+    }
+    ctx.state.check_new_access_token(&id, grant, ctx.leader_time)?;
+    // Cluster time may be reset after a clock jump, and a SCIM token cannot be replaced without an admin.
+    let prunes_scim = checks::no_clock_jump(ctx.state).is_ok();
+    let is_due =
+        |row: &AccessToken| ctx.now >= row.prune_time() && (prunes_scim || row.grant.kind() != AccessTokenKind::Scim);
+    let rows = ctx.state.access_token_table().iter();
+    let due: Vec<TokenId> = rows.filter(|(_, row)| is_due(row)).map(|(id, _)| *id).collect();
+    for id in &due {
+        ctx.state.remove_access_token(id);
+    }
+    ctx.audit_text("holder", &grant.principal.to_string());
+    ctx.audit_text("kind", kind.as_str());
+    ctx.audit_text("expires", &grant.expires.to_rfc3339());
+    ctx.state.put_access_token(id, AccessToken { grant: grant.clone(), created: ctx.leader_time, revoked: None, link });
+    Ok(Reply::Done)
+}
+
+fn create_link(ctx: &mut ApplyContext<'_>, id: TokenId, grant: &TokenGrant, code_hash: [u8; 32]) -> HandlerResult {
+    if grant.kind() != AccessTokenKind::Created {
+        return refuse(Reason::InvalidArgument, "a login link can grant only an access token of its creator");
+    }
+    let expires = ctx.leader_time.after(LOGIN_LINK_TTL).min(grant.expires);
+    create(ctx, id, grant, Some(LoginLink { code_hash, expires, is_redeemed: false }))
+}
+
+fn redeem_link(ctx: &mut ApplyContext<'_>, id: TokenId, code_hash: &[u8; 32]) -> HandlerResult {
+    let row = ctx.state.linked_access_token(&id, code_hash, ctx.leader_time);
+    let row = row.filter(|row| row.grant.principal == *ctx.actor && row.unredeemed_link().is_some());
+    let Some(row) = row.cloned() else {
+        return refuse(Reason::TokenRejected, "the login link is invalid, expired or already used: create a new one");
+    };
+    let link = row.link.map(|link| LoginLink { is_redeemed: true, ..link });
+    ctx.audit_text("expires", &row.grant.expires.to_rfc3339());
+    ctx.state.put_access_token(id, AccessToken { link, ..row });
+    Ok(Reply::Done)
+}
+
+/// Returns whether both principals are users of one issuer, or workloads of one namespace.
+fn is_same_tenant(state: &State, first: &Principal, second: &Principal) -> bool {
+    match (first, second) {
+        (Principal::User(first), Principal::User(second)) => first.issuer() == second.issuer(),
+        (Principal::Workload(first), Principal::Workload(second)) => {
+            state.path_prefixes().owner(first) == state.path_prefixes().owner(second)
+        }
+        _ => false,
+    }
+}

@@ -1,0 +1,275 @@
+//! Enrolls, renews, suspends and revokes operators. An operator is a person or automation, identified by the hash of
+//! its public key and enrolled for at most a year.
+
+use std::collections::BTreeSet;
+
+use audit::AccessEvent;
+use types::approvals::ApprovalKind;
+use types::limits::{OPERATOR_SUSPENSION, OPERATOR_SUSPENSION_COOLDOWN, OPERATORS_MAX};
+use types::{Action, OperatorName, Principal, Reason, Refusal, SpkiHash, Time};
+
+use super::join_tokens;
+use super::{approvals, break_glass, roles};
+use crate::areas::checks;
+use crate::areas::context::{ApplyContext, HandlerResult, refuse};
+use crate::areas::description::{Actor, Approval, ApprovalContext, Description, Impact, Target};
+use crate::areas::seal::peer_unseal;
+use crate::areas::values::Values;
+use crate::model::{Operator, OperatorCommand, Reply, RevokedItem};
+use crate::queries::page::{Page, page, range_after};
+use crate::store::State;
+
+pub(crate) fn describe(command: &OperatorCommand) -> Description<'_> {
+    match command {
+        // Re-enrolling may shorten the expiry.
+        OperatorCommand::Enroll { name, spki, expires } => {
+            let approval = Approval::when(ApprovalKind::Govern, move |ctx| {
+                changes_admin_credential(ctx, name, *spki, *expires) || replaces_member_key(ctx, name, *spki)
+            });
+            Description::new(Action::EnrollOperator, target(name), Actor::Caller, approval, Impact::REVOKES_AND_GROWS)
+        }
+        OperatorCommand::Renew { name, .. } => {
+            let approval = Approval::when(ApprovalKind::Govern, move |ctx| holds_admin(ctx, name));
+            Description::new(Action::RenewOperator, target(name), Actor::Caller, approval, Impact::NONE)
+        }
+        OperatorCommand::Suspend { name } => {
+            let approval = Approval::when(ApprovalKind::Govern, move |ctx| {
+                if ctx.is_approver(name) { is_in_cooldown(ctx, name) } else { ctx.is_actor_suspended() }
+            });
+            Description::new(Action::SuspendOperator, target(name), Actor::Caller, approval, Impact::REVOKES)
+        }
+        OperatorCommand::Resume { name } => {
+            let approval = Approval::when(ApprovalKind::Govern, |ctx| ctx.is_actor_suspended());
+            Description::new(Action::ResumeOperator, target(name), Actor::Caller, approval, Impact::NONE)
+        }
+        OperatorCommand::Revoke { name } => {
+            // Admins may always give up their own access, for example after their key was stolen.
+            let approval = Approval::when(ApprovalKind::Govern, move |ctx| {
+                !ctx.is_actor(name) && (ctx.is_approver(name) || ctx.is_actor_suspended())
+            });
+            Description::new(Action::RevokeOperator, target(name), Actor::Caller, approval, Impact::REVOKES)
+        }
+        // No existing operator changes.
+        OperatorCommand::Recover { name, .. } => {
+            let target = Target::named(format!("operators/{name}"));
+            Description::new(Action::RecoverOperator, target, Actor::SealHolder, Approval::Never, Impact::NONE)
+        }
+    }
+}
+
+pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &OperatorCommand) -> HandlerResult {
+    match command {
+        OperatorCommand::Enroll { name, spki, expires } => enroll(ctx, name, *spki, *expires),
+        OperatorCommand::Renew { name, expires } => renew(ctx, name, *expires),
+        OperatorCommand::Suspend { name } => suspend(ctx, name),
+        OperatorCommand::Resume { name } => resume(ctx, name),
+        OperatorCommand::Revoke { name } => revoke(ctx, name),
+        OperatorCommand::Recover { name, spki, expires, seal_proof, root_epoch } => {
+            break_glass::recover(ctx, name, *spki, *expires, seal_proof, *root_epoch)
+        }
+    }
+}
+
+impl State {
+    /// Returns an operator, regardless of its status.
+    #[must_use]
+    pub fn operator(&self, name: &OperatorName) -> Option<&Operator> {
+        self.operator_table().get(name)
+    }
+
+    /// When the suspension of `principal` ends, if it is an operator that is suspended at `now`.
+    #[must_use]
+    pub fn suspension_end(&self, principal: &Principal, now: Time) -> Option<Time> {
+        let Principal::Operator(name) = principal else { return None };
+        self.operator(name).filter(|row| row.revoked.is_none())?.suspended_until.filter(|until| now < *until)
+    }
+
+    /// Returns a page of operators ordered by name, regardless of their status.
+    #[must_use]
+    pub fn operators(
+        &self,
+        after: Option<&OperatorName>,
+        size: usize,
+    ) -> Page<(&OperatorName, &Operator), OperatorName> {
+        page(self.operator_table().range(range_after(after)), size, |(name, _)| (*name).clone())
+    }
+}
+
+/// Enrolls a new operator, changes the expiry of an existing key, or gives a revoked or expired operator a new key.
+pub(crate) fn enroll(ctx: &mut ApplyContext<'_>, name: &OperatorName, spki: SpkiHash, expires: Time) -> HandlerResult {
+    let principal = Principal::Operator(name.clone());
+    checks::enrollment_expiry(expires, ctx.now)?;
+    checks::spki_available(ctx.state, &spki, &principal)?;
+    let old = ctx.state.operator_table().get(name).cloned();
+    match &old {
+        None => checks::capacity("operators", ctx.state.operator_table().len(), OPERATORS_MAX)?,
+        Some(old) if old.revoked.is_none() && old.expires > ctx.now && old.spki != spki => {
+            return refuse(
+                Reason::AlreadyExists,
+                format!("operator `{name}` is enrolled with another key: revoke it first or choose another name"),
+            );
+        }
+        Some(_) => {}
+    }
+    // Re-enrolling a valid operator with the same key grants no new access.
+    let was_valid = old.as_ref().is_some_and(|old| old.spki == spki && old.revoked.is_none() && old.expires > ctx.now);
+    let suspended_until = old.as_ref().filter(|old| old.spki == spki).and_then(|old| old.suspended_until);
+    let old_values = old.as_ref().map(values).unwrap_or_default();
+    match old {
+        Some(old) if old.spki != spki => {
+            ctx.state.put_revoked_spki(old.spki, principal.clone());
+            ctx.add_to_journal(RevokedItem::OperatorRevoked(name.clone(), old.spki));
+        }
+        Some(old) if expires < old.expires => {
+            ctx.add_to_journal(RevokedItem::OperatorExpiryShortened(name.clone(), spki, expires))
+        }
+        _ => {}
+    }
+    if !was_valid {
+        // Re-enrolling must not revive the operator's old unseal grants, join tokens or approval requests.
+        peer_unseal::cancel_grants_by(ctx, &principal);
+        join_tokens::revoke_created_by(ctx, &principal);
+        approvals::delete_requests_of(ctx, &principal);
+    }
+    let row = Operator { spki, enrolled: ctx.now, expires, revoked: None, suspended_until, revision: ctx.revision };
+    ctx.audit_changes(&old_values, &values(&row));
+    ctx.state.put_operator(name.clone(), row);
+    break_glass::on_enrolled(ctx, name, was_valid);
+    ctx.bump_global_revision();
+    Ok(Reply::Done)
+}
+
+/// Revokes an operator and removes its roles and memberships. A later enrollment under the same name starts with none.
+pub(crate) fn revoke(ctx: &mut ApplyContext<'_>, name: &OperatorName) -> HandlerResult {
+    let Some(row) = ctx.state.operator_table().get(name).cloned() else {
+        return Err(Refusal::not_found("operator", name));
+    };
+    if row.revoked.is_some() {
+        return refuse(Reason::PreconditionFailed, format!("operator `{name}` is already revoked"));
+    }
+    let principal = Principal::Operator(name.clone());
+    roles::check_not_last_admin(ctx, name)?;
+    ctx.state.put_revoked_spki(row.spki, principal.clone());
+    ctx.add_to_journal(RevokedItem::OperatorRevoked(name.clone(), row.spki));
+    ctx.audit_changes(&values(&row), &Values::new());
+    let now = ctx.now;
+    ctx.state.put_operator(name.clone(), Operator { revoked: Some(now), revision: ctx.revision, ..row });
+    ctx.state.remove_recovery(name);
+    peer_unseal::cancel_grants_by(ctx, &principal);
+    let roles_removed = roles::remove_principal(ctx, &principal);
+    ctx.bump_global_revision();
+    ctx.audit_count("roles_removed", roles_removed);
+    Ok(Reply::Done)
+}
+
+/// Suspends an operator and cancels its unused join tokens and unseal grants. Repeating it does not extend a suspension.
+pub(crate) fn suspend(ctx: &mut ApplyContext<'_>, name: &OperatorName) -> HandlerResult {
+    let row = find_unrevoked(ctx, name)?;
+    let principal = Principal::Operator(name.clone());
+    if principal == *ctx.actor {
+        let message =
+            format!("you cannot suspend yourself: if your key is compromised, run `chancery operator revoke {name}`");
+        return refuse(Reason::PreconditionFailed, message);
+    }
+    if ctx.state.suspension_end(&principal, ctx.leader_time).is_some() {
+        return Ok(Reply::Done);
+    }
+    join_tokens::revoke_created_by(ctx, &principal);
+    peer_unseal::cancel_grants_by(ctx, &principal);
+    let until = ctx.leader_time.after(OPERATOR_SUSPENSION);
+    ctx.add_to_journal(AccessEvent::OperatorSuspended { name: name.clone(), until_ms: until.0 });
+    write(ctx, name, Operator { suspended_until: Some(until), ..row });
+    Ok(Reply::Done)
+}
+
+/// Ends a suspension. The end time stays in the row, because the cooldown starts from it.
+pub(crate) fn resume(ctx: &mut ApplyContext<'_>, name: &OperatorName) -> HandlerResult {
+    let row = find_unrevoked(ctx, name)?;
+    let now = ctx.now;
+    if row.suspended_until.is_none_or(|until| until <= now) {
+        return refuse(Reason::PreconditionFailed, format!("operator `{name}` is not suspended"));
+    }
+    write(ctx, name, Operator { suspended_until: Some(now), ..row });
+    Ok(Reply::Done)
+}
+
+/// Extends a credential. It cannot shorten one or revive an expired one.
+pub(crate) fn renew(ctx: &mut ApplyContext<'_>, name: &OperatorName, expires: Time) -> HandlerResult {
+    let row = find_unrevoked(ctx, name)?;
+    checks::enrollment_expiry(expires, ctx.now)?;
+    if row.expires <= ctx.leader_time {
+        let message = format!(
+            "the credential of operator `{name}` expired at {}: enroll its key again with `chancery operator enroll`",
+            row.expires
+        );
+        return refuse(Reason::PreconditionFailed, message);
+    }
+    if expires < row.expires {
+        let message = format!(
+            "the credential of operator `{name}` is already valid until {}: use a longer TTL, or shorten it with \
+             `chancery operator enroll {name} --public-key-file FILE --ttl DURATION`",
+            row.expires
+        );
+        return refuse(Reason::PreconditionFailed, message);
+    }
+    write(ctx, name, Operator { expires, ..row });
+    Ok(Reply::Done)
+}
+
+fn find_unrevoked(ctx: &ApplyContext<'_>, name: &OperatorName) -> Result<Operator, Refusal> {
+    match ctx.state.operator(name) {
+        None => Err(Refusal::not_found("operator", name)),
+        Some(row) if row.revoked.is_some() => {
+            refuse(Reason::PreconditionFailed, format!("operator `{name}` is revoked: enroll it again with a new key"))
+        }
+        Some(row) => Ok(row.clone()),
+    }
+}
+
+fn write(ctx: &mut ApplyContext<'_>, name: &OperatorName, row: Operator) {
+    let old_values = ctx.state.operator(name).map(values).unwrap_or_default();
+    ctx.audit_changes(&old_values, &values(&row));
+    ctx.state.put_operator(name.clone(), Operator { revision: ctx.revision, ..row });
+    ctx.bump_global_revision();
+}
+
+fn target(name: &OperatorName) -> Target<'_> {
+    Target::named(format!("operators/{name}")).with_revision(move |state| state.operator(name).map(|row| row.revision))
+}
+
+/// Whether an enrollment changes an admin's key or expiry. The holder of a new or revived key could approve changes in
+/// that admin's name.
+fn changes_admin_credential(ctx: &ApprovalContext<'_>, name: &OperatorName, spki: SpkiHash, expires: Time) -> bool {
+    let row = ctx.state.operator(name);
+    let same_key = ctx.has_valid_credential(name) && row.is_some_and(|row| row.spki == spki);
+    // An earlier expiry would remove an approver, and a later one would extend access beyond what the other admins
+    // agreed to. Admins may shorten their own enrollment.
+    let keeps_term = row.is_some_and(|row| expires == row.expires || (expires < row.expires && ctx.is_actor(name)));
+    holds_admin(ctx, name) && !(same_key && keeps_term)
+}
+
+/// Whether an enrollment gives a group's member another key, whose holder would join the group without approval.
+fn replaces_member_key(ctx: &ApprovalContext<'_>, name: &OperatorName, spki: SpkiHash) -> bool {
+    ctx.state.operator(name).is_some_and(|row| row.spki != spki)
+        && !ctx.state.groups_of(&Principal::Operator(name.clone()), &BTreeSet::new()).is_empty()
+}
+
+/// Whether the operator holds the admin role, itself or through a group.
+fn holds_admin(ctx: &ApprovalContext<'_>, name: &OperatorName) -> bool {
+    ctx.state.has_admin_role(&Principal::Operator(name.clone()))
+}
+
+/// Whether the operator was suspended recently. The cooldown keeps one admin from locking another out with repeated
+/// suspensions.
+fn is_in_cooldown(ctx: &ApprovalContext<'_>, name: &OperatorName) -> bool {
+    let last_end = ctx.state.operator(name).and_then(|row| row.suspended_until);
+    last_end.is_some_and(|end| ctx.leader_time < end.after(OPERATOR_SUSPENSION_COOLDOWN))
+}
+
+/// Returns an operator's credential for its audit records.
+fn values(row: &Operator) -> Values {
+    Values::new()
+        .text("spki_sha256", &row.spki.to_hex())
+        .text("expires", &row.expires.to_rfc3339())
+        .list("suspended_until", row.suspended_until.map(|until| until.to_rfc3339()))
+}

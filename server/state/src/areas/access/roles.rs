@@ -1,0 +1,450 @@
+//! Grants and revokes roles.
+//!
+//! An operator with its own binding of the admin role is a break-glass admin. That binding never expires, and the last
+//! one cannot be revoked, because no operator could grant the role again.
+
+use std::collections::BTreeSet;
+use std::ops::Bound;
+
+use types::approvals::ApprovalKind;
+use types::limits::{BINDING_LABELS_MAX, BINDING_TTL_MAX, CREDENTIAL_EXPIRY_WARNING};
+use types::{
+    Action, Binding, GroupName, KeyName, Member, NamespaceName, OperatorName, Principal, Reason, Refusal, Role, Scope,
+    Time,
+};
+
+use super::join_tokens;
+use super::{approvals, break_glass, groups};
+use crate::areas::checks;
+use crate::areas::context::{ApplyContext, HandlerResult, refuse};
+use crate::areas::description::{Actor, Approval, Description, Impact, Target};
+use crate::areas::seal::peer_unseal;
+use crate::areas::values::Values;
+use crate::model::{Reply, RevokedItem, RoleCommand, RoleGrant};
+use crate::queries::page::{Page, page, range_after};
+use crate::store::State;
+
+pub(crate) fn describe(command: &RoleCommand) -> Description<'_> {
+    match command {
+        RoleCommand::Grant(binding) => describe_grant(binding, Impact::GROWS),
+        // The new expiry may be earlier than the old one.
+        RoleCommand::GrantUntil(binding, _) => describe_grant(binding, Impact::REVOKES_AND_GROWS),
+        RoleCommand::Revoke(binding) => {
+            let approval = Approval::when(ApprovalKind::Govern, move |ctx| {
+                let is_other_approver = |name: &OperatorName| !ctx.is_actor(name) && ctx.is_approver(name);
+                binding.role == Role::Admin
+                    && matches!(&binding.principal, Principal::Operator(name) if is_other_approver(name))
+            });
+            Description::new(Action::RevokeRole, target(binding), Actor::Caller, approval, Impact::REVOKES)
+        }
+        // Every node already ignores the binding.
+        RoleCommand::Prune(binding) => {
+            Description::new(Action::RevokeRole, target(binding), Actor::AnyNode, Approval::Never, Impact::NONE)
+        }
+    }
+}
+
+pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &RoleCommand) -> HandlerResult {
+    match command {
+        RoleCommand::Grant(binding) => grant(ctx, binding, None),
+        RoleCommand::GrantUntil(binding, expires) => grant(ctx, binding, Some(*expires)),
+        RoleCommand::Revoke(binding) => revoke(ctx, binding),
+        RoleCommand::Prune(binding) => prune(ctx, binding),
+    }
+}
+
+impl State {
+    /// Whether the operator is a break-glass admin. The admin role of a group does not count.
+    #[must_use]
+    pub fn is_admin(&self, name: &OperatorName) -> bool {
+        let principal = Principal::Operator(name.clone());
+        self.binding_table().contains(&Binding { principal, role: Role::Admin, scope: Scope::Cluster })
+    }
+
+    /// Returns the admins that are neither revoked nor expired at `now`.
+    pub(crate) fn active_admins(&self, now: Time) -> impl Iterator<Item = &OperatorName> {
+        let is_valid =
+            move |name: &OperatorName| self.check_credential(&Principal::Operator(name.clone()), now).is_ok();
+        self.operator_table().iter().map(|(name, _)| name).filter(move |name| self.is_admin(name) && is_valid(name))
+    }
+
+    /// The admins whose credentials are valid at `now` and expire within [`CREDENTIAL_EXPIRY_WARNING`].
+    pub fn expiring_admins(&self, now: Time) -> impl Iterator<Item = (&OperatorName, Time)> {
+        let horizon = now.after(CREDENTIAL_EXPIRY_WARNING);
+        let expiries = self.operator_table().iter().map(|(name, row)| (name, row.expires));
+        expiries.filter(move |(name, expires)| now < *expires && *expires <= horizon && self.is_admin(name))
+    }
+
+    /// When the last admin credential expires. `None` if no admin is left at `now`.
+    #[must_use]
+    pub fn last_admin_expiry(&self, now: Time) -> Option<Time> {
+        self.active_admins(now).filter_map(|name| self.operator(name)).map(|row| row.expires).max()
+    }
+
+    /// Checks that `principal` is a break-glass admin. `operation` completes the sentence "only an admin can".
+    ///
+    /// # Errors
+    /// Returns `PermissionDenied` for any other principal, whatever roles or policies allow it.
+    pub fn check_break_glass_admin(&self, principal: &Principal, operation: &str) -> Result<(), Refusal> {
+        if matches!(principal, Principal::Operator(name) if self.is_admin(name)) {
+            return Ok(());
+        }
+        let message = format!(
+            "only a break-glass admin can {operation}: use an operator that has the role `admin` itself, not \
+             through a group"
+        );
+        refuse(Reason::PermissionDenied, message)
+    }
+
+    /// Whether `principal` holds the admin role at `now`, itself or through a group. `external_groups` is the groups
+    /// claim of a user's credential.
+    #[must_use]
+    pub fn holds_admin(&self, principal: &Principal, external_groups: &BTreeSet<String>, now: Time) -> bool {
+        let groups = self.groups_of(principal, external_groups);
+        self.active_bindings(principal, &groups, now).iter().any(|binding| binding.role == Role::Admin)
+    }
+
+    /// Like [`Self::holds_admin`] at cluster time, without the groups that only a user's credential names.
+    #[must_use]
+    pub fn has_admin_role(&self, principal: &Principal) -> bool {
+        self.holds_admin(principal, &BTreeSet::new(), self.time())
+    }
+
+    /// Returns the unexpired bindings of a principal and of its `groups`. A group's bindings are left out if the
+    /// principal cannot hold their role.
+    #[must_use]
+    pub fn active_bindings<'a>(
+        &'a self,
+        principal: &Principal,
+        groups: &BTreeSet<GroupName>,
+        now: Time,
+    ) -> Vec<&'a Binding> {
+        let mut bindings = Vec::new();
+        for holder in std::iter::once(principal.clone()).chain(groups.iter().cloned().map(Principal::Group)) {
+            let rows = self.grants_of(holder);
+            let active = rows.filter(|(binding, row)| !row.has_expired(now) && can_hold(principal, binding.role));
+            bindings.extend(active.map(|(binding, _)| binding));
+        }
+        bindings
+    }
+
+    /// Returns the metadata of a binding, which may have expired.
+    #[must_use]
+    pub fn role_grant(&self, binding: &Binding) -> Option<&RoleGrant> {
+        self.binding_table().get(binding)
+    }
+
+    /// Returns a principal's own role bindings, including expired ones. Use [`Self::active_bindings`] to authorize.
+    pub fn bindings_of(&self, principal: &Principal) -> impl Iterator<Item = &Binding> {
+        self.grants_of(principal.clone()).map(|(binding, _)| binding)
+    }
+
+    fn grants_of(&self, principal: Principal) -> impl Iterator<Item = (&Binding, &RoleGrant)> {
+        // Bindings are ordered by principal, role and scope, so this is the principal's lowest possible binding.
+        let first = Binding { principal: principal.clone(), role: Role::Admin, scope: Scope::Cluster };
+        self.binding_table().range(first..).take_while(move |(binding, _)| binding.principal == principal)
+    }
+
+    /// Returns a page of all role bindings, ordered by principal. It includes expired ones that were not pruned yet.
+    #[must_use]
+    pub fn bindings(&self, after: Option<&Binding>, size: usize) -> Page<(&Binding, &RoleGrant), Binding> {
+        page(self.binding_table().range(range_after(after)), size, |(binding, _)| (*binding).clone())
+    }
+
+    /// Returns a page of the bindings that are unexpired at `now`, in one namespace or in all scopes.
+    #[must_use]
+    pub fn unexpired_bindings(
+        &self,
+        namespace: Option<&NamespaceName>,
+        after: Option<&Binding>,
+        size: usize,
+        now: Time,
+    ) -> Page<&Binding, Binding> {
+        let Some(namespace) = namespace else {
+            let rows = self.binding_table().range(range_after(after)).filter(|(_, row)| !row.has_expired(now));
+            return page(rows.map(|(binding, _)| binding), size, |binding| (*binding).clone());
+        };
+        let range: (Bound<Binding>, Bound<Binding>) = range_after(after);
+        let bindings = self.indexes().namespace_bindings.get(namespace).map(|set| set.range::<_, Binding>(range));
+        let is_active = |binding: &&Binding| self.role_grant(binding).is_some_and(|row| !row.has_expired(now));
+        page(bindings.into_iter().flatten().filter(is_active), size, |binding| (*binding).clone())
+    }
+
+    /// Returns the expired bindings, oldest first. Returns nothing during a pending clock jump.
+    pub fn bindings_due(&self, now: Time) -> impl Iterator<Item = &Binding> {
+        let jump_pending = self.pending_clock_jump().is_some();
+        let expiries = self.indexes().binding_expiries.iter();
+        expiries.take_while(move |(expires, _)| !jump_pending && *expires <= now).map(|(_, binding)| binding)
+    }
+
+    /// Whether any admin is valid at `now`. If not, only break-glass recovery can create one.
+    #[must_use]
+    pub fn has_admin(&self, now: Time) -> bool {
+        self.active_admins(now).next().is_some()
+    }
+}
+
+/// Adds a permanent binding and bumps the revision of its scope.
+pub(crate) fn put(ctx: &mut ApplyContext<'_>, binding: Binding) {
+    let role_grant = RoleGrant { at: ctx.now, expires: None, revision: ctx.revision };
+    mark_changed(ctx, &binding);
+    ctx.state.put_binding(binding, role_grant);
+}
+
+/// Removes the bindings and group memberships of a principal that ceases to exist, so that a later holder of its name
+/// inherits nothing. Returns the number of bindings.
+pub(crate) fn remove_principal(ctx: &mut ApplyContext<'_>, principal: &Principal) -> u64 {
+    let bindings: Vec<Binding> = ctx.state.bindings_of(principal).cloned().collect();
+    let roles = bindings.iter().map(|binding| format!("{}@{}", binding.role, binding.scope));
+    ctx.audit_changes(&Values::new().list("roles", roles), &Values::new());
+    bindings.iter().for_each(|binding| remove(ctx, binding));
+    groups::remove_member(ctx, &Member::Principal(principal.clone()));
+    bindings.len() as u64
+}
+
+/// Removes the bindings for a key whose name becomes free, so that they do not apply to the next key with that name.
+pub(crate) fn remove_key(ctx: &mut ApplyContext<'_>, namespace: &NamespaceName, key: &KeyName) {
+    let scope = Scope::Key(namespace.clone(), key.clone());
+    let in_namespace = ctx.state.indexes().namespace_bindings.get(namespace).into_iter().flatten();
+    let bindings: Vec<Binding> = in_namespace.filter(|binding| binding.scope == scope).cloned().collect();
+    bindings.iter().for_each(|binding| remove(ctx, binding));
+    if !bindings.is_empty() {
+        ctx.audit_count("roles_removed", bindings.len() as u64);
+    }
+}
+
+/// Removes a binding and bumps the revision of its scope.
+pub(crate) fn remove(ctx: &mut ApplyContext<'_>, binding: &Binding) {
+    if ctx.state.remove_binding(binding) {
+        ctx.add_to_journal(RevokedItem::RoleRevoked(binding.clone()));
+        if binding.role == Role::Admin {
+            peer_unseal::cancel_grants_by(ctx, &binding.principal);
+            join_tokens::revoke_created_by(ctx, &binding.principal);
+            approvals::delete_requests_of(ctx, &binding.principal);
+        }
+        mark_changed(ctx, binding);
+    }
+}
+
+/// Refuses the change if `name` is the only remaining admin.
+pub(crate) fn check_not_last_admin(ctx: &ApplyContext<'_>, name: &OperatorName) -> Result<(), Refusal> {
+    let mut admins = ctx.state.active_admins(ctx.now);
+    match (admins.next(), admins.next()) {
+        (Some(only), None) if only == name => refuse(
+            Reason::PreconditionFailed,
+            format!("`operators/{name}` is the last admin: grant the admin role to another operator first"),
+        ),
+        _ => Ok(()),
+    }
+}
+
+/// Checks that a principal can be given a role or listed in a group. Missing and revoked principals get the same error,
+/// and users are not looked up.
+pub(crate) fn check_grantee(state: &State, principal: &Principal) -> Result<(), Refusal> {
+    match principal {
+        // An agent can get its role before it enrolls, so that its entries can be created in advance.
+        Principal::Agent(name) if state.agent(name).is_some_and(|row| row.banned) => {
+            Err(Refusal::not_found("agent", name))
+        }
+        Principal::Operator(name) if state.operator(name).is_none_or(|row| row.revoked.is_some()) => {
+            Err(Refusal::not_found("operator", name))
+        }
+        Principal::Group(name) if state.group(name).is_none() => Err(Refusal::not_found("group", name)),
+        Principal::User(user) if !state.issuer_table().contains(user.issuer()) => {
+            Err(Refusal::not_found("issuer", user.issuer()))
+        }
+        Principal::Workload(id) if state.trust_domain() != Some(id.trust_domain()) => {
+            let own = state.trust_domain().map(ToString::to_string).unwrap_or_default();
+            refuse(Reason::InvalidArgument, format!("`{id}` is not in this cluster's trust domain, `{own}`"))
+        }
+        Principal::Workload(id) if id.path().is_empty() => {
+            refuse(Reason::InvalidArgument, format!("`{id}` is not a workload ID: its path is empty"))
+        }
+        Principal::Agent(_)
+        | Principal::Operator(_)
+        | Principal::Group(_)
+        | Principal::User(_)
+        | Principal::Workload(_) => Ok(()),
+        Principal::Node(_)
+        | Principal::Issuer(_)
+        | Principal::AcmeAccount(..)
+        | Principal::CertificateHolder(_)
+        | Principal::LocalAdmin
+        | Principal::JoinToken
+        | Principal::Seal
+        | Principal::Unauthenticated => refuse(
+            Reason::InvalidArgument,
+            format!("`{principal}` cannot hold roles: specify an operator, user, group, workload or agent"),
+        ),
+    }
+}
+
+fn describe_grant(binding: &Binding, impact: Impact) -> Description<'_> {
+    let approval = if binding.role == Role::Admin { Approval::Always(ApprovalKind::Govern) } else { Approval::Never };
+    Description::new(Action::GrantRole, target(binding), Actor::Caller, approval, impact)
+}
+
+fn grant(ctx: &mut ApplyContext<'_>, binding: &Binding, expires: Option<Time>) -> HandlerResult {
+    check_role(binding)?;
+    check_scope(ctx.state, binding)?;
+    if let Some(expires) = expires {
+        check_expiry(binding, expires, ctx.now)?;
+    }
+    // `None` if there is no such binding yet.
+    let old_expiry = ctx.state.role_grant(binding).map(|row| row.expires);
+    match old_expiry {
+        Some(None) if expires.is_none() => {
+            return refuse(Reason::AlreadyExists, format!("`{}` already has this role", binding.principal));
+        }
+        Some(_) => {}
+        None => check_capacity(ctx.state, binding)?,
+    }
+    // Last, so that a request that would fail anyway does not reveal whether the grantee exists.
+    check_grantee(ctx.state, &binding.principal)?;
+    if old_expiry.is_some_and(|old| expires.unwrap_or(Time::NEVER) < old.unwrap_or(Time::NEVER)) {
+        // A restore then drops the binding instead of bringing back its longer term.
+        ctx.add_to_journal(RevokedItem::RoleRevoked(binding.clone()));
+    }
+    mark_changed(ctx, binding);
+    ctx.state.put_binding(binding.clone(), RoleGrant { at: ctx.now, expires, revision: ctx.revision });
+    break_glass::on_role_granted(ctx, binding);
+    audit_binding(ctx, binding, old_expiry.flatten(), expires);
+    Ok(Reply::Done)
+}
+
+fn revoke(ctx: &mut ApplyContext<'_>, binding: &Binding) -> HandlerResult {
+    let Some(expires) = ctx.state.role_grant(binding).map(|row| row.expires) else {
+        let message = format!("`{}` does not have the role `{}` in this scope", binding.principal, binding.role);
+        return refuse(Reason::NotFound, message);
+    };
+    if let (Principal::Operator(name), Role::Admin) = (&binding.principal, binding.role) {
+        check_not_last_admin(ctx, name)?;
+    }
+    remove(ctx, binding);
+    audit_binding(ctx, binding, expires, None);
+    Ok(Reply::Done)
+}
+
+fn prune(ctx: &mut ApplyContext<'_>, binding: &Binding) -> HandlerResult {
+    let expires = ctx.state.role_grant(binding).filter(|row| row.has_expired(ctx.now)).and_then(|row| row.expires);
+    if expires.is_none() || ctx.state.pending_clock_jump().is_some() {
+        return refuse(Reason::NotDue, "the role binding is not due for removal");
+    }
+    ctx.state.remove_binding(binding);
+    audit_binding(ctx, binding, expires, None);
+    ctx.audit_text("cause", "EXPIRED");
+    Ok(Reply::Done)
+}
+
+/// Whether a role has an effect for a principal. A group can hold every role, for those of its members that can.
+fn can_hold(principal: &Principal, role: Role) -> bool {
+    match principal {
+        Principal::Group(_) => true,
+        Principal::Agent(_) => role == Role::Deliverer,
+        Principal::Workload(_) => !matches!(role, Role::Admin | Role::Deliverer),
+        _ => role != Role::Deliverer,
+    }
+}
+
+fn check_role(binding: &Binding) -> Result<(), Refusal> {
+    let message = match (&binding.principal, binding.role) {
+        (principal, role) if can_hold(principal, role) => return Ok(()),
+        (Principal::Agent(_), _) => "an agent can only have the role `deliverer`",
+        (_, Role::Deliverer) => "the role `deliverer` is only for agents: specify `agents/NAME` or a group of agents",
+        _ => "the role `admin` is only for operators and users: give the workload a less privileged role",
+    };
+    refuse(Reason::InvalidArgument, message)
+}
+
+/// Checks that the role means something in the scope, and that the scope exists.
+fn check_scope(state: &State, Binding { role, scope, .. }: &Binding) -> Result<(), Refusal> {
+    let Some(namespace) = scope.namespace() else { return Ok(()) };
+    let (applies_to_key, applies_to_labels) = match role {
+        Role::Admin => {
+            return refuse(Reason::InvalidArgument, "the role `admin` is cluster-wide: use the scope `cluster`");
+        }
+        Role::KeyAdmin
+        | Role::KeyUser
+        | Role::KeyEncrypter
+        | Role::KeyDecrypter
+        | Role::KeySigner
+        | Role::KeyVerifier
+        | Role::Masker
+        | Role::Unmasker
+        | Role::PartialUnmasker => (true, true),
+        Role::EntryAdmin => (false, true),
+        Role::Auditor | Role::Deliverer | Role::PolicyAdmin | Role::SubjectUser | Role::SubjectAdmin => (false, false),
+        Role::CertificateRequester | Role::CertificateAdmin => (false, false),
+    };
+    state.namespace(namespace).ok_or_else(|| Refusal::not_found("namespace", namespace))?;
+    let too_narrow = |what: &str| {
+        let message = format!("the role `{role}` cannot be limited to {what}: grant it in the whole namespace");
+        Refusal::new(Reason::InvalidArgument, message)
+    };
+    match scope {
+        Scope::Cluster | Scope::Namespace(_) => Ok(()),
+        Scope::Key(..) if !applies_to_key => Err(too_narrow("a key")),
+        Scope::Key(_, name) => {
+            let key = state.key(namespace, name).filter(|key| key.destroyed.is_none());
+            key.map(|_| ()).ok_or_else(|| Refusal::not_found("key", name))
+        }
+        Scope::Labels(..) if !applies_to_labels => Err(too_narrow("labels")),
+        Scope::Labels(_, labels) if labels.is_empty() || labels.len() > BINDING_LABELS_MAX => {
+            refuse(Reason::InvalidArgument, format!("a label selector must have 1 to {BINDING_LABELS_MAX} labels"))
+        }
+        Scope::Labels(_, labels) => labels.check(),
+    }
+}
+
+fn check_expiry(binding: &Binding, expires: Time, now: Time) -> Result<(), Refusal> {
+    let message = match (&binding.principal, binding.role) {
+        (_, Role::Deliverer) => {
+            "the role `deliverer` cannot expire, because workloads would lose their SVIDs: omit the TTL"
+        }
+        (Principal::Operator(_), Role::Admin) => {
+            "an operator's role `admin` cannot expire: omit the TTL, and limit the operator's enrollment instead"
+        }
+        _ => return checks::deadline("a role binding", expires, now, BINDING_TTL_MAX),
+    };
+    refuse(Reason::InvalidArgument, message)
+}
+
+/// Checks that one more binding fits. A namespace has its own limit, so that a tenant cannot use up the cluster's.
+fn check_capacity(state: &State, binding: &Binding) -> Result<(), Refusal> {
+    let limits = state.limits();
+    let namespace_max = u64::from(limits.namespace_bindings);
+    if let Some(namespace) = binding.scope.namespace()
+        && binding.role != Role::Deliverer
+        && state.indexes().binding_counts.get(namespace).is_some_and(|count| *count >= namespace_max)
+    {
+        let message = format!(
+            "namespace `{namespace}` has reached its limit of {namespace_max} role bindings: revoke some, grant \
+             roles to groups or by label, or ask an admin to raise it with `chancery cluster limits set`"
+        );
+        return refuse(Reason::LimitExceeded, message);
+    }
+    checks::cluster_limit("role bindings", state.binding_table().len(), limits.bindings)
+}
+
+fn mark_changed(ctx: &mut ApplyContext<'_>, binding: &Binding) {
+    match binding.scope.namespace() {
+        None => ctx.bump_global_revision(),
+        Some(name) => ctx.bump_namespace_revision(name),
+    }
+}
+
+fn audit_binding(ctx: &mut ApplyContext<'_>, binding: &Binding, old_expiry: Option<Time>, new_expiry: Option<Time>) {
+    ctx.audit_text("grantee", &binding.principal.to_string());
+    ctx.audit_text("role", binding.role.as_str());
+    let values = |expires: Option<Time>| Values::new().list("expires", expires.map(Time::to_rfc3339));
+    ctx.audit_changes(&values(old_expiry), &values(new_expiry));
+}
+
+fn target(binding: &Binding) -> Target<'_> {
+    let target = Target::named(binding.scope.to_string())
+        .with_revision(move |state| state.role_grant(binding).map(|row| row.revision));
+    match binding.scope.namespace() {
+        Some(namespace) => target.in_namespace(namespace),
+        None => target,
+    }
+}

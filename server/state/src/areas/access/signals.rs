@@ -1,0 +1,440 @@
+//! Risk levels, device compliance, revoked sessions and deactivated users.
+//!
+//! A session revocation is never forgotten. When its row expires, or there is no room for it, its time moves to the
+//! issuer's row, where it applies to all of that issuer's users.
+
+use std::collections::BTreeSet;
+
+use audit::AccessEvent;
+use types::limits::{SECURITY_EVENT_SKEW_MAX, SIGNAL_RETENTION, SIGNAL_ROWS_MAX};
+use types::{
+    Action, Authentication, IssuerName, Member, Millis, Principal, Reason, Refusal, Revision, RiskLevel, Time,
+};
+
+use super::access_tokens;
+use crate::areas::context::{ApplyContext, HandlerResult, refuse};
+use crate::areas::description::{Actor, Approval, Description, Impact, Target};
+use crate::areas::values::Values;
+use crate::model::{Reply, SecurityEvent, SignalChange, SignalCommand, Signals};
+use crate::queries::page::{Page, page, range_after};
+use crate::store::State;
+use crate::store::indexes::scim::issuer_of;
+
+/// Maximum number of rows that one entry removes.
+const REMOVED_PER_ENTRY: usize = 1_000;
+/// Unit tests fill the table, which must not take long.
+const ROWS_MAX: u64 = if cfg!(test) { 3 } else { SIGNAL_ROWS_MAX };
+/// Number of event IDs that a row remembers.
+const RECENT_EVENTS_MAX: usize = 8;
+
+pub(crate) fn describe(command: &SignalCommand) -> Description<'_> {
+    match command {
+        SignalCommand::Receive { issuer, event } => {
+            let target = Target::named(format!("issuers/{issuer}"));
+            let impact = if event.change.is_some() { Impact::REVOKES } else { Impact::NONE };
+            Description::new(Action::ReceiveSecurityEvent, target, Actor::Issuer(issuer), Approval::Never, impact)
+        }
+        SignalCommand::SetRisk { principal, .. } => {
+            let target = Target::named(principal.to_string());
+            Description::new(Action::SetRisk, target, Actor::Caller, Approval::Never, Impact::REVOKES)
+        }
+        SignalCommand::Prune => {
+            let target = Target::named("signals".to_owned());
+            Description::new(Action::SetRisk, target, Actor::AnyNode, Approval::Never, Impact::NONE)
+        }
+    }
+}
+
+pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &SignalCommand) -> HandlerResult {
+    match command {
+        SignalCommand::Receive { issuer, event } => receive(ctx, issuer, event),
+        SignalCommand::SetRisk { principal, risk } => set_risk(ctx, principal, *risk),
+        SignalCommand::Prune => {
+            let expired = ctx.state.expired_signals();
+            if expired.is_empty() {
+                return refuse(Reason::PreconditionFailed, "no signals have expired");
+            }
+            remove_rows(ctx, &expired);
+            Ok(Reply::Done)
+        }
+    }
+}
+
+/// Removes the signals of an issuer that is being deleted.
+pub(crate) fn remove_issuer(ctx: &mut ApplyContext<'_>, issuer: &IssuerName) {
+    let keys = ctx.state.signals().map(|(key, _)| key).filter(|key| issuer_of(key) == Some(issuer));
+    let keys: Vec<Principal> = keys.cloned().chain([Principal::Issuer(issuer.clone())]).collect();
+    for key in &keys {
+        ctx.state.remove_signals(key);
+    }
+}
+
+/// Accepts the users of an issuer again if a restore quarantined it.
+pub(super) fn release_issuer(ctx: &mut ApplyContext<'_>, issuer: &IssuerName) {
+    if ctx.state.is_issuer_quarantined(issuer) {
+        let key = Principal::Issuer(issuer.clone());
+        let row = row_of(ctx.state, &key);
+        put_row(ctx, key, Signals { is_deactivated: false, ..row });
+        ctx.audit_flag_change("quarantined", true, false);
+    }
+}
+
+/// Rejects all credentials with one of the identifiers until [`reactivate`] is called, and revokes their logins.
+pub(super) fn deactivate<'a>(
+    ctx: &mut ApplyContext<'_>,
+    issuer: &IssuerName,
+    identifiers: impl Iterator<Item = &'a str>,
+) {
+    let mut keys = BTreeSet::new();
+    for key in identifiers.filter_map(|identifier| Signals::key(issuer, identifier)) {
+        let mut row = row_of(ctx.state, &key);
+        row.sessions_revoked_at = row.sessions_revoked_at.max(Some(ctx.leader_time));
+        // The name may be given to another person, who must not inherit a compliant device.
+        row.device_compliant = row.device_compliant.filter(|is_compliant| !is_compliant);
+        if !std::mem::replace(&mut row.is_deactivated, true) {
+            keys.insert(key.clone());
+            let time_ms = ctx.leader_time.0;
+            ctx.add_to_journal(AccessEvent::UserDeactivated { principal: key.to_string(), time_ms });
+        }
+        put_row(ctx, key, row);
+    }
+    if !keys.is_empty() {
+        revoke_logins(ctx, &keys, Time::NEVER);
+        ctx.bump_global_revision();
+    }
+}
+
+/// Accepts an identifier again, but only for authentications from the current second on.
+pub(super) fn reactivate(ctx: &mut ApplyContext<'_>, issuer: &IssuerName, identifier: &str) {
+    let Some(key) = Signals::key(issuer, identifier) else { return };
+    let mut row = row_of(ctx.state, &key);
+    if std::mem::take(&mut row.is_deactivated) {
+        row.sessions_revoked_at = row.sessions_revoked_at.max(Some(ctx.leader_time.before(Millis::from_secs(1))));
+        put_row(ctx, key, row);
+    }
+}
+
+/// Makes room for more rows of an issuer's users, or of the other principals, by removing the oldest that are not
+/// needed. Changes nothing if it fails, so call it as a handler's last check.
+pub(super) fn ensure_capacity(ctx: &mut ApplyContext<'_>, issuer: Option<&IssuerName>) -> Result<(), Refusal> {
+    let count = ctx.state.indexes().scim.signal_counts.get(&issuer.cloned()).copied().unwrap_or_default();
+    if count < ROWS_MAX {
+        return Ok(());
+    }
+    let oldest = ctx.state.removable_signals(|key, _| issuer_of(key) == issuer);
+    if oldest.is_empty() {
+        let message = format!(
+            "{ROWS_MAX} identifiers already have a risk level, a device status or a deactivation: lower the \
+             levels that `chancery risk list` shows, or delete deactivated users"
+        );
+        return refuse(Reason::LimitExceeded, message);
+    }
+    remove_rows(ctx, &oldest);
+    Ok(())
+}
+
+impl State {
+    /// Returns the combined signals that apply to a credential, including the effects of automated responses.
+    #[must_use]
+    pub fn signals_of(&self, principal: &Principal, authentication: &Authentication) -> Signals {
+        let stored = match self.signals_table().first() {
+            Some(_) => Signals::lookup(principal, authentication, |key| self.signals_table().get(key)),
+            None => Signals::default(),
+        };
+        self.with_responses(principal, stored)
+    }
+
+    /// Returns all rows of signals, in order of their keys.
+    pub fn signals(&self) -> impl Iterator<Item = (&Principal, &Signals)> {
+        self.signals_table().iter()
+    }
+
+    /// Returns one page of the rows of signals.
+    #[must_use]
+    pub fn signals_after(&self, after: Option<&Principal>, size: usize) -> Page<(&Principal, &Signals), Principal> {
+        page(self.signals_table().range(range_after(after)), size, |(key, _)| (*key).clone())
+    }
+
+    /// Returns the signals stored under a principal's own name.
+    #[must_use]
+    pub fn stored_signals(&self, principal: &Principal) -> Signals {
+        row_of(self, &principal.lowercase())
+    }
+
+    /// Whether [`SignalCommand::Prune`] would remove a row. Reads the whole table.
+    #[must_use]
+    pub fn signals_due(&self) -> bool {
+        !self.expired_signals().is_empty()
+    }
+
+    fn expired_signals(&self) -> Vec<Principal> {
+        self.removable_signals(|_, row| self.has_expired(row))
+    }
+
+    fn has_expired(&self, row: &Signals) -> bool {
+        let is_time_trusted = self.pending_clock_jump().is_none() && self.unconfirmed_clock_jump().is_none();
+        is_time_trusted && row.updated.after(SIGNAL_RETENTION).after(SECURITY_EVENT_SKEW_MAX) < self.time()
+    }
+
+    /// Returns the oldest of the rows that `select` accepts and that can be removed without restoring any access.
+    /// [`remove_rows`] keeps their session revocations.
+    fn removable_signals(&self, select: impl Fn(&Principal, &Signals) -> bool) -> Vec<Principal> {
+        let raised = self.signals().filter(|(key, row)| row.risk != RiskLevel::Low && issuer_of(key).is_some());
+        let oldest_raised = raised.map(|(_, row)| row.risk_revision).min();
+        let granted = std::cell::LazyCell::new(|| self.granted_users());
+        let is_needed = |key: &Principal, row: &Signals| match key {
+            Principal::Issuer(_) => true,
+            _ if row.risk != RiskLevel::Low || row.device_compliant.is_some() => true,
+            Principal::User(_) if oldest_raised.is_some_and(|raised| raised < row.risk_override) => true,
+            // A deleted user stays deactivated while a grant would give the name access again.
+            Principal::User(user) if row.is_deactivated => {
+                !self.has_expired(row)
+                    || self.scim_users_known_as(user.issuer(), user.name()).next().is_some()
+                    || granted.contains(key)
+            }
+            _ => false,
+        };
+        let mut rows: Vec<_> = self.signals().filter(|&(key, row)| select(key, row) && !is_needed(key, row)).collect();
+        rows.sort_by_key(|(_, row)| row.updated);
+        rows.into_iter().take(REMOVED_PER_ENTRY).map(|(key, _)| key.clone()).collect()
+    }
+
+    /// Returns the keys of the users that a role binding or a group names.
+    fn granted_users(&self) -> BTreeSet<Principal> {
+        let members =
+            self.group_table().iter().flat_map(|(_, group)| &group.members).filter_map(|member| match member {
+                Member::Principal(principal) => Some(principal),
+                _ => None,
+            });
+        let bound = self.binding_table().iter().map(|(binding, _)| &binding.principal);
+        bound.chain(members).filter(|principal| issuer_of(principal).is_some()).map(Principal::lowercase).collect()
+    }
+}
+
+fn receive(ctx: &mut ApplyContext<'_>, issuer: &IssuerName, event: &SecurityEvent) -> HandlerResult {
+    if !ctx.state.issuer_table().contains(issuer) {
+        return Err(Refusal::not_found("issuer", issuer));
+    }
+    if event.subjects.iter().any(|key| issuer_of(key) != Some(issuer)) {
+        return refuse(Reason::PermissionDenied, "an event can affect only the users of its issuer");
+    }
+    ctx.audit_text("event", &event.kind);
+    ctx.audit_text("event_id", &event.id);
+    ctx.audit_text("event_time", &event.time.to_rfc3339());
+    if !event.subjects.is_empty() {
+        ctx.audit_text("subject", &event.subjects.iter().map(Principal::to_string).collect::<Vec<_>>().join(" "));
+    }
+    let result = match event.change {
+        None => "ignored",
+        // The row of a newer event may have expired. Revocations are exempt, because their order does not matter.
+        Some(change) if change != SignalChange::RevokeSessions && event.time.after(SIGNAL_RETENTION) < ctx.now => {
+            "outdated"
+        }
+        Some(change) => apply_event(ctx, issuer, event, change)?,
+    };
+    ctx.audit_text("result", result);
+    Ok(Reply::Done)
+}
+
+/// Applies an event to the rows of its subjects, and returns the result for the audit record.
+fn apply_event(
+    ctx: &mut ApplyContext<'_>,
+    issuer: &IssuerName,
+    event: &SecurityEvent,
+    change: SignalChange,
+) -> Result<&'static str, Refusal> {
+    let is_in_future = event.time > ctx.leader_time.after(SECURITY_EVENT_SKEW_MAX);
+    let time = if is_in_future { whole_seconds(ctx.leader_time) } else { event.time };
+    let needs_room = event.subjects.iter().any(|key| !ctx.state.signals_table().contains(key));
+    if needs_room && let Err(refusal) = ensure_capacity(ctx, Some(issuer)) {
+        if change != SignalChange::RevokeSessions {
+            return Err(refusal);
+        }
+        revoke_all_sessions(ctx, issuer, time);
+        revoke_logins(ctx, &event.subjects, time);
+        event.subjects.iter().for_each(|key| journal(ctx, key, change, time));
+        return Ok("applied_to_all_users");
+    }
+    let id = crypto::hash::sha256(event.id.as_bytes()).first_chunk().copied().map_or(0, u64::from_be_bytes);
+    let mut changed = BTreeSet::new();
+    // A restore may have brought back a key that the issuer had withdrawn, so its events can only restrict access.
+    let is_quarantined = ctx.state.is_issuer_quarantined(issuer);
+    for key in &event.subjects {
+        let old = row_of(ctx.state, key);
+        let mut row = old.clone();
+        match change {
+            _ if old.recent_events.contains(&id) => continue,
+            SignalChange::DeviceCompliant(true) if is_quarantined => continue,
+            SignalChange::Risk(risk) if is_quarantined && risk < old.risk => continue,
+            SignalChange::RevokeSessions if old.sessions_revoked_at.map(whole_seconds) <= Some(time) => {
+                row.sessions_revoked_at = old.sessions_revoked_at.max(Some(time));
+            }
+            SignalChange::DeviceCompliant(is_compliant) if old.device_changed_at <= time => {
+                (row.device_compliant, row.device_changed_at) = (Some(is_compliant), time);
+            }
+            SignalChange::Risk(risk) if old.risk_changed_at <= time => {
+                (row.risk, row.risk_changed_at, row.risk_revision) = (risk, time, ctx.revision);
+            }
+            _ => continue,
+        }
+        row.recent_events.insert(0, id);
+        row.recent_events.truncate(RECENT_EVENTS_MAX);
+        if changed.is_empty() {
+            ctx.audit_changes(&values(&old), &values(&row));
+        }
+        put_row(ctx, key.clone(), row);
+        journal(ctx, key, change, time);
+        changed.insert(key.clone());
+    }
+    if changed.is_empty() {
+        return Ok("outdated");
+    }
+    if change == SignalChange::RevokeSessions {
+        revoke_logins(ctx, &changed, time);
+    }
+    ctx.bump_global_revision();
+    Ok("applied")
+}
+
+fn set_risk(ctx: &mut ApplyContext<'_>, principal: &Principal, risk: RiskLevel) -> HandlerResult {
+    match principal {
+        Principal::User(user) if !ctx.state.issuer_table().contains(user.issuer()) => {
+            return Err(Refusal::not_found("issuer", user.issuer()));
+        }
+        Principal::Operator(name) if !ctx.state.operator_table().contains(name) => {
+            return Err(Refusal::not_found("operator", name));
+        }
+        // With a policy on risk, one admin could otherwise lock out the others without the limits on suspensions.
+        Principal::Operator(name)
+            if risk != RiskLevel::Low && ctx.state.approval_rules().is_some() && ctx.state.is_admin(name) =>
+        {
+            let message = format!(
+                "the risk level of a break-glass admin cannot be raised while approval rules exist: run \
+                 `chancery operator suspend {name}` instead"
+            );
+            return refuse(Reason::PreconditionFailed, message);
+        }
+        Principal::Agent(name) if !ctx.state.agent_table().contains(name) => {
+            return Err(Refusal::not_found("agent", name));
+        }
+        Principal::User(_) | Principal::Operator(_) | Principal::Agent(_) | Principal::Workload(_) => {}
+        _ => {
+            let message = format!("`{principal}` has no risk level: name an operator, user, workload or agent");
+            return refuse(Reason::InvalidArgument, message);
+        }
+    }
+    let key = principal.lowercase();
+    if !ctx.state.signals_table().contains(&key) {
+        ensure_capacity(ctx, issuer_of(&key))?;
+    }
+    let old = row_of(ctx.state, &key);
+    let row = Signals {
+        risk,
+        risk_revision: ctx.revision,
+        risk_override: if issuer_of(&key).is_some() { ctx.revision } else { Revision::NONE },
+        risk_changed_at: old.risk_changed_at.max(whole_seconds(ctx.leader_time)),
+        ..old.clone()
+    };
+    ctx.audit_changes(&values(&old), &values(&row));
+    journal(ctx, &key, SignalChange::Risk(risk), row.risk_changed_at);
+    put_row(ctx, key, row);
+    ctx.bump_global_revision();
+    Ok(Reply::Done)
+}
+
+/// Journals a change if it restricts access.
+fn journal(ctx: &mut ApplyContext<'_>, key: &Principal, change: SignalChange, time: Time) {
+    let (principal, time_ms) = (key.to_string(), time.0);
+    let event = match change {
+        SignalChange::DeviceCompliant(true) | SignalChange::Risk(RiskLevel::Low) => return,
+        SignalChange::DeviceCompliant(false) => AccessEvent::DeviceNoncompliant { principal, time_ms },
+        SignalChange::Risk(risk) => AccessEvent::RiskRaised { principal, risk, time_ms },
+        SignalChange::RevokeSessions => AccessEvent::SessionsRevoked { principal, time_ms },
+    };
+    ctx.add_to_journal(event);
+}
+
+/// Revokes the logins and tokens that match one of `keys` and come from an authentication at or before `time`.
+fn revoke_logins(ctx: &mut ApplyContext<'_>, keys: &BTreeSet<Principal>, time: Time) {
+    let count = access_tokens::revoke_matching(ctx, |principal: &Principal, authentication: &Authentication| {
+        let Principal::User(user) = principal else { return false };
+        authentication.authenticated_at <= Some(time)
+            && Signals::keys(user, authentication).iter().any(|key| keys.contains(key))
+    });
+    if count > 0 {
+        ctx.audit_count("revoked_tokens", count);
+    }
+}
+
+fn revoke_all_sessions(ctx: &mut ApplyContext<'_>, issuer: &IssuerName, time: Time) {
+    let key = Principal::Issuer(issuer.clone());
+    let row = row_of(ctx.state, &key);
+    put_row(ctx, key, Signals { sessions_revoked_at: row.sessions_revoked_at.max(Some(time)), ..row });
+    ctx.bump_global_revision();
+}
+
+fn remove_rows(ctx: &mut ApplyContext<'_>, keys: &[Principal]) {
+    for key in keys {
+        if let Some((issuer, time)) = issuer_of(key).zip(row_of(ctx.state, key).sessions_revoked_at) {
+            revoke_all_sessions(ctx, issuer, time);
+        }
+        ctx.state.remove_signals(key);
+    }
+    ctx.audit_count("pruned_signals", keys.len() as u64);
+}
+
+fn row_of(state: &State, key: &Principal) -> Signals {
+    state.signals_table().get(key).cloned().unwrap_or_default()
+}
+
+fn put_row(ctx: &mut ApplyContext<'_>, key: Principal, row: Signals) {
+    ctx.state.put_signals(key, Signals { updated: ctx.leader_time, ..row });
+}
+
+/// Rounds down to the resolution of event timestamps, so that an event later in the same second does not look older.
+const fn whole_seconds(time: Time) -> Time {
+    Time(Millis::from_secs(time.as_unix_seconds()).0)
+}
+
+fn values(row: &Signals) -> Values {
+    Values::new()
+        .text("risk", row.risk.as_str())
+        .list("device_compliant", row.device_compliant)
+        .list("sessions_revoked_at", row.sessions_revoked_at)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_full_table_never_loses_a_revocation() {
+        let (mut state, issuer) = (State::new(), IssuerName::parse("corp").expect("valid name"));
+        let key = |name: &str| Signals::key(&issuer, name).expect("valid name");
+        let mut ctx = ApplyContext {
+            state: &mut state,
+            actor: &Principal::Issuer(issuer.clone()),
+            now: Time(9_000),
+            leader_time: Time(9_000),
+            revision: Revision(1),
+            effects: Vec::new(),
+            detail: audit::Detail::new(),
+        };
+        let (revoke, raise) = (SignalChange::RevokeSessions, SignalChange::Risk(RiskLevel::High));
+        for (name, time, change, expected, revoked_at) in [
+            ("a", 1_000, revoke, Ok("applied"), Some(1_000)),
+            ("b", 2_000, raise, Ok("applied"), None),
+            ("c", 3_000, raise, Ok("applied"), None),
+            // Takes the place of `a`, whose revocation then applies to everyone.
+            ("d", 4_000, raise, Ok("applied"), Some(1_000)),
+            ("e", 5_000, raise, Err(Reason::LimitExceeded), Some(1_000)),
+            ("f", 6_000, revoke, Ok("applied_to_all_users"), Some(6_000)),
+        ] {
+            let (id, kind, subjects) = (name.to_owned(), String::new(), [key(name)].into());
+            let event = SecurityEvent { id, kind, time: Time(time), subjects, change: Some(change) };
+            let result = apply_event(&mut ctx, &issuer, &event, change).map_err(|refusal| refusal.reason);
+            let signals = ctx.state.signals_of(&key(name), &Authentication::default());
+            assert_eq!((result, signals.sessions_revoked_at), (expected, revoked_at.map(Time)), "{name}");
+        }
+    }
+}

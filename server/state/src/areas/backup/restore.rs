@@ -1,0 +1,196 @@
+//! Handles a restore from backup (`docs/spec/state.md` §8). The restore starts a new generation and quarantines every
+//! namespace, unless a revocation journal covers everything after the backup. An admin then releases the namespaces one
+//! by one.
+
+use types::limits::{NODE_ID_STEP, WAITING_PERIOD_DEFAULT};
+use types::{Millis, NamespaceName, NodeId, Principal, Reason, Refusal, RequestId, Revision, Time};
+
+use super::access;
+use crate::areas::access::approvals;
+use crate::areas::audit_logs;
+use crate::areas::checks;
+use crate::areas::compromise;
+use crate::areas::context::{ApplyContext, HandlerResult, hex, refuse};
+use crate::areas::identity::authorities::{self, DeactivationReason};
+use crate::areas::seal::{peer_unseal, root_keys};
+use crate::model::{
+    ActivityCoverage, CloseCause, Cluster, NamespaceLifecycle, NewGeneration, Node, Quarantine, QuarantineReason, Reply,
+};
+
+/// Starts a new generation, as the first log entry after the backup. Removes the lost generation's nodes and join
+/// tokens, and deactivates its authorities. Skips the node IDs and key version numbers that the lost generation may
+/// have assigned after the backup.
+pub(crate) fn open_generation(ctx: &mut ApplyContext<'_>, new: &NewGeneration) -> HandlerResult {
+    let NewGeneration { generation, backup_hash, info, compromised, quarantine, replayed_count, audit_copies } = new;
+    let Some(cluster) = ctx.state.cluster().cloned() else {
+        return refuse(Reason::NotInitialized, "the backup contains no initialized cluster");
+    };
+    if *generation <= cluster.generation {
+        let message =
+            format!("the backup is from generation {}, so the restore must start a later one", cluster.generation);
+        return refuse(Reason::PreconditionFailed, message);
+    }
+    checks::address("peer", &info.peer_address)?;
+    checks::address("API", &info.api_address)?;
+    // This backup may have been restored before. Each earlier restore used its own range of node IDs and key version
+    // numbers, so skip one range per generation.
+    let generations = generation.get().saturating_sub(cluster.generation.get());
+    let node = next_node_id(ctx, generations)?;
+    checks::spki_available(ctx.state, &info.spki, &Principal::Node(node))?;
+
+    // No node has reported a clock in this generation yet, so advance cluster time to the restoring machine's clock.
+    ctx.now = ctx.leader_time;
+    reset_time_and_request_ids(ctx);
+    let cause = if backup_hash.is_some() { CloseCause::Restored } else { CloseCause::Forced };
+    audit_logs::close_all(ctx, audit_copies, cause);
+    remove_all_nodes(ctx);
+    ctx.state.put_activity_coverage(ActivityCoverage { since: ctx.now });
+    let reason_to_deactivate = if *compromised { DeactivationReason::Compromised } else { DeactivationReason::Lost };
+    authorities::deactivate(ctx, |_| true, reason_to_deactivate)?;
+    let tokens: Vec<_> = ctx.state.token_table().iter().map(|(id, _)| *id).collect();
+    tokens.iter().for_each(|id| ctx.state.remove_token(id));
+    root_keys::abandon_staged(ctx);
+    peer_unseal::reset(ctx);
+    approvals::delete_all(ctx);
+    access::reset(ctx, quarantine.is_none());
+    // No effect if reconciliation with a journal already recorded the end of the generation, at an earlier index.
+    ctx.state.record_generation_end(cluster.generation, Revision(ctx.revision.0.saturating_sub(1)));
+    if quarantine.is_some() {
+        ctx.state.mark_journal_incomplete(ctx.revision);
+    }
+    ctx.state.put_cluster(Cluster { generation: *generation, ..cluster });
+    ctx.state.progress_mut().last_node = node;
+    let row = Node { info: info.clone(), is_voter: true, replaces: None, admitted: ctx.now, revision: ctx.revision };
+    ctx.state.put_node(node, row);
+    let keys = skip_versions(ctx, generations);
+    let postponed = restart_waiting_periods(ctx);
+    let namespaces = quarantine_namespaces(ctx, *quarantine);
+    ctx.bump_global_revision();
+    ctx.bump_bundle_revision();
+    ctx.audit_count("generation", generation.get());
+    match backup_hash {
+        Some(backup_hash) => ctx.audit_text("backup_sha256", &hex(backup_hash)),
+        None => ctx.audit_text("source", "the log of a surviving node"),
+    }
+    ctx.audit_count("node", node.0);
+    ctx.audit_count("compromised", u64::from(*compromised));
+    ctx.audit_count("keys", keys);
+    ctx.audit_count("destructions_postponed", postponed);
+    ctx.audit_count("namespaces_quarantined", namespaces);
+    ctx.audit_count("revocations_replayed", *replayed_count);
+    let unquarantined = match backup_hash {
+        Some(_) => "none: a revocation journal covers everything after the backup",
+        None => "none: a revocation journal or the operator confirmed that the node was up to date",
+    };
+    let reason = ctx.state.pending_review().quarantine_reason;
+    ctx.audit_text("quarantine", reason.map_or(unquarantined, |reason| reason.as_str()));
+    if *compromised {
+        compromise::begin(ctx, None);
+    }
+    Ok(Reply::Node(node))
+}
+
+/// Returns the new node's ID. Skips IDs that lost generations may have assigned after the backup, because audit logs
+/// carry them.
+fn next_node_id(ctx: &ApplyContext<'_>, generations: u64) -> Result<NodeId, Refusal> {
+    let ahead = ctx.state.progress().last_node.0.saturating_add(NODE_ID_STEP / 2);
+    let first = ahead.checked_next_multiple_of(NODE_ID_STEP);
+    let extra = NODE_ID_STEP.checked_mul(generations.saturating_sub(1));
+    let number = first.zip(extra).and_then(|(first, extra)| first.checked_add(extra));
+    number.map(NodeId).ok_or_else(|| Refusal::new(Reason::LimitExceeded, "all node IDs have been used"))
+}
+
+/// Resets the clock state and expires all request IDs up to now. The lost generation may have executed them after the
+/// backup, so a retry is refused instead of being executed twice.
+fn reset_time_and_request_ids(ctx: &mut ApplyContext<'_>) {
+    let now = ctx.now;
+    let progress = ctx.state.progress_mut();
+    (progress.time, progress.pending_jump, progress.unconfirmed_jump) = (now, None, None);
+    progress.max_pruned_request_id = progress.max_pruned_request_id.max(Some(max_request_id_at(now)));
+}
+
+/// Returns the highest possible request ID with the timestamp `now`.
+fn max_request_id_at(now: Time) -> RequestId {
+    let mut id = [0xff; 16];
+    let time = now.0.to_be_bytes();
+    for (byte, time) in id.iter_mut().zip(time.iter().skip(2)) {
+        *byte = *time;
+    }
+    RequestId(id)
+}
+
+/// Removes all nodes of the lost generation, and lists their committed audit log heads in the audit record.
+fn remove_all_nodes(ctx: &mut ApplyContext<'_>) {
+    let nodes: Vec<_> = ctx.state.nodes().map(|(id, node)| (id, node.info.spki)).collect();
+    let mut audit_heads = String::new();
+    for (id, spki) in nodes {
+        if let Some(report) = ctx.state.report(id) {
+            audit_heads.push_str(&format!("{id} {} {} ", report.audit_size, hex(&report.audit_root)));
+        }
+        ctx.state.put_revoked_spki(spki, Principal::Node(id));
+        ctx.state.remove_node(id);
+    }
+    ctx.audit_text("audit_heads", audit_heads.trim_end());
+}
+
+/// Advances every key past the version numbers that lost generations may have used.
+fn skip_versions(ctx: &mut ApplyContext<'_>, generations: u64) -> u64 {
+    let generations = u32::try_from(generations).unwrap_or(u32::MAX);
+    let keys: Vec<_> = ctx.state.key_table().iter().map(|(name, key)| (name.clone(), key.clone())).collect();
+    let count = keys.len() as u64;
+    for ((namespace, name), mut key) in keys {
+        key.skip_lost_versions(generations, ctx.revision);
+        ctx.state.put_key(namespace, name, key);
+    }
+    count
+}
+
+/// Restarts the waiting period of every scheduled destruction, because it may have been canceled after the backup.
+fn restart_waiting_periods(ctx: &mut ApplyContext<'_>) -> u64 {
+    let (now, indexes) = (ctx.now, ctx.state.indexes());
+    let (keys, versions, namespaces) = (
+        indexes.key_destructions.clone(),
+        indexes.version_destructions.clone(),
+        indexes.namespace_destructions.clone(),
+    );
+    let min_waiting_period = |ctx: &ApplyContext<'_>, namespace: &NamespaceName| {
+        ctx.state.namespace(namespace).map_or(Millis::ZERO, |row| row.settings.min_waiting_period)
+    };
+    for (_, id) in &keys {
+        let stored =
+            ctx.state.key_by_id(id).map(|(namespace, name, key)| (namespace.clone(), name.clone(), key.clone()));
+        let Some((namespace, name, mut key)) = stored else { continue };
+        key.restart_waiting_period(min_waiting_period(ctx, &namespace), now);
+        ctx.state.put_key(namespace, name, key);
+    }
+    for (_, id, number) in &versions {
+        let stored = ctx.state.key_by_id(id).map(|(namespace, _, key)| (namespace.clone(), key.clone()));
+        let row = ctx.state.key_version(id, *number).cloned();
+        let (Some((namespace, key)), Some(mut row)) = (stored, row) else { continue };
+        row.restart_waiting_period(&key, min_waiting_period(ctx, &namespace), now);
+        ctx.state.put_version((*id, *number), row);
+    }
+    for (_, name) in &namespaces {
+        let Some(mut row) = ctx.state.namespace(name).cloned() else { continue };
+        if let NamespaceLifecycle::DestroyScheduled(scheduled) = &mut row.lifecycle {
+            let new_due = now.after(WAITING_PERIOD_DEFAULT.max(row.settings.min_waiting_period));
+            scheduled.due = scheduled.due.max(new_due);
+        }
+        ctx.state.put_namespace(name.clone(), row);
+    }
+    (keys.len() as u64).saturating_add(versions.len() as u64).saturating_add(namespaces.len() as u64)
+}
+
+/// Quarantines all namespaces if there is a `reason`. Otherwise dates the existing quarantines from now, which include
+/// those that replaying a journal caused. Returns their number.
+fn quarantine_namespaces(ctx: &mut ApplyContext<'_>, reason: Option<QuarantineReason>) -> u64 {
+    let reason_for = |name: &NamespaceName| reason.or_else(|| ctx.state.quarantine(name).map(|row| row.reason));
+    let reasons: Vec<(NamespaceName, QuarantineReason)> =
+        ctx.state.namespaces().filter_map(|(name, _)| Some((name.clone(), reason_for(name)?))).collect();
+    for (name, reason) in &reasons {
+        let row = Quarantine { reason: *reason, since: ctx.now, revision: ctx.revision };
+        ctx.state.put_quarantine(name.clone(), row);
+        ctx.bump_namespace_revision(name);
+    }
+    reasons.len() as u64
+}

@@ -1,0 +1,67 @@
+//! The commands that change the cluster as a whole, and its nodes. They affect most other areas.
+
+mod bootstrap;
+mod clock;
+mod lease;
+mod limits;
+pub(crate) mod nodes;
+mod upgrade;
+
+use types::Action;
+use types::approvals::ApprovalKind;
+
+use super::backup::restore;
+use super::context::{ApplyContext, HandlerResult};
+use super::description::{Actor, Approval, Description, Impact, Target};
+use crate::model::ClusterCommand;
+
+pub(crate) fn describe(command: &ClusterCommand) -> Description<'_> {
+    match command {
+        ClusterCommand::Init(new) => {
+            let target = Target::named(format!("clusters/{}", new.cluster));
+            Description::new(Action::Init, target, Actor::LocalAdmin, Approval::Never, Impact::NONE)
+        }
+        // Needs no fence, because no node of the new generation is running yet.
+        ClusterCommand::OpenGeneration(_) => {
+            let target = Target::cluster();
+            Description::new(Action::OpenGeneration, target, Actor::LocalAdmin, Approval::Never, Impact::NONE)
+        }
+        ClusterCommand::RaiseVersion { .. } => {
+            let target = Target::cluster().with_revision(|state| state.version_row().get(&()).map(|row| row.revision));
+            Description::new(Action::UpgradeCluster, target, Actor::Caller, Approval::Never, Impact::NONE)
+        }
+        // Lease and time changes need no fence (a wait until no node serves the old state). Other fences already allow
+        // for the longer lease duration, whatever the clocks show.
+        ClusterCommand::SetLease { .. } => {
+            let target = Target::cluster().with_revision(|state| Some(state.settings().revision));
+            Description::new(Action::SetLease, target, Actor::Caller, Approval::Never, Impact::NONE)
+        }
+        ClusterCommand::SetLimits(_) => {
+            let target = Target::cluster().with_revision(|state| Some(state.settings().revision));
+            Description::new(Action::SetLimits, target, Actor::Caller, Approval::Never, Impact::NONE)
+        }
+        ClusterCommand::SettleLease { .. } => {
+            Description::new(Action::SetLease, Target::cluster(), Actor::AnyNode, Approval::Never, Impact::NONE)
+        }
+        ClusterCommand::ResetTime => {
+            let approval = Approval::Always(ApprovalKind::ResetTime);
+            Description::new(Action::ResetTime, Target::cluster(), Actor::Caller, approval, Impact::NONE)
+        }
+        ClusterCommand::ConfirmTime { .. } => {
+            Description::new(Action::ConfirmTime, Target::cluster(), Actor::Caller, Approval::Never, Impact::NONE)
+        }
+    }
+}
+
+pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &ClusterCommand) -> HandlerResult {
+    match command {
+        ClusterCommand::Init(new) => bootstrap::init(ctx, new),
+        ClusterCommand::OpenGeneration(new) => restore::open_generation(ctx, new),
+        ClusterCommand::RaiseVersion { version } => upgrade::raise_version(ctx, *version),
+        ClusterCommand::SetLease { duration } => lease::set_lease(ctx, *duration),
+        ClusterCommand::SettleLease { revision } => lease::settle_lease(ctx, *revision),
+        ClusterCommand::SetLimits(new) => limits::set_limits(ctx, *new),
+        ClusterCommand::ResetTime => clock::reset_time(ctx),
+        ClusterCommand::ConfirmTime { to } => clock::confirm_time(ctx, *to),
+    }
+}

@@ -1,0 +1,164 @@
+//! Places and releases legal holds (`docs/spec/subjects.md` §4).
+
+use std::ops::Bound;
+
+use types::approvals::ApprovalKind;
+use types::limits::{HOLD_REASON_BYTES_MAX, HOLDS_MAX, HOLDS_PER_NAMESPACE_MAX};
+use types::{Action, HoldName, NamespaceName, Reason, Refusal, SubjectHash};
+
+use super::namespace_id;
+use crate::areas::checks;
+use crate::areas::context::{ApplyContext, HandlerResult, refuse};
+use crate::areas::description::{Actor, Approval, Description, Impact, Target};
+use crate::model::{Hold, HoldCommand, Reply, RevokedItem};
+use crate::queries::page::{Page, lower_bound, page};
+use crate::store::State;
+
+pub(crate) fn describe(command: &HoldCommand) -> Description<'_> {
+    match command {
+        // A hold counts as a revocation: it takes away permission to erase, and must be accepted on a nearly full disk.
+        HoldCommand::Create { namespace, name, .. } => {
+            let target = target(namespace, name);
+            Description::new(Action::CreateHold, target, Actor::Caller, Approval::Never, Impact::REVOKES)
+        }
+        HoldCommand::Delete { namespace, name } => {
+            let approval = Approval::Always(ApprovalKind::Loosen);
+            Description::new(Action::DeleteHold, target(namespace, name), Actor::Caller, approval, Impact::NONE)
+        }
+    }
+}
+
+pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &HoldCommand) -> HandlerResult {
+    match command {
+        HoldCommand::Create { namespace, name, subject, reason } => create(ctx, namespace, name, *subject, reason),
+        HoldCommand::Delete { namespace, name } => delete(ctx, namespace, name),
+    }
+}
+
+impl State {
+    /// Returns a hold by name.
+    #[must_use]
+    pub fn hold(&self, namespace: &NamespaceName, name: &HoldName) -> Option<&Hold> {
+        self.hold_table().get(&(namespace.clone(), name.clone()))
+    }
+
+    /// Returns a page of a namespace's holds after `after`, ordered by name.
+    #[must_use]
+    pub fn holds(
+        &self,
+        namespace: &NamespaceName,
+        after: Option<&HoldName>,
+        size: usize,
+    ) -> Page<(&HoldName, &Hold), HoldName> {
+        page(self.holds_after(namespace, after), size, |(name, _)| (*name).clone())
+    }
+
+    /// Returns the names of the holds that block a subject's erasure, including those on its whole namespace.
+    #[must_use]
+    pub fn holds_on(&self, namespace: &NamespaceName, subject: SubjectHash) -> Vec<&HoldName> {
+        let holds = self.holds_after(namespace, None);
+        holds.filter(|(_, hold)| hold.subject.is_none_or(|held| held == subject)).map(|(name, _)| name).collect()
+    }
+
+    /// Whether a namespace has a hold, which blocks its destruction.
+    #[must_use]
+    pub fn has_holds(&self, namespace: &NamespaceName) -> bool {
+        self.holds_after(namespace, None).next().is_some()
+    }
+
+    /// Removes the holds of a namespace whose destruction is replayed from a revocation journal. They were released
+    /// before the destruction.
+    pub(crate) fn remove_holds(&mut self, namespace: &NamespaceName) {
+        let names: Vec<HoldName> = self.holds_after(namespace, None).map(|(name, _)| name.clone()).collect();
+        for name in names {
+            self.remove_hold(&(namespace.clone(), name));
+        }
+    }
+
+    fn holds_after<'a>(
+        &'a self,
+        namespace: &NamespaceName,
+        after: Option<&HoldName>,
+    ) -> impl Iterator<Item = (&'a HoldName, &'a Hold)> + use<'a> {
+        let first = match after {
+            Some(after) => Bound::Excluded((namespace.clone(), after.clone())),
+            None => lower_bound(namespace, HoldName::parse),
+        };
+        let (rows, namespace) = (self.hold_table().range((first, Bound::Unbounded)), namespace.clone());
+        rows.take_while(move |((other, _), _)| *other == namespace).map(|((_, name), hold)| (name, hold))
+    }
+}
+
+/// Checks that no hold covers the whole namespace, or a subject for which `is_affected` is true.
+pub(crate) fn check_not_held(
+    state: &State,
+    namespace: &NamespaceName,
+    is_affected: impl Fn(&SubjectHash) -> bool,
+) -> Result<(), Refusal> {
+    let blocking = state.holds_after(namespace, None).find(|(_, hold)| hold.subject.as_ref().is_none_or(&is_affected));
+    let Some((name, hold)) = blocking else { return Ok(()) };
+    let held =
+        hold.subject.map_or_else(|| format!("namespace `{namespace}`"), |subject| format!("subject `{subject}`"));
+    let message = format!(
+        "{held} is under the legal hold `{name}`: once the hold has ended, an admin can release it with `chancery hold \
+         delete {name} --namespace {namespace}`"
+    );
+    refuse(Reason::LegalHold, message)
+}
+
+fn create(
+    ctx: &mut ApplyContext<'_>,
+    namespace: &NamespaceName,
+    name: &HoldName,
+    subject: Option<SubjectHash>,
+    reason: &str,
+) -> HandlerResult {
+    let namespace_id = namespace_id(ctx.state, namespace)?;
+    ctx.state.check_not_destroyed(namespace)?;
+    if reason.trim().is_empty() || reason.len() > HOLD_REASON_BYTES_MAX || reason.contains(char::is_control) {
+        let message = format!("a hold needs a reason: one line of at most {HOLD_REASON_BYTES_MAX} bytes");
+        return refuse(Reason::InvalidArgument, message);
+    }
+    if ctx.state.hold(namespace, name).is_some() {
+        return refuse(Reason::AlreadyExists, format!("hold `{name}` already exists: choose another name"));
+    }
+    // A hold on a mistyped subject would protect nothing.
+    if let Some(subject) = subject {
+        ctx.state.subject_key(namespace, subject)?.ok_or_else(|| Refusal::not_found("subject", &subject))?;
+    }
+    checks::capacity("holds", ctx.state.hold_table().len(), HOLDS_MAX)?;
+    if ctx.state.holds_after(namespace, None).count() >= HOLDS_PER_NAMESPACE_MAX {
+        let message = format!(
+            "namespace `{namespace}` has reached its limit of {HOLDS_PER_NAMESPACE_MAX} holds: replace some with one \
+             hold on the whole namespace"
+        );
+        return refuse(Reason::LimitExceeded, message);
+    }
+    let (actor, created, revision) = (ctx.actor.clone(), ctx.now, ctx.revision);
+    let hold = Hold { subject, reason: reason.to_owned(), actor, created, revision };
+    audit_hold(ctx, &hold);
+    ctx.state.put_hold((namespace.clone(), name.clone()), hold);
+    ctx.add_to_journal(RevokedItem::HoldPlaced {
+        namespace: namespace.clone(),
+        namespace_id,
+        hold: name.clone(),
+        subject,
+    });
+    Ok(Reply::Done)
+}
+
+fn delete(ctx: &mut ApplyContext<'_>, namespace: &NamespaceName, name: &HoldName) -> HandlerResult {
+    let hold = ctx.state.hold(namespace, name).cloned().ok_or_else(|| Refusal::not_found("hold", name))?;
+    audit_hold(ctx, &hold);
+    ctx.state.remove_hold(&(namespace.clone(), name.clone()));
+    Ok(Reply::Done)
+}
+
+fn audit_hold(ctx: &mut ApplyContext<'_>, hold: &Hold) {
+    ctx.audit_text("subject", &hold.subject.map_or_else(|| "all".to_owned(), SubjectHash::to_hex));
+    ctx.audit_text("reason", &hold.reason);
+}
+
+fn target<'a>(namespace: &'a NamespaceName, name: &HoldName) -> Target<'a> {
+    Target::named(format!("namespaces/{namespace}/holds/{name}")).in_namespace(namespace)
+}

@@ -1,0 +1,76 @@
+//! Finds the agents that a change concerns, so that a node wakes only their streams.
+
+use std::collections::BTreeSet;
+
+use ca::Parent;
+use types::{AgentName, Principal, Role};
+
+use crate::areas::access::mesh::may_read_posture;
+use crate::store::State;
+
+/// The agents whose watch streams may have something to send.
+#[derive(PartialEq, Eq, Debug)]
+pub enum AffectedAgents {
+    /// Any agent.
+    All,
+    /// Only these agents.
+    Only(BTreeSet<AgentName>),
+}
+
+impl State {
+    /// Returns the agents that should receive the changes since `older` without delay. Streams also check the state
+    /// periodically, which covers what this leaves out, such as an expired role or a refreshed posture.
+    #[must_use]
+    pub fn affected_agents(&self, older: &Self) -> AffectedAgents {
+        if self.has_shared_data_changed(older) {
+            return AffectedAgents::All;
+        }
+        let changed = self.entry_table().changes_since(older.entry_table());
+        let changed = changed.flat_map(|(_, old, new)| old.into_iter().chain(new));
+        let mut names = BTreeSet::new();
+        for entry in changed.chain(self.entries_expired_since(older.time()).map(|(_, _, entry)| entry)) {
+            let Parent::Agent(name) = entry.parent() else { return AffectedAgents::All };
+            names.insert(name.clone());
+        }
+        for (binding, _, _) in self.binding_table().changes_since(older.binding_table()) {
+            if let Principal::Agent(name) = &binding.principal {
+                names.insert(name.clone());
+            } else if binding.role == Role::Deliverer {
+                return AffectedAgents::All;
+            }
+        }
+        names.extend(self.agent_table().changes_since(older.agent_table()).map(|(name, _, _)| name.clone()));
+        AffectedAgents::Only(names)
+    }
+
+    /// Whether data that many agents receive has changed.
+    fn has_shared_data_changed(&self, older: &Self) -> bool {
+        let sums = |state: &Self| {
+            [
+                *state.revocation_table().sum(),
+                *state.federation_table().sum(),
+                *state.response_table().sum(),
+                *state.policy_set_table().sum(),
+                *state.quarantine_table().sum(),
+                *state.group_table().sum(),
+                *state.issuer_table().sum(),
+                *state.signals_table().sum(),
+                *state.scim_user_table().sum(),
+                *state.scim_group_table().sum(),
+            ]
+        };
+        // A namespace's row also changes with each of its role bindings.
+        let mut namespaces = self.namespace_table().changes_since(older.namespace_table());
+        let mut postures = self.posture_table().changes_since(older.posture_table());
+        sums(self) != sums(older)
+            || self.bundle_sequence() != older.bundle_sequence()
+            || self.path_prefixes() != older.path_prefixes()
+            || self.indexes().revoked_agents != older.indexes().revoked_agents
+            || namespaces.any(|(name, old, new)| {
+                old.zip(new).is_some_and(|(old, new)| old.settings.selectors != new.settings.selectors)
+                    || self.check_not_closed(name).is_err() != older.check_not_closed(name).is_err()
+            })
+            || (postures.any(|(_, old, new)| old.map(|row| &row.posture) != new.map(|row| &row.posture))
+                && self.policy_set_table().iter().any(|(_, policies)| may_read_posture(policies)))
+    }
+}

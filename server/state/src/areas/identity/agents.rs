@@ -1,0 +1,228 @@
+//! Handles workload agents. An agent enrolls with a join token that names it, then authenticates with its key until it
+//! is evicted or banned.
+
+use ca::Authority;
+use types::limits::{AGENT_ACK_TIMEOUT, AGENT_INACTIVITY_TIMEOUT, ENROLLMENT_TTL_MAX, SVID_TTL_MAX};
+use types::{Action, AgentName, Principal, Reason, Refusal, SpkiHash, Time, TokenId};
+
+use crate::areas::access::join_tokens;
+use crate::areas::access::roles;
+use crate::areas::checks;
+use crate::areas::context::{ApplyContext, HandlerResult, refuse};
+use crate::areas::description::{Actor, Approval, Description, Impact, Target};
+use crate::model::{Admission, Agent, AgentCommand, JoinKind, Reply, RevokedItem};
+use crate::queries::page::{Page, page, range_after};
+use crate::store::State;
+
+pub(crate) fn describe(command: &AgentCommand) -> Description<'_> {
+    match command {
+        // This replaces the agent's key without waiting for all nodes to apply the change (no fence). To revoke a key
+        // reliably, ban the agent.
+        AgentCommand::RedeemToken { token, .. } => {
+            let target = Target::join_token(token);
+            Description::new(Action::RedeemAgentToken, target, Actor::Joiner, Approval::Never, Impact::GROWS)
+        }
+        AgentCommand::Revoke { name, ban } => {
+            let action = if *ban { Action::RevokeAgent } else { Action::DeleteAgent };
+            Description::new(action, target(name), Actor::Caller, Approval::Never, Impact::REVOKES)
+        }
+        AgentCommand::AckBundle { agent, .. } => {
+            Description::new(Action::AckBundle, target(agent), Actor::Agent(agent), Approval::Never, Impact::NONE)
+        }
+        // The agent has been silent for months.
+        AgentCommand::Prune { name } => {
+            let target = Target::named(format!("agents/{name}"));
+            Description::new(Action::PruneAgent, target, Actor::AnyNode, Approval::Never, Impact::NONE)
+        }
+    }
+}
+
+pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &AgentCommand) -> HandlerResult {
+    match command {
+        AgentCommand::RedeemToken { token, secret_hash, spki, expires } => {
+            redeem(ctx, token, secret_hash, *spki, *expires)
+        }
+        AgentCommand::Revoke { name, ban } => revoke(ctx, name, *ban),
+        AgentCommand::AckBundle { agent, sequence, tainted_replaced } => {
+            acknowledge(ctx, agent, *sequence, *tainted_replaced)
+        }
+        AgentCommand::Prune { name } => prune(ctx, name),
+    }
+}
+
+impl State {
+    /// Returns the agents that are due for removal, or nothing during a pending clock jump.
+    ///
+    /// - An inactive agent is due only if it also failed to acknowledge a bundle, which shows that the cluster itself
+    ///   was running.
+    /// - An evicted agent is due once all its SVIDs have expired.
+    /// - A banned agent is never due.
+    pub fn agents_due(&self, now: Time) -> impl Iterator<Item = (&AgentName, &Agent)> {
+        let held = self.pending_clock_jump().is_some();
+        let announced = |held: &&Authority| held.published.is_some_and(|at| at.after(AGENT_ACK_TIMEOUT) <= now);
+        let announced = self.authorities().filter(announced).map(|held| held.published_sequence).max().unwrap_or(0);
+        let is_due = move |agent: &Agent| match agent.revoked {
+            None => agent.last_seen.after(AGENT_INACTIVITY_TIMEOUT) <= now && agent.acknowledged < announced,
+            // Its SVIDs may be valid until then.
+            Some(evicted) => !agent.banned && evicted.after(SVID_TTL_MAX) <= now,
+        };
+        self.agent_table().iter().filter(move |(_, agent)| !held && is_due(agent))
+    }
+
+    /// Returns an agent, regardless of its status.
+    #[must_use]
+    pub fn agent(&self, name: &AgentName) -> Option<&Agent> {
+        self.agent_table().get(name)
+    }
+
+    /// Returns a page of agents ordered by name, regardless of their status.
+    #[must_use]
+    pub fn agents(&self, after: Option<&AgentName>, size: usize) -> Page<(&AgentName, &Agent), AgentName> {
+        page(self.agent_table().range(range_after(after)), size, |(name, _)| (*name).clone())
+    }
+}
+
+/// Redeems a join token and enrolls the agent it names, replacing the agent's previous key.
+fn redeem(
+    ctx: &mut ApplyContext<'_>,
+    id: &TokenId,
+    secret_hash: &[u8; 32],
+    spki: SpkiHash,
+    expires: Time,
+) -> HandlerResult {
+    let token = join_tokens::verify(ctx, id, secret_hash)?;
+    let JoinKind::Agent(name) = token.kind else { return join_tokens::rejected() };
+    let principal = Principal::Agent(name.clone());
+    checks::enrollment_expiry(expires, ctx.now)?;
+    checks::spki_available(ctx.state, &spki, &principal)?;
+    match ctx.state.agent(&name) {
+        None => checks::cluster_limit("agents", ctx.state.agent_table().len(), ctx.state.limits().agents)?,
+        Some(old) if old.banned => return join_tokens::rejected(),
+        Some(_) => {}
+    }
+
+    // A new agent invalidates no decision. Changing the revision would make concurrent enrollments conflict.
+    if ctx.state.version() < 2 || ctx.state.agent(&name).is_some() {
+        ctx.bump_global_revision();
+    }
+    ctx.state.remove_token(id);
+    enroll(ctx, &name, spki, expires, None);
+    ctx.audit_text("token_created_by", &token.created_by.to_string());
+    Ok(Reply::Agent(name))
+}
+
+/// Enrolls an agent's key. If the agent had a different key, that key is permanently revoked.
+pub(crate) fn enroll(
+    ctx: &mut ApplyContext<'_>,
+    name: &AgentName,
+    spki: SpkiHash,
+    expires: Time,
+    admission: Option<Admission>,
+) {
+    let principal = Principal::Agent(name.clone());
+    let old = ctx.state.agent(name).cloned();
+    let old_spki = old.as_ref().map(|old| old.spki.to_hex()).unwrap_or_default();
+    let (same_key, replaced) =
+        old.map_or((None, None), |old| if old.spki == spki { (Some(old), None) } else { (None, Some(old)) });
+    if let Some(old) = replaced {
+        ctx.state.put_revoked_spki(old.spki, principal.clone());
+        ctx.add_to_journal(RevokedItem::AgentKeyReplaced(name.clone(), old.spki));
+    }
+    let row = Agent {
+        spki,
+        enrolled: ctx.now,
+        expires,
+        revoked: None,
+        banned: false,
+        // An agent that re-enrolls with the same key still has its bundle, so keep its acknowledgments.
+        acknowledged: same_key.as_ref().map_or(0, |same_key| same_key.acknowledged),
+        tainted_replaced: same_key.as_ref().map_or(0, |same_key| same_key.tainted_replaced),
+        last_seen: ctx.now,
+        admission,
+        revision: ctx.revision,
+    };
+    ctx.state.put_agent(name.clone(), row);
+    ctx.state.remove_posture(name);
+    ctx.audit_text("agent", name.as_str());
+    ctx.audit_text_change("spki_sha256", &old_spki, &spki.to_hex());
+}
+
+fn revoke(ctx: &mut ApplyContext<'_>, name: &AgentName, ban: bool) -> HandlerResult {
+    let Some(row) = ctx.state.agent(name).cloned() else {
+        return Err(Refusal::not_found("agent", name));
+    };
+    if row.banned || (row.revoked.is_some() && !ban) {
+        let status = if row.banned { "banned" } else { "evicted" };
+        return refuse(Reason::PreconditionFailed, format!("agent `{name}` is already {status}"));
+    }
+    let principal = Principal::Agent(name.clone());
+    if ban {
+        ctx.state.put_revoked_spki(row.spki, principal.clone());
+        ctx.add_to_journal(RevokedItem::AgentBanned(name.clone(), row.spki));
+    } else {
+        ctx.add_to_journal(RevokedItem::AgentEvicted(name.clone(), row.spki));
+    }
+    // Remove the agent's unused join tokens, which would let the old machine rejoin.
+    let admits = |kind: &JoinKind| matches!(kind, JoinKind::Agent(admitted) if admitted == name);
+    let tokens = ctx.state.token_table().iter().filter(|(_, token)| admits(&token.kind)).map(|(id, _)| *id);
+    for token in tokens.collect::<Vec<_>>() {
+        ctx.state.remove_token(&token);
+    }
+    ctx.audit_text_change("spki_sha256", &row.spki.to_hex(), "");
+    ctx.audit_flag_change("banned", row.banned, ban);
+    let now = ctx.now;
+    ctx.state.put_agent(name.clone(), Agent { revoked: Some(now), banned: ban, revision: ctx.revision, ..row });
+    ctx.state.remove_posture(name);
+    roles::remove_principal(ctx, &principal);
+    ctx.bump_global_revision();
+    Ok(Reply::Done)
+}
+
+/// Removes a silent or evicted agent, because a decommissioned machine never reports that it is gone. The agent can
+/// rejoin later. Banned agents are never pruned.
+fn prune(ctx: &mut ApplyContext<'_>, name: &AgentName) -> HandlerResult {
+    let Some(row) = ctx.state.agents_due(ctx.now).find(|(due, _)| *due == name).map(|(_, row)| row.clone()) else {
+        return refuse(Reason::NotDue, format!("agent `{name}` is not due for removal"));
+    };
+    roles::remove_principal(ctx, &Principal::Agent(name.clone()));
+    ctx.state.remove_agent(name);
+    ctx.state.remove_posture(name);
+    ctx.bump_global_revision();
+    ctx.audit_text("last_seen", &row.last_seen.to_rfc3339());
+    ctx.audit_text_change("spki_sha256", &row.spki.to_hex(), "");
+    Ok(Reply::Done)
+}
+
+/// Records that the agent has pushed a bundle to all its subscribed streams. Authority activation waits for this.
+fn acknowledge(ctx: &mut ApplyContext<'_>, name: &AgentName, sequence: u64, tainted_replaced: bool) -> HandlerResult {
+    let Some(row) = ctx.state.agent(name).cloned() else {
+        return Err(Refusal::not_found("agent", name));
+    };
+    if row.revoked.is_some() || ctx.now >= row.expires {
+        return refuse(Reason::CredentialRejected, format!("agent `{name}` is revoked or its enrollment has expired"));
+    }
+    if sequence > ctx.state.bundle_sequence() {
+        let message = format!("bundle {sequence} does not exist yet: the latest is {}", ctx.state.bundle_sequence());
+        return refuse(Reason::InvalidArgument, message);
+    }
+    // An agent that joined with a join token cannot re-attest, so each new bundle acknowledgment extends its
+    // enrollment.
+    let expires =
+        if row.admission.is_none() { row.expires.max(ctx.now.after(ENROLLMENT_TTL_MAX)) } else { row.expires };
+    // An outdated acknowledgment is accepted, but never lowers the stored sequence numbers.
+    let updated = Agent {
+        acknowledged: row.acknowledged.max(sequence),
+        tainted_replaced: if tainted_replaced { row.tainted_replaced.max(sequence) } else { row.tainted_replaced },
+        ..row.clone()
+    };
+    if updated != row {
+        ctx.state.put_agent(name.clone(), Agent { last_seen: ctx.now, expires, ..updated });
+    }
+    ctx.audit_count("sequence", sequence);
+    ctx.audit_count("replaced", u64::from(tainted_replaced));
+    Ok(Reply::Done)
+}
+
+fn target(name: &AgentName) -> Target<'_> {
+    Target::named(format!("agents/{name}")).with_revision(move |state| state.agent(name).map(|row| row.revision))
+}

@@ -1,0 +1,320 @@
+//! Schedules, cancels and executes key destruction (`docs/spec/destroy.md`). A single entry removes the wrapped
+//! material from the state and leaves the row as a tombstone. Each node then reports when it has erased its disk up to
+//! that entry. The tombstone is removed much later.
+
+use std::collections::BTreeSet;
+
+use kms::{Key, KeyVersion, ScheduledDestruction, VersionState};
+use types::limits::VERSIONS_DESTROYED_MAX;
+use types::{AliasName, KeyId, KeyName, NamespaceName, NodeId, Reason, Refusal, Revision, Time};
+
+use super::activity::check_not_in_use;
+use super::erasure::{ErasureStatus, begin_receipt};
+use super::lifecycle::{at, find_key, find_version, min_periods};
+use crate::areas::access::roles;
+use crate::areas::checks;
+use crate::areas::context::{ApplyContext, HandlerResult, refuse};
+use crate::model::{Effect, Reply, RevokedItem};
+use crate::store::State;
+
+/// The key or key version to destroy.
+struct DestructionTarget<'a> {
+    namespace: &'a NamespaceName,
+    name: &'a KeyName,
+    key: Key,
+    /// A single version, or `None` for the key with all its remaining versions.
+    version: Option<(u32, KeyVersion)>,
+}
+
+impl<'a> DestructionTarget<'a> {
+    /// Looks up the target and checks that it may be destroyed.
+    fn find(
+        ctx: &ApplyContext<'_>,
+        namespace: &'a NamespaceName,
+        name: &'a KeyName,
+        version: Option<u32>,
+    ) -> Result<Self, Refusal> {
+        let key = find_key(ctx, namespace, name)?;
+        let Some(number) = version else {
+            if key.is_protected() {
+                return Err(kms::destruction::deletion_protected());
+            }
+            check_versions(ctx, name, &key)?;
+            return Ok(Self { namespace, name, key, version: None });
+        };
+        let row = find_version(ctx, &key, number)?;
+        key.check_destruction(number, &row)?;
+        Ok(Self { namespace, name, key, version: Some((number, row)) })
+    }
+
+    /// Returns the destruction that is already scheduled, if any.
+    fn scheduled(&self) -> Option<ScheduledDestruction> {
+        self.version.as_ref().map_or(self.key.scheduled_destruction, |(_, row)| row.scheduled_destruction())
+    }
+
+    /// Schedules the destruction.
+    fn schedule(mut self, ctx: &mut ApplyContext<'_>, scheduled: ScheduledDestruction) {
+        let at = at(ctx);
+        if let Some((number, mut row)) = self.version {
+            // Journal the version as disabled if it is still enabled. That can happen when only the key was disabled,
+            // and the journal then has no record for the version.
+            if row.state == VersionState::Enabled {
+                ctx.add_to_journal(RevokedItem::KeyDisabled { key: self.key.id, version: Some(number) });
+            }
+            row.schedule_destruction(scheduled, at);
+            ctx.state.put_version((self.key.id, number), row);
+        } else {
+            if self.key.enabled {
+                ctx.add_to_journal(RevokedItem::KeyDisabled { key: self.key.id, version: None });
+            }
+            self.key.schedule_destruction(scheduled, at);
+        }
+        put(ctx, self.namespace, self.name, self.key);
+        ctx.audit_text("destroy_due", &scheduled.due.to_rfc3339());
+    }
+
+    /// Removes the material from the state and starts an erasure receipt.
+    fn execute(mut self, ctx: &mut ApplyContext<'_>, urgent: bool) {
+        let (at, id, whole_key) = (at(ctx), self.key.id, self.version.is_none());
+        let to_destroy: Vec<(u32, KeyVersion)> = match self.version {
+            Some(one) => vec![one],
+            None => {
+                ctx.state.undestroyed_versions(&id, 1..=u32::MAX).map(|(number, row)| (number, row.clone())).collect()
+            }
+        };
+        let versions: Vec<u32> = to_destroy.iter().map(|(number, _)| *number).collect();
+        for (number, mut row) in to_destroy {
+            row.destroy(at);
+            ctx.state.put_version((id, number), row);
+        }
+        if whole_key {
+            self.key.destroy(at);
+        }
+        put(ctx, self.namespace, self.name, self.key);
+        ctx.audit_count("versions", versions.len() as u64);
+        if let [only] = versions.as_slice() {
+            ctx.audit_count("version", u64::from(*only));
+        }
+        ctx.push_effect(Effect::KeyDestroyed { key: id, versions: versions.clone() });
+        begin_receipt(ctx, id, versions, urgent);
+        let (namespace, name) = (self.namespace.clone(), self.name.clone());
+        ctx.add_to_journal(RevokedItem::KeyDestroyed { namespace, name, key: id, whole_key });
+    }
+}
+
+/// A scheduled destruction whose waiting period has elapsed.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum DestructionDue<'a> {
+    /// A key, or one version of it.
+    Key {
+        /// Namespace of the key.
+        namespace: &'a NamespaceName,
+        /// Key name.
+        name: &'a KeyName,
+        /// The version, or `None` for the whole key.
+        version: Option<u32>,
+    },
+    /// A namespace.
+    Namespace(&'a NamespaceName),
+}
+
+impl State {
+    /// Returns the destructions whose waiting period has elapsed: keys, then versions, then namespaces, each most
+    /// overdue first. Returns nothing while a clock jump is pending or unconfirmed.
+    pub fn destructions_due(&self, now: Time) -> impl Iterator<Item = DestructionDue<'_>> {
+        let time_is_reliable = self.pending_clock_jump().is_none() && self.unconfirmed_clock_jump().is_none();
+        let indexes = self.indexes();
+        let keys = indexes
+            .key_destructions
+            .iter()
+            .take_while(move |(due, _)| time_is_reliable && *due <= now)
+            .map(|(_, id)| (id, None));
+        let versions =
+            indexes.version_destructions.iter().take_while(move |(due, _, _)| time_is_reliable && *due <= now);
+        let versions = versions.map(|(_, id, number)| (id, Some(*number)));
+        let keys = keys.chain(versions).filter_map(move |(id, version)| {
+            let (namespace, name, key) = self.key_by_id(id)?;
+            // Deletion protection or a restore quarantine blocks the destruction, even if it was added after
+            // scheduling.
+            let is_blocked = key.deletion_protection || self.quarantine(namespace).is_some();
+            // Skip a version if the whole key is due too, because destroying the key also destroys its versions.
+            let with_key =
+                version.is_some() && key.scheduled_destruction.is_some_and(|scheduled| scheduled.is_due(now));
+            (!is_blocked && !with_key).then_some(DestructionDue::Key { namespace, name, version })
+        });
+        let namespaces =
+            indexes.namespace_destructions.iter().take_while(move |(due, _)| time_is_reliable && *due <= now);
+        let namespaces = namespaces.map(|(_, name)| name).filter(|name| {
+            // A restore quarantine, a legal hold, or deletion protection on any one key blocks the destruction of the
+            // whole namespace.
+            indexes.key_count(name).protected == 0 && self.quarantine(name).is_none() && !self.has_holds(name)
+        });
+        keys.chain(namespaces.map(DestructionDue::Namespace))
+    }
+
+    /// Returns the keys whose tombstones are due for removal: individually destroyed keys, oldest first, then the keys
+    /// of destroyed namespaces. Returns nothing while a clock jump is pending or unconfirmed.
+    pub fn tombstones_due(&self, now: Time) -> impl Iterator<Item = (&NamespaceName, &KeyName)> {
+        let time_is_reliable = self.pending_clock_jump().is_none() && self.unconfirmed_clock_jump().is_none();
+        let is_removable = move |destroyed: Option<(Time, Revision)>| {
+            time_is_reliable && destroyed.is_some_and(|destroyed| self.is_tombstone_removable(destroyed, now))
+        };
+        // Stop at the first tombstone that is not removable. Keys are ordered by destruction time and nodes erase them
+        // in that order, so no later tombstone is removable either.
+        let keys = self.indexes().destroyed_keys.iter().filter_map(|(_, id)| self.key_by_id(id));
+        let keys = keys.take_while(move |(namespace, _, key)| is_removable(self.key_destruction(namespace, key)));
+        let namespaces = self.indexes().key_counts.keys();
+        let namespaces = namespaces
+            .filter(move |name| is_removable(self.namespace(name).and_then(|row| row.lifecycle.destruction())));
+        keys.map(|(namespace, name, _)| (namespace, name)).chain(namespaces.flat_map(|name| self.keys_in(name)))
+    }
+}
+
+/// Checks that all remaining versions of a key can be destroyed in a single entry.
+fn check_versions(ctx: &ApplyContext<'_>, name: &KeyName, key: &Key) -> Result<(), Refusal> {
+    // Already checked when the destruction was scheduled, and no version can be added since.
+    if key.scheduled_destruction.is_some() {
+        return Ok(());
+    }
+    let remaining = || ctx.state.undestroyed_versions(&key.id, 1..=u32::MAX);
+    for (number, row) in remaining().take(VERSIONS_DESTROYED_MAX) {
+        key.check_destruction(number, row)?;
+    }
+    if remaining().nth(VERSIONS_DESTROYED_MAX).is_some() {
+        let message = format!(
+            "`{name}` has more than {VERSIONS_DESTROYED_MAX} versions, too many to destroy at once: destroy some with --version first"
+        );
+        return refuse(Reason::LimitExceeded, message);
+    }
+    Ok(())
+}
+
+/// Schedules the destruction, or executes it immediately if the key has no waiting period and its namespace sets no
+/// minimum.
+pub(crate) fn destroy(
+    ctx: &mut ApplyContext<'_>,
+    (namespace, name, version): (&NamespaceName, &KeyName, Option<u32>),
+    urgent: bool,
+    force: bool,
+) -> HandlerResult {
+    let versions = version.map_or(1..=u32::MAX, |only| only..=only);
+    let target = match DestructionTarget::find(ctx, namespace, name, version) {
+        // If the version is still in use, report that first, so that the caller does not have to disable the version to
+        // find out.
+        Err(refusal) if refusal.reason == Reason::PreconditionFailed => {
+            let key = find_key(ctx, namespace, name)?;
+            check_not_in_use(ctx, (name, &key), versions, force)
+                .map_err(|in_use| Refusal::new(in_use.reason, format!("{}, after disabling it", in_use.message)))?;
+            return Err(refusal);
+        }
+        target => target?,
+    };
+    if target.version.is_none() && target.key.destroyed.is_some() {
+        return target.key.check_usable().map(|()| Reply::Done);
+    }
+    ctx.audit_count("urgent", u64::from(urgent));
+    if let Some(scheduled) = target.scheduled() {
+        // A repeated request keeps the due time, but can make the destruction urgent.
+        if urgent && !scheduled.urgent {
+            target.schedule(ctx, ScheduledDestruction { urgent, ..scheduled });
+        } else {
+            ctx.audit_text("destroy_due", &scheduled.due.to_rfc3339());
+        }
+        return Ok(Reply::Done);
+    }
+    check_not_in_use(ctx, (name, &target.key), versions, force)?;
+    // Cluster time may lag, so the waiting period starts from the leader's clock.
+    let scheduled =
+        target.key.destruction_schedule(min_periods(ctx, namespace)?.waiting_period, urgent, ctx.leader_time);
+    if scheduled.is_due(ctx.leader_time) {
+        target.execute(ctx, urgent)
+    } else {
+        target.schedule(ctx, scheduled)
+    }
+    Ok(Reply::Done)
+}
+
+/// Executes a scheduled destruction that the leader found due, or removes an old tombstone. A clock jump, deletion
+/// protection or a restore quarantine blocks the destruction.
+pub(crate) fn execute_due(
+    ctx: &mut ApplyContext<'_>,
+    namespace: &NamespaceName,
+    name: &KeyName,
+    version: Option<u32>,
+) -> HandlerResult {
+    checks::no_clock_jump(ctx.state)?;
+    let key = ctx.state.key(namespace, name).filter(|_| version.is_none());
+    if let Some((id, destroyed)) = key.and_then(|key| Some((key.id, ctx.state.key_destruction(namespace, key)?))) {
+        if !ctx.state.is_tombstone_removable(destroyed, ctx.now) {
+            return refuse(Reason::NotDue, "the key is destroyed and its tombstone is not yet due for removal");
+        }
+        return remove_tombstone(ctx, namespace, name, id);
+    }
+    ctx.state.check_not_quarantined(namespace)?;
+    let target = DestructionTarget::find(ctx, namespace, name, version)?;
+    match target.scheduled().filter(|scheduled| scheduled.is_due(ctx.now)) {
+        Some(scheduled) => target.execute(ctx, scheduled.urgent),
+        None => return refuse(Reason::NotDue, "the destruction is not due"),
+    }
+    ctx.audit_text("cause", "SCHEDULE");
+    Ok(Reply::Done)
+}
+
+/// Removes a destroyed key's tombstone and frees its name. A key can have a million versions, so each entry removes one
+/// batch, and the last batch also removes the key.
+fn remove_tombstone(ctx: &mut ApplyContext<'_>, namespace: &NamespaceName, name: &KeyName, id: KeyId) -> HandlerResult {
+    let versions = ctx.state.all_versions(&id).map(|(number, _)| number);
+    let versions: Vec<u32> = versions.take(VERSIONS_DESTROYED_MAX).collect();
+    let receipts = ctx.state.receipts_of(&id, VERSIONS_DESTROYED_MAX);
+    let nodes = receipts.iter().flat_map(|receipt| &receipt.nodes);
+    let unerased_nodes: BTreeSet<NodeId> =
+        nodes.filter(|(_, erasure)| *erasure == ErasureStatus::Removed).map(|(node, _)| *node).collect();
+    let receipts: Vec<Revision> = receipts.iter().map(|receipt| receipt.revision).collect();
+    let is_last = versions.len().max(receipts.len()) < VERSIONS_DESTROYED_MAX;
+    ctx.audit_count("versions_removed", versions.len() as u64);
+    if !unerased_nodes.is_empty() {
+        // The receipts are about to be removed, so record which nodes' disks may still hold the material.
+        let unerased_nodes: Vec<String> = unerased_nodes.into_iter().map(|node| format!("nodes/{}", node.0)).collect();
+        ctx.audit_text("not_erased_by", &unerased_nodes.join(" "));
+    }
+    versions.into_iter().for_each(|number| ctx.state.remove_version((id, number)));
+    receipts.into_iter().for_each(|revision| ctx.state.remove_destruction(revision));
+    if is_last {
+        // Otherwise the aliases would point to the next key created with this name.
+        let aliases = ctx.state.aliases(namespace, None, usize::MAX).items.into_iter();
+        let aliases: Vec<AliasName> =
+            aliases.filter(|(_, alias)| alias.key == *name).map(|(alias, _)| alias.clone()).collect();
+        ctx.audit_count("aliases_removed", aliases.len() as u64);
+        aliases.iter().for_each(|alias| ctx.state.remove_alias(namespace, alias));
+        roles::remove_key(ctx, namespace, name);
+        ctx.state.remove_key(namespace, name, at(ctx));
+    }
+    Ok(Reply::Done)
+}
+
+/// Cancels a scheduled destruction. The key or version stays disabled.
+pub(crate) fn restore(
+    ctx: &mut ApplyContext<'_>,
+    namespace: &NamespaceName,
+    name: &KeyName,
+    version: Option<u32>,
+) -> HandlerResult {
+    let (mut key, at) = (find_key(ctx, namespace, name)?, at(ctx));
+    ctx.state.check_not_closed(namespace)?;
+    match version {
+        None => key.restore(at)?,
+        Some(number) => {
+            let mut row = find_version(ctx, &key, number)?;
+            row.restore(number, at)?;
+            ctx.state.put_version((key.id, number), row);
+            key.revision = at.revision;
+        }
+    }
+    put(ctx, namespace, name, key);
+    Ok(Reply::Done)
+}
+
+fn put(ctx: &mut ApplyContext<'_>, namespace: &NamespaceName, name: &KeyName, mut key: Key) {
+    key.revision = ctx.revision;
+    ctx.state.put_key(namespace.clone(), name.clone(), key);
+}

@@ -1,0 +1,297 @@
+//! Creates, updates, rotates, enables and disables keys. The `kms` crate defines the lifecycle rules.
+
+use kms::key::ChangeStamp;
+use kms::{
+    Algorithm, Key, KeyChange, KeySettings, KeyVersion, MinPeriods, Origin, RotationCause, UsagePolicy, WrappedMaterial,
+};
+use types::limits::{DESTROYED_KEY_RETENTION, KEY_RECORDS_MAX, KEYS_MAX, VERSIONS_MAX};
+use types::{KeyId, KeyName, NamespaceName, Reason, Refusal};
+
+use super::activity::check_not_in_use;
+use crate::areas::checks;
+use crate::areas::context::{ApplyContext, HandlerResult, refuse};
+use crate::areas::values::Values;
+use crate::model::{Reply, RevokedItem, VERSION_JOURNAL_INTERVAL};
+
+/// Parameters of a new key.
+pub(crate) struct NewKey<'a> {
+    pub(super) id: KeyId,
+    pub(super) algorithm: Algorithm,
+    pub(super) settings: &'a KeySettings,
+    pub(super) material: &'a WrappedMaterial,
+}
+
+/// Parameters of a new key version.
+pub(crate) struct NewVersion<'a> {
+    pub(super) expected_last_version: u32,
+    pub(super) cause: RotationCause,
+    pub(super) material: &'a WrappedMaterial,
+}
+
+pub(crate) fn create(
+    ctx: &mut ApplyContext<'_>,
+    namespace: &NamespaceName,
+    name: &KeyName,
+    new: NewKey<'_>,
+) -> HandlerResult {
+    let NewKey { id, algorithm, settings, material } = new;
+    let min_periods = min_periods(ctx, namespace)?;
+    ctx.state.check_not_closed(namespace)?;
+    if let Some(at) = ctx.state.key(namespace, name).and_then(|key| key.destroyed) {
+        let reserved_until = at.after(DESTROYED_KEY_RETENTION);
+        let message = format!(
+            "key `{name}` was destroyed and its name is reserved until at least {reserved_until}: choose another name"
+        );
+        return refuse(Reason::AlreadyExists, message);
+    }
+    if ctx.state.key(namespace, name).is_some() {
+        return refuse(Reason::AlreadyExists, format!("key `{name}` already exists: choose another name"));
+    }
+    if ctx.state.key_by_id(&id).is_some() {
+        return refuse(Reason::AlreadyExists, "the key ID is already in use: generate another");
+    }
+    checks::key_capacity(ctx.state, KEYS_MAX, KEY_RECORDS_MAX)?;
+    checks::quota(ctx.state, namespace, checks::Quota::Keys)?;
+    checks::material(algorithm, material)?;
+    let (key, version) = Key::create(id, algorithm, settings.clone(), min_periods, material.clone(), at(ctx))?;
+    let number = key.primary;
+    ctx.audit_changes(&Values::new(), &values(&key));
+    write(ctx, namespace, name, key, Some((number, version)));
+    ctx.audit_count("version", u64::from(number));
+    ctx.audit_text("algorithm", algorithm.as_str());
+    audit_origin(ctx, material.origin);
+    Ok(Reply::Version(number))
+}
+
+pub(crate) fn update(
+    ctx: &mut ApplyContext<'_>,
+    namespace: &NamespaceName,
+    name: &KeyName,
+    change: &KeyChange,
+) -> HandlerResult {
+    let min_periods = min_periods(ctx, namespace)?;
+    let mut key = find_key(ctx, namespace, name)?;
+    ctx.state.check_not_closed(namespace)?;
+    let (primary, old_min_version) = (find_version(ctx, &key, key.primary)?, key.min_version);
+    let usage = ctx.state.usage(&key.id, key.primary).copied();
+    let level = key.usage_level(usage.as_ref());
+    let (old_values, old_labels) = (values(&key), key.labels.clone());
+    key.update(change.clone(), min_periods, &primary, ctx.revision)?;
+    if key.min_version > old_min_version {
+        check_not_in_use(ctx, (name, &key), old_min_version..=key.min_version.saturating_sub(1), change.force)?;
+    }
+    if key.usage_level(usage.as_ref()) != level {
+        ctx.audit_text("level", key.usage_level(usage.as_ref()).as_str());
+    }
+    if key.min_version > old_min_version {
+        ctx.add_to_journal(RevokedItem::MinVersionRaised { key: key.id, version: key.min_version });
+    }
+    if key.labels != old_labels {
+        ctx.add_to_journal(audit::AccessEvent::KeyRelabeled { namespace: namespace.clone(), key: name.clone() });
+    }
+    ctx.audit_changes(&old_values, &values(&key));
+    write(ctx, namespace, name, key, None);
+    Ok(Reply::Done)
+}
+
+/// Creates a version and makes it primary in a single entry (invariant 4).
+pub(crate) fn add_version(
+    ctx: &mut ApplyContext<'_>,
+    namespace: &NamespaceName,
+    name: &KeyName,
+    new: NewVersion<'_>,
+) -> HandlerResult {
+    let NewVersion { expected_last_version, cause, material } = new;
+    let mut key = find_key(ctx, namespace, name)?;
+    if cause == RotationCause::Created {
+        return refuse(Reason::InvalidArgument, "the first version can only be created together with the key");
+    }
+    if cause == RotationCause::Schedule && ctx.state.pending_clock_jump().is_some() {
+        return refuse(
+            Reason::NotDue,
+            "cluster time jumped forward: scheduled rotations are paused until the jump is accepted",
+        );
+    }
+    ctx.state.check_usable(namespace)?;
+    checks::material(key.algorithm, material)?;
+    check_origin(ctx, name, &key, material)?;
+    checks::version_capacity(ctx.state, cause, VERSIONS_MAX)?;
+    if !cause.is_automatic() {
+        checks::quota(ctx.state, namespace, checks::Quota::Versions)?;
+    }
+    let usage = ctx.state.usage(&key.id, key.primary).copied();
+    let (number, version) = key.add_version(expected_last_version, cause, usage.as_ref(), material.clone(), at(ctx))?;
+    write_new_version(ctx, namespace, name, key, (number, version));
+    ctx.audit_text("cause", cause.as_str());
+    audit_origin(ctx, material.origin);
+    Ok(Reply::Version(number))
+}
+
+/// Adds a pre-active version. Its public key is published, but the primary version does not change.
+pub(crate) fn add_pre_active(
+    ctx: &mut ApplyContext<'_>,
+    namespace: &NamespaceName,
+    name: &KeyName,
+    expected_last_version: u32,
+    material: &WrappedMaterial,
+) -> HandlerResult {
+    let mut key = find_key(ctx, namespace, name)?;
+    ctx.state.check_usable(namespace)?;
+    checks::material(key.algorithm, material)?;
+    check_origin(ctx, name, &key, material)?;
+    checks::version_capacity(ctx.state, RotationCause::Operator, VERSIONS_MAX)?;
+    checks::quota(ctx.state, namespace, checks::Quota::Versions)?;
+    let (number, version) = key.add_pre_active(expected_last_version, material.clone(), at(ctx))?;
+    write_new_version(ctx, namespace, name, key, (number, version));
+    ctx.audit_text("state", kms::VersionState::PreActive.as_str());
+    audit_origin(ctx, material.origin);
+    Ok(Reply::Version(number))
+}
+
+/// Refuses imported material for a key that the cluster generated. A key's origin is that of version 1, whose row is
+/// kept even after that version is destroyed.
+fn check_origin(ctx: &ApplyContext<'_>, name: &KeyName, key: &Key, material: &WrappedMaterial) -> Result<(), Refusal> {
+    let is_imported = |origin: Origin| matches!(origin, Origin::Imported { .. });
+    if !is_imported(material.origin) || ctx.state.key_version(&key.id, 1).is_some_and(|first| is_imported(first.origin))
+    {
+        return Ok(());
+    }
+    let message = format!(
+        "key `{name}` was generated in the cluster and accepts no imported versions: import the material as a new key"
+    );
+    refuse(Reason::PreconditionFailed, message)
+}
+
+pub(crate) fn activate(
+    ctx: &mut ApplyContext<'_>,
+    namespace: &NamespaceName,
+    name: &KeyName,
+    number: u32,
+) -> HandlerResult {
+    let mut key = find_key(ctx, namespace, name)?;
+    ctx.state.check_usable(namespace)?;
+    let (mut row, before) = (find_version(ctx, &key, number)?, key.primary);
+    key.activate(number, &mut row, at(ctx))?;
+    write(ctx, namespace, name, key, Some((number, row)));
+    ctx.audit_count_change("primary", before.into(), number.into());
+    Ok(Reply::Version(number))
+}
+
+fn write_new_version(
+    ctx: &mut ApplyContext<'_>,
+    namespace: &NamespaceName,
+    name: &KeyName,
+    key: Key,
+    (number, version): (u32, KeyVersion),
+) {
+    if number.is_multiple_of(VERSION_JOURNAL_INTERVAL) {
+        ctx.add_to_journal(RevokedItem::VersionReached { key: key.id, last: number });
+    }
+    write(ctx, namespace, name, key, Some((number, version)));
+    ctx.audit_count("version", u64::from(number));
+}
+
+pub(crate) fn set_enabled(
+    ctx: &mut ApplyContext<'_>,
+    namespace: &NamespaceName,
+    name: &KeyName,
+    version: Option<u32>,
+    enabled: bool,
+) -> HandlerResult {
+    let mut key = find_key(ctx, namespace, name)?;
+    if enabled {
+        ctx.state.check_not_closed(namespace)?;
+    }
+    let Some(number) = version else {
+        if key.set_enabled(enabled, ctx.revision)? {
+            ctx.audit_flag_change("enabled", !enabled, enabled);
+            journal_if_disabled(ctx, &key, version, enabled);
+            write(ctx, namespace, name, key, None);
+        }
+        return Ok(Reply::Done);
+    };
+    let mut row = find_version(ctx, &key, number)?;
+    let old_state = row.state;
+    if row.set_enabled(enabled, ctx.revision)? {
+        ctx.audit_text_change("state", old_state.as_str(), row.state.as_str());
+        // Bump the key's revision too, so that pending decisions about the key fail their preconditions.
+        key.revision = ctx.revision;
+        journal_if_disabled(ctx, &key, version, enabled);
+        write(ctx, namespace, name, key, Some((number, row)));
+    }
+    Ok(Reply::Done)
+}
+
+fn journal_if_disabled(ctx: &mut ApplyContext<'_>, key: &Key, version: Option<u32>, enabled: bool) {
+    if !enabled {
+        ctx.add_to_journal(RevokedItem::KeyDisabled { key: key.id, version });
+    }
+}
+
+pub(crate) fn at(ctx: &ApplyContext<'_>) -> ChangeStamp {
+    ChangeStamp { now: ctx.now, revision: ctx.revision }
+}
+
+pub(crate) fn min_periods(ctx: &ApplyContext<'_>, namespace: &NamespaceName) -> Result<MinPeriods, Refusal> {
+    let row = ctx.state.namespace(namespace).ok_or_else(|| Refusal::not_found("namespace", namespace))?;
+    Ok(row.settings.min_periods())
+}
+
+/// Returns a key, unless its namespace was destroyed. A namespace that is only scheduled for destruction is accepted.
+pub(crate) fn find_key(ctx: &ApplyContext<'_>, namespace: &NamespaceName, name: &KeyName) -> Result<Key, Refusal> {
+    let key = ctx.state.key(namespace, name).cloned().ok_or_else(|| Refusal::not_found("key", name))?;
+    ctx.state.check_not_destroyed(namespace)?;
+    Ok(key)
+}
+
+pub(crate) fn find_version(ctx: &ApplyContext<'_>, key: &Key, number: u32) -> Result<KeyVersion, Refusal> {
+    let row = ctx.state.key_version(&key.id, number).cloned();
+    row.ok_or_else(|| Refusal::not_found("key version", &number))
+}
+
+fn write(
+    ctx: &mut ApplyContext<'_>,
+    namespace: &NamespaceName,
+    name: &KeyName,
+    key: Key,
+    version: Option<(u32, KeyVersion)>,
+) {
+    let id = key.id;
+    if let Some((number, row)) = version {
+        ctx.state.put_version((id, number), row);
+    }
+    ctx.state.put_key(namespace.clone(), name.clone(), key);
+}
+
+/// Records the wrapping key of an import. If that key is ever compromised, so is the imported material.
+fn audit_origin(ctx: &mut ApplyContext<'_>, origin: Origin) {
+    if let Origin::Imported { wrapping_key, wrapping_version } = origin {
+        let name = ctx.state.key_by_id(&wrapping_key).map(|(ns, name, _)| format!("namespaces/{ns}/keys/{name}"));
+        let name = name.unwrap_or_else(|| wrapping_key.to_hex());
+        ctx.audit_text("wrapping_key", &format!("{name}/versions/{wrapping_version}"));
+    }
+}
+
+/// Returns a key's settings for its audit records.
+fn values(key: &Key) -> Values {
+    let UsagePolicy { rotate_after, usage_limit } = key.usage;
+    let masking = key.masking.as_ref();
+    Values::new()
+        .count("rotation_period_ms", key.rotation.map(|rotation| rotation.period.0))
+        .count("rotation_jitter_ms", key.rotation.map(|rotation| rotation.jitter.0))
+        .count("waiting_period_ms", key.waiting_period.0)
+        .count("min_version", u64::from(key.min_version))
+        .count("rotate_after_uses", rotate_after.uses)
+        .count("rotate_after_bytes", rotate_after.bytes)
+        .count("usage_limit_uses", usage_limit.uses)
+        .count("usage_limit_bytes", usage_limit.bytes)
+        .flag("deletion_protection", key.deletion_protection)
+        .flag("exportable", key.exportable)
+        .text(
+            "template",
+            masking.and_then(|masking| masking.template.as_ref()).map_or("", |template| template.as_str()),
+        )
+        .count("reveal_first", masking.map(|masking| u64::from(masking.reveal_first)))
+        .count("reveal_last", masking.map(|masking| u64::from(masking.reveal_last)))
+        .labels(&key.labels)
+}

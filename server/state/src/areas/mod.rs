@@ -1,0 +1,163 @@
+//! The rules of each area (keys, seals and so on): what its commands do, and the queries on its rows.
+//!
+//! An area has two exhaustive functions over its commands. `describe` classifies a command for the engine, and
+//! `apply` calls its handler. A handler does all its checks before it writes. It may assume that the log entry is not a
+//! retry, that the actor may propose the command, that the preconditions hold, and that the required approvals are
+//! present.
+//!
+//! Queries are methods of `State`, and perform no authorization. Those named `*_due` return work for the leader, which
+//! proposes each result as an ordinary command; the handlers refuse duplicates.
+//!
+//! Imports between areas have no cycles. If a change cascades, as when a namespace is destroyed or a node is removed,
+//! its area imports the areas that it affects, and they do not import it.
+
+pub(crate) mod access;
+pub(crate) mod acme;
+mod audit_logs;
+pub(crate) mod backup;
+mod checks;
+mod cluster;
+pub(crate) mod compromise;
+pub(crate) mod context;
+mod data_subjects;
+pub(crate) mod description;
+pub(crate) mod identity;
+pub(crate) mod keys;
+mod namespaces;
+mod pki;
+mod seal;
+mod security;
+mod values;
+
+use self::context::{ApplyContext, HandlerResult};
+use self::description::Description;
+use crate::model::{Command, RootKeyCommand};
+
+impl Command {
+    /// Whether the command may revoke access. A node that has not applied such a command could still allow that access,
+    /// so the leader delays its response until no node can serve the earlier state. This wait is the fence
+    /// (`docs/spec/lease.md` §2).
+    #[must_use]
+    pub fn requires_fence(&self) -> bool {
+        describe(self).impact.revokes_access
+    }
+
+    /// Whether the command grows the state and is therefore refused while the leader's disk is nearly full.
+    ///
+    /// Commands that keep the cluster running or only revoke access are exempt. An operator must not have to free disk
+    /// space before disabling a stolen key.
+    #[must_use]
+    pub fn grows_state(&self) -> bool {
+        describe(self).impact.grows_state
+    }
+}
+
+/// Runs a command's handler, and the steps by which a compromise recovery follows the other areas.
+pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &Command) -> HandlerResult {
+    compromise::exposure::check_not_exposed(ctx.state, command)?;
+    let reply = run_handler(ctx, command)?;
+    if matches!(command, Command::RootKey(RootKeyCommand::Activate { .. })) {
+        compromise::root_key_activated(ctx);
+    }
+    Ok(reply)
+}
+
+/// Routes each variant of [`Command`] to the `describe` and `apply` of a module.
+macro_rules! routes {
+    ($($variant:ident => $($module:ident)::+,)*) => {
+        pub(crate) fn describe(command: &Command) -> Description<'_> {
+            match command {
+                $(Command::$variant(command) => $($module)::+::describe(command),)*
+            }
+        }
+
+        fn run_handler(ctx: &mut ApplyContext<'_>, command: &Command) -> HandlerResult {
+            match command {
+                $(Command::$variant(command) => $($module)::+::apply(ctx, command),)*
+            }
+        }
+    };
+}
+
+routes! {
+    Key => keys,
+    Alias => keys::aliases,
+    Usage => keys::usage,
+    Entry => identity::entries,
+    Agent => identity::agents,
+    Attestor => identity::attestors,
+    Authority => identity::authorities,
+    Revocation => identity::revocations,
+    Federation => identity::federation,
+    ApiTls => identity::api_tls,
+    Namespace => namespaces,
+    Operator => access::operators,
+    Role => access::roles,
+    Approval => access::approvals,
+    Cluster => cluster,
+    Node => cluster::nodes,
+    JoinToken => access::join_tokens,
+    RootKey => seal::root_keys,
+    PeerUnseal => seal::peer_unseal,
+    Audit => audit_logs,
+    Policy => access::policies,
+    Group => access::groups,
+    Issuer => access::issuers,
+    AccessToken => access::access_tokens,
+    Scim => access::scim,
+    Signal => access::signals,
+    Posture => access::postures,
+    Compliance => security::compliance,
+    Detection => security::detection,
+    Finding => security::findings,
+    Response => security::responses,
+    Subject => data_subjects,
+    Hold => data_subjects::holds,
+    CertificateIssuer => pki::issuers,
+    CertificateProfile => pki::profiles,
+    Certificate => pki::certificates,
+    Acme => acme,
+    Compromise => compromise,
+}
+
+#[cfg(test)]
+mod tests {
+    use kms::{KeyChange, UsageChange, UsageLimits, UsagePolicy};
+    use types::{KeyName, NamespaceName};
+
+    use crate::model::{Command, KeyCommand, NamespaceCommand};
+
+    /// A full disk must not keep an operator from canceling a destruction before its waiting period expires.
+    #[test]
+    fn protective_commands_are_accepted_on_full_disk() {
+        let (namespace, name) = (NamespaceName::default_namespace(), KeyName::parse("orders").expect("valid name"));
+        let update =
+            |change| Command::Key(KeyCommand::Update { namespace: namespace.clone(), name: name.clone(), change });
+        let limits = UsageLimits { uses: Some(5_000), bytes: None };
+        let usage_limit = UsageChange::from_policy(UsagePolicy { usage_limit: limits, ..UsagePolicy::default() });
+        let rotate_after = UsageChange::from_policy(UsagePolicy { rotate_after: limits, ..UsagePolicy::default() });
+        for exempt in [
+            Command::Key(KeyCommand::Restore { namespace: namespace.clone(), name: name.clone(), version: None }),
+            Command::Namespace(NamespaceCommand::Restore { name: namespace.clone() }),
+            update(KeyChange { deletion_protection: Some(true), ..KeyChange::default() }),
+            update(KeyChange { min_version: Some(2), ..KeyChange::default() }),
+            update(KeyChange { usage: usage_limit, ..KeyChange::default() }),
+            Command::Key(KeyCommand::Destroy {
+                namespace: namespace.clone(),
+                name: name.clone(),
+                version: None,
+                urgent: false,
+                force: false,
+            }),
+        ] {
+            assert!(!exempt.grows_state(), "{exempt:?}");
+        }
+        for refused in [
+            update(KeyChange::with_rotation_period(None)),
+            update(KeyChange { usage: rotate_after, ..KeyChange::default() }),
+            Command::Key(KeyCommand::ActivateVersion { namespace: namespace.clone(), name: name.clone(), version: 2 }),
+        ] {
+            assert!(refused.grows_state(), "{refused:?}");
+        }
+    }
+}

@@ -1,0 +1,220 @@
+//! Adds certificates to the inventory and revokes them.
+
+use std::collections::BTreeMap;
+
+use audit::PkiEvent;
+use ca::Serial;
+use ca::pki::RevocationReason;
+use types::limits::{
+    CERTIFICATE_RETENTION_MIN, CERTIFICATES_MAX, CERTIFICATES_PER_NAMESPACE_MAX, INVENTORY_BYTES_MAX,
+    INVENTORY_BYTES_PER_NAMESPACE_MAX,
+};
+use types::{Action, CertificateProfileName, NamespaceName, Reason, Refusal, Revision};
+
+use super::cleanup;
+use crate::areas::context::{ApplyContext, HandlerResult, refuse};
+use crate::areas::description::{Actor, Approval, Description, Impact, Target};
+use crate::areas::values::Values;
+use crate::model::{Certificate, CertificateCommand, CertificateRevocation, Reply, RevokedItem, SignedCertificate};
+use crate::store::State;
+
+pub(crate) fn describe(command: &CertificateCommand) -> Description<'_> {
+    let (action, target, actor, impact) = match command {
+        CertificateCommand::Create { namespace, certificate, .. } => {
+            (Action::CreateCertificate, target(namespace, certificate.serial), Actor::Caller, Impact::GROWS)
+        }
+        CertificateCommand::Revoke { namespace, serial, .. } => {
+            let target = target(namespace, *serial)
+                .with_revision(move |state| state.certificate(namespace, serial).map(|row| row.revision));
+            (Action::RevokeCertificate, target, Actor::Caller, Impact::REVOKES)
+        }
+        // No caller waits for this command, so a fence would delay only the next batch.
+        CertificateCommand::RevokeDestroyed { namespace } => {
+            (Action::RevokeCertificate, Target::namespace(namespace), Actor::AnyNode, Impact::NONE)
+        }
+        CertificateCommand::Prune => (Action::PruneCertificates, Target::cluster(), Actor::AnyNode, Impact::NONE),
+    };
+    Description::new(action, target, actor, Approval::Never, impact)
+}
+
+pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &CertificateCommand) -> HandlerResult {
+    match command {
+        CertificateCommand::Create { namespace, profile, certificate } => add(ctx, namespace, profile, certificate),
+        CertificateCommand::Revoke { namespace, serial, reason, presented } => {
+            revoke(ctx, namespace, *serial, *reason, presented.as_deref())
+        }
+        CertificateCommand::RevokeDestroyed { namespace } => cleanup::revoke_destroyed(ctx, namespace),
+        CertificateCommand::Prune => cleanup::prune(ctx),
+    }
+}
+
+/// Adds a certificate that the leader signed, with the entry's actor as its requester. The state may have changed since
+/// it was signed, so this checks the names, the issuer version, the lifetime and the limits again.
+pub(crate) fn add(
+    ctx: &mut ApplyContext<'_>,
+    namespace: &NamespaceName,
+    profile: &CertificateProfileName,
+    certificate: &SignedCertificate,
+) -> HandlerResult {
+    let state = &*ctx.state;
+    state.check_certificate_names(namespace, profile, &certificate.names)?;
+    let rules = state.find_certificate_profile(namespace, profile)?;
+    let active = state.certificate_issuer(&rules.issuer).and_then(|issuer| issuer.active());
+    let active = active.filter(|(_, version)| version.key.id == certificate.issuer_key);
+    let is_covered = active
+        .and_then(|(_, version)| version.chain.as_ref())
+        .is_some_and(|chain| certificate.not_after <= chain.not_after());
+    if !is_covered {
+        let message =
+            format!("certificate issuer `{}` changed while the certificate was signed: try again", rules.issuer);
+        return refuse(Reason::Conflict, message);
+    }
+    if certificate.not_after.since(certificate.not_before) > rules.spec.max_ttl {
+        let message = format!("profile `{profile}` allows a lifetime of at most {}: request less", rules.spec.max_ttl);
+        return refuse(Reason::InvalidArgument, message);
+    }
+    // The serial number is random, so a collision indicates a bug.
+    if state.certificate_table().contains(&certificate.serial) {
+        return refuse(Reason::AlreadyExists, "the serial number is already in use: try again");
+    }
+    state.check_inventory_capacity(namespace, certificate.der.len())?;
+    let row = new_row(ctx, namespace, certificate)?;
+    let row = Certificate { profile: Some(profile.clone()), requester: Some(ctx.actor.clone()), ..row };
+    audit_certificate(ctx, certificate.serial, &row);
+    ctx.state.put_certificate(certificate.serial, row);
+    Ok(Reply::Certificate(certificate.serial))
+}
+
+/// Revokes a certificate and journals that. It works at the inventory's limits, and in a namespace that is closed or
+/// quarantined. `presented` is used only if the inventory lacks the serial number.
+pub(crate) fn revoke(
+    ctx: &mut ApplyContext<'_>,
+    namespace: &NamespaceName,
+    serial: Serial,
+    reason: RevocationReason,
+    presented: Option<&SignedCertificate>,
+) -> HandlerResult {
+    let row = match (ctx.state.certificate_table().get(&serial), presented) {
+        (Some(row), _) if row.namespace == *namespace => row.clone(),
+        (None, Some(presented)) if presented.serial == serial => {
+            ctx.state.check_names_owned(namespace, &presented.names)?;
+            if presented.not_after < ctx.now {
+                let message = format!("the certificate expired at {}: it needs no revocation", presented.not_after);
+                return refuse(Reason::PreconditionFailed, message);
+            }
+            new_row(ctx, namespace, presented)?
+        }
+        _ => return Err(Refusal::not_found("certificate", &serial.to_hex())),
+    };
+    audit_certificate(ctx, serial, &row);
+    let revocation = row.revocation.unwrap_or(CertificateRevocation { at: ctx.now, reason });
+    ctx.audit_text("revocation_reason", revocation.reason.as_str());
+    if row.revocation.is_some() {
+        ctx.audit_text("revoked_since", &revocation.at.to_rfc3339());
+    } else {
+        let events = ctx.state.revoke_certificates(vec![(serial, row)], revocation, ctx.revision);
+        events.into_iter().for_each(|event| ctx.add_to_journal(RevokedItem::Pki(event)));
+    }
+    Ok(Reply::Certificate(serial))
+}
+
+impl State {
+    /// Checks that the inventory has room for one more certificate of `size` bytes.
+    ///
+    /// # Errors
+    /// Returns `LimitExceeded` if the namespace or the cluster has too many certificates or bytes.
+    pub fn check_inventory_capacity(&self, namespace: &NamespaceName, size: usize) -> Result<(), Refusal> {
+        let index = &self.indexes().certificates;
+        let bytes = index.bytes.get(namespace).copied().unwrap_or(0);
+        let (owner, count_max, bytes_max) = if self.certificate_count(namespace) >= CERTIFICATES_PER_NAMESPACE_MAX
+            || bytes.saturating_add(size) > INVENTORY_BYTES_PER_NAMESPACE_MAX
+        {
+            (format!("namespace `{namespace}`"), CERTIFICATES_PER_NAMESPACE_MAX, INVENTORY_BYTES_PER_NAMESPACE_MAX)
+        } else if index.all.len() >= CERTIFICATES_MAX || index.total_bytes.saturating_add(size) > INVENTORY_BYTES_MAX {
+            ("the cluster".to_owned(), CERTIFICATES_MAX, INVENTORY_BYTES_MAX)
+        } else {
+            return Ok(());
+        };
+        let message = format!(
+            "{owner} has reached its limit of {count_max} certificates or {} MiB: a certificate is removed \
+             {CERTIFICATE_RETENTION_MIN} after it expires, so renew less often, and use SVIDs for short lifetimes",
+            bytes_max >> 20
+        );
+        refuse(Reason::LimitExceeded, message)
+    }
+
+    /// Stores unrevoked certificates as revoked, counts them in their issuer versions, and returns the events for the
+    /// journal. An issuer's row is large, so it is written once for the whole batch.
+    pub(super) fn revoke_certificates(
+        &mut self,
+        rows: Vec<(Serial, Certificate)>,
+        revocation: CertificateRevocation,
+        revision: Revision,
+    ) -> Vec<PkiEvent> {
+        let (mut issuers, mut events) = (BTreeMap::new(), Vec::new());
+        for (serial, row) in rows {
+            if let Some(stored) = self.certificate_issuer(&row.issuer) {
+                let issuer = issuers.entry(row.issuer.clone()).or_insert_with(|| stored.clone());
+                if let Some(version) = issuer.versions.values_mut().find(|version| version.key.id == row.issuer_key) {
+                    version.revocation_count = version.revocation_count.saturating_add(1);
+                    version.last_revoked = version.last_revoked.max(Some(revocation.at));
+                }
+            }
+            events.push(PkiEvent::CertificateRevoked {
+                namespace: row.namespace.clone(),
+                serial: serial.to_hex(),
+                issuer: row.issuer.clone(),
+                version: row.issuer_version,
+                spki: row.issuer_key.to_hex(),
+                not_after_ms: row.not_after.0,
+                time_ms: revocation.at.0,
+                reason: revocation.reason.as_str().to_owned(),
+            });
+            self.put_certificate(serial, Certificate { revocation: Some(revocation), revision, ..row });
+        }
+        issuers.into_iter().for_each(|(name, issuer)| self.put_certificate_issuer(name, issuer));
+        events
+    }
+}
+
+fn target(namespace: &NamespaceName, serial: Serial) -> Target<'_> {
+    Target::named(format!("namespaces/{namespace}/certificates/{}", serial.to_hex())).in_namespace(namespace)
+}
+
+/// Returns the row of a certificate, without a profile or requester.
+fn new_row(
+    ctx: &ApplyContext<'_>,
+    namespace: &NamespaceName,
+    certificate: &SignedCertificate,
+) -> Result<Certificate, Refusal> {
+    let Some((issuer, issuer_version, _)) = ctx.state.certificate_issuer_key(&certificate.issuer_key) else {
+        return refuse(Reason::PreconditionFailed, "no certificate issuer has the key that signed the certificate");
+    };
+    Ok(Certificate {
+        namespace: namespace.clone(),
+        issuer: issuer.clone(),
+        issuer_version,
+        issuer_key: certificate.issuer_key,
+        profile: None,
+        requester: None,
+        names: certificate.names.clone(),
+        not_before: Some(certificate.not_before),
+        not_after: certificate.not_after,
+        der: certificate.der.clone(),
+        created: ctx.now,
+        revocation: None,
+        revision: ctx.revision,
+    })
+}
+
+fn audit_certificate(ctx: &mut ApplyContext<'_>, serial: Serial, row: &Certificate) {
+    let values = Values::new()
+        .text("serial", &serial.to_hex())
+        .text("certificate_issuer", row.issuer.as_str())
+        .count("issuer_version", u64::from(row.issuer_version))
+        .list("certificate_profile", &row.profile)
+        .list("names", &row.names)
+        .text("not_after", &row.not_after.to_rfc3339())
+        .digest("certificate_sha256", &row.der);
+    ctx.detail = std::mem::take(&mut ctx.detail).merge(&values.0);
+}

@@ -1,0 +1,257 @@
+//! Creates, renews and deletes certificate issuers, and imports their chains.
+
+use std::collections::BTreeMap;
+
+use audit::PkiEvent;
+use ca::pki::{Chain, Subject};
+use types::approvals::ApprovalKind;
+use types::limits::{
+    CERTIFICATE_ISSUER_URL_BYTES_MAX, CERTIFICATE_ISSUER_VERSIONS_MAX, CERTIFICATE_ISSUERS_MAX, CRL_LIFETIME_MAX,
+    CRL_LIFETIME_MIN,
+};
+use types::{Action, CertificateIssuerName, KeyId, Reason, Refusal, Revision, SpkiHash};
+
+use crate::areas::checks;
+use crate::areas::context::{ApplyContext, HandlerResult, refuse};
+use crate::areas::description::{Actor, Approval, Description, Impact, Target};
+use crate::areas::keys::erasure::begin_receipt;
+use crate::areas::values::Values;
+use crate::model::{
+    CertificateIssuer, CertificateIssuerCommand, CertificateIssuerKey, CertificateIssuerSettings,
+    CertificateIssuerState, CertificateIssuerVersion, Reply, RevokedItem,
+};
+use crate::store::State;
+
+/// The ID under which the destruction of any issuer's keys is recorded.
+const ERASURE_ID: KeyId = KeyId(*b"certificate keys");
+
+pub(crate) fn describe(command: &CertificateIssuerCommand) -> Description<'_> {
+    use CertificateIssuerCommand as C;
+    let (action, name, approval, impact) = match command {
+        C::Create { name, .. } => (Action::CreateCertificateIssuer, name, Approval::Never, Impact::GROWS),
+        C::Update { name, .. } => (Action::UpdateCertificateIssuer, name, Approval::Never, Impact::NONE),
+        // A full disk must not make an issuer expire. A retired key stops signing without a fence, because `apply`
+        // refuses its certificates.
+        C::Renew { name, .. } => (Action::RenewCertificateIssuer, name, Approval::Never, Impact::NONE),
+        C::Import { name, .. } => (Action::ImportCertificateChain, name, Approval::Never, Impact::NONE),
+        C::Delete { name, .. } => {
+            (Action::DeleteCertificateIssuer, name, Approval::Always(ApprovalKind::Destroy), Impact::REVOKES)
+        }
+    };
+    let target = Target::named(format!("certificateIssuers/{name}"))
+        .with_revision(move |state| state.certificate_issuer(name).map(|row| row.revision));
+    Description::new(action, target, Actor::Caller, approval, impact)
+}
+
+pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &CertificateIssuerCommand) -> HandlerResult {
+    match command {
+        CertificateIssuerCommand::Create { name, subject, settings, key, chain } => {
+            let row = new_issuer(ctx, name, subject, settings)?;
+            add_version(ctx, name, row, key, chain.as_deref())
+        }
+        CertificateIssuerCommand::Update { name, settings } => {
+            let row = ctx.state.find_certificate_issuer(name)?.clone();
+            check_settings(settings)?;
+            put(ctx, name, CertificateIssuer { settings: settings.clone(), ..row });
+            Ok(Reply::Done)
+        }
+        CertificateIssuerCommand::Renew { name, key, chain } => {
+            let row = ctx.state.find_certificate_issuer(name)?.clone();
+            add_version(ctx, name, row, key, chain.as_deref())
+        }
+        CertificateIssuerCommand::Import { name, key, chain } => import(ctx, name, key, chain),
+        CertificateIssuerCommand::Delete { name, force } => delete(ctx, name, *force),
+    }
+}
+
+impl State {
+    pub(super) fn find_certificate_issuer(&self, name: &CertificateIssuerName) -> Result<&CertificateIssuer, Refusal> {
+        self.certificate_issuer(name).ok_or_else(|| Refusal::not_found("certificate issuer", name))
+    }
+
+    /// Removes an issuer and the profiles that use it, so that they do not pass to a new issuer of the same name.
+    /// Returns whether the issuer existed.
+    pub(super) fn remove_issuer_with_profiles(&mut self, name: &CertificateIssuerName) -> bool {
+        let profiles =
+            self.profiles_of_issuer(name).map(|(namespace, profile, _)| (namespace.clone(), profile.clone()));
+        for key in profiles.collect::<Vec<_>>() {
+            self.remove_certificate_profile(&key);
+        }
+        let existed = self.certificate_issuer(name).is_some();
+        self.remove_certificate_issuer(name);
+        existed
+    }
+}
+
+/// Returns the row of a new issuer, which has no versions yet.
+fn new_issuer(
+    ctx: &ApplyContext<'_>,
+    name: &CertificateIssuerName,
+    subject: &Subject,
+    settings: &CertificateIssuerSettings,
+) -> Result<CertificateIssuer, Refusal> {
+    if ctx.state.certificate_issuer(name).is_some() {
+        let message = format!("certificate issuer `{name}` already exists: choose another name, or renew it");
+        return refuse(Reason::AlreadyExists, message);
+    }
+    checks::capacity("certificate issuers", ctx.state.certificate_issuer_table().len(), CERTIFICATE_ISSUERS_MAX)?;
+    check_settings(settings)?;
+    let (subject, settings) = (subject.clone(), settings.clone());
+    Ok(CertificateIssuer { subject, settings, versions: BTreeMap::new(), created: ctx.now, revision: ctx.revision })
+}
+
+/// Adds a version in place of the pending one. It is active if it has a chain.
+pub(crate) fn add_version(
+    ctx: &mut ApplyContext<'_>,
+    name: &CertificateIssuerName,
+    mut row: CertificateIssuer,
+    key: &CertificateIssuerKey,
+    chain: Option<&Chain>,
+) -> HandlerResult {
+    checks::wrapped_material(&key.key_wrapped)?;
+    if ctx.state.certificate_issuer_key(&key.id).is_some() {
+        return refuse(Reason::AlreadyExists, "the key is already in use: generate another");
+    }
+    let number = row.versions.last_key_value().map_or(1, |(last, _)| last.saturating_add(1));
+    let discards_key = row.pending().is_some();
+    row.versions.retain(|_, version| version.state != CertificateIssuerState::Pending);
+    if row.versions.len() >= CERTIFICATE_ISSUER_VERSIONS_MAX {
+        let message = format!(
+            "certificate issuer `{name}` has reached its limit of {CERTIFICATE_ISSUER_VERSIONS_MAX} versions: wait \
+             until a retired one expires and is removed, or create another issuer"
+        );
+        return refuse(Reason::LimitExceeded, message);
+    }
+    let version = CertificateIssuerVersion {
+        key: key.clone(),
+        state: CertificateIssuerState::Pending,
+        chain: None,
+        created: ctx.now,
+        revocation_count: 0,
+        last_revoked: None,
+    };
+    row.versions.insert(number, version);
+    if let Some(chain) = chain {
+        activate(&mut row, number, chain);
+    }
+    // The upstream CA may already have certified the pending key.
+    if discards_key {
+        erase_removed_keys(ctx);
+    }
+    put(ctx, name, row);
+    Ok(Reply::Version(number))
+}
+
+fn import(ctx: &mut ApplyContext<'_>, name: &CertificateIssuerName, key: &SpkiHash, chain: &Chain) -> HandlerResult {
+    let mut row = ctx.state.find_certificate_issuer(name)?.clone();
+    let version = row.version_with_key(key).filter(|(_, version)| version.state != CertificateIssuerState::Retired);
+    let Some((number, _)) = version else {
+        let message = format!(
+            "the chain is not for the pending or active key of `{name}`: get a certificate for the request from \
+             `chancery pki issuer csr {name}`"
+        );
+        return refuse(Reason::PreconditionFailed, message);
+    };
+    if chain.not_after() <= ctx.now {
+        let message = format!("the chain expired at {}: get a new certificate", chain.not_after());
+        return refuse(Reason::InvalidArgument, message);
+    }
+    activate(&mut row, number, chain);
+    put(ctx, name, row);
+    Ok(Reply::Version(number))
+}
+
+/// Gives a version its chain and makes it the only active one.
+fn activate(row: &mut CertificateIssuer, number: u32, chain: &Chain) {
+    for (other, version) in &mut row.versions {
+        if *other == number {
+            (version.state, version.chain) = (CertificateIssuerState::Active, Some(chain.clone()));
+        } else if version.state == CertificateIssuerState::Active {
+            version.state = CertificateIssuerState::Retired;
+        }
+    }
+}
+
+fn delete(ctx: &mut ApplyContext<'_>, name: &CertificateIssuerName, force: bool) -> HandlerResult {
+    let (state, now) = (&*ctx.state, ctx.now);
+    let row = state.find_certificate_issuer(name)?;
+    let profiles = state.profiles_of_issuer(name).count();
+    // Revoked certificates count too, because they would lose their CRL.
+    let certificates: usize =
+        row.versions.values().map(|version| state.certificates_of_issuer_key(&version.key.id, now).count()).sum();
+    if !force && (profiles > 0 || certificates > 0) {
+        let message = format!(
+            "certificate issuer `{name}` is in use (profiles: {profiles}, unexpired certificates: {certificates}): \
+             delete the profiles and wait for the certificates to expire, or pass `--force` to delete it with its \
+             profiles and CRLs"
+        );
+        return refuse(Reason::PreconditionFailed, message);
+    }
+    let old_values = values(row);
+    ctx.audit_changes(&old_values, &Values::new());
+    ctx.audit_count("profiles_deleted", profiles as u64);
+    ctx.audit_count("unexpired_certificates", certificates as u64);
+    ctx.state.remove_issuer_with_profiles(name);
+    erase_removed_keys(ctx);
+    ctx.add_to_journal(RevokedItem::Pki(PkiEvent::IssuerDeleted { issuer: name.clone() }));
+    Ok(Reply::Done)
+}
+
+/// Makes every node erase its log and snapshots up to this entry now, because they hold the wrapped keys. That covers
+/// the keys that were removed earlier too, so only the newest receipt is kept.
+fn erase_removed_keys(ctx: &mut ApplyContext<'_>) {
+    let earlier: Vec<Revision> = ctx.state.receipts_of(&ERASURE_ID, 1).iter().map(|receipt| receipt.revision).collect();
+    earlier.into_iter().for_each(|revision| ctx.state.remove_destruction(revision));
+    begin_receipt(ctx, ERASURE_ID, Vec::new(), true);
+}
+
+fn check_settings(CertificateIssuerSettings { url, crl_lifetime }: &CertificateIssuerSettings) -> Result<(), Refusal> {
+    if !(CRL_LIFETIME_MIN..=CRL_LIFETIME_MAX).contains(crl_lifetime) {
+        let message =
+            format!("the CRL lifetime must be between {CRL_LIFETIME_MIN} and {CRL_LIFETIME_MAX}, got `{crl_lifetime}`");
+        return refuse(Reason::InvalidArgument, message);
+    }
+    if url.as_deref().is_some_and(|url| !is_base_url(url)) {
+        let message = format!(
+            "invalid issuer URL: use the form `http://pki.example.org`, with at most \
+             {CERTIFICATE_ISSUER_URL_BYTES_MAX} characters and no user, query or final slash"
+        );
+        return refuse(Reason::InvalidArgument, message);
+    }
+    Ok(())
+}
+
+/// Whether appending a path to `url` gives an HTTP URL that a certificate can hold.
+fn is_base_url(url: &str) -> bool {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-._~:/[]".contains(&byte);
+    let rest = url.strip_prefix("http://").or_else(|| url.strip_prefix("https://"));
+    url.len() <= CERTIFICATE_ISSUER_URL_BYTES_MAX
+        && rest.is_some_and(|rest| rest.bytes().all(is_allowed) && rest.split('/').all(|part| !part.is_empty()))
+}
+
+fn put(ctx: &mut ApplyContext<'_>, name: &CertificateIssuerName, row: CertificateIssuer) {
+    let old_values = ctx.state.certificate_issuer(name).map(values).unwrap_or_default();
+    ctx.audit_changes(&old_values, &values(&row));
+    ctx.state.put_certificate_issuer(name.clone(), CertificateIssuer { revision: ctx.revision, ..row });
+}
+
+/// Returns an issuer's settings and its current keys for its audit records.
+fn values(row: &CertificateIssuer) -> Values {
+    let CertificateIssuerSettings { url, crl_lifetime } = &row.settings;
+    let label = |(number, version): (u32, &CertificateIssuerVersion)| {
+        format!("{number} {} {}", version.key.key_type.as_str(), version.key.id)
+    };
+    let chain = row.active_chain();
+    Values::new()
+        .text("subject", &String::from(row.subject.clone()))
+        .list("url", url)
+        .count("crl_lifetime_ms", crl_lifetime.0)
+        .list("pending_version", row.pending().map(label))
+        .list("active_version", row.active().map(label))
+        .digest("certificate_sha256", chain.map(Chain::certificate).unwrap_or_default())
+        .digest(
+            "root_sha256",
+            chain.and_then(|chain| chain.certificates().last()).map(Vec::as_slice).unwrap_or_default(),
+        )
+        .list("not_after", chain.map(|chain| chain.not_after().to_rfc3339()))
+}

@@ -1,0 +1,129 @@
+//! Sets and deletes certificate profiles.
+
+use audit::PkiEvent;
+use ca::pki::{CertificateName, Profile};
+use types::limits::CERTIFICATE_PROFILES_MAX;
+use types::{Action, CertificateIssuerName, CertificateProfileName, NamespaceName, Reason, Refusal};
+
+use crate::areas::checks;
+use crate::areas::context::{ApplyContext, HandlerResult, refuse};
+use crate::areas::description::{Actor, Approval, Description, Impact, Target};
+use crate::areas::values::Values;
+use crate::model::{CertificateProfile, CertificateProfileCommand, Reply, RevokedItem};
+use crate::store::State;
+
+pub(crate) fn describe(command: &CertificateProfileCommand) -> Description<'_> {
+    // Issuance is checked in `apply`, so it needs no fence. These commands count as revoking access so that the
+    // response waits for the journal.
+    let (action, namespace, name, impact) = match command {
+        CertificateProfileCommand::Set { namespace, name, .. } => {
+            (Action::SetCertificateProfile, namespace, name, Impact::REVOKES_AND_GROWS)
+        }
+        CertificateProfileCommand::Delete { namespace, name } => {
+            (Action::DeleteCertificateProfile, namespace, name, Impact::REVOKES)
+        }
+    };
+    let target = Target::named(format!("namespaces/{namespace}/certificateProfiles/{name}"))
+        .in_namespace(namespace)
+        .with_revision(move |state| state.certificate_profile(namespace, name).map(|row| row.revision));
+    Description::new(action, target, Actor::Caller, Approval::Never, impact)
+}
+
+pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &CertificateProfileCommand) -> HandlerResult {
+    match command {
+        CertificateProfileCommand::Set { namespace, name, issuer, spec } => set(ctx, namespace, name, issuer, spec),
+        CertificateProfileCommand::Delete { namespace, name } => {
+            let old_values = values(ctx.state.find_certificate_profile(namespace, name)?);
+            ctx.state.remove_certificate_profile(&(namespace.clone(), name.clone()));
+            ctx.add_to_journal(withdrawal(namespace, name));
+            ctx.audit_changes(&old_values, &Values::new());
+            Ok(Reply::Done)
+        }
+    }
+}
+
+impl State {
+    pub(crate) fn find_certificate_profile(
+        &self,
+        namespace: &NamespaceName,
+        name: &CertificateProfileName,
+    ) -> Result<&CertificateProfile, Refusal> {
+        self.certificate_profile(namespace, name).ok_or_else(|| Refusal::not_found("certificate profile", name))
+    }
+
+    /// Removes all profiles of a namespace.
+    pub(crate) fn remove_certificate_profiles(&mut self, namespace: &NamespaceName) {
+        for name in self.certificate_profiles(namespace, None, usize::MAX).map(|(name, _)| name.clone()).items {
+            self.remove_certificate_profile(&(namespace.clone(), name));
+        }
+    }
+}
+
+fn set(
+    ctx: &mut ApplyContext<'_>,
+    namespace: &NamespaceName,
+    name: &CertificateProfileName,
+    issuer: &CertificateIssuerName,
+    spec: &Profile,
+) -> HandlerResult {
+    let state = &*ctx.state;
+    state.namespace(namespace).ok_or_else(|| Refusal::not_found("namespace", namespace))?;
+    state.check_not_destroyed(namespace)?;
+    state.find_certificate_issuer(issuer)?;
+    spec.validate()?;
+    let scope = state.dns_scope(namespace);
+    let mut suffixes = spec.dns_suffixes.iter();
+    if let Some(suffix) = suffixes.find(|suffix| scope.check(&[CertificateName::Dns((*suffix).clone())]).is_err()) {
+        let message = format!(
+            "namespace `{namespace}` does not own the DNS suffix `{suffix}`: grant it with \
+             `chancery namespace update {namespace} --dns-suffix {suffix}`"
+        );
+        return refuse(Reason::OutsideNamespace, message);
+    }
+    let old = state.certificate_profile(namespace, name);
+    if old.is_none() {
+        checks::capacity("certificate profiles", state.certificate_profile_table().len(), CERTIFICATE_PROFILES_MAX)?;
+    }
+    let created = old.map_or(ctx.now, |old| old.created);
+    let row = CertificateProfile { issuer: issuer.clone(), spec: spec.clone(), created, revision: ctx.revision };
+    let (old_values, is_narrowed) = (old.map(values).unwrap_or_default(), old.is_some_and(|old| narrows(old, &row)));
+    if is_narrowed {
+        ctx.add_to_journal(withdrawal(namespace, name));
+    }
+    ctx.audit_changes(&old_values, &values(&row));
+    ctx.state.put_certificate_profile((namespace.clone(), name.clone()), row);
+    Ok(Reply::Done)
+}
+
+/// Whether the old profile may allow a certificate that the new one does not.
+fn narrows(old: &CertificateProfile, new: &CertificateProfile) -> bool {
+    let Profile { dns_suffixes, allow_wildcards, ip_ranges, usages, key_types, default_ttl: _, max_ttl, acme } =
+        &old.spec;
+    old.issuer != new.issuer
+        || dns_suffixes.iter().any(|suffix| !new.spec.dns_suffixes.iter().any(|wider| suffix.is_under(wider)))
+        || (*allow_wildcards && !new.spec.allow_wildcards)
+        || ip_ranges.iter().any(|range| !new.spec.ip_ranges.contains(range))
+        || usages.iter().any(|usage| !new.spec.usages.contains(usage))
+        || key_types.iter().any(|key_type| !new.spec.key_types.contains(key_type))
+        || *max_ttl > new.spec.max_ttl
+        || (*acme && !new.spec.acme)
+}
+
+fn withdrawal(namespace: &NamespaceName, name: &CertificateProfileName) -> RevokedItem {
+    RevokedItem::Pki(PkiEvent::ProfileWithdrawn { namespace: namespace.clone(), profile: name.clone() })
+}
+
+/// Returns a profile's settings for its audit records.
+fn values(row: &CertificateProfile) -> Values {
+    let Profile { dns_suffixes, allow_wildcards, ip_ranges, usages, key_types, default_ttl, max_ttl, acme } = &row.spec;
+    Values::new()
+        .text("certificate_issuer", row.issuer.as_str())
+        .list("dns_suffixes", dns_suffixes)
+        .flag("allow_wildcards", *allow_wildcards)
+        .list("ip_ranges", ip_ranges)
+        .list("usages", usages)
+        .list("key_types", key_types)
+        .count("default_ttl_ms", default_ttl.0)
+        .count("max_ttl_ms", max_ttl.0)
+        .flag("acme", *acme)
+}

@@ -1,0 +1,195 @@
+//! Queries on certificate issuers, profiles and certificates. Those on certificates use indexes ordered by expiry.
+
+use std::ops::Bound;
+
+use ca::Serial;
+use ca::pki::Chain;
+use types::limits::CERTIFICATE_ISSUER_WARNING;
+use types::{CertificateIssuerName, CertificateProfileName, Millis, NamespaceName, SpkiHash, Time};
+
+use crate::model::{Certificate, CertificateIssuer, CertificateIssuerVersion, CertificateProfile};
+use crate::queries::page::{Page, lower_bound, page, range_after};
+use crate::store::State;
+use crate::store::indexes::certificates::{ExpirySet, names_hash};
+
+impl State {
+    /// Returns a certificate issuer by name.
+    #[must_use]
+    pub fn certificate_issuer(&self, name: &CertificateIssuerName) -> Option<&CertificateIssuer> {
+        self.certificate_issuer_table().get(name)
+    }
+
+    /// Returns all certificate issuers, ordered by name.
+    pub fn certificate_issuers(&self) -> impl Iterator<Item = (&CertificateIssuerName, &CertificateIssuer)> {
+        self.certificate_issuer_table().iter()
+    }
+
+    /// Returns a page of certificate issuers after `after`, ordered by name.
+    #[must_use]
+    pub fn certificate_issuers_after(
+        &self,
+        after: Option<&CertificateIssuerName>,
+        size: usize,
+    ) -> Page<(&CertificateIssuerName, &CertificateIssuer), CertificateIssuerName> {
+        page(self.certificate_issuer_table().range(range_after(after)), size, |(name, _)| (*name).clone())
+    }
+
+    /// Returns the issuer, version number and version that have the key with the given ID.
+    #[must_use]
+    pub fn certificate_issuer_key(
+        &self,
+        key: &SpkiHash,
+    ) -> Option<(&CertificateIssuerName, u32, &CertificateIssuerVersion)> {
+        self.certificate_issuers()
+            .find_map(|(name, row)| row.version_with_key(key).map(|(number, version)| (name, number, version)))
+    }
+
+    /// Returns the time from which an issuer should be renewed: when its active chain has less left than 30 days or
+    /// than the longest default lifetime of its profiles. Returns `None` if it has no active version.
+    #[must_use]
+    pub fn certificate_issuer_renewal_time(&self, name: &CertificateIssuerName) -> Option<Time> {
+        let chain = self.certificate_issuer(name)?.active_chain()?;
+        let lifetimes = self.profiles_of_issuer(name).map(|(_, _, row)| row.spec.default_ttl);
+        let lead = lifetimes.fold(CERTIFICATE_ISSUER_WARNING, Millis::max);
+        Some(chain.not_after().before(lead))
+    }
+
+    /// Returns a certificate profile by name.
+    #[must_use]
+    pub fn certificate_profile(
+        &self,
+        namespace: &NamespaceName,
+        name: &CertificateProfileName,
+    ) -> Option<&CertificateProfile> {
+        self.certificate_profile_table().get(&(namespace.clone(), name.clone()))
+    }
+
+    /// Returns a page of a namespace's certificate profiles after `after`, ordered by name.
+    #[must_use]
+    pub fn certificate_profiles(
+        &self,
+        namespace: &NamespaceName,
+        after: Option<&CertificateProfileName>,
+        size: usize,
+    ) -> Page<(&CertificateProfileName, &CertificateProfile), CertificateProfileName> {
+        let first = match after {
+            Some(after) => Bound::Excluded((namespace.clone(), after.clone())),
+            None => lower_bound(namespace, CertificateProfileName::parse),
+        };
+        let rows = self.certificate_profile_table().range((first, Bound::Unbounded));
+        let rows = rows.take_while(|((owner, _), _)| owner == namespace).map(|((_, name), row)| (name, row));
+        page(rows, size, |(name, _)| (*name).clone())
+    }
+
+    /// Returns the profiles of all namespaces that use an issuer.
+    pub fn profiles_of_issuer<'a>(
+        &'a self,
+        issuer: &'a CertificateIssuerName,
+    ) -> impl Iterator<Item = (&'a NamespaceName, &'a CertificateProfileName, &'a CertificateProfile)> {
+        let rows = self.certificate_profile_table().iter().filter(move |(_, row)| row.issuer == *issuer);
+        rows.map(|((namespace, name), row)| (namespace, name, row))
+    }
+
+    /// Returns a certificate of a namespace by serial number.
+    #[must_use]
+    pub fn certificate(&self, namespace: &NamespaceName, serial: &Serial) -> Option<&Certificate> {
+        self.certificate_table().get(serial).filter(|row| row.namespace == *namespace)
+    }
+
+    /// Whether any namespace has a certificate with this serial number.
+    #[must_use]
+    pub fn has_certificate(&self, serial: &Serial) -> bool {
+        self.certificate_table().contains(serial)
+    }
+
+    /// Returns the chain of the issuer version that signed a certificate, unless that version was removed.
+    #[must_use]
+    pub fn certificate_chain(&self, certificate: &Certificate) -> Option<&Chain> {
+        self.certificate_issuer(&certificate.issuer)?.version_with_key(&certificate.issuer_key)?.1.chain.as_ref()
+    }
+
+    /// Returns the certificates of a namespace, or of the cluster, ordered by expiry and then by serial number. They
+    /// start after the cursor `after`. Pass `(time, Serial::MIN)` to skip those that expired before `time`.
+    pub fn certificates_by_expiry<'a>(
+        &'a self,
+        namespace: Option<&NamespaceName>,
+        after: Option<(Time, Serial)>,
+    ) -> impl Iterator<Item = (Serial, &'a Certificate)> + use<'a> {
+        let index = &self.indexes().certificates;
+        self.certificates_in(namespace.map_or(Some(&index.all), |name| index.by_namespace.get(name)), after)
+    }
+
+    /// Returns the number of certificates in a namespace's inventory, including expired and revoked ones.
+    #[must_use]
+    pub fn certificate_count(&self, namespace: &NamespaceName) -> usize {
+        self.indexes().certificates.by_namespace.get(namespace).map_or(0, ExpirySet::len)
+    }
+
+    /// Returns a namespace's certificates that are neither revoked nor expired at `now`, ordered by expiry.
+    pub fn valid_certificates<'a>(
+        &'a self,
+        namespace: &NamespaceName,
+        now: Time,
+    ) -> impl Iterator<Item = (Serial, &'a Certificate)> + use<'a> {
+        let set = self.indexes().certificates.unrevoked_by_namespace.get(namespace);
+        self.certificates_in(set, Some((now, Serial::MIN)))
+    }
+
+    /// Whether the certificate's namespace has an unrevoked certificate for the same names that expires later. Expiry
+    /// warnings should skip such a certificate.
+    #[must_use]
+    pub fn is_certificate_renewed(&self, certificate: &Certificate) -> bool {
+        let names = names_hash(certificate);
+        let later = (names, certificate.not_after.after(Millis(1)), Serial::MIN)..;
+        self.indexes().certificates.unrevoked_by_names.range(later).next().is_some_and(|(other, _, _)| *other == names)
+    }
+
+    /// Returns the cluster's valid certificates that expire within `period` of `now` and were not renewed, ordered by
+    /// expiry. It reads every certificate that expires in that period.
+    pub fn unrenewed_certificates(&self, now: Time, period: Millis) -> impl Iterator<Item = (Serial, &Certificate)> {
+        let rows = self.certificates_by_expiry(None, Some((now, Serial::MIN)));
+        rows.take_while(move |(_, row)| row.not_after <= now.after(period))
+            .filter(move |(_, row)| row.revocation.is_none() && !self.is_certificate_renewed(row))
+    }
+
+    /// Returns the numbers of valid, expired and revoked certificates in the cluster. An expired certificate that was
+    /// revoked counts as revoked. It reads the index entries of the expired ones.
+    #[must_use]
+    pub fn certificate_counts(&self, now: Time) -> (usize, usize, usize) {
+        let index = &self.indexes().certificates;
+        let (mut unrevoked, mut expired) = (0, 0);
+        for set in index.unrevoked_by_namespace.values() {
+            unrevoked += set.len();
+            expired += set.iter().take_while(|(not_after, _)| *not_after < now).count();
+        }
+        (unrevoked - expired, expired, index.all.len() - unrevoked)
+    }
+
+    /// Returns the certificates that an issuer key signed and that expire at or after `since`, ordered by expiry.
+    pub fn certificates_of_issuer_key<'a>(
+        &'a self,
+        key: &SpkiHash,
+        since: Time,
+    ) -> impl Iterator<Item = (Serial, &'a Certificate)> + use<'a> {
+        self.certificates_in(self.indexes().certificates.by_issuer_key.get(key), Some((since, Serial::MIN)))
+    }
+
+    /// Returns the revoked certificates that an issuer key signed and that expire at or after `since`, ordered by
+    /// expiry. Removing old rows does not change the result while `since` is less than 2 days ago.
+    pub fn revoked_certificates<'a>(
+        &'a self,
+        key: &SpkiHash,
+        since: Time,
+    ) -> impl Iterator<Item = (Serial, &'a Certificate)> + use<'a> {
+        self.certificates_in(self.indexes().certificates.revoked_by_issuer_key.get(key), Some((since, Serial::MIN)))
+    }
+
+    fn certificates_in<'a>(
+        &'a self,
+        set: Option<&'a ExpirySet>,
+        after: Option<(Time, Serial)>,
+    ) -> impl Iterator<Item = (Serial, &'a Certificate)> + use<'a> {
+        let items = set.into_iter().flat_map(move |set| set.range(range_after(after.as_ref())));
+        items.filter_map(move |(_, serial)| Some((*serial, self.certificate_table().get(serial)?)))
+    }
+}

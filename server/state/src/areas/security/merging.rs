@@ -1,0 +1,236 @@
+//! Decides whether an alert creates a finding, changes one, or is a repeat (docs/spec/detection.md).
+//!
+//! A new leader replays alerts, so the decision depends on the times of their events, never on when they arrive.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use types::detection::{Alert, Evidence, EvidenceSource, Verdict, WindowKind};
+use types::limits::{
+    ALERT_MERGE_INTERVAL, ALERT_TEXT_BYTES_MAX, BENIGN_QUIET_PERIOD, EVIDENCE_MAX, EVIDENCE_TEXT_BYTES_MAX,
+    FINDING_QUIET_PERIOD, FINDING_SOURCES_MAX,
+};
+use types::{NamespaceName, Principal, Time, WindowName};
+
+use crate::areas::checks::CLOCK_SLACK;
+use crate::model::{Finding, FindingId, Response, ResponseState, SourceReport};
+use crate::store::State;
+
+/// The shipped rule that reports weakened controls.
+const TAMPERING: &str = "tampering";
+/// How many evidence items a further agent can replace, to show why it counts as a second source.
+const NEW_SOURCE_EVIDENCE: usize = 2;
+
+/// What an alert does to the findings.
+pub(super) enum Change {
+    Create(Finding),
+    Update(FindingId, Finding),
+}
+
+/// Returns the change that an alert makes, if any. `now` affects only the times in the returned row.
+pub(super) fn plan(state: &State, alert: &Alert, now: Time) -> Option<Change> {
+    let alert = &bounded(alert);
+    let drill = drill_of(state, alert);
+    let ids = state.indexes().findings.by_subject.get(&(alert.rule.clone(), alert.subject.clone()));
+    let newest_first = ids.into_iter().flat_map(|ids| ids.iter().rev());
+    let mut current = None;
+    let mut is_latest = true;
+    for (id, row) in newest_first.filter_map(|id| Some((*id, state.finding(*id)?))) {
+        if row.drill != drill {
+            // The drill may have been deleted since the alert was first reported.
+            if row.sources.get(&alert.source).is_some_and(|report| alert.last_event <= report.last_event) {
+                return None;
+            }
+            continue;
+        }
+        let (is_closed, end) = end_of(state, id, row);
+        if alert.last_event <= end {
+            if is_closed || !is_latest {
+                return None;
+            }
+            current = Some((id, row));
+        } else if is_latest && repeats_false_positive(row, alert) {
+            return None;
+        }
+        is_latest = false;
+    }
+    match current {
+        Some((id, row)) => merge(row, alert, now).map(|merged| Change::Update(id, merged)),
+        None => Some(Change::Create(create(state, alert, drill, now))),
+    }
+}
+
+/// Returns the change that a newly failing compliance check makes. It updates the check's open finding, so that a
+/// flapping check has only one, and otherwise creates a finding. Neither windows nor earlier verdicts mute it.
+pub(super) fn plan_failure(state: &State, alert: &Alert, now: Time) -> Change {
+    let new = create(state, &bounded(alert), None, now);
+    let ids = state.indexes().findings.by_subject.get(&(new.rule.clone(), new.subject.clone()));
+    match ids.and_then(|ids| ids.iter().next_back()).and_then(|id| Some((*id, state.finding(*id)?))) {
+        Some((id, old)) if old.resolution.is_none() => {
+            let (alert_count, first_event) = (old.alert_count.saturating_add(1), old.first_event.min(new.first_event));
+            Change::Update(id, Finding { alert_count, first_event, created: old.created, ..new })
+        }
+        _ => Change::Create(new),
+    }
+}
+
+/// Returns the alert within the size limits. Refusing it instead would let an attacker hide behind a long name.
+fn bounded(alert: &Alert) -> Alert {
+    let short = |text: &str| truncate(text, EVIDENCE_TEXT_BYTES_MAX);
+    let item =
+        |item: &Evidence| Evidence { at: item.at, record: short(&item.record), description: short(&item.description) };
+    Alert {
+        rule: alert.rule.clone(),
+        title: short(&alert.title),
+        summary: truncate(&alert.summary, ALERT_TEXT_BYTES_MAX),
+        severity: alert.severity,
+        technique: short(&alert.technique),
+        subject: truncate(&alert.subject, ALERT_TEXT_BYTES_MAX),
+        source: alert.source.clone(),
+        steps: if alert.source == EvidenceSource::Unverified { BTreeSet::new() } else { alert.steps.clone() },
+        first_event: alert.first_event.min(alert.last_event),
+        last_event: alert.last_event,
+        evidence: alert.evidence.iter().take(EVIDENCE_MAX).map(item).collect(),
+    }
+}
+
+/// Replaces control characters and shortens the text to `max` bytes. Shortened text ends in `~`, which no SPIFFE ID
+/// contains, so a long subject cannot turn into another identity.
+fn truncate(text: &str, max: usize) -> String {
+    let mut text = text.replace(char::is_control, " ");
+    if text.len() > max {
+        text.truncate((0..max).rev().find(|at| text.is_char_boundary(*at)).unwrap_or(0));
+        text.push('~');
+    }
+    text
+}
+
+/// Returns the drill that covers the alert. If several do, it is the one that started last.
+fn drill_of(state: &State, alert: &Alert) -> Option<WindowName> {
+    let drills = state.windows().filter(|(_, row)| row.value.kind == WindowKind::Drill && row.value.covers(alert));
+    drills.max_by_key(|(_, row)| row.value.start).map(|(name, _)| name.clone())
+}
+
+/// Returns whether a finding is closed to further alerts, and the latest event time that it covers.
+fn end_of(state: &State, id: FindingId, row: &Finding) -> (bool, Time) {
+    let mut closed = row.resolution.as_ref().map(|resolution| resolution.at);
+    let mut end = row.last_event.after(FINDING_QUIET_PERIOD);
+    match state.response(id) {
+        Some(Response { state: ResponseState::Expired { at }, .. }) => closed = Some(closed.unwrap_or(*at).min(*at)),
+        // A finding has only one response, so an undo would otherwise exempt its subject for as long as it alerts.
+        Some(Response { state: ResponseState::Undone { .. }, expires, .. }) => end = end.min(*expires),
+        _ => {}
+    }
+    // A node whose clock is ahead can report an event that is later than the resolution.
+    (closed.is_some(), closed.map_or(end, |at| at.min(end)).max(row.last_event))
+}
+
+/// Returns whether a person has just resolved the same alert as benign. That never mutes `tampering`, because an admin
+/// could resolve the finding about one harmless change, and then make any others unnoticed.
+fn repeats_false_positive(row: &Finding, alert: &Alert) -> bool {
+    let is_recent = row.resolution.as_ref().is_some_and(|resolution| {
+        resolution.verdict == Verdict::Benign && alert.last_event <= resolution.at.after(BENIGN_QUIET_PERIOD)
+    });
+    let is_same = alert.severity <= row.severity && row.sources.contains_key(&alert.source);
+    is_recent && is_same && alert.rule.as_str() != TAMPERING
+}
+
+fn create(state: &State, alert: &Alert, drill: Option<WindowName>, now: Time) -> Finding {
+    let last_event = plausible(alert.last_event, now);
+    let mut row = Finding {
+        rule: alert.rule.clone(),
+        title: alert.title.clone(),
+        summary: alert.summary.clone(),
+        severity: alert.severity,
+        technique: alert.technique.clone(),
+        subject: alert.subject.clone(),
+        namespace: None,
+        sources: BTreeMap::from([(alert.source.clone(), SourceReport { steps: alert.steps.clone(), last_event })]),
+        evidence: alert.evidence.clone(),
+        alert_count: 1,
+        first_event: alert.first_event.min(last_event),
+        last_event,
+        created: now,
+        drill,
+        resolution: None,
+    };
+    // A namespace's readers see its findings, and must not learn which key is a canary.
+    if !row.is_about_canary() {
+        row.namespace = namespace_of(state, &alert.subject);
+    }
+    row
+}
+
+/// Limits an event's time, so that one record from a node with a wrong clock does not mask all later alerts.
+fn plausible(event: Time, now: Time) -> Time {
+    event.min(now.after(CLOCK_SLACK))
+}
+
+fn namespace_of(state: &State, subject: &str) -> Option<NamespaceName> {
+    let Principal::Workload(id) = Principal::parse(subject)? else { return None };
+    let owner = state.path_prefixes().owner(&id);
+    owner.filter(|name| state.trust_domain() == Some(id.trust_domain()) && state.namespace(name).is_some())
+}
+
+/// Returns the finding with the alert merged into it, or `None` if the alert is a repeat.
+fn merge(old: &Finding, alert: &Alert, now: Time) -> Option<Finding> {
+    let previous = old.sources.get(&alert.source);
+    let is_node = alert.source == EvidenceSource::Node;
+    let steps = match previous {
+        None if !is_node && old.sources.len() >= FINDING_SOURCES_MAX => return None,
+        None => alert.steps.clone(),
+        // Only recent reports lead to a response, so later alerts without steps must not keep old steps fresh.
+        Some(report) if alert.last_event.since(report.last_event) >= ALERT_MERGE_INTERVAL => alert.steps.clone(),
+        Some(report) => {
+            let is_current = report.last_event.since(alert.last_event) < ALERT_MERGE_INTERVAL;
+            let adds_steps = is_current && !alert.steps.is_subset(&report.steps);
+            // Each change to a control is news, or a harmless change could hide the next one.
+            let is_new_change = alert.rule.as_str() == TAMPERING && alert.last_event > report.last_event;
+            if !adds_steps && !is_new_change && alert.severity <= old.severity {
+                return None;
+            }
+            if adds_steps { &report.steps | &alert.steps } else { report.steps.clone() }
+        }
+    };
+    let mut row = old.clone();
+    let has_node = old.sources.contains_key(&EvidenceSource::Node);
+    let is_only_source = previous.is_some() && old.sources.len() == 1;
+    // The text comes from the nodes if they have alerted, and otherwise from the first source.
+    if (is_node && !has_node) || ((is_node || is_only_source) && alert.severity >= old.severity) {
+        row.title.clone_from(&alert.title);
+        row.summary.clone_from(&alert.summary);
+        row.technique.clone_from(&alert.technique);
+    }
+    let free = EVIDENCE_MAX.saturating_sub(old.evidence.len());
+    let share = if is_node || is_only_source {
+        free.max(EVIDENCE_MAX / 2)
+    } else if has_node {
+        free.saturating_sub(EVIDENCE_MAX / 2)
+    } else if previous.is_none() {
+        NEW_SOURCE_EVIDENCE
+    } else {
+        0
+    };
+    if is_node && !has_node {
+        row.evidence.truncate(NEW_SOURCE_EVIDENCE);
+    }
+    add_evidence(&mut row.evidence, &alert.evidence, share);
+
+    let last_event = previous.map_or(Time::EPOCH, |report| report.last_event).max(plausible(alert.last_event, now));
+    if previous.is_none_or(|report| alert.last_event > report.last_event) {
+        row.alert_count = row.alert_count.saturating_add(1);
+    }
+    row.severity = row.severity.max(alert.severity);
+    row.first_event = row.first_event.min(alert.first_event);
+    row.last_event = row.last_event.max(last_event);
+    row.sources.insert(alert.source.clone(), SourceReport { steps, last_event });
+    Some(row)
+}
+
+/// Adds the latest `share` of the new items. The oldest items stay, because they show how the behavior began.
+fn add_evidence(evidence: &mut Vec<Evidence>, new: &[Evidence], share: usize) {
+    let is_new = |item: &&Evidence| evidence.iter().all(|known| known.record != item.record);
+    let added: Vec<Evidence> = new.iter().rev().filter(is_new).take(share).cloned().collect();
+    evidence.truncate(EVIDENCE_MAX.saturating_sub(added.len()));
+    evidence.extend(added);
+    evidence.sort();
+}

@@ -1,0 +1,116 @@
+//! Bounds the findings by count and by age, and removes the windows and canaries that are no longer needed.
+
+use types::detection::WindowKind;
+use types::limits::{DRILL_RETENTION, FINDING_RETENTION, FINDINGS_MAX, FINDINGS_PER_OWNER_MAX};
+use types::{KeyName, Millis, NamespaceName, Reason, Refusal, WindowName};
+
+use crate::areas::context::{ApplyContext, HandlerResult, refuse};
+use crate::model::{Finding, FindingId, NamespaceLifecycle, Reply, Response};
+use crate::store::State;
+use crate::store::indexes::findings::FindingOwner;
+
+/// How long an ended maintenance window and a destroyed canary stay, because the detector may still replay their time.
+const REPLAY_GRACE: Millis = Millis::from_days(1);
+/// For this long, an open finding is evicted only by a more severe one of its owner. This limits how fast an owner at
+/// its quota can add to the cluster's audit log.
+const EVICTION_GRACE: Millis = Millis::from_hours(1);
+/// Maximum number of findings that one log entry removes.
+const PRUNE_BATCH_MAX: usize = 1_000;
+
+impl State {
+    /// Returns whether [`FindingCommand::Prune`](crate::FindingCommand::Prune) would remove anything.
+    #[must_use]
+    pub fn findings_prune_due(&self) -> bool {
+        old_findings(self).next().is_some() || old_windows(self).next().is_some() || old_canaries(self).next().is_some()
+    }
+}
+
+/// Returns the finding that must be removed before `new` is added, if any.
+///
+/// An owner at its quota loses one of its own findings, and in a full table the owner with the most findings does.
+/// Resolved findings go first, then the least severe, then the oldest.
+pub(super) fn make_room(state: &State, new: &Finding) -> Result<Option<FindingId>, Refusal> {
+    let owners = &state.indexes().findings.by_owner;
+    let own = owners.get(&FindingOwner::of(new)).filter(|ids| ids.len() >= FINDINGS_PER_OWNER_MAX);
+    if own.is_none() && state.finding_table().len() < FINDINGS_MAX {
+        return Ok(None);
+    }
+    let mut groups: Vec<_> = own.map_or_else(|| owners.values().collect(), |ids| vec![ids]);
+    groups.sort_by_key(|ids| std::cmp::Reverse(ids.len()));
+    let is_protected = |row: &Finding| {
+        own.is_some()
+            && row.resolution.is_none()
+            && row.severity >= new.severity
+            && new.last_event.since(row.created) < EVICTION_GRACE
+    };
+    let evicted = groups.into_iter().find_map(|ids| {
+        let rows = ids.iter().filter_map(|id| Some((*id, state.finding(*id)?)));
+        rows.filter(|(id, row)| !has_active_response(state, *id) && !is_protected(row))
+            .min_by_key(|(id, row)| (row.resolution.is_none(), row.severity, *id))
+    });
+    match evicted {
+        Some((id, _)) => Ok(Some(id)),
+        None => refuse(Reason::LimitExceeded, "there are too many recent open findings like this one: resolve some"),
+    }
+}
+
+/// Removes a finding with its response.
+pub(super) fn remove(state: &mut State, id: FindingId) {
+    state.remove_response(&id);
+    state.remove_finding(&id);
+}
+
+pub(super) fn prune(ctx: &mut ApplyContext<'_>) -> HandlerResult {
+    let findings: Vec<FindingId> = old_findings(ctx.state).take(PRUNE_BATCH_MAX).collect();
+    let windows: Vec<WindowName> = old_windows(ctx.state).cloned().collect();
+    let canaries: Vec<(NamespaceName, KeyName)> = old_canaries(ctx.state).cloned().collect();
+    if findings.is_empty() && windows.is_empty() && canaries.is_empty() {
+        return refuse(Reason::NotDue, "no finding, window or canary is due for removal");
+    }
+    ctx.audit_count("findings_removed", findings.len() as u64);
+    ctx.audit_count("windows_removed", windows.len() as u64);
+    ctx.audit_count("canaries_removed", canaries.len() as u64);
+    findings.into_iter().for_each(|id| remove(ctx.state, id));
+    for name in &windows {
+        ctx.state.remove_window(name);
+    }
+    for key in &canaries {
+        ctx.state.remove_canary(key);
+    }
+    Ok(Reply::Done)
+}
+
+fn has_active_response(state: &State, id: FindingId) -> bool {
+    state.response(id).is_some_and(Response::is_active)
+}
+
+fn old_findings(state: &State) -> impl Iterator<Item = FindingId> {
+    let cutoff = state.time().before(FINDING_RETENTION);
+    state
+        .findings()
+        .filter(move |(id, row)| row.created.max(row.last_event) < cutoff && !has_active_response(state, **id))
+        .map(|(id, _)| *id)
+}
+
+fn old_windows(state: &State) -> impl Iterator<Item = &WindowName> {
+    state.windows().filter_map(move |(name, row)| {
+        let retention = match row.value.kind {
+            WindowKind::Maintenance => REPLAY_GRACE,
+            WindowKind::Drill => DRILL_RETENTION,
+        };
+        (state.time().since(row.value.end) > retention).then_some(name)
+    })
+}
+
+/// Returns the canaries whose key or namespace was destroyed. A destroyed key keeps its name for much longer than
+/// [`REPLAY_GRACE`], so a new key never inherits the mark.
+fn old_canaries(state: &State) -> impl Iterator<Item = &(NamespaceName, KeyName)> {
+    state.canaries().map(|(key, _)| key).filter(move |(namespace, name)| {
+        let Some(key) = state.key(namespace, name) else { return true };
+        let destroyed = match state.namespace(namespace).map(|row| row.lifecycle) {
+            Some(NamespaceLifecycle::Destroyed { at, .. }) => Some(at),
+            _ => key.destroyed,
+        };
+        destroyed.is_some_and(|at| state.time().since(at) > REPLAY_GRACE)
+    })
+}

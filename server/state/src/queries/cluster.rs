@@ -1,0 +1,183 @@
+//! Queries on the cluster as a whole: its identity, generation, time, version, settings and nodes.
+
+use std::collections::BTreeSet;
+
+use types::{Generation, Millis, NodeId, Reason, Refusal, Revision, Sequence, Time, TrustDomain};
+
+use crate::model::{
+    ClockJump, Cluster, ClusterLimits, Node, PendingClockJump, RemovedNode, Report, Settings, VERSION_FIRST,
+};
+use crate::store::State;
+
+impl State {
+    /// Whether `init` has been applied.
+    #[must_use]
+    pub fn is_initialized(&self) -> bool {
+        self.cluster().is_some()
+    }
+
+    /// Returns the cluster's identity, or `None` before `init`.
+    #[must_use]
+    pub fn cluster(&self) -> Option<&Cluster> {
+        self.cluster_table().get(&())
+    }
+
+    /// Returns the trust domain, or `None` before `init`.
+    #[must_use]
+    pub fn trust_domain(&self) -> Option<&TrustDomain> {
+        self.cluster().map(|cluster| &cluster.trust_domain)
+    }
+
+    /// Returns the log index of the last applied entry, or zero if there is none.
+    #[must_use]
+    pub fn index(&self) -> u64 {
+        self.progress().index
+    }
+
+    /// Returns the revision of principals, nodes and cluster-wide roles.
+    #[must_use]
+    pub fn global_revision(&self) -> Revision {
+        self.progress().global_revision
+    }
+
+    /// Returns the sequence number of the trust document's contents: nodes, their addresses, and roots.
+    #[must_use]
+    pub fn trust_sequence(&self) -> u64 {
+        self.sequence_at(self.progress().trust_revision)
+    }
+
+    /// Returns the sequence number for `revision` in the current generation.
+    #[must_use]
+    pub fn sequence_at(&self, revision: Revision) -> u64 {
+        Sequence::new(self.generation(), revision).get()
+    }
+
+    /// Returns the cluster's generation, which increases with every restore.
+    #[must_use]
+    pub fn generation(&self) -> Generation {
+        self.cluster().map_or(Generation::NONE, |cluster| cluster.generation)
+    }
+
+    /// Returns the generation that a restore of this state starts. It is later than both the current generation and
+    /// `latest_known`.
+    ///
+    /// # Errors
+    /// Returns `LimitExceeded` after 8,190 restores.
+    pub fn next_generation(&self, latest_known: Generation) -> Result<Generation, Refusal> {
+        let next = self.generation().max(latest_known).next();
+        next.map_err(|error| Refusal::new(Reason::LimitExceeded, error.to_string()))
+    }
+
+    /// Returns cluster time, against which all deadlines are checked.
+    #[must_use]
+    pub fn time(&self) -> Time {
+        self.progress().time
+    }
+
+    /// Returns the clock jump that a majority of nodes has not accepted yet. Irreversible actions wait for it.
+    #[must_use]
+    pub fn pending_clock_jump(&self) -> Option<PendingClockJump> {
+        self.progress().pending_jump
+    }
+
+    /// Returns the clock jump that no admin has confirmed yet. Destructions wait for it.
+    #[must_use]
+    pub fn unconfirmed_clock_jump(&self) -> Option<ClockJump> {
+        self.progress().unconfirmed_jump
+    }
+
+    /// Returns the state machine version that all nodes run.
+    #[must_use]
+    pub fn version(&self) -> u32 {
+        self.version_row().get(&()).map_or(VERSION_FIRST, |row| row.number)
+    }
+
+    /// Checks that the cluster has reached the version that a command or RPC needs.
+    ///
+    /// # Errors
+    /// Returns [`Reason::PreconditionFailed`] until the cluster is upgraded.
+    pub fn check_version(&self, required: u32) -> Result<(), Refusal> {
+        let current = self.version();
+        if required <= current {
+            return Ok(());
+        }
+        let message = format!(
+            "this request needs cluster version {required}, but the cluster is at version {current}: upgrade every \
+             node, then run `chancery cluster upgrade`"
+        );
+        Err(Refusal::new(Reason::PreconditionFailed, message))
+    }
+
+    /// Returns the newest state machine version that every node supports, or `None` if some node has not reported yet.
+    #[must_use]
+    pub fn max_supported_version(&self) -> Option<u32> {
+        let reported: Option<Vec<u32>> =
+            self.nodes().map(|(id, _)| self.report(id).map(|reported| reported.max_version)).collect();
+        reported?.into_iter().min()
+    }
+
+    /// Returns the cluster-wide settings.
+    #[must_use]
+    pub fn settings(&self) -> Settings {
+        self.settings_table().get(&()).cloned().unwrap_or_default()
+    }
+
+    /// Returns the longest lease duration that any node may hold, whichever leader granted it.
+    #[must_use]
+    pub fn longest_lease(&self) -> Millis {
+        let settings = self.settings();
+        settings.previous_lease.map_or(settings.lease, |before| before.max(settings.lease))
+    }
+
+    /// Returns the cluster's limits.
+    #[must_use]
+    pub fn limits(&self) -> ClusterLimits {
+        self.settings().limits
+    }
+
+    /// Returns how much of each limit is used. For `namespace_bindings`, that is the count of the fullest namespace.
+    #[must_use]
+    pub fn limit_usage(&self) -> ClusterLimits {
+        let count = |rows: usize| u32::try_from(rows).unwrap_or(u32::MAX);
+        let fullest = self.indexes().binding_counts.values().copied().max().unwrap_or(0);
+        ClusterLimits {
+            agents: count(self.agent_table().len()),
+            entries: count(self.entry_table().len()),
+            bindings: count(self.binding_table().len()),
+            namespace_bindings: u32::try_from(fullest).unwrap_or(u32::MAX),
+        }
+    }
+
+    /// Returns a node by ID.
+    #[must_use]
+    pub fn node(&self, id: NodeId) -> Option<&Node> {
+        self.node_table().get(&id)
+    }
+
+    /// Returns all nodes, ordered by ID.
+    pub fn nodes(&self) -> impl Iterator<Item = (NodeId, &Node)> {
+        self.node_table().iter().map(|(id, node)| (*id, node))
+    }
+
+    /// Returns a node's latest report.
+    #[must_use]
+    pub fn report(&self, id: NodeId) -> Option<&Report> {
+        self.report_table().get(&id)
+    }
+
+    /// Returns each node's latest report, ordered by node ID.
+    pub fn reports(&self) -> impl Iterator<Item = (NodeId, &Report)> {
+        self.report_table().iter().map(|(id, report)| (*id, report))
+    }
+
+    /// Returns the nodes that are meant to be voters. Each needs its own authority.
+    #[must_use]
+    pub fn voters(&self) -> BTreeSet<NodeId> {
+        self.nodes().filter(|(_, node)| node.is_voter).map(|(id, _)| id).collect()
+    }
+
+    /// Returns the removed nodes that may still hold a lease.
+    pub fn removed_nodes(&self) -> impl Iterator<Item = (NodeId, &RemovedNode)> {
+        self.removed_node_table().iter().map(|(node, row)| (*node, row))
+    }
+}

@@ -1,0 +1,55 @@
+//! Indexes of the certificate inventory. Every set is ordered by expiry.
+
+use ca::Serial;
+use imbl::{OrdMap, OrdSet};
+use types::{NamespaceName, SpkiHash, Time};
+
+use super::edit::{edit_set, set_item};
+use crate::model::Certificate;
+
+/// Certificates, ordered by the end of their validity.
+pub(crate) type ExpirySet = OrdSet<(Time, Serial)>;
+
+/// The certificates of the cluster, of each namespace and of each issuer key.
+#[derive(Clone, Default, PartialEq)]
+pub(crate) struct CertificateIndex {
+    pub(crate) all: ExpirySet,
+    pub(crate) by_namespace: OrdMap<NamespaceName, ExpirySet>,
+    pub(crate) unrevoked_by_namespace: OrdMap<NamespaceName, ExpirySet>,
+    pub(crate) by_issuer_key: OrdMap<SpkiHash, ExpirySet>,
+    pub(crate) revoked_by_issuer_key: OrdMap<SpkiHash, ExpirySet>,
+    /// The [`names_hash`], expiry and serial number of each unrevoked certificate.
+    pub(crate) unrevoked_by_names: OrdSet<([u8; 32], Time, Serial)>,
+    /// The total size of the certificates of each namespace that has any.
+    pub(crate) bytes: OrdMap<NamespaceName, usize>,
+    pub(crate) total_bytes: usize,
+}
+
+impl CertificateIndex {
+    /// Adds or removes a certificate's row.
+    pub(in crate::store) fn set(&mut self, serial: Serial, row: &Certificate, is_present: bool) {
+        let change = |set: &mut ExpirySet| set_item(set, (row.not_after, serial), is_present);
+        change(&mut self.all);
+        edit_set(&mut self.by_namespace, &row.namespace, change);
+        edit_set(&mut self.by_issuer_key, &row.issuer_key, change);
+        if row.revocation.is_some() {
+            edit_set(&mut self.revoked_by_issuer_key, &row.issuer_key, change);
+        } else {
+            edit_set(&mut self.unrevoked_by_namespace, &row.namespace, change);
+            set_item(&mut self.unrevoked_by_names, (names_hash(row), row.not_after, serial), is_present);
+        }
+        let resize = if is_present { usize::saturating_add } else { usize::saturating_sub };
+        self.total_bytes = resize(self.total_bytes, row.der.len());
+        match resize(self.bytes.get(&row.namespace).copied().unwrap_or(0), row.der.len()) {
+            0 => self.bytes.remove(&row.namespace),
+            bytes => self.bytes.insert(row.namespace.clone(), bytes),
+        };
+    }
+}
+
+/// Returns a hash that is equal for the certificates of one namespace that have the same set of names.
+pub(crate) fn names_hash(row: &Certificate) -> [u8; 32] {
+    let mut names: Vec<String> = row.names.iter().map(ToString::to_string).collect();
+    names.sort_unstable();
+    crypto::hash::sha256(format!("{} {}", row.namespace, names.join(" ")).as_bytes())
+}

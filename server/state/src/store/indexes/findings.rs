@@ -1,0 +1,70 @@
+//! The secondary indexes of the findings table: by rule and subject for merging, and by owner for quotas.
+
+use imbl::{OrdMap, OrdSet};
+use types::detection::EvidenceSource;
+use types::path_prefixes::is_reserved;
+use types::{AgentName, IssuerName, NamespaceName, Principal, RuleName};
+
+use super::edit::{edit_set, set_item};
+use crate::model::{Finding, FindingId};
+
+/// The IDs of the findings, grouped in two ways.
+#[derive(Clone, Default, PartialEq)]
+pub(crate) struct FindingIndex {
+    pub(crate) by_subject: OrdMap<(RuleName, String), OrdSet<FindingId>>,
+    pub(crate) by_owner: OrdMap<FindingOwner, OrdSet<FindingId>>,
+}
+
+/// The party whose quota a finding counts against. It is the party that could create many such findings.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum FindingOwner {
+    /// The only agent that reported it.
+    Agent(AgentName),
+    /// Unauthenticated clients.
+    Unverified,
+    /// The namespace of the workload that it is about.
+    Namespace(NamespaceName),
+    /// The first path segment of a workload under a path prefix, for a finding about a canary, which does not store its
+    /// namespace.
+    FirstSegment(String),
+    /// The issuer of the user that it is about.
+    Issuer(IssuerName),
+    /// Workloads that belong to none of our namespaces.
+    OtherWorkloads,
+    /// Operators, agents and nodes, which only admins can add.
+    Cluster,
+}
+
+impl FindingIndex {
+    /// Adds or removes a finding's row.
+    pub(crate) fn set(&mut self, id: FindingId, row: &Finding, is_present: bool) {
+        edit_set(&mut self.by_subject, &(row.rule.clone(), row.subject.clone()), |set| set_item(set, id, is_present));
+        edit_set(&mut self.by_owner, &FindingOwner::of(row), |set| set_item(set, id, is_present));
+    }
+}
+
+impl FindingOwner {
+    /// Returns the owner of a finding. A finding with two authenticated sources belongs to its subject, so that an
+    /// agent cannot move another agent's finding into its own quota and evict it there.
+    pub(crate) fn of(row: &Finding) -> Self {
+        let mut sources = row.sources.keys().filter(|source| **source != EvidenceSource::Unverified);
+        match (sources.next(), sources.next()) {
+            (None, _) => Self::Unverified,
+            (Some(EvidenceSource::Agent(name)), None) => Self::Agent(name.clone()),
+            _ => match Principal::parse(&row.subject) {
+                Some(Principal::Workload(id)) => {
+                    let namespace = if row.is_about_canary() { id.namespace_in_path() } else { row.namespace.clone() };
+                    match (namespace, id.path().split('/').nth(1)) {
+                        (Some(namespace), _) => Self::Namespace(namespace),
+                        (None, Some(segment)) if row.is_about_canary() && !is_reserved(id.path()) => {
+                            Self::FirstSegment(segment.to_owned())
+                        }
+                        (None, _) => Self::OtherWorkloads,
+                    }
+                }
+                Some(Principal::User(user)) => Self::Issuer(user.issuer().clone()),
+                _ => Self::Cluster,
+            },
+        }
+    }
+}

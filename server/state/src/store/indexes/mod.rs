@@ -1,0 +1,352 @@
+//! Secondary indexes derived from the tables. They are never stored or hashed. The snapshot reader rebuilds them by
+//! writing rows through the same functions as `apply`.
+
+pub(crate) mod certificates;
+pub(super) mod edit;
+pub(crate) mod findings;
+mod request_shares;
+pub(crate) mod scim;
+mod subjects;
+
+use std::sync::Arc;
+
+use ca::Parent;
+use imbl::{OrdMap, OrdSet};
+use kms::{ScheduledDestruction, UsageLevel, VersionUsage};
+use types::{
+    AcmeOrderId, AgentName, AttestorName, Binding, EntryName, GroupName, KeyId, KeyName, Member, Millis, NamespaceName,
+    PathPrefixes, Principal, RequestId, Revision, Role, Scope, SpkiHash, Time, TokenId,
+};
+
+use self::certificates::CertificateIndex;
+use self::edit::{decrement, edit_set, increment, set_item};
+use self::findings::FindingIndex;
+use self::request_shares::RequestShares;
+use self::scim::ScimIndex;
+use self::subjects::SubjectIndex;
+use crate::model::{Agent, FindingId, Group, NamespaceLifecycle, Response, RoleGrant};
+
+/// The registration entries that have the same parent. The rows are shared with the table.
+pub(crate) type ParentEntries = OrdMap<(NamespaceName, EntryName), Arc<ca::Entry>>;
+
+/// Defines [`Indexes`] and its comparison, so that [`State::check`](crate::State::check) covers every index.
+macro_rules! indexes {
+    ($($(#[$doc:meta])* $name:ident: $index:ty,)*) => {
+        /// All secondary indexes.
+        #[derive(Clone, Default)]
+        pub(crate) struct Indexes {
+            $($(#[$doc])* pub(crate) $name: $index,)*
+        }
+
+        impl Indexes {
+            /// Returns the name of the first index that differs.
+            pub(super) fn first_difference(&self, other: &Self) -> Option<&'static str> {
+                let comparisons = [$((stringify!($name), self.$name == other.$name)),*];
+                comparisons.into_iter().find_map(|(name, is_equal)| (!is_equal).then_some(name))
+            }
+        }
+    };
+}
+
+indexes! {
+    /// The owner of each public key: operators, agents and nodes, regardless of their status.
+    spkis: OrdMap<SpkiHash, Principal>,
+    /// The namespace and name for each key ID.
+    key_ids: OrdMap<KeyId, (NamespaceName, KeyName)>,
+    /// Enabled keys with a rotation schedule, ordered by due time. They are grouped by namespace so that closed
+    /// namespaces can be skipped.
+    rotations: OrdMap<NamespaceName, OrdSet<(Time, KeyName)>>,
+    /// Keys that are due for a usage-based rotation, by namespace.
+    usage_rotations: OrdMap<NamespaceName, OrdSet<KeyName>>,
+    /// Keys whose primary version is near its usage limit, with the level.
+    usage_levels: OrdMap<KeyId, UsageLevel>,
+    /// Keys scheduled for destruction, ordered by due time.
+    key_destructions: OrdSet<(Time, KeyId)>,
+    /// Destroyed keys, oldest first.
+    destroyed_keys: OrdSet<(Time, KeyId)>,
+    /// Key versions scheduled for destruction, ordered by due time.
+    version_destructions: OrdSet<(Time, KeyId, u32)>,
+    /// Key versions scheduled for destruction, ordered by key.
+    version_destructions_by_key: OrdSet<(KeyId, u32)>,
+    /// Key versions other than version 1 that are not destroyed. Most keys have only one version, and so take no space
+    /// here.
+    later_versions: OrdSet<(KeyId, u32)>,
+    /// For each key or namespace, the log entries that destroyed any of its material or erased its data subjects.
+    receipts: OrdSet<(KeyId, Revision)>,
+    /// Namespaces scheduled for destruction, ordered by due time.
+    namespace_destructions: OrdSet<(Time, NamespaceName)>,
+    /// Key counts of each namespace that has keys.
+    key_counts: OrdMap<NamespaceName, KeyCount>,
+    /// Number of `later_versions` in each namespace.
+    version_counts: OrdMap<NamespaceName, u64>,
+    /// The namespace of each SPIFFE ID path prefix, including removed ones.
+    path_prefixes: PathPrefixes,
+    /// Number of entries in each namespace.
+    entry_counts: OrdMap<NamespaceName, u64>,
+    /// Number of aliases in each namespace.
+    alias_counts: OrdMap<NamespaceName, u64>,
+    /// Provisioned users and groups by attribute, and the row counts of each issuer.
+    scim: ScimIndex,
+    /// Findings by rule and subject, and by owner.
+    findings: FindingIndex,
+    /// Join tokens, ordered by expiry.
+    token_expiries: OrdSet<(Time, TokenId)>,
+    /// Registration entries by parent. Each parent has its own map, so that an agent's stream compares only its entries.
+    entries_by_parent: OrdMap<Parent, ParentEntries>,
+    /// The agents that are evicted or banned, with the revision of their row.
+    revoked_agents: OrdMap<AgentName, Revision>,
+    /// Agents and groups with the `deliverer` role, by scope.
+    deliverers: OrdMap<Scope, OrdSet<Principal>>,
+    /// The role bindings in each namespace, including those for its keys and labels.
+    namespace_bindings: OrdMap<NamespaceName, OrdSet<Binding>>,
+    /// Number of `namespace_bindings` whose role is not `deliverer`.
+    binding_counts: OrdMap<NamespaceName, u64>,
+    /// Role bindings that expire, ordered by expiry.
+    binding_expiries: OrdSet<(Time, Binding)>,
+    /// The groups that list each member.
+    memberships: OrdMap<Member, OrdSet<GroupName>>,
+    /// The agents that each attestor admitted, regardless of their status.
+    admitted_agents: OrdMap<AttestorName, OrdSet<AgentName>>,
+    /// Entries that expire, ordered by expiry.
+    entry_expiries: OrdSet<(Time, NamespaceName, EntryName)>,
+    /// Number of entries with each SVID TTL.
+    svid_ttls: OrdMap<Millis, u64>,
+    /// Idempotency records by principal.
+    request_shares: RequestShares,
+    /// Request ID horizons, lowest first.
+    horizons: OrdSet<(RequestId, Principal)>,
+    /// The active responses of each subject, with users in lowercase.
+    active_responses: OrdMap<Principal, OrdSet<FindingId>>,
+    /// The counts and tombstones of data subjects.
+    subjects: SubjectIndex,
+    /// Certificates by expiry.
+    certificates: CertificateIndex,
+    /// ACME orders.
+    acme: AcmeIndex,
+}
+
+/// What the leader needs to know about all orders without reading them.
+#[derive(Clone, Default, PartialEq)]
+pub(crate) struct AcmeIndex {
+    /// The orders that have a challenge to validate.
+    pub(crate) processing: OrdSet<(NamespaceName, AcmeOrderId)>,
+    /// Number of authorizations in all orders.
+    pub(crate) authorization_count: usize,
+}
+
+/// Counts of a namespace's keys that are not destroyed.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct KeyCount {
+    pub(crate) all: u64,
+    /// Keys with deletion protection.
+    pub(crate) protected: u64,
+    /// Enabled keys.
+    pub(crate) enabled: u64,
+}
+
+impl Indexes {
+    /// Updates the indexes when a key's row is written.
+    pub(crate) fn update_key(&mut self, row_key: (&NamespaceName, &KeyName), old: Option<&kms::Key>, new: &kms::Key) {
+        let (namespace, name) = row_key;
+        if self.key_ids.insert(new.id, (namespace.clone(), name.clone())).is_none() {
+            // A snapshot's versions may be read before their key.
+            for _ in self.later_versions.range((new.id, 0_u32)..=(new.id, u32::MAX)) {
+                increment(&mut self.version_counts, namespace);
+            }
+        }
+        let (was_due, is_due) = (old.and_then(kms::Key::next_rotation_time), new.next_rotation_time());
+        if was_due != is_due {
+            edit_set(&mut self.rotations, namespace, |set| {
+                was_due.map(|due| set.remove(&(due, name.clone())));
+                is_due.map(|due| set.insert((due, name.clone())));
+            });
+        }
+        if let Some((scheduled, id)) =
+            old.and_then(|old| old.scheduled_destruction.map(|scheduled| (scheduled, old.id)))
+        {
+            self.key_destructions.remove(&(scheduled.due, id));
+        }
+        if let Some(scheduled) = new.scheduled_destruction {
+            self.key_destructions.insert((scheduled.due, new.id));
+        }
+        if let Some((at, id)) = old.and_then(|old| old.destroyed.map(|at| (at, old.id))) {
+            self.destroyed_keys.remove(&(at, id));
+        }
+        if let Some(at) = new.destroyed {
+            self.destroyed_keys.insert((at, new.id));
+        }
+        let mut count = self.key_count(namespace);
+        let counts = |key: &kms::Key| KeyCount {
+            all: u64::from(key.destroyed.is_none()),
+            protected: u64::from(key.is_protected()),
+            enabled: u64::from(key.enabled),
+        };
+        let (old_count, new_count) = (old.map(counts).unwrap_or_default(), counts(new));
+        count.all = count.all.saturating_add(new_count.all).saturating_sub(old_count.all);
+        count.protected = count.protected.saturating_add(new_count.protected).saturating_sub(old_count.protected);
+        count.enabled = count.enabled.saturating_add(new_count.enabled).saturating_sub(old_count.enabled);
+        // Store no zero counts, so that a rebuilt index is identical.
+        if count == KeyCount::default() {
+            self.key_counts.remove(namespace);
+        } else {
+            self.key_counts.insert(namespace.clone(), count);
+        }
+    }
+
+    /// Updates the indexes when the leased usage of a key's primary version, or the key's limits, change.
+    pub(crate) fn set_usage(
+        &mut self,
+        (namespace, name): (&NamespaceName, &KeyName),
+        key: &kms::Key,
+        usage: Option<&VersionUsage>,
+    ) {
+        let was_due = self.usage_rotations.get(namespace).is_some_and(|set| set.contains(name));
+        let is_due = key.is_usage_rotation_due(usage) || key.is_compromise_rotation_due();
+        if was_due != is_due {
+            edit_set(&mut self.usage_rotations, namespace, |set| {
+                if is_due {
+                    set.insert(name.clone())
+                } else {
+                    set.remove(name)
+                };
+            });
+        }
+        match key.usage_level(usage) {
+            UsageLevel::Low => self.usage_levels.remove(&key.id),
+            level => self.usage_levels.insert(key.id, level),
+        };
+    }
+
+    /// Returns a namespace's key counts.
+    pub(crate) fn key_count(&self, namespace: &NamespaceName) -> KeyCount {
+        self.key_counts.get(namespace).copied().unwrap_or_default()
+    }
+
+    /// Updates the indexes when a version's row is written or removed.
+    pub(crate) fn update_version(
+        &mut self,
+        (key, number): (KeyId, u32),
+        old: Option<ScheduledDestruction>,
+        new: Option<ScheduledDestruction>,
+        is_undestroyed: bool,
+    ) {
+        if !is_undestroyed {
+            if self.later_versions.remove(&(key, number)).is_some()
+                && let Some((namespace, _)) = self.key_ids.get(&key)
+            {
+                decrement(&mut self.version_counts, namespace);
+            }
+        } else if number > 1
+            && self.later_versions.insert((key, number)).is_none()
+            && let Some((namespace, _)) = self.key_ids.get(&key)
+        {
+            increment(&mut self.version_counts, namespace);
+        }
+        if let Some(old) = old {
+            self.version_destructions.remove(&(old.due, key, number));
+            self.version_destructions_by_key.remove(&(key, number));
+        }
+        if let Some(new) = new {
+            self.version_destructions.insert((new.due, key, number));
+            self.version_destructions_by_key.insert((key, number));
+        }
+    }
+
+    /// Counts each namespace's versions again, after `key_ids` was replaced.
+    pub(crate) fn recount_versions(&mut self) {
+        self.version_counts.clear();
+        for (key, _) in &self.later_versions {
+            if let Some((namespace, _)) = self.key_ids.get(key) {
+                increment(&mut self.version_counts, namespace);
+            }
+        }
+    }
+
+    /// Updates the indexes when a namespace's row is written.
+    pub(crate) fn update_namespace(
+        &mut self,
+        name: &NamespaceName,
+        old: Option<NamespaceLifecycle>,
+        new: NamespaceLifecycle,
+    ) {
+        if let Some(NamespaceLifecycle::DestroyScheduled(scheduled)) = old {
+            self.namespace_destructions.remove(&(scheduled.due, name.clone()));
+        }
+        if let NamespaceLifecycle::DestroyScheduled(scheduled) = new {
+            self.namespace_destructions.insert((scheduled.due, name.clone()));
+        }
+    }
+
+    pub(crate) fn update_spki(&mut self, old: Option<SpkiHash>, new: SpkiHash, holder: Principal) {
+        if let Some(old) = old.filter(|old| *old != new) {
+            self.spkis.remove(&old);
+        }
+        self.spkis.insert(new, holder);
+    }
+
+    /// Adds or removes a role binding's row.
+    pub(crate) fn set_binding(&mut self, binding: &Binding, row: &RoleGrant, is_present: bool) {
+        if let Some(expires) = row.expires {
+            set_item(&mut self.binding_expiries, (expires, binding.clone()), is_present);
+        }
+        if binding.role == Role::Deliverer {
+            edit_set(&mut self.deliverers, &binding.scope, |set| set_item(set, binding.principal.clone(), is_present));
+        }
+        let Some(namespace) = binding.scope.namespace() else { return };
+        edit_set(&mut self.namespace_bindings, namespace, |set| set_item(set, binding.clone(), is_present));
+        match (binding.role, is_present) {
+            (Role::Deliverer, _) => {}
+            (_, true) => increment(&mut self.binding_counts, namespace),
+            (_, false) => decrement(&mut self.binding_counts, namespace),
+        }
+    }
+
+    /// Adds or removes a group's row.
+    pub(crate) fn set_group(&mut self, name: &GroupName, row: &Group, is_present: bool) {
+        for member in &row.members {
+            edit_set(&mut self.memberships, member, |set| set_item(set, name.clone(), is_present));
+        }
+    }
+
+    /// Adds or removes a response's row.
+    pub(crate) fn set_response(&mut self, id: FindingId, row: &Response, is_present: bool) {
+        if row.is_active() {
+            edit_set(&mut self.active_responses, &row.subject.lowercase(), |set| set_item(set, id, is_present));
+        }
+    }
+
+    /// Adds or removes an agent's row.
+    pub(crate) fn set_agent(&mut self, name: &AgentName, row: &Agent, is_present: bool) {
+        if row.revoked.is_some() && is_present {
+            self.revoked_agents.insert(name.clone(), row.revision);
+        } else if row.revoked.is_some() {
+            self.revoked_agents.remove(name);
+        }
+        if let Some(admission) = &row.admission {
+            edit_set(&mut self.admitted_agents, &admission.attestor, |set| set_item(set, name.clone(), is_present));
+        }
+    }
+
+    pub(crate) fn add_entry(&mut self, namespace: &NamespaceName, name: &EntryName, entry: &Arc<ca::Entry>) {
+        let siblings = self.entries_by_parent.entry(entry.parent().clone()).or_default();
+        siblings.insert((namespace.clone(), name.clone()), Arc::clone(entry));
+        if let Some(expires) = entry.spec().expires {
+            self.entry_expiries.insert((expires, namespace.clone(), name.clone()));
+        }
+        increment(&mut self.entry_counts, namespace);
+        increment(&mut self.svid_ttls, &entry.spec().svid_ttl);
+    }
+
+    pub(crate) fn remove_entry(&mut self, namespace: &NamespaceName, name: &EntryName, entry: &ca::Entry) {
+        let siblings = self.entries_by_parent.entry(entry.parent().clone()).or_default();
+        siblings.remove(&(namespace.clone(), name.clone()));
+        if siblings.is_empty() {
+            self.entries_by_parent.remove(entry.parent());
+        }
+        if let Some(expires) = entry.spec().expires {
+            self.entry_expiries.remove(&(expires, namespace.clone(), name.clone()));
+        }
+        decrement(&mut self.entry_counts, namespace);
+        decrement(&mut self.svid_ttls, &entry.spec().svid_ttl);
+    }
+}

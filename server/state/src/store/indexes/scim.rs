@@ -1,0 +1,96 @@
+//! The index of provisioned users and groups, and the number of rows that each issuer has.
+
+use imbl::{OrdMap, OrdSet};
+use types::{IssuerName, Principal};
+
+use super::edit::{decrement, increment};
+use crate::model::{ScimAttribute, ScimGroup, ScimUser};
+
+/// Finds provisioned users and groups by the value of an attribute.
+#[derive(Clone, Default, PartialEq)]
+pub(crate) struct ScimIndex {
+    /// The issuer, the attribute, its value in ASCII lowercase, and the ID of the user or group that has it.
+    values: OrdSet<(IssuerName, ScimAttribute, String, String)>,
+    pub(crate) user_counts: OrdMap<IssuerName, u64>,
+    pub(crate) group_counts: OrdMap<IssuerName, u64>,
+    /// Number of memberships in each issuer's groups.
+    pub(crate) membership_counts: OrdMap<IssuerName, usize>,
+    /// Number of signal rows of each issuer's users. `None` counts the rows of all other principals.
+    pub(crate) signal_counts: OrdMap<Option<IssuerName>, u64>,
+}
+
+impl ScimIndex {
+    /// Returns, in order, the IDs of the users or groups whose `attribute` equals `value`, ignoring ASCII case.
+    pub(crate) fn find<'a>(
+        &'a self,
+        issuer: &IssuerName,
+        attribute: ScimAttribute,
+        value: &str,
+    ) -> impl Iterator<Item = &'a String> + use<'a> {
+        let value = value.to_ascii_lowercase();
+        // Appending the lowest character gives the next value in order.
+        let end = (issuer.clone(), attribute, format!("{value}\0"), String::new());
+        self.values.range((issuer.clone(), attribute, value, String::new())..end).map(|(_, _, _, id)| id)
+    }
+
+    /// Adds or removes a user's row.
+    pub(in crate::store) fn set_user(&mut self, key: &(IssuerName, String), user: &ScimUser, is_present: bool) {
+        let names = [
+            (ScimAttribute::UserName, &user.user_name),
+            (ScimAttribute::UserExternalId, &user.external_id),
+            (ScimAttribute::UserDisplayName, &user.display_name),
+        ];
+        for (attribute, value) in names.into_iter().chain(user.groups.iter().map(|id| (ScimAttribute::UserGroup, id))) {
+            self.set_value(key, attribute, value, is_present);
+        }
+        count(&mut self.user_counts, &key.0, is_present);
+        let (old, change) = (self.membership_counts.remove(&key.0).unwrap_or_default(), user.groups.len());
+        let new = if is_present { old.saturating_add(change) } else { old.saturating_sub(change) };
+        if new > 0 {
+            self.membership_counts.insert(key.0.clone(), new);
+        }
+    }
+
+    /// Adds or removes a group's row.
+    pub(in crate::store) fn set_group(&mut self, key: &(IssuerName, String), group: &ScimGroup, is_present: bool) {
+        self.set_value(key, ScimAttribute::GroupDisplayName, &group.display_name, is_present);
+        self.set_value(key, ScimAttribute::GroupExternalId, &group.external_id, is_present);
+        count(&mut self.group_counts, &key.0, is_present);
+    }
+
+    /// Adds or removes a row of signals.
+    pub(in crate::store) fn set_signals(&mut self, key: &Principal, is_present: bool) {
+        count(&mut self.signal_counts, &issuer_of(key).cloned(), is_present);
+    }
+
+    fn set_value(
+        &mut self,
+        (issuer, id): &(IssuerName, String),
+        attribute: ScimAttribute,
+        value: &str,
+        is_present: bool,
+    ) {
+        let item = (issuer.clone(), attribute, value.to_ascii_lowercase(), id.clone());
+        if is_present && !value.is_empty() {
+            self.values.insert(item);
+        } else {
+            self.values.remove(&item);
+        }
+    }
+}
+
+/// Returns the issuer of a user.
+pub(crate) const fn issuer_of(principal: &Principal) -> Option<&IssuerName> {
+    match principal {
+        Principal::User(user) => Some(user.issuer()),
+        _ => None,
+    }
+}
+
+fn count<K: Ord + Clone>(counts: &mut OrdMap<K, u64>, key: &K, is_present: bool) {
+    if is_present {
+        increment(counts, key);
+    } else {
+        decrement(counts, key);
+    }
+}

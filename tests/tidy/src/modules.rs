@@ -24,7 +24,7 @@ pub const LAYERS: &[(&str, Layers)] = &[
             &["feature"],
         ],
     ),
-    ("server/state", &[&["model"], &["store"], &["subjects"], &["engine"]]),
+    ("server/state", &[&["model"], &["store"], &["queries"], &["areas"], &["engine"]]),
     (
         "cli",
         &[

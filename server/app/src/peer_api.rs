@@ -213,7 +213,7 @@ impl PeerService {
         let wire::ProposeRequest { command, idempotency_key: request } = request.into_inner();
         let undecodable =
             |error| Refusal::new(Reason::InvalidArgument, format!("the command cannot be decoded: {error}"));
-        let command: Command = state::codec::decode(&command).map_err(undecodable)?;
+        let command: Command = state::codec::decode_command(&command).map_err(undecodable)?;
         let subject_node = match &command {
             Command::Node(NodeCommand::Report(report)) => Some(report.node),
             Command::Authority(AuthorityCommand::Publish { node, .. })
@@ -236,13 +236,13 @@ impl PeerService {
         }
         let proposal = match command {
             Command::Operator(OperatorCommand::Recover { .. }) => {
-                let request: IdempotencyKey = state::codec::decode(&request).map_err(undecodable)?;
+                let request: IdempotencyKey = state::codec::decode_idempotency_key(&request).map_err(undecodable)?;
                 seal_holder_proposal(command, request)
             }
             _ => node_proposal(peer_id, command),
         };
         let applied = unsealed.propose(&proposal).await.map_err(Refusal::from)?;
-        let reply = state::codec::encode(&applied.reply);
+        let reply = state::codec::encode_reply(&applied.reply);
         Ok(wire::ProposeResponse { reply, index: applied.index })
     }
 

@@ -206,7 +206,7 @@ async fn update_key(handle: &RaftHandle<BenchMachine>, keys: usize, n: &mut usiz
         command,
         origin: state::RequestOrigin::default(),
     };
-    let payload = state::codec::encode(&proposal);
+    let payload = state::codec::encode_proposal(&proposal);
     let bytes = payload.len() as u64;
     handle.propose(payload, TIMEOUT).await?;
     Ok(bytes)
@@ -293,7 +293,7 @@ impl Machine for BenchMachine {
     type Snapshot = StateSnapshot;
 
     fn apply(&mut self, index: u64, payload: &[u8]) -> Vec<u8> {
-        if let Ok(proposal) = state::codec::decode::<Proposal>(payload) {
+        if let Ok(proposal) = state::codec::decode_proposal(payload) {
             self.state.apply(&Entry { index: self.index_offset + index, proposal });
         }
         self.gaps.record_apply();

@@ -165,7 +165,7 @@ impl RequestHandler {
 
     /// Proposes an entry. Returns the response and, if the entry was applied, its index and term.
     async fn propose(&self, proposal: Proposal) -> (SimResponse, Option<(u64, u64)>) {
-        let payload = state::codec::encode(&proposal);
+        let payload = state::codec::encode_proposal(&proposal);
         let proposing = self.raft.propose(payload, CALL_TIMEOUT);
         if self.bug == Some(InjectedBug::CommitWithoutQuorum) {
             return (self.respond_before_commit(proposing, &proposal).await, None);

@@ -3,7 +3,7 @@
 use std::io::{self, Read};
 
 use raft::{Machine, Members};
-use state::{Entry, Proposal, Reply, State};
+use state::{Entry, Reply, State};
 use types::{NodeId, Reason, Refusal};
 
 use crate::bugs::InjectedBug;
@@ -26,7 +26,7 @@ impl Machine for SimMachine {
     type Snapshot = State;
 
     fn apply(&mut self, index: u64, payload: &[u8]) -> Vec<u8> {
-        let Ok(proposal) = state::codec::decode::<Proposal>(payload) else {
+        let Ok(proposal) = state::codec::decode_proposal(payload) else {
             self.recorder.record_violation(format!("cannot decode entry {index}"));
             return Vec::new();
         };
@@ -46,7 +46,7 @@ impl Machine for SimMachine {
             _ => self.state.apply(&entry),
         };
         self.recorder.record_apply(self.node, payload, (&before, &self.state), &entry, &outcome);
-        state::codec::encode(&outcome.reply)
+        state::codec::encode_reply(&outcome.reply)
     }
 
     fn on_membership_applied(&mut self, _: u64, _: &Members) {}
@@ -68,6 +68,6 @@ impl Machine for SimMachine {
 
 /// Decodes the reply that the proposer of an entry receives.
 pub(crate) fn decode_reply(bytes: &[u8]) -> Result<Reply, Refusal> {
-    state::codec::decode::<Result<Reply, Refusal>>(bytes)
+    state::codec::decode_reply(bytes)
         .unwrap_or_else(|_| Err(Refusal::new(Reason::Internal, "cannot decode reply")))
 }

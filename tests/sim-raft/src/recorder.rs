@@ -54,7 +54,7 @@ impl Recorder {
         outcome: &Outcome,
     ) {
         let (before, after) = states;
-        let reply = state::codec::encode(&outcome.reply);
+        let reply = state::codec::encode_reply(&outcome.reply);
         let result = ApplyResult { payload: digest(payload), hash: after.hash(), reply: digest(&reply) };
         let mut inner = self.lock();
         let index = entry.index;

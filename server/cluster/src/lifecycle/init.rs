@@ -230,7 +230,7 @@ async fn commit_first_entry(
     proposal: &Proposal,
 ) -> Result<(), Refusal> {
     raft.initialize(own_member, limits::CALL_TIMEOUT.to_std()).await.map_err(log_internal)?;
-    let payload = state::codec::encode(proposal);
+    let payload = state::codec::encode_proposal(proposal);
     let deadline = limits::CALL_TIMEOUT.to_std();
     let mut status = raft.watch_status();
     let elected = status.wait_for(|status| status.role == raft::Role::Leader);

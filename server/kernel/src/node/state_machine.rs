@@ -115,13 +115,13 @@ impl Machine for StateMachine {
     type Snapshot = AppliedState;
 
     fn apply(&mut self, index: u64, payload: &[u8]) -> Vec<u8> {
-        let proposal: Proposal = match codec::decode(payload) {
+        let proposal: Proposal = match codec::decode_proposal(payload) {
             Ok(proposal) => proposal,
             Err(error) => {
                 // Other nodes may be able to decode the entry. Skipping it would make our state diverge, so `check`
                 // stops this node.
                 self.fatal_error.get_or_insert(format!("cannot decode log entry {index} ({error}): upgrade this node"));
-                return encode_reply(&Err(Refusal::new(Reason::Internal, "the entry could not be decoded")));
+                return codec::encode_reply(&Err(Refusal::new(Reason::Internal, "the entry could not be decoded")));
             }
         };
         let reported = match &proposal.command {
@@ -155,7 +155,7 @@ impl Machine for StateMachine {
             // The send fails only during shutdown. Replay then recreates the leaf.
             let _ = self.leaves.send(leaf);
         }
-        encode_reply(&outcome.reply)
+        codec::encode_reply(&outcome.reply)
     }
 
     fn check(&self) -> io::Result<()> {
@@ -214,17 +214,13 @@ impl Machine for StateMachine {
     }
 }
 
-/// Encodes the reply to a proposal.
-fn encode_reply(reply: &Result<Reply, Refusal>) -> Vec<u8> {
-    codec::encode(reply)
-}
 
 /// Decodes the reply to a proposal.
 ///
 /// # Errors
 /// Returns the refusal from `apply`, or [`Reason::Internal`] if the bytes cannot be decoded.
 pub fn decode_reply(bytes: &[u8]) -> Result<Reply, Refusal> {
-    codec::decode::<Result<Reply, Refusal>>(bytes)
+    codec::decode_reply(bytes)
         .unwrap_or_else(|_| Err(Refusal::new(Reason::Internal, "the state machine's reply could not be decoded")))
 }
 
@@ -251,7 +247,7 @@ mod tests {
             command,
             origin: state::RequestOrigin::default(),
         };
-        let mut payload = codec::encode(&known);
+        let mut payload = codec::encode_proposal(&known);
         machine.apply(7, &payload);
         assert!(machine.check().is_ok(), "the entry was refused, but decoded");
         // The payload ends with the command's name, so changing the last byte produces an unknown command.
@@ -260,7 +256,7 @@ mod tests {
         assert_eq!(reply.map_err(|refusal| refusal.reason), Err(Reason::Internal));
         let message = machine.check().expect_err("the state machine stops").to_string();
         assert!(message.contains("entry 8") && message.contains("upgrade this node"), "{message}");
-        machine.apply(9, &codec::encode(&known));
+        machine.apply(9, &codec::encode_proposal(&known));
         assert!(machine.check().expect_err("later entries do not clear the error").to_string().contains("entry 8"));
     }
 
@@ -269,7 +265,7 @@ mod tests {
             matches!(actor, Principal::Operator(_)).then(|| machine.state.preconditions(&command, Time::NEVER));
         let origin = state::RequestOrigin::default();
         let proposal = Proposal { actor, at: Time(1), request: None, preconditions, origin, command };
-        decode_reply(&machine.apply(machine.state.index() + 1, &codec::encode(&proposal))).expect("is accepted");
+        decode_reply(&machine.apply(machine.state.index() + 1, &codec::encode_proposal(&proposal))).expect("is accepted");
     }
 
     fn report(machine: &mut StateMachine, number: u64, hash: StateHash) {

@@ -319,7 +319,7 @@ impl UnsealedNode {
     /// Fails if the entry was not acknowledged. A refusal by `apply` is returned in [`AppliedEntry::reply`] instead.
     pub async fn propose(&self, proposal: &Proposal) -> Result<AppliedEntry, ProposalError> {
         self.state().check_version(proposal.command.min_version())?;
-        let payload = state::codec::encode(proposal);
+        let payload = state::codec::encode_proposal(proposal);
         check_decodable(&payload)?;
         let _span = trace::child("commit");
         let deadline = limits::CALL_TIMEOUT.to_std();
@@ -367,7 +367,7 @@ impl UnsealedNode {
         if self.is_leader() {
             return self.propose_as_leader(command).await;
         }
-        let encoded = state::codec::encode(&command);
+        let encoded = state::codec::encode_command(&command);
         let mut leader = self.leader_client()?;
         let mut request = tonic::Request::new(ProposeRequest { command: encoded, idempotency_key: Vec::new() });
         request.set_timeout(Duration::from_secs(3));
@@ -390,8 +390,8 @@ impl UnsealedNode {
         if self.is_leader() {
             return self.propose(&seal_holder_proposal(command, request)).await;
         }
-        let command = state::codec::encode(&command);
-        let request = state::codec::encode(&request);
+        let command = state::codec::encode_command(&command);
+        let request = state::codec::encode_idempotency_key(&request);
         let mut leader = self.leader_client().map_err(|_| ProposalError::NotLeader)?;
         let mut request = tonic::Request::new(ProposeRequest { command, idempotency_key: request });
         request.set_timeout(limits::CALL_TIMEOUT.to_std());
@@ -519,7 +519,7 @@ pub fn no_leader() -> Refusal {
 
 /// Checks that an encoded proposal decodes. A committed entry that does not would stop every node.
 fn check_decodable(payload: &[u8]) -> Result<(), Refusal> {
-    state::codec::decode::<Proposal>(payload).map(drop).map_err(|error| {
+    state::codec::decode_proposal(payload).map(drop).map_err(|error| {
         tracing::error!(%error, "refused a proposal whose encoding cannot be decoded");
         Refusal::new(Reason::Internal, "the request could not be encoded as a valid log entry: report this as a bug")
     })
@@ -562,7 +562,7 @@ mod tests {
     #[test]
     fn undecodable_proposal_is_refused() {
         let proposal = node_proposal(NodeId(1), Command::Cluster(state::ClusterCommand::ResetTime));
-        let mut payload = state::codec::encode(&proposal);
+        let mut payload = state::codec::encode_proposal(&proposal);
         assert!(check_decodable(&payload).is_ok());
         payload.push(0);
         assert_eq!(check_decodable(&payload).map_err(|refusal| refusal.reason), Err(Reason::Internal));

@@ -258,7 +258,7 @@ fn request(input: &[u8]) {
 
 fn reply(input: &[u8]) {
     if let Ok(reply) = entry::reply(input) {
-        let encoded = ::state::codec::encode(&Ok::<_, ::types::Refusal>(reply.clone()));
+        let encoded = ::state::codec::encode_reply(&Ok(reply.clone()));
         assert_eq!(entry::reply(&encoded), Ok(reply));
     }
 }

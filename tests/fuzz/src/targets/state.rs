@@ -118,7 +118,7 @@ fn proposal(command: Command) -> Proposal {
 
 /// Encodes a proposal after its two-byte length.
 fn encode_proposal(proposal: &Proposal) -> Vec<u8> {
-    let bytes = ::state::codec::encode(proposal);
+    let bytes = ::state::codec::encode_proposal(proposal);
     [&u16::try_from(bytes.len()).unwrap().to_be_bytes()[..], &bytes].concat()
 }
 
@@ -426,7 +426,7 @@ fn proposals(input: &[u8]) {
     let (mut state, mut rest, mut index) = (initialized_state(), input, 1);
     while let Some((length, after)) = rest.split_first_chunk()
         && let Some((bytes, remaining)) = after.split_at_checked(usize::from(u16::from_be_bytes(*length)))
-        && let Ok(proposal) = ::state::codec::decode::<Proposal>(bytes)
+        && let Ok(proposal) = ::state::codec::decode_proposal(bytes)
     {
         index += 1;
         apply(&mut state, index, proposal);

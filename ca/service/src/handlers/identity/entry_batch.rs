@@ -127,7 +127,7 @@ impl BatchBuilder<'_> {
             );
         }
         let command = change.command(self.context).map_err(|refusal| refusal.with_prefix(&name))?;
-        self.bytes += state::codec::encode(&command).len().saturating_sub(FIELD_NAME_BYTES);
+        self.bytes += state::codec::encode_command(&command).len().saturating_sub(FIELD_NAME_BYTES);
         if self.bytes > limits::ENTRY_BATCH_BYTES_MAX {
             let text =
                 format!("the batch exceeds {} bytes: send this change in another batch", limits::ENTRY_BATCH_BYTES_MAX);

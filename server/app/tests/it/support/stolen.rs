@@ -132,7 +132,7 @@ impl raft::Machine for Replica {
     type Snapshot = State;
 
     fn apply(&mut self, index: u64, payload: &[u8]) -> Vec<u8> {
-        self.0.apply(&state::Entry { index, proposal: state::codec::decode(payload).expect("a proposal") });
+        self.0.apply(&state::Entry { index, proposal: state::codec::decode_proposal(payload).expect("a proposal") });
         Vec::new()
     }
 

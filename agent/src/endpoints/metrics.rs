@@ -1,28 +1,20 @@
 //! The agent's Prometheus metrics, served at `/metrics` over plain HTTP (docs/reference/metrics.md). They name no
 //! workload, so their number does not depend on the host's processes.
 
-use std::convert::Infallible;
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
 
-use axum::body::Body;
 use ca::Bundle;
-use daemon::{ConnectionLimiter, Source};
-use hyper::body::Incoming;
+use daemon::ConnectionLimiter;
 use hyper::header::{CONTENT_TYPE, HeaderValue};
-use hyper::server::conn::http1;
-use hyper::service::service_fn;
-use hyper::{Request, Response, StatusCode};
-use hyper_util::rt::{TokioIo, TokioTimer};
+use hyper::{Response, StatusCode};
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, text};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::registry::Registry;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
-use tokio::task::JoinSet;
 use types::Time;
 use types::limits::{AGENT_METRICS_CONNECTIONS_MAX, CONNECTION_IDLE_TIMEOUT};
 
@@ -31,8 +23,6 @@ use crate::manager::mesh::MeshHandle;
 use crate::manager::view::{SvidStatus, View};
 
 const OPENMETRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
-/// The pause after a failed accept, which usually means that the process has too many open files.
-const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// The parts of the agent that each scrape reads.
 #[derive(Debug)]
@@ -60,27 +50,10 @@ impl Metrics {
 
     /// Serves the metrics until the future is dropped, which also closes its connections.
     pub(crate) async fn serve(self, listener: TcpListener) {
-        let registry = Arc::new(self.into_registry());
+        let registry = self.into_registry();
         let (capacity, idle) = (AGENT_METRICS_CONNECTIONS_MAX, CONNECTION_IDLE_TIMEOUT.to_std());
         let limiter = ConnectionLimiter::new("metrics", capacity, capacity, idle);
-        let mut connections = JoinSet::new();
-        loop {
-            let Ok((stream, address)) = listener.accept().await else {
-                tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
-                continue;
-            };
-            let stream = limiter.admit(Source::from_ip(address.ip()), stream).await;
-            let registry = Arc::clone(&registry);
-            let service = service_fn(move |request: Request<Incoming>| {
-                std::future::ready(Ok::<_, Infallible>(respond(&registry, request.uri().path())))
-            });
-            let connection = http1::Builder::new()
-                .timer(TokioTimer::new())
-                .header_read_timeout(idle)
-                .serve_connection(TokioIo::new(stream), service);
-            while connections.try_join_next().is_some() {}
-            connections.spawn(connection);
-        }
+        daemon::serve_status(listener, limiter, Arc::new(move |path| respond(&registry, path))).await;
     }
 
     fn into_registry(self) -> Registry {
@@ -143,14 +116,14 @@ impl Collector for Metrics {
     }
 }
 
-fn respond(registry: &Registry, path: &str) -> Response<Body> {
+fn respond(registry: &Registry, path: &str) -> Response<String> {
     let mut body = String::new();
     if path == "/metrics" && text::encode(&mut body, registry).is_ok() {
-        let mut response = Response::new(Body::from(body));
+        let mut response = Response::new(body);
         response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(OPENMETRICS));
         return response;
     }
-    let mut response = Response::new(Body::empty());
+    let mut response = Response::new(String::new());
     *response.status_mut() = StatusCode::NOT_FOUND;
     response
 }

@@ -1,16 +1,25 @@
-//! Building blocks for a long-running process, shared by the node, Raft and the agent: task supervision, connection
-//! limits, rate limits, and the limit on open files.
+//! Building blocks for a long-running process, shared by the node, Raft, the agent and the Kubernetes plugins.
+//!
+//! - [`Supervisor`] stops the process if a task fails.
+//! - [`accept()`] is the accept loop of every listener. [`ConnectionLimiter`] adds a cap on connections, and `eviction`
+//!   picks the one to close when the listener is full.
+//! - [`serve_status`] serves metrics and health checks over plain HTTP.
+//! - [`rate_limit`] is the token bucket that nodes and agents use.
 
+mod accept;
 mod eviction;
 pub mod h2_authority_fix;
 mod limiter;
 mod open_files;
 pub mod rate_limit;
+mod status_port;
 mod stream;
 mod supervisor;
 
+pub use accept::accept;
 pub use eviction::{ConnectionSlot, Source};
 pub use limiter::ConnectionLimiter;
 pub use open_files::{OpenFilesError, raise_open_files_limit};
+pub use status_port::{Responder, serve_status};
 pub use stream::LimitedStream;
 pub use supervisor::{Supervisor, TaskFailure};

@@ -6,10 +6,13 @@
 //! A connection is normally marked as protected once its client has authenticated, and is then never evicted. Protected
 //! connections get at most three quarters of the capacity, so a new client always has room to authenticate.
 
+use std::io;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 
 use crate::eviction::{ConnectionSlot, Source, Table};
@@ -19,7 +22,7 @@ use crate::stream::LimitedStream;
 #[derive(Clone, Debug)]
 pub struct ConnectionLimiter {
     name: &'static str,
-    idle_timeout: Duration,
+    pub(crate) idle_timeout: Duration,
     table: Arc<Mutex<Table>>,
     /// One permit for each open socket, including evicted ones that are not closed yet.
     sockets: Arc<Semaphore>,
@@ -38,6 +41,25 @@ impl ConnectionLimiter {
     #[must_use]
     pub fn name(&self) -> &'static str {
         self.name
+    }
+
+    /// Returns the next connection of [`accept`](crate::accept()), once it is [admitted](Self::admit). `identify` also
+    /// names the source that the connection counts against.
+    pub async fn accept<Io, Address, Peer, F>(
+        &self,
+        accept: impl Fn() -> F,
+        identify: impl Fn(&Io, Address) -> Option<(Source, Peer)>,
+    ) -> (LimitedStream<Io>, Peer)
+    where
+        F: Future<Output = io::Result<(Io, Address)>>,
+    {
+        let (io, (source, peer)) = crate::accept(self.name, accept, identify).await;
+        (self.admit(source, io).await, peer)
+    }
+
+    /// Like [`accept`](Self::accept), for a TCP port that takes every connection.
+    pub async fn accept_tcp(&self, listener: &TcpListener) -> (LimitedStream<TcpStream>, SocketAddr) {
+        self.accept(|| listener.accept(), |_, address| Some((Source::from_ip(address.ip()), address))).await
     }
 
     /// Admits an accepted connection. If the listener is full, evicts another connection and waits until that one is

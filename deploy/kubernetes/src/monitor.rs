@@ -1,16 +1,11 @@
 //! A plugin's `/healthz`, `/readyz` and `/metrics` endpoints, over plain HTTP (docs/reference/metrics.md).
 
-use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use daemon::{ConnectionLimiter, Source};
-use hyper::body::Incoming;
+use daemon::ConnectionLimiter;
 use hyper::header::{CONTENT_TYPE, HeaderValue};
-use hyper::server::conn::http1;
-use hyper::service::service_fn;
-use hyper::{Request, Response, StatusCode};
-use hyper_util::rt::{TokioIo, TokioTimer};
+use hyper::{Response, StatusCode};
 use parking_lot::Mutex;
 use prometheus_client::encoding::text;
 use prometheus_client::metrics::counter::Counter;
@@ -18,11 +13,9 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 use tokio::net::TcpListener;
-use tokio::task::JoinSet;
 use types::limits::{CONNECTION_IDLE_TIMEOUT, PLUGIN_HEALTH_CONNECTIONS_MAX};
 
 use crate::PluginError;
-use crate::socket::ACCEPT_RETRY_DELAY;
 
 const OPENMETRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
@@ -75,24 +68,8 @@ impl Monitor {
             TcpListener::bind(address).await.map_err(|source| PluginError::HealthPort { address, source })?;
         let (capacity, idle) = (PLUGIN_HEALTH_CONNECTIONS_MAX, CONNECTION_IDLE_TIMEOUT.to_std());
         let limiter = ConnectionLimiter::new("health", capacity, capacity, idle);
-        let mut connections = JoinSet::new();
-        loop {
-            let Ok((stream, peer)) = listener.accept().await else {
-                tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
-                continue;
-            };
-            let stream = limiter.admit(Source::from_ip(peer.ip()), stream).await;
-            let monitor = Arc::clone(&self);
-            let service = service_fn(move |request: Request<Incoming>| {
-                std::future::ready(Ok::<_, Infallible>(monitor.respond(request.uri().path())))
-            });
-            let connection = http1::Builder::new()
-                .timer(TokioTimer::new())
-                .header_read_timeout(idle)
-                .serve_connection(TokioIo::new(stream), service);
-            while connections.try_join_next().is_some() {}
-            connections.spawn(connection);
-        }
+        daemon::serve_status(listener, limiter, Arc::new(move |path| self.respond(path))).await;
+        Ok(())
     }
 
     /// Returns the response to a request for `path`.

@@ -4,7 +4,6 @@ use std::fs::{self, DirBuilder, Permissions};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt as _, FileTypeExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use daemon::h2_authority_fix::AuthorityRewriter;
 use tokio::net::{UnixListener, UnixStream};
@@ -12,9 +11,6 @@ use tonic::service::Routes;
 use tonic::transport::Server;
 
 use crate::PluginError;
-
-/// The pause after a failed accept, which usually means that the process has too many open files.
-pub(crate) const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// A bound socket. Its file is removed when this is dropped, which tells a kubelet that the plugin has stopped.
 #[derive(Debug)]
@@ -49,19 +45,15 @@ impl Socket {
 
     async fn accept(&self) -> UnixStream {
         let own_uid = rustix::process::geteuid().as_raw();
-        loop {
-            match self.listener.accept().await {
-                // The file's mode is not enough, because it is set only after the socket accepts connections.
-                Ok((stream, _)) if stream.peer_cred().is_ok_and(|peer| [0, own_uid].contains(&peer.uid())) => {
-                    return stream;
-                }
-                Ok(_) => tracing::warn!("closing a connection from a user other than root and the plugin's"),
-                Err(error) => {
-                    tracing::warn!(%error, "cannot accept a connection");
-                    tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
-                }
+        // The file's mode is not enough, because it is set only after the socket accepts connections.
+        let identify = |stream: &UnixStream, _| {
+            let is_allowed = stream.peer_cred().is_ok_and(|peer| [0, own_uid].contains(&peer.uid()));
+            if !is_allowed {
+                tracing::warn!("closing a connection from a user other than root and the plugin's");
             }
-        }
+            is_allowed.then_some(())
+        };
+        daemon::accept("plugin socket", || self.listener.accept(), identify).await.0
     }
 }
 

@@ -83,22 +83,15 @@ impl Acceptor {
         let idle_timeout = CONNECTION_IDLE_TIMEOUT.to_std();
         let limiter = ConnectionLimiter::new("peer listener", PEER_CONNECTIONS_MAX, PEER_CONNECTIONS_MAX, idle_timeout);
         let mut handshakes = JoinSet::new();
-        loop {
-            let (tcp, address) = tokio::select! {
-                accepted = listener.accept() => match accepted {
-                    Ok(accepted) => accepted,
-                    Err(error) => {
-                        tracing::warn!(%error, "failed to accept a connection on the peer port");
-                        tokio::time::sleep(Duration::from_millis(50)).await;
-                        continue;
-                    }
-                },
-                Some(_) = handshakes.join_next() => continue,
-            };
+        let identify = |tcp: &TcpStream, address: SocketAddr| {
             if let Err(error) = tcp.set_nodelay(true) {
                 tracing::debug!(%error, %address, "cannot set TCP_NODELAY on a peer connection");
             }
-            let tcp = limiter.admit(Source::from_ip(address.ip()), tcp).await;
+            Some((Source::from_ip(address.ip()), address))
+        };
+        loop {
+            let (tcp, address) = limiter.accept(|| listener.accept(), identify).await;
+            while handshakes.try_join_next().is_some() {}
             let this = Arc::clone(&this);
             let handshake_task = async move {
                 let timeout = Duration::from_millis(limits::HANDSHAKE_TIMEOUT.0);

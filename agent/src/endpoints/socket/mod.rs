@@ -13,7 +13,6 @@ use std::path::{Path, PathBuf};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
-use std::time::Duration;
 
 use daemon::h2_authority_fix::AuthorityRewriter;
 use daemon::{ConnectionLimiter, LimitedStream, OpenFilesError, Source};
@@ -29,8 +28,6 @@ use self::call_tracking::ConnectionInfo;
 use crate::attest::peer::{FileId, Peer};
 use crate::common::safe_fs;
 
-/// Delay after a failed `accept`, for example when file descriptors run out.
-const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// File descriptors per connection: the socket, the pidfd, and one file under `/proc` during attestation.
 const FILES_PER_CONNECTION: usize = 3;
 
@@ -102,26 +99,16 @@ impl Socket {
         &self,
         limiter: &ConnectionLimiter,
     ) -> (LimitedStream<UnixStream>, ConnectionInfo) {
-        loop {
-            let stream = match self.listener.accept().await {
-                Ok((stream, _)) => stream,
-                Err(error) => {
-                    tracing::warn!(%error, "cannot accept a connection");
-                    tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
-                    continue;
-                }
-            };
-            let peer = match Peer::from_socket(&stream) {
-                Ok(peer) => Arc::new(peer),
-                Err(error) => {
-                    tracing::warn!(%error, "closing a connection whose peer cannot be identified");
-                    continue;
-                }
-            };
-            let stream = limiter.admit(Source::Uid(peer.uid()), stream).await;
-            let info = ConnectionInfo { peer, slot: stream.slot().clone(), proxy: Arc::default() };
-            return (stream, info);
-        }
+        let identify = |stream: &UnixStream, _| match Peer::from_socket(stream) {
+            Ok(peer) => Some((Source::Uid(peer.uid()), Arc::new(peer))),
+            Err(error) => {
+                tracing::warn!(%error, "closing a connection whose peer cannot be identified");
+                None
+            }
+        };
+        let (stream, peer) = limiter.accept(|| self.listener.accept(), identify).await;
+        let info = ConnectionInfo { peer, slot: stream.slot().clone(), proxy: Arc::default() };
+        (stream, info)
     }
 }
 

@@ -19,7 +19,6 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::server::Connected;
 use types::{FrontEnd, SpkiHash, limits};
 
-use super::plain::accept_with_retry;
 use crate::pipeline::authn::Credentials;
 use crate::pipeline::peer_certificates::PeerCertificates;
 
@@ -103,14 +102,16 @@ async fn accept_loop(
     limiter: ConnectionLimiter,
     ready: mpsc::Sender<io::Result<ApiStream>>,
 ) {
-    loop {
-        let (tcp, source) = accept_with_retry(limiter.name(), || listener.accept()).await;
-        if is_closed_by_peer(&tcp) {
-            continue;
+    let identify = |tcp: &TcpStream, source: SocketAddr| {
+        if is_closed_by_peer(tcp) {
+            return None;
         }
         // Responses are small and latency-sensitive.
         let _ = tcp.set_nodelay(true);
-        let tcp = limiter.admit(Source::from_ip(source.ip()), tcp).await;
+        Some((Source::from_ip(source.ip()), source))
+    };
+    loop {
+        let (tcp, source) = limiter.accept(|| listener.accept(), identify).await;
         tokio::spawn(handshake(acceptor.clone(), tcp, source, ready.clone()));
         if tokio::runtime::Handle::current().metrics().global_queue_depth() > OVERLOAD_QUEUE_DEPTH {
             tokio::time::sleep(OVERLOAD_PAUSE).await;

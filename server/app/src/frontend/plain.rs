@@ -4,13 +4,10 @@ use std::io;
 use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
-use std::time::Duration;
 
 use daemon::{ConnectionLimiter, LimitedStream, Source};
 use futures::Stream;
 use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
-
-const ACCEPT_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A TCP listener with a connection limit, for axum.
 pub(crate) struct LimitedListener {
@@ -23,8 +20,7 @@ impl axum::serve::Listener for LimitedListener {
     type Addr = SocketAddr;
 
     async fn accept(&mut self) -> (Self::Io, SocketAddr) {
-        let (tcp, source) = accept_with_retry(self.limiter.name(), || self.listener.accept()).await;
-        (self.limiter.admit(Source::from_ip(source.ip()), tcp).await, source)
+        self.limiter.accept_tcp(&self.listener).await
     }
 
     fn local_addr(&self) -> io::Result<SocketAddr> {
@@ -48,24 +44,9 @@ pub(crate) fn admin_incoming(
     std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o600)).map_err(failed)?;
     let owner = Source::Uid(rustix::process::geteuid().as_raw());
     Ok(futures::stream::unfold((listener, limiter), move |(listener, limiter)| async move {
-        let (stream, _) = accept_with_retry(limiter.name(), || listener.accept()).await;
-        let stream = limiter.admit(owner, stream).await;
+        let (stream, ()) = limiter.accept(|| listener.accept(), |_, _| Some((owner, ()))).await;
         // Protect the connection from eviction. The socket's file mode has already authenticated the client.
         stream.slot().protect();
         Some((Ok(stream), (listener, limiter)))
     }))
-}
-
-/// Accepts one connection, pausing after each error.
-pub(crate) async fn accept_with_retry<T, F>(listener: &'static str, accept: impl Fn() -> F) -> T
-where
-    F: Future<Output = io::Result<T>>,
-{
-    loop {
-        match accept().await {
-            Ok(accepted) => return accepted,
-            Err(error) => tracing::warn!(listener, %error, "cannot accept a connection; trying again shortly"),
-        }
-        tokio::time::sleep(ACCEPT_RETRY_INTERVAL).await;
-    }
 }

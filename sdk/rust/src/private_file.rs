@@ -5,8 +5,11 @@ use std::io::{self, Read, Write};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
+use tempfile::NamedTempFile;
+
 /// Default size limit. A larger file is treated as corrupt.
 const MAX_FILE_BYTES: u64 = 1_024 * 1_024;
+const GROUP_READ: u32 = 0o040;
 
 /// An error from accessing a private file or directory.
 #[derive(Debug, thiserror::Error)]
@@ -107,13 +110,8 @@ impl Drop for FileLock {
 /// # Errors
 /// Fails on an I/O error. The file is never left partially written.
 pub fn write(path: &Path, content: &[u8]) -> Result<(), FileError> {
-    let dir = parent_dir(path);
-    // tempfile uses O_EXCL and mode 0600, and removes the file unless it is persisted.
-    let mut temp_file = tempfile::NamedTempFile::new_in(dir).map_err(FileError::io(path))?;
-    temp_file.write_all(content).map_err(FileError::io(path))?;
-    temp_file.as_file().sync_all().map_err(FileError::io(path))?;
-    temp_file.persist(path).map_err(|error| FileError::io(path)(error.error))?;
-    sync_dir(dir)
+    write_temp_file(path, content)?.persist(path).map_err(|error| FileError::io(path)(error.error))?;
+    sync_dir(parent_dir(path))
 }
 
 /// Checks that an output path is not a FIFO, device, directory or symbolic link. An atomic write would replace such a
@@ -134,12 +132,15 @@ pub fn check_replaceable(path: &Path) -> Result<(), FileError> {
 /// # Errors
 /// Fails if the file already exists, or on an I/O error.
 pub fn write_new(path: &Path, content: &[u8]) -> Result<(), FileError> {
-    let dir = parent_dir(path);
-    let mut temp_file = tempfile::NamedTempFile::new_in(dir).map_err(FileError::io(path))?;
-    temp_file.write_all(content).map_err(FileError::io(path))?;
-    temp_file.as_file().sync_all().map_err(FileError::io(path))?;
-    temp_file.persist_noclobber(path).map_err(|error| FileError::io(path)(error.error))?;
-    sync_dir(dir)
+    write_temp_file(path, content)?.persist_noclobber(path).map_err(|error| FileError::io(path)(error.error))?;
+    sync_dir(parent_dir(path))
+}
+
+fn write_temp_file(path: &Path, content: &[u8]) -> Result<NamedTempFile, FileError> {
+    // tempfile uses O_EXCL and mode 0600, and removes the file unless it is persisted.
+    let mut file = NamedTempFile::new_in(parent_dir(path)).map_err(FileError::io(path))?;
+    file.write_all(content).and_then(|()| file.as_file().sync_all()).map_err(FileError::io(path))?;
+    Ok(file)
 }
 
 /// Reads a file that only the current user can access (mode 0600 or stricter). The checks and the read use the same
@@ -168,19 +169,30 @@ pub fn read_up_to(path: &Path, max_bytes: u64) -> Result<Vec<u8>, FileError> {
 /// If the file is missing, too large, not a regular file, owned by another user, or accessible to other users.
 pub fn read_secret(path: &Path) -> Result<Vec<u8>, FileError> {
     let user = rustix::process::geteuid().as_raw();
-    read_checked(path, MAX_FILE_BYTES, |metadata| check_secret(path, metadata.mode() & 0o7777, metadata.uid(), user))
+    read_checked(path, MAX_FILE_BYTES, |metadata| check_secret(path, metadata.mode(), metadata.uid(), user))
 }
 
-fn check_secret(path: &Path, mode: u32, owner: u32, user: u32) -> Result<(), FileError> {
+/// Applies the rules of [`read_secret`] for a process that runs as `user` to a file's `mode` and `owner`, without
+/// opening the file.
+///
+/// # Errors
+/// Fails if the owner is neither root nor `user`, or if the file is accessible to other users.
+pub fn check_secret(path: &Path, mode: u32, owner: u32, user: u32) -> Result<(), FileError> {
     if owner != 0 && owner != user {
         return Err(FileError::WrongOwner { path: path.to_owned(), owner });
     }
-    let forbidden = if owner == 0 { 0o037 } else { 0o077 };
-    if mode & forbidden != 0 {
+    let allowed = if owner == 0 { GROUP_READ } else { 0 };
+    if !is_private(mode & !allowed) {
         let expected = if owner == user { 0o600 } else { 0o440 };
-        return Err(FileError::InsecurePermissions { path: path.to_owned(), mode, expected });
+        return Err(FileError::InsecurePermissions { path: path.to_owned(), mode: mode & 0o7777, expected });
     }
     Ok(())
+}
+
+/// Returns whether `mode` gives access only to the owner.
+#[must_use]
+pub const fn is_private(mode: u32) -> bool {
+    mode & 0o077 == 0
 }
 
 fn read_checked(
@@ -248,7 +260,7 @@ fn open_checked(
 
 fn check_private(path: &Path, metadata: &fs::Metadata, expected: u32) -> Result<(), FileError> {
     let mode = metadata.permissions().mode() & 0o7777;
-    if mode & 0o077 != 0 {
+    if !is_private(mode) {
         return Err(FileError::InsecurePermissions { path: path.to_owned(), mode, expected });
     }
     let owner = metadata.uid();

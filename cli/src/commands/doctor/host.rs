@@ -7,6 +7,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::time::Duration;
 
+use chancery_client::private_file::{self, FileError};
 use futures::future::join_all;
 use server::Config;
 use server::config::SealKind;
@@ -95,7 +96,7 @@ pub(super) async fn check_ports(config: &Config, is_running: bool, report: &mut 
 
 pub(super) fn check_disk(config: &Config, report: &mut Report) {
     let dir = &config.data_dir;
-    if fs::metadata(dir).is_ok_and(|metadata| metadata.mode() & 0o077 != 0) {
+    if fs::metadata(dir).is_ok_and(|metadata| !private_file::is_private(metadata.mode())) {
         let fix = format!("chmod 700 {}", dir.display());
         report.fail("disk", "other users can access the data directory", &fix);
     }
@@ -152,13 +153,15 @@ pub(super) fn check_seal(config: &Config, report: &mut Report) {
 /// Applies the node's rules for secret files (docs/operate/host.md). The owner of `data_dir` is the node's user.
 fn check_secret_file(path: &Path, data_dir: &Path) -> Result<(), String> {
     let file = fs::metadata(path).map_err(|error| format!("cannot be read: {error}"))?;
-    let forbidden = if file.uid() == 0 { 0o037 } else { 0o077 };
-    if file.mode() & forbidden != 0 {
-        return Err(format!("has mode {:04o}, which gives other users access", file.mode() & 0o7777));
+    let user = fs::metadata(data_dir).map_or(file.uid(), |dir| dir.uid());
+    let is_readable = file.uid() == user || (file.gid() != 0 && file.mode() & 0o040 != 0);
+    match private_file::check_secret(path, file.mode(), file.uid(), user) {
+        Ok(()) if is_readable => Ok(()),
+        Err(FileError::InsecurePermissions { mode, .. }) => {
+            Err(format!("has mode {mode:04o}, which gives other users access"))
+        }
+        _ => Err("cannot be read by the node".to_owned()),
     }
-    let Ok(node) = fs::metadata(data_dir) else { return Ok(()) };
-    let group_can_read = file.uid() == 0 && file.gid() != 0 && file.mode() & 0o040 != 0;
-    if file.uid() == node.uid() || group_can_read { Ok(()) } else { Err("cannot be read by the node".to_owned()) }
 }
 
 /// Returns the peer addresses of the cluster's nodes (docs/spec/bootstrap.md).

@@ -10,11 +10,13 @@
 //!
 //! Start reading at `run.rs`. Each layer imports only the layers listed before it:
 //!
-//! 1. `common`, `error` and `config`.
-//! 2. `attest`: identifies a calling process and derives its selectors.
+//! 1. `common`, `error` and `config`. `common` has backoff, per-user limits, safe file access and the encrypted cache.
+//! 2. `attest`: identifies a calling process and derives its selectors from `/proc`, cgroups and the kubelet.
 //! 3. `upstream`: enrollment, and the connection to the cluster.
 //! 4. `manager`: obtains, renews and caches SVIDs; keeps the mesh policies current; reports posture and traffic.
+//!    `svid_slot` decides when to renew, `cluster_sync` watches the cluster, and `jwt_cache` fetches JWT-SVIDs.
 //! 5. `endpoints`: the Workload API, SDS, file delivery, health checks, and authorization for proxies.
+//!    `matching` selects a caller's entries, and `proxy` finds the services that a proxy may ask about.
 //! 6. `run`: starts and stops everything.
 
 pub mod upstream;

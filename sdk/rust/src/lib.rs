@@ -3,6 +3,16 @@
 //!
 //! The crate also contains code that clients, agents and nodes share: TLS identities, key-pinning verifiers, join
 //! tokens, the trust document and credentials directories. It makes no authorization decisions; the server does.
+//!
+//! | Area | Modules |
+//! |---|---|
+//! | Calls | [`api`] declares the methods; `client` has the retry and failover loop, over encoded messages |
+//! | | `retry_policy` classifies errors; `hedge` also asks another node if one is slow |
+//! | Trust | `bootstrap` fetches the trust document; [`trust`] verifies it and rejects rollbacks; [`tls`] pins keys |
+//! | Credentials | [`credentials`] (the directory, key file encryption), `bearer` and [`join_token`] |
+//! | Secret files | [`private_file`] has the permission rules for the CLI, the node and the agent |
+//! | Data | [`envelope`] encrypts files and caches data keys; [`signing`] hashes messages; [`checksums`] adds CRC32C |
+//! | Workloads | [`workload`] calls the Workload API; `svid_auth` logs in with an SVID; [`mtls`] connects workloads |
 
 pub mod api;
 pub mod batch;

@@ -4,8 +4,8 @@ use std::path::{Path, PathBuf};
 
 use chancery_client::credentials::{CredentialsDir, Profile, Protection};
 use chancery_client::private_file;
-use chancery_client::proto::cluster::v1::cluster_service_client::ClusterServiceClient;
 use chancery_client::proto::cluster::v1::{GetTrustDocumentRequest, InitRequest};
+use chancery_client::proto::rpc::RpcChannel as _;
 use chancery_client::trust::TrustDocument;
 use chancery_client::{API_PORT, Address, Error, tls};
 use clap::Args;
@@ -121,7 +121,6 @@ pub(crate) async fn run(args: InitArgs, context: &Context) -> Result<(), Failure
     let seal_passphrase = seal_passphrase.expose().to_vec();
     args.shares.create_dir()?;
     let use_shares = args.shares.seal_shares_dir.is_some();
-    let mut node = ClusterServiceClient::new(channel);
     let request = InitRequest {
         trust_domain: args.trust_domain.to_string(),
         operator_name: args.operator.to_string(),
@@ -131,7 +130,7 @@ pub(crate) async fn run(args: InitArgs, context: &Context) -> Result<(), Failure
         seal_threshold: if use_shares { args.shares.seal_threshold.into() } else { 0 },
     };
     let response =
-        node.init(request).await.map_err(|status| init_failure(&status, args.seal_passphrase_file.is_some()))?;
+        channel.unary(request).await.map_err(|status| init_failure(&status, args.seal_passphrase_file.is_some()))?;
     let mut response = response.into_inner();
     let shares = std::mem::take(&mut response.seal_shares);
     let shares = shares.into_iter().map(|share| SecretBytes::from_vec(share.into_bytes()));
@@ -141,7 +140,7 @@ pub(crate) async fn run(args: InitArgs, context: &Context) -> Result<(), Failure
         cluster_key_hash: response.cluster_key_hash.clone(),
         operator: response.operator.clone(),
     };
-    let profile = save_profile(&credentials_dir, &enrollment, context, &mut node).await?;
+    let profile = save_profile(&credentials_dir, &enrollment, context, &channel).await?;
     context.print(&InitView {
         cluster_id: response.cluster_id,
         cluster_key_hash: response.cluster_key_hash,
@@ -242,13 +241,13 @@ pub(crate) async fn save_profile(
     credentials_dir: &CredentialsDir,
     enrollment: &Enrollment,
     context: &Context,
-    node: &mut ClusterServiceClient<Channel>,
+    node: &Channel,
 ) -> Result<Profile, Failure> {
     let malformed = || Failure::new(Exit::Failed, "the node's response is malformed");
     let cluster_id = ClusterId::from_hex(&enrollment.cluster_id).ok_or_else(malformed)?;
     let cluster_key_hash = SpkiHash::from_hex(&enrollment.cluster_key_hash).ok_or_else(malformed)?;
     // The trust document is optional here: it provides the node addresses and saves the next command a fetch.
-    let document = match node.get_trust_document(GetTrustDocumentRequest::default()).await {
+    let document = match node.unary(GetTrustDocumentRequest::default()).await {
         Ok(wire) => TrustDocument::verify(wire.into_inner(), cluster_key_hash).map_err(|error| error.to_string()),
         Err(status) => Err(Error::from_status(&status).to_string()),
     };

@@ -7,8 +7,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use chancery_client::mtls::{self, MtlsConnection};
-use chancery_client::proto::envoy_auth::{self, authorization_client::AuthorizationClient};
+use chancery_client::proto::envoy_auth;
 use chancery_client::proto::kms::v1::{DecryptRequest, EncryptRequest};
+use chancery_client::proto::rpc::RpcChannel as _;
 use chancery_client::tls::Identity;
 use chancery_client::workload::{WorkloadError, X509Svid, watch_x509};
 use chancery_client::{Address, Client, Config, Error, SpkiHash};
@@ -198,9 +199,9 @@ pub(super) async fn ask_agent(socket: &Path, leaf: &[u8]) -> Result<WorkloadEven
         .replace('+', "%20");
     let source = Some(envoy_auth::Peer { certificate, ..Default::default() });
     let attributes = Some(envoy_auth::AttributeContext { source, ..Default::default() });
-    let agent = AuthorizationClient::connect(format!("unix://{}", socket.display())).await;
-    let mut agent = agent.map_err(|error| StepError::new(format!("cannot connect to the agent: {error}")))?;
-    let response = agent.check(envoy_auth::CheckRequest { attributes }).await;
+    let agent = chancery_client::tls::unix_channel(socket).await;
+    let agent = agent.map_err(|error| StepError::new(format!("cannot connect to the agent: {error}")))?;
+    let response = agent.unary(envoy_auth::CheckRequest { attributes }).await;
     let response = response.map_err(|status| StepError::new(status.message()))?.into_inner();
     Ok(match response.status.map(|status| tonic::Code::from(status.code)) {
         Some(tonic::Code::Ok) => WorkloadEvent::Allowed,

@@ -58,7 +58,9 @@ pub struct Entry {
     pub mesh: i32,
 }
 /// Request for `EntryService.CreateEntry`.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct CreateEntryRequest {
     /// Resource name of the namespace: `namespaces/{ns}`.
     #[prost(string, tag = "1")]
@@ -78,7 +80,9 @@ pub struct CreateEntryRequest {
     pub validate_only: bool,
 }
 /// Request for `EntryService.UpdateEntry`.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct UpdateEntryRequest {
     /// Required. New field values. `name` identifies the entry. If `etag` is set and the entry has changed, the call fails
     /// with PRECONDITION_FAILED.
@@ -96,7 +100,9 @@ pub struct UpdateEntryRequest {
     pub update_mask: ::core::option::Option<::prost_types::FieldMask>,
 }
 /// Request for `EntryService.DeleteEntry`.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct DeleteEntryRequest {
     /// Resource name of the entry: `namespaces/{ns}/entries/{entry}`.
     #[prost(string, tag = "1")]
@@ -112,12 +118,16 @@ pub struct DeleteEntryRequest {
     pub validate_only: bool,
 }
 /// Response for `EntryService.DeleteEntry`.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct DeleteEntryResponse {}
 /// Request for `EntryService.BatchWriteEntries`, with at most 1,000 operations and 512 KiB. Each entry must be in the
 /// `parent` namespace and can appear only once. Leave `request_id` and `validate_only` unset in the individual
 /// operations.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct BatchWriteEntriesRequest {
     /// Resource name of the namespace: `namespaces/{ns}`.
     #[prost(string, tag = "1")]
@@ -139,21 +149,27 @@ pub struct BatchWriteEntriesRequest {
     pub validate_only: bool,
 }
 /// Response for `EntryService.BatchWriteEntries`.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct BatchWriteEntriesResponse {
     /// Updated entries, followed by created entries. The list is truncated at 2 MiB.
     #[prost(message, repeated, tag = "1")]
     pub entries: ::prost::alloc::vec::Vec<Entry>,
 }
 /// Request for `EntryService.GetEntry`.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct GetEntryRequest {
     /// Resource name of the entry: `namespaces/{ns}/entries/{entry}`.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
 }
 /// Request for `EntryService.ListEntries`.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ListEntriesRequest {
     /// Resource name of the namespace: `namespaces/{ns}`.
     #[prost(string, tag = "1")]
@@ -169,7 +185,9 @@ pub struct ListEntriesRequest {
     pub filter: ::prost::alloc::string::String,
 }
 /// Response for `EntryService.ListEntries`.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ListEntriesResponse {
     /// Entries, ordered by name.
     #[prost(message, repeated, tag = "1")]
@@ -179,14 +197,18 @@ pub struct ListEntriesResponse {
     pub next_page_token: ::prost::alloc::string::String,
 }
 /// Request for `EntryService.WatchEntries`.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct WatchEntriesRequest {
     /// Resource name of the namespace: `namespaces/{ns}`.
     #[prost(string, tag = "1")]
     pub parent: ::prost::alloc::string::String,
 }
 /// Response for `EntryService.WatchEntries`.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct WatchEntriesResponse {
     /// All entries in the first update. In later updates, the entries that were added or changed.
     #[prost(message, repeated, tag = "1")]
@@ -199,7 +221,9 @@ pub struct WatchEntriesResponse {
     pub has_more: bool,
 }
 /// A revocation of SVIDs, or a quarantine of an identity.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct Revocation {
     /// SPIFFE ID whose SVIDs are revoked. It can be a template with `{variable}` placeholders. Empty if `serial` is set.
     #[prost(string, tag = "1")]
@@ -231,7 +255,9 @@ pub struct Revocation {
     pub parent: ::prost::alloc::string::String,
 }
 /// Request for `IdentityService.QuarantineIdentity`.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct QuarantineIdentityRequest {
     /// Resource name of the namespace: `namespaces/{ns}`.
     #[prost(string, tag = "1")]
@@ -250,7 +276,9 @@ pub struct QuarantineIdentityRequest {
     pub validate_only: bool,
 }
 /// Request for `IdentityService.ReleaseIdentity`.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ReleaseIdentityRequest {
     /// Resource name of the namespace: `namespaces/{ns}`.
     #[prost(string, tag = "1")]
@@ -269,7 +297,9 @@ pub struct ReleaseIdentityRequest {
     pub validate_only: bool,
 }
 /// Request for `IdentityService.RevokeSvids`. Set exactly one of `spiffe_id` and `serial`.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct RevokeSvidsRequest {
     /// Resource name of the namespace: `namespaces/{ns}`.
     #[prost(string, tag = "1")]
@@ -291,7 +321,9 @@ pub struct RevokeSvidsRequest {
     pub validate_only: bool,
 }
 /// Request for `IdentityService.ListRevocations`.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ListRevocationsRequest {
     /// Resource name of the namespace: `namespaces/{ns}`.
     #[prost(string, tag = "1")]
@@ -307,7 +339,9 @@ pub struct ListRevocationsRequest {
     pub filter: ::prost::alloc::string::String,
 }
 /// Response for `IdentityService.ListRevocations`.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ListRevocationsResponse {
     /// Revocations and quarantines.
     #[prost(message, repeated, tag = "1")]
@@ -317,7 +351,9 @@ pub struct ListRevocationsResponse {
     pub next_page_token: ::prost::alloc::string::String,
 }
 /// An enrolled agent, which attests the workloads on one host and serves their SVIDs.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct Agent {
     /// Resource name: `agents/{id}`.
     #[prost(string, tag = "1")]
@@ -364,7 +400,9 @@ pub struct Agent {
     pub posture_time: ::core::option::Option<::prost_types::Timestamp>,
 }
 /// The state of a host (docs/operate/posture.md). Each text has at most 64 ASCII characters, and is empty if unknown.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct Posture {
     /// `ID` in os-release(5), such as `debian`.
     #[prost(string, tag = "1")]
@@ -383,7 +421,7 @@ pub struct Posture {
     pub secure_boot: bool,
 }
 /// A node attestation policy, which lets agents enroll without a join token (docs/spec/attestation.md).
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
 pub struct Attestor {
     /// Resource name: `attestors/{id}`.
     #[prost(string, tag = "1")]
@@ -418,7 +456,7 @@ pub struct Attestor {
 /// Nested message and enum types in `Attestor`.
 pub mod attestor {
     /// Required. How evidence is verified.
-    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    #[derive(Clone, PartialEq, Eq, ::prost::Oneof)]
     pub enum TrustSource {
         /// Accepts OpenID Connect tokens, such as Kubernetes projected service account tokens, or identity tokens from CI
         /// systems and cloud providers.
@@ -434,7 +472,9 @@ pub mod attestor {
     }
 }
 /// An OpenID Connect issuer whose tokens an attestor accepts.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct TokenIssuer {
     /// Exact value that the `iss` claim must have.
     #[prost(string, tag = "1")]
@@ -450,21 +490,27 @@ pub struct TokenIssuer {
     pub use_discovery: bool,
 }
 /// The service account tokens of the Kubernetes cluster in the nodes' `\[kubernetes\]` settings.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct KubernetesTokens {
     /// Audience that the tokens must have. Use an audience that no other service uses.
     #[prost(string, tag = "1")]
     pub audience: ::prost::alloc::string::String,
 }
 /// The trust anchors for X.509 proof-of-possession attestation.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct X509PopRoots {
     /// DER-encoded certificates of the CAs that issue the machine certificates.
     #[prost(bytes = "vec", repeated, tag = "1")]
     pub certificates: ::prost::alloc::vec::Vec<::prost::alloc::vec::Vec<u8>>,
 }
 /// Request for `AgentService.SetAttestor`.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct SetAttestorRequest {
     /// Required. Attestor to create or replace. If its `etag` is set and the attestor has changed, the call fails with
     /// PRECONDITION_FAILED.
@@ -478,7 +524,9 @@ pub struct SetAttestorRequest {
     pub validate_only: bool,
 }
 /// Request for `AgentService.DeleteAttestor`.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct DeleteAttestorRequest {
     /// Resource name of the attestor: `attestors/{id}`.
     #[prost(string, tag = "1")]
@@ -494,10 +542,14 @@ pub struct DeleteAttestorRequest {
     pub etag: ::prost::alloc::string::String,
 }
 /// Response for `AgentService.DeleteAttestor`.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct DeleteAttestorResponse {}
 /// Request for `AgentService.ListAttestors`.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ListAttestorsRequest {
     /// Maximum number of results. Defaults to 100. Values above 1,000 are reduced to 1,000.
     #[prost(int32, tag = "1")]
@@ -510,7 +562,9 @@ pub struct ListAttestorsRequest {
     pub filter: ::prost::alloc::string::String,
 }
 /// Response for `AgentService.ListAttestors`.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ListAttestorsResponse {
     /// Attestors, ordered by name.
     #[prost(message, repeated, tag = "1")]
@@ -520,7 +574,7 @@ pub struct ListAttestorsResponse {
     pub next_page_token: ::prost::alloc::string::String,
 }
 /// Request for `AgentService.Attest`.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct AttestRequest {
     /// Resource name of the attestor: `attestors/{id}`.
@@ -537,7 +591,9 @@ pub struct AttestRequest {
     pub request_id: ::prost::alloc::string::String,
 }
 /// Proof of possession of the private key of an X.509 certificate.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct X509Pop {
     /// DER-encoded certificate chain, leaf first.
     #[prost(bytes = "vec", repeated, tag = "1")]
@@ -548,7 +604,7 @@ pub struct X509Pop {
     pub signature: ::prost::alloc::vec::Vec<u8>,
 }
 /// Request for `AgentService.RedeemToken`.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct RedeemTokenRequest {
     /// Agent join token from `ClusterService.CreateJoinToken`.
@@ -559,7 +615,9 @@ pub struct RedeemTokenRequest {
     pub request_id: ::prost::alloc::string::String,
 }
 /// Request for `AgentService.ListAgents`.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ListAgentsRequest {
     /// Maximum number of results. Defaults to 100. Values above 1,000 are reduced to 1,000.
     #[prost(int32, tag = "1")]
@@ -572,7 +630,9 @@ pub struct ListAgentsRequest {
     pub filter: ::prost::alloc::string::String,
 }
 /// Response for `AgentService.ListAgents`.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ListAgentsResponse {
     /// Agents, ordered by name.
     #[prost(message, repeated, tag = "1")]
@@ -582,7 +642,9 @@ pub struct ListAgentsResponse {
     pub next_page_token: ::prost::alloc::string::String,
 }
 /// Request for `AgentService.RevokeAgent`.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct RevokeAgentRequest {
     /// Resource name of the agent: `agents/{id}`.
     #[prost(string, tag = "1")]
@@ -598,7 +660,9 @@ pub struct RevokeAgentRequest {
     pub etag: ::prost::alloc::string::String,
 }
 /// Request for `AgentService.DeleteAgent`.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct DeleteAgentRequest {
     /// Resource name of the agent: `agents/{id}`.
     #[prost(string, tag = "1")]
@@ -614,10 +678,14 @@ pub struct DeleteAgentRequest {
     pub etag: ::prost::alloc::string::String,
 }
 /// Response for `AgentService.DeleteAgent`.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct DeleteAgentResponse {}
 /// Request for `AgentService.Watch`.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct WatchRequest {
     /// Whether the agent applies `WatchResponse.path_prefixes`. If not, it cannot enforce revocations outside `/ns/`,
     /// so it receives no entries there.
@@ -625,7 +693,9 @@ pub struct WatchRequest {
     pub supports_path_prefixes: bool,
 }
 /// Response for `AgentService.Watch`. A large update is split over several messages.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct WatchResponse {
     /// All of the agent's entries, or only the added and changed entries if `incremental` is true.
     #[prost(message, repeated, tag = "1")]
@@ -667,7 +737,9 @@ pub struct WatchResponse {
     >,
 }
 /// The trust bundle of a federated trust domain.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct FederatedBundle {
     /// Name of the trust domain, such as `example.org`.
     #[prost(string, tag = "1")]
@@ -677,7 +749,9 @@ pub struct FederatedBundle {
     pub document: ::prost::alloc::string::String,
 }
 /// Request for `AgentService.AckBundle`.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct AckBundleRequest {
     /// Sequence number of the bundle.
     #[prost(uint64, tag = "1")]
@@ -691,10 +765,14 @@ pub struct AckBundleRequest {
     pub replacement_pending: bool,
 }
 /// Response for `AgentService.AckBundle`.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct AckBundleResponse {}
 /// Request for `SvidService.IssueX509Svid`.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct IssueX509SvidRequest {
     /// Resource name of the entry: `namespaces/{ns}/entries/{entry}`.
     #[prost(string, tag = "1")]
@@ -710,7 +788,9 @@ pub struct IssueX509SvidRequest {
     >,
 }
 /// Response for `SvidService.IssueX509Svid`.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct IssueX509SvidResponse {
     /// DER-encoded certificate chain, leaf first.
     #[prost(bytes = "vec", repeated, tag = "1")]
@@ -726,7 +806,7 @@ pub struct IssueX509SvidResponse {
     pub serial: ::prost::alloc::string::String,
 }
 /// Request for `SvidService.IssueCertificate`.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
 pub struct IssueCertificateRequest {
     /// Resource name of the namespace: `namespaces/{ns}`.
     #[prost(string, tag = "1")]
@@ -750,7 +830,7 @@ pub struct IssueCertificateRequest {
     pub csr: ::prost::alloc::vec::Vec<u8>,
 }
 /// Response for `SvidService.IssueCertificate`.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct IssueCertificateResponse {
     /// DER-encoded certificate chain, leaf first.
@@ -767,7 +847,9 @@ pub struct IssueCertificateResponse {
     pub serial: ::prost::alloc::string::String,
 }
 /// Request for `SvidService.IssueJwtSvid`.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct IssueJwtSvidRequest {
     /// Resource name of the entry: `namespaces/{ns}/entries/{entry}`.
     #[prost(string, tag = "1")]
@@ -783,7 +865,7 @@ pub struct IssueJwtSvidRequest {
     >,
 }
 /// Response for `SvidService.IssueJwtSvid`.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct IssueJwtSvidResponse {
     /// The JWT-SVID, in JWS compact serialization.
@@ -797,10 +879,14 @@ pub struct IssueJwtSvidResponse {
     pub expire_time: ::core::option::Option<::prost_types::Timestamp>,
 }
 /// Request for `BundleService.GetBundle`.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct GetBundleRequest {}
 /// The SPIFFE trust bundle of the cluster's trust domain.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct Bundle {
     /// Name of the trust domain, such as `example.org`.
     #[prost(string, tag = "1")]
@@ -828,7 +914,7 @@ pub struct Bundle {
     pub tainted_jwt_authorities: ::prost::alloc::vec::Vec<::prost::alloc::vec::Vec<u8>>,
 }
 /// A CA that belongs to one voter. Its private keys are stored only on that node.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
 pub struct Authority {
     /// Node that owns the CA: `nodes/{n}`.
     #[prost(string, tag = "1")]
@@ -862,7 +948,9 @@ pub struct Authority {
     pub pending_agents: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// Request for `AuthorityService.RotateAuthorities`.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct RotateAuthoritiesRequest {
     /// Optional idempotency key, a UUIDv7 (AIP-155). A retry with the same ID does not repeat the change.
     #[prost(string, tag = "1")]
@@ -872,14 +960,18 @@ pub struct RotateAuthoritiesRequest {
     pub validate_only: bool,
 }
 /// Response for `AuthorityService.RotateAuthorities`.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct RotateAuthoritiesResponse {
     /// CAs that are being replaced.
     #[prost(message, repeated, tag = "1")]
     pub authorities: ::prost::alloc::vec::Vec<Authority>,
 }
 /// Request for `AuthorityService.TaintAuthority`.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct TaintAuthorityRequest {
     /// Resource name of the CA: `authorities/{id}`.
     #[prost(string, tag = "1")]
@@ -895,7 +987,9 @@ pub struct TaintAuthorityRequest {
     pub validate_only: bool,
 }
 /// The TLS configuration of the API, for clients that verify nodes with a CA file.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ApiTls {
     /// Root that signs the nodes' serving certificates.
     #[prost(message, optional, tag = "1")]
@@ -908,7 +1002,9 @@ pub struct ApiTls {
     pub names: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// A long-lived CA that signs only the nodes' serving certificates. It is not in the SPIFFE bundle.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ApiRoot {
     /// SHA-256 of the root's SubjectPublicKeyInfo, in hexadecimal.
     #[prost(string, tag = "1")]
@@ -921,10 +1017,14 @@ pub struct ApiRoot {
     pub expire_time: ::core::option::Option<::prost_types::Timestamp>,
 }
 /// Request for `AuthorityService.GetApiTls`.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct GetApiTlsRequest {}
 /// Request for `AuthorityService.PrepareApiRoot`.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct PrepareApiRootRequest {
     /// Optional idempotency key, a UUIDv7 (AIP-155). A retry with the same ID does not repeat the change.
     #[prost(string, tag = "1")]
@@ -934,7 +1034,9 @@ pub struct PrepareApiRootRequest {
     pub validate_only: bool,
 }
 /// Request for `AuthorityService.ActivateApiRoot`.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ActivateApiRootRequest {
     /// ID of the prepared root.
     #[prost(string, tag = "1")]
@@ -947,7 +1049,9 @@ pub struct ActivateApiRootRequest {
     pub validate_only: bool,
 }
 /// Request for `AuthorityService.SetApiNames`.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct SetApiNamesRequest {
     /// DNS names and IP addresses, at most 16. An empty list removes all additional names.
     #[prost(string, repeated, tag = "1")]
@@ -960,10 +1064,14 @@ pub struct SetApiNamesRequest {
     pub validate_only: bool,
 }
 /// Request for `AuthorityService.ListAuthorities`.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ListAuthoritiesRequest {}
 /// Response for `AuthorityService.ListAuthorities`.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ListAuthoritiesResponse {
     /// CAs of all nodes.
     #[prost(message, repeated, tag = "1")]
@@ -1167,3849 +1275,123 @@ impl AuthorityState {
         }
     }
 }
-/// Generated client implementations.
-pub mod entry_service_client {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
-    use tonic::codegen::*;
-    use tonic::codegen::http::Uri;
-    /// Manages registration entries, which assign SPIFFE IDs to workloads.
-    #[derive(Debug, Clone)]
-    pub struct EntryServiceClient<T> {
-        inner: tonic::client::Grpc<T>,
-    }
-    impl EntryServiceClient<tonic::transport::Channel> {
-        /// Attempt to create a new client by connecting to a given endpoint.
-        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
-        where
-            D: TryInto<tonic::transport::Endpoint>,
-            D::Error: Into<StdError>,
-        {
-            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
-            Ok(Self::new(conn))
-        }
-    }
-    impl<T> EntryServiceClient<T>
-    where
-        T: tonic::client::GrpcService<tonic::body::Body>,
-        T::Error: Into<StdError>,
-        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
-        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
-    {
-        pub fn new(inner: T) -> Self {
-            let inner = tonic::client::Grpc::new(inner);
-            Self { inner }
-        }
-        pub fn with_origin(inner: T, origin: Uri) -> Self {
-            let inner = tonic::client::Grpc::with_origin(inner, origin);
-            Self { inner }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> EntryServiceClient<InterceptedService<T, F>>
-        where
-            F: tonic::service::Interceptor,
-            T::ResponseBody: Default,
-            T: tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-                Response = http::Response<
-                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                >,
-            >,
-            <T as tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
-        {
-            EntryServiceClient::new(InterceptedService::new(inner, interceptor))
-        }
-        /// Compress requests with the given encoding.
-        ///
-        /// This requires the server to support it otherwise it might respond with an
-        /// error.
-        #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.send_compressed(encoding);
-            self
-        }
-        /// Enable decompressing responses.
-        #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.accept_compressed(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_decoding_message_size(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_encoding_message_size(limit);
-            self
-        }
-        /// Creates an entry. Fails with ALREADY_EXISTS if the name is in use, and with OUTSIDE_NAMESPACE if the namespace does
-        /// not own the path or a DNS name, or the parent agent is not allowed to serve the namespace.
-        pub async fn create_entry(
-            &mut self,
-            request: impl tonic::IntoRequest<super::CreateEntryRequest>,
-        ) -> std::result::Result<tonic::Response<super::Entry>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/chancery.ca.v1.EntryService/CreateEntry",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("chancery.ca.v1.EntryService", "CreateEntry"));
-            self.inner.unary(req, path, codec).await
-        }
-        /// Updates the entry fields that `update_mask` names.
-        pub async fn update_entry(
-            &mut self,
-            request: impl tonic::IntoRequest<super::UpdateEntryRequest>,
-        ) -> std::result::Result<tonic::Response<super::Entry>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/chancery.ca.v1.EntryService/UpdateEntry",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("chancery.ca.v1.EntryService", "UpdateEntry"));
-            self.inner.unary(req, path, codec).await
-        }
-        /// Deletes an entry. SVIDs that were already issued are not revoked.
-        pub async fn delete_entry(
-            &mut self,
-            request: impl tonic::IntoRequest<super::DeleteEntryRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::DeleteEntryResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/chancery.ca.v1.EntryService/DeleteEntry",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("chancery.ca.v1.EntryService", "DeleteEntry"));
-            self.inner.unary(req, path, codec).await
-        }
-        /// Creates, updates and deletes entries in one atomic change. If one operation fails, nothing changes and the error
-        /// names the entry.
-        pub async fn batch_write_entries(
-            &mut self,
-            request: impl tonic::IntoRequest<super::BatchWriteEntriesRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::BatchWriteEntriesResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/chancery.ca.v1.EntryService/BatchWriteEntries",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(
-                    GrpcMethod::new("chancery.ca.v1.EntryService", "BatchWriteEntries"),
-                );
-            self.inner.unary(req, path, codec).await
-        }
-        /// Returns an entry.
-        pub async fn get_entry(
-            &mut self,
-            request: impl tonic::IntoRequest<super::GetEntryRequest>,
-        ) -> std::result::Result<tonic::Response<super::Entry>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/chancery.ca.v1.EntryService/GetEntry",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("chancery.ca.v1.EntryService", "GetEntry"));
-            self.inner.unary(req, path, codec).await
-        }
-        /// Lists the entries in a namespace, ordered by name.
-        pub async fn list_entries(
-            &mut self,
-            request: impl tonic::IntoRequest<super::ListEntriesRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListEntriesResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/chancery.ca.v1.EntryService/ListEntries",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("chancery.ca.v1.EntryService", "ListEntries"));
-            self.inner.unary(req, path, codec).await
-        }
-        /// Streams all entries in a namespace, followed by changes. The stream ends with an error if the caller loses access.
-        pub async fn watch_entries(
-            &mut self,
-            request: impl tonic::IntoRequest<super::WatchEntriesRequest>,
-        ) -> std::result::Result<
-            tonic::Response<tonic::codec::Streaming<super::WatchEntriesResponse>>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/chancery.ca.v1.EntryService/WatchEntries",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("chancery.ca.v1.EntryService", "WatchEntries"));
-            self.inner.server_streaming(req, path, codec).await
-        }
-    }
-}
-/// Generated server implementations.
-pub mod entry_service_server {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
-    use tonic::codegen::*;
-    /// Generated trait containing gRPC methods that should be implemented for use with EntryServiceServer.
-    #[async_trait]
-    pub trait EntryService: std::marker::Send + std::marker::Sync + 'static {
-        /// Creates an entry. Fails with ALREADY_EXISTS if the name is in use, and with OUTSIDE_NAMESPACE if the namespace does
-        /// not own the path or a DNS name, or the parent agent is not allowed to serve the namespace.
-        async fn create_entry(
-            &self,
-            request: tonic::Request<super::CreateEntryRequest>,
-        ) -> std::result::Result<tonic::Response<super::Entry>, tonic::Status>;
-        /// Updates the entry fields that `update_mask` names.
-        async fn update_entry(
-            &self,
-            request: tonic::Request<super::UpdateEntryRequest>,
-        ) -> std::result::Result<tonic::Response<super::Entry>, tonic::Status>;
-        /// Deletes an entry. SVIDs that were already issued are not revoked.
-        async fn delete_entry(
-            &self,
-            request: tonic::Request<super::DeleteEntryRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::DeleteEntryResponse>,
-            tonic::Status,
-        >;
-        /// Creates, updates and deletes entries in one atomic change. If one operation fails, nothing changes and the error
-        /// names the entry.
-        async fn batch_write_entries(
-            &self,
-            request: tonic::Request<super::BatchWriteEntriesRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::BatchWriteEntriesResponse>,
-            tonic::Status,
-        >;
-        /// Returns an entry.
-        async fn get_entry(
-            &self,
-            request: tonic::Request<super::GetEntryRequest>,
-        ) -> std::result::Result<tonic::Response<super::Entry>, tonic::Status>;
-        /// Lists the entries in a namespace, ordered by name.
-        async fn list_entries(
-            &self,
-            request: tonic::Request<super::ListEntriesRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListEntriesResponse>,
-            tonic::Status,
-        >;
-        /// Server streaming response type for the WatchEntries method.
-        type WatchEntriesStream: tonic::codegen::tokio_stream::Stream<
-                Item = std::result::Result<super::WatchEntriesResponse, tonic::Status>,
-            >
-            + std::marker::Send
-            + 'static;
-        /// Streams all entries in a namespace, followed by changes. The stream ends with an error if the caller loses access.
-        async fn watch_entries(
-            &self,
-            request: tonic::Request<super::WatchEntriesRequest>,
-        ) -> std::result::Result<
-            tonic::Response<Self::WatchEntriesStream>,
-            tonic::Status,
-        >;
-    }
-    /// Manages registration entries, which assign SPIFFE IDs to workloads.
-    #[derive(Debug)]
-    pub struct EntryServiceServer<T> {
-        inner: Arc<T>,
-        accept_compression_encodings: EnabledCompressionEncodings,
-        send_compression_encodings: EnabledCompressionEncodings,
-        max_decoding_message_size: Option<usize>,
-        max_encoding_message_size: Option<usize>,
-    }
-    impl<T> EntryServiceServer<T> {
-        pub fn new(inner: T) -> Self {
-            Self::from_arc(Arc::new(inner))
-        }
-        pub fn from_arc(inner: Arc<T>) -> Self {
-            Self {
-                inner,
-                accept_compression_encodings: Default::default(),
-                send_compression_encodings: Default::default(),
-                max_decoding_message_size: None,
-                max_encoding_message_size: None,
-            }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> InterceptedService<Self, F>
-        where
-            F: tonic::service::Interceptor,
-        {
-            InterceptedService::new(Self::new(inner), interceptor)
-        }
-        /// Enable decompressing requests with the given encoding.
-        #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.accept_compression_encodings.enable(encoding);
-            self
-        }
-        /// Compress responses with the given encoding, if the client supports it.
-        #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.send_compression_encodings.enable(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.max_decoding_message_size = Some(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.max_encoding_message_size = Some(limit);
-            self
-        }
-    }
-    impl<T, B> tonic::codegen::Service<http::Request<B>> for EntryServiceServer<T>
-    where
-        T: EntryService,
-        B: Body + std::marker::Send + 'static,
-        B::Error: Into<StdError> + std::marker::Send + 'static,
-    {
-        type Response = http::Response<tonic::body::Body>;
-        type Error = std::convert::Infallible;
-        type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(
-            &mut self,
-            _cx: &mut Context<'_>,
-        ) -> Poll<std::result::Result<(), Self::Error>> {
-            Poll::Ready(Ok(()))
-        }
-        fn call(&mut self, req: http::Request<B>) -> Self::Future {
-            match req.uri().path() {
-                "/chancery.ca.v1.EntryService/CreateEntry" => {
-                    #[allow(non_camel_case_types)]
-                    struct CreateEntrySvc<T: EntryService>(pub Arc<T>);
-                    impl<
-                        T: EntryService,
-                    > tonic::server::UnaryService<super::CreateEntryRequest>
-                    for CreateEntrySvc<T> {
-                        type Response = super::Entry;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::CreateEntryRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as EntryService>::create_entry(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = CreateEntrySvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/chancery.ca.v1.EntryService/UpdateEntry" => {
-                    #[allow(non_camel_case_types)]
-                    struct UpdateEntrySvc<T: EntryService>(pub Arc<T>);
-                    impl<
-                        T: EntryService,
-                    > tonic::server::UnaryService<super::UpdateEntryRequest>
-                    for UpdateEntrySvc<T> {
-                        type Response = super::Entry;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::UpdateEntryRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as EntryService>::update_entry(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = UpdateEntrySvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/chancery.ca.v1.EntryService/DeleteEntry" => {
-                    #[allow(non_camel_case_types)]
-                    struct DeleteEntrySvc<T: EntryService>(pub Arc<T>);
-                    impl<
-                        T: EntryService,
-                    > tonic::server::UnaryService<super::DeleteEntryRequest>
-                    for DeleteEntrySvc<T> {
-                        type Response = super::DeleteEntryResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::DeleteEntryRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as EntryService>::delete_entry(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = DeleteEntrySvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/chancery.ca.v1.EntryService/BatchWriteEntries" => {
-                    #[allow(non_camel_case_types)]
-                    struct BatchWriteEntriesSvc<T: EntryService>(pub Arc<T>);
-                    impl<
-                        T: EntryService,
-                    > tonic::server::UnaryService<super::BatchWriteEntriesRequest>
-                    for BatchWriteEntriesSvc<T> {
-                        type Response = super::BatchWriteEntriesResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::BatchWriteEntriesRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as EntryService>::batch_write_entries(&inner, request)
-                                    .await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = BatchWriteEntriesSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/chancery.ca.v1.EntryService/GetEntry" => {
-                    #[allow(non_camel_case_types)]
-                    struct GetEntrySvc<T: EntryService>(pub Arc<T>);
-                    impl<
-                        T: EntryService,
-                    > tonic::server::UnaryService<super::GetEntryRequest>
-                    for GetEntrySvc<T> {
-                        type Response = super::Entry;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::GetEntryRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as EntryService>::get_entry(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = GetEntrySvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/chancery.ca.v1.EntryService/ListEntries" => {
-                    #[allow(non_camel_case_types)]
-                    struct ListEntriesSvc<T: EntryService>(pub Arc<T>);
-                    impl<
-                        T: EntryService,
-                    > tonic::server::UnaryService<super::ListEntriesRequest>
-                    for ListEntriesSvc<T> {
-                        type Response = super::ListEntriesResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ListEntriesRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as EntryService>::list_entries(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ListEntriesSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/chancery.ca.v1.EntryService/WatchEntries" => {
-                    #[allow(non_camel_case_types)]
-                    struct WatchEntriesSvc<T: EntryService>(pub Arc<T>);
-                    impl<
-                        T: EntryService,
-                    > tonic::server::ServerStreamingService<super::WatchEntriesRequest>
-                    for WatchEntriesSvc<T> {
-                        type Response = super::WatchEntriesResponse;
-                        type ResponseStream = T::WatchEntriesStream;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::ResponseStream>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::WatchEntriesRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as EntryService>::watch_entries(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = WatchEntriesSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.server_streaming(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                _ => {
-                    Box::pin(async move {
-                        let mut response = http::Response::new(
-                            tonic::body::Body::default(),
-                        );
-                        let headers = response.headers_mut();
-                        headers
-                            .insert(
-                                tonic::Status::GRPC_STATUS,
-                                (tonic::Code::Unimplemented as i32).into(),
-                            );
-                        headers
-                            .insert(
-                                http::header::CONTENT_TYPE,
-                                tonic::metadata::GRPC_CONTENT_TYPE,
-                            );
-                        Ok(response)
-                    })
-                }
-            }
-        }
-    }
-    impl<T> Clone for EntryServiceServer<T> {
-        fn clone(&self) -> Self {
-            let inner = self.inner.clone();
-            Self {
-                inner,
-                accept_compression_encodings: self.accept_compression_encodings,
-                send_compression_encodings: self.send_compression_encodings,
-                max_decoding_message_size: self.max_decoding_message_size,
-                max_encoding_message_size: self.max_encoding_message_size,
-            }
-        }
-    }
-    /// Generated gRPC service name
-    pub const SERVICE_NAME: &str = "chancery.ca.v1.EntryService";
-    impl<T> tonic::server::NamedService for EntryServiceServer<T> {
-        const NAME: &'static str = SERVICE_NAME;
-    }
-}
-/// Generated client implementations.
-pub mod identity_service_client {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
-    use tonic::codegen::*;
-    use tonic::codegen::http::Uri;
-    /// Quarantines workload identities and revokes SVIDs (docs/spec/identities.md §12).
-    ///
-    /// Nodes and agents enforce revocations. Workloads that verify each other's SVIDs locally accept a revoked SVID until it
-    /// expires.
-    #[derive(Debug, Clone)]
-    pub struct IdentityServiceClient<T> {
-        inner: tonic::client::Grpc<T>,
-    }
-    impl IdentityServiceClient<tonic::transport::Channel> {
-        /// Attempt to create a new client by connecting to a given endpoint.
-        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
-        where
-            D: TryInto<tonic::transport::Endpoint>,
-            D::Error: Into<StdError>,
-        {
-            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
-            Ok(Self::new(conn))
-        }
-    }
-    impl<T> IdentityServiceClient<T>
-    where
-        T: tonic::client::GrpcService<tonic::body::Body>,
-        T::Error: Into<StdError>,
-        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
-        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
-    {
-        pub fn new(inner: T) -> Self {
-            let inner = tonic::client::Grpc::new(inner);
-            Self { inner }
-        }
-        pub fn with_origin(inner: T, origin: Uri) -> Self {
-            let inner = tonic::client::Grpc::with_origin(inner, origin);
-            Self { inner }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> IdentityServiceClient<InterceptedService<T, F>>
-        where
-            F: tonic::service::Interceptor,
-            T::ResponseBody: Default,
-            T: tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-                Response = http::Response<
-                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                >,
-            >,
-            <T as tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
-        {
-            IdentityServiceClient::new(InterceptedService::new(inner, interceptor))
-        }
-        /// Compress requests with the given encoding.
-        ///
-        /// This requires the server to support it otherwise it might respond with an
-        /// error.
-        #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.send_compressed(encoding);
-            self
-        }
-        /// Enable decompressing responses.
-        #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.accept_compressed(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_decoding_message_size(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_encoding_message_size(limit);
-            self
-        }
-        /// Quarantines an identity until it is released. Nodes stop issuing SVIDs for it and reject its existing SVIDs, and
-        /// agents withdraw it from workloads.
-        pub async fn quarantine_identity(
-            &mut self,
-            request: impl tonic::IntoRequest<super::QuarantineIdentityRequest>,
-        ) -> std::result::Result<tonic::Response<super::Revocation>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/chancery.ca.v1.IdentityService/QuarantineIdentity",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(
-                    GrpcMethod::new(
-                        "chancery.ca.v1.IdentityService",
-                        "QuarantineIdentity",
-                    ),
-                );
-            self.inner.unary(req, path, codec).await
-        }
-        /// Ends a quarantine, so that SVIDs are issued again. SVIDs issued before the release remain revoked.
-        pub async fn release_identity(
-            &mut self,
-            request: impl tonic::IntoRequest<super::ReleaseIdentityRequest>,
-        ) -> std::result::Result<tonic::Response<super::Revocation>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/chancery.ca.v1.IdentityService/ReleaseIdentity",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(
-                    GrpcMethod::new("chancery.ca.v1.IdentityService", "ReleaseIdentity"),
-                );
-            self.inner.unary(req, path, codec).await
-        }
-        /// Revokes one SVID, or all SVIDs issued so far for an identity. Nodes reject the revoked SVIDs, and agents replace
-        /// them immediately.
-        pub async fn revoke_svids(
-            &mut self,
-            request: impl tonic::IntoRequest<super::RevokeSvidsRequest>,
-        ) -> std::result::Result<tonic::Response<super::Revocation>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/chancery.ca.v1.IdentityService/RevokeSvids",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(
-                    GrpcMethod::new("chancery.ca.v1.IdentityService", "RevokeSvids"),
-                );
-            self.inner.unary(req, path, codec).await
-        }
-        /// Lists the revocations and quarantines in a namespace.
-        pub async fn list_revocations(
-            &mut self,
-            request: impl tonic::IntoRequest<super::ListRevocationsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListRevocationsResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/chancery.ca.v1.IdentityService/ListRevocations",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(
-                    GrpcMethod::new("chancery.ca.v1.IdentityService", "ListRevocations"),
-                );
-            self.inner.unary(req, path, codec).await
-        }
-    }
-}
-/// Generated server implementations.
-pub mod identity_service_server {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
-    use tonic::codegen::*;
-    /// Generated trait containing gRPC methods that should be implemented for use with IdentityServiceServer.
-    #[async_trait]
-    pub trait IdentityService: std::marker::Send + std::marker::Sync + 'static {
-        /// Quarantines an identity until it is released. Nodes stop issuing SVIDs for it and reject its existing SVIDs, and
-        /// agents withdraw it from workloads.
-        async fn quarantine_identity(
-            &self,
-            request: tonic::Request<super::QuarantineIdentityRequest>,
-        ) -> std::result::Result<tonic::Response<super::Revocation>, tonic::Status>;
-        /// Ends a quarantine, so that SVIDs are issued again. SVIDs issued before the release remain revoked.
-        async fn release_identity(
-            &self,
-            request: tonic::Request<super::ReleaseIdentityRequest>,
-        ) -> std::result::Result<tonic::Response<super::Revocation>, tonic::Status>;
-        /// Revokes one SVID, or all SVIDs issued so far for an identity. Nodes reject the revoked SVIDs, and agents replace
-        /// them immediately.
-        async fn revoke_svids(
-            &self,
-            request: tonic::Request<super::RevokeSvidsRequest>,
-        ) -> std::result::Result<tonic::Response<super::Revocation>, tonic::Status>;
-        /// Lists the revocations and quarantines in a namespace.
-        async fn list_revocations(
-            &self,
-            request: tonic::Request<super::ListRevocationsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListRevocationsResponse>,
-            tonic::Status,
-        >;
-    }
-    /// Quarantines workload identities and revokes SVIDs (docs/spec/identities.md §12).
-    ///
-    /// Nodes and agents enforce revocations. Workloads that verify each other's SVIDs locally accept a revoked SVID until it
-    /// expires.
-    #[derive(Debug)]
-    pub struct IdentityServiceServer<T> {
-        inner: Arc<T>,
-        accept_compression_encodings: EnabledCompressionEncodings,
-        send_compression_encodings: EnabledCompressionEncodings,
-        max_decoding_message_size: Option<usize>,
-        max_encoding_message_size: Option<usize>,
-    }
-    impl<T> IdentityServiceServer<T> {
-        pub fn new(inner: T) -> Self {
-            Self::from_arc(Arc::new(inner))
-        }
-        pub fn from_arc(inner: Arc<T>) -> Self {
-            Self {
-                inner,
-                accept_compression_encodings: Default::default(),
-                send_compression_encodings: Default::default(),
-                max_decoding_message_size: None,
-                max_encoding_message_size: None,
-            }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> InterceptedService<Self, F>
-        where
-            F: tonic::service::Interceptor,
-        {
-            InterceptedService::new(Self::new(inner), interceptor)
-        }
-        /// Enable decompressing requests with the given encoding.
-        #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.accept_compression_encodings.enable(encoding);
-            self
-        }
-        /// Compress responses with the given encoding, if the client supports it.
-        #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.send_compression_encodings.enable(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.max_decoding_message_size = Some(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.max_encoding_message_size = Some(limit);
-            self
-        }
-    }
-    impl<T, B> tonic::codegen::Service<http::Request<B>> for IdentityServiceServer<T>
-    where
-        T: IdentityService,
-        B: Body + std::marker::Send + 'static,
-        B::Error: Into<StdError> + std::marker::Send + 'static,
-    {
-        type Response = http::Response<tonic::body::Body>;
-        type Error = std::convert::Infallible;
-        type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(
-            &mut self,
-            _cx: &mut Context<'_>,
-        ) -> Poll<std::result::Result<(), Self::Error>> {
-            Poll::Ready(Ok(()))
-        }
-        fn call(&mut self, req: http::Request<B>) -> Self::Future {
-            match req.uri().path() {
-                "/chancery.ca.v1.IdentityService/QuarantineIdentity" => {
-                    #[allow(non_camel_case_types)]
-                    struct QuarantineIdentitySvc<T: IdentityService>(pub Arc<T>);
-                    impl<
-                        T: IdentityService,
-                    > tonic::server::UnaryService<super::QuarantineIdentityRequest>
-                    for QuarantineIdentitySvc<T> {
-                        type Response = super::Revocation;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::QuarantineIdentityRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as IdentityService>::quarantine_identity(&inner, request)
-                                    .await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = QuarantineIdentitySvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/chancery.ca.v1.IdentityService/ReleaseIdentity" => {
-                    #[allow(non_camel_case_types)]
-                    struct ReleaseIdentitySvc<T: IdentityService>(pub Arc<T>);
-                    impl<
-                        T: IdentityService,
-                    > tonic::server::UnaryService<super::ReleaseIdentityRequest>
-                    for ReleaseIdentitySvc<T> {
-                        type Response = super::Revocation;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ReleaseIdentityRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as IdentityService>::release_identity(&inner, request)
-                                    .await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ReleaseIdentitySvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/chancery.ca.v1.IdentityService/RevokeSvids" => {
-                    #[allow(non_camel_case_types)]
-                    struct RevokeSvidsSvc<T: IdentityService>(pub Arc<T>);
-                    impl<
-                        T: IdentityService,
-                    > tonic::server::UnaryService<super::RevokeSvidsRequest>
-                    for RevokeSvidsSvc<T> {
-                        type Response = super::Revocation;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::RevokeSvidsRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as IdentityService>::revoke_svids(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = RevokeSvidsSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/chancery.ca.v1.IdentityService/ListRevocations" => {
-                    #[allow(non_camel_case_types)]
-                    struct ListRevocationsSvc<T: IdentityService>(pub Arc<T>);
-                    impl<
-                        T: IdentityService,
-                    > tonic::server::UnaryService<super::ListRevocationsRequest>
-                    for ListRevocationsSvc<T> {
-                        type Response = super::ListRevocationsResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ListRevocationsRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as IdentityService>::list_revocations(&inner, request)
-                                    .await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ListRevocationsSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                _ => {
-                    Box::pin(async move {
-                        let mut response = http::Response::new(
-                            tonic::body::Body::default(),
-                        );
-                        let headers = response.headers_mut();
-                        headers
-                            .insert(
-                                tonic::Status::GRPC_STATUS,
-                                (tonic::Code::Unimplemented as i32).into(),
-                            );
-                        headers
-                            .insert(
-                                http::header::CONTENT_TYPE,
-                                tonic::metadata::GRPC_CONTENT_TYPE,
-                            );
-                        Ok(response)
-                    })
-                }
-            }
-        }
-    }
-    impl<T> Clone for IdentityServiceServer<T> {
-        fn clone(&self) -> Self {
-            let inner = self.inner.clone();
-            Self {
-                inner,
-                accept_compression_encodings: self.accept_compression_encodings,
-                send_compression_encodings: self.send_compression_encodings,
-                max_decoding_message_size: self.max_decoding_message_size,
-                max_encoding_message_size: self.max_encoding_message_size,
-            }
-        }
-    }
-    /// Generated gRPC service name
-    pub const SERVICE_NAME: &str = "chancery.ca.v1.IdentityService";
-    impl<T> tonic::server::NamedService for IdentityServiceServer<T> {
-        const NAME: &'static str = SERVICE_NAME;
-    }
-}
-/// Generated client implementations.
-pub mod agent_service_client {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
-    use tonic::codegen::*;
-    use tonic::codegen::http::Uri;
-    /// Enrolls and manages agents. An agent enrolls with a join token or through node attestation, and then authenticates
-    /// with its own key.
-    #[derive(Debug, Clone)]
-    pub struct AgentServiceClient<T> {
-        inner: tonic::client::Grpc<T>,
-    }
-    impl AgentServiceClient<tonic::transport::Channel> {
-        /// Attempt to create a new client by connecting to a given endpoint.
-        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
-        where
-            D: TryInto<tonic::transport::Endpoint>,
-            D::Error: Into<StdError>,
-        {
-            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
-            Ok(Self::new(conn))
-        }
-    }
-    impl<T> AgentServiceClient<T>
-    where
-        T: tonic::client::GrpcService<tonic::body::Body>,
-        T::Error: Into<StdError>,
-        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
-        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
-    {
-        pub fn new(inner: T) -> Self {
-            let inner = tonic::client::Grpc::new(inner);
-            Self { inner }
-        }
-        pub fn with_origin(inner: T, origin: Uri) -> Self {
-            let inner = tonic::client::Grpc::with_origin(inner, origin);
-            Self { inner }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> AgentServiceClient<InterceptedService<T, F>>
-        where
-            F: tonic::service::Interceptor,
-            T::ResponseBody: Default,
-            T: tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-                Response = http::Response<
-                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                >,
-            >,
-            <T as tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
-        {
-            AgentServiceClient::new(InterceptedService::new(inner, interceptor))
-        }
-        /// Compress requests with the given encoding.
-        ///
-        /// This requires the server to support it otherwise it might respond with an
-        /// error.
-        #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.send_compressed(encoding);
-            self
-        }
-        /// Enable decompressing responses.
-        #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.accept_compressed(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_decoding_message_size(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_encoding_message_size(limit);
-            self
-        }
-        /// Creates or replaces an attestor. A cluster can have at most 64.
-        pub async fn set_attestor(
-            &mut self,
-            request: impl tonic::IntoRequest<super::SetAttestorRequest>,
-        ) -> std::result::Result<tonic::Response<super::Attestor>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/chancery.ca.v1.AgentService/SetAttestor",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("chancery.ca.v1.AgentService", "SetAttestor"));
-            self.inner.unary(req, path, codec).await
-        }
-        /// Deletes an attestor, so that no more agents can enroll through it.
-        pub async fn delete_attestor(
-            &mut self,
-            request: impl tonic::IntoRequest<super::DeleteAttestorRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::DeleteAttestorResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/chancery.ca.v1.AgentService/DeleteAttestor",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(
-                    GrpcMethod::new("chancery.ca.v1.AgentService", "DeleteAttestor"),
-                );
-            self.inner.unary(req, path, codec).await
-        }
-        /// Lists attestors, ordered by name.
-        pub async fn list_attestors(
-            &mut self,
-            request: impl tonic::IntoRequest<super::ListAttestorsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListAttestorsResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/chancery.ca.v1.AgentService/ListAttestors",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("chancery.ca.v1.AgentService", "ListAttestors"));
-            self.inner.unary(req, path, codec).await
-        }
-        /// Enrolls the caller as an agent through node attestation (docs/spec/attestation.md). The key of the TLS client
-        /// certificate becomes the agent's key.
-        ///
-        /// Fails with TOKEN_REJECTED if the evidence is not accepted, and the node logs the reason at debug level. Fails with
-        /// ALREADY_EXISTS if the agent ID belongs to a connected agent or to one that enrolled in another way.
-        pub async fn attest(
-            &mut self,
-            request: impl tonic::IntoRequest<super::AttestRequest>,
-        ) -> std::result::Result<tonic::Response<super::Agent>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/chancery.ca.v1.AgentService/Attest",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("chancery.ca.v1.AgentService", "Attest"));
-            self.inner.unary(req, path, codec).await
-        }
-        /// Enrolls the caller as an agent with a join token. The key of the TLS client certificate becomes the agent's key.
-        /// Fails with TOKEN_REJECTED if the token is unknown, used or expired.
-        pub async fn redeem_token(
-            &mut self,
-            request: impl tonic::IntoRequest<super::RedeemTokenRequest>,
-        ) -> std::result::Result<tonic::Response<super::Agent>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/chancery.ca.v1.AgentService/RedeemToken",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("chancery.ca.v1.AgentService", "RedeemToken"));
-            self.inner.unary(req, path, codec).await
-        }
-        /// Lists agents, ordered by name.
-        pub async fn list_agents(
-            &mut self,
-            request: impl tonic::IntoRequest<super::ListAgentsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListAgentsResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/chancery.ca.v1.AgentService/ListAgents",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("chancery.ca.v1.AgentService", "ListAgents"));
-            self.inner.unary(req, path, codec).await
-        }
-        /// Bans an agent and revokes the SVIDs issued through it. Neither its ID nor its key can enroll again.
-        pub async fn revoke_agent(
-            &mut self,
-            request: impl tonic::IntoRequest<super::RevokeAgentRequest>,
-        ) -> std::result::Result<tonic::Response<super::Agent>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/chancery.ca.v1.AgentService/RevokeAgent",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("chancery.ca.v1.AgentService", "RevokeAgent"));
-            self.inner.unary(req, path, codec).await
-        }
-        /// Evicts an agent, for example because its host was retired or must attest again. The agent can enroll again.
-        pub async fn delete_agent(
-            &mut self,
-            request: impl tonic::IntoRequest<super::DeleteAgentRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::DeleteAgentResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/chancery.ca.v1.AgentService/DeleteAgent",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("chancery.ca.v1.AgentService", "DeleteAgent"));
-            self.inner.unary(req, path, codec).await
-        }
-        /// Streams the calling agent's entries, trust bundles and revocations: the full state first, then changes. Only agents
-        /// can call this.
-        pub async fn watch(
-            &mut self,
-            request: impl tonic::IntoRequest<super::WatchRequest>,
-        ) -> std::result::Result<
-            tonic::Response<tonic::codec::Streaming<super::WatchResponse>>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/chancery.ca.v1.AgentService/Watch",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("chancery.ca.v1.AgentService", "Watch"));
-            self.inner.server_streaming(req, path, codec).await
-        }
-        /// Reports that the calling agent has sent a bundle to all connected workloads. CA rotation waits for these
-        /// acknowledgments.
-        pub async fn ack_bundle(
-            &mut self,
-            request: impl tonic::IntoRequest<super::AckBundleRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::AckBundleResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/chancery.ca.v1.AgentService/AckBundle",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("chancery.ca.v1.AgentService", "AckBundle"));
-            self.inner.unary(req, path, codec).await
-        }
-    }
-}
-/// Generated server implementations.
-pub mod agent_service_server {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
-    use tonic::codegen::*;
-    /// Generated trait containing gRPC methods that should be implemented for use with AgentServiceServer.
-    #[async_trait]
-    pub trait AgentService: std::marker::Send + std::marker::Sync + 'static {
-        /// Creates or replaces an attestor. A cluster can have at most 64.
-        async fn set_attestor(
-            &self,
-            request: tonic::Request<super::SetAttestorRequest>,
-        ) -> std::result::Result<tonic::Response<super::Attestor>, tonic::Status>;
-        /// Deletes an attestor, so that no more agents can enroll through it.
-        async fn delete_attestor(
-            &self,
-            request: tonic::Request<super::DeleteAttestorRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::DeleteAttestorResponse>,
-            tonic::Status,
-        >;
-        /// Lists attestors, ordered by name.
-        async fn list_attestors(
-            &self,
-            request: tonic::Request<super::ListAttestorsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListAttestorsResponse>,
-            tonic::Status,
-        >;
-        /// Enrolls the caller as an agent through node attestation (docs/spec/attestation.md). The key of the TLS client
-        /// certificate becomes the agent's key.
-        ///
-        /// Fails with TOKEN_REJECTED if the evidence is not accepted, and the node logs the reason at debug level. Fails with
-        /// ALREADY_EXISTS if the agent ID belongs to a connected agent or to one that enrolled in another way.
-        async fn attest(
-            &self,
-            request: tonic::Request<super::AttestRequest>,
-        ) -> std::result::Result<tonic::Response<super::Agent>, tonic::Status>;
-        /// Enrolls the caller as an agent with a join token. The key of the TLS client certificate becomes the agent's key.
-        /// Fails with TOKEN_REJECTED if the token is unknown, used or expired.
-        async fn redeem_token(
-            &self,
-            request: tonic::Request<super::RedeemTokenRequest>,
-        ) -> std::result::Result<tonic::Response<super::Agent>, tonic::Status>;
-        /// Lists agents, ordered by name.
-        async fn list_agents(
-            &self,
-            request: tonic::Request<super::ListAgentsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListAgentsResponse>,
-            tonic::Status,
-        >;
-        /// Bans an agent and revokes the SVIDs issued through it. Neither its ID nor its key can enroll again.
-        async fn revoke_agent(
-            &self,
-            request: tonic::Request<super::RevokeAgentRequest>,
-        ) -> std::result::Result<tonic::Response<super::Agent>, tonic::Status>;
-        /// Evicts an agent, for example because its host was retired or must attest again. The agent can enroll again.
-        async fn delete_agent(
-            &self,
-            request: tonic::Request<super::DeleteAgentRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::DeleteAgentResponse>,
-            tonic::Status,
-        >;
-        /// Server streaming response type for the Watch method.
-        type WatchStream: tonic::codegen::tokio_stream::Stream<
-                Item = std::result::Result<super::WatchResponse, tonic::Status>,
-            >
-            + std::marker::Send
-            + 'static;
-        /// Streams the calling agent's entries, trust bundles and revocations: the full state first, then changes. Only agents
-        /// can call this.
-        async fn watch(
-            &self,
-            request: tonic::Request<super::WatchRequest>,
-        ) -> std::result::Result<tonic::Response<Self::WatchStream>, tonic::Status>;
-        /// Reports that the calling agent has sent a bundle to all connected workloads. CA rotation waits for these
-        /// acknowledgments.
-        async fn ack_bundle(
-            &self,
-            request: tonic::Request<super::AckBundleRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::AckBundleResponse>,
-            tonic::Status,
-        >;
-    }
-    /// Enrolls and manages agents. An agent enrolls with a join token or through node attestation, and then authenticates
-    /// with its own key.
-    #[derive(Debug)]
-    pub struct AgentServiceServer<T> {
-        inner: Arc<T>,
-        accept_compression_encodings: EnabledCompressionEncodings,
-        send_compression_encodings: EnabledCompressionEncodings,
-        max_decoding_message_size: Option<usize>,
-        max_encoding_message_size: Option<usize>,
-    }
-    impl<T> AgentServiceServer<T> {
-        pub fn new(inner: T) -> Self {
-            Self::from_arc(Arc::new(inner))
-        }
-        pub fn from_arc(inner: Arc<T>) -> Self {
-            Self {
-                inner,
-                accept_compression_encodings: Default::default(),
-                send_compression_encodings: Default::default(),
-                max_decoding_message_size: None,
-                max_encoding_message_size: None,
-            }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> InterceptedService<Self, F>
-        where
-            F: tonic::service::Interceptor,
-        {
-            InterceptedService::new(Self::new(inner), interceptor)
-        }
-        /// Enable decompressing requests with the given encoding.
-        #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.accept_compression_encodings.enable(encoding);
-            self
-        }
-        /// Compress responses with the given encoding, if the client supports it.
-        #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.send_compression_encodings.enable(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.max_decoding_message_size = Some(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.max_encoding_message_size = Some(limit);
-            self
-        }
-    }
-    impl<T, B> tonic::codegen::Service<http::Request<B>> for AgentServiceServer<T>
-    where
-        T: AgentService,
-        B: Body + std::marker::Send + 'static,
-        B::Error: Into<StdError> + std::marker::Send + 'static,
-    {
-        type Response = http::Response<tonic::body::Body>;
-        type Error = std::convert::Infallible;
-        type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(
-            &mut self,
-            _cx: &mut Context<'_>,
-        ) -> Poll<std::result::Result<(), Self::Error>> {
-            Poll::Ready(Ok(()))
-        }
-        fn call(&mut self, req: http::Request<B>) -> Self::Future {
-            match req.uri().path() {
-                "/chancery.ca.v1.AgentService/SetAttestor" => {
-                    #[allow(non_camel_case_types)]
-                    struct SetAttestorSvc<T: AgentService>(pub Arc<T>);
-                    impl<
-                        T: AgentService,
-                    > tonic::server::UnaryService<super::SetAttestorRequest>
-                    for SetAttestorSvc<T> {
-                        type Response = super::Attestor;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::SetAttestorRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as AgentService>::set_attestor(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = SetAttestorSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/chancery.ca.v1.AgentService/DeleteAttestor" => {
-                    #[allow(non_camel_case_types)]
-                    struct DeleteAttestorSvc<T: AgentService>(pub Arc<T>);
-                    impl<
-                        T: AgentService,
-                    > tonic::server::UnaryService<super::DeleteAttestorRequest>
-                    for DeleteAttestorSvc<T> {
-                        type Response = super::DeleteAttestorResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::DeleteAttestorRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as AgentService>::delete_attestor(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = DeleteAttestorSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/chancery.ca.v1.AgentService/ListAttestors" => {
-                    #[allow(non_camel_case_types)]
-                    struct ListAttestorsSvc<T: AgentService>(pub Arc<T>);
-                    impl<
-                        T: AgentService,
-                    > tonic::server::UnaryService<super::ListAttestorsRequest>
-                    for ListAttestorsSvc<T> {
-                        type Response = super::ListAttestorsResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ListAttestorsRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as AgentService>::list_attestors(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ListAttestorsSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/chancery.ca.v1.AgentService/Attest" => {
-                    #[allow(non_camel_case_types)]
-                    struct AttestSvc<T: AgentService>(pub Arc<T>);
-                    impl<
-                        T: AgentService,
-                    > tonic::server::UnaryService<super::AttestRequest>
-                    for AttestSvc<T> {
-                        type Response = super::Agent;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::AttestRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as AgentService>::attest(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = AttestSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/chancery.ca.v1.AgentService/RedeemToken" => {
-                    #[allow(non_camel_case_types)]
-                    struct RedeemTokenSvc<T: AgentService>(pub Arc<T>);
-                    impl<
-                        T: AgentService,
-                    > tonic::server::UnaryService<super::RedeemTokenRequest>
-                    for RedeemTokenSvc<T> {
-                        type Response = super::Agent;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::RedeemTokenRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as AgentService>::redeem_token(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = RedeemTokenSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/chancery.ca.v1.AgentService/ListAgents" => {
-                    #[allow(non_camel_case_types)]
-                    struct ListAgentsSvc<T: AgentService>(pub Arc<T>);
-                    impl<
-                        T: AgentService,
-                    > tonic::server::UnaryService<super::ListAgentsRequest>
-                    for ListAgentsSvc<T> {
-                        type Response = super::ListAgentsResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ListAgentsRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as AgentService>::list_agents(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ListAgentsSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/chancery.ca.v1.AgentService/RevokeAgent" => {
-                    #[allow(non_camel_case_types)]
-                    struct RevokeAgentSvc<T: AgentService>(pub Arc<T>);
-                    impl<
-                        T: AgentService,
-                    > tonic::server::UnaryService<super::RevokeAgentRequest>
-                    for RevokeAgentSvc<T> {
-                        type Response = super::Agent;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::RevokeAgentRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as AgentService>::revoke_agent(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = RevokeAgentSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/chancery.ca.v1.AgentService/DeleteAgent" => {
-                    #[allow(non_camel_case_types)]
-                    struct DeleteAgentSvc<T: AgentService>(pub Arc<T>);
-                    impl<
-                        T: AgentService,
-                    > tonic::server::UnaryService<super::DeleteAgentRequest>
-                    for DeleteAgentSvc<T> {
-                        type Response = super::DeleteAgentResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::DeleteAgentRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as AgentService>::delete_agent(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = DeleteAgentSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/chancery.ca.v1.AgentService/Watch" => {
-                    #[allow(non_camel_case_types)]
-                    struct WatchSvc<T: AgentService>(pub Arc<T>);
-                    impl<
-                        T: AgentService,
-                    > tonic::server::ServerStreamingService<super::WatchRequest>
-                    for WatchSvc<T> {
-                        type Response = super::WatchResponse;
-                        type ResponseStream = T::WatchStream;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::ResponseStream>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::WatchRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as AgentService>::watch(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = WatchSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.server_streaming(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/chancery.ca.v1.AgentService/AckBundle" => {
-                    #[allow(non_camel_case_types)]
-                    struct AckBundleSvc<T: AgentService>(pub Arc<T>);
-                    impl<
-                        T: AgentService,
-                    > tonic::server::UnaryService<super::AckBundleRequest>
-                    for AckBundleSvc<T> {
-                        type Response = super::AckBundleResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::AckBundleRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as AgentService>::ack_bundle(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = AckBundleSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                _ => {
-                    Box::pin(async move {
-                        let mut response = http::Response::new(
-                            tonic::body::Body::default(),
-                        );
-                        let headers = response.headers_mut();
-                        headers
-                            .insert(
-                                tonic::Status::GRPC_STATUS,
-                                (tonic::Code::Unimplemented as i32).into(),
-                            );
-                        headers
-                            .insert(
-                                http::header::CONTENT_TYPE,
-                                tonic::metadata::GRPC_CONTENT_TYPE,
-                            );
-                        Ok(response)
-                    })
-                }
-            }
-        }
-    }
-    impl<T> Clone for AgentServiceServer<T> {
-        fn clone(&self) -> Self {
-            let inner = self.inner.clone();
-            Self {
-                inner,
-                accept_compression_encodings: self.accept_compression_encodings,
-                send_compression_encodings: self.send_compression_encodings,
-                max_decoding_message_size: self.max_decoding_message_size,
-                max_encoding_message_size: self.max_encoding_message_size,
-            }
-        }
-    }
-    /// Generated gRPC service name
-    pub const SERVICE_NAME: &str = "chancery.ca.v1.AgentService";
-    impl<T> tonic::server::NamedService for AgentServiceServer<T> {
-        const NAME: &'static str = SERVICE_NAME;
-    }
-}
-/// Generated client implementations.
-pub mod svid_service_client {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
-    use tonic::codegen::*;
-    use tonic::codegen::http::Uri;
-    /// Issues SVIDs and certificates. Calls fail with NO_AUTHORITY if no CA can sign, and with PERMISSION_DENIED if the
-    /// namespace denies the profile.
-    #[derive(Debug, Clone)]
-    pub struct SvidServiceClient<T> {
-        inner: tonic::client::Grpc<T>,
-    }
-    impl SvidServiceClient<tonic::transport::Channel> {
-        /// Attempt to create a new client by connecting to a given endpoint.
-        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
-        where
-            D: TryInto<tonic::transport::Endpoint>,
-            D::Error: Into<StdError>,
-        {
-            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
-            Ok(Self::new(conn))
-        }
-    }
-    impl<T> SvidServiceClient<T>
-    where
-        T: tonic::client::GrpcService<tonic::body::Body>,
-        T::Error: Into<StdError>,
-        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
-        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
-    {
-        pub fn new(inner: T) -> Self {
-            let inner = tonic::client::Grpc::new(inner);
-            Self { inner }
-        }
-        pub fn with_origin(inner: T, origin: Uri) -> Self {
-            let inner = tonic::client::Grpc::with_origin(inner, origin);
-            Self { inner }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> SvidServiceClient<InterceptedService<T, F>>
-        where
-            F: tonic::service::Interceptor,
-            T::ResponseBody: Default,
-            T: tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-                Response = http::Response<
-                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                >,
-            >,
-            <T as tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
-        {
-            SvidServiceClient::new(InterceptedService::new(inner, interceptor))
-        }
-        /// Compress requests with the given encoding.
-        ///
-        /// This requires the server to support it otherwise it might respond with an
-        /// error.
-        #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.send_compressed(encoding);
-            self
-        }
-        /// Enable decompressing responses.
-        #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.accept_compressed(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_decoding_message_size(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_encoding_message_size(limit);
-            self
-        }
-        /// Issues an X.509-SVID for an entry that the calling agent serves.
-        pub async fn issue_x509_svid(
-            &mut self,
-            request: impl tonic::IntoRequest<super::IssueX509SvidRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::IssueX509SvidResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/chancery.ca.v1.SvidService/IssueX509Svid",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("chancery.ca.v1.SvidService", "IssueX509Svid"));
-            self.inner.unary(req, path, codec).await
-        }
-        /// Issues a JWT-SVID for an entry that the calling agent serves. The token is valid for at most 5 minutes.
-        pub async fn issue_jwt_svid(
-            &mut self,
-            request: impl tonic::IntoRequest<super::IssueJwtSvidRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::IssueJwtSvidResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/chancery.ca.v1.SvidService/IssueJwtSvid",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("chancery.ca.v1.SvidService", "IssueJwtSvid"));
-            self.inner.unary(req, path, codec).await
-        }
-        /// Issues a TLS server or client certificate without a SPIFFE ID, for software that does not support SPIFFE. These
-        /// certificates cannot be revoked individually.
-        pub async fn issue_certificate(
-            &mut self,
-            request: impl tonic::IntoRequest<super::IssueCertificateRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::IssueCertificateResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/chancery.ca.v1.SvidService/IssueCertificate",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(
-                    GrpcMethod::new("chancery.ca.v1.SvidService", "IssueCertificate"),
-                );
-            self.inner.unary(req, path, codec).await
-        }
-    }
-}
-/// Generated server implementations.
-pub mod svid_service_server {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
-    use tonic::codegen::*;
-    /// Generated trait containing gRPC methods that should be implemented for use with SvidServiceServer.
-    #[async_trait]
-    pub trait SvidService: std::marker::Send + std::marker::Sync + 'static {
-        /// Issues an X.509-SVID for an entry that the calling agent serves.
-        async fn issue_x509_svid(
-            &self,
-            request: tonic::Request<super::IssueX509SvidRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::IssueX509SvidResponse>,
-            tonic::Status,
-        >;
-        /// Issues a JWT-SVID for an entry that the calling agent serves. The token is valid for at most 5 minutes.
-        async fn issue_jwt_svid(
-            &self,
-            request: tonic::Request<super::IssueJwtSvidRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::IssueJwtSvidResponse>,
-            tonic::Status,
-        >;
-        /// Issues a TLS server or client certificate without a SPIFFE ID, for software that does not support SPIFFE. These
-        /// certificates cannot be revoked individually.
-        async fn issue_certificate(
-            &self,
-            request: tonic::Request<super::IssueCertificateRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::IssueCertificateResponse>,
-            tonic::Status,
-        >;
-    }
-    /// Issues SVIDs and certificates. Calls fail with NO_AUTHORITY if no CA can sign, and with PERMISSION_DENIED if the
-    /// namespace denies the profile.
-    #[derive(Debug)]
-    pub struct SvidServiceServer<T> {
-        inner: Arc<T>,
-        accept_compression_encodings: EnabledCompressionEncodings,
-        send_compression_encodings: EnabledCompressionEncodings,
-        max_decoding_message_size: Option<usize>,
-        max_encoding_message_size: Option<usize>,
-    }
-    impl<T> SvidServiceServer<T> {
-        pub fn new(inner: T) -> Self {
-            Self::from_arc(Arc::new(inner))
-        }
-        pub fn from_arc(inner: Arc<T>) -> Self {
-            Self {
-                inner,
-                accept_compression_encodings: Default::default(),
-                send_compression_encodings: Default::default(),
-                max_decoding_message_size: None,
-                max_encoding_message_size: None,
-            }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> InterceptedService<Self, F>
-        where
-            F: tonic::service::Interceptor,
-        {
-            InterceptedService::new(Self::new(inner), interceptor)
-        }
-        /// Enable decompressing requests with the given encoding.
-        #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.accept_compression_encodings.enable(encoding);
-            self
-        }
-        /// Compress responses with the given encoding, if the client supports it.
-        #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.send_compression_encodings.enable(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.max_decoding_message_size = Some(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.max_encoding_message_size = Some(limit);
-            self
-        }
-    }
-    impl<T, B> tonic::codegen::Service<http::Request<B>> for SvidServiceServer<T>
-    where
-        T: SvidService,
-        B: Body + std::marker::Send + 'static,
-        B::Error: Into<StdError> + std::marker::Send + 'static,
-    {
-        type Response = http::Response<tonic::body::Body>;
-        type Error = std::convert::Infallible;
-        type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(
-            &mut self,
-            _cx: &mut Context<'_>,
-        ) -> Poll<std::result::Result<(), Self::Error>> {
-            Poll::Ready(Ok(()))
-        }
-        fn call(&mut self, req: http::Request<B>) -> Self::Future {
-            match req.uri().path() {
-                "/chancery.ca.v1.SvidService/IssueX509Svid" => {
-                    #[allow(non_camel_case_types)]
-                    struct IssueX509SvidSvc<T: SvidService>(pub Arc<T>);
-                    impl<
-                        T: SvidService,
-                    > tonic::server::UnaryService<super::IssueX509SvidRequest>
-                    for IssueX509SvidSvc<T> {
-                        type Response = super::IssueX509SvidResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::IssueX509SvidRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as SvidService>::issue_x509_svid(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = IssueX509SvidSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/chancery.ca.v1.SvidService/IssueJwtSvid" => {
-                    #[allow(non_camel_case_types)]
-                    struct IssueJwtSvidSvc<T: SvidService>(pub Arc<T>);
-                    impl<
-                        T: SvidService,
-                    > tonic::server::UnaryService<super::IssueJwtSvidRequest>
-                    for IssueJwtSvidSvc<T> {
-                        type Response = super::IssueJwtSvidResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::IssueJwtSvidRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as SvidService>::issue_jwt_svid(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = IssueJwtSvidSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/chancery.ca.v1.SvidService/IssueCertificate" => {
-                    #[allow(non_camel_case_types)]
-                    struct IssueCertificateSvc<T: SvidService>(pub Arc<T>);
-                    impl<
-                        T: SvidService,
-                    > tonic::server::UnaryService<super::IssueCertificateRequest>
-                    for IssueCertificateSvc<T> {
-                        type Response = super::IssueCertificateResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::IssueCertificateRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as SvidService>::issue_certificate(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = IssueCertificateSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                _ => {
-                    Box::pin(async move {
-                        let mut response = http::Response::new(
-                            tonic::body::Body::default(),
-                        );
-                        let headers = response.headers_mut();
-                        headers
-                            .insert(
-                                tonic::Status::GRPC_STATUS,
-                                (tonic::Code::Unimplemented as i32).into(),
-                            );
-                        headers
-                            .insert(
-                                http::header::CONTENT_TYPE,
-                                tonic::metadata::GRPC_CONTENT_TYPE,
-                            );
-                        Ok(response)
-                    })
-                }
-            }
-        }
-    }
-    impl<T> Clone for SvidServiceServer<T> {
-        fn clone(&self) -> Self {
-            let inner = self.inner.clone();
-            Self {
-                inner,
-                accept_compression_encodings: self.accept_compression_encodings,
-                send_compression_encodings: self.send_compression_encodings,
-                max_decoding_message_size: self.max_decoding_message_size,
-                max_encoding_message_size: self.max_encoding_message_size,
-            }
-        }
-    }
-    /// Generated gRPC service name
-    pub const SERVICE_NAME: &str = "chancery.ca.v1.SvidService";
-    impl<T> tonic::server::NamedService for SvidServiceServer<T> {
-        const NAME: &'static str = SERVICE_NAME;
-    }
-}
-/// Generated client implementations.
-pub mod bundle_service_client {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
-    use tonic::codegen::*;
-    use tonic::codegen::http::Uri;
-    /// Serves the trust bundle to any authenticated caller.
-    #[derive(Debug, Clone)]
-    pub struct BundleServiceClient<T> {
-        inner: tonic::client::Grpc<T>,
-    }
-    impl BundleServiceClient<tonic::transport::Channel> {
-        /// Attempt to create a new client by connecting to a given endpoint.
-        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
-        where
-            D: TryInto<tonic::transport::Endpoint>,
-            D::Error: Into<StdError>,
-        {
-            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
-            Ok(Self::new(conn))
-        }
-    }
-    impl<T> BundleServiceClient<T>
-    where
-        T: tonic::client::GrpcService<tonic::body::Body>,
-        T::Error: Into<StdError>,
-        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
-        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
-    {
-        pub fn new(inner: T) -> Self {
-            let inner = tonic::client::Grpc::new(inner);
-            Self { inner }
-        }
-        pub fn with_origin(inner: T, origin: Uri) -> Self {
-            let inner = tonic::client::Grpc::with_origin(inner, origin);
-            Self { inner }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> BundleServiceClient<InterceptedService<T, F>>
-        where
-            F: tonic::service::Interceptor,
-            T::ResponseBody: Default,
-            T: tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-                Response = http::Response<
-                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                >,
-            >,
-            <T as tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
-        {
-            BundleServiceClient::new(InterceptedService::new(inner, interceptor))
-        }
-        /// Compress requests with the given encoding.
-        ///
-        /// This requires the server to support it otherwise it might respond with an
-        /// error.
-        #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.send_compressed(encoding);
-            self
-        }
-        /// Enable decompressing responses.
-        #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.accept_compressed(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_decoding_message_size(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_encoding_message_size(limit);
-            self
-        }
-        /// Returns the trust bundle of the cluster's trust domain.
-        pub async fn get_bundle(
-            &mut self,
-            request: impl tonic::IntoRequest<super::GetBundleRequest>,
-        ) -> std::result::Result<tonic::Response<super::Bundle>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/chancery.ca.v1.BundleService/GetBundle",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("chancery.ca.v1.BundleService", "GetBundle"));
-            self.inner.unary(req, path, codec).await
-        }
-    }
-}
-/// Generated server implementations.
-pub mod bundle_service_server {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
-    use tonic::codegen::*;
-    /// Generated trait containing gRPC methods that should be implemented for use with BundleServiceServer.
-    #[async_trait]
-    pub trait BundleService: std::marker::Send + std::marker::Sync + 'static {
-        /// Returns the trust bundle of the cluster's trust domain.
-        async fn get_bundle(
-            &self,
-            request: tonic::Request<super::GetBundleRequest>,
-        ) -> std::result::Result<tonic::Response<super::Bundle>, tonic::Status>;
-    }
-    /// Serves the trust bundle to any authenticated caller.
-    #[derive(Debug)]
-    pub struct BundleServiceServer<T> {
-        inner: Arc<T>,
-        accept_compression_encodings: EnabledCompressionEncodings,
-        send_compression_encodings: EnabledCompressionEncodings,
-        max_decoding_message_size: Option<usize>,
-        max_encoding_message_size: Option<usize>,
-    }
-    impl<T> BundleServiceServer<T> {
-        pub fn new(inner: T) -> Self {
-            Self::from_arc(Arc::new(inner))
-        }
-        pub fn from_arc(inner: Arc<T>) -> Self {
-            Self {
-                inner,
-                accept_compression_encodings: Default::default(),
-                send_compression_encodings: Default::default(),
-                max_decoding_message_size: None,
-                max_encoding_message_size: None,
-            }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> InterceptedService<Self, F>
-        where
-            F: tonic::service::Interceptor,
-        {
-            InterceptedService::new(Self::new(inner), interceptor)
-        }
-        /// Enable decompressing requests with the given encoding.
-        #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.accept_compression_encodings.enable(encoding);
-            self
-        }
-        /// Compress responses with the given encoding, if the client supports it.
-        #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.send_compression_encodings.enable(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.max_decoding_message_size = Some(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.max_encoding_message_size = Some(limit);
-            self
-        }
-    }
-    impl<T, B> tonic::codegen::Service<http::Request<B>> for BundleServiceServer<T>
-    where
-        T: BundleService,
-        B: Body + std::marker::Send + 'static,
-        B::Error: Into<StdError> + std::marker::Send + 'static,
-    {
-        type Response = http::Response<tonic::body::Body>;
-        type Error = std::convert::Infallible;
-        type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(
-            &mut self,
-            _cx: &mut Context<'_>,
-        ) -> Poll<std::result::Result<(), Self::Error>> {
-            Poll::Ready(Ok(()))
-        }
-        fn call(&mut self, req: http::Request<B>) -> Self::Future {
-            match req.uri().path() {
-                "/chancery.ca.v1.BundleService/GetBundle" => {
-                    #[allow(non_camel_case_types)]
-                    struct GetBundleSvc<T: BundleService>(pub Arc<T>);
-                    impl<
-                        T: BundleService,
-                    > tonic::server::UnaryService<super::GetBundleRequest>
-                    for GetBundleSvc<T> {
-                        type Response = super::Bundle;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::GetBundleRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as BundleService>::get_bundle(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = GetBundleSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                _ => {
-                    Box::pin(async move {
-                        let mut response = http::Response::new(
-                            tonic::body::Body::default(),
-                        );
-                        let headers = response.headers_mut();
-                        headers
-                            .insert(
-                                tonic::Status::GRPC_STATUS,
-                                (tonic::Code::Unimplemented as i32).into(),
-                            );
-                        headers
-                            .insert(
-                                http::header::CONTENT_TYPE,
-                                tonic::metadata::GRPC_CONTENT_TYPE,
-                            );
-                        Ok(response)
-                    })
-                }
-            }
-        }
-    }
-    impl<T> Clone for BundleServiceServer<T> {
-        fn clone(&self) -> Self {
-            let inner = self.inner.clone();
-            Self {
-                inner,
-                accept_compression_encodings: self.accept_compression_encodings,
-                send_compression_encodings: self.send_compression_encodings,
-                max_decoding_message_size: self.max_decoding_message_size,
-                max_encoding_message_size: self.max_encoding_message_size,
-            }
-        }
-    }
-    /// Generated gRPC service name
-    pub const SERVICE_NAME: &str = "chancery.ca.v1.BundleService";
-    impl<T> tonic::server::NamedService for BundleServiceServer<T> {
-        const NAME: &'static str = SERVICE_NAME;
-    }
-}
-/// Generated client implementations.
-pub mod authority_service_client {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
-    use tonic::codegen::*;
-    use tonic::codegen::http::Uri;
-    /// Manages the certificate authorities (CAs) and the API's TLS root. Each voter has its own CAs and rotates them
-    /// automatically.
-    #[derive(Debug, Clone)]
-    pub struct AuthorityServiceClient<T> {
-        inner: tonic::client::Grpc<T>,
-    }
-    impl AuthorityServiceClient<tonic::transport::Channel> {
-        /// Attempt to create a new client by connecting to a given endpoint.
-        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
-        where
-            D: TryInto<tonic::transport::Endpoint>,
-            D::Error: Into<StdError>,
-        {
-            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
-            Ok(Self::new(conn))
-        }
-    }
-    impl<T> AuthorityServiceClient<T>
-    where
-        T: tonic::client::GrpcService<tonic::body::Body>,
-        T::Error: Into<StdError>,
-        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
-        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
-    {
-        pub fn new(inner: T) -> Self {
-            let inner = tonic::client::Grpc::new(inner);
-            Self { inner }
-        }
-        pub fn with_origin(inner: T, origin: Uri) -> Self {
-            let inner = tonic::client::Grpc::with_origin(inner, origin);
-            Self { inner }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> AuthorityServiceClient<InterceptedService<T, F>>
-        where
-            F: tonic::service::Interceptor,
-            T::ResponseBody: Default,
-            T: tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-                Response = http::Response<
-                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                >,
-            >,
-            <T as tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
-        {
-            AuthorityServiceClient::new(InterceptedService::new(inner, interceptor))
-        }
-        /// Compress requests with the given encoding.
-        ///
-        /// This requires the server to support it otherwise it might respond with an
-        /// error.
-        #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.send_compressed(encoding);
-            self
-        }
-        /// Enable decompressing responses.
-        #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.accept_compressed(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_decoding_message_size(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_encoding_message_size(limit);
-            self
-        }
-        /// Lists the CAs of all nodes.
-        pub async fn list_authorities(
-            &mut self,
-            request: impl tonic::IntoRequest<super::ListAuthoritiesRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListAuthoritiesResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/chancery.ca.v1.AuthorityService/ListAuthorities",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(
-                    GrpcMethod::new("chancery.ca.v1.AuthorityService", "ListAuthorities"),
-                );
-            self.inner.unary(req, path, codec).await
-        }
-        /// Starts an early rotation of all active CAs. Each CA keeps signing until its successor can be activated.
-        pub async fn rotate_authorities(
-            &mut self,
-            request: impl tonic::IntoRequest<super::RotateAuthoritiesRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::RotateAuthoritiesResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/chancery.ca.v1.AuthorityService/RotateAuthorities",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(
-                    GrpcMethod::new(
-                        "chancery.ca.v1.AuthorityService",
-                        "RotateAuthorities",
-                    ),
-                );
-            self.inner.unary(req, path, codec).await
-        }
-        /// Marks a CA as compromised. The CA stops signing immediately, and is removed from the bundle once agents have
-        /// replaced the SVIDs that it signed.
-        pub async fn taint_authority(
-            &mut self,
-            request: impl tonic::IntoRequest<super::TaintAuthorityRequest>,
-        ) -> std::result::Result<tonic::Response<super::Authority>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/chancery.ca.v1.AuthorityService/TaintAuthority",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(
-                    GrpcMethod::new("chancery.ca.v1.AuthorityService", "TaintAuthority"),
-                );
-            self.inner.unary(req, path, codec).await
-        }
-        /// Returns the API roots and the additional API names. Any authenticated caller can read them.
-        pub async fn get_api_tls(
-            &mut self,
-            request: impl tonic::IntoRequest<super::GetApiTlsRequest>,
-        ) -> std::result::Result<tonic::Response<super::ApiTls>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/chancery.ca.v1.AuthorityService/GetApiTls",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("chancery.ca.v1.AuthorityService", "GetApiTls"));
-            self.inner.unary(req, path, codec).await
-        }
-        /// Generates the next API root, replacing any that was prepared earlier. The root signs nothing until it is activated.
-        pub async fn prepare_api_root(
-            &mut self,
-            request: impl tonic::IntoRequest<super::PrepareApiRootRequest>,
-        ) -> std::result::Result<tonic::Response<super::ApiTls>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/chancery.ca.v1.AuthorityService/PrepareApiRoot",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(
-                    GrpcMethod::new("chancery.ca.v1.AuthorityService", "PrepareApiRoot"),
-                );
-            self.inner.unary(req, path, codec).await
-        }
-        /// Activates the prepared API root and deletes the previous one. Nodes switch within a second.
-        pub async fn activate_api_root(
-            &mut self,
-            request: impl tonic::IntoRequest<super::ActivateApiRootRequest>,
-        ) -> std::result::Result<tonic::Response<super::ApiTls>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/chancery.ca.v1.AuthorityService/ActivateApiRoot",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(
-                    GrpcMethod::new("chancery.ca.v1.AuthorityService", "ActivateApiRoot"),
-                );
-            self.inner.unary(req, path, codec).await
-        }
-        /// Replaces the additional names, such as a load balancer's, in every node's serving certificates.
-        pub async fn set_api_names(
-            &mut self,
-            request: impl tonic::IntoRequest<super::SetApiNamesRequest>,
-        ) -> std::result::Result<tonic::Response<super::ApiTls>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/chancery.ca.v1.AuthorityService/SetApiNames",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(
-                    GrpcMethod::new("chancery.ca.v1.AuthorityService", "SetApiNames"),
-                );
-            self.inner.unary(req, path, codec).await
-        }
-    }
-}
-/// Generated server implementations.
-pub mod authority_service_server {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
-    use tonic::codegen::*;
-    /// Generated trait containing gRPC methods that should be implemented for use with AuthorityServiceServer.
-    #[async_trait]
-    pub trait AuthorityService: std::marker::Send + std::marker::Sync + 'static {
-        /// Lists the CAs of all nodes.
-        async fn list_authorities(
-            &self,
-            request: tonic::Request<super::ListAuthoritiesRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListAuthoritiesResponse>,
-            tonic::Status,
-        >;
-        /// Starts an early rotation of all active CAs. Each CA keeps signing until its successor can be activated.
-        async fn rotate_authorities(
-            &self,
-            request: tonic::Request<super::RotateAuthoritiesRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::RotateAuthoritiesResponse>,
-            tonic::Status,
-        >;
-        /// Marks a CA as compromised. The CA stops signing immediately, and is removed from the bundle once agents have
-        /// replaced the SVIDs that it signed.
-        async fn taint_authority(
-            &self,
-            request: tonic::Request<super::TaintAuthorityRequest>,
-        ) -> std::result::Result<tonic::Response<super::Authority>, tonic::Status>;
-        /// Returns the API roots and the additional API names. Any authenticated caller can read them.
-        async fn get_api_tls(
-            &self,
-            request: tonic::Request<super::GetApiTlsRequest>,
-        ) -> std::result::Result<tonic::Response<super::ApiTls>, tonic::Status>;
-        /// Generates the next API root, replacing any that was prepared earlier. The root signs nothing until it is activated.
-        async fn prepare_api_root(
-            &self,
-            request: tonic::Request<super::PrepareApiRootRequest>,
-        ) -> std::result::Result<tonic::Response<super::ApiTls>, tonic::Status>;
-        /// Activates the prepared API root and deletes the previous one. Nodes switch within a second.
-        async fn activate_api_root(
-            &self,
-            request: tonic::Request<super::ActivateApiRootRequest>,
-        ) -> std::result::Result<tonic::Response<super::ApiTls>, tonic::Status>;
-        /// Replaces the additional names, such as a load balancer's, in every node's serving certificates.
-        async fn set_api_names(
-            &self,
-            request: tonic::Request<super::SetApiNamesRequest>,
-        ) -> std::result::Result<tonic::Response<super::ApiTls>, tonic::Status>;
-    }
-    /// Manages the certificate authorities (CAs) and the API's TLS root. Each voter has its own CAs and rotates them
-    /// automatically.
-    #[derive(Debug)]
-    pub struct AuthorityServiceServer<T> {
-        inner: Arc<T>,
-        accept_compression_encodings: EnabledCompressionEncodings,
-        send_compression_encodings: EnabledCompressionEncodings,
-        max_decoding_message_size: Option<usize>,
-        max_encoding_message_size: Option<usize>,
-    }
-    impl<T> AuthorityServiceServer<T> {
-        pub fn new(inner: T) -> Self {
-            Self::from_arc(Arc::new(inner))
-        }
-        pub fn from_arc(inner: Arc<T>) -> Self {
-            Self {
-                inner,
-                accept_compression_encodings: Default::default(),
-                send_compression_encodings: Default::default(),
-                max_decoding_message_size: None,
-                max_encoding_message_size: None,
-            }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> InterceptedService<Self, F>
-        where
-            F: tonic::service::Interceptor,
-        {
-            InterceptedService::new(Self::new(inner), interceptor)
-        }
-        /// Enable decompressing requests with the given encoding.
-        #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.accept_compression_encodings.enable(encoding);
-            self
-        }
-        /// Compress responses with the given encoding, if the client supports it.
-        #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.send_compression_encodings.enable(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.max_decoding_message_size = Some(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.max_encoding_message_size = Some(limit);
-            self
-        }
-    }
-    impl<T, B> tonic::codegen::Service<http::Request<B>> for AuthorityServiceServer<T>
-    where
-        T: AuthorityService,
-        B: Body + std::marker::Send + 'static,
-        B::Error: Into<StdError> + std::marker::Send + 'static,
-    {
-        type Response = http::Response<tonic::body::Body>;
-        type Error = std::convert::Infallible;
-        type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(
-            &mut self,
-            _cx: &mut Context<'_>,
-        ) -> Poll<std::result::Result<(), Self::Error>> {
-            Poll::Ready(Ok(()))
-        }
-        fn call(&mut self, req: http::Request<B>) -> Self::Future {
-            match req.uri().path() {
-                "/chancery.ca.v1.AuthorityService/ListAuthorities" => {
-                    #[allow(non_camel_case_types)]
-                    struct ListAuthoritiesSvc<T: AuthorityService>(pub Arc<T>);
-                    impl<
-                        T: AuthorityService,
-                    > tonic::server::UnaryService<super::ListAuthoritiesRequest>
-                    for ListAuthoritiesSvc<T> {
-                        type Response = super::ListAuthoritiesResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ListAuthoritiesRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as AuthorityService>::list_authorities(&inner, request)
-                                    .await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ListAuthoritiesSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/chancery.ca.v1.AuthorityService/RotateAuthorities" => {
-                    #[allow(non_camel_case_types)]
-                    struct RotateAuthoritiesSvc<T: AuthorityService>(pub Arc<T>);
-                    impl<
-                        T: AuthorityService,
-                    > tonic::server::UnaryService<super::RotateAuthoritiesRequest>
-                    for RotateAuthoritiesSvc<T> {
-                        type Response = super::RotateAuthoritiesResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::RotateAuthoritiesRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as AuthorityService>::rotate_authorities(&inner, request)
-                                    .await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = RotateAuthoritiesSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/chancery.ca.v1.AuthorityService/TaintAuthority" => {
-                    #[allow(non_camel_case_types)]
-                    struct TaintAuthoritySvc<T: AuthorityService>(pub Arc<T>);
-                    impl<
-                        T: AuthorityService,
-                    > tonic::server::UnaryService<super::TaintAuthorityRequest>
-                    for TaintAuthoritySvc<T> {
-                        type Response = super::Authority;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::TaintAuthorityRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as AuthorityService>::taint_authority(&inner, request)
-                                    .await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = TaintAuthoritySvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/chancery.ca.v1.AuthorityService/GetApiTls" => {
-                    #[allow(non_camel_case_types)]
-                    struct GetApiTlsSvc<T: AuthorityService>(pub Arc<T>);
-                    impl<
-                        T: AuthorityService,
-                    > tonic::server::UnaryService<super::GetApiTlsRequest>
-                    for GetApiTlsSvc<T> {
-                        type Response = super::ApiTls;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::GetApiTlsRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as AuthorityService>::get_api_tls(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = GetApiTlsSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/chancery.ca.v1.AuthorityService/PrepareApiRoot" => {
-                    #[allow(non_camel_case_types)]
-                    struct PrepareApiRootSvc<T: AuthorityService>(pub Arc<T>);
-                    impl<
-                        T: AuthorityService,
-                    > tonic::server::UnaryService<super::PrepareApiRootRequest>
-                    for PrepareApiRootSvc<T> {
-                        type Response = super::ApiTls;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::PrepareApiRootRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as AuthorityService>::prepare_api_root(&inner, request)
-                                    .await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = PrepareApiRootSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/chancery.ca.v1.AuthorityService/ActivateApiRoot" => {
-                    #[allow(non_camel_case_types)]
-                    struct ActivateApiRootSvc<T: AuthorityService>(pub Arc<T>);
-                    impl<
-                        T: AuthorityService,
-                    > tonic::server::UnaryService<super::ActivateApiRootRequest>
-                    for ActivateApiRootSvc<T> {
-                        type Response = super::ApiTls;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ActivateApiRootRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as AuthorityService>::activate_api_root(&inner, request)
-                                    .await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ActivateApiRootSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/chancery.ca.v1.AuthorityService/SetApiNames" => {
-                    #[allow(non_camel_case_types)]
-                    struct SetApiNamesSvc<T: AuthorityService>(pub Arc<T>);
-                    impl<
-                        T: AuthorityService,
-                    > tonic::server::UnaryService<super::SetApiNamesRequest>
-                    for SetApiNamesSvc<T> {
-                        type Response = super::ApiTls;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::SetApiNamesRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as AuthorityService>::set_api_names(&inner, request)
-                                    .await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = SetApiNamesSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                _ => {
-                    Box::pin(async move {
-                        let mut response = http::Response::new(
-                            tonic::body::Body::default(),
-                        );
-                        let headers = response.headers_mut();
-                        headers
-                            .insert(
-                                tonic::Status::GRPC_STATUS,
-                                (tonic::Code::Unimplemented as i32).into(),
-                            );
-                        headers
-                            .insert(
-                                http::header::CONTENT_TYPE,
-                                tonic::metadata::GRPC_CONTENT_TYPE,
-                            );
-                        Ok(response)
-                    })
-                }
-            }
-        }
-    }
-    impl<T> Clone for AuthorityServiceServer<T> {
-        fn clone(&self) -> Self {
-            let inner = self.inner.clone();
-            Self {
-                inner,
-                accept_compression_encodings: self.accept_compression_encodings,
-                send_compression_encodings: self.send_compression_encodings,
-                max_decoding_message_size: self.max_decoding_message_size,
-                max_encoding_message_size: self.max_encoding_message_size,
-            }
-        }
-    }
-    /// Generated gRPC service name
-    pub const SERVICE_NAME: &str = "chancery.ca.v1.AuthorityService";
-    impl<T> tonic::server::NamedService for AuthorityServiceServer<T> {
-        const NAME: &'static str = SERVICE_NAME;
-    }
-}
+crate::rpc::method!(
+    Unary, "/chancery.ca.v1.EntryService/CreateEntry", CreateEntryRequest, Entry
+);
+crate::rpc::method!(
+    Unary, "/chancery.ca.v1.EntryService/UpdateEntry", UpdateEntryRequest, Entry
+);
+crate::rpc::method!(
+    Unary, "/chancery.ca.v1.EntryService/DeleteEntry", DeleteEntryRequest,
+    DeleteEntryResponse
+);
+crate::rpc::method!(
+    Unary, "/chancery.ca.v1.EntryService/BatchWriteEntries", BatchWriteEntriesRequest,
+    BatchWriteEntriesResponse
+);
+crate::rpc::method!(
+    Unary, "/chancery.ca.v1.EntryService/GetEntry", GetEntryRequest, Entry
+);
+crate::rpc::method!(
+    Unary, "/chancery.ca.v1.EntryService/ListEntries", ListEntriesRequest,
+    ListEntriesResponse
+);
+crate::rpc::method!(
+    ServerStreaming, "/chancery.ca.v1.EntryService/WatchEntries", WatchEntriesRequest,
+    WatchEntriesResponse
+);
+crate::rpc::method!(
+    Unary, "/chancery.ca.v1.IdentityService/QuarantineIdentity",
+    QuarantineIdentityRequest, Revocation
+);
+crate::rpc::method!(
+    Unary, "/chancery.ca.v1.IdentityService/ReleaseIdentity", ReleaseIdentityRequest,
+    Revocation
+);
+crate::rpc::method!(
+    Unary, "/chancery.ca.v1.IdentityService/RevokeSvids", RevokeSvidsRequest, Revocation
+);
+crate::rpc::method!(
+    Unary, "/chancery.ca.v1.IdentityService/ListRevocations", ListRevocationsRequest,
+    ListRevocationsResponse
+);
+crate::rpc::method!(
+    Unary, "/chancery.ca.v1.AgentService/SetAttestor", SetAttestorRequest, Attestor
+);
+crate::rpc::method!(
+    Unary, "/chancery.ca.v1.AgentService/DeleteAttestor", DeleteAttestorRequest,
+    DeleteAttestorResponse
+);
+crate::rpc::method!(
+    Unary, "/chancery.ca.v1.AgentService/ListAttestors", ListAttestorsRequest,
+    ListAttestorsResponse
+);
+crate::rpc::method!(Unary, "/chancery.ca.v1.AgentService/Attest", AttestRequest, Agent);
+crate::rpc::method!(
+    Unary, "/chancery.ca.v1.AgentService/RedeemToken", RedeemTokenRequest, Agent
+);
+crate::rpc::method!(
+    Unary, "/chancery.ca.v1.AgentService/ListAgents", ListAgentsRequest,
+    ListAgentsResponse
+);
+crate::rpc::method!(
+    Unary, "/chancery.ca.v1.AgentService/RevokeAgent", RevokeAgentRequest, Agent
+);
+crate::rpc::method!(
+    Unary, "/chancery.ca.v1.AgentService/DeleteAgent", DeleteAgentRequest,
+    DeleteAgentResponse
+);
+crate::rpc::method!(
+    ServerStreaming, "/chancery.ca.v1.AgentService/Watch", WatchRequest, WatchResponse
+);
+crate::rpc::method!(
+    Unary, "/chancery.ca.v1.AgentService/AckBundle", AckBundleRequest, AckBundleResponse
+);
+crate::rpc::method!(
+    Unary, "/chancery.ca.v1.SvidService/IssueX509Svid", IssueX509SvidRequest,
+    IssueX509SvidResponse
+);
+crate::rpc::method!(
+    Unary, "/chancery.ca.v1.SvidService/IssueJwtSvid", IssueJwtSvidRequest,
+    IssueJwtSvidResponse
+);
+crate::rpc::method!(
+    Unary, "/chancery.ca.v1.SvidService/IssueCertificate", IssueCertificateRequest,
+    IssueCertificateResponse
+);
+crate::rpc::method!(
+    Unary, "/chancery.ca.v1.BundleService/GetBundle", GetBundleRequest, Bundle
+);
+crate::rpc::method!(
+    Unary, "/chancery.ca.v1.AuthorityService/ListAuthorities", ListAuthoritiesRequest,
+    ListAuthoritiesResponse
+);
+crate::rpc::method!(
+    Unary, "/chancery.ca.v1.AuthorityService/RotateAuthorities",
+    RotateAuthoritiesRequest, RotateAuthoritiesResponse
+);
+crate::rpc::method!(
+    Unary, "/chancery.ca.v1.AuthorityService/TaintAuthority", TaintAuthorityRequest,
+    Authority
+);
+crate::rpc::method!(
+    Unary, "/chancery.ca.v1.AuthorityService/GetApiTls", GetApiTlsRequest, ApiTls
+);
+crate::rpc::method!(
+    Unary, "/chancery.ca.v1.AuthorityService/PrepareApiRoot", PrepareApiRootRequest,
+    ApiTls
+);
+crate::rpc::method!(
+    Unary, "/chancery.ca.v1.AuthorityService/ActivateApiRoot", ActivateApiRootRequest,
+    ApiTls
+);
+crate::rpc::method!(
+    Unary, "/chancery.ca.v1.AuthorityService/SetApiNames", SetApiNamesRequest, ApiTls
+);
 /// A key for external account binding (RFC 8555, section 7.3.4).
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct AcmeKey {
     /// Resource name: `namespaces/{namespace}/acmeKeys/{id}`. Clients send the last segment as the key ID.
     #[prost(string, tag = "1")]
@@ -5037,7 +1419,9 @@ pub struct AcmeKey {
     pub create_time: ::core::option::Option<::prost_types::Timestamp>,
 }
 /// An ACME account (RFC 8555, section 7.1.2).
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct AcmeAccount {
     /// Resource name: `namespaces/{namespace}/acmeAccounts/{id}`. Audit records use it as the principal.
     #[prost(string, tag = "1")]
@@ -5071,7 +1455,9 @@ pub struct AcmeAccount {
     pub id: ::prost::alloc::string::String,
 }
 /// An ACME order (RFC 8555, section 7.1.3).
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct AcmeOrder {
     /// The ID in the order's URL.
     #[prost(string, tag = "1")]
@@ -5093,7 +1479,9 @@ pub struct AcmeOrder {
     pub error: ::core::option::Option<AcmeProblem>,
 }
 /// An ACME authorization (RFC 8555, section 7.1.4).
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct AcmeAuthorization {
     /// The DNS name, without `*.`.
     #[prost(string, tag = "1")]
@@ -5112,7 +1500,7 @@ pub struct AcmeAuthorization {
     pub challenges: ::prost::alloc::vec::Vec<AcmeChallenge>,
 }
 /// An ACME challenge (RFC 8555, section 8).
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct AcmeChallenge {
     /// `http-01` or `dns-01`.
@@ -5132,7 +1520,9 @@ pub struct AcmeChallenge {
     pub error: ::core::option::Option<AcmeProblem>,
 }
 /// The reason why a challenge failed.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct AcmeProblem {
     /// The problem type without its URN prefix, such as `connection`.
     #[prost(string, tag = "1")]
@@ -5142,7 +1532,9 @@ pub struct AcmeProblem {
     pub detail: ::prost::alloc::string::String,
 }
 /// The result of an ACME request. At most one resource is set.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct AcmeResponse {
     /// True if the request created the account or order, which HTTP reports as 201.
     #[prost(bool, tag = "1")]
@@ -5167,7 +1559,9 @@ pub struct AcmeResponse {
     pub order_ids: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// Request for `AcmeService.CreateAcmeKey`.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct CreateAcmeKeyRequest {
     /// Required. `namespaces/{namespace}/certificateProfiles/{profile}`. The profile must allow ACME.
     #[prost(string, tag = "1")]
@@ -5189,7 +1583,7 @@ pub struct CreateAcmeKeyRequest {
     pub validate_only: bool,
 }
 /// Response for `AcmeService.CreateAcmeKey`.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct CreateAcmeKeyResponse {
     /// The new key.
@@ -5206,7 +1600,9 @@ pub struct CreateAcmeKeyResponse {
     pub directory_path: ::prost::alloc::string::String,
 }
 /// Request for `AcmeService.ListAcmeKeys`.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ListAcmeKeysRequest {
     /// Required. `namespaces/{namespace}`.
     #[prost(string, tag = "1")]
@@ -5222,7 +1618,9 @@ pub struct ListAcmeKeysRequest {
     pub filter: ::prost::alloc::string::String,
 }
 /// Response for `AcmeService.ListAcmeKeys`.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ListAcmeKeysResponse {
     /// One page of keys.
     #[prost(message, repeated, tag = "1")]
@@ -5232,7 +1630,9 @@ pub struct ListAcmeKeysResponse {
     pub next_page_token: ::prost::alloc::string::String,
 }
 /// Request for `AcmeService.DeleteAcmeKey`.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct DeleteAcmeKeyRequest {
     /// Required. `namespaces/{namespace}/acmeKeys/{id}`.
     #[prost(string, tag = "1")]
@@ -5245,10 +1645,14 @@ pub struct DeleteAcmeKeyRequest {
     pub validate_only: bool,
 }
 /// Response for `AcmeService.DeleteAcmeKey`.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct DeleteAcmeKeyResponse {}
 /// Request for `AcmeService.ListAcmeAccounts`.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ListAcmeAccountsRequest {
     /// Required. `namespaces/{namespace}`.
     #[prost(string, tag = "1")]
@@ -5264,7 +1668,9 @@ pub struct ListAcmeAccountsRequest {
     pub filter: ::prost::alloc::string::String,
 }
 /// Response for `AcmeService.ListAcmeAccounts`.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ListAcmeAccountsResponse {
     /// One page of accounts.
     #[prost(message, repeated, tag = "1")]
@@ -5274,7 +1680,9 @@ pub struct ListAcmeAccountsResponse {
     pub next_page_token: ::prost::alloc::string::String,
 }
 /// Request for `AcmeService.DeactivateAcmeAccount`.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct DeactivateAcmeAccountRequest {
     /// Required. `namespaces/{namespace}/acmeAccounts/{id}`.
     #[prost(string, tag = "1")]
@@ -5287,7 +1695,7 @@ pub struct DeactivateAcmeAccountRequest {
     pub validate_only: bool,
 }
 /// Request for `AcmeService.CreateAcmeAccount`.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct CreateAcmeAccountRequest {
     /// Required. The URL to which the client sent the request. It names the profile, and must equal the JWS's `url`.
@@ -5301,7 +1709,7 @@ pub struct CreateAcmeAccountRequest {
     pub request_id: ::prost::alloc::string::String,
 }
 /// Request for `AcmeService.UpdateAcmeAccount`.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct UpdateAcmeAccountRequest {
     /// Required. The URL to which the client sent the request. It names the profile, and must equal the JWS's `url`.
@@ -5315,7 +1723,7 @@ pub struct UpdateAcmeAccountRequest {
     pub request_id: ::prost::alloc::string::String,
 }
 /// Request for `AcmeService.CreateAcmeOrder`.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct CreateAcmeOrderRequest {
     /// Required. The URL to which the client sent the request. It names the profile, and must equal the JWS's `url`.
@@ -5329,7 +1737,7 @@ pub struct CreateAcmeOrderRequest {
     pub request_id: ::prost::alloc::string::String,
 }
 /// Request for `AcmeService.UpdateAcmeAuthorization`.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct UpdateAcmeAuthorizationRequest {
     /// Required. The URL to which the client sent the request. It names the profile, and must equal the JWS's `url`.
@@ -5343,7 +1751,7 @@ pub struct UpdateAcmeAuthorizationRequest {
     pub request_id: ::prost::alloc::string::String,
 }
 /// Request for `AcmeService.FinalizeAcmeOrder`.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct FinalizeAcmeOrderRequest {
     /// Required. The URL to which the client sent the request. It names the profile, and must equal the JWS's `url`.
@@ -5357,7 +1765,7 @@ pub struct FinalizeAcmeOrderRequest {
     pub request_id: ::prost::alloc::string::String,
 }
 /// Request for `AcmeService.RevokeAcmeCertificate`.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct RevokeAcmeCertificateRequest {
     /// Required. The URL to which the client sent the request. It names the profile, and must equal the JWS's `url`.
@@ -5371,7 +1779,7 @@ pub struct RevokeAcmeCertificateRequest {
     pub request_id: ::prost::alloc::string::String,
 }
 /// Request for `AcmeService.ReadAcmeResource`.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ReadAcmeResourceRequest {
     /// Required. The URL to which the client sent the request. It names the profile, and must equal the JWS's `url`.
@@ -5381,1175 +1789,56 @@ pub struct ReadAcmeResourceRequest {
     #[prost(bytes = "vec", tag = "2")]
     pub jws: ::prost::alloc::vec::Vec<u8>,
 }
-/// Generated client implementations.
-pub mod acme_service_client {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
-    use tonic::codegen::*;
-    use tonic::codegen::http::Uri;
-    /// Manages ACME keys and accounts, and executes the signed requests of ACME clients.
-    ///
-    /// ACME clients do not call this service themselves: the HTTP front end passes each request to one of the RPCs that
-    /// return `AcmeResponse`. The JWS authenticates those calls, and its `url` and payload select the RPC. Any other RPC
-    /// refuses it. The message of a refusal starts with the ACME problem type and a colon, as in `badCSR: ...`, unless the
-    /// type follows from the refusal's reason.
-    #[derive(Debug, Clone)]
-    pub struct AcmeServiceClient<T> {
-        inner: tonic::client::Grpc<T>,
-    }
-    impl AcmeServiceClient<tonic::transport::Channel> {
-        /// Attempt to create a new client by connecting to a given endpoint.
-        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
-        where
-            D: TryInto<tonic::transport::Endpoint>,
-            D::Error: Into<StdError>,
-        {
-            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
-            Ok(Self::new(conn))
-        }
-    }
-    impl<T> AcmeServiceClient<T>
-    where
-        T: tonic::client::GrpcService<tonic::body::Body>,
-        T::Error: Into<StdError>,
-        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
-        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
-    {
-        pub fn new(inner: T) -> Self {
-            let inner = tonic::client::Grpc::new(inner);
-            Self { inner }
-        }
-        pub fn with_origin(inner: T, origin: Uri) -> Self {
-            let inner = tonic::client::Grpc::with_origin(inner, origin);
-            Self { inner }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> AcmeServiceClient<InterceptedService<T, F>>
-        where
-            F: tonic::service::Interceptor,
-            T::ResponseBody: Default,
-            T: tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-                Response = http::Response<
-                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                >,
-            >,
-            <T as tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
-        {
-            AcmeServiceClient::new(InterceptedService::new(inner, interceptor))
-        }
-        /// Compress requests with the given encoding.
-        ///
-        /// This requires the server to support it otherwise it might respond with an
-        /// error.
-        #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.send_compressed(encoding);
-            self
-        }
-        /// Enable decompressing responses.
-        #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.accept_compressed(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_decoding_message_size(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_encoding_message_size(limit);
-            self
-        }
-        /// Creates a key for external account binding. Only this response contains its HMAC key.
-        pub async fn create_acme_key(
-            &mut self,
-            request: impl tonic::IntoRequest<super::CreateAcmeKeyRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::CreateAcmeKeyResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/chancery.ca.v1.AcmeService/CreateAcmeKey",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("chancery.ca.v1.AcmeService", "CreateAcmeKey"));
-            self.inner.unary(req, path, codec).await
-        }
-        /// Lists a namespace's ACME keys, ordered by name.
-        pub async fn list_acme_keys(
-            &mut self,
-            request: impl tonic::IntoRequest<super::ListAcmeKeysRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListAcmeKeysResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/chancery.ca.v1.AcmeService/ListAcmeKeys",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("chancery.ca.v1.AcmeService", "ListAcmeKeys"));
-            self.inner.unary(req, path, codec).await
-        }
-        /// Deletes an ACME key, so that it binds no more accounts. The accounts that it has bound keep working.
-        pub async fn delete_acme_key(
-            &mut self,
-            request: impl tonic::IntoRequest<super::DeleteAcmeKeyRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::DeleteAcmeKeyResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/chancery.ca.v1.AcmeService/DeleteAcmeKey",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("chancery.ca.v1.AcmeService", "DeleteAcmeKey"));
-            self.inner.unary(req, path, codec).await
-        }
-        /// Lists a namespace's ACME accounts, ordered by name.
-        pub async fn list_acme_accounts(
-            &mut self,
-            request: impl tonic::IntoRequest<super::ListAcmeAccountsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListAcmeAccountsResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/chancery.ca.v1.AcmeService/ListAcmeAccounts",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(
-                    GrpcMethod::new("chancery.ca.v1.AcmeService", "ListAcmeAccounts"),
-                );
-            self.inner.unary(req, path, codec).await
-        }
-        /// Deactivates an account permanently and deletes its orders. Its certificates stay valid.
-        pub async fn deactivate_acme_account(
-            &mut self,
-            request: impl tonic::IntoRequest<super::DeactivateAcmeAccountRequest>,
-        ) -> std::result::Result<tonic::Response<super::AcmeAccount>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/chancery.ca.v1.AcmeService/DeactivateAcmeAccount",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(
-                    GrpcMethod::new(
-                        "chancery.ca.v1.AcmeService",
-                        "DeactivateAcmeAccount",
-                    ),
-                );
-            self.inner.unary(req, path, codec).await
-        }
-        /// Handles `newAccount`. Returns `account`, which is the existing one if the key already has an account.
-        pub async fn create_acme_account(
-            &mut self,
-            request: impl tonic::IntoRequest<super::CreateAcmeAccountRequest>,
-        ) -> std::result::Result<tonic::Response<super::AcmeResponse>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/chancery.ca.v1.AcmeService/CreateAcmeAccount",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(
-                    GrpcMethod::new("chancery.ca.v1.AcmeService", "CreateAcmeAccount"),
-                );
-            self.inner.unary(req, path, codec).await
-        }
-        /// Changes an account's contacts, deactivates it, or handles `keyChange`. Returns `account`.
-        pub async fn update_acme_account(
-            &mut self,
-            request: impl tonic::IntoRequest<super::UpdateAcmeAccountRequest>,
-        ) -> std::result::Result<tonic::Response<super::AcmeResponse>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/chancery.ca.v1.AcmeService/UpdateAcmeAccount",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(
-                    GrpcMethod::new("chancery.ca.v1.AcmeService", "UpdateAcmeAccount"),
-                );
-            self.inner.unary(req, path, codec).await
-        }
-        /// Handles `newOrder`. Returns `order`.
-        pub async fn create_acme_order(
-            &mut self,
-            request: impl tonic::IntoRequest<super::CreateAcmeOrderRequest>,
-        ) -> std::result::Result<tonic::Response<super::AcmeResponse>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/chancery.ca.v1.AcmeService/CreateAcmeOrder",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(
-                    GrpcMethod::new("chancery.ca.v1.AcmeService", "CreateAcmeOrder"),
-                );
-            self.inner.unary(req, path, codec).await
-        }
-        /// Starts the validation of a challenge and returns `challenge`, or deactivates an authorization and returns
-        /// `authorization`.
-        pub async fn update_acme_authorization(
-            &mut self,
-            request: impl tonic::IntoRequest<super::UpdateAcmeAuthorizationRequest>,
-        ) -> std::result::Result<tonic::Response<super::AcmeResponse>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/chancery.ca.v1.AcmeService/UpdateAcmeAuthorization",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(
-                    GrpcMethod::new(
-                        "chancery.ca.v1.AcmeService",
-                        "UpdateAcmeAuthorization",
-                    ),
-                );
-            self.inner.unary(req, path, codec).await
-        }
-        /// Issues the certificate of a ready order. Returns `order`.
-        pub async fn finalize_acme_order(
-            &mut self,
-            request: impl tonic::IntoRequest<super::FinalizeAcmeOrderRequest>,
-        ) -> std::result::Result<tonic::Response<super::AcmeResponse>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/chancery.ca.v1.AcmeService/FinalizeAcmeOrder",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(
-                    GrpcMethod::new("chancery.ca.v1.AcmeService", "FinalizeAcmeOrder"),
-                );
-            self.inner.unary(req, path, codec).await
-        }
-        /// Handles `revokeCert`, signed by an account or by the certificate's key. Returns no resource.
-        pub async fn revoke_acme_certificate(
-            &mut self,
-            request: impl tonic::IntoRequest<super::RevokeAcmeCertificateRequest>,
-        ) -> std::result::Result<tonic::Response<super::AcmeResponse>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/chancery.ca.v1.AcmeService/RevokeAcmeCertificate",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(
-                    GrpcMethod::new(
-                        "chancery.ca.v1.AcmeService",
-                        "RevokeAcmeCertificate",
-                    ),
-                );
-            self.inner.unary(req, path, codec).await
-        }
-        /// Handles POST-as-GET, and requests that change nothing: `newAccount` for a key that has an account, an empty account
-        /// update, and a repeated challenge response or finalization.
-        pub async fn read_acme_resource(
-            &mut self,
-            request: impl tonic::IntoRequest<super::ReadAcmeResourceRequest>,
-        ) -> std::result::Result<tonic::Response<super::AcmeResponse>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/chancery.ca.v1.AcmeService/ReadAcmeResource",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(
-                    GrpcMethod::new("chancery.ca.v1.AcmeService", "ReadAcmeResource"),
-                );
-            self.inner.unary(req, path, codec).await
-        }
-    }
-}
-/// Generated server implementations.
-pub mod acme_service_server {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
-    use tonic::codegen::*;
-    /// Generated trait containing gRPC methods that should be implemented for use with AcmeServiceServer.
-    #[async_trait]
-    pub trait AcmeService: std::marker::Send + std::marker::Sync + 'static {
-        /// Creates a key for external account binding. Only this response contains its HMAC key.
-        async fn create_acme_key(
-            &self,
-            request: tonic::Request<super::CreateAcmeKeyRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::CreateAcmeKeyResponse>,
-            tonic::Status,
-        >;
-        /// Lists a namespace's ACME keys, ordered by name.
-        async fn list_acme_keys(
-            &self,
-            request: tonic::Request<super::ListAcmeKeysRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListAcmeKeysResponse>,
-            tonic::Status,
-        >;
-        /// Deletes an ACME key, so that it binds no more accounts. The accounts that it has bound keep working.
-        async fn delete_acme_key(
-            &self,
-            request: tonic::Request<super::DeleteAcmeKeyRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::DeleteAcmeKeyResponse>,
-            tonic::Status,
-        >;
-        /// Lists a namespace's ACME accounts, ordered by name.
-        async fn list_acme_accounts(
-            &self,
-            request: tonic::Request<super::ListAcmeAccountsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListAcmeAccountsResponse>,
-            tonic::Status,
-        >;
-        /// Deactivates an account permanently and deletes its orders. Its certificates stay valid.
-        async fn deactivate_acme_account(
-            &self,
-            request: tonic::Request<super::DeactivateAcmeAccountRequest>,
-        ) -> std::result::Result<tonic::Response<super::AcmeAccount>, tonic::Status>;
-        /// Handles `newAccount`. Returns `account`, which is the existing one if the key already has an account.
-        async fn create_acme_account(
-            &self,
-            request: tonic::Request<super::CreateAcmeAccountRequest>,
-        ) -> std::result::Result<tonic::Response<super::AcmeResponse>, tonic::Status>;
-        /// Changes an account's contacts, deactivates it, or handles `keyChange`. Returns `account`.
-        async fn update_acme_account(
-            &self,
-            request: tonic::Request<super::UpdateAcmeAccountRequest>,
-        ) -> std::result::Result<tonic::Response<super::AcmeResponse>, tonic::Status>;
-        /// Handles `newOrder`. Returns `order`.
-        async fn create_acme_order(
-            &self,
-            request: tonic::Request<super::CreateAcmeOrderRequest>,
-        ) -> std::result::Result<tonic::Response<super::AcmeResponse>, tonic::Status>;
-        /// Starts the validation of a challenge and returns `challenge`, or deactivates an authorization and returns
-        /// `authorization`.
-        async fn update_acme_authorization(
-            &self,
-            request: tonic::Request<super::UpdateAcmeAuthorizationRequest>,
-        ) -> std::result::Result<tonic::Response<super::AcmeResponse>, tonic::Status>;
-        /// Issues the certificate of a ready order. Returns `order`.
-        async fn finalize_acme_order(
-            &self,
-            request: tonic::Request<super::FinalizeAcmeOrderRequest>,
-        ) -> std::result::Result<tonic::Response<super::AcmeResponse>, tonic::Status>;
-        /// Handles `revokeCert`, signed by an account or by the certificate's key. Returns no resource.
-        async fn revoke_acme_certificate(
-            &self,
-            request: tonic::Request<super::RevokeAcmeCertificateRequest>,
-        ) -> std::result::Result<tonic::Response<super::AcmeResponse>, tonic::Status>;
-        /// Handles POST-as-GET, and requests that change nothing: `newAccount` for a key that has an account, an empty account
-        /// update, and a repeated challenge response or finalization.
-        async fn read_acme_resource(
-            &self,
-            request: tonic::Request<super::ReadAcmeResourceRequest>,
-        ) -> std::result::Result<tonic::Response<super::AcmeResponse>, tonic::Status>;
-    }
-    /// Manages ACME keys and accounts, and executes the signed requests of ACME clients.
-    ///
-    /// ACME clients do not call this service themselves: the HTTP front end passes each request to one of the RPCs that
-    /// return `AcmeResponse`. The JWS authenticates those calls, and its `url` and payload select the RPC. Any other RPC
-    /// refuses it. The message of a refusal starts with the ACME problem type and a colon, as in `badCSR: ...`, unless the
-    /// type follows from the refusal's reason.
-    #[derive(Debug)]
-    pub struct AcmeServiceServer<T> {
-        inner: Arc<T>,
-        accept_compression_encodings: EnabledCompressionEncodings,
-        send_compression_encodings: EnabledCompressionEncodings,
-        max_decoding_message_size: Option<usize>,
-        max_encoding_message_size: Option<usize>,
-    }
-    impl<T> AcmeServiceServer<T> {
-        pub fn new(inner: T) -> Self {
-            Self::from_arc(Arc::new(inner))
-        }
-        pub fn from_arc(inner: Arc<T>) -> Self {
-            Self {
-                inner,
-                accept_compression_encodings: Default::default(),
-                send_compression_encodings: Default::default(),
-                max_decoding_message_size: None,
-                max_encoding_message_size: None,
-            }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> InterceptedService<Self, F>
-        where
-            F: tonic::service::Interceptor,
-        {
-            InterceptedService::new(Self::new(inner), interceptor)
-        }
-        /// Enable decompressing requests with the given encoding.
-        #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.accept_compression_encodings.enable(encoding);
-            self
-        }
-        /// Compress responses with the given encoding, if the client supports it.
-        #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.send_compression_encodings.enable(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.max_decoding_message_size = Some(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.max_encoding_message_size = Some(limit);
-            self
-        }
-    }
-    impl<T, B> tonic::codegen::Service<http::Request<B>> for AcmeServiceServer<T>
-    where
-        T: AcmeService,
-        B: Body + std::marker::Send + 'static,
-        B::Error: Into<StdError> + std::marker::Send + 'static,
-    {
-        type Response = http::Response<tonic::body::Body>;
-        type Error = std::convert::Infallible;
-        type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(
-            &mut self,
-            _cx: &mut Context<'_>,
-        ) -> Poll<std::result::Result<(), Self::Error>> {
-            Poll::Ready(Ok(()))
-        }
-        fn call(&mut self, req: http::Request<B>) -> Self::Future {
-            match req.uri().path() {
-                "/chancery.ca.v1.AcmeService/CreateAcmeKey" => {
-                    #[allow(non_camel_case_types)]
-                    struct CreateAcmeKeySvc<T: AcmeService>(pub Arc<T>);
-                    impl<
-                        T: AcmeService,
-                    > tonic::server::UnaryService<super::CreateAcmeKeyRequest>
-                    for CreateAcmeKeySvc<T> {
-                        type Response = super::CreateAcmeKeyResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::CreateAcmeKeyRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as AcmeService>::create_acme_key(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = CreateAcmeKeySvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/chancery.ca.v1.AcmeService/ListAcmeKeys" => {
-                    #[allow(non_camel_case_types)]
-                    struct ListAcmeKeysSvc<T: AcmeService>(pub Arc<T>);
-                    impl<
-                        T: AcmeService,
-                    > tonic::server::UnaryService<super::ListAcmeKeysRequest>
-                    for ListAcmeKeysSvc<T> {
-                        type Response = super::ListAcmeKeysResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ListAcmeKeysRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as AcmeService>::list_acme_keys(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ListAcmeKeysSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/chancery.ca.v1.AcmeService/DeleteAcmeKey" => {
-                    #[allow(non_camel_case_types)]
-                    struct DeleteAcmeKeySvc<T: AcmeService>(pub Arc<T>);
-                    impl<
-                        T: AcmeService,
-                    > tonic::server::UnaryService<super::DeleteAcmeKeyRequest>
-                    for DeleteAcmeKeySvc<T> {
-                        type Response = super::DeleteAcmeKeyResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::DeleteAcmeKeyRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as AcmeService>::delete_acme_key(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = DeleteAcmeKeySvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/chancery.ca.v1.AcmeService/ListAcmeAccounts" => {
-                    #[allow(non_camel_case_types)]
-                    struct ListAcmeAccountsSvc<T: AcmeService>(pub Arc<T>);
-                    impl<
-                        T: AcmeService,
-                    > tonic::server::UnaryService<super::ListAcmeAccountsRequest>
-                    for ListAcmeAccountsSvc<T> {
-                        type Response = super::ListAcmeAccountsResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ListAcmeAccountsRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as AcmeService>::list_acme_accounts(&inner, request)
-                                    .await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ListAcmeAccountsSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/chancery.ca.v1.AcmeService/DeactivateAcmeAccount" => {
-                    #[allow(non_camel_case_types)]
-                    struct DeactivateAcmeAccountSvc<T: AcmeService>(pub Arc<T>);
-                    impl<
-                        T: AcmeService,
-                    > tonic::server::UnaryService<super::DeactivateAcmeAccountRequest>
-                    for DeactivateAcmeAccountSvc<T> {
-                        type Response = super::AcmeAccount;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::DeactivateAcmeAccountRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as AcmeService>::deactivate_acme_account(&inner, request)
-                                    .await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = DeactivateAcmeAccountSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/chancery.ca.v1.AcmeService/CreateAcmeAccount" => {
-                    #[allow(non_camel_case_types)]
-                    struct CreateAcmeAccountSvc<T: AcmeService>(pub Arc<T>);
-                    impl<
-                        T: AcmeService,
-                    > tonic::server::UnaryService<super::CreateAcmeAccountRequest>
-                    for CreateAcmeAccountSvc<T> {
-                        type Response = super::AcmeResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::CreateAcmeAccountRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as AcmeService>::create_acme_account(&inner, request)
-                                    .await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = CreateAcmeAccountSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/chancery.ca.v1.AcmeService/UpdateAcmeAccount" => {
-                    #[allow(non_camel_case_types)]
-                    struct UpdateAcmeAccountSvc<T: AcmeService>(pub Arc<T>);
-                    impl<
-                        T: AcmeService,
-                    > tonic::server::UnaryService<super::UpdateAcmeAccountRequest>
-                    for UpdateAcmeAccountSvc<T> {
-                        type Response = super::AcmeResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::UpdateAcmeAccountRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as AcmeService>::update_acme_account(&inner, request)
-                                    .await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = UpdateAcmeAccountSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/chancery.ca.v1.AcmeService/CreateAcmeOrder" => {
-                    #[allow(non_camel_case_types)]
-                    struct CreateAcmeOrderSvc<T: AcmeService>(pub Arc<T>);
-                    impl<
-                        T: AcmeService,
-                    > tonic::server::UnaryService<super::CreateAcmeOrderRequest>
-                    for CreateAcmeOrderSvc<T> {
-                        type Response = super::AcmeResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::CreateAcmeOrderRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as AcmeService>::create_acme_order(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = CreateAcmeOrderSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/chancery.ca.v1.AcmeService/UpdateAcmeAuthorization" => {
-                    #[allow(non_camel_case_types)]
-                    struct UpdateAcmeAuthorizationSvc<T: AcmeService>(pub Arc<T>);
-                    impl<
-                        T: AcmeService,
-                    > tonic::server::UnaryService<super::UpdateAcmeAuthorizationRequest>
-                    for UpdateAcmeAuthorizationSvc<T> {
-                        type Response = super::AcmeResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<
-                                super::UpdateAcmeAuthorizationRequest,
-                            >,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as AcmeService>::update_acme_authorization(
-                                        &inner,
-                                        request,
-                                    )
-                                    .await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = UpdateAcmeAuthorizationSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/chancery.ca.v1.AcmeService/FinalizeAcmeOrder" => {
-                    #[allow(non_camel_case_types)]
-                    struct FinalizeAcmeOrderSvc<T: AcmeService>(pub Arc<T>);
-                    impl<
-                        T: AcmeService,
-                    > tonic::server::UnaryService<super::FinalizeAcmeOrderRequest>
-                    for FinalizeAcmeOrderSvc<T> {
-                        type Response = super::AcmeResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::FinalizeAcmeOrderRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as AcmeService>::finalize_acme_order(&inner, request)
-                                    .await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = FinalizeAcmeOrderSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/chancery.ca.v1.AcmeService/RevokeAcmeCertificate" => {
-                    #[allow(non_camel_case_types)]
-                    struct RevokeAcmeCertificateSvc<T: AcmeService>(pub Arc<T>);
-                    impl<
-                        T: AcmeService,
-                    > tonic::server::UnaryService<super::RevokeAcmeCertificateRequest>
-                    for RevokeAcmeCertificateSvc<T> {
-                        type Response = super::AcmeResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::RevokeAcmeCertificateRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as AcmeService>::revoke_acme_certificate(&inner, request)
-                                    .await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = RevokeAcmeCertificateSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/chancery.ca.v1.AcmeService/ReadAcmeResource" => {
-                    #[allow(non_camel_case_types)]
-                    struct ReadAcmeResourceSvc<T: AcmeService>(pub Arc<T>);
-                    impl<
-                        T: AcmeService,
-                    > tonic::server::UnaryService<super::ReadAcmeResourceRequest>
-                    for ReadAcmeResourceSvc<T> {
-                        type Response = super::AcmeResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ReadAcmeResourceRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as AcmeService>::read_acme_resource(&inner, request)
-                                    .await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ReadAcmeResourceSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                _ => {
-                    Box::pin(async move {
-                        let mut response = http::Response::new(
-                            tonic::body::Body::default(),
-                        );
-                        let headers = response.headers_mut();
-                        headers
-                            .insert(
-                                tonic::Status::GRPC_STATUS,
-                                (tonic::Code::Unimplemented as i32).into(),
-                            );
-                        headers
-                            .insert(
-                                http::header::CONTENT_TYPE,
-                                tonic::metadata::GRPC_CONTENT_TYPE,
-                            );
-                        Ok(response)
-                    })
-                }
-            }
-        }
-    }
-    impl<T> Clone for AcmeServiceServer<T> {
-        fn clone(&self) -> Self {
-            let inner = self.inner.clone();
-            Self {
-                inner,
-                accept_compression_encodings: self.accept_compression_encodings,
-                send_compression_encodings: self.send_compression_encodings,
-                max_decoding_message_size: self.max_decoding_message_size,
-                max_encoding_message_size: self.max_encoding_message_size,
-            }
-        }
-    }
-    /// Generated gRPC service name
-    pub const SERVICE_NAME: &str = "chancery.ca.v1.AcmeService";
-    impl<T> tonic::server::NamedService for AcmeServiceServer<T> {
-        const NAME: &'static str = SERVICE_NAME;
-    }
-}
+crate::rpc::method!(
+    Unary, "/chancery.ca.v1.AcmeService/CreateAcmeKey", CreateAcmeKeyRequest,
+    CreateAcmeKeyResponse
+);
+crate::rpc::method!(
+    Unary, "/chancery.ca.v1.AcmeService/ListAcmeKeys", ListAcmeKeysRequest,
+    ListAcmeKeysResponse
+);
+crate::rpc::method!(
+    Unary, "/chancery.ca.v1.AcmeService/DeleteAcmeKey", DeleteAcmeKeyRequest,
+    DeleteAcmeKeyResponse
+);
+crate::rpc::method!(
+    Unary, "/chancery.ca.v1.AcmeService/ListAcmeAccounts", ListAcmeAccountsRequest,
+    ListAcmeAccountsResponse
+);
+crate::rpc::method!(
+    Unary, "/chancery.ca.v1.AcmeService/DeactivateAcmeAccount",
+    DeactivateAcmeAccountRequest, AcmeAccount
+);
+crate::rpc::method!(
+    Unary, "/chancery.ca.v1.AcmeService/CreateAcmeAccount", CreateAcmeAccountRequest,
+    AcmeResponse
+);
+crate::rpc::method!(
+    Unary, "/chancery.ca.v1.AcmeService/UpdateAcmeAccount", UpdateAcmeAccountRequest,
+    AcmeResponse
+);
+crate::rpc::method!(
+    Unary, "/chancery.ca.v1.AcmeService/CreateAcmeOrder", CreateAcmeOrderRequest,
+    AcmeResponse
+);
+crate::rpc::method!(
+    Unary, "/chancery.ca.v1.AcmeService/UpdateAcmeAuthorization",
+    UpdateAcmeAuthorizationRequest, AcmeResponse
+);
+crate::rpc::method!(
+    Unary, "/chancery.ca.v1.AcmeService/FinalizeAcmeOrder", FinalizeAcmeOrderRequest,
+    AcmeResponse
+);
+crate::rpc::method!(
+    Unary, "/chancery.ca.v1.AcmeService/RevokeAcmeCertificate",
+    RevokeAcmeCertificateRequest, AcmeResponse
+);
+crate::rpc::method!(
+    Unary, "/chancery.ca.v1.AcmeService/ReadAcmeResource", ReadAcmeResourceRequest,
+    AcmeResponse
+);
 /// A federation relationship with another trust domain.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
 pub struct Relationship {
     /// Name of the other trust domain, without `spiffe://`.
     #[prost(string, tag = "1")]
@@ -6586,7 +1875,9 @@ pub struct Relationship {
     pub status: i32,
 }
 /// Request for `FederationService.SetRelationship`.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct SetRelationshipRequest {
     /// Required. Relationship to create or replace. If its `etag` is set and the relationship has changed, the call fails
     /// with PRECONDITION_FAILED.
@@ -6600,7 +1891,9 @@ pub struct SetRelationshipRequest {
     pub validate_only: bool,
 }
 /// Request for `FederationService.DeleteRelationship`.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct DeleteRelationshipRequest {
     /// Name of the other trust domain, without `spiffe://`.
     #[prost(string, tag = "1")]
@@ -6616,10 +1909,14 @@ pub struct DeleteRelationshipRequest {
     pub etag: ::prost::alloc::string::String,
 }
 /// Response for `FederationService.DeleteRelationship`.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct DeleteRelationshipResponse {}
 /// Request for `FederationService.ListRelationships`.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ListRelationshipsRequest {
     /// Maximum number of results. Defaults to 100. Values above 1,000 are reduced to 1,000.
     #[prost(int32, tag = "1")]
@@ -6632,7 +1929,9 @@ pub struct ListRelationshipsRequest {
     pub filter: ::prost::alloc::string::String,
 }
 /// Response for `FederationService.ListRelationships`.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ListRelationshipsResponse {
     /// Relationships, ordered by trust domain.
     #[prost(message, repeated, tag = "1")]
@@ -6715,483 +2014,18 @@ impl RelationshipStatus {
         }
     }
 }
-/// Generated client implementations.
-pub mod federation_service_client {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
-    use tonic::codegen::*;
-    use tonic::codegen::http::Uri;
-    /// Manages federation relationships, which let workloads authenticate workloads of other trust domains.
-    #[derive(Debug, Clone)]
-    pub struct FederationServiceClient<T> {
-        inner: tonic::client::Grpc<T>,
-    }
-    impl FederationServiceClient<tonic::transport::Channel> {
-        /// Attempt to create a new client by connecting to a given endpoint.
-        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
-        where
-            D: TryInto<tonic::transport::Endpoint>,
-            D::Error: Into<StdError>,
-        {
-            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
-            Ok(Self::new(conn))
-        }
-    }
-    impl<T> FederationServiceClient<T>
-    where
-        T: tonic::client::GrpcService<tonic::body::Body>,
-        T::Error: Into<StdError>,
-        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
-        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
-    {
-        pub fn new(inner: T) -> Self {
-            let inner = tonic::client::Grpc::new(inner);
-            Self { inner }
-        }
-        pub fn with_origin(inner: T, origin: Uri) -> Self {
-            let inner = tonic::client::Grpc::with_origin(inner, origin);
-            Self { inner }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> FederationServiceClient<InterceptedService<T, F>>
-        where
-            F: tonic::service::Interceptor,
-            T::ResponseBody: Default,
-            T: tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-                Response = http::Response<
-                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                >,
-            >,
-            <T as tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
-        {
-            FederationServiceClient::new(InterceptedService::new(inner, interceptor))
-        }
-        /// Compress requests with the given encoding.
-        ///
-        /// This requires the server to support it otherwise it might respond with an
-        /// error.
-        #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.send_compressed(encoding);
-            self
-        }
-        /// Enable decompressing responses.
-        #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.accept_compressed(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_decoding_message_size(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_encoding_message_size(limit);
-            self
-        }
-        /// Creates or replaces the relationship with a trust domain. A cluster can have at most 64.
-        pub async fn set_relationship(
-            &mut self,
-            request: impl tonic::IntoRequest<super::SetRelationshipRequest>,
-        ) -> std::result::Result<tonic::Response<super::Relationship>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/chancery.ca.v1.FederationService/SetRelationship",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(
-                    GrpcMethod::new(
-                        "chancery.ca.v1.FederationService",
-                        "SetRelationship",
-                    ),
-                );
-            self.inner.unary(req, path, codec).await
-        }
-        /// Deletes a relationship, and withdraws its bundle from all agents and workloads.
-        pub async fn delete_relationship(
-            &mut self,
-            request: impl tonic::IntoRequest<super::DeleteRelationshipRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::DeleteRelationshipResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/chancery.ca.v1.FederationService/DeleteRelationship",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(
-                    GrpcMethod::new(
-                        "chancery.ca.v1.FederationService",
-                        "DeleteRelationship",
-                    ),
-                );
-            self.inner.unary(req, path, codec).await
-        }
-        /// Lists relationships, ordered by trust domain.
-        pub async fn list_relationships(
-            &mut self,
-            request: impl tonic::IntoRequest<super::ListRelationshipsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListRelationshipsResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/chancery.ca.v1.FederationService/ListRelationships",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(
-                    GrpcMethod::new(
-                        "chancery.ca.v1.FederationService",
-                        "ListRelationships",
-                    ),
-                );
-            self.inner.unary(req, path, codec).await
-        }
-    }
-}
-/// Generated server implementations.
-pub mod federation_service_server {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
-    use tonic::codegen::*;
-    /// Generated trait containing gRPC methods that should be implemented for use with FederationServiceServer.
-    #[async_trait]
-    pub trait FederationService: std::marker::Send + std::marker::Sync + 'static {
-        /// Creates or replaces the relationship with a trust domain. A cluster can have at most 64.
-        async fn set_relationship(
-            &self,
-            request: tonic::Request<super::SetRelationshipRequest>,
-        ) -> std::result::Result<tonic::Response<super::Relationship>, tonic::Status>;
-        /// Deletes a relationship, and withdraws its bundle from all agents and workloads.
-        async fn delete_relationship(
-            &self,
-            request: tonic::Request<super::DeleteRelationshipRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::DeleteRelationshipResponse>,
-            tonic::Status,
-        >;
-        /// Lists relationships, ordered by trust domain.
-        async fn list_relationships(
-            &self,
-            request: tonic::Request<super::ListRelationshipsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListRelationshipsResponse>,
-            tonic::Status,
-        >;
-    }
-    /// Manages federation relationships, which let workloads authenticate workloads of other trust domains.
-    #[derive(Debug)]
-    pub struct FederationServiceServer<T> {
-        inner: Arc<T>,
-        accept_compression_encodings: EnabledCompressionEncodings,
-        send_compression_encodings: EnabledCompressionEncodings,
-        max_decoding_message_size: Option<usize>,
-        max_encoding_message_size: Option<usize>,
-    }
-    impl<T> FederationServiceServer<T> {
-        pub fn new(inner: T) -> Self {
-            Self::from_arc(Arc::new(inner))
-        }
-        pub fn from_arc(inner: Arc<T>) -> Self {
-            Self {
-                inner,
-                accept_compression_encodings: Default::default(),
-                send_compression_encodings: Default::default(),
-                max_decoding_message_size: None,
-                max_encoding_message_size: None,
-            }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> InterceptedService<Self, F>
-        where
-            F: tonic::service::Interceptor,
-        {
-            InterceptedService::new(Self::new(inner), interceptor)
-        }
-        /// Enable decompressing requests with the given encoding.
-        #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.accept_compression_encodings.enable(encoding);
-            self
-        }
-        /// Compress responses with the given encoding, if the client supports it.
-        #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.send_compression_encodings.enable(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.max_decoding_message_size = Some(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.max_encoding_message_size = Some(limit);
-            self
-        }
-    }
-    impl<T, B> tonic::codegen::Service<http::Request<B>> for FederationServiceServer<T>
-    where
-        T: FederationService,
-        B: Body + std::marker::Send + 'static,
-        B::Error: Into<StdError> + std::marker::Send + 'static,
-    {
-        type Response = http::Response<tonic::body::Body>;
-        type Error = std::convert::Infallible;
-        type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(
-            &mut self,
-            _cx: &mut Context<'_>,
-        ) -> Poll<std::result::Result<(), Self::Error>> {
-            Poll::Ready(Ok(()))
-        }
-        fn call(&mut self, req: http::Request<B>) -> Self::Future {
-            match req.uri().path() {
-                "/chancery.ca.v1.FederationService/SetRelationship" => {
-                    #[allow(non_camel_case_types)]
-                    struct SetRelationshipSvc<T: FederationService>(pub Arc<T>);
-                    impl<
-                        T: FederationService,
-                    > tonic::server::UnaryService<super::SetRelationshipRequest>
-                    for SetRelationshipSvc<T> {
-                        type Response = super::Relationship;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::SetRelationshipRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as FederationService>::set_relationship(&inner, request)
-                                    .await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = SetRelationshipSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/chancery.ca.v1.FederationService/DeleteRelationship" => {
-                    #[allow(non_camel_case_types)]
-                    struct DeleteRelationshipSvc<T: FederationService>(pub Arc<T>);
-                    impl<
-                        T: FederationService,
-                    > tonic::server::UnaryService<super::DeleteRelationshipRequest>
-                    for DeleteRelationshipSvc<T> {
-                        type Response = super::DeleteRelationshipResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::DeleteRelationshipRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as FederationService>::delete_relationship(
-                                        &inner,
-                                        request,
-                                    )
-                                    .await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = DeleteRelationshipSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/chancery.ca.v1.FederationService/ListRelationships" => {
-                    #[allow(non_camel_case_types)]
-                    struct ListRelationshipsSvc<T: FederationService>(pub Arc<T>);
-                    impl<
-                        T: FederationService,
-                    > tonic::server::UnaryService<super::ListRelationshipsRequest>
-                    for ListRelationshipsSvc<T> {
-                        type Response = super::ListRelationshipsResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ListRelationshipsRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as FederationService>::list_relationships(
-                                        &inner,
-                                        request,
-                                    )
-                                    .await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ListRelationshipsSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                _ => {
-                    Box::pin(async move {
-                        let mut response = http::Response::new(
-                            tonic::body::Body::default(),
-                        );
-                        let headers = response.headers_mut();
-                        headers
-                            .insert(
-                                tonic::Status::GRPC_STATUS,
-                                (tonic::Code::Unimplemented as i32).into(),
-                            );
-                        headers
-                            .insert(
-                                http::header::CONTENT_TYPE,
-                                tonic::metadata::GRPC_CONTENT_TYPE,
-                            );
-                        Ok(response)
-                    })
-                }
-            }
-        }
-    }
-    impl<T> Clone for FederationServiceServer<T> {
-        fn clone(&self) -> Self {
-            let inner = self.inner.clone();
-            Self {
-                inner,
-                accept_compression_encodings: self.accept_compression_encodings,
-                send_compression_encodings: self.send_compression_encodings,
-                max_decoding_message_size: self.max_decoding_message_size,
-                max_encoding_message_size: self.max_encoding_message_size,
-            }
-        }
-    }
-    /// Generated gRPC service name
-    pub const SERVICE_NAME: &str = "chancery.ca.v1.FederationService";
-    impl<T> tonic::server::NamedService for FederationServiceServer<T> {
-        const NAME: &'static str = SERVICE_NAME;
-    }
-}
+crate::rpc::method!(
+    Unary, "/chancery.ca.v1.FederationService/SetRelationship", SetRelationshipRequest,
+    Relationship
+);
+crate::rpc::method!(
+    Unary, "/chancery.ca.v1.FederationService/DeleteRelationship",
+    DeleteRelationshipRequest, DeleteRelationshipResponse
+);
+crate::rpc::method!(
+    Unary, "/chancery.ca.v1.FederationService/ListRelationships",
+    ListRelationshipsRequest, ListRelationshipsResponse
+);
 /// A named CA that signs ordinary certificates, usually under a company's root.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CertificateIssuer {
@@ -7236,7 +2070,7 @@ pub struct CertificateIssuer {
     pub etag: ::prost::alloc::string::String,
 }
 /// One key of an issuer, with its CA certificate.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
 pub struct CertificateIssuerVersion {
     /// Version number, starting at 1.
     #[prost(uint32, tag = "1")]
@@ -7270,7 +2104,9 @@ pub struct CertificateIssuerVersion {
     pub crl_url: ::prost::alloc::string::String,
 }
 /// Request for `PkiService.CreateCertificateIssuer`.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct CreateCertificateIssuerRequest {
     /// Required. Issuer to create, with its `name` and `subject`.
     #[prost(message, optional, tag = "1")]
@@ -7289,7 +2125,9 @@ pub struct CreateCertificateIssuerRequest {
     pub validate_only: bool,
 }
 /// Request for `PkiService.UpdateCertificateIssuer`.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct UpdateCertificateIssuerRequest {
     /// Required. New field values. `name` identifies the issuer. If `etag` is set and the issuer has changed, the call
     /// fails with PRECONDITION_FAILED.
@@ -7306,7 +2144,7 @@ pub struct UpdateCertificateIssuerRequest {
     pub validate_only: bool,
 }
 /// Request for `PkiService.RenewCertificateIssuer`.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
 pub struct RenewCertificateIssuerRequest {
     /// Resource name of the issuer: `certificateIssuers/{issuer}`.
     #[prost(string, tag = "1")]
@@ -7331,7 +2169,9 @@ pub struct RenewCertificateIssuerRequest {
     pub validate_only: bool,
 }
 /// Request for `PkiService.ImportCertificateChain`.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ImportCertificateChainRequest {
     /// Resource name of the issuer: `certificateIssuers/{issuer}`.
     #[prost(string, tag = "1")]
@@ -7351,7 +2191,9 @@ pub struct ImportCertificateChainRequest {
     pub validate_only: bool,
 }
 /// Request for `PkiService.DeleteCertificateIssuer`.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct DeleteCertificateIssuerRequest {
     /// Resource name of the issuer: `certificateIssuers/{issuer}`.
     #[prost(string, tag = "1")]
@@ -7370,17 +2212,23 @@ pub struct DeleteCertificateIssuerRequest {
     pub validate_only: bool,
 }
 /// Response for `PkiService.DeleteCertificateIssuer`.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct DeleteCertificateIssuerResponse {}
 /// Request for `PkiService.GetCertificateIssuer`.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct GetCertificateIssuerRequest {
     /// Resource name of the issuer: `certificateIssuers/{issuer}`.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
 }
 /// Request for `PkiService.ListCertificateIssuers`.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ListCertificateIssuersRequest {
     /// Maximum number of results. Defaults to 100. Values above 1,000 are reduced to 1,000.
     #[prost(int32, tag = "1")]
@@ -7393,7 +2241,9 @@ pub struct ListCertificateIssuersRequest {
     pub filter: ::prost::alloc::string::String,
 }
 /// Response for `PkiService.ListCertificateIssuers`.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ListCertificateIssuersResponse {
     /// Issuers, ordered by name.
     #[prost(message, repeated, tag = "1")]
@@ -7403,7 +2253,9 @@ pub struct ListCertificateIssuersResponse {
     pub next_page_token: ::prost::alloc::string::String,
 }
 /// Request for `PkiService.GetCrl`.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct GetCrlRequest {
     /// Resource name of the issuer: `certificateIssuers/{issuer}`.
     #[prost(string, tag = "1")]
@@ -7413,14 +2265,18 @@ pub struct GetCrlRequest {
     pub version: u32,
 }
 /// Response for `PkiService.GetCrl`.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct GetCrlResponse {
     /// CRLs, ordered by version.
     #[prost(message, repeated, tag = "1")]
     pub crls: ::prost::alloc::vec::Vec<Crl>,
 }
 /// The certificate revocation list of one version of an issuer.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct Crl {
     /// Version that signed the CRL.
     #[prost(uint32, tag = "1")]
@@ -7430,7 +2286,7 @@ pub struct Crl {
     pub der: ::prost::alloc::vec::Vec<u8>,
 }
 /// A certificate profile: the certificates that a namespace may get from an issuer.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
 pub struct PkiProfile {
     /// Resource name: `namespaces/{ns}/certificateProfiles/{profile}`.
     #[prost(string, tag = "1")]
@@ -7467,7 +2323,9 @@ pub struct PkiProfile {
     pub etag: ::prost::alloc::string::String,
 }
 /// Request for `PkiService.SetCertificateProfile`.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct SetCertificateProfileRequest {
     /// Required. Profile to create or replace. If its `etag` is set and the profile has changed, the call fails with
     /// PRECONDITION_FAILED.
@@ -7481,7 +2339,9 @@ pub struct SetCertificateProfileRequest {
     pub validate_only: bool,
 }
 /// Request for `PkiService.DeleteCertificateProfile`.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct DeleteCertificateProfileRequest {
     /// Resource name of the profile: `namespaces/{ns}/certificateProfiles/{profile}`.
     #[prost(string, tag = "1")]
@@ -7497,17 +2357,23 @@ pub struct DeleteCertificateProfileRequest {
     pub validate_only: bool,
 }
 /// Response for `PkiService.DeleteCertificateProfile`.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct DeleteCertificateProfileResponse {}
 /// Request for `PkiService.GetCertificateProfile`.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct GetCertificateProfileRequest {
     /// Resource name of the profile: `namespaces/{ns}/certificateProfiles/{profile}`.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
 }
 /// Request for `PkiService.ListCertificateProfiles`.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ListCertificateProfilesRequest {
     /// Resource name of the namespace: `namespaces/{ns}`.
     #[prost(string, tag = "1")]
@@ -7523,7 +2389,9 @@ pub struct ListCertificateProfilesRequest {
     pub filter: ::prost::alloc::string::String,
 }
 /// Response for `PkiService.ListCertificateProfiles`.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ListCertificateProfilesResponse {
     /// Profiles, ordered by name.
     #[prost(message, repeated, tag = "1")]
@@ -7533,7 +2401,7 @@ pub struct ListCertificateProfilesResponse {
     pub next_page_token: ::prost::alloc::string::String,
 }
 /// A certificate in the inventory. It is removed at most 30 days after it expires.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
 pub struct Certificate {
     /// Resource name: `namespaces/{ns}/certificates/{serial}`.
     #[prost(string, tag = "1")]
@@ -7583,7 +2451,9 @@ pub struct Certificate {
     pub renewed: bool,
 }
 /// Request for `PkiService.CreateCertificate`.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct CreateCertificateRequest {
     /// Resource name of the profile: `namespaces/{ns}/certificateProfiles/{profile}`.
     #[prost(string, tag = "1")]
@@ -7610,14 +2480,18 @@ pub struct CreateCertificateRequest {
     pub validate_only: bool,
 }
 /// Request for `PkiService.GetCertificate`.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct GetCertificateRequest {
     /// Resource name of the certificate: `namespaces/{ns}/certificates/{serial}`.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
 }
 /// Request for `PkiService.ListCertificates`.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ListCertificatesRequest {
     /// Resource name of the namespace: `namespaces/{ns}`.
     #[prost(string, tag = "1")]
@@ -7636,7 +2510,9 @@ pub struct ListCertificatesRequest {
     pub expires_within: ::core::option::Option<::prost_types::Duration>,
 }
 /// Response for `PkiService.ListCertificates`.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ListCertificatesResponse {
     /// Certificates, ordered by expiry.
     #[prost(message, repeated, tag = "1")]
@@ -7646,7 +2522,7 @@ pub struct ListCertificatesResponse {
     pub next_page_token: ::prost::alloc::string::String,
 }
 /// Request for `PkiService.RevokeCertificate`.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
 pub struct RevokeCertificateRequest {
     /// Resource name of the namespace: `namespaces/{ns}`.
     #[prost(string, tag = "1")]
@@ -7946,1539 +2822,69 @@ impl RevocationReason {
         }
     }
 }
-/// Generated client implementations.
-pub mod pki_service_client {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
-    use tonic::codegen::*;
-    use tonic::codegen::http::Uri;
-    /// Issues, lists and revokes ordinary X.509 certificates. Their issuers are not in the SPIFFE bundle, and neither nodes
-    /// nor agents accept these certificates as credentials.
-    #[derive(Debug, Clone)]
-    pub struct PkiServiceClient<T> {
-        inner: tonic::client::Grpc<T>,
-    }
-    impl PkiServiceClient<tonic::transport::Channel> {
-        /// Attempt to create a new client by connecting to a given endpoint.
-        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
-        where
-            D: TryInto<tonic::transport::Endpoint>,
-            D::Error: Into<StdError>,
-        {
-            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
-            Ok(Self::new(conn))
-        }
-    }
-    impl<T> PkiServiceClient<T>
-    where
-        T: tonic::client::GrpcService<tonic::body::Body>,
-        T::Error: Into<StdError>,
-        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
-        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
-    {
-        pub fn new(inner: T) -> Self {
-            let inner = tonic::client::Grpc::new(inner);
-            Self { inner }
-        }
-        pub fn with_origin(inner: T, origin: Uri) -> Self {
-            let inner = tonic::client::Grpc::with_origin(inner, origin);
-            Self { inner }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> PkiServiceClient<InterceptedService<T, F>>
-        where
-            F: tonic::service::Interceptor,
-            T::ResponseBody: Default,
-            T: tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-                Response = http::Response<
-                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                >,
-            >,
-            <T as tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
-        {
-            PkiServiceClient::new(InterceptedService::new(inner, interceptor))
-        }
-        /// Compress requests with the given encoding.
-        ///
-        /// This requires the server to support it otherwise it might respond with an
-        /// error.
-        #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.send_compressed(encoding);
-            self
-        }
-        /// Enable decompressing responses.
-        #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.accept_compressed(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_decoding_message_size(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_encoding_message_size(limit);
-            self
-        }
-        /// Creates an issuer and generates its key. The issuer signs nothing until a chain for its certificate signing request
-        /// (CSR) is imported, unless it is self-signed.
-        pub async fn create_certificate_issuer(
-            &mut self,
-            request: impl tonic::IntoRequest<super::CreateCertificateIssuerRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::CertificateIssuer>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/chancery.ca.v1.PkiService/CreateCertificateIssuer",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(
-                    GrpcMethod::new(
-                        "chancery.ca.v1.PkiService",
-                        "CreateCertificateIssuer",
-                    ),
-                );
-            self.inner.unary(req, path, codec).await
-        }
-        /// Updates the issuer fields that `update_mask` names.
-        pub async fn update_certificate_issuer(
-            &mut self,
-            request: impl tonic::IntoRequest<super::UpdateCertificateIssuerRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::CertificateIssuer>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/chancery.ca.v1.PkiService/UpdateCertificateIssuer",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(
-                    GrpcMethod::new(
-                        "chancery.ca.v1.PkiService",
-                        "UpdateCertificateIssuer",
-                    ),
-                );
-            self.inner.unary(req, path, codec).await
-        }
-        /// Adds a pending version with a new key, replacing any other pending version. The active version keeps signing until
-        /// a chain for the new key is imported.
-        pub async fn renew_certificate_issuer(
-            &mut self,
-            request: impl tonic::IntoRequest<super::RenewCertificateIssuerRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::CertificateIssuer>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/chancery.ca.v1.PkiService/RenewCertificateIssuer",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(
-                    GrpcMethod::new(
-                        "chancery.ca.v1.PkiService",
-                        "RenewCertificateIssuer",
-                    ),
-                );
-            self.inner.unary(req, path, codec).await
-        }
-        /// Imports a certificate chain, and activates the version whose key it certifies. If the chain is rejected, the error
-        /// gives the reason and nothing changes.
-        pub async fn import_certificate_chain(
-            &mut self,
-            request: impl tonic::IntoRequest<super::ImportCertificateChainRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::CertificateIssuer>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/chancery.ca.v1.PkiService/ImportCertificateChain",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(
-                    GrpcMethod::new(
-                        "chancery.ca.v1.PkiService",
-                        "ImportCertificateChain",
-                    ),
-                );
-            self.inner.unary(req, path, codec).await
-        }
-        /// Deletes an issuer and its keys. Its CRLs are no longer served.
-        pub async fn delete_certificate_issuer(
-            &mut self,
-            request: impl tonic::IntoRequest<super::DeleteCertificateIssuerRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::DeleteCertificateIssuerResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/chancery.ca.v1.PkiService/DeleteCertificateIssuer",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(
-                    GrpcMethod::new(
-                        "chancery.ca.v1.PkiService",
-                        "DeleteCertificateIssuer",
-                    ),
-                );
-            self.inner.unary(req, path, codec).await
-        }
-        /// Returns an issuer.
-        pub async fn get_certificate_issuer(
-            &mut self,
-            request: impl tonic::IntoRequest<super::GetCertificateIssuerRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::CertificateIssuer>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/chancery.ca.v1.PkiService/GetCertificateIssuer",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(
-                    GrpcMethod::new("chancery.ca.v1.PkiService", "GetCertificateIssuer"),
-                );
-            self.inner.unary(req, path, codec).await
-        }
-        /// Lists issuers, ordered by name. The versions have no `csr` and no `chain`.
-        pub async fn list_certificate_issuers(
-            &mut self,
-            request: impl tonic::IntoRequest<super::ListCertificateIssuersRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListCertificateIssuersResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/chancery.ca.v1.PkiService/ListCertificateIssuers",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(
-                    GrpcMethod::new(
-                        "chancery.ca.v1.PkiService",
-                        "ListCertificateIssuers",
-                    ),
-                );
-            self.inner.unary(req, path, codec).await
-        }
-        /// Returns the current certificate revocation lists (CRLs) of an issuer.
-        pub async fn get_crl(
-            &mut self,
-            request: impl tonic::IntoRequest<super::GetCrlRequest>,
-        ) -> std::result::Result<tonic::Response<super::GetCrlResponse>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/chancery.ca.v1.PkiService/GetCrl",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("chancery.ca.v1.PkiService", "GetCrl"));
-            self.inner.unary(req, path, codec).await
-        }
-        /// Creates or replaces a profile. Only cluster admins can call this.
-        pub async fn set_certificate_profile(
-            &mut self,
-            request: impl tonic::IntoRequest<super::SetCertificateProfileRequest>,
-        ) -> std::result::Result<tonic::Response<super::PkiProfile>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/chancery.ca.v1.PkiService/SetCertificateProfile",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(
-                    GrpcMethod::new("chancery.ca.v1.PkiService", "SetCertificateProfile"),
-                );
-            self.inner.unary(req, path, codec).await
-        }
-        /// Deletes a profile. Certificates that were already issued are not revoked.
-        pub async fn delete_certificate_profile(
-            &mut self,
-            request: impl tonic::IntoRequest<super::DeleteCertificateProfileRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::DeleteCertificateProfileResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/chancery.ca.v1.PkiService/DeleteCertificateProfile",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(
-                    GrpcMethod::new(
-                        "chancery.ca.v1.PkiService",
-                        "DeleteCertificateProfile",
-                    ),
-                );
-            self.inner.unary(req, path, codec).await
-        }
-        /// Returns a profile.
-        pub async fn get_certificate_profile(
-            &mut self,
-            request: impl tonic::IntoRequest<super::GetCertificateProfileRequest>,
-        ) -> std::result::Result<tonic::Response<super::PkiProfile>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/chancery.ca.v1.PkiService/GetCertificateProfile",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(
-                    GrpcMethod::new("chancery.ca.v1.PkiService", "GetCertificateProfile"),
-                );
-            self.inner.unary(req, path, codec).await
-        }
-        /// Lists the profiles in a namespace, ordered by name.
-        pub async fn list_certificate_profiles(
-            &mut self,
-            request: impl tonic::IntoRequest<super::ListCertificateProfilesRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListCertificateProfilesResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/chancery.ca.v1.PkiService/ListCertificateProfiles",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(
-                    GrpcMethod::new(
-                        "chancery.ca.v1.PkiService",
-                        "ListCertificateProfiles",
-                    ),
-                );
-            self.inner.unary(req, path, codec).await
-        }
-        /// Issues a certificate and adds it to the inventory. A dry run returns no certificate and no serial number.
-        pub async fn create_certificate(
-            &mut self,
-            request: impl tonic::IntoRequest<super::CreateCertificateRequest>,
-        ) -> std::result::Result<tonic::Response<super::Certificate>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/chancery.ca.v1.PkiService/CreateCertificate",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(
-                    GrpcMethod::new("chancery.ca.v1.PkiService", "CreateCertificate"),
-                );
-            self.inner.unary(req, path, codec).await
-        }
-        /// Returns a certificate with its chain.
-        pub async fn get_certificate(
-            &mut self,
-            request: impl tonic::IntoRequest<super::GetCertificateRequest>,
-        ) -> std::result::Result<tonic::Response<super::Certificate>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/chancery.ca.v1.PkiService/GetCertificate",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("chancery.ca.v1.PkiService", "GetCertificate"));
-            self.inner.unary(req, path, codec).await
-        }
-        /// Lists the certificates in a namespace, ordered by expiry, without `certificate` and `chain`.
-        pub async fn list_certificates(
-            &mut self,
-            request: impl tonic::IntoRequest<super::ListCertificatesRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListCertificatesResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/chancery.ca.v1.PkiService/ListCertificates",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(
-                    GrpcMethod::new("chancery.ca.v1.PkiService", "ListCertificates"),
-                );
-            self.inner.unary(req, path, codec).await
-        }
-        /// Revokes a certificate permanently. When the call succeeds, every node's CRL lists it. Revoking it again changes
-        /// nothing.
-        pub async fn revoke_certificate(
-            &mut self,
-            request: impl tonic::IntoRequest<super::RevokeCertificateRequest>,
-        ) -> std::result::Result<tonic::Response<super::Certificate>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/chancery.ca.v1.PkiService/RevokeCertificate",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(
-                    GrpcMethod::new("chancery.ca.v1.PkiService", "RevokeCertificate"),
-                );
-            self.inner.unary(req, path, codec).await
-        }
-    }
-}
-/// Generated server implementations.
-pub mod pki_service_server {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
-    use tonic::codegen::*;
-    /// Generated trait containing gRPC methods that should be implemented for use with PkiServiceServer.
-    #[async_trait]
-    pub trait PkiService: std::marker::Send + std::marker::Sync + 'static {
-        /// Creates an issuer and generates its key. The issuer signs nothing until a chain for its certificate signing request
-        /// (CSR) is imported, unless it is self-signed.
-        async fn create_certificate_issuer(
-            &self,
-            request: tonic::Request<super::CreateCertificateIssuerRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::CertificateIssuer>,
-            tonic::Status,
-        >;
-        /// Updates the issuer fields that `update_mask` names.
-        async fn update_certificate_issuer(
-            &self,
-            request: tonic::Request<super::UpdateCertificateIssuerRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::CertificateIssuer>,
-            tonic::Status,
-        >;
-        /// Adds a pending version with a new key, replacing any other pending version. The active version keeps signing until
-        /// a chain for the new key is imported.
-        async fn renew_certificate_issuer(
-            &self,
-            request: tonic::Request<super::RenewCertificateIssuerRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::CertificateIssuer>,
-            tonic::Status,
-        >;
-        /// Imports a certificate chain, and activates the version whose key it certifies. If the chain is rejected, the error
-        /// gives the reason and nothing changes.
-        async fn import_certificate_chain(
-            &self,
-            request: tonic::Request<super::ImportCertificateChainRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::CertificateIssuer>,
-            tonic::Status,
-        >;
-        /// Deletes an issuer and its keys. Its CRLs are no longer served.
-        async fn delete_certificate_issuer(
-            &self,
-            request: tonic::Request<super::DeleteCertificateIssuerRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::DeleteCertificateIssuerResponse>,
-            tonic::Status,
-        >;
-        /// Returns an issuer.
-        async fn get_certificate_issuer(
-            &self,
-            request: tonic::Request<super::GetCertificateIssuerRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::CertificateIssuer>,
-            tonic::Status,
-        >;
-        /// Lists issuers, ordered by name. The versions have no `csr` and no `chain`.
-        async fn list_certificate_issuers(
-            &self,
-            request: tonic::Request<super::ListCertificateIssuersRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListCertificateIssuersResponse>,
-            tonic::Status,
-        >;
-        /// Returns the current certificate revocation lists (CRLs) of an issuer.
-        async fn get_crl(
-            &self,
-            request: tonic::Request<super::GetCrlRequest>,
-        ) -> std::result::Result<tonic::Response<super::GetCrlResponse>, tonic::Status>;
-        /// Creates or replaces a profile. Only cluster admins can call this.
-        async fn set_certificate_profile(
-            &self,
-            request: tonic::Request<super::SetCertificateProfileRequest>,
-        ) -> std::result::Result<tonic::Response<super::PkiProfile>, tonic::Status>;
-        /// Deletes a profile. Certificates that were already issued are not revoked.
-        async fn delete_certificate_profile(
-            &self,
-            request: tonic::Request<super::DeleteCertificateProfileRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::DeleteCertificateProfileResponse>,
-            tonic::Status,
-        >;
-        /// Returns a profile.
-        async fn get_certificate_profile(
-            &self,
-            request: tonic::Request<super::GetCertificateProfileRequest>,
-        ) -> std::result::Result<tonic::Response<super::PkiProfile>, tonic::Status>;
-        /// Lists the profiles in a namespace, ordered by name.
-        async fn list_certificate_profiles(
-            &self,
-            request: tonic::Request<super::ListCertificateProfilesRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListCertificateProfilesResponse>,
-            tonic::Status,
-        >;
-        /// Issues a certificate and adds it to the inventory. A dry run returns no certificate and no serial number.
-        async fn create_certificate(
-            &self,
-            request: tonic::Request<super::CreateCertificateRequest>,
-        ) -> std::result::Result<tonic::Response<super::Certificate>, tonic::Status>;
-        /// Returns a certificate with its chain.
-        async fn get_certificate(
-            &self,
-            request: tonic::Request<super::GetCertificateRequest>,
-        ) -> std::result::Result<tonic::Response<super::Certificate>, tonic::Status>;
-        /// Lists the certificates in a namespace, ordered by expiry, without `certificate` and `chain`.
-        async fn list_certificates(
-            &self,
-            request: tonic::Request<super::ListCertificatesRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListCertificatesResponse>,
-            tonic::Status,
-        >;
-        /// Revokes a certificate permanently. When the call succeeds, every node's CRL lists it. Revoking it again changes
-        /// nothing.
-        async fn revoke_certificate(
-            &self,
-            request: tonic::Request<super::RevokeCertificateRequest>,
-        ) -> std::result::Result<tonic::Response<super::Certificate>, tonic::Status>;
-    }
-    /// Issues, lists and revokes ordinary X.509 certificates. Their issuers are not in the SPIFFE bundle, and neither nodes
-    /// nor agents accept these certificates as credentials.
-    #[derive(Debug)]
-    pub struct PkiServiceServer<T> {
-        inner: Arc<T>,
-        accept_compression_encodings: EnabledCompressionEncodings,
-        send_compression_encodings: EnabledCompressionEncodings,
-        max_decoding_message_size: Option<usize>,
-        max_encoding_message_size: Option<usize>,
-    }
-    impl<T> PkiServiceServer<T> {
-        pub fn new(inner: T) -> Self {
-            Self::from_arc(Arc::new(inner))
-        }
-        pub fn from_arc(inner: Arc<T>) -> Self {
-            Self {
-                inner,
-                accept_compression_encodings: Default::default(),
-                send_compression_encodings: Default::default(),
-                max_decoding_message_size: None,
-                max_encoding_message_size: None,
-            }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> InterceptedService<Self, F>
-        where
-            F: tonic::service::Interceptor,
-        {
-            InterceptedService::new(Self::new(inner), interceptor)
-        }
-        /// Enable decompressing requests with the given encoding.
-        #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.accept_compression_encodings.enable(encoding);
-            self
-        }
-        /// Compress responses with the given encoding, if the client supports it.
-        #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.send_compression_encodings.enable(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.max_decoding_message_size = Some(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.max_encoding_message_size = Some(limit);
-            self
-        }
-    }
-    impl<T, B> tonic::codegen::Service<http::Request<B>> for PkiServiceServer<T>
-    where
-        T: PkiService,
-        B: Body + std::marker::Send + 'static,
-        B::Error: Into<StdError> + std::marker::Send + 'static,
-    {
-        type Response = http::Response<tonic::body::Body>;
-        type Error = std::convert::Infallible;
-        type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(
-            &mut self,
-            _cx: &mut Context<'_>,
-        ) -> Poll<std::result::Result<(), Self::Error>> {
-            Poll::Ready(Ok(()))
-        }
-        fn call(&mut self, req: http::Request<B>) -> Self::Future {
-            match req.uri().path() {
-                "/chancery.ca.v1.PkiService/CreateCertificateIssuer" => {
-                    #[allow(non_camel_case_types)]
-                    struct CreateCertificateIssuerSvc<T: PkiService>(pub Arc<T>);
-                    impl<
-                        T: PkiService,
-                    > tonic::server::UnaryService<super::CreateCertificateIssuerRequest>
-                    for CreateCertificateIssuerSvc<T> {
-                        type Response = super::CertificateIssuer;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<
-                                super::CreateCertificateIssuerRequest,
-                            >,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as PkiService>::create_certificate_issuer(
-                                        &inner,
-                                        request,
-                                    )
-                                    .await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = CreateCertificateIssuerSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/chancery.ca.v1.PkiService/UpdateCertificateIssuer" => {
-                    #[allow(non_camel_case_types)]
-                    struct UpdateCertificateIssuerSvc<T: PkiService>(pub Arc<T>);
-                    impl<
-                        T: PkiService,
-                    > tonic::server::UnaryService<super::UpdateCertificateIssuerRequest>
-                    for UpdateCertificateIssuerSvc<T> {
-                        type Response = super::CertificateIssuer;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<
-                                super::UpdateCertificateIssuerRequest,
-                            >,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as PkiService>::update_certificate_issuer(
-                                        &inner,
-                                        request,
-                                    )
-                                    .await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = UpdateCertificateIssuerSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/chancery.ca.v1.PkiService/RenewCertificateIssuer" => {
-                    #[allow(non_camel_case_types)]
-                    struct RenewCertificateIssuerSvc<T: PkiService>(pub Arc<T>);
-                    impl<
-                        T: PkiService,
-                    > tonic::server::UnaryService<super::RenewCertificateIssuerRequest>
-                    for RenewCertificateIssuerSvc<T> {
-                        type Response = super::CertificateIssuer;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::RenewCertificateIssuerRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as PkiService>::renew_certificate_issuer(&inner, request)
-                                    .await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = RenewCertificateIssuerSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/chancery.ca.v1.PkiService/ImportCertificateChain" => {
-                    #[allow(non_camel_case_types)]
-                    struct ImportCertificateChainSvc<T: PkiService>(pub Arc<T>);
-                    impl<
-                        T: PkiService,
-                    > tonic::server::UnaryService<super::ImportCertificateChainRequest>
-                    for ImportCertificateChainSvc<T> {
-                        type Response = super::CertificateIssuer;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ImportCertificateChainRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as PkiService>::import_certificate_chain(&inner, request)
-                                    .await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ImportCertificateChainSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/chancery.ca.v1.PkiService/DeleteCertificateIssuer" => {
-                    #[allow(non_camel_case_types)]
-                    struct DeleteCertificateIssuerSvc<T: PkiService>(pub Arc<T>);
-                    impl<
-                        T: PkiService,
-                    > tonic::server::UnaryService<super::DeleteCertificateIssuerRequest>
-                    for DeleteCertificateIssuerSvc<T> {
-                        type Response = super::DeleteCertificateIssuerResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<
-                                super::DeleteCertificateIssuerRequest,
-                            >,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as PkiService>::delete_certificate_issuer(
-                                        &inner,
-                                        request,
-                                    )
-                                    .await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = DeleteCertificateIssuerSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/chancery.ca.v1.PkiService/GetCertificateIssuer" => {
-                    #[allow(non_camel_case_types)]
-                    struct GetCertificateIssuerSvc<T: PkiService>(pub Arc<T>);
-                    impl<
-                        T: PkiService,
-                    > tonic::server::UnaryService<super::GetCertificateIssuerRequest>
-                    for GetCertificateIssuerSvc<T> {
-                        type Response = super::CertificateIssuer;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::GetCertificateIssuerRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as PkiService>::get_certificate_issuer(&inner, request)
-                                    .await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = GetCertificateIssuerSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/chancery.ca.v1.PkiService/ListCertificateIssuers" => {
-                    #[allow(non_camel_case_types)]
-                    struct ListCertificateIssuersSvc<T: PkiService>(pub Arc<T>);
-                    impl<
-                        T: PkiService,
-                    > tonic::server::UnaryService<super::ListCertificateIssuersRequest>
-                    for ListCertificateIssuersSvc<T> {
-                        type Response = super::ListCertificateIssuersResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ListCertificateIssuersRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as PkiService>::list_certificate_issuers(&inner, request)
-                                    .await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ListCertificateIssuersSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/chancery.ca.v1.PkiService/GetCrl" => {
-                    #[allow(non_camel_case_types)]
-                    struct GetCrlSvc<T: PkiService>(pub Arc<T>);
-                    impl<T: PkiService> tonic::server::UnaryService<super::GetCrlRequest>
-                    for GetCrlSvc<T> {
-                        type Response = super::GetCrlResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::GetCrlRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as PkiService>::get_crl(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = GetCrlSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/chancery.ca.v1.PkiService/SetCertificateProfile" => {
-                    #[allow(non_camel_case_types)]
-                    struct SetCertificateProfileSvc<T: PkiService>(pub Arc<T>);
-                    impl<
-                        T: PkiService,
-                    > tonic::server::UnaryService<super::SetCertificateProfileRequest>
-                    for SetCertificateProfileSvc<T> {
-                        type Response = super::PkiProfile;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::SetCertificateProfileRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as PkiService>::set_certificate_profile(&inner, request)
-                                    .await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = SetCertificateProfileSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/chancery.ca.v1.PkiService/DeleteCertificateProfile" => {
-                    #[allow(non_camel_case_types)]
-                    struct DeleteCertificateProfileSvc<T: PkiService>(pub Arc<T>);
-                    impl<
-                        T: PkiService,
-                    > tonic::server::UnaryService<super::DeleteCertificateProfileRequest>
-                    for DeleteCertificateProfileSvc<T> {
-                        type Response = super::DeleteCertificateProfileResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<
-                                super::DeleteCertificateProfileRequest,
-                            >,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as PkiService>::delete_certificate_profile(
-                                        &inner,
-                                        request,
-                                    )
-                                    .await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = DeleteCertificateProfileSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/chancery.ca.v1.PkiService/GetCertificateProfile" => {
-                    #[allow(non_camel_case_types)]
-                    struct GetCertificateProfileSvc<T: PkiService>(pub Arc<T>);
-                    impl<
-                        T: PkiService,
-                    > tonic::server::UnaryService<super::GetCertificateProfileRequest>
-                    for GetCertificateProfileSvc<T> {
-                        type Response = super::PkiProfile;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::GetCertificateProfileRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as PkiService>::get_certificate_profile(&inner, request)
-                                    .await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = GetCertificateProfileSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/chancery.ca.v1.PkiService/ListCertificateProfiles" => {
-                    #[allow(non_camel_case_types)]
-                    struct ListCertificateProfilesSvc<T: PkiService>(pub Arc<T>);
-                    impl<
-                        T: PkiService,
-                    > tonic::server::UnaryService<super::ListCertificateProfilesRequest>
-                    for ListCertificateProfilesSvc<T> {
-                        type Response = super::ListCertificateProfilesResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<
-                                super::ListCertificateProfilesRequest,
-                            >,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as PkiService>::list_certificate_profiles(
-                                        &inner,
-                                        request,
-                                    )
-                                    .await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ListCertificateProfilesSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/chancery.ca.v1.PkiService/CreateCertificate" => {
-                    #[allow(non_camel_case_types)]
-                    struct CreateCertificateSvc<T: PkiService>(pub Arc<T>);
-                    impl<
-                        T: PkiService,
-                    > tonic::server::UnaryService<super::CreateCertificateRequest>
-                    for CreateCertificateSvc<T> {
-                        type Response = super::Certificate;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::CreateCertificateRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as PkiService>::create_certificate(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = CreateCertificateSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/chancery.ca.v1.PkiService/GetCertificate" => {
-                    #[allow(non_camel_case_types)]
-                    struct GetCertificateSvc<T: PkiService>(pub Arc<T>);
-                    impl<
-                        T: PkiService,
-                    > tonic::server::UnaryService<super::GetCertificateRequest>
-                    for GetCertificateSvc<T> {
-                        type Response = super::Certificate;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::GetCertificateRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as PkiService>::get_certificate(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = GetCertificateSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/chancery.ca.v1.PkiService/ListCertificates" => {
-                    #[allow(non_camel_case_types)]
-                    struct ListCertificatesSvc<T: PkiService>(pub Arc<T>);
-                    impl<
-                        T: PkiService,
-                    > tonic::server::UnaryService<super::ListCertificatesRequest>
-                    for ListCertificatesSvc<T> {
-                        type Response = super::ListCertificatesResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ListCertificatesRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as PkiService>::list_certificates(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ListCertificatesSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/chancery.ca.v1.PkiService/RevokeCertificate" => {
-                    #[allow(non_camel_case_types)]
-                    struct RevokeCertificateSvc<T: PkiService>(pub Arc<T>);
-                    impl<
-                        T: PkiService,
-                    > tonic::server::UnaryService<super::RevokeCertificateRequest>
-                    for RevokeCertificateSvc<T> {
-                        type Response = super::Certificate;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::RevokeCertificateRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as PkiService>::revoke_certificate(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = RevokeCertificateSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                _ => {
-                    Box::pin(async move {
-                        let mut response = http::Response::new(
-                            tonic::body::Body::default(),
-                        );
-                        let headers = response.headers_mut();
-                        headers
-                            .insert(
-                                tonic::Status::GRPC_STATUS,
-                                (tonic::Code::Unimplemented as i32).into(),
-                            );
-                        headers
-                            .insert(
-                                http::header::CONTENT_TYPE,
-                                tonic::metadata::GRPC_CONTENT_TYPE,
-                            );
-                        Ok(response)
-                    })
-                }
-            }
-        }
-    }
-    impl<T> Clone for PkiServiceServer<T> {
-        fn clone(&self) -> Self {
-            let inner = self.inner.clone();
-            Self {
-                inner,
-                accept_compression_encodings: self.accept_compression_encodings,
-                send_compression_encodings: self.send_compression_encodings,
-                max_decoding_message_size: self.max_decoding_message_size,
-                max_encoding_message_size: self.max_encoding_message_size,
-            }
-        }
-    }
-    /// Generated gRPC service name
-    pub const SERVICE_NAME: &str = "chancery.ca.v1.PkiService";
-    impl<T> tonic::server::NamedService for PkiServiceServer<T> {
-        const NAME: &'static str = SERVICE_NAME;
-    }
-}
+crate::rpc::method!(
+    Unary, "/chancery.ca.v1.PkiService/CreateCertificateIssuer",
+    CreateCertificateIssuerRequest, CertificateIssuer
+);
+crate::rpc::method!(
+    Unary, "/chancery.ca.v1.PkiService/UpdateCertificateIssuer",
+    UpdateCertificateIssuerRequest, CertificateIssuer
+);
+crate::rpc::method!(
+    Unary, "/chancery.ca.v1.PkiService/RenewCertificateIssuer",
+    RenewCertificateIssuerRequest, CertificateIssuer
+);
+crate::rpc::method!(
+    Unary, "/chancery.ca.v1.PkiService/ImportCertificateChain",
+    ImportCertificateChainRequest, CertificateIssuer
+);
+crate::rpc::method!(
+    Unary, "/chancery.ca.v1.PkiService/DeleteCertificateIssuer",
+    DeleteCertificateIssuerRequest, DeleteCertificateIssuerResponse
+);
+crate::rpc::method!(
+    Unary, "/chancery.ca.v1.PkiService/GetCertificateIssuer",
+    GetCertificateIssuerRequest, CertificateIssuer
+);
+crate::rpc::method!(
+    Unary, "/chancery.ca.v1.PkiService/ListCertificateIssuers",
+    ListCertificateIssuersRequest, ListCertificateIssuersResponse
+);
+crate::rpc::method!(
+    Unary, "/chancery.ca.v1.PkiService/GetCrl", GetCrlRequest, GetCrlResponse
+);
+crate::rpc::method!(
+    Unary, "/chancery.ca.v1.PkiService/SetCertificateProfile",
+    SetCertificateProfileRequest, PkiProfile
+);
+crate::rpc::method!(
+    Unary, "/chancery.ca.v1.PkiService/DeleteCertificateProfile",
+    DeleteCertificateProfileRequest, DeleteCertificateProfileResponse
+);
+crate::rpc::method!(
+    Unary, "/chancery.ca.v1.PkiService/GetCertificateProfile",
+    GetCertificateProfileRequest, PkiProfile
+);
+crate::rpc::method!(
+    Unary, "/chancery.ca.v1.PkiService/ListCertificateProfiles",
+    ListCertificateProfilesRequest, ListCertificateProfilesResponse
+);
+crate::rpc::method!(
+    Unary, "/chancery.ca.v1.PkiService/CreateCertificate", CreateCertificateRequest,
+    Certificate
+);
+crate::rpc::method!(
+    Unary, "/chancery.ca.v1.PkiService/GetCertificate", GetCertificateRequest,
+    Certificate
+);
+crate::rpc::method!(
+    Unary, "/chancery.ca.v1.PkiService/ListCertificates", ListCertificatesRequest,
+    ListCertificatesResponse
+);
+crate::rpc::method!(
+    Unary, "/chancery.ca.v1.PkiService/RevokeCertificate", RevokeCertificateRequest,
+    Certificate
+);
 /// Redacts fields marked `debug_redact`, showing at most their length.
 impl ::core::fmt::Debug for AttestRequest {
     fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {

@@ -90,7 +90,7 @@ pub struct Key {
     pub masking: ::core::option::Option<MaskingSettings>,
 }
 /// How a key masks values (docs/spec/masking.md).
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
 pub struct MaskingSettings {
     /// Format of the values. Required for FF1_AES_256, and not allowed for other algorithms.
     #[prost(enumeration = "MaskingTemplate", tag = "1")]
@@ -110,7 +110,9 @@ pub struct MaskingSettings {
 }
 /// Limits on how much one key version encrypts, signs or authenticates (docs/spec/usage.md). Decryption and verification
 /// do not count.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct UsageLimits {
     /// Number of operations. Zero means no limit.
     #[prost(uint64, tag = "1")]
@@ -120,7 +122,9 @@ pub struct UsageLimits {
     pub bytes: u64,
 }
 /// The usage of one key version. Nodes reserve quota in blocks, so the values are upper bounds on the actual usage.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct Usage {
     /// Number of operations reserved. Zero if operations are not limited, because they are then not counted.
     #[prost(uint64, tag = "1")]
@@ -133,7 +137,7 @@ pub struct Usage {
     pub start_time: ::core::option::Option<::prost_types::Timestamp>,
 }
 /// A prediction of a key's next automatic rotation.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
 pub struct RotationForecast {
     /// Time of the scheduled or usage-based rotation, whichever is earlier. In the past if the rotation is overdue. Unset
     /// if the key rotates only by usage and there is too little data for an estimate.
@@ -151,7 +155,9 @@ pub struct RotationForecast {
 }
 /// Tracks the erasure of destroyed key material from the nodes' disks (docs/spec/destroy.md). Nodes stop using the
 /// material when it is destroyed, but encrypted copies remain in their Raft logs and snapshots until erased.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct DestructionReceipt {
     /// Numbers of the destroyed versions.
     #[prost(uint32, repeated, tag = "1")]
@@ -180,7 +186,7 @@ pub struct DestructionReceipt {
     pub root_epoch: u32,
 }
 /// The erasure status of one node.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, Copy, PartialEq, Eq, ::prost::Message)]
 pub struct NodeErasure {
     /// Node ID.
     #[prost(uint64, tag = "1")]
@@ -196,7 +202,7 @@ pub struct NodeErasure {
     pub erase_time: ::core::option::Option<::prost_types::Timestamp>,
 }
 /// One version of a key, with its own key material.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
 pub struct KeyVersion {
     /// Resource name: `namespaces/{ns}/keys/{key}/versions/{n}`.
     #[prost(string, tag = "1")]
@@ -239,7 +245,9 @@ pub struct KeyVersion {
 }
 /// Operation counts for one key version, summed over all nodes (docs/spec/activity.md). The counts come from the audit
 /// logs and lag by a few seconds. The terms "protect" and "process" follow NIST SP 800-57.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct VersionActivity {
     /// Number of ciphertexts, data keys, signatures and MACs produced.
     #[prost(uint64, tag = "1")]
@@ -323,7 +331,7 @@ pub struct CreateKeyRequest {
     pub masking: ::core::option::Option<MaskingSettings>,
 }
 /// Key material wrapped for import with the PKCS#11 mechanism CKM_RSA_AES_KEY_WRAP (docs/spec/import.md).
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct WrappedKey {
     /// Resource name of the wrapping key: `namespaces/{ns}/keys/{key}`. It must be in the same namespace and have the
@@ -345,7 +353,9 @@ pub struct WrappedKey {
     pub wrapped_key: ::prost::alloc::vec::Vec<u8>,
 }
 /// Request for `KeyService.ImportKey`.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ImportKeyRequest {
     /// Name and settings of the new key, as for CreateKey. Leave its `request_id` and `validate_only` unset, and use the
     /// fields of this message instead.
@@ -363,7 +373,9 @@ pub struct ImportKeyRequest {
     pub validate_only: bool,
 }
 /// Request for `KeyService.ImportKeyVersion`.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ImportKeyVersionRequest {
     /// Resource name of the key: `namespaces/{ns}/keys/{key}`.
     #[prost(string, tag = "1")]
@@ -385,7 +397,9 @@ pub struct ImportKeyVersionRequest {
     pub pre_active: bool,
 }
 /// Request for `KeyService.ExportKeyVersion`.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ExportKeyVersionRequest {
     /// Resource name of the key: `namespaces/{ns}/keys/{key}`.
     #[prost(string, tag = "1")]
@@ -402,7 +416,7 @@ pub struct ExportKeyVersionRequest {
     pub request_id: ::prost::alloc::string::String,
 }
 /// Response for `KeyService.ExportKeyVersion`.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct ExportKeyVersionResponse {
     /// Key material wrapped with the recipient's public key, in the format of `WrappedKey.wrapped_key`.
@@ -422,7 +436,9 @@ pub struct ExportKeyVersionResponse {
     pub check_value: ::prost::alloc::string::String,
 }
 /// Request for `KeyService.ListKeys`.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ListKeysRequest {
     /// Resource name of the namespace: `namespaces/{ns}`.
     #[prost(string, tag = "1")]
@@ -438,7 +454,9 @@ pub struct ListKeysRequest {
     pub filter: ::prost::alloc::string::String,
 }
 /// Response for `KeyService.ListKeys`.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ListKeysResponse {
     /// Keys, ordered by name.
     #[prost(message, repeated, tag = "1")]
@@ -448,14 +466,18 @@ pub struct ListKeysResponse {
     pub next_page_token: ::prost::alloc::string::String,
 }
 /// Request for `KeyService.GetKey`.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct GetKeyRequest {
     /// Resource name of a key or alias: `namespaces/{ns}/keys/{key}` or `namespaces/{ns}/aliases/{alias}`.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
 }
 /// Request for `KeyService.ListKeyVersions`.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ListKeyVersionsRequest {
     /// Resource name of the key: `namespaces/{ns}/keys/{key}`.
     #[prost(string, tag = "1")]
@@ -471,7 +493,9 @@ pub struct ListKeyVersionsRequest {
     pub filter: ::prost::alloc::string::String,
 }
 /// Response for `KeyService.ListKeyVersions`.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ListKeyVersionsResponse {
     /// Versions, newest first.
     #[prost(message, repeated, tag = "1")]
@@ -481,7 +505,9 @@ pub struct ListKeyVersionsResponse {
     pub next_page_token: ::prost::alloc::string::String,
 }
 /// Request for `KeyService.UpdateKey`.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct UpdateKeyRequest {
     /// Resource name of the key: `namespaces/{ns}/keys/{key}`.
     #[prost(string, tag = "1")]
@@ -534,7 +560,9 @@ pub struct UpdateKeyRequest {
     pub force: bool,
 }
 /// Request for `KeyService.RotateKey`.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct RotateKeyRequest {
     /// Resource name of the key: `namespaces/{ns}/keys/{key}`.
     #[prost(string, tag = "1")]
@@ -553,7 +581,9 @@ pub struct RotateKeyRequest {
     pub pre_active: bool,
 }
 /// Request for `KeyService.ActivateKeyVersion`.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ActivateKeyVersionRequest {
     /// Resource name of the key: `namespaces/{ns}/keys/{key}`.
     #[prost(string, tag = "1")]
@@ -572,7 +602,9 @@ pub struct ActivateKeyVersionRequest {
     pub validate_only: bool,
 }
 /// Request for `KeyService.RestoreKey`.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct RestoreKeyRequest {
     /// Resource name of the key: `namespaces/{ns}/keys/{key}`.
     #[prost(string, tag = "1")]
@@ -592,7 +624,9 @@ pub struct RestoreKeyRequest {
     pub validate_only: bool,
 }
 /// Request for `KeyService.EnableKey`.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct EnableKeyRequest {
     /// Resource name of the key: `namespaces/{ns}/keys/{key}`.
     #[prost(string, tag = "1")]
@@ -611,7 +645,9 @@ pub struct EnableKeyRequest {
     pub validate_only: bool,
 }
 /// Request for `KeyService.DisableKey`.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct DisableKeyRequest {
     /// Resource name of the key: `namespaces/{ns}/keys/{key}`.
     #[prost(string, tag = "1")]
@@ -630,7 +666,9 @@ pub struct DisableKeyRequest {
     pub validate_only: bool,
 }
 /// Request for `KeyService.DestroyKey`.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct DestroyKeyRequest {
     /// Resource name of the key: `namespaces/{ns}/keys/{key}`.
     #[prost(string, tag = "1")]
@@ -656,7 +694,9 @@ pub struct DestroyKeyRequest {
     pub force: bool,
 }
 /// Request for `KeyService.GetPublicKey`.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct GetPublicKeyRequest {
     /// Resource name of a key or alias: `namespaces/{ns}/keys/{key}` or `namespaces/{ns}/aliases/{alias}`.
     #[prost(string, tag = "1")]
@@ -666,7 +706,7 @@ pub struct GetPublicKeyRequest {
     pub version: u32,
 }
 /// The public key of an asymmetric key version.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
 pub struct PublicKey {
     /// Resource name of the version: `namespaces/{ns}/keys/{key}/versions/{n}`.
     #[prost(string, tag = "1")]
@@ -692,7 +732,9 @@ pub struct PublicKey {
     pub jwk: ::prost::alloc::string::String,
 }
 /// An alternative name for a key, which can be pointed to another key in the same namespace.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct Alias {
     /// Resource name: `namespaces/{ns}/aliases/{alias}`.
     #[prost(string, tag = "1")]
@@ -708,7 +750,9 @@ pub struct Alias {
     pub etag: ::prost::alloc::string::String,
 }
 /// Request for `KeyService.CreateAlias`.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct CreateAliasRequest {
     /// Resource name of the namespace: `namespaces/{ns}`.
     #[prost(string, tag = "1")]
@@ -728,7 +772,9 @@ pub struct CreateAliasRequest {
     pub validate_only: bool,
 }
 /// Request for `KeyService.UpdateAlias`.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct UpdateAliasRequest {
     /// Resource name of the alias: `namespaces/{ns}/aliases/{alias}`.
     #[prost(string, tag = "1")]
@@ -747,7 +793,9 @@ pub struct UpdateAliasRequest {
     pub validate_only: bool,
 }
 /// Request for `KeyService.DeleteAlias`.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct DeleteAliasRequest {
     /// Resource name of the alias: `namespaces/{ns}/aliases/{alias}`.
     #[prost(string, tag = "1")]
@@ -763,17 +811,23 @@ pub struct DeleteAliasRequest {
     pub validate_only: bool,
 }
 /// Response for `KeyService.DeleteAlias`.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct DeleteAliasResponse {}
 /// Request for `KeyService.GetAlias`.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct GetAliasRequest {
     /// Resource name of the alias: `namespaces/{ns}/aliases/{alias}`.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
 }
 /// Request for `KeyService.ListAliases`.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ListAliasesRequest {
     /// Resource name of the namespace: `namespaces/{ns}`.
     #[prost(string, tag = "1")]
@@ -789,7 +843,9 @@ pub struct ListAliasesRequest {
     pub filter: ::prost::alloc::string::String,
 }
 /// Response for `KeyService.ListAliases`.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ListAliasesResponse {
     /// Aliases, ordered by name.
     #[prost(message, repeated, tag = "1")]
@@ -1238,1742 +1294,69 @@ impl ErasureState {
         }
     }
 }
-/// Generated client implementations.
-pub mod key_service_client {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
-    use tonic::codegen::*;
-    use tonic::codegen::http::Uri;
-    /// Manages the lifecycle of keys, key versions and aliases.
-    ///
-    /// A change that restricts the use of a key succeeds only once no node can serve the previous state. Until then the call
-    /// fails with PROPAGATION_PENDING or JOURNAL_PENDING, although the change is committed. Retry with the same
-    /// `request_id`.
-    #[derive(Debug, Clone)]
-    pub struct KeyServiceClient<T> {
-        inner: tonic::client::Grpc<T>,
-    }
-    impl KeyServiceClient<tonic::transport::Channel> {
-        /// Attempt to create a new client by connecting to a given endpoint.
-        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
-        where
-            D: TryInto<tonic::transport::Endpoint>,
-            D::Error: Into<StdError>,
-        {
-            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
-            Ok(Self::new(conn))
-        }
-    }
-    impl<T> KeyServiceClient<T>
-    where
-        T: tonic::client::GrpcService<tonic::body::Body>,
-        T::Error: Into<StdError>,
-        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
-        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
-    {
-        pub fn new(inner: T) -> Self {
-            let inner = tonic::client::Grpc::new(inner);
-            Self { inner }
-        }
-        pub fn with_origin(inner: T, origin: Uri) -> Self {
-            let inner = tonic::client::Grpc::with_origin(inner, origin);
-            Self { inner }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> KeyServiceClient<InterceptedService<T, F>>
-        where
-            F: tonic::service::Interceptor,
-            T::ResponseBody: Default,
-            T: tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-                Response = http::Response<
-                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                >,
-            >,
-            <T as tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
-        {
-            KeyServiceClient::new(InterceptedService::new(inner, interceptor))
-        }
-        /// Compress requests with the given encoding.
-        ///
-        /// This requires the server to support it otherwise it might respond with an
-        /// error.
-        #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.send_compressed(encoding);
-            self
-        }
-        /// Enable decompressing responses.
-        #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.accept_compressed(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_decoding_message_size(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_encoding_message_size(limit);
-            self
-        }
-        /// Creates a key and generates its first version. Fails with ALREADY_EXISTS if the name is in use.
-        pub async fn create_key(
-            &mut self,
-            request: impl tonic::IntoRequest<super::CreateKeyRequest>,
-        ) -> std::result::Result<tonic::Response<super::Key>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/chancery.kms.v1.KeyService/CreateKey",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("chancery.kms.v1.KeyService", "CreateKey"));
-            self.inner.unary(req, path, codec).await
-        }
-        /// Lists the keys in a namespace, ordered by name.
-        pub async fn list_keys(
-            &mut self,
-            request: impl tonic::IntoRequest<super::ListKeysRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListKeysResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/chancery.kms.v1.KeyService/ListKeys",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("chancery.kms.v1.KeyService", "ListKeys"));
-            self.inner.unary(req, path, codec).await
-        }
-        /// Returns the metadata of a key.
-        pub async fn get_key(
-            &mut self,
-            request: impl tonic::IntoRequest<super::GetKeyRequest>,
-        ) -> std::result::Result<tonic::Response<super::Key>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/chancery.kms.v1.KeyService/GetKey",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("chancery.kms.v1.KeyService", "GetKey"));
-            self.inner.unary(req, path, codec).await
-        }
-        /// Lists the versions of a key, newest first.
-        pub async fn list_key_versions(
-            &mut self,
-            request: impl tonic::IntoRequest<super::ListKeyVersionsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListKeyVersionsResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/chancery.kms.v1.KeyService/ListKeyVersions",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(
-                    GrpcMethod::new("chancery.kms.v1.KeyService", "ListKeyVersions"),
-                );
-            self.inner.unary(req, path, codec).await
-        }
-        /// Updates the key settings that `update_mask` names.
-        pub async fn update_key(
-            &mut self,
-            request: impl tonic::IntoRequest<super::UpdateKeyRequest>,
-        ) -> std::result::Result<tonic::Response<super::Key>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/chancery.kms.v1.KeyService/UpdateKey",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("chancery.kms.v1.KeyService", "UpdateKey"));
-            self.inner.unary(req, path, codec).await
-        }
-        /// Generates a new version and makes it the primary version, unless `pre_active` is set. Older versions can still
-        /// decrypt and verify.
-        pub async fn rotate_key(
-            &mut self,
-            request: impl tonic::IntoRequest<super::RotateKeyRequest>,
-        ) -> std::result::Result<tonic::Response<super::Key>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/chancery.kms.v1.KeyService/RotateKey",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("chancery.kms.v1.KeyService", "RotateKey"));
-            self.inner.unary(req, path, codec).await
-        }
-        /// Enables a disabled key or key version.
-        pub async fn enable_key(
-            &mut self,
-            request: impl tonic::IntoRequest<super::EnableKeyRequest>,
-        ) -> std::result::Result<tonic::Response<super::Key>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/chancery.kms.v1.KeyService/EnableKey",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("chancery.kms.v1.KeyService", "EnableKey"));
-            self.inner.unary(req, path, codec).await
-        }
-        /// Disables a key or key version. Cryptographic operations with it then fail with KEY_DISABLED.
-        pub async fn disable_key(
-            &mut self,
-            request: impl tonic::IntoRequest<super::DisableKeyRequest>,
-        ) -> std::result::Result<tonic::Response<super::Key>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/chancery.kms.v1.KeyService/DisableKey",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("chancery.kms.v1.KeyService", "DisableKey"));
-            self.inner.unary(req, path, codec).await
-        }
-        /// Schedules a key or key version for permanent destruction after the key's waiting period. Until then it cannot be
-        /// used, and RestoreKey cancels the destruction. If the waiting period is zero, it is destroyed immediately and the
-        /// response contains the receipt.
-        ///
-        /// Fails with PRECONDITION_FAILED if the target is still enabled or the key has deletion protection, and with
-        /// VERSION_IN_USE if it may have been used in the last 7 days. See docs/spec/destroy.md.
-        pub async fn destroy_key(
-            &mut self,
-            request: impl tonic::IntoRequest<super::DestroyKeyRequest>,
-        ) -> std::result::Result<tonic::Response<super::Key>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/chancery.kms.v1.KeyService/DestroyKey",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("chancery.kms.v1.KeyService", "DestroyKey"));
-            self.inner.unary(req, path, codec).await
-        }
-        /// Returns the public key of an asymmetric key version, even if the version is disabled or destroyed.
-        pub async fn get_public_key(
-            &mut self,
-            request: impl tonic::IntoRequest<super::GetPublicKeyRequest>,
-        ) -> std::result::Result<tonic::Response<super::PublicKey>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/chancery.kms.v1.KeyService/GetPublicKey",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("chancery.kms.v1.KeyService", "GetPublicKey"));
-            self.inner.unary(req, path, codec).await
-        }
-        /// Creates an alias for a key. A namespace can have at most 1,000 aliases.
-        pub async fn create_alias(
-            &mut self,
-            request: impl tonic::IntoRequest<super::CreateAliasRequest>,
-        ) -> std::result::Result<tonic::Response<super::Alias>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/chancery.kms.v1.KeyService/CreateAlias",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("chancery.kms.v1.KeyService", "CreateAlias"));
-            self.inner.unary(req, path, codec).await
-        }
-        /// Atomically points an alias to another key. Once the call succeeds, no node resolves the alias to the previous key.
-        pub async fn update_alias(
-            &mut self,
-            request: impl tonic::IntoRequest<super::UpdateAliasRequest>,
-        ) -> std::result::Result<tonic::Response<super::Alias>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/chancery.kms.v1.KeyService/UpdateAlias",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("chancery.kms.v1.KeyService", "UpdateAlias"));
-            self.inner.unary(req, path, codec).await
-        }
-        /// Deletes an alias. The key is not affected.
-        pub async fn delete_alias(
-            &mut self,
-            request: impl tonic::IntoRequest<super::DeleteAliasRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::DeleteAliasResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/chancery.kms.v1.KeyService/DeleteAlias",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("chancery.kms.v1.KeyService", "DeleteAlias"));
-            self.inner.unary(req, path, codec).await
-        }
-        /// Returns an alias and the key that it points to.
-        pub async fn get_alias(
-            &mut self,
-            request: impl tonic::IntoRequest<super::GetAliasRequest>,
-        ) -> std::result::Result<tonic::Response<super::Alias>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/chancery.kms.v1.KeyService/GetAlias",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("chancery.kms.v1.KeyService", "GetAlias"));
-            self.inner.unary(req, path, codec).await
-        }
-        /// Lists the aliases in a namespace, ordered by name.
-        pub async fn list_aliases(
-            &mut self,
-            request: impl tonic::IntoRequest<super::ListAliasesRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListAliasesResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/chancery.kms.v1.KeyService/ListAliases",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("chancery.kms.v1.KeyService", "ListAliases"));
-            self.inner.unary(req, path, codec).await
-        }
-        /// Makes a pre-active version the primary version. Fails with PRECONDITION_FAILED if the version is not pre-active or
-        /// is older than the primary version.
-        pub async fn activate_key_version(
-            &mut self,
-            request: impl tonic::IntoRequest<super::ActivateKeyVersionRequest>,
-        ) -> std::result::Result<tonic::Response<super::Key>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/chancery.kms.v1.KeyService/ActivateKeyVersion",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(
-                    GrpcMethod::new("chancery.kms.v1.KeyService", "ActivateKeyVersion"),
-                );
-            self.inner.unary(req, path, codec).await
-        }
-        /// Cancels the scheduled destruction of a key or key version, and leaves it disabled.
-        pub async fn restore_key(
-            &mut self,
-            request: impl tonic::IntoRequest<super::RestoreKeyRequest>,
-        ) -> std::result::Result<tonic::Response<super::Key>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/chancery.kms.v1.KeyService/RestoreKey",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("chancery.kms.v1.KeyService", "RestoreKey"));
-            self.inner.unary(req, path, codec).await
-        }
-        /// Creates a key whose first version is imported key material (docs/spec/import.md). The material must be wrapped with
-        /// a key whose purpose is IMPORT. Requires the `admin` role.
-        ///
-        /// Fails with INVALID_CIPHERTEXT if the material cannot be unwrapped, and with INVALID_ARGUMENT if it does not match
-        /// the algorithm.
-        pub async fn import_key(
-            &mut self,
-            request: impl tonic::IntoRequest<super::ImportKeyRequest>,
-        ) -> std::result::Result<tonic::Response<super::Key>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/chancery.kms.v1.KeyService/ImportKey",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("chancery.kms.v1.KeyService", "ImportKey"));
-            self.inner.unary(req, path, codec).await
-        }
-        /// Adds imported key material to a key as a new version and makes it the primary version, unless `pre_active` is set.
-        /// Requires the `admin` role. Fails with PRECONDITION_FAILED if the key was not created by ImportKey.
-        pub async fn import_key_version(
-            &mut self,
-            request: impl tonic::IntoRequest<super::ImportKeyVersionRequest>,
-        ) -> std::result::Result<tonic::Response<super::Key>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/chancery.kms.v1.KeyService/ImportKeyVersion",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(
-                    GrpcMethod::new("chancery.kms.v1.KeyService", "ImportKeyVersion"),
-                );
-            self.inner.unary(req, path, codec).await
-        }
-        /// Returns an enabled version of an exportable key, wrapped with the recipient's RSA public key. Requires the `admin`
-        /// role.
-        pub async fn export_key_version(
-            &mut self,
-            request: impl tonic::IntoRequest<super::ExportKeyVersionRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ExportKeyVersionResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/chancery.kms.v1.KeyService/ExportKeyVersion",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(
-                    GrpcMethod::new("chancery.kms.v1.KeyService", "ExportKeyVersion"),
-                );
-            self.inner.unary(req, path, codec).await
-        }
-    }
-}
-/// Generated server implementations.
-pub mod key_service_server {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
-    use tonic::codegen::*;
-    /// Generated trait containing gRPC methods that should be implemented for use with KeyServiceServer.
-    #[async_trait]
-    pub trait KeyService: std::marker::Send + std::marker::Sync + 'static {
-        /// Creates a key and generates its first version. Fails with ALREADY_EXISTS if the name is in use.
-        async fn create_key(
-            &self,
-            request: tonic::Request<super::CreateKeyRequest>,
-        ) -> std::result::Result<tonic::Response<super::Key>, tonic::Status>;
-        /// Lists the keys in a namespace, ordered by name.
-        async fn list_keys(
-            &self,
-            request: tonic::Request<super::ListKeysRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListKeysResponse>,
-            tonic::Status,
-        >;
-        /// Returns the metadata of a key.
-        async fn get_key(
-            &self,
-            request: tonic::Request<super::GetKeyRequest>,
-        ) -> std::result::Result<tonic::Response<super::Key>, tonic::Status>;
-        /// Lists the versions of a key, newest first.
-        async fn list_key_versions(
-            &self,
-            request: tonic::Request<super::ListKeyVersionsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListKeyVersionsResponse>,
-            tonic::Status,
-        >;
-        /// Updates the key settings that `update_mask` names.
-        async fn update_key(
-            &self,
-            request: tonic::Request<super::UpdateKeyRequest>,
-        ) -> std::result::Result<tonic::Response<super::Key>, tonic::Status>;
-        /// Generates a new version and makes it the primary version, unless `pre_active` is set. Older versions can still
-        /// decrypt and verify.
-        async fn rotate_key(
-            &self,
-            request: tonic::Request<super::RotateKeyRequest>,
-        ) -> std::result::Result<tonic::Response<super::Key>, tonic::Status>;
-        /// Enables a disabled key or key version.
-        async fn enable_key(
-            &self,
-            request: tonic::Request<super::EnableKeyRequest>,
-        ) -> std::result::Result<tonic::Response<super::Key>, tonic::Status>;
-        /// Disables a key or key version. Cryptographic operations with it then fail with KEY_DISABLED.
-        async fn disable_key(
-            &self,
-            request: tonic::Request<super::DisableKeyRequest>,
-        ) -> std::result::Result<tonic::Response<super::Key>, tonic::Status>;
-        /// Schedules a key or key version for permanent destruction after the key's waiting period. Until then it cannot be
-        /// used, and RestoreKey cancels the destruction. If the waiting period is zero, it is destroyed immediately and the
-        /// response contains the receipt.
-        ///
-        /// Fails with PRECONDITION_FAILED if the target is still enabled or the key has deletion protection, and with
-        /// VERSION_IN_USE if it may have been used in the last 7 days. See docs/spec/destroy.md.
-        async fn destroy_key(
-            &self,
-            request: tonic::Request<super::DestroyKeyRequest>,
-        ) -> std::result::Result<tonic::Response<super::Key>, tonic::Status>;
-        /// Returns the public key of an asymmetric key version, even if the version is disabled or destroyed.
-        async fn get_public_key(
-            &self,
-            request: tonic::Request<super::GetPublicKeyRequest>,
-        ) -> std::result::Result<tonic::Response<super::PublicKey>, tonic::Status>;
-        /// Creates an alias for a key. A namespace can have at most 1,000 aliases.
-        async fn create_alias(
-            &self,
-            request: tonic::Request<super::CreateAliasRequest>,
-        ) -> std::result::Result<tonic::Response<super::Alias>, tonic::Status>;
-        /// Atomically points an alias to another key. Once the call succeeds, no node resolves the alias to the previous key.
-        async fn update_alias(
-            &self,
-            request: tonic::Request<super::UpdateAliasRequest>,
-        ) -> std::result::Result<tonic::Response<super::Alias>, tonic::Status>;
-        /// Deletes an alias. The key is not affected.
-        async fn delete_alias(
-            &self,
-            request: tonic::Request<super::DeleteAliasRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::DeleteAliasResponse>,
-            tonic::Status,
-        >;
-        /// Returns an alias and the key that it points to.
-        async fn get_alias(
-            &self,
-            request: tonic::Request<super::GetAliasRequest>,
-        ) -> std::result::Result<tonic::Response<super::Alias>, tonic::Status>;
-        /// Lists the aliases in a namespace, ordered by name.
-        async fn list_aliases(
-            &self,
-            request: tonic::Request<super::ListAliasesRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListAliasesResponse>,
-            tonic::Status,
-        >;
-        /// Makes a pre-active version the primary version. Fails with PRECONDITION_FAILED if the version is not pre-active or
-        /// is older than the primary version.
-        async fn activate_key_version(
-            &self,
-            request: tonic::Request<super::ActivateKeyVersionRequest>,
-        ) -> std::result::Result<tonic::Response<super::Key>, tonic::Status>;
-        /// Cancels the scheduled destruction of a key or key version, and leaves it disabled.
-        async fn restore_key(
-            &self,
-            request: tonic::Request<super::RestoreKeyRequest>,
-        ) -> std::result::Result<tonic::Response<super::Key>, tonic::Status>;
-        /// Creates a key whose first version is imported key material (docs/spec/import.md). The material must be wrapped with
-        /// a key whose purpose is IMPORT. Requires the `admin` role.
-        ///
-        /// Fails with INVALID_CIPHERTEXT if the material cannot be unwrapped, and with INVALID_ARGUMENT if it does not match
-        /// the algorithm.
-        async fn import_key(
-            &self,
-            request: tonic::Request<super::ImportKeyRequest>,
-        ) -> std::result::Result<tonic::Response<super::Key>, tonic::Status>;
-        /// Adds imported key material to a key as a new version and makes it the primary version, unless `pre_active` is set.
-        /// Requires the `admin` role. Fails with PRECONDITION_FAILED if the key was not created by ImportKey.
-        async fn import_key_version(
-            &self,
-            request: tonic::Request<super::ImportKeyVersionRequest>,
-        ) -> std::result::Result<tonic::Response<super::Key>, tonic::Status>;
-        /// Returns an enabled version of an exportable key, wrapped with the recipient's RSA public key. Requires the `admin`
-        /// role.
-        async fn export_key_version(
-            &self,
-            request: tonic::Request<super::ExportKeyVersionRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ExportKeyVersionResponse>,
-            tonic::Status,
-        >;
-    }
-    /// Manages the lifecycle of keys, key versions and aliases.
-    ///
-    /// A change that restricts the use of a key succeeds only once no node can serve the previous state. Until then the call
-    /// fails with PROPAGATION_PENDING or JOURNAL_PENDING, although the change is committed. Retry with the same
-    /// `request_id`.
-    #[derive(Debug)]
-    pub struct KeyServiceServer<T> {
-        inner: Arc<T>,
-        accept_compression_encodings: EnabledCompressionEncodings,
-        send_compression_encodings: EnabledCompressionEncodings,
-        max_decoding_message_size: Option<usize>,
-        max_encoding_message_size: Option<usize>,
-    }
-    impl<T> KeyServiceServer<T> {
-        pub fn new(inner: T) -> Self {
-            Self::from_arc(Arc::new(inner))
-        }
-        pub fn from_arc(inner: Arc<T>) -> Self {
-            Self {
-                inner,
-                accept_compression_encodings: Default::default(),
-                send_compression_encodings: Default::default(),
-                max_decoding_message_size: None,
-                max_encoding_message_size: None,
-            }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> InterceptedService<Self, F>
-        where
-            F: tonic::service::Interceptor,
-        {
-            InterceptedService::new(Self::new(inner), interceptor)
-        }
-        /// Enable decompressing requests with the given encoding.
-        #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.accept_compression_encodings.enable(encoding);
-            self
-        }
-        /// Compress responses with the given encoding, if the client supports it.
-        #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.send_compression_encodings.enable(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.max_decoding_message_size = Some(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.max_encoding_message_size = Some(limit);
-            self
-        }
-    }
-    impl<T, B> tonic::codegen::Service<http::Request<B>> for KeyServiceServer<T>
-    where
-        T: KeyService,
-        B: Body + std::marker::Send + 'static,
-        B::Error: Into<StdError> + std::marker::Send + 'static,
-    {
-        type Response = http::Response<tonic::body::Body>;
-        type Error = std::convert::Infallible;
-        type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(
-            &mut self,
-            _cx: &mut Context<'_>,
-        ) -> Poll<std::result::Result<(), Self::Error>> {
-            Poll::Ready(Ok(()))
-        }
-        fn call(&mut self, req: http::Request<B>) -> Self::Future {
-            match req.uri().path() {
-                "/chancery.kms.v1.KeyService/CreateKey" => {
-                    #[allow(non_camel_case_types)]
-                    struct CreateKeySvc<T: KeyService>(pub Arc<T>);
-                    impl<
-                        T: KeyService,
-                    > tonic::server::UnaryService<super::CreateKeyRequest>
-                    for CreateKeySvc<T> {
-                        type Response = super::Key;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::CreateKeyRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as KeyService>::create_key(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = CreateKeySvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/chancery.kms.v1.KeyService/ListKeys" => {
-                    #[allow(non_camel_case_types)]
-                    struct ListKeysSvc<T: KeyService>(pub Arc<T>);
-                    impl<
-                        T: KeyService,
-                    > tonic::server::UnaryService<super::ListKeysRequest>
-                    for ListKeysSvc<T> {
-                        type Response = super::ListKeysResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ListKeysRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as KeyService>::list_keys(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ListKeysSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/chancery.kms.v1.KeyService/GetKey" => {
-                    #[allow(non_camel_case_types)]
-                    struct GetKeySvc<T: KeyService>(pub Arc<T>);
-                    impl<T: KeyService> tonic::server::UnaryService<super::GetKeyRequest>
-                    for GetKeySvc<T> {
-                        type Response = super::Key;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::GetKeyRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as KeyService>::get_key(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = GetKeySvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/chancery.kms.v1.KeyService/ListKeyVersions" => {
-                    #[allow(non_camel_case_types)]
-                    struct ListKeyVersionsSvc<T: KeyService>(pub Arc<T>);
-                    impl<
-                        T: KeyService,
-                    > tonic::server::UnaryService<super::ListKeyVersionsRequest>
-                    for ListKeyVersionsSvc<T> {
-                        type Response = super::ListKeyVersionsResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ListKeyVersionsRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as KeyService>::list_key_versions(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ListKeyVersionsSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/chancery.kms.v1.KeyService/UpdateKey" => {
-                    #[allow(non_camel_case_types)]
-                    struct UpdateKeySvc<T: KeyService>(pub Arc<T>);
-                    impl<
-                        T: KeyService,
-                    > tonic::server::UnaryService<super::UpdateKeyRequest>
-                    for UpdateKeySvc<T> {
-                        type Response = super::Key;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::UpdateKeyRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as KeyService>::update_key(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = UpdateKeySvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/chancery.kms.v1.KeyService/RotateKey" => {
-                    #[allow(non_camel_case_types)]
-                    struct RotateKeySvc<T: KeyService>(pub Arc<T>);
-                    impl<
-                        T: KeyService,
-                    > tonic::server::UnaryService<super::RotateKeyRequest>
-                    for RotateKeySvc<T> {
-                        type Response = super::Key;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::RotateKeyRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as KeyService>::rotate_key(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = RotateKeySvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/chancery.kms.v1.KeyService/EnableKey" => {
-                    #[allow(non_camel_case_types)]
-                    struct EnableKeySvc<T: KeyService>(pub Arc<T>);
-                    impl<
-                        T: KeyService,
-                    > tonic::server::UnaryService<super::EnableKeyRequest>
-                    for EnableKeySvc<T> {
-                        type Response = super::Key;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::EnableKeyRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as KeyService>::enable_key(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = EnableKeySvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/chancery.kms.v1.KeyService/DisableKey" => {
-                    #[allow(non_camel_case_types)]
-                    struct DisableKeySvc<T: KeyService>(pub Arc<T>);
-                    impl<
-                        T: KeyService,
-                    > tonic::server::UnaryService<super::DisableKeyRequest>
-                    for DisableKeySvc<T> {
-                        type Response = super::Key;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::DisableKeyRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as KeyService>::disable_key(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = DisableKeySvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/chancery.kms.v1.KeyService/DestroyKey" => {
-                    #[allow(non_camel_case_types)]
-                    struct DestroyKeySvc<T: KeyService>(pub Arc<T>);
-                    impl<
-                        T: KeyService,
-                    > tonic::server::UnaryService<super::DestroyKeyRequest>
-                    for DestroyKeySvc<T> {
-                        type Response = super::Key;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::DestroyKeyRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as KeyService>::destroy_key(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = DestroyKeySvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/chancery.kms.v1.KeyService/GetPublicKey" => {
-                    #[allow(non_camel_case_types)]
-                    struct GetPublicKeySvc<T: KeyService>(pub Arc<T>);
-                    impl<
-                        T: KeyService,
-                    > tonic::server::UnaryService<super::GetPublicKeyRequest>
-                    for GetPublicKeySvc<T> {
-                        type Response = super::PublicKey;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::GetPublicKeyRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as KeyService>::get_public_key(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = GetPublicKeySvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/chancery.kms.v1.KeyService/CreateAlias" => {
-                    #[allow(non_camel_case_types)]
-                    struct CreateAliasSvc<T: KeyService>(pub Arc<T>);
-                    impl<
-                        T: KeyService,
-                    > tonic::server::UnaryService<super::CreateAliasRequest>
-                    for CreateAliasSvc<T> {
-                        type Response = super::Alias;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::CreateAliasRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as KeyService>::create_alias(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = CreateAliasSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/chancery.kms.v1.KeyService/UpdateAlias" => {
-                    #[allow(non_camel_case_types)]
-                    struct UpdateAliasSvc<T: KeyService>(pub Arc<T>);
-                    impl<
-                        T: KeyService,
-                    > tonic::server::UnaryService<super::UpdateAliasRequest>
-                    for UpdateAliasSvc<T> {
-                        type Response = super::Alias;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::UpdateAliasRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as KeyService>::update_alias(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = UpdateAliasSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/chancery.kms.v1.KeyService/DeleteAlias" => {
-                    #[allow(non_camel_case_types)]
-                    struct DeleteAliasSvc<T: KeyService>(pub Arc<T>);
-                    impl<
-                        T: KeyService,
-                    > tonic::server::UnaryService<super::DeleteAliasRequest>
-                    for DeleteAliasSvc<T> {
-                        type Response = super::DeleteAliasResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::DeleteAliasRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as KeyService>::delete_alias(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = DeleteAliasSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/chancery.kms.v1.KeyService/GetAlias" => {
-                    #[allow(non_camel_case_types)]
-                    struct GetAliasSvc<T: KeyService>(pub Arc<T>);
-                    impl<
-                        T: KeyService,
-                    > tonic::server::UnaryService<super::GetAliasRequest>
-                    for GetAliasSvc<T> {
-                        type Response = super::Alias;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::GetAliasRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as KeyService>::get_alias(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = GetAliasSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/chancery.kms.v1.KeyService/ListAliases" => {
-                    #[allow(non_camel_case_types)]
-                    struct ListAliasesSvc<T: KeyService>(pub Arc<T>);
-                    impl<
-                        T: KeyService,
-                    > tonic::server::UnaryService<super::ListAliasesRequest>
-                    for ListAliasesSvc<T> {
-                        type Response = super::ListAliasesResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ListAliasesRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as KeyService>::list_aliases(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ListAliasesSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/chancery.kms.v1.KeyService/ActivateKeyVersion" => {
-                    #[allow(non_camel_case_types)]
-                    struct ActivateKeyVersionSvc<T: KeyService>(pub Arc<T>);
-                    impl<
-                        T: KeyService,
-                    > tonic::server::UnaryService<super::ActivateKeyVersionRequest>
-                    for ActivateKeyVersionSvc<T> {
-                        type Response = super::Key;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ActivateKeyVersionRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as KeyService>::activate_key_version(&inner, request)
-                                    .await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ActivateKeyVersionSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/chancery.kms.v1.KeyService/RestoreKey" => {
-                    #[allow(non_camel_case_types)]
-                    struct RestoreKeySvc<T: KeyService>(pub Arc<T>);
-                    impl<
-                        T: KeyService,
-                    > tonic::server::UnaryService<super::RestoreKeyRequest>
-                    for RestoreKeySvc<T> {
-                        type Response = super::Key;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::RestoreKeyRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as KeyService>::restore_key(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = RestoreKeySvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/chancery.kms.v1.KeyService/ImportKey" => {
-                    #[allow(non_camel_case_types)]
-                    struct ImportKeySvc<T: KeyService>(pub Arc<T>);
-                    impl<
-                        T: KeyService,
-                    > tonic::server::UnaryService<super::ImportKeyRequest>
-                    for ImportKeySvc<T> {
-                        type Response = super::Key;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ImportKeyRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as KeyService>::import_key(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ImportKeySvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/chancery.kms.v1.KeyService/ImportKeyVersion" => {
-                    #[allow(non_camel_case_types)]
-                    struct ImportKeyVersionSvc<T: KeyService>(pub Arc<T>);
-                    impl<
-                        T: KeyService,
-                    > tonic::server::UnaryService<super::ImportKeyVersionRequest>
-                    for ImportKeyVersionSvc<T> {
-                        type Response = super::Key;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ImportKeyVersionRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as KeyService>::import_key_version(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ImportKeyVersionSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/chancery.kms.v1.KeyService/ExportKeyVersion" => {
-                    #[allow(non_camel_case_types)]
-                    struct ExportKeyVersionSvc<T: KeyService>(pub Arc<T>);
-                    impl<
-                        T: KeyService,
-                    > tonic::server::UnaryService<super::ExportKeyVersionRequest>
-                    for ExportKeyVersionSvc<T> {
-                        type Response = super::ExportKeyVersionResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ExportKeyVersionRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as KeyService>::export_key_version(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ExportKeyVersionSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                _ => {
-                    Box::pin(async move {
-                        let mut response = http::Response::new(
-                            tonic::body::Body::default(),
-                        );
-                        let headers = response.headers_mut();
-                        headers
-                            .insert(
-                                tonic::Status::GRPC_STATUS,
-                                (tonic::Code::Unimplemented as i32).into(),
-                            );
-                        headers
-                            .insert(
-                                http::header::CONTENT_TYPE,
-                                tonic::metadata::GRPC_CONTENT_TYPE,
-                            );
-                        Ok(response)
-                    })
-                }
-            }
-        }
-    }
-    impl<T> Clone for KeyServiceServer<T> {
-        fn clone(&self) -> Self {
-            let inner = self.inner.clone();
-            Self {
-                inner,
-                accept_compression_encodings: self.accept_compression_encodings,
-                send_compression_encodings: self.send_compression_encodings,
-                max_decoding_message_size: self.max_decoding_message_size,
-                max_encoding_message_size: self.max_encoding_message_size,
-            }
-        }
-    }
-    /// Generated gRPC service name
-    pub const SERVICE_NAME: &str = "chancery.kms.v1.KeyService";
-    impl<T> tonic::server::NamedService for KeyServiceServer<T> {
-        const NAME: &'static str = SERVICE_NAME;
-    }
-}
+crate::rpc::method!(
+    Unary, "/chancery.kms.v1.KeyService/CreateKey", CreateKeyRequest, Key
+);
+crate::rpc::method!(
+    Unary, "/chancery.kms.v1.KeyService/ListKeys", ListKeysRequest, ListKeysResponse
+);
+crate::rpc::method!(Unary, "/chancery.kms.v1.KeyService/GetKey", GetKeyRequest, Key);
+crate::rpc::method!(
+    Unary, "/chancery.kms.v1.KeyService/ListKeyVersions", ListKeyVersionsRequest,
+    ListKeyVersionsResponse
+);
+crate::rpc::method!(
+    Unary, "/chancery.kms.v1.KeyService/UpdateKey", UpdateKeyRequest, Key
+);
+crate::rpc::method!(
+    Unary, "/chancery.kms.v1.KeyService/RotateKey", RotateKeyRequest, Key
+);
+crate::rpc::method!(
+    Unary, "/chancery.kms.v1.KeyService/EnableKey", EnableKeyRequest, Key
+);
+crate::rpc::method!(
+    Unary, "/chancery.kms.v1.KeyService/DisableKey", DisableKeyRequest, Key
+);
+crate::rpc::method!(
+    Unary, "/chancery.kms.v1.KeyService/DestroyKey", DestroyKeyRequest, Key
+);
+crate::rpc::method!(
+    Unary, "/chancery.kms.v1.KeyService/GetPublicKey", GetPublicKeyRequest, PublicKey
+);
+crate::rpc::method!(
+    Unary, "/chancery.kms.v1.KeyService/CreateAlias", CreateAliasRequest, Alias
+);
+crate::rpc::method!(
+    Unary, "/chancery.kms.v1.KeyService/UpdateAlias", UpdateAliasRequest, Alias
+);
+crate::rpc::method!(
+    Unary, "/chancery.kms.v1.KeyService/DeleteAlias", DeleteAliasRequest,
+    DeleteAliasResponse
+);
+crate::rpc::method!(
+    Unary, "/chancery.kms.v1.KeyService/GetAlias", GetAliasRequest, Alias
+);
+crate::rpc::method!(
+    Unary, "/chancery.kms.v1.KeyService/ListAliases", ListAliasesRequest,
+    ListAliasesResponse
+);
+crate::rpc::method!(
+    Unary, "/chancery.kms.v1.KeyService/ActivateKeyVersion", ActivateKeyVersionRequest,
+    Key
+);
+crate::rpc::method!(
+    Unary, "/chancery.kms.v1.KeyService/RestoreKey", RestoreKeyRequest, Key
+);
+crate::rpc::method!(
+    Unary, "/chancery.kms.v1.KeyService/ImportKey", ImportKeyRequest, Key
+);
+crate::rpc::method!(
+    Unary, "/chancery.kms.v1.KeyService/ImportKeyVersion", ImportKeyVersionRequest, Key
+);
+crate::rpc::method!(
+    Unary, "/chancery.kms.v1.KeyService/ExportKeyVersion", ExportKeyVersionRequest,
+    ExportKeyVersionResponse
+);
 /// Request for `CryptoService.Encrypt`.
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
@@ -3002,7 +1385,9 @@ pub struct EncryptRequest {
     pub additional_authenticated_data_crc32c: ::core::option::Option<u32>,
 }
 /// Response for `CryptoService.Encrypt`.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct EncryptResponse {
     /// Encrypted data, which identifies the key and version (docs/spec/ciphertext.md).
     #[prost(bytes = "vec", tag = "1")]
@@ -3015,7 +1400,9 @@ pub struct EncryptResponse {
     pub ciphertext_crc32c: ::core::option::Option<u32>,
 }
 /// Request for `CryptoService.Decrypt`.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct DecryptRequest {
     /// Namespace of the key: `namespaces/{ns}`. A ciphertext is bound to its namespace.
     #[prost(string, tag = "1")]
@@ -3045,7 +1432,7 @@ pub struct DecryptRequest {
     pub recipient_public_key: ::prost::alloc::vec::Vec<u8>,
 }
 /// Response for `CryptoService.Decrypt`.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct DecryptResponse {
     /// Decrypted data.
@@ -3066,7 +1453,9 @@ pub struct DecryptResponse {
     pub ciphertext_for_recipient: ::prost::alloc::vec::Vec<u8>,
 }
 /// Request for `CryptoService.GenerateDataKey`.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct GenerateDataKeyRequest {
     /// Resource name of a key or alias: `namespaces/{ns}/keys/{key}` or `namespaces/{ns}/aliases/{alias}`.
     #[prost(string, tag = "1")]
@@ -3095,7 +1484,7 @@ pub struct GenerateDataKeyRequest {
     pub recipient_public_key: ::prost::alloc::vec::Vec<u8>,
 }
 /// Response for `CryptoService.GenerateDataKey`.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct GenerateDataKeyResponse {
     /// The data key. Empty if `without_plaintext` or `recipient_public_key` was set.
@@ -3119,7 +1508,9 @@ pub struct GenerateDataKeyResponse {
     pub ciphertext_for_recipient: ::prost::alloc::vec::Vec<u8>,
 }
 /// Request for `CryptoService.ReEncrypt`.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ReEncryptRequest {
     /// Namespace of the key: `namespaces/{ns}`. A ciphertext is bound to its namespace.
     #[prost(string, tag = "1")]
@@ -3160,7 +1551,9 @@ pub struct ReEncryptRequest {
     pub destination_additional_authenticated_data_crc32c: ::core::option::Option<u32>,
 }
 /// Response for `CryptoService.ReEncrypt`.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ReEncryptResponse {
     /// The new ciphertext.
     #[prost(bytes = "vec", tag = "1")]
@@ -3182,7 +1575,7 @@ pub struct ReEncryptResponse {
     pub source_key: ::prost::alloc::string::String,
 }
 /// Request for `CryptoService.Sign`.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct SignRequest {
     /// Resource name of a key or alias: `namespaces/{ns}/keys/{key}` or `namespaces/{ns}/aliases/{alias}`.
@@ -3209,7 +1602,7 @@ pub struct SignRequest {
     pub signature_format: i32,
 }
 /// Response for `CryptoService.Sign`.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
 pub struct SignResponse {
     /// The signature. For Ed25519, `R || S` (RFC 8032). For ECDSA, encoded as `signature_format` specifies. For RSA, as
     /// long as the modulus (RFC 8017). For ML-DSA, 2,420, 3,309 or 4,627 bytes (FIPS 204).
@@ -3230,7 +1623,7 @@ pub struct SignResponse {
     pub signature_crc32c: ::core::option::Option<u32>,
 }
 /// Request for `CryptoService.Verify`.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct VerifyRequest {
     /// Resource name of a key or alias: `namespaces/{ns}/keys/{key}` or `namespaces/{ns}/aliases/{alias}`.
@@ -3263,14 +1656,14 @@ pub struct VerifyRequest {
     pub signature_format: i32,
 }
 /// Response for `CryptoService.Verify`, returned only if the signature is valid.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, Copy, PartialEq, Eq, ::prost::Message)]
 pub struct VerifyResponse {
     /// Algorithm of the key.
     #[prost(enumeration = "Algorithm", tag = "1")]
     pub algorithm: i32,
 }
 /// Request for `CryptoService.GenerateMac`.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct GenerateMacRequest {
     /// Resource name of a key or alias: `namespaces/{ns}/keys/{key}` or `namespaces/{ns}/aliases/{alias}`.
@@ -3287,7 +1680,7 @@ pub struct GenerateMacRequest {
     pub message_crc32c: ::core::option::Option<u32>,
 }
 /// Response for `CryptoService.GenerateMac`.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct GenerateMacResponse {
     /// The MAC, which is as long as the output of the algorithm's hash function.
@@ -3305,7 +1698,7 @@ pub struct GenerateMacResponse {
     pub mac_crc32c: ::core::option::Option<u32>,
 }
 /// Request for `CryptoService.VerifyMac`.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct VerifyMacRequest {
     /// Resource name of a key or alias: `namespaces/{ns}/keys/{key}` or `namespaces/{ns}/aliases/{alias}`.
@@ -3328,10 +1721,14 @@ pub struct VerifyMacRequest {
     pub mac_crc32c: ::core::option::Option<u32>,
 }
 /// Response for `CryptoService.VerifyMac`, returned only if the MAC is valid.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct VerifyMacResponse {}
 /// Request for `CryptoService.AsymmetricDecrypt`.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct AsymmetricDecryptRequest {
     /// Resource name of a key or alias: `namespaces/{ns}/keys/{key}` or `namespaces/{ns}/aliases/{alias}`.
     #[prost(string, tag = "1")]
@@ -3350,7 +1747,7 @@ pub struct AsymmetricDecryptRequest {
     pub recipient_public_key: ::prost::alloc::vec::Vec<u8>,
 }
 /// Response for `CryptoService.AsymmetricDecrypt`.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct AsymmetricDecryptResponse {
     /// Decrypted data.
@@ -3365,7 +1762,9 @@ pub struct AsymmetricDecryptResponse {
     pub ciphertext_for_recipient: ::prost::alloc::vec::Vec<u8>,
 }
 /// The error for one item of a batch. It is the error that the equivalent single call would return.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ItemError {
     /// gRPC status code.
     #[prost(int32, tag = "1")]
@@ -3378,7 +1777,9 @@ pub struct ItemError {
     pub message: ::prost::alloc::string::String,
 }
 /// Request for `CryptoService.BatchEncrypt`.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct BatchEncryptRequest {
     /// Resource name of a key or alias: `namespaces/{ns}/keys/{key}` or `namespaces/{ns}/aliases/{alias}`.
     #[prost(string, tag = "1")]
@@ -3412,14 +1813,16 @@ pub struct EncryptItem {
     pub additional_authenticated_data_crc32c: ::core::option::Option<u32>,
 }
 /// Response for `CryptoService.BatchEncrypt`.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct BatchEncryptResponse {
     /// One result for each item, in request order.
     #[prost(message, repeated, tag = "1")]
     pub results: ::prost::alloc::vec::Vec<EncryptResult>,
 }
 /// The result for one item of BatchEncrypt.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
 pub struct EncryptResult {
     /// Outcome of the item.
     #[prost(oneof = "encrypt_result::Result", tags = "1, 2")]
@@ -3428,7 +1831,7 @@ pub struct EncryptResult {
 /// Nested message and enum types in `EncryptResult`.
 pub mod encrypt_result {
     /// Outcome of the item.
-    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    #[derive(Clone, PartialEq, Eq, ::prost::Oneof)]
     pub enum Result {
         /// Set if the item succeeded.
         #[prost(message, tag = "1")]
@@ -3439,7 +1842,9 @@ pub mod encrypt_result {
     }
 }
 /// Request for `CryptoService.BatchDecrypt`.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct BatchDecryptRequest {
     /// Resource name of a key or alias: `namespaces/{ns}/keys/{key}` or `namespaces/{ns}/aliases/{alias}`. Ciphertexts of
     /// other keys fail with INVALID_CIPHERTEXT.
@@ -3453,7 +1858,9 @@ pub struct BatchDecryptRequest {
     pub recipient_public_key: ::prost::alloc::vec::Vec<u8>,
 }
 /// One input of BatchDecrypt.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct DecryptItem {
     /// Ciphertext returned by Encrypt, ReEncrypt or GenerateDataKey.
     #[prost(bytes = "vec", tag = "1")]
@@ -3475,14 +1882,16 @@ pub struct DecryptItem {
     pub additional_authenticated_data_crc32c: ::core::option::Option<u32>,
 }
 /// Response for `CryptoService.BatchDecrypt`.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct BatchDecryptResponse {
     /// One result for each item, in request order.
     #[prost(message, repeated, tag = "1")]
     pub results: ::prost::alloc::vec::Vec<DecryptResult>,
 }
 /// The result for one item of BatchDecrypt.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
 pub struct DecryptResult {
     /// Outcome of the item.
     #[prost(oneof = "decrypt_result::Result", tags = "1, 2")]
@@ -3491,7 +1900,7 @@ pub struct DecryptResult {
 /// Nested message and enum types in `DecryptResult`.
 pub mod decrypt_result {
     /// Outcome of the item.
-    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    #[derive(Clone, PartialEq, Eq, ::prost::Oneof)]
     pub enum Result {
         /// Set if the item succeeded.
         #[prost(message, tag = "1")]
@@ -3502,7 +1911,9 @@ pub mod decrypt_result {
     }
 }
 /// Request for `CryptoService.BatchGenerateDataKeys`.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct BatchGenerateDataKeysRequest {
     /// Resource name of a key or alias: `namespaces/{ns}/keys/{key}` or `namespaces/{ns}/aliases/{alias}`.
     #[prost(string, tag = "1")]
@@ -3521,7 +1932,9 @@ pub struct BatchGenerateDataKeysRequest {
     pub recipient_public_key: ::prost::alloc::vec::Vec<u8>,
 }
 /// One input of BatchGenerateDataKeys.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct DataKeyItem {
     /// Encryption context: non-secret pairs that are bound to the ciphertext and must be provided again to decrypt. The
     /// audit log records an HMAC of them. At most 32 pairs, with at most 1 KiB for each key and value.
@@ -3538,14 +1951,16 @@ pub struct DataKeyItem {
     pub additional_authenticated_data_crc32c: ::core::option::Option<u32>,
 }
 /// Response for `CryptoService.BatchGenerateDataKeys`.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct BatchGenerateDataKeysResponse {
     /// One result for each item, in request order.
     #[prost(message, repeated, tag = "1")]
     pub results: ::prost::alloc::vec::Vec<DataKeyResult>,
 }
 /// The result for one item of BatchGenerateDataKeys.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
 pub struct DataKeyResult {
     /// Outcome of the item.
     #[prost(oneof = "data_key_result::Result", tags = "1, 2")]
@@ -3554,7 +1969,7 @@ pub struct DataKeyResult {
 /// Nested message and enum types in `DataKeyResult`.
 pub mod data_key_result {
     /// Outcome of the item.
-    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    #[derive(Clone, PartialEq, Eq, ::prost::Oneof)]
     pub enum Result {
         /// Set if the item succeeded.
         #[prost(message, tag = "1")]
@@ -3565,7 +1980,9 @@ pub mod data_key_result {
     }
 }
 /// Request for `CryptoService.BatchReEncrypt`.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct BatchReEncryptRequest {
     /// Key or alias of the existing ciphertexts: `namespaces/{ns}/keys/{key}` or `namespaces/{ns}/aliases/{alias}`.
     /// Ciphertexts of other keys fail with INVALID_CIPHERTEXT.
@@ -3580,7 +1997,9 @@ pub struct BatchReEncryptRequest {
     pub items: ::prost::alloc::vec::Vec<ReEncryptItem>,
 }
 /// One input of BatchReEncrypt.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ReEncryptItem {
     /// Ciphertext returned by Encrypt, ReEncrypt or GenerateDataKey.
     #[prost(bytes = "vec", tag = "1")]
@@ -3614,14 +2033,16 @@ pub struct ReEncryptItem {
     pub destination_additional_authenticated_data_crc32c: ::core::option::Option<u32>,
 }
 /// Response for `CryptoService.BatchReEncrypt`.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct BatchReEncryptResponse {
     /// One result for each item, in request order.
     #[prost(message, repeated, tag = "1")]
     pub results: ::prost::alloc::vec::Vec<ReEncryptResult>,
 }
 /// The result for one item of BatchReEncrypt.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
 pub struct ReEncryptResult {
     /// Outcome of the item.
     #[prost(oneof = "re_encrypt_result::Result", tags = "1, 2")]
@@ -3630,7 +2051,7 @@ pub struct ReEncryptResult {
 /// Nested message and enum types in `ReEncryptResult`.
 pub mod re_encrypt_result {
     /// Outcome of the item.
-    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    #[derive(Clone, PartialEq, Eq, ::prost::Oneof)]
     pub enum Result {
         /// Set if the item succeeded.
         #[prost(message, tag = "1")]
@@ -3641,7 +2062,9 @@ pub mod re_encrypt_result {
     }
 }
 /// Request for `CryptoService.BatchSign`.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct BatchSignRequest {
     /// Resource name of a key or alias: `namespaces/{ns}/keys/{key}` or `namespaces/{ns}/aliases/{alias}`.
     #[prost(string, tag = "1")]
@@ -3654,7 +2077,7 @@ pub struct BatchSignRequest {
     pub items: ::prost::alloc::vec::Vec<SignItem>,
 }
 /// One input of BatchSign.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct SignItem {
     /// Message to sign, at most 64 KiB. May be empty.
@@ -3675,14 +2098,16 @@ pub struct SignItem {
     pub signature_format: i32,
 }
 /// Response for `CryptoService.BatchSign`.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct BatchSignResponse {
     /// One result for each item, in request order.
     #[prost(message, repeated, tag = "1")]
     pub results: ::prost::alloc::vec::Vec<SignResult>,
 }
 /// The result for one item of BatchSign.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
 pub struct SignResult {
     /// Outcome of the item.
     #[prost(oneof = "sign_result::Result", tags = "1, 2")]
@@ -3691,7 +2116,7 @@ pub struct SignResult {
 /// Nested message and enum types in `SignResult`.
 pub mod sign_result {
     /// Outcome of the item.
-    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    #[derive(Clone, PartialEq, Eq, ::prost::Oneof)]
     pub enum Result {
         /// Set if the item succeeded.
         #[prost(message, tag = "1")]
@@ -3702,7 +2127,9 @@ pub mod sign_result {
     }
 }
 /// Request for `CryptoService.BatchVerify`.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct BatchVerifyRequest {
     /// Resource name of a key or alias: `namespaces/{ns}/keys/{key}` or `namespaces/{ns}/aliases/{alias}`.
     #[prost(string, tag = "1")]
@@ -3712,7 +2139,7 @@ pub struct BatchVerifyRequest {
     pub items: ::prost::alloc::vec::Vec<VerifyItem>,
 }
 /// One input of BatchVerify.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct VerifyItem {
     /// Required. Key version returned by Sign.
@@ -3742,14 +2169,16 @@ pub struct VerifyItem {
     pub signature_format: i32,
 }
 /// Response for `CryptoService.BatchVerify`.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct BatchVerifyResponse {
     /// One result for each item, in request order.
     #[prost(message, repeated, tag = "1")]
     pub results: ::prost::alloc::vec::Vec<VerifyResult>,
 }
 /// The result for one item of BatchVerify. The signature is valid only if `response` is set.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
 pub struct VerifyResult {
     /// Outcome of the item.
     #[prost(oneof = "verify_result::Result", tags = "1, 2")]
@@ -3758,7 +2187,7 @@ pub struct VerifyResult {
 /// Nested message and enum types in `VerifyResult`.
 pub mod verify_result {
     /// Outcome of the item.
-    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    #[derive(Clone, PartialEq, Eq, ::prost::Oneof)]
     pub enum Result {
         /// Set if the item succeeded.
         #[prost(message, tag = "1")]
@@ -3769,7 +2198,9 @@ pub mod verify_result {
     }
 }
 /// Request for `CryptoService.BatchGenerateMacs`.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct BatchGenerateMacsRequest {
     /// Resource name of a key or alias: `namespaces/{ns}/keys/{key}` or `namespaces/{ns}/aliases/{alias}`.
     #[prost(string, tag = "1")]
@@ -3782,7 +2213,7 @@ pub struct BatchGenerateMacsRequest {
     pub items: ::prost::alloc::vec::Vec<GenerateMacItem>,
 }
 /// One input of BatchGenerateMacs.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct GenerateMacItem {
     /// Message to authenticate, at most 64 KiB.
@@ -3793,14 +2224,16 @@ pub struct GenerateMacItem {
     pub message_crc32c: ::core::option::Option<u32>,
 }
 /// Response for `CryptoService.BatchGenerateMacs`.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct BatchGenerateMacsResponse {
     /// One result for each item, in request order.
     #[prost(message, repeated, tag = "1")]
     pub results: ::prost::alloc::vec::Vec<GenerateMacResult>,
 }
 /// The result for one item of BatchGenerateMacs.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
 pub struct GenerateMacResult {
     /// Outcome of the item.
     #[prost(oneof = "generate_mac_result::Result", tags = "1, 2")]
@@ -3809,7 +2242,7 @@ pub struct GenerateMacResult {
 /// Nested message and enum types in `GenerateMacResult`.
 pub mod generate_mac_result {
     /// Outcome of the item.
-    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    #[derive(Clone, PartialEq, Eq, ::prost::Oneof)]
     pub enum Result {
         /// Set if the item succeeded.
         #[prost(message, tag = "1")]
@@ -3820,7 +2253,9 @@ pub mod generate_mac_result {
     }
 }
 /// Request for `CryptoService.BatchVerifyMacs`.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct BatchVerifyMacsRequest {
     /// Resource name of a key or alias: `namespaces/{ns}/keys/{key}` or `namespaces/{ns}/aliases/{alias}`.
     #[prost(string, tag = "1")]
@@ -3830,7 +2265,7 @@ pub struct BatchVerifyMacsRequest {
     pub items: ::prost::alloc::vec::Vec<VerifyMacItem>,
 }
 /// One input of BatchVerifyMacs.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct VerifyMacItem {
     /// Required. Key version returned by GenerateMac.
@@ -3850,14 +2285,16 @@ pub struct VerifyMacItem {
     pub mac_crc32c: ::core::option::Option<u32>,
 }
 /// Response for `CryptoService.BatchVerifyMacs`.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct BatchVerifyMacsResponse {
     /// One result for each item, in request order.
     #[prost(message, repeated, tag = "1")]
     pub results: ::prost::alloc::vec::Vec<VerifyMacResult>,
 }
 /// The result for one item of BatchVerifyMacs. The MAC is valid only if `response` is set.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
 pub struct VerifyMacResult {
     /// Outcome of the item.
     #[prost(oneof = "verify_mac_result::Result", tags = "1, 2")]
@@ -3866,7 +2303,7 @@ pub struct VerifyMacResult {
 /// Nested message and enum types in `VerifyMacResult`.
 pub mod verify_mac_result {
     /// Outcome of the item.
-    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    #[derive(Clone, PartialEq, Eq, ::prost::Oneof)]
     pub enum Result {
         /// Set if the item succeeded.
         #[prost(message, tag = "1")]
@@ -3877,7 +2314,9 @@ pub mod verify_mac_result {
     }
 }
 /// Request for `CryptoService.BatchAsymmetricDecrypt`.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct BatchAsymmetricDecryptRequest {
     /// Resource name of a key or alias: `namespaces/{ns}/keys/{key}` or `namespaces/{ns}/aliases/{alias}`.
     #[prost(string, tag = "1")]
@@ -3890,7 +2329,9 @@ pub struct BatchAsymmetricDecryptRequest {
     pub recipient_public_key: ::prost::alloc::vec::Vec<u8>,
 }
 /// One input of BatchAsymmetricDecrypt.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct AsymmetricDecryptItem {
     /// Required. Key version whose public key was used to encrypt.
     #[prost(uint32, tag = "1")]
@@ -3903,14 +2344,16 @@ pub struct AsymmetricDecryptItem {
     pub ciphertext_crc32c: ::core::option::Option<u32>,
 }
 /// Response for `CryptoService.BatchAsymmetricDecrypt`.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct BatchAsymmetricDecryptResponse {
     /// One result for each item, in request order.
     #[prost(message, repeated, tag = "1")]
     pub results: ::prost::alloc::vec::Vec<AsymmetricDecryptResult>,
 }
 /// The result for one item of BatchAsymmetricDecrypt.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
 pub struct AsymmetricDecryptResult {
     /// Outcome of the item.
     #[prost(oneof = "asymmetric_decrypt_result::Result", tags = "1, 2")]
@@ -3919,7 +2362,7 @@ pub struct AsymmetricDecryptResult {
 /// Nested message and enum types in `AsymmetricDecryptResult`.
 pub mod asymmetric_decrypt_result {
     /// Outcome of the item.
-    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    #[derive(Clone, PartialEq, Eq, ::prost::Oneof)]
     pub enum Result {
         /// Set if the item succeeded.
         #[prost(message, tag = "1")]
@@ -3930,7 +2373,9 @@ pub mod asymmetric_decrypt_result {
     }
 }
 /// Request for `CryptoService.GenerateRandom`.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct GenerateRandomRequest {
     /// Namespace in which the call is authorized and audited: `namespaces/{ns}`.
     #[prost(string, tag = "1")]
@@ -3940,7 +2385,7 @@ pub struct GenerateRandomRequest {
     pub length_bytes: u32,
 }
 /// Response for `CryptoService.GenerateRandom`.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct GenerateRandomResponse {
     /// The random bytes.
@@ -3966,7 +2411,9 @@ pub struct EncryptStreamRequest {
     pub plaintext_crc32c: ::core::option::Option<u32>,
 }
 /// The parameters of an EncryptStream call.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct EncryptStreamStart {
     /// Resource name of a key or alias: `namespaces/{ns}/keys/{key}` or `namespaces/{ns}/aliases/{alias}`.
     #[prost(string, tag = "1")]
@@ -3986,7 +2433,9 @@ pub struct EncryptStreamStart {
     pub additional_authenticated_data_crc32c: ::core::option::Option<u32>,
 }
 /// Response for `CryptoService.EncryptStream`.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct EncryptStreamResponse {
     /// Next chunk of the ciphertext.
     #[prost(bytes = "vec", tag = "1")]
@@ -3999,7 +2448,9 @@ pub struct EncryptStreamResponse {
     pub version: u32,
 }
 /// Request for `CryptoService.DecryptStream`.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct DecryptStreamRequest {
     /// Stream parameters. Required in the first message and not allowed in later ones.
     #[prost(message, optional, tag = "1")]
@@ -4013,7 +2464,9 @@ pub struct DecryptStreamRequest {
     pub ciphertext_crc32c: ::core::option::Option<u32>,
 }
 /// The parameters of a DecryptStream call.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct DecryptStreamStart {
     /// Namespace of the key: `namespaces/{ns}`. A ciphertext is bound to its namespace.
     #[prost(string, tag = "1")]
@@ -4032,7 +2485,7 @@ pub struct DecryptStreamStart {
     pub additional_authenticated_data_crc32c: ::core::option::Option<u32>,
 }
 /// Response for `CryptoService.DecryptStream`.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct DecryptStreamResponse {
     /// Next chunk of the plaintext. The plaintext is complete only if the call ends with OK.
@@ -4082,1973 +2535,88 @@ impl SignatureFormat {
         }
     }
 }
-/// Generated client implementations.
-pub mod crypto_service_client {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
-    use tonic::codegen::*;
-    use tonic::codegen::http::Uri;
-    /// Performs cryptographic operations with managed keys (docs/spec/data-plane.md). Any unsealed node that holds a lease
-    /// serves these calls.
-    ///
-    /// An operation fails with KEY_DISABLED, KEY_DESTROYED or VERSION_TOO_OLD if the key version cannot be used, with
-    /// WRONG_PURPOSE if the key does not support the operation, and with USAGE_EXHAUSTED if the version has reached its
-    /// usage limit.
-    ///
-    /// Each `*_crc32c` field holds the CRC32C (Castagnoli, RFC 3720) of the corresponding data field. Checksums are optional
-    /// in requests, and set in responses unless the data is encrypted to a recipient. If a request checksum does not match,
-    /// the call has no effect and fails with CHECKSUM_MISMATCH.
-    #[derive(Debug, Clone)]
-    pub struct CryptoServiceClient<T> {
-        inner: tonic::client::Grpc<T>,
-    }
-    impl CryptoServiceClient<tonic::transport::Channel> {
-        /// Attempt to create a new client by connecting to a given endpoint.
-        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
-        where
-            D: TryInto<tonic::transport::Endpoint>,
-            D::Error: Into<StdError>,
-        {
-            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
-            Ok(Self::new(conn))
-        }
-    }
-    impl<T> CryptoServiceClient<T>
-    where
-        T: tonic::client::GrpcService<tonic::body::Body>,
-        T::Error: Into<StdError>,
-        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
-        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
-    {
-        pub fn new(inner: T) -> Self {
-            let inner = tonic::client::Grpc::new(inner);
-            Self { inner }
-        }
-        pub fn with_origin(inner: T, origin: Uri) -> Self {
-            let inner = tonic::client::Grpc::with_origin(inner, origin);
-            Self { inner }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> CryptoServiceClient<InterceptedService<T, F>>
-        where
-            F: tonic::service::Interceptor,
-            T::ResponseBody: Default,
-            T: tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-                Response = http::Response<
-                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                >,
-            >,
-            <T as tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
-        {
-            CryptoServiceClient::new(InterceptedService::new(inner, interceptor))
-        }
-        /// Compress requests with the given encoding.
-        ///
-        /// This requires the server to support it otherwise it might respond with an
-        /// error.
-        #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.send_compressed(encoding);
-            self
-        }
-        /// Enable decompressing responses.
-        #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.accept_compressed(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_decoding_message_size(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_encoding_message_size(limit);
-            self
-        }
-        /// Encrypts data with the primary version of a key.
-        pub async fn encrypt(
-            &mut self,
-            request: impl tonic::IntoRequest<super::EncryptRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::EncryptResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/chancery.kms.v1.CryptoService/Encrypt",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("chancery.kms.v1.CryptoService", "Encrypt"));
-            self.inner.unary(req, path, codec).await
-        }
-        /// Decrypts a ciphertext, which identifies its own key and version. Fails with INVALID_CIPHERTEXT if the ciphertext,
-        /// context or additional authenticated data does not verify.
-        pub async fn decrypt(
-            &mut self,
-            request: impl tonic::IntoRequest<super::DecryptRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::DecryptResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/chancery.kms.v1.CryptoService/Decrypt",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("chancery.kms.v1.CryptoService", "Decrypt"));
-            self.inner.unary(req, path, codec).await
-        }
-        /// Generates a random data key for envelope encryption. Returns it in plaintext and encrypted with the primary version
-        /// of a key.
-        pub async fn generate_data_key(
-            &mut self,
-            request: impl tonic::IntoRequest<super::GenerateDataKeyRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::GenerateDataKeyResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/chancery.kms.v1.CryptoService/GenerateDataKey",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(
-                    GrpcMethod::new("chancery.kms.v1.CryptoService", "GenerateDataKey"),
-                );
-            self.inner.unary(req, path, codec).await
-        }
-        /// Decrypts a ciphertext and encrypts it again with the primary version of the same key, or of another key in the
-        /// namespace. The plaintext does not leave the node. Changing the key or the encryption context also needs permission
-        /// to decrypt with the source key.
-        pub async fn re_encrypt(
-            &mut self,
-            request: impl tonic::IntoRequest<super::ReEncryptRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ReEncryptResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/chancery.kms.v1.CryptoService/ReEncrypt",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("chancery.kms.v1.CryptoService", "ReEncrypt"));
-            self.inner.unary(req, path, codec).await
-        }
-        /// Signs a message or a message digest.
-        pub async fn sign(
-            &mut self,
-            request: impl tonic::IntoRequest<super::SignRequest>,
-        ) -> std::result::Result<tonic::Response<super::SignResponse>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/chancery.kms.v1.CryptoService/Sign",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("chancery.kms.v1.CryptoService", "Sign"));
-            self.inner.unary(req, path, codec).await
-        }
-        /// Verifies a signature. Succeeds only if the signature is valid, and fails with INVALID_SIGNATURE if it is not.
-        pub async fn verify(
-            &mut self,
-            request: impl tonic::IntoRequest<super::VerifyRequest>,
-        ) -> std::result::Result<tonic::Response<super::VerifyResponse>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/chancery.kms.v1.CryptoService/Verify",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("chancery.kms.v1.CryptoService", "Verify"));
-            self.inner.unary(req, path, codec).await
-        }
-        /// Computes the message authentication code (MAC) of a message.
-        pub async fn generate_mac(
-            &mut self,
-            request: impl tonic::IntoRequest<super::GenerateMacRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::GenerateMacResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/chancery.kms.v1.CryptoService/GenerateMac",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("chancery.kms.v1.CryptoService", "GenerateMac"));
-            self.inner.unary(req, path, codec).await
-        }
-        /// Verifies a MAC. Succeeds only if the MAC is valid, and fails with INVALID_SIGNATURE if it is not.
-        pub async fn verify_mac(
-            &mut self,
-            request: impl tonic::IntoRequest<super::VerifyMacRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::VerifyMacResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/chancery.kms.v1.CryptoService/VerifyMac",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("chancery.kms.v1.CryptoService", "VerifyMac"));
-            self.inner.unary(req, path, codec).await
-        }
-        /// Decrypts data that was encrypted with the public key of a key version.
-        pub async fn asymmetric_decrypt(
-            &mut self,
-            request: impl tonic::IntoRequest<super::AsymmetricDecryptRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::AsymmetricDecryptResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/chancery.kms.v1.CryptoService/AsymmetricDecrypt",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(
-                    GrpcMethod::new("chancery.kms.v1.CryptoService", "AsymmetricDecrypt"),
-                );
-            self.inner.unary(req, path, codec).await
-        }
-        /// Runs Encrypt on multiple items with one key. Each item succeeds or fails separately. The call itself fails only for
-        /// errors that affect all items.
-        pub async fn batch_encrypt(
-            &mut self,
-            request: impl tonic::IntoRequest<super::BatchEncryptRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::BatchEncryptResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/chancery.kms.v1.CryptoService/BatchEncrypt",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(
-                    GrpcMethod::new("chancery.kms.v1.CryptoService", "BatchEncrypt"),
-                );
-            self.inner.unary(req, path, codec).await
-        }
-        /// Runs Decrypt on multiple items with one key. Each item succeeds or fails separately. The call itself fails only for
-        /// errors that affect all items.
-        pub async fn batch_decrypt(
-            &mut self,
-            request: impl tonic::IntoRequest<super::BatchDecryptRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::BatchDecryptResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/chancery.kms.v1.CryptoService/BatchDecrypt",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(
-                    GrpcMethod::new("chancery.kms.v1.CryptoService", "BatchDecrypt"),
-                );
-            self.inner.unary(req, path, codec).await
-        }
-        /// Runs GenerateDataKey on multiple items with one key. Each item succeeds or fails separately. The call itself fails
-        /// only for errors that affect all items.
-        pub async fn batch_generate_data_keys(
-            &mut self,
-            request: impl tonic::IntoRequest<super::BatchGenerateDataKeysRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::BatchGenerateDataKeysResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/chancery.kms.v1.CryptoService/BatchGenerateDataKeys",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(
-                    GrpcMethod::new(
-                        "chancery.kms.v1.CryptoService",
-                        "BatchGenerateDataKeys",
-                    ),
-                );
-            self.inner.unary(req, path, codec).await
-        }
-        /// Runs ReEncrypt on multiple items with one source key. Each item succeeds or fails separately. The call itself fails
-        /// only for errors that affect all items.
-        pub async fn batch_re_encrypt(
-            &mut self,
-            request: impl tonic::IntoRequest<super::BatchReEncryptRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::BatchReEncryptResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/chancery.kms.v1.CryptoService/BatchReEncrypt",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(
-                    GrpcMethod::new("chancery.kms.v1.CryptoService", "BatchReEncrypt"),
-                );
-            self.inner.unary(req, path, codec).await
-        }
-        /// Runs Sign on multiple items with one key. Each item succeeds or fails separately. The call itself fails only for
-        /// errors that affect all items.
-        pub async fn batch_sign(
-            &mut self,
-            request: impl tonic::IntoRequest<super::BatchSignRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::BatchSignResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/chancery.kms.v1.CryptoService/BatchSign",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("chancery.kms.v1.CryptoService", "BatchSign"));
-            self.inner.unary(req, path, codec).await
-        }
-        /// Runs Verify on multiple items with one key. Each item succeeds or fails separately. The call itself fails only for
-        /// errors that affect all items.
-        pub async fn batch_verify(
-            &mut self,
-            request: impl tonic::IntoRequest<super::BatchVerifyRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::BatchVerifyResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/chancery.kms.v1.CryptoService/BatchVerify",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("chancery.kms.v1.CryptoService", "BatchVerify"));
-            self.inner.unary(req, path, codec).await
-        }
-        /// Runs GenerateMac on multiple items with one key. Each item succeeds or fails separately. The call itself fails only
-        /// for errors that affect all items.
-        pub async fn batch_generate_macs(
-            &mut self,
-            request: impl tonic::IntoRequest<super::BatchGenerateMacsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::BatchGenerateMacsResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/chancery.kms.v1.CryptoService/BatchGenerateMacs",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(
-                    GrpcMethod::new("chancery.kms.v1.CryptoService", "BatchGenerateMacs"),
-                );
-            self.inner.unary(req, path, codec).await
-        }
-        /// Runs VerifyMac on multiple items with one key. Each item succeeds or fails separately. The call itself fails only
-        /// for errors that affect all items.
-        pub async fn batch_verify_macs(
-            &mut self,
-            request: impl tonic::IntoRequest<super::BatchVerifyMacsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::BatchVerifyMacsResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/chancery.kms.v1.CryptoService/BatchVerifyMacs",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(
-                    GrpcMethod::new("chancery.kms.v1.CryptoService", "BatchVerifyMacs"),
-                );
-            self.inner.unary(req, path, codec).await
-        }
-        /// Runs AsymmetricDecrypt on multiple items with one key. Each item succeeds or fails separately. The call itself
-        /// fails only for errors that affect all items.
-        pub async fn batch_asymmetric_decrypt(
-            &mut self,
-            request: impl tonic::IntoRequest<super::BatchAsymmetricDecryptRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::BatchAsymmetricDecryptResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/chancery.kms.v1.CryptoService/BatchAsymmetricDecrypt",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(
-                    GrpcMethod::new(
-                        "chancery.kms.v1.CryptoService",
-                        "BatchAsymmetricDecrypt",
-                    ),
-                );
-            self.inner.unary(req, path, codec).await
-        }
-        /// Returns random bytes from the random number generator of the node's operating system.
-        pub async fn generate_random(
-            &mut self,
-            request: impl tonic::IntoRequest<super::GenerateRandomRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::GenerateRandomResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/chancery.kms.v1.CryptoService/GenerateRandom",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(
-                    GrpcMethod::new("chancery.kms.v1.CryptoService", "GenerateRandom"),
-                );
-            self.inner.unary(req, path, codec).await
-        }
-        /// Encrypts a stream of any length (docs/spec/ciphertext.md). The caller ends the input by closing its side of the
-        /// stream. The ciphertext is complete only if the call ends with OK.
-        ///
-        /// A node allows 256 concurrent streams, 64 per caller, and closes a stream that is idle for 60 seconds.
-        pub async fn encrypt_stream(
-            &mut self,
-            request: impl tonic::IntoStreamingRequest<
-                Message = super::EncryptStreamRequest,
-            >,
-        ) -> std::result::Result<
-            tonic::Response<tonic::codec::Streaming<super::EncryptStreamResponse>>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/chancery.kms.v1.CryptoService/EncryptStream",
-            );
-            let mut req = request.into_streaming_request();
-            req.extensions_mut()
-                .insert(
-                    GrpcMethod::new("chancery.kms.v1.CryptoService", "EncryptStream"),
-                );
-            self.inner.streaming(req, path, codec).await
-        }
-        /// Decrypts a ciphertext produced by EncryptStream. The same stream limits apply.
-        ///
-        /// The plaintext is complete only if the call ends with OK. Data received before an error is authentic but may be
-        /// truncated, so do not use it until the call has succeeded.
-        pub async fn decrypt_stream(
-            &mut self,
-            request: impl tonic::IntoStreamingRequest<
-                Message = super::DecryptStreamRequest,
-            >,
-        ) -> std::result::Result<
-            tonic::Response<tonic::codec::Streaming<super::DecryptStreamResponse>>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/chancery.kms.v1.CryptoService/DecryptStream",
-            );
-            let mut req = request.into_streaming_request();
-            req.extensions_mut()
-                .insert(
-                    GrpcMethod::new("chancery.kms.v1.CryptoService", "DecryptStream"),
-                );
-            self.inner.streaming(req, path, codec).await
-        }
-    }
-}
-/// Generated server implementations.
-pub mod crypto_service_server {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
-    use tonic::codegen::*;
-    /// Generated trait containing gRPC methods that should be implemented for use with CryptoServiceServer.
-    #[async_trait]
-    pub trait CryptoService: std::marker::Send + std::marker::Sync + 'static {
-        /// Encrypts data with the primary version of a key.
-        async fn encrypt(
-            &self,
-            request: tonic::Request<super::EncryptRequest>,
-        ) -> std::result::Result<tonic::Response<super::EncryptResponse>, tonic::Status>;
-        /// Decrypts a ciphertext, which identifies its own key and version. Fails with INVALID_CIPHERTEXT if the ciphertext,
-        /// context or additional authenticated data does not verify.
-        async fn decrypt(
-            &self,
-            request: tonic::Request<super::DecryptRequest>,
-        ) -> std::result::Result<tonic::Response<super::DecryptResponse>, tonic::Status>;
-        /// Generates a random data key for envelope encryption. Returns it in plaintext and encrypted with the primary version
-        /// of a key.
-        async fn generate_data_key(
-            &self,
-            request: tonic::Request<super::GenerateDataKeyRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::GenerateDataKeyResponse>,
-            tonic::Status,
-        >;
-        /// Decrypts a ciphertext and encrypts it again with the primary version of the same key, or of another key in the
-        /// namespace. The plaintext does not leave the node. Changing the key or the encryption context also needs permission
-        /// to decrypt with the source key.
-        async fn re_encrypt(
-            &self,
-            request: tonic::Request<super::ReEncryptRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ReEncryptResponse>,
-            tonic::Status,
-        >;
-        /// Signs a message or a message digest.
-        async fn sign(
-            &self,
-            request: tonic::Request<super::SignRequest>,
-        ) -> std::result::Result<tonic::Response<super::SignResponse>, tonic::Status>;
-        /// Verifies a signature. Succeeds only if the signature is valid, and fails with INVALID_SIGNATURE if it is not.
-        async fn verify(
-            &self,
-            request: tonic::Request<super::VerifyRequest>,
-        ) -> std::result::Result<tonic::Response<super::VerifyResponse>, tonic::Status>;
-        /// Computes the message authentication code (MAC) of a message.
-        async fn generate_mac(
-            &self,
-            request: tonic::Request<super::GenerateMacRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::GenerateMacResponse>,
-            tonic::Status,
-        >;
-        /// Verifies a MAC. Succeeds only if the MAC is valid, and fails with INVALID_SIGNATURE if it is not.
-        async fn verify_mac(
-            &self,
-            request: tonic::Request<super::VerifyMacRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::VerifyMacResponse>,
-            tonic::Status,
-        >;
-        /// Decrypts data that was encrypted with the public key of a key version.
-        async fn asymmetric_decrypt(
-            &self,
-            request: tonic::Request<super::AsymmetricDecryptRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::AsymmetricDecryptResponse>,
-            tonic::Status,
-        >;
-        /// Runs Encrypt on multiple items with one key. Each item succeeds or fails separately. The call itself fails only for
-        /// errors that affect all items.
-        async fn batch_encrypt(
-            &self,
-            request: tonic::Request<super::BatchEncryptRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::BatchEncryptResponse>,
-            tonic::Status,
-        >;
-        /// Runs Decrypt on multiple items with one key. Each item succeeds or fails separately. The call itself fails only for
-        /// errors that affect all items.
-        async fn batch_decrypt(
-            &self,
-            request: tonic::Request<super::BatchDecryptRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::BatchDecryptResponse>,
-            tonic::Status,
-        >;
-        /// Runs GenerateDataKey on multiple items with one key. Each item succeeds or fails separately. The call itself fails
-        /// only for errors that affect all items.
-        async fn batch_generate_data_keys(
-            &self,
-            request: tonic::Request<super::BatchGenerateDataKeysRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::BatchGenerateDataKeysResponse>,
-            tonic::Status,
-        >;
-        /// Runs ReEncrypt on multiple items with one source key. Each item succeeds or fails separately. The call itself fails
-        /// only for errors that affect all items.
-        async fn batch_re_encrypt(
-            &self,
-            request: tonic::Request<super::BatchReEncryptRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::BatchReEncryptResponse>,
-            tonic::Status,
-        >;
-        /// Runs Sign on multiple items with one key. Each item succeeds or fails separately. The call itself fails only for
-        /// errors that affect all items.
-        async fn batch_sign(
-            &self,
-            request: tonic::Request<super::BatchSignRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::BatchSignResponse>,
-            tonic::Status,
-        >;
-        /// Runs Verify on multiple items with one key. Each item succeeds or fails separately. The call itself fails only for
-        /// errors that affect all items.
-        async fn batch_verify(
-            &self,
-            request: tonic::Request<super::BatchVerifyRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::BatchVerifyResponse>,
-            tonic::Status,
-        >;
-        /// Runs GenerateMac on multiple items with one key. Each item succeeds or fails separately. The call itself fails only
-        /// for errors that affect all items.
-        async fn batch_generate_macs(
-            &self,
-            request: tonic::Request<super::BatchGenerateMacsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::BatchGenerateMacsResponse>,
-            tonic::Status,
-        >;
-        /// Runs VerifyMac on multiple items with one key. Each item succeeds or fails separately. The call itself fails only
-        /// for errors that affect all items.
-        async fn batch_verify_macs(
-            &self,
-            request: tonic::Request<super::BatchVerifyMacsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::BatchVerifyMacsResponse>,
-            tonic::Status,
-        >;
-        /// Runs AsymmetricDecrypt on multiple items with one key. Each item succeeds or fails separately. The call itself
-        /// fails only for errors that affect all items.
-        async fn batch_asymmetric_decrypt(
-            &self,
-            request: tonic::Request<super::BatchAsymmetricDecryptRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::BatchAsymmetricDecryptResponse>,
-            tonic::Status,
-        >;
-        /// Returns random bytes from the random number generator of the node's operating system.
-        async fn generate_random(
-            &self,
-            request: tonic::Request<super::GenerateRandomRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::GenerateRandomResponse>,
-            tonic::Status,
-        >;
-        /// Server streaming response type for the EncryptStream method.
-        type EncryptStreamStream: tonic::codegen::tokio_stream::Stream<
-                Item = std::result::Result<super::EncryptStreamResponse, tonic::Status>,
-            >
-            + std::marker::Send
-            + 'static;
-        /// Encrypts a stream of any length (docs/spec/ciphertext.md). The caller ends the input by closing its side of the
-        /// stream. The ciphertext is complete only if the call ends with OK.
-        ///
-        /// A node allows 256 concurrent streams, 64 per caller, and closes a stream that is idle for 60 seconds.
-        async fn encrypt_stream(
-            &self,
-            request: tonic::Request<tonic::Streaming<super::EncryptStreamRequest>>,
-        ) -> std::result::Result<
-            tonic::Response<Self::EncryptStreamStream>,
-            tonic::Status,
-        >;
-        /// Server streaming response type for the DecryptStream method.
-        type DecryptStreamStream: tonic::codegen::tokio_stream::Stream<
-                Item = std::result::Result<super::DecryptStreamResponse, tonic::Status>,
-            >
-            + std::marker::Send
-            + 'static;
-        /// Decrypts a ciphertext produced by EncryptStream. The same stream limits apply.
-        ///
-        /// The plaintext is complete only if the call ends with OK. Data received before an error is authentic but may be
-        /// truncated, so do not use it until the call has succeeded.
-        async fn decrypt_stream(
-            &self,
-            request: tonic::Request<tonic::Streaming<super::DecryptStreamRequest>>,
-        ) -> std::result::Result<
-            tonic::Response<Self::DecryptStreamStream>,
-            tonic::Status,
-        >;
-    }
-    /// Performs cryptographic operations with managed keys (docs/spec/data-plane.md). Any unsealed node that holds a lease
-    /// serves these calls.
-    ///
-    /// An operation fails with KEY_DISABLED, KEY_DESTROYED or VERSION_TOO_OLD if the key version cannot be used, with
-    /// WRONG_PURPOSE if the key does not support the operation, and with USAGE_EXHAUSTED if the version has reached its
-    /// usage limit.
-    ///
-    /// Each `*_crc32c` field holds the CRC32C (Castagnoli, RFC 3720) of the corresponding data field. Checksums are optional
-    /// in requests, and set in responses unless the data is encrypted to a recipient. If a request checksum does not match,
-    /// the call has no effect and fails with CHECKSUM_MISMATCH.
-    #[derive(Debug)]
-    pub struct CryptoServiceServer<T> {
-        inner: Arc<T>,
-        accept_compression_encodings: EnabledCompressionEncodings,
-        send_compression_encodings: EnabledCompressionEncodings,
-        max_decoding_message_size: Option<usize>,
-        max_encoding_message_size: Option<usize>,
-    }
-    impl<T> CryptoServiceServer<T> {
-        pub fn new(inner: T) -> Self {
-            Self::from_arc(Arc::new(inner))
-        }
-        pub fn from_arc(inner: Arc<T>) -> Self {
-            Self {
-                inner,
-                accept_compression_encodings: Default::default(),
-                send_compression_encodings: Default::default(),
-                max_decoding_message_size: None,
-                max_encoding_message_size: None,
-            }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> InterceptedService<Self, F>
-        where
-            F: tonic::service::Interceptor,
-        {
-            InterceptedService::new(Self::new(inner), interceptor)
-        }
-        /// Enable decompressing requests with the given encoding.
-        #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.accept_compression_encodings.enable(encoding);
-            self
-        }
-        /// Compress responses with the given encoding, if the client supports it.
-        #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.send_compression_encodings.enable(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.max_decoding_message_size = Some(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.max_encoding_message_size = Some(limit);
-            self
-        }
-    }
-    impl<T, B> tonic::codegen::Service<http::Request<B>> for CryptoServiceServer<T>
-    where
-        T: CryptoService,
-        B: Body + std::marker::Send + 'static,
-        B::Error: Into<StdError> + std::marker::Send + 'static,
-    {
-        type Response = http::Response<tonic::body::Body>;
-        type Error = std::convert::Infallible;
-        type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(
-            &mut self,
-            _cx: &mut Context<'_>,
-        ) -> Poll<std::result::Result<(), Self::Error>> {
-            Poll::Ready(Ok(()))
-        }
-        fn call(&mut self, req: http::Request<B>) -> Self::Future {
-            match req.uri().path() {
-                "/chancery.kms.v1.CryptoService/Encrypt" => {
-                    #[allow(non_camel_case_types)]
-                    struct EncryptSvc<T: CryptoService>(pub Arc<T>);
-                    impl<
-                        T: CryptoService,
-                    > tonic::server::UnaryService<super::EncryptRequest>
-                    for EncryptSvc<T> {
-                        type Response = super::EncryptResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::EncryptRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as CryptoService>::encrypt(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = EncryptSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/chancery.kms.v1.CryptoService/Decrypt" => {
-                    #[allow(non_camel_case_types)]
-                    struct DecryptSvc<T: CryptoService>(pub Arc<T>);
-                    impl<
-                        T: CryptoService,
-                    > tonic::server::UnaryService<super::DecryptRequest>
-                    for DecryptSvc<T> {
-                        type Response = super::DecryptResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::DecryptRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as CryptoService>::decrypt(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = DecryptSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/chancery.kms.v1.CryptoService/GenerateDataKey" => {
-                    #[allow(non_camel_case_types)]
-                    struct GenerateDataKeySvc<T: CryptoService>(pub Arc<T>);
-                    impl<
-                        T: CryptoService,
-                    > tonic::server::UnaryService<super::GenerateDataKeyRequest>
-                    for GenerateDataKeySvc<T> {
-                        type Response = super::GenerateDataKeyResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::GenerateDataKeyRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as CryptoService>::generate_data_key(&inner, request)
-                                    .await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = GenerateDataKeySvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/chancery.kms.v1.CryptoService/ReEncrypt" => {
-                    #[allow(non_camel_case_types)]
-                    struct ReEncryptSvc<T: CryptoService>(pub Arc<T>);
-                    impl<
-                        T: CryptoService,
-                    > tonic::server::UnaryService<super::ReEncryptRequest>
-                    for ReEncryptSvc<T> {
-                        type Response = super::ReEncryptResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ReEncryptRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as CryptoService>::re_encrypt(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ReEncryptSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/chancery.kms.v1.CryptoService/Sign" => {
-                    #[allow(non_camel_case_types)]
-                    struct SignSvc<T: CryptoService>(pub Arc<T>);
-                    impl<
-                        T: CryptoService,
-                    > tonic::server::UnaryService<super::SignRequest> for SignSvc<T> {
-                        type Response = super::SignResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::SignRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as CryptoService>::sign(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = SignSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/chancery.kms.v1.CryptoService/Verify" => {
-                    #[allow(non_camel_case_types)]
-                    struct VerifySvc<T: CryptoService>(pub Arc<T>);
-                    impl<
-                        T: CryptoService,
-                    > tonic::server::UnaryService<super::VerifyRequest>
-                    for VerifySvc<T> {
-                        type Response = super::VerifyResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::VerifyRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as CryptoService>::verify(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = VerifySvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/chancery.kms.v1.CryptoService/GenerateMac" => {
-                    #[allow(non_camel_case_types)]
-                    struct GenerateMacSvc<T: CryptoService>(pub Arc<T>);
-                    impl<
-                        T: CryptoService,
-                    > tonic::server::UnaryService<super::GenerateMacRequest>
-                    for GenerateMacSvc<T> {
-                        type Response = super::GenerateMacResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::GenerateMacRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as CryptoService>::generate_mac(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = GenerateMacSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/chancery.kms.v1.CryptoService/VerifyMac" => {
-                    #[allow(non_camel_case_types)]
-                    struct VerifyMacSvc<T: CryptoService>(pub Arc<T>);
-                    impl<
-                        T: CryptoService,
-                    > tonic::server::UnaryService<super::VerifyMacRequest>
-                    for VerifyMacSvc<T> {
-                        type Response = super::VerifyMacResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::VerifyMacRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as CryptoService>::verify_mac(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = VerifyMacSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/chancery.kms.v1.CryptoService/AsymmetricDecrypt" => {
-                    #[allow(non_camel_case_types)]
-                    struct AsymmetricDecryptSvc<T: CryptoService>(pub Arc<T>);
-                    impl<
-                        T: CryptoService,
-                    > tonic::server::UnaryService<super::AsymmetricDecryptRequest>
-                    for AsymmetricDecryptSvc<T> {
-                        type Response = super::AsymmetricDecryptResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::AsymmetricDecryptRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as CryptoService>::asymmetric_decrypt(&inner, request)
-                                    .await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = AsymmetricDecryptSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/chancery.kms.v1.CryptoService/BatchEncrypt" => {
-                    #[allow(non_camel_case_types)]
-                    struct BatchEncryptSvc<T: CryptoService>(pub Arc<T>);
-                    impl<
-                        T: CryptoService,
-                    > tonic::server::UnaryService<super::BatchEncryptRequest>
-                    for BatchEncryptSvc<T> {
-                        type Response = super::BatchEncryptResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::BatchEncryptRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as CryptoService>::batch_encrypt(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = BatchEncryptSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/chancery.kms.v1.CryptoService/BatchDecrypt" => {
-                    #[allow(non_camel_case_types)]
-                    struct BatchDecryptSvc<T: CryptoService>(pub Arc<T>);
-                    impl<
-                        T: CryptoService,
-                    > tonic::server::UnaryService<super::BatchDecryptRequest>
-                    for BatchDecryptSvc<T> {
-                        type Response = super::BatchDecryptResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::BatchDecryptRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as CryptoService>::batch_decrypt(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = BatchDecryptSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/chancery.kms.v1.CryptoService/BatchGenerateDataKeys" => {
-                    #[allow(non_camel_case_types)]
-                    struct BatchGenerateDataKeysSvc<T: CryptoService>(pub Arc<T>);
-                    impl<
-                        T: CryptoService,
-                    > tonic::server::UnaryService<super::BatchGenerateDataKeysRequest>
-                    for BatchGenerateDataKeysSvc<T> {
-                        type Response = super::BatchGenerateDataKeysResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::BatchGenerateDataKeysRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as CryptoService>::batch_generate_data_keys(
-                                        &inner,
-                                        request,
-                                    )
-                                    .await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = BatchGenerateDataKeysSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/chancery.kms.v1.CryptoService/BatchReEncrypt" => {
-                    #[allow(non_camel_case_types)]
-                    struct BatchReEncryptSvc<T: CryptoService>(pub Arc<T>);
-                    impl<
-                        T: CryptoService,
-                    > tonic::server::UnaryService<super::BatchReEncryptRequest>
-                    for BatchReEncryptSvc<T> {
-                        type Response = super::BatchReEncryptResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::BatchReEncryptRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as CryptoService>::batch_re_encrypt(&inner, request)
-                                    .await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = BatchReEncryptSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/chancery.kms.v1.CryptoService/BatchSign" => {
-                    #[allow(non_camel_case_types)]
-                    struct BatchSignSvc<T: CryptoService>(pub Arc<T>);
-                    impl<
-                        T: CryptoService,
-                    > tonic::server::UnaryService<super::BatchSignRequest>
-                    for BatchSignSvc<T> {
-                        type Response = super::BatchSignResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::BatchSignRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as CryptoService>::batch_sign(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = BatchSignSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/chancery.kms.v1.CryptoService/BatchVerify" => {
-                    #[allow(non_camel_case_types)]
-                    struct BatchVerifySvc<T: CryptoService>(pub Arc<T>);
-                    impl<
-                        T: CryptoService,
-                    > tonic::server::UnaryService<super::BatchVerifyRequest>
-                    for BatchVerifySvc<T> {
-                        type Response = super::BatchVerifyResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::BatchVerifyRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as CryptoService>::batch_verify(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = BatchVerifySvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/chancery.kms.v1.CryptoService/BatchGenerateMacs" => {
-                    #[allow(non_camel_case_types)]
-                    struct BatchGenerateMacsSvc<T: CryptoService>(pub Arc<T>);
-                    impl<
-                        T: CryptoService,
-                    > tonic::server::UnaryService<super::BatchGenerateMacsRequest>
-                    for BatchGenerateMacsSvc<T> {
-                        type Response = super::BatchGenerateMacsResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::BatchGenerateMacsRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as CryptoService>::batch_generate_macs(&inner, request)
-                                    .await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = BatchGenerateMacsSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/chancery.kms.v1.CryptoService/BatchVerifyMacs" => {
-                    #[allow(non_camel_case_types)]
-                    struct BatchVerifyMacsSvc<T: CryptoService>(pub Arc<T>);
-                    impl<
-                        T: CryptoService,
-                    > tonic::server::UnaryService<super::BatchVerifyMacsRequest>
-                    for BatchVerifyMacsSvc<T> {
-                        type Response = super::BatchVerifyMacsResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::BatchVerifyMacsRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as CryptoService>::batch_verify_macs(&inner, request)
-                                    .await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = BatchVerifyMacsSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/chancery.kms.v1.CryptoService/BatchAsymmetricDecrypt" => {
-                    #[allow(non_camel_case_types)]
-                    struct BatchAsymmetricDecryptSvc<T: CryptoService>(pub Arc<T>);
-                    impl<
-                        T: CryptoService,
-                    > tonic::server::UnaryService<super::BatchAsymmetricDecryptRequest>
-                    for BatchAsymmetricDecryptSvc<T> {
-                        type Response = super::BatchAsymmetricDecryptResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::BatchAsymmetricDecryptRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as CryptoService>::batch_asymmetric_decrypt(
-                                        &inner,
-                                        request,
-                                    )
-                                    .await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = BatchAsymmetricDecryptSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/chancery.kms.v1.CryptoService/GenerateRandom" => {
-                    #[allow(non_camel_case_types)]
-                    struct GenerateRandomSvc<T: CryptoService>(pub Arc<T>);
-                    impl<
-                        T: CryptoService,
-                    > tonic::server::UnaryService<super::GenerateRandomRequest>
-                    for GenerateRandomSvc<T> {
-                        type Response = super::GenerateRandomResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::GenerateRandomRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as CryptoService>::generate_random(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = GenerateRandomSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/chancery.kms.v1.CryptoService/EncryptStream" => {
-                    #[allow(non_camel_case_types)]
-                    struct EncryptStreamSvc<T: CryptoService>(pub Arc<T>);
-                    impl<
-                        T: CryptoService,
-                    > tonic::server::StreamingService<super::EncryptStreamRequest>
-                    for EncryptStreamSvc<T> {
-                        type Response = super::EncryptStreamResponse;
-                        type ResponseStream = T::EncryptStreamStream;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::ResponseStream>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<
-                                tonic::Streaming<super::EncryptStreamRequest>,
-                            >,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as CryptoService>::encrypt_stream(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = EncryptStreamSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.streaming(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/chancery.kms.v1.CryptoService/DecryptStream" => {
-                    #[allow(non_camel_case_types)]
-                    struct DecryptStreamSvc<T: CryptoService>(pub Arc<T>);
-                    impl<
-                        T: CryptoService,
-                    > tonic::server::StreamingService<super::DecryptStreamRequest>
-                    for DecryptStreamSvc<T> {
-                        type Response = super::DecryptStreamResponse;
-                        type ResponseStream = T::DecryptStreamStream;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::ResponseStream>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<
-                                tonic::Streaming<super::DecryptStreamRequest>,
-                            >,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as CryptoService>::decrypt_stream(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = DecryptStreamSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.streaming(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                _ => {
-                    Box::pin(async move {
-                        let mut response = http::Response::new(
-                            tonic::body::Body::default(),
-                        );
-                        let headers = response.headers_mut();
-                        headers
-                            .insert(
-                                tonic::Status::GRPC_STATUS,
-                                (tonic::Code::Unimplemented as i32).into(),
-                            );
-                        headers
-                            .insert(
-                                http::header::CONTENT_TYPE,
-                                tonic::metadata::GRPC_CONTENT_TYPE,
-                            );
-                        Ok(response)
-                    })
-                }
-            }
-        }
-    }
-    impl<T> Clone for CryptoServiceServer<T> {
-        fn clone(&self) -> Self {
-            let inner = self.inner.clone();
-            Self {
-                inner,
-                accept_compression_encodings: self.accept_compression_encodings,
-                send_compression_encodings: self.send_compression_encodings,
-                max_decoding_message_size: self.max_decoding_message_size,
-                max_encoding_message_size: self.max_encoding_message_size,
-            }
-        }
-    }
-    /// Generated gRPC service name
-    pub const SERVICE_NAME: &str = "chancery.kms.v1.CryptoService";
-    impl<T> tonic::server::NamedService for CryptoServiceServer<T> {
-        const NAME: &'static str = SERVICE_NAME;
-    }
-}
+crate::rpc::method!(
+    Unary, "/chancery.kms.v1.CryptoService/Encrypt", EncryptRequest, EncryptResponse
+);
+crate::rpc::method!(
+    Unary, "/chancery.kms.v1.CryptoService/Decrypt", DecryptRequest, DecryptResponse
+);
+crate::rpc::method!(
+    Unary, "/chancery.kms.v1.CryptoService/GenerateDataKey", GenerateDataKeyRequest,
+    GenerateDataKeyResponse
+);
+crate::rpc::method!(
+    Unary, "/chancery.kms.v1.CryptoService/ReEncrypt", ReEncryptRequest,
+    ReEncryptResponse
+);
+crate::rpc::method!(
+    Unary, "/chancery.kms.v1.CryptoService/Sign", SignRequest, SignResponse
+);
+crate::rpc::method!(
+    Unary, "/chancery.kms.v1.CryptoService/Verify", VerifyRequest, VerifyResponse
+);
+crate::rpc::method!(
+    Unary, "/chancery.kms.v1.CryptoService/GenerateMac", GenerateMacRequest,
+    GenerateMacResponse
+);
+crate::rpc::method!(
+    Unary, "/chancery.kms.v1.CryptoService/VerifyMac", VerifyMacRequest,
+    VerifyMacResponse
+);
+crate::rpc::method!(
+    Unary, "/chancery.kms.v1.CryptoService/AsymmetricDecrypt", AsymmetricDecryptRequest,
+    AsymmetricDecryptResponse
+);
+crate::rpc::method!(
+    Unary, "/chancery.kms.v1.CryptoService/BatchEncrypt", BatchEncryptRequest,
+    BatchEncryptResponse
+);
+crate::rpc::method!(
+    Unary, "/chancery.kms.v1.CryptoService/BatchDecrypt", BatchDecryptRequest,
+    BatchDecryptResponse
+);
+crate::rpc::method!(
+    Unary, "/chancery.kms.v1.CryptoService/BatchGenerateDataKeys",
+    BatchGenerateDataKeysRequest, BatchGenerateDataKeysResponse
+);
+crate::rpc::method!(
+    Unary, "/chancery.kms.v1.CryptoService/BatchReEncrypt", BatchReEncryptRequest,
+    BatchReEncryptResponse
+);
+crate::rpc::method!(
+    Unary, "/chancery.kms.v1.CryptoService/BatchSign", BatchSignRequest,
+    BatchSignResponse
+);
+crate::rpc::method!(
+    Unary, "/chancery.kms.v1.CryptoService/BatchVerify", BatchVerifyRequest,
+    BatchVerifyResponse
+);
+crate::rpc::method!(
+    Unary, "/chancery.kms.v1.CryptoService/BatchGenerateMacs", BatchGenerateMacsRequest,
+    BatchGenerateMacsResponse
+);
+crate::rpc::method!(
+    Unary, "/chancery.kms.v1.CryptoService/BatchVerifyMacs", BatchVerifyMacsRequest,
+    BatchVerifyMacsResponse
+);
+crate::rpc::method!(
+    Unary, "/chancery.kms.v1.CryptoService/BatchAsymmetricDecrypt",
+    BatchAsymmetricDecryptRequest, BatchAsymmetricDecryptResponse
+);
+crate::rpc::method!(
+    Unary, "/chancery.kms.v1.CryptoService/GenerateRandom", GenerateRandomRequest,
+    GenerateRandomResponse
+);
+crate::rpc::method!(
+    BidiStreaming, "/chancery.kms.v1.CryptoService/EncryptStream", EncryptStreamRequest,
+    EncryptStreamResponse
+);
+crate::rpc::method!(
+    BidiStreaming, "/chancery.kms.v1.CryptoService/DecryptStream", DecryptStreamRequest,
+    DecryptStreamResponse
+);
 /// Request for `MaskingService.Mask`.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct MaskRequest {
     /// Resource name of a key or alias: `namespaces/{ns}/keys/{key}` or `namespaces/{ns}/aliases/{alias}`.
@@ -6065,14 +2633,16 @@ pub struct MaskRequest {
     pub values: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// Response for `MaskingService.Mask`.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct MaskResponse {
     /// One result for each value, in request order.
     #[prost(message, repeated, tag = "1")]
     pub results: ::prost::alloc::vec::Vec<MaskingResult>,
 }
 /// Request for `MaskingService.Unmask`.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct UnmaskRequest {
     /// Resource name of a key or alias: `namespaces/{ns}/keys/{key}` or `namespaces/{ns}/aliases/{alias}`.
@@ -6102,7 +2672,7 @@ pub struct UnmaskResponse {
     pub view: i32,
 }
 /// Request for `MaskingService.Remask`.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct RemaskRequest {
     /// Resource name of a key or alias: `namespaces/{ns}/keys/{key}` or `namespaces/{ns}/aliases/{alias}`.
@@ -6122,14 +2692,16 @@ pub struct RemaskRequest {
     pub values: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// Response for `MaskingService.Remask`.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct RemaskResponse {
     /// One result for each value, in request order.
     #[prost(message, repeated, tag = "1")]
     pub results: ::prost::alloc::vec::Vec<MaskingResult>,
 }
 /// The result for one value.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct MaskingResult {
     /// The converted value. Empty if `error` is set.
@@ -6176,460 +2748,19 @@ impl UnmaskView {
         }
     }
 }
-/// Generated client implementations.
-pub mod masking_service_client {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
-    use tonic::codegen::*;
-    use tonic::codegen::http::Uri;
-    /// Masks values with format-preserving encryption, deterministic encryption or one-way tokens (docs/spec/masking.md).
-    /// The key's algorithm selects which. Equal values give equal results under the same key version and tweak.
-    ///
-    /// Any unsealed node that holds a lease serves these calls. A call fails with KEY_DISABLED, KEY_DESTROYED or
-    /// VERSION_TOO_OLD if the key version cannot be used, and with WRONG_PURPOSE if the key is not a masking key. An invalid
-    /// value fails only its own result, with an error that does not contain the value.
-    #[derive(Debug, Clone)]
-    pub struct MaskingServiceClient<T> {
-        inner: tonic::client::Grpc<T>,
-    }
-    impl MaskingServiceClient<tonic::transport::Channel> {
-        /// Attempt to create a new client by connecting to a given endpoint.
-        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
-        where
-            D: TryInto<tonic::transport::Endpoint>,
-            D::Error: Into<StdError>,
-        {
-            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
-            Ok(Self::new(conn))
-        }
-    }
-    impl<T> MaskingServiceClient<T>
-    where
-        T: tonic::client::GrpcService<tonic::body::Body>,
-        T::Error: Into<StdError>,
-        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
-        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
-    {
-        pub fn new(inner: T) -> Self {
-            let inner = tonic::client::Grpc::new(inner);
-            Self { inner }
-        }
-        pub fn with_origin(inner: T, origin: Uri) -> Self {
-            let inner = tonic::client::Grpc::with_origin(inner, origin);
-            Self { inner }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> MaskingServiceClient<InterceptedService<T, F>>
-        where
-            F: tonic::service::Interceptor,
-            T::ResponseBody: Default,
-            T: tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-                Response = http::Response<
-                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                >,
-            >,
-            <T as tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
-        {
-            MaskingServiceClient::new(InterceptedService::new(inner, interceptor))
-        }
-        /// Compress requests with the given encoding.
-        ///
-        /// This requires the server to support it otherwise it might respond with an
-        /// error.
-        #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.send_compressed(encoding);
-            self
-        }
-        /// Enable decompressing responses.
-        #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.accept_compressed(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_decoding_message_size(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_encoding_message_size(limit);
-            self
-        }
-        /// Masks values. Each masked value counts as one use toward the version's usage limit.
-        pub async fn mask(
-            &mut self,
-            request: impl tonic::IntoRequest<super::MaskRequest>,
-        ) -> std::result::Result<tonic::Response<super::MaskResponse>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/chancery.kms.v1.MaskingService/Mask",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("chancery.kms.v1.MaskingService", "Mask"));
-            self.inner.unary(req, path, codec).await
-        }
-        /// Recovers masked values. Tokens cannot be unmasked. FF1 is not authenticated: the wrong version or tweak gives a
-        /// plausible wrong value instead of an error.
-        pub async fn unmask(
-            &mut self,
-            request: impl tonic::IntoRequest<super::UnmaskRequest>,
-        ) -> std::result::Result<tonic::Response<super::UnmaskResponse>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/chancery.kms.v1.MaskingService/Unmask",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("chancery.kms.v1.MaskingService", "Unmask"));
-            self.inner.unary(req, path, codec).await
-        }
-        /// Converts masked values to another version of the same key, without revealing them. Tokens cannot be converted.
-        pub async fn remask(
-            &mut self,
-            request: impl tonic::IntoRequest<super::RemaskRequest>,
-        ) -> std::result::Result<tonic::Response<super::RemaskResponse>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/chancery.kms.v1.MaskingService/Remask",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("chancery.kms.v1.MaskingService", "Remask"));
-            self.inner.unary(req, path, codec).await
-        }
-    }
-}
-/// Generated server implementations.
-pub mod masking_service_server {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
-    use tonic::codegen::*;
-    /// Generated trait containing gRPC methods that should be implemented for use with MaskingServiceServer.
-    #[async_trait]
-    pub trait MaskingService: std::marker::Send + std::marker::Sync + 'static {
-        /// Masks values. Each masked value counts as one use toward the version's usage limit.
-        async fn mask(
-            &self,
-            request: tonic::Request<super::MaskRequest>,
-        ) -> std::result::Result<tonic::Response<super::MaskResponse>, tonic::Status>;
-        /// Recovers masked values. Tokens cannot be unmasked. FF1 is not authenticated: the wrong version or tweak gives a
-        /// plausible wrong value instead of an error.
-        async fn unmask(
-            &self,
-            request: tonic::Request<super::UnmaskRequest>,
-        ) -> std::result::Result<tonic::Response<super::UnmaskResponse>, tonic::Status>;
-        /// Converts masked values to another version of the same key, without revealing them. Tokens cannot be converted.
-        async fn remask(
-            &self,
-            request: tonic::Request<super::RemaskRequest>,
-        ) -> std::result::Result<tonic::Response<super::RemaskResponse>, tonic::Status>;
-    }
-    /// Masks values with format-preserving encryption, deterministic encryption or one-way tokens (docs/spec/masking.md).
-    /// The key's algorithm selects which. Equal values give equal results under the same key version and tweak.
-    ///
-    /// Any unsealed node that holds a lease serves these calls. A call fails with KEY_DISABLED, KEY_DESTROYED or
-    /// VERSION_TOO_OLD if the key version cannot be used, and with WRONG_PURPOSE if the key is not a masking key. An invalid
-    /// value fails only its own result, with an error that does not contain the value.
-    #[derive(Debug)]
-    pub struct MaskingServiceServer<T> {
-        inner: Arc<T>,
-        accept_compression_encodings: EnabledCompressionEncodings,
-        send_compression_encodings: EnabledCompressionEncodings,
-        max_decoding_message_size: Option<usize>,
-        max_encoding_message_size: Option<usize>,
-    }
-    impl<T> MaskingServiceServer<T> {
-        pub fn new(inner: T) -> Self {
-            Self::from_arc(Arc::new(inner))
-        }
-        pub fn from_arc(inner: Arc<T>) -> Self {
-            Self {
-                inner,
-                accept_compression_encodings: Default::default(),
-                send_compression_encodings: Default::default(),
-                max_decoding_message_size: None,
-                max_encoding_message_size: None,
-            }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> InterceptedService<Self, F>
-        where
-            F: tonic::service::Interceptor,
-        {
-            InterceptedService::new(Self::new(inner), interceptor)
-        }
-        /// Enable decompressing requests with the given encoding.
-        #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.accept_compression_encodings.enable(encoding);
-            self
-        }
-        /// Compress responses with the given encoding, if the client supports it.
-        #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.send_compression_encodings.enable(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.max_decoding_message_size = Some(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.max_encoding_message_size = Some(limit);
-            self
-        }
-    }
-    impl<T, B> tonic::codegen::Service<http::Request<B>> for MaskingServiceServer<T>
-    where
-        T: MaskingService,
-        B: Body + std::marker::Send + 'static,
-        B::Error: Into<StdError> + std::marker::Send + 'static,
-    {
-        type Response = http::Response<tonic::body::Body>;
-        type Error = std::convert::Infallible;
-        type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(
-            &mut self,
-            _cx: &mut Context<'_>,
-        ) -> Poll<std::result::Result<(), Self::Error>> {
-            Poll::Ready(Ok(()))
-        }
-        fn call(&mut self, req: http::Request<B>) -> Self::Future {
-            match req.uri().path() {
-                "/chancery.kms.v1.MaskingService/Mask" => {
-                    #[allow(non_camel_case_types)]
-                    struct MaskSvc<T: MaskingService>(pub Arc<T>);
-                    impl<
-                        T: MaskingService,
-                    > tonic::server::UnaryService<super::MaskRequest> for MaskSvc<T> {
-                        type Response = super::MaskResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::MaskRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as MaskingService>::mask(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = MaskSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/chancery.kms.v1.MaskingService/Unmask" => {
-                    #[allow(non_camel_case_types)]
-                    struct UnmaskSvc<T: MaskingService>(pub Arc<T>);
-                    impl<
-                        T: MaskingService,
-                    > tonic::server::UnaryService<super::UnmaskRequest>
-                    for UnmaskSvc<T> {
-                        type Response = super::UnmaskResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::UnmaskRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as MaskingService>::unmask(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = UnmaskSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/chancery.kms.v1.MaskingService/Remask" => {
-                    #[allow(non_camel_case_types)]
-                    struct RemaskSvc<T: MaskingService>(pub Arc<T>);
-                    impl<
-                        T: MaskingService,
-                    > tonic::server::UnaryService<super::RemaskRequest>
-                    for RemaskSvc<T> {
-                        type Response = super::RemaskResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::RemaskRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as MaskingService>::remask(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = RemaskSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                _ => {
-                    Box::pin(async move {
-                        let mut response = http::Response::new(
-                            tonic::body::Body::default(),
-                        );
-                        let headers = response.headers_mut();
-                        headers
-                            .insert(
-                                tonic::Status::GRPC_STATUS,
-                                (tonic::Code::Unimplemented as i32).into(),
-                            );
-                        headers
-                            .insert(
-                                http::header::CONTENT_TYPE,
-                                tonic::metadata::GRPC_CONTENT_TYPE,
-                            );
-                        Ok(response)
-                    })
-                }
-            }
-        }
-    }
-    impl<T> Clone for MaskingServiceServer<T> {
-        fn clone(&self) -> Self {
-            let inner = self.inner.clone();
-            Self {
-                inner,
-                accept_compression_encodings: self.accept_compression_encodings,
-                send_compression_encodings: self.send_compression_encodings,
-                max_decoding_message_size: self.max_decoding_message_size,
-                max_encoding_message_size: self.max_encoding_message_size,
-            }
-        }
-    }
-    /// Generated gRPC service name
-    pub const SERVICE_NAME: &str = "chancery.kms.v1.MaskingService";
-    impl<T> tonic::server::NamedService for MaskingServiceServer<T> {
-        const NAME: &'static str = SERVICE_NAME;
-    }
-}
+crate::rpc::method!(
+    Unary, "/chancery.kms.v1.MaskingService/Mask", MaskRequest, MaskResponse
+);
+crate::rpc::method!(
+    Unary, "/chancery.kms.v1.MaskingService/Unmask", UnmaskRequest, UnmaskResponse
+);
+crate::rpc::method!(
+    Unary, "/chancery.kms.v1.MaskingService/Remask", RemaskRequest, RemaskResponse
+);
 /// A person whose data is encrypted with its own key.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct Subject {
     /// Resource name: `namespaces/{ns}/subjects/{hash}`.
     #[prost(string, tag = "1")]
@@ -6648,7 +2779,9 @@ pub struct Subject {
     pub holds: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// A legal hold.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct Hold {
     /// Resource name: `namespaces/{ns}/holds/{hold}`.
     #[prost(string, tag = "1")]
@@ -6667,7 +2800,9 @@ pub struct Hold {
     pub created_by: ::prost::alloc::string::String,
 }
 /// Request for `SubjectService.EncryptForSubject`.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct EncryptForSubjectRequest {
     /// Resource name of the namespace: `namespaces/{ns}`.
     #[prost(string, tag = "1")]
@@ -6697,14 +2832,18 @@ pub struct SubjectPlaintext {
     pub additional_authenticated_data: ::prost::alloc::vec::Vec<u8>,
 }
 /// Response for `SubjectService.EncryptForSubject`.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct EncryptForSubjectResponse {
     /// One result for each item, in request order.
     #[prost(message, repeated, tag = "1")]
     pub results: ::prost::alloc::vec::Vec<SubjectEncryptResult>,
 }
 /// The result for one item of EncryptForSubject.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct SubjectEncryptResult {
     /// Encrypted data (docs/spec/ciphertext.md). Empty if the item failed.
     #[prost(bytes = "vec", tag = "1")]
@@ -6714,7 +2853,9 @@ pub struct SubjectEncryptResult {
     pub error: ::core::option::Option<ItemError>,
 }
 /// Request for `SubjectService.DecryptForSubject`.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct DecryptForSubjectRequest {
     /// Resource name of the namespace: `namespaces/{ns}`.
     #[prost(string, tag = "1")]
@@ -6747,14 +2888,16 @@ pub struct SubjectCiphertext {
     pub additional_authenticated_data: ::prost::alloc::vec::Vec<u8>,
 }
 /// Response for `SubjectService.DecryptForSubject`.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct DecryptForSubjectResponse {
     /// One result for each item, in request order.
     #[prost(message, repeated, tag = "1")]
     pub results: ::prost::alloc::vec::Vec<SubjectDecryptResult>,
 }
 /// The result for one item of DecryptForSubject.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct SubjectDecryptResult {
     /// Decrypted data. Empty if the item failed, or if the request has a recipient.
@@ -6768,7 +2911,7 @@ pub struct SubjectDecryptResult {
     pub ciphertext_for_recipient: ::prost::alloc::vec::Vec<u8>,
 }
 /// Request for `SubjectService.LookupSubjects`.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct LookupSubjectsRequest {
     /// Resource name of the namespace: `namespaces/{ns}`.
@@ -6779,14 +2922,18 @@ pub struct LookupSubjectsRequest {
     pub subject_ids: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// Response for `SubjectService.LookupSubjects`.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct LookupSubjectsResponse {
     /// One subject for each ID, in request order.
     #[prost(message, repeated, tag = "1")]
     pub subjects: ::prost::alloc::vec::Vec<Subject>,
 }
 /// Request for `SubjectService.ListSubjects`.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ListSubjectsRequest {
     /// Resource name of the namespace: `namespaces/{ns}`.
     #[prost(string, tag = "1")]
@@ -6802,7 +2949,9 @@ pub struct ListSubjectsRequest {
     pub filter: ::prost::alloc::string::String,
 }
 /// Response for `SubjectService.ListSubjects`.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ListSubjectsResponse {
     /// One page of subjects.
     #[prost(message, repeated, tag = "1")]
@@ -6821,7 +2970,9 @@ pub struct ListSubjectsResponse {
     pub subjects_max: u64,
 }
 /// Request for `SubjectService.CreateSubjects`.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct CreateSubjectsRequest {
     /// Resource name of the namespace: `namespaces/{ns}`.
     #[prost(string, tag = "1")]
@@ -6841,14 +2992,18 @@ pub struct CreateSubjectsRequest {
     pub validate_only: bool,
 }
 /// Response for `SubjectService.CreateSubjects`.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct CreateSubjectsResponse {
     /// One subject for each name, in request order.
     #[prost(message, repeated, tag = "1")]
     pub subjects: ::prost::alloc::vec::Vec<Subject>,
 }
 /// Request for `SubjectService.EraseSubjects`.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct EraseSubjectsRequest {
     /// Resource name of the namespace: `namespaces/{ns}`.
     #[prost(string, tag = "1")]
@@ -6867,14 +3022,16 @@ pub struct EraseSubjectsRequest {
     pub validate_only: bool,
 }
 /// Response for `SubjectService.EraseSubjects`.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct EraseSubjectsResponse {
     /// One subject for each name, in request order.
     #[prost(message, repeated, tag = "1")]
     pub subjects: ::prost::alloc::vec::Vec<Subject>,
 }
 /// Request for `SubjectService.GetErasureReceipt`.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct GetErasureReceiptRequest {
     /// Resource name of the subject: `namespaces/{ns}/subjects/{hash}`.
@@ -6885,7 +3042,9 @@ pub struct GetErasureReceiptRequest {
     pub subject_id: ::prost::alloc::string::String,
 }
 /// Response for `SubjectService.GetErasureReceipt`.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct GetErasureReceiptResponse {
     /// The signed receipt. Empty until the erasure is complete.
     #[prost(string, tag = "1")]
@@ -6898,7 +3057,9 @@ pub struct GetErasureReceiptResponse {
     pub destruction: ::core::option::Option<DestructionReceipt>,
 }
 /// Request for `SubjectService.PurgeSubjects`.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct PurgeSubjectsRequest {
     /// Resource name of the namespace: `namespaces/{ns}`.
     #[prost(string, tag = "1")]
@@ -6911,14 +3072,18 @@ pub struct PurgeSubjectsRequest {
     pub validate_only: bool,
 }
 /// Response for `SubjectService.PurgeSubjects`.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct PurgeSubjectsResponse {
     /// Number of tombstones that were removed. One call removes a limited number, so repeat it until this is zero.
     #[prost(uint64, tag = "1")]
     pub purged_count: u64,
 }
 /// Request for `SubjectService.CreateHold`.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct CreateHoldRequest {
     /// Resource name of the new hold: `namespaces/{ns}/holds/{hold}`. It is stored and audited, so it must not identify
     /// the person.
@@ -6938,7 +3103,9 @@ pub struct CreateHoldRequest {
     pub validate_only: bool,
 }
 /// Request for `SubjectService.DeleteHold`.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct DeleteHoldRequest {
     /// Resource name of the hold: `namespaces/{ns}/holds/{hold}`.
     #[prost(string, tag = "1")]
@@ -6951,10 +3118,14 @@ pub struct DeleteHoldRequest {
     pub validate_only: bool,
 }
 /// Response for `SubjectService.DeleteHold`.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct DeleteHoldResponse {}
 /// Request for `SubjectService.ListHolds`.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ListHoldsRequest {
     /// Resource name of the namespace: `namespaces/{ns}`.
     #[prost(string, tag = "1")]
@@ -6970,7 +3141,9 @@ pub struct ListHoldsRequest {
     pub filter: ::prost::alloc::string::String,
 }
 /// Response for `SubjectService.ListHolds`.
+#[derive(Debug)]
 #[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct ListHoldsResponse {
     /// One page of holds.
     #[prost(message, repeated, tag = "1")]
@@ -6979,1133 +3152,49 @@ pub struct ListHoldsResponse {
     #[prost(string, tag = "2")]
     pub next_page_token: ::prost::alloc::string::String,
 }
-/// Generated client implementations.
-pub mod subject_service_client {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
-    use tonic::codegen::*;
-    use tonic::codegen::http::Uri;
-    /// Encrypts each person's data with that person's own key, so that destroying the key erases the data.
-    ///
-    /// A subject ID is the application's identifier for a person. The cluster never stores or logs it. A subject's resource
-    /// name, `namespaces/{ns}/subjects/{hash}`, contains a keyed hash of the ID. Calls that change subjects take these
-    /// names, which LookupSubjects returns.
-    #[derive(Debug, Clone)]
-    pub struct SubjectServiceClient<T> {
-        inner: tonic::client::Grpc<T>,
-    }
-    impl SubjectServiceClient<tonic::transport::Channel> {
-        /// Attempt to create a new client by connecting to a given endpoint.
-        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
-        where
-            D: TryInto<tonic::transport::Endpoint>,
-            D::Error: Into<StdError>,
-        {
-            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
-            Ok(Self::new(conn))
-        }
-    }
-    impl<T> SubjectServiceClient<T>
-    where
-        T: tonic::client::GrpcService<tonic::body::Body>,
-        T::Error: Into<StdError>,
-        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
-        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
-    {
-        pub fn new(inner: T) -> Self {
-            let inner = tonic::client::Grpc::new(inner);
-            Self { inner }
-        }
-        pub fn with_origin(inner: T, origin: Uri) -> Self {
-            let inner = tonic::client::Grpc::with_origin(inner, origin);
-            Self { inner }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> SubjectServiceClient<InterceptedService<T, F>>
-        where
-            F: tonic::service::Interceptor,
-            T::ResponseBody: Default,
-            T: tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-                Response = http::Response<
-                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                >,
-            >,
-            <T as tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
-        {
-            SubjectServiceClient::new(InterceptedService::new(inner, interceptor))
-        }
-        /// Compress requests with the given encoding.
-        ///
-        /// This requires the server to support it otherwise it might respond with an
-        /// error.
-        #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.send_compressed(encoding);
-            self
-        }
-        /// Enable decompressing responses.
-        #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.accept_compressed(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_decoding_message_size(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_encoding_message_size(limit);
-            self
-        }
-        /// Encrypts data with the keys of subjects, and creates the keys that do not exist yet. Each item succeeds or fails
-        /// separately. An item for an erased subject fails with SUBJECT_ERASED.
-        pub async fn encrypt_for_subject(
-            &mut self,
-            request: impl tonic::IntoRequest<super::EncryptForSubjectRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::EncryptForSubjectResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/chancery.kms.v1.SubjectService/EncryptForSubject",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(
-                    GrpcMethod::new(
-                        "chancery.kms.v1.SubjectService",
-                        "EncryptForSubject",
-                    ),
-                );
-            self.inner.unary(req, path, codec).await
-        }
-        /// Decrypts ciphertexts of EncryptForSubject. Each item succeeds or fails separately. An item for an erased subject
-        /// fails with SUBJECT_ERASED.
-        pub async fn decrypt_for_subject(
-            &mut self,
-            request: impl tonic::IntoRequest<super::DecryptForSubjectRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::DecryptForSubjectResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/chancery.kms.v1.SubjectService/DecryptForSubject",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(
-                    GrpcMethod::new(
-                        "chancery.kms.v1.SubjectService",
-                        "DecryptForSubject",
-                    ),
-                );
-            self.inner.unary(req, path, codec).await
-        }
-        /// Returns the resource name and state for each subject ID, whether or not the subject exists.
-        pub async fn lookup_subjects(
-            &mut self,
-            request: impl tonic::IntoRequest<super::LookupSubjectsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::LookupSubjectsResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/chancery.kms.v1.SubjectService/LookupSubjects",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(
-                    GrpcMethod::new("chancery.kms.v1.SubjectService", "LookupSubjects"),
-                );
-            self.inner.unary(req, path, codec).await
-        }
-        /// Lists the active and erased subjects of a namespace, ordered by name.
-        pub async fn list_subjects(
-            &mut self,
-            request: impl tonic::IntoRequest<super::ListSubjectsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListSubjectsResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/chancery.kms.v1.SubjectService/ListSubjects",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(
-                    GrpcMethod::new("chancery.kms.v1.SubjectService", "ListSubjects"),
-                );
-            self.inner.unary(req, path, codec).await
-        }
-        /// Creates the keys of subjects before their first use, or gives erased subjects new keys. Active subjects keep their
-        /// keys.
-        pub async fn create_subjects(
-            &mut self,
-            request: impl tonic::IntoRequest<super::CreateSubjectsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::CreateSubjectsResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/chancery.kms.v1.SubjectService/CreateSubjects",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(
-                    GrpcMethod::new("chancery.kms.v1.SubjectService", "CreateSubjects"),
-                );
-            self.inner.unary(req, path, codec).await
-        }
-        /// Destroys the keys of subjects, with no waiting period. Erases none of them if one does not exist or is under a
-        /// legal hold. Subjects that are already erased stay as they are.
-        pub async fn erase_subjects(
-            &mut self,
-            request: impl tonic::IntoRequest<super::EraseSubjectsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::EraseSubjectsResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/chancery.kms.v1.SubjectService/EraseSubjects",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(
-                    GrpcMethod::new("chancery.kms.v1.SubjectService", "EraseSubjects"),
-                );
-            self.inner.unary(req, path, codec).await
-        }
-        /// Returns the progress of a subject's erasure, and a signed receipt once it is complete
-        /// (docs/spec/erasure-receipt.md).
-        pub async fn get_erasure_receipt(
-            &mut self,
-            request: impl tonic::IntoRequest<super::GetErasureReceiptRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::GetErasureReceiptResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/chancery.kms.v1.SubjectService/GetErasureReceipt",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(
-                    GrpcMethod::new(
-                        "chancery.kms.v1.SubjectService",
-                        "GetErasureReceipt",
-                    ),
-                );
-            self.inner.unary(req, path, codec).await
-        }
-        /// Removes the tombstones of subjects that were erased more than 90 days ago. Afterward, no receipt can be issued for
-        /// them, and encrypting for one creates it again.
-        pub async fn purge_subjects(
-            &mut self,
-            request: impl tonic::IntoRequest<super::PurgeSubjectsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::PurgeSubjectsResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/chancery.kms.v1.SubjectService/PurgeSubjects",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(
-                    GrpcMethod::new("chancery.kms.v1.SubjectService", "PurgeSubjects"),
-                );
-            self.inner.unary(req, path, codec).await
-        }
-        /// Places a legal hold, which blocks erasure and the destruction of the namespace.
-        pub async fn create_hold(
-            &mut self,
-            request: impl tonic::IntoRequest<super::CreateHoldRequest>,
-        ) -> std::result::Result<tonic::Response<super::Hold>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/chancery.kms.v1.SubjectService/CreateHold",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("chancery.kms.v1.SubjectService", "CreateHold"));
-            self.inner.unary(req, path, codec).await
-        }
-        /// Releases a legal hold.
-        pub async fn delete_hold(
-            &mut self,
-            request: impl tonic::IntoRequest<super::DeleteHoldRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::DeleteHoldResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/chancery.kms.v1.SubjectService/DeleteHold",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("chancery.kms.v1.SubjectService", "DeleteHold"));
-            self.inner.unary(req, path, codec).await
-        }
-        /// Lists the legal holds of a namespace, ordered by name.
-        pub async fn list_holds(
-            &mut self,
-            request: impl tonic::IntoRequest<super::ListHoldsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListHoldsResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/chancery.kms.v1.SubjectService/ListHolds",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("chancery.kms.v1.SubjectService", "ListHolds"));
-            self.inner.unary(req, path, codec).await
-        }
-    }
-}
-/// Generated server implementations.
-pub mod subject_service_server {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
-    use tonic::codegen::*;
-    /// Generated trait containing gRPC methods that should be implemented for use with SubjectServiceServer.
-    #[async_trait]
-    pub trait SubjectService: std::marker::Send + std::marker::Sync + 'static {
-        /// Encrypts data with the keys of subjects, and creates the keys that do not exist yet. Each item succeeds or fails
-        /// separately. An item for an erased subject fails with SUBJECT_ERASED.
-        async fn encrypt_for_subject(
-            &self,
-            request: tonic::Request<super::EncryptForSubjectRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::EncryptForSubjectResponse>,
-            tonic::Status,
-        >;
-        /// Decrypts ciphertexts of EncryptForSubject. Each item succeeds or fails separately. An item for an erased subject
-        /// fails with SUBJECT_ERASED.
-        async fn decrypt_for_subject(
-            &self,
-            request: tonic::Request<super::DecryptForSubjectRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::DecryptForSubjectResponse>,
-            tonic::Status,
-        >;
-        /// Returns the resource name and state for each subject ID, whether or not the subject exists.
-        async fn lookup_subjects(
-            &self,
-            request: tonic::Request<super::LookupSubjectsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::LookupSubjectsResponse>,
-            tonic::Status,
-        >;
-        /// Lists the active and erased subjects of a namespace, ordered by name.
-        async fn list_subjects(
-            &self,
-            request: tonic::Request<super::ListSubjectsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListSubjectsResponse>,
-            tonic::Status,
-        >;
-        /// Creates the keys of subjects before their first use, or gives erased subjects new keys. Active subjects keep their
-        /// keys.
-        async fn create_subjects(
-            &self,
-            request: tonic::Request<super::CreateSubjectsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::CreateSubjectsResponse>,
-            tonic::Status,
-        >;
-        /// Destroys the keys of subjects, with no waiting period. Erases none of them if one does not exist or is under a
-        /// legal hold. Subjects that are already erased stay as they are.
-        async fn erase_subjects(
-            &self,
-            request: tonic::Request<super::EraseSubjectsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::EraseSubjectsResponse>,
-            tonic::Status,
-        >;
-        /// Returns the progress of a subject's erasure, and a signed receipt once it is complete
-        /// (docs/spec/erasure-receipt.md).
-        async fn get_erasure_receipt(
-            &self,
-            request: tonic::Request<super::GetErasureReceiptRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::GetErasureReceiptResponse>,
-            tonic::Status,
-        >;
-        /// Removes the tombstones of subjects that were erased more than 90 days ago. Afterward, no receipt can be issued for
-        /// them, and encrypting for one creates it again.
-        async fn purge_subjects(
-            &self,
-            request: tonic::Request<super::PurgeSubjectsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::PurgeSubjectsResponse>,
-            tonic::Status,
-        >;
-        /// Places a legal hold, which blocks erasure and the destruction of the namespace.
-        async fn create_hold(
-            &self,
-            request: tonic::Request<super::CreateHoldRequest>,
-        ) -> std::result::Result<tonic::Response<super::Hold>, tonic::Status>;
-        /// Releases a legal hold.
-        async fn delete_hold(
-            &self,
-            request: tonic::Request<super::DeleteHoldRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::DeleteHoldResponse>,
-            tonic::Status,
-        >;
-        /// Lists the legal holds of a namespace, ordered by name.
-        async fn list_holds(
-            &self,
-            request: tonic::Request<super::ListHoldsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListHoldsResponse>,
-            tonic::Status,
-        >;
-    }
-    /// Encrypts each person's data with that person's own key, so that destroying the key erases the data.
-    ///
-    /// A subject ID is the application's identifier for a person. The cluster never stores or logs it. A subject's resource
-    /// name, `namespaces/{ns}/subjects/{hash}`, contains a keyed hash of the ID. Calls that change subjects take these
-    /// names, which LookupSubjects returns.
-    #[derive(Debug)]
-    pub struct SubjectServiceServer<T> {
-        inner: Arc<T>,
-        accept_compression_encodings: EnabledCompressionEncodings,
-        send_compression_encodings: EnabledCompressionEncodings,
-        max_decoding_message_size: Option<usize>,
-        max_encoding_message_size: Option<usize>,
-    }
-    impl<T> SubjectServiceServer<T> {
-        pub fn new(inner: T) -> Self {
-            Self::from_arc(Arc::new(inner))
-        }
-        pub fn from_arc(inner: Arc<T>) -> Self {
-            Self {
-                inner,
-                accept_compression_encodings: Default::default(),
-                send_compression_encodings: Default::default(),
-                max_decoding_message_size: None,
-                max_encoding_message_size: None,
-            }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> InterceptedService<Self, F>
-        where
-            F: tonic::service::Interceptor,
-        {
-            InterceptedService::new(Self::new(inner), interceptor)
-        }
-        /// Enable decompressing requests with the given encoding.
-        #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.accept_compression_encodings.enable(encoding);
-            self
-        }
-        /// Compress responses with the given encoding, if the client supports it.
-        #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.send_compression_encodings.enable(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.max_decoding_message_size = Some(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.max_encoding_message_size = Some(limit);
-            self
-        }
-    }
-    impl<T, B> tonic::codegen::Service<http::Request<B>> for SubjectServiceServer<T>
-    where
-        T: SubjectService,
-        B: Body + std::marker::Send + 'static,
-        B::Error: Into<StdError> + std::marker::Send + 'static,
-    {
-        type Response = http::Response<tonic::body::Body>;
-        type Error = std::convert::Infallible;
-        type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(
-            &mut self,
-            _cx: &mut Context<'_>,
-        ) -> Poll<std::result::Result<(), Self::Error>> {
-            Poll::Ready(Ok(()))
-        }
-        fn call(&mut self, req: http::Request<B>) -> Self::Future {
-            match req.uri().path() {
-                "/chancery.kms.v1.SubjectService/EncryptForSubject" => {
-                    #[allow(non_camel_case_types)]
-                    struct EncryptForSubjectSvc<T: SubjectService>(pub Arc<T>);
-                    impl<
-                        T: SubjectService,
-                    > tonic::server::UnaryService<super::EncryptForSubjectRequest>
-                    for EncryptForSubjectSvc<T> {
-                        type Response = super::EncryptForSubjectResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::EncryptForSubjectRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as SubjectService>::encrypt_for_subject(&inner, request)
-                                    .await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = EncryptForSubjectSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/chancery.kms.v1.SubjectService/DecryptForSubject" => {
-                    #[allow(non_camel_case_types)]
-                    struct DecryptForSubjectSvc<T: SubjectService>(pub Arc<T>);
-                    impl<
-                        T: SubjectService,
-                    > tonic::server::UnaryService<super::DecryptForSubjectRequest>
-                    for DecryptForSubjectSvc<T> {
-                        type Response = super::DecryptForSubjectResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::DecryptForSubjectRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as SubjectService>::decrypt_for_subject(&inner, request)
-                                    .await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = DecryptForSubjectSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/chancery.kms.v1.SubjectService/LookupSubjects" => {
-                    #[allow(non_camel_case_types)]
-                    struct LookupSubjectsSvc<T: SubjectService>(pub Arc<T>);
-                    impl<
-                        T: SubjectService,
-                    > tonic::server::UnaryService<super::LookupSubjectsRequest>
-                    for LookupSubjectsSvc<T> {
-                        type Response = super::LookupSubjectsResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::LookupSubjectsRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as SubjectService>::lookup_subjects(&inner, request)
-                                    .await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = LookupSubjectsSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/chancery.kms.v1.SubjectService/ListSubjects" => {
-                    #[allow(non_camel_case_types)]
-                    struct ListSubjectsSvc<T: SubjectService>(pub Arc<T>);
-                    impl<
-                        T: SubjectService,
-                    > tonic::server::UnaryService<super::ListSubjectsRequest>
-                    for ListSubjectsSvc<T> {
-                        type Response = super::ListSubjectsResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ListSubjectsRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as SubjectService>::list_subjects(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ListSubjectsSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/chancery.kms.v1.SubjectService/CreateSubjects" => {
-                    #[allow(non_camel_case_types)]
-                    struct CreateSubjectsSvc<T: SubjectService>(pub Arc<T>);
-                    impl<
-                        T: SubjectService,
-                    > tonic::server::UnaryService<super::CreateSubjectsRequest>
-                    for CreateSubjectsSvc<T> {
-                        type Response = super::CreateSubjectsResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::CreateSubjectsRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as SubjectService>::create_subjects(&inner, request)
-                                    .await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = CreateSubjectsSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/chancery.kms.v1.SubjectService/EraseSubjects" => {
-                    #[allow(non_camel_case_types)]
-                    struct EraseSubjectsSvc<T: SubjectService>(pub Arc<T>);
-                    impl<
-                        T: SubjectService,
-                    > tonic::server::UnaryService<super::EraseSubjectsRequest>
-                    for EraseSubjectsSvc<T> {
-                        type Response = super::EraseSubjectsResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::EraseSubjectsRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as SubjectService>::erase_subjects(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = EraseSubjectsSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/chancery.kms.v1.SubjectService/GetErasureReceipt" => {
-                    #[allow(non_camel_case_types)]
-                    struct GetErasureReceiptSvc<T: SubjectService>(pub Arc<T>);
-                    impl<
-                        T: SubjectService,
-                    > tonic::server::UnaryService<super::GetErasureReceiptRequest>
-                    for GetErasureReceiptSvc<T> {
-                        type Response = super::GetErasureReceiptResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::GetErasureReceiptRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as SubjectService>::get_erasure_receipt(&inner, request)
-                                    .await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = GetErasureReceiptSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/chancery.kms.v1.SubjectService/PurgeSubjects" => {
-                    #[allow(non_camel_case_types)]
-                    struct PurgeSubjectsSvc<T: SubjectService>(pub Arc<T>);
-                    impl<
-                        T: SubjectService,
-                    > tonic::server::UnaryService<super::PurgeSubjectsRequest>
-                    for PurgeSubjectsSvc<T> {
-                        type Response = super::PurgeSubjectsResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::PurgeSubjectsRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as SubjectService>::purge_subjects(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = PurgeSubjectsSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/chancery.kms.v1.SubjectService/CreateHold" => {
-                    #[allow(non_camel_case_types)]
-                    struct CreateHoldSvc<T: SubjectService>(pub Arc<T>);
-                    impl<
-                        T: SubjectService,
-                    > tonic::server::UnaryService<super::CreateHoldRequest>
-                    for CreateHoldSvc<T> {
-                        type Response = super::Hold;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::CreateHoldRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as SubjectService>::create_hold(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = CreateHoldSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/chancery.kms.v1.SubjectService/DeleteHold" => {
-                    #[allow(non_camel_case_types)]
-                    struct DeleteHoldSvc<T: SubjectService>(pub Arc<T>);
-                    impl<
-                        T: SubjectService,
-                    > tonic::server::UnaryService<super::DeleteHoldRequest>
-                    for DeleteHoldSvc<T> {
-                        type Response = super::DeleteHoldResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::DeleteHoldRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as SubjectService>::delete_hold(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = DeleteHoldSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/chancery.kms.v1.SubjectService/ListHolds" => {
-                    #[allow(non_camel_case_types)]
-                    struct ListHoldsSvc<T: SubjectService>(pub Arc<T>);
-                    impl<
-                        T: SubjectService,
-                    > tonic::server::UnaryService<super::ListHoldsRequest>
-                    for ListHoldsSvc<T> {
-                        type Response = super::ListHoldsResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ListHoldsRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as SubjectService>::list_holds(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ListHoldsSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                _ => {
-                    Box::pin(async move {
-                        let mut response = http::Response::new(
-                            tonic::body::Body::default(),
-                        );
-                        let headers = response.headers_mut();
-                        headers
-                            .insert(
-                                tonic::Status::GRPC_STATUS,
-                                (tonic::Code::Unimplemented as i32).into(),
-                            );
-                        headers
-                            .insert(
-                                http::header::CONTENT_TYPE,
-                                tonic::metadata::GRPC_CONTENT_TYPE,
-                            );
-                        Ok(response)
-                    })
-                }
-            }
-        }
-    }
-    impl<T> Clone for SubjectServiceServer<T> {
-        fn clone(&self) -> Self {
-            let inner = self.inner.clone();
-            Self {
-                inner,
-                accept_compression_encodings: self.accept_compression_encodings,
-                send_compression_encodings: self.send_compression_encodings,
-                max_decoding_message_size: self.max_decoding_message_size,
-                max_encoding_message_size: self.max_encoding_message_size,
-            }
-        }
-    }
-    /// Generated gRPC service name
-    pub const SERVICE_NAME: &str = "chancery.kms.v1.SubjectService";
-    impl<T> tonic::server::NamedService for SubjectServiceServer<T> {
-        const NAME: &'static str = SERVICE_NAME;
-    }
-}
+crate::rpc::method!(
+    Unary, "/chancery.kms.v1.SubjectService/EncryptForSubject", EncryptForSubjectRequest,
+    EncryptForSubjectResponse
+);
+crate::rpc::method!(
+    Unary, "/chancery.kms.v1.SubjectService/DecryptForSubject", DecryptForSubjectRequest,
+    DecryptForSubjectResponse
+);
+crate::rpc::method!(
+    Unary, "/chancery.kms.v1.SubjectService/LookupSubjects", LookupSubjectsRequest,
+    LookupSubjectsResponse
+);
+crate::rpc::method!(
+    Unary, "/chancery.kms.v1.SubjectService/ListSubjects", ListSubjectsRequest,
+    ListSubjectsResponse
+);
+crate::rpc::method!(
+    Unary, "/chancery.kms.v1.SubjectService/CreateSubjects", CreateSubjectsRequest,
+    CreateSubjectsResponse
+);
+crate::rpc::method!(
+    Unary, "/chancery.kms.v1.SubjectService/EraseSubjects", EraseSubjectsRequest,
+    EraseSubjectsResponse
+);
+crate::rpc::method!(
+    Unary, "/chancery.kms.v1.SubjectService/GetErasureReceipt", GetErasureReceiptRequest,
+    GetErasureReceiptResponse
+);
+crate::rpc::method!(
+    Unary, "/chancery.kms.v1.SubjectService/PurgeSubjects", PurgeSubjectsRequest,
+    PurgeSubjectsResponse
+);
+crate::rpc::method!(
+    Unary, "/chancery.kms.v1.SubjectService/CreateHold", CreateHoldRequest, Hold
+);
+crate::rpc::method!(
+    Unary, "/chancery.kms.v1.SubjectService/DeleteHold", DeleteHoldRequest,
+    DeleteHoldResponse
+);
+crate::rpc::method!(
+    Unary, "/chancery.kms.v1.SubjectService/ListHolds", ListHoldsRequest,
+    ListHoldsResponse
+);
 /// Redacts fields marked `debug_redact`, showing at most their length.
 impl ::core::fmt::Debug for WrappedKey {
     fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use proto::cluster::v1::GetTrustDocumentRequest;
-use proto::cluster::v1::cluster_service_client::ClusterServiceClient;
+use proto::rpc::RpcChannel as _;
 use tokio::time::timeout;
 use types::SpkiHash;
 
@@ -108,9 +108,8 @@ async fn fetch(
         tls::client_config(identity, Arc::clone(&recorder) as _).map_err(|error| setup_error(error.to_string()))?;
     let connector = Connector::new(address.clone(), Arc::new(tls));
     let channel = tls::channel(connector.clone()).map_err(|error| setup_error(error.to_string()))?;
-    let mut client = ClusterServiceClient::new(channel);
     let request = GetTrustDocumentRequest { cluster_key_hash: pinned.to_hex() };
-    let response = match timeout(attempt_timeout, client.get_trust_document(request)).await {
+    let response = match timeout(attempt_timeout, channel.unary(request)).await {
         Ok(Ok(response)) => response.into_inner(),
         Ok(Err(status)) => return Err(FetchError::Request(classify(&status, connector.last_failure()))),
         Err(_) => return Err(FetchError::Request(timed_out())),

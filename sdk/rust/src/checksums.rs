@@ -4,7 +4,7 @@
 //! checksums detect corruption inside a process or a proxy.
 
 use proto::kms::v1 as wire;
-use tonic::{Code, Response, Status};
+use tonic::{Code, Status};
 use tonic_types::{ErrorDetails, StatusExt as _};
 use types::{Reason, Refusal};
 
@@ -123,8 +123,8 @@ checksummed! {
 }
 
 /// Verifies a response's checksums. A mismatch becomes a retryable status, so that the client tries another node.
-pub(crate) fn verify_response<A: Checksummed>(response: Response<A>) -> Result<Response<A>, Status> {
-    match response.get_ref().verify_checksums() {
+pub(crate) fn verify_response<A: Checksummed>(response: A) -> Result<A, Status> {
+    match response.verify_checksums() {
         Ok(()) => Ok(response),
         Err(Refusal { reason, message }) => {
             let details = ErrorDetails::with_error_info(reason.as_str(), ERROR_DOMAIN, []);
@@ -180,9 +180,9 @@ mod tests {
     fn corrupted_response_is_retried_on_another_node() {
         let mut response = wire::DecryptResponse { plaintext: b"as it was".to_vec(), ..Default::default() };
         response.add_checksums();
-        assert!(verify_response(Response::new(response.clone())).is_ok());
+        assert!(verify_response(response.clone()).is_ok());
         response.plaintext.clear();
-        let status = verify_response(Response::new(response)).expect_err("the response was corrupted");
+        let status = verify_response(response).expect_err("the response was corrupted");
         assert!(
             matches!(crate::retry_policy::classify(&status, None), crate::retry_policy::RetryDecision::Retry { .. }),
             "{status:?}"

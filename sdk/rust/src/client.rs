@@ -1,21 +1,26 @@
 //! The cluster client: node connections, key pinning, failover and retries.
 
-use std::future::Future;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use futures::channel::mpsc;
 use futures::future::BoxFuture;
+use futures::{StreamExt as _, stream};
 use parking_lot::Mutex;
+use prost::Message;
+use prost::bytes::Bytes;
+use proto::rpc::{self, EncodedRequests, EncodedResponses, Rpc, ServerStreaming};
 use rustls::sign::CertifiedKey;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::metadata::MetadataMap;
 use tonic::transport::Channel;
-use tonic::{Extensions, Request, Response, Status};
+use tonic::{Extensions, Request, Status};
 use types::Reason;
 
 use crate::Address;
 use crate::bootstrap::{self, FetchOutcome};
+use crate::checksums::{Checksummed, verify_response};
 use crate::config::Config;
 use crate::error::{Error, NodeFailure};
 use crate::freshness::{IndexToken, ObservedHeaders, ReadOptions};
@@ -94,7 +99,11 @@ impl Client {
     ///
     /// # Errors
     /// Fails if there are no endpoints, or if no trust document can be loaded or fetched.
-    pub async fn connect(config: Config) -> Result<Self, Error> {
+    pub fn connect(config: Config) -> ResponseFuture<'static, Self> {
+        Box::pin(Self::new(config))
+    }
+
+    async fn new(config: Config) -> Result<Self, Error> {
         if config.endpoints.is_empty() {
             return Err(Error::Setup("no node address is configured: set CHANCERY_ADDR or pass --addr".to_owned()));
         }
@@ -242,64 +251,116 @@ impl Client {
     ///
     /// # Errors
     /// Fails if no node returns a valid document that is at least as new as the current one.
-    pub async fn refresh_trust(&self) -> Result<(), Error> {
-        let last_known = self.trust_document();
-        let _guard = self.shared.refresh_lock.lock().await;
-        if self.trust_document().statement().version() > last_known.statement().version() {
-            return Ok(()); // Another task has just refreshed it.
-        }
-        let document = fetch_trust_document(&self.shared.config, Some(&last_known)).await?;
-        self.shared.pins.replace(document.pins());
-        *self.shared.trust.lock() = document;
-        Ok(())
+    pub fn refresh_trust(&self) -> ResponseFuture<'_, ()> {
+        Box::pin(async move {
+            let last_known = self.trust_document();
+            let _guard = self.shared.refresh_lock.lock().await;
+            if self.trust_document().statement().version() > last_known.statement().version() {
+                return Ok(()); // Another task has just refreshed it.
+            }
+            let document = fetch_trust_document(&self.shared.config, Some(&last_known)).await?;
+            self.shared.pins.replace(document.pins());
+            *self.shared.trust.lock() = document;
+            Ok(())
+        })
     }
 
     /// Sends a unary call with failover. Tries each node in turn, starting with the last one that responded, and
     /// repeats with backoff until the timeout. Every attempt has the same request ID, so retries are idempotent.
-    pub(crate) async fn call<Q, A, F, U>(&self, hedging: Hedging, request: Q, send: F) -> Result<A, Error>
+    pub(crate) fn call<Q: Rpc>(&self, hedging: Hedging, request: Q) -> ResponseFuture<'_, Q::Response> {
+        self.call_decoding(hedging, Q::PATH, request.into_encoded().into_inner(), rpc::decode)
+    }
+
+    /// Like [`Client::call`], but adds checksums to the request, and retries if those of the response do not match.
+    pub(crate) fn call_checksummed<Q>(&self, hedging: Hedging, mut request: Q) -> ResponseFuture<'_, Q::Response>
     where
-        Q: Clone + Send + Sync,
-        A: Send,
-        F: Fn(Channel, Request<Q>) -> U + Send + Sync,
-        U: Future<Output = Result<Response<A>, Status>> + Send,
+        Q: Rpc<Response: Checksummed> + Checksummed,
     {
-        let (slot, headers) = (ResponseSlot::default(), self.credential_headers()?);
-        let attempt = |node: Arc<NodeConnection>, time_limit: Duration| {
-            let mut request = Request::from_parts(headers.clone(), Extensions::new(), request.clone());
-            request.set_timeout(time_limit);
-            self.read_options.write_headers(request.metadata_mut());
-            let pending = send(node.channel(&self.shared.config.identity), request);
-            let slot = &slot;
-            Box::pin(async move { run_attempt(time_limit, pending, &node).await.map(|response| slot.put(response)) })
-                as Attempt<'_>
-        };
-        self.run_with_retries(hedging, &attempt).await?;
-        let response = slot.take()?;
-        self.observed.record(response.metadata());
-        Ok(response.into_inner())
+        request.add_checksums();
+        let decode = |response| verify_response(rpc::decode(response)?);
+        self.call_decoding(hedging, Q::PATH, request.into_encoded().into_inner(), decode)
     }
 
     /// Opens a response stream, with the same failover as [`Client::call`]. The timeout covers only opening the stream.
     /// The caller must reopen a stream that breaks later.
-    pub(crate) async fn open_stream<Q, A, F, U>(&self, request: Q, send: F) -> Result<ResponseStream<A>, Error>
+    pub(crate) fn open_stream<Q>(&self, request: Q) -> ResponseFuture<'_, ResponseStream<Q::Response>>
     where
-        Q: Clone + Send + Sync,
-        A: Send,
-        F: Fn(Channel, Request<Q>) -> U + Send + Sync,
-        U: Future<Output = Result<Response<tonic::Streaming<A>>, Status>> + Send,
+        Q: Rpc<ServerStreaming>,
     {
-        let (slot, headers) = (ResponseSlot::default(), self.credential_headers()?);
-        let attempt = |node: Arc<NodeConnection>, time_limit: Duration| {
-            let pending = send(
-                node.channel(&self.shared.config.identity),
-                Request::from_parts(headers.clone(), Extensions::new(), request.clone()),
-            );
-            let slot = &slot;
-            Box::pin(async move { run_attempt(time_limit, pending, &node).await.map(|response| slot.put(response)) })
-                as Attempt<'_>
-        };
-        self.run_with_retries(Hedging::Never, &attempt).await?;
-        Ok(ResponseStream(slot.take()?.into_inner()))
+        let opening = self.open_encoded(Q::PATH, request.into_encoded().into_inner(), false);
+        Box::pin(async move { Ok(ResponseStream::new(opening.await?.1)) })
+    }
+
+    /// The only part of a unary call that is compiled for each response type. Keep it small.
+    fn call_decoding<A: Send + 'static>(
+        &self,
+        hedging: Hedging,
+        path: &'static str,
+        request: Bytes,
+        decode: fn(Bytes) -> Result<A, Status>,
+    ) -> ResponseFuture<'_, A> {
+        Box::pin(async move {
+            let slot = ResponseSlot::default();
+            let accept = |response| {
+                slot.put(decode(response)?);
+                Ok(())
+            };
+            self.call_encoded(hedging, path, request, &accept).await?;
+            slot.take()
+        })
+    }
+
+    /// Sends `request` until `accept` succeeds for a response. An error from `accept` counts as an error of that node.
+    fn call_encoded<'a>(
+        &'a self,
+        hedging: Hedging,
+        path: &'static str,
+        request: Bytes,
+        accept: &'a (dyn Fn(Bytes) -> Result<(), Status> + Sync),
+    ) -> ResponseFuture<'a, ()> {
+        Box::pin(async move {
+            let attempt = |channel, headers, time_limit| {
+                let mut request = Request::from_parts(headers, Extensions::new(), request.clone());
+                request.set_timeout(time_limit);
+                self.read_options.write_headers(request.metadata_mut());
+                Box::pin(async move {
+                    let (headers, response, _) = rpc::call_encoded(channel, path, request).await?.into_parts();
+                    accept(response)?;
+                    self.observed.record(&headers);
+                    Ok(())
+                }) as Attempt<'_>
+            };
+            self.run_with_retries(hedging, &attempt).await
+        })
+    }
+
+    /// Opens a stream with the request `first`. If `has_more` is true, the returned sender takes further requests.
+    ///
+    /// Until a node accepts the call, each attempt sends only the first request. The others are held back, so that
+    /// failing over to another node loses none of them.
+    pub(crate) fn open_encoded(
+        &self,
+        path: &'static str,
+        first: Bytes,
+        has_more: bool,
+    ) -> ResponseFuture<'_, (mpsc::Sender<Bytes>, EncodedResponses)> {
+        Box::pin(async move {
+            let slot = &ResponseSlot::default();
+            let attempt = |channel, headers, _| {
+                let (mut sender, more) = mpsc::channel(1);
+                if !has_more {
+                    sender.close_channel();
+                }
+                let requests: EncodedRequests = Box::pin(stream::iter([first.clone()]).chain(more));
+                let requests = Request::from_parts(headers, Extensions::new(), requests);
+                Box::pin(async move {
+                    slot.put((sender, rpc::open_encoded(channel, path, requests).await?.into_inner()));
+                    Ok(())
+                }) as Attempt<'_>
+            };
+            self.run_with_retries(Hedging::Never, &attempt).await?;
+            slot.take()
+        })
     }
 
     /// Returns the headers that carry the bearer token, if there is one. Send them only on a [`NodeConnection`], which
@@ -313,11 +374,12 @@ impl Client {
     }
 
     async fn run_with_retries<'a>(&self, hedging: Hedging, attempt: &AttemptFn<'a>) -> Result<(), Error> {
+        let headers = self.credential_headers()?;
         let mut retry = RetryState::new(self.timeout);
         let identity = &self.shared.config.identity;
         loop {
             let presented = identity.certified_key();
-            match self.try_each_node(hedging, attempt, &mut retry).await {
+            match self.try_each_node(hedging, attempt, &headers, &mut retry).await {
                 Ok(true) => return Ok(()),
                 Ok(false) => {}
                 // Nodes reject the SVIDs of a tainted authority before the agent has replaced them.
@@ -339,6 +401,7 @@ impl Client {
         &self,
         hedging: Hedging,
         attempt: &AttemptFn<'a>,
+        headers: &MetadataMap,
         retry: &mut RetryState,
     ) -> Result<bool, Error> {
         let (count, first) = (self.nodes.len(), self.preferred.load(Ordering::Relaxed));
@@ -350,8 +413,12 @@ impl Client {
             let index = first.wrapping_add(n) % count;
             let node = self.nodes.get(index)?;
             Some(async move {
-                let started = Instant::now();
-                let result = attempt(Arc::clone(node), attempt_timeout(deadline, count)).await;
+                let (started, time_limit) = (Instant::now(), attempt_timeout(deadline, count));
+                let pending = attempt(node.channel(&self.shared.config.identity), headers.clone(), time_limit);
+                let result = match timeout(time_limit, pending).await {
+                    Ok(result) => result.map_err(|status| classify(&status, node.connector.last_failure())),
+                    Err(_) => Err(timed_out()),
+                };
                 ((index, node), started.elapsed(), result)
             })
         });
@@ -420,13 +487,15 @@ impl Client {
     }
 }
 
-/// The future returned by the methods in [`crate::api`].
+/// The future returned by the methods in [`crate::api`]. It is boxed because the body of an `async fn` would be
+/// compiled again in every crate that awaits it.
 pub type ResponseFuture<'a, A> = BoxFuture<'a, Result<A, Error>>;
 
 /// One attempt on one node. Boxed so that failover and hedging are compiled once instead of for every RPC. The response
 /// is stored in the call's [`ResponseSlot`].
-type Attempt<'a> = BoxFuture<'a, Result<(), RetryDecision>>;
-type AttemptFn<'a> = dyn Fn(Arc<NodeConnection>, Duration) -> Attempt<'a> + Send + Sync + 'a;
+type Attempt<'a> = BoxFuture<'a, Result<(), Status>>;
+/// Starts an attempt, given the node's channel, the credential headers and the attempt's timeout.
+type AttemptFn<'a> = dyn Fn(Channel, MetadataMap, Duration) -> Attempt<'a> + Send + Sync + 'a;
 
 /// Holds the response of the successful attempt. There is only one, because hedging stops at the first response.
 struct ResponseSlot<A>(Mutex<Option<A>>);
@@ -531,9 +600,13 @@ fn attempt_timeout(deadline: Instant, nodes: usize) -> Duration {
 
 /// A stream of responses from one node.
 #[derive(Debug)]
-pub struct ResponseStream<A>(tonic::Streaming<A>);
+pub struct ResponseStream<A>(rpc::Streaming<A>);
 
-impl<A> ResponseStream<A> {
+impl<A: Message + Default> ResponseStream<A> {
+    pub(crate) fn new(responses: EncodedResponses) -> Self {
+        Self(rpc::Streaming::new(responses))
+    }
+
     /// Returns the next response, or `None` if the node closed the stream normally.
     ///
     /// # Errors
@@ -547,18 +620,6 @@ fn stream_error(status: &Status) -> Error {
     match classify(status, None) {
         RetryDecision::Retry { refusal: None, message, .. } => Error::Interrupted(message),
         _ => Error::from_status(status),
-    }
-}
-
-async fn run_attempt<A>(
-    time_limit: Duration,
-    pending: impl Future<Output = Result<A, Status>>,
-    node: &NodeConnection,
-) -> Result<A, RetryDecision> {
-    match timeout(time_limit, pending).await {
-        Ok(Ok(response)) => Ok(response),
-        Ok(Err(status)) => Err(classify(&status, node.connector.last_failure())),
-        Err(_) => Err(timed_out()),
     }
 }
 

@@ -7,6 +7,7 @@ use std::error::Error;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use reqwest::{ClientBuilder, Url, header, redirect};
 use rustls::client::danger::ServerCertVerifier;
 use rustls::pki_types::CertificateDer;
@@ -169,39 +170,43 @@ pub async fn post_json_direct(request: GetRequest<'_>, json: Vec<u8>) -> Result<
     send(ClientBuilder::new().no_proxy(), request, Some(("application/json", json))).await
 }
 
-async fn send(
+/// Boxed, so that the HTTP client is not compiled in every crate that awaits a request.
+fn send<'a>(
     client: ClientBuilder,
-    GetRequest { url, tls, bearer_token, max_bytes }: GetRequest<'_>,
+    GetRequest { url, tls, bearer_token, max_bytes }: GetRequest<'a>,
     content: Option<(&'static str, Vec<u8>)>,
-) -> Result<HttpResponse, HttpsError> {
-    let parsed = Url::parse(url).ok().filter(|url| url.scheme() == "https");
-    let url = parsed.ok_or_else(|| HttpsError::Url(url.chars().take(120).collect()))?;
-    let client = client
-        .tls_backend_preconfigured(Arc::unwrap_or_clone(tls))
-        .redirect(redirect::Policy::none())
-        .timeout(REQUEST_TIMEOUT)
-        .user_agent(USER_AGENT)
-        .build()
-        .map_err(classify)?;
-    let request = match content {
-        Some((media_type, body)) => client.post(url).header(header::CONTENT_TYPE, media_type).body(body),
-        None => client.get(url),
-    };
-    let mut request = request.header(header::ACCEPT, "application/json");
-    if let Some(token) = bearer_token {
-        request = request.bearer_auth(token);
-    }
-    let mut response = request.send().await.map_err(classify)?;
-    let status = response.status().as_u16();
-    let location = response.headers().get(header::LOCATION).and_then(|value| value.to_str().ok()).map(str::to_owned);
-    let mut body = Vec::new();
-    while let Some(chunk) = response.chunk().await.map_err(classify)? {
-        if chunk.len() > max_bytes - body.len() {
-            return Err(HttpsError::Body(format!("the body is larger than {max_bytes} bytes")));
+) -> BoxFuture<'a, Result<HttpResponse, HttpsError>> {
+    Box::pin(async move {
+        let parsed = Url::parse(url).ok().filter(|url| url.scheme() == "https");
+        let url = parsed.ok_or_else(|| HttpsError::Url(url.chars().take(120).collect()))?;
+        let client = client
+            .tls_backend_preconfigured(Arc::unwrap_or_clone(tls))
+            .redirect(redirect::Policy::none())
+            .timeout(REQUEST_TIMEOUT)
+            .user_agent(USER_AGENT)
+            .build()
+            .map_err(classify)?;
+        let request = match content {
+            Some((media_type, body)) => client.post(url).header(header::CONTENT_TYPE, media_type).body(body),
+            None => client.get(url),
+        };
+        let mut request = request.header(header::ACCEPT, "application/json");
+        if let Some(token) = bearer_token {
+            request = request.bearer_auth(token);
         }
-        body.extend_from_slice(&chunk);
-    }
-    Ok(HttpResponse { status, location, body })
+        let mut response = request.send().await.map_err(classify)?;
+        let status = response.status().as_u16();
+        let location =
+            response.headers().get(header::LOCATION).and_then(|value| value.to_str().ok()).map(str::to_owned);
+        let mut body = Vec::new();
+        while let Some(chunk) = response.chunk().await.map_err(classify)? {
+            if chunk.len() > max_bytes - body.len() {
+                return Err(HttpsError::Body(format!("the body is larger than {max_bytes} bytes")));
+            }
+            body.extend_from_slice(&chunk);
+        }
+        Ok(HttpResponse { status, location, body })
+    })
 }
 
 fn classify(error: reqwest::Error) -> HttpsError {

@@ -3,6 +3,7 @@
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
+use futures::future::BoxFuture;
 use tokio::sync::watch;
 use types::{Reason, SpiffeId};
 
@@ -21,17 +22,19 @@ impl Identity {
     ///
     /// # Errors
     /// Fails if the agent is unreachable or has no matching SVID for this process.
-    pub async fn from_workload_api(socket: &Path, id: Option<&SpiffeId>) -> Result<Self, WorkloadError> {
+    pub fn from_workload_api(socket: &Path, id: Option<&SpiffeId>) -> BoxFuture<'static, Result<Self, WorkloadError>> {
         let mut source = SvidSource { socket: socket.to_owned(), id: id.map(ToString::to_string), stream: None };
-        let (identity, renewals) = Self::renewable(source.next().await?);
-        let (identity, refusals) = identity.renewed_by_agent();
-        tokio::spawn(async move {
-            tokio::select! {
-                () = renewals.closed() => {}
-                () = source.watch_renewals(&renewals, &refusals) => {}
-            }
-        });
-        Ok(identity)
+        Box::pin(async move {
+            let (identity, renewals) = Self::renewable(source.next().await?);
+            let (identity, refusals) = identity.renewed_by_agent();
+            tokio::spawn(async move {
+                tokio::select! {
+                    () = renewals.closed() => {}
+                    () = source.watch_renewals(&renewals, &refusals) => {}
+                }
+            });
+            Ok(identity)
+        })
     }
 }
 

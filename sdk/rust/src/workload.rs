@@ -6,7 +6,7 @@
 use std::path::{Path, PathBuf};
 
 use crypto::SecretBytes;
-use proto::workload::spiffe_workload_api_client::SpiffeWorkloadApiClient;
+use proto::rpc::{RpcChannel as _, Streaming};
 use proto::workload::{Jwtsvid, JwtsvidRequest, ValidateJwtsvidRequest, X509svid, X509svidRequest, X509svidResponse};
 use tonic::Request;
 use tonic::transport::Channel;
@@ -36,7 +36,7 @@ pub struct X509Svid {
 
 /// A stream of X.509-SVID updates. Each update contains all SVIDs of this process.
 #[derive(Debug)]
-pub struct X509SvidStream(tonic::Streaming<X509svidResponse>);
+pub struct X509SvidStream(Streaming<X509svidResponse>);
 
 /// An error from the Workload API.
 #[derive(Debug, thiserror::Error)]
@@ -84,7 +84,7 @@ pub fn socket_path(address: &str) -> Result<PathBuf, WorkloadError> {
 /// # Errors
 /// Fails if the agent is unreachable or refuses the request.
 pub async fn watch_x509(socket: &Path) -> Result<X509SvidStream, WorkloadError> {
-    let response = connect(socket).await?.fetch_x509svid(with_header(X509svidRequest {})).await;
+    let response = connect(socket).await?.server_streaming(with_header(X509svidRequest {})).await;
     Ok(X509SvidStream(response.map_err(|status| Error::from_status(&status))?.into_inner()))
 }
 
@@ -116,7 +116,7 @@ pub async fn fetch_jwt(
     spiffe_id: Option<&str>,
 ) -> Result<Vec<JwtSvid>, WorkloadError> {
     let request = JwtsvidRequest { audience: audience.to_vec(), spiffe_id: spiffe_id.unwrap_or_default().to_owned() };
-    let response = connect(socket).await?.fetch_jwtsvid(with_header(request)).await;
+    let response = connect(socket).await?.unary(with_header(request)).await;
     let svids = response.map_err(|status| Error::from_status(&status))?.into_inner().svids;
     let svid = |wire: Jwtsvid| JwtSvid { spiffe_id: wire.spiffe_id, token: wire.svid, hint: wire.hint };
     Ok(svids.into_iter().map(svid).collect())
@@ -128,14 +128,13 @@ pub async fn fetch_jwt(
 /// Fails if the token is invalid, the agent is unreachable, or this process has no identity of its own.
 pub async fn validate_jwt(socket: &Path, audience: &str, token: &str) -> Result<String, WorkloadError> {
     let request = ValidateJwtsvidRequest { audience: audience.to_owned(), svid: token.to_owned() };
-    let response = connect(socket).await?.validate_jwtsvid(with_header(request)).await;
+    let response = connect(socket).await?.unary(with_header(request)).await;
     Ok(response.map_err(|status| Error::from_status(&status))?.into_inner().spiffe_id)
 }
 
-async fn connect(socket: &Path) -> Result<SpiffeWorkloadApiClient<Channel>, WorkloadError> {
+async fn connect(socket: &Path) -> Result<Channel, WorkloadError> {
     let channel = tls::unix_channel(socket).await;
-    let channel = channel.map_err(|source| WorkloadError::AgentUnreachable { path: socket.to_owned(), source })?;
-    Ok(SpiffeWorkloadApiClient::new(channel))
+    channel.map_err(|source| WorkloadError::AgentUnreachable { path: socket.to_owned(), source })
 }
 
 fn with_header<T>(message: T) -> Request<T> {

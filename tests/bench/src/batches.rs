@@ -1,7 +1,7 @@
 //! Compares the throughput of `BatchEncrypt` with that of single `Encrypt` calls on one node.
 
 use proto::kms::v1 as wire;
-use proto::kms::v1::crypto_service_client::CryptoServiceClient;
+use proto::rpc::RpcChannel as _;
 
 use crate::cluster::Cluster;
 use crate::cluster::KEY;
@@ -22,8 +22,7 @@ pub(crate) async fn compare(cluster: &Cluster, bench_config: BenchConfig) -> Res
     let item = wire::EncryptItem { plaintext, ..Default::default() };
     let batch_request = wire::BatchEncryptRequest { name: KEY.into(), items: vec![item; BATCH_SIZE as usize] };
     let batch = || async {
-        let response =
-            CryptoServiceClient::new(channel.clone()).batch_encrypt(batch_request.clone()).await?.into_inner();
+        let response = channel.unary(batch_request.clone()).await?.into_inner();
         let succeeded = response
             .results
             .iter()

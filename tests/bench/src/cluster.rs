@@ -8,7 +8,7 @@ use chancery_client::{Address, Client, Config};
 use crypto::sign::P256Signer;
 use proto::ca::v1::{DeleteEntryRequest, IssueX509SvidRequest, RedeemTokenRequest};
 use proto::cluster::v1 as wire;
-use proto::cluster::v1::cluster_service_client::ClusterServiceClient;
+use proto::rpc::RpcChannel as _;
 use tonic::transport::Channel;
 use types::{SpkiHash, Time, limits};
 
@@ -151,10 +151,10 @@ pub(crate) async fn initialize(data_dir: &Path) -> Result<(Identity, Client, Add
     let operator = Identity::self_signed(&signer, "operators/bench", now()?)?;
     let socket = data_dir.join("admin.sock");
     wait_until("the admin socket", async || unix_channel(&socket).await.is_ok()).await?;
-    let mut admin = ClusterServiceClient::new(unix_channel(&socket).await?);
+    let admin = unix_channel(&socket).await?;
     let init =
         wire::InitRequest { trust_domain: TRUST_DOMAIN.into(), operator_spki: signer.spki_der(), ..Default::default() };
-    let key_hash = admin.init(init).await?.into_inner().cluster_key_hash;
+    let key_hash = admin.unary(init).await?.into_inner().cluster_key_hash;
     let key_hash = SpkiHash::from_hex(&key_hash).ok_or("invalid cluster key hash")?;
     let address = api_address(data_dir)?;
     let config = Config {

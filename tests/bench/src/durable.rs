@@ -12,7 +12,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use proto::kms::v1 as wire;
-use proto::kms::v1::key_service_client::KeyServiceClient;
+use proto::rpc::RpcChannel as _;
 use tokio::sync::{mpsc, oneshot};
 use tonic::transport::Channel;
 
@@ -117,13 +117,13 @@ impl WriteTarget {
 
 /// Creates keys with sequential names.
 struct KeyCreator {
-    clients: RoundRobin<KeyServiceClient<Channel>>,
+    clients: RoundRobin<Channel>,
     next_id: AtomicU64,
 }
 
 impl KeyCreator {
     fn new(cluster: &Cluster) -> Result<Self, BoxError> {
-        let clients = RoundRobin::new(CONNECTIONS, || Ok(KeyServiceClient::new(cluster.channel()?)))?;
+        let clients = RoundRobin::new(CONNECTIONS, || cluster.channel())?;
         Ok(Self { clients, next_id: AtomicU64::new(0) })
     }
 
@@ -134,7 +134,7 @@ impl KeyCreator {
             request_id: chancery_client::api::request_id(),
             ..Default::default()
         };
-        self.clients.next()?.clone().create_key(request).await?;
+        self.clients.next()?.unary(request).await?;
         Ok(())
     }
 }

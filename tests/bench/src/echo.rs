@@ -3,6 +3,8 @@
 //! It does no work between decoding a request and encoding the response, so any additional cost on a node is
 //! Chancery's.
 
+use std::convert::Infallible;
+use std::future::ready;
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -12,15 +14,19 @@ use std::time::Duration;
 use chancery_client::tls::{CertificateSlot, Identity, PinSet, PinnedClientVerifier, server_config};
 use crypto::sign::P256Signer;
 use proto::kms::v1 as wire;
-use proto::kms::v1::crypto_service_server::{CryptoService, CryptoServiceServer};
+use proto::rpc::Rpc;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 use tokio_stream::wrappers::ReceiverStream;
+use tonic::server::Grpc;
+use tonic::service::Routes;
 use tonic::transport::server::Connected;
-use tonic::{Request, Response, Status, Streaming};
+use tonic::{Request, Response, Status};
+use tonic_prost::ProstCodec;
+use tower::service_fn;
 use types::{SpkiHash, limits};
 
 use crate::cluster::now;
@@ -54,7 +60,7 @@ pub(crate) async fn serve(client: &str) -> Result<(), BoxError> {
         .max_concurrent_streams(Some(limits::STREAMS_PER_CONNECTION_MAX))
         .http2_keepalive_interval(Some(Duration::from_secs(20)))
         .http2_keepalive_timeout(Some(Duration::from_secs(10)))
-        .add_service(CryptoServiceServer::new(EchoService))
+        .add_routes(unary(unary(Routes::default(), encrypt), decrypt))
         .serve_with_incoming_shutdown(ReceiverStream::new(connections), stop.cancelled_owned())
         .await?;
     Ok(())
@@ -76,157 +82,26 @@ async fn accept(
     }
 }
 
-/// Builds responses of the same size as a node's from the bytes of the request.
-struct EchoService;
-
-#[tonic::async_trait]
-impl CryptoService for EchoService {
-    type EncryptStreamStream = ReceiverStream<Result<wire::EncryptStreamResponse, Status>>;
-    type DecryptStreamStream = ReceiverStream<Result<wire::DecryptStreamResponse, Status>>;
-
-    async fn encrypt(&self, request: Request<wire::EncryptRequest>) -> Result<Response<wire::EncryptResponse>, Status> {
-        let mut ciphertext = request.into_inner().plaintext;
-        ciphertext.resize(ciphertext.len() + CIPHERTEXT_OVERHEAD, 0);
-        Ok(Response::new(wire::EncryptResponse { ciphertext, version: 1, ciphertext_crc32c: None }))
-    }
-
-    async fn decrypt(&self, request: Request<wire::DecryptRequest>) -> Result<Response<wire::DecryptResponse>, Status> {
-        let mut plaintext = request.into_inner().ciphertext;
-        plaintext.truncate(plaintext.len().saturating_sub(CIPHERTEXT_OVERHEAD));
-        let key = crate::cluster::KEY.to_owned();
-        Ok(Response::new(wire::DecryptResponse { plaintext, key, version: 1, ..Default::default() }))
-    }
-
-    async fn generate_data_key(
-        &self,
-        _request: Request<wire::GenerateDataKeyRequest>,
-    ) -> Result<Response<wire::GenerateDataKeyResponse>, Status> {
-        Err(unsupported())
-    }
-
-    async fn re_encrypt(
-        &self,
-        _request: Request<wire::ReEncryptRequest>,
-    ) -> Result<Response<wire::ReEncryptResponse>, Status> {
-        Err(unsupported())
-    }
-
-    async fn sign(&self, _request: Request<wire::SignRequest>) -> Result<Response<wire::SignResponse>, Status> {
-        Err(unsupported())
-    }
-
-    async fn verify(&self, _request: Request<wire::VerifyRequest>) -> Result<Response<wire::VerifyResponse>, Status> {
-        Err(unsupported())
-    }
-
-    async fn generate_mac(
-        &self,
-        _request: Request<wire::GenerateMacRequest>,
-    ) -> Result<Response<wire::GenerateMacResponse>, Status> {
-        Err(unsupported())
-    }
-
-    async fn verify_mac(
-        &self,
-        _request: Request<wire::VerifyMacRequest>,
-    ) -> Result<Response<wire::VerifyMacResponse>, Status> {
-        Err(unsupported())
-    }
-
-    async fn asymmetric_decrypt(
-        &self,
-        _request: Request<wire::AsymmetricDecryptRequest>,
-    ) -> Result<Response<wire::AsymmetricDecryptResponse>, Status> {
-        Err(unsupported())
-    }
-
-    async fn batch_encrypt(
-        &self,
-        _request: Request<wire::BatchEncryptRequest>,
-    ) -> Result<Response<wire::BatchEncryptResponse>, Status> {
-        Err(unsupported())
-    }
-
-    async fn batch_decrypt(
-        &self,
-        _request: Request<wire::BatchDecryptRequest>,
-    ) -> Result<Response<wire::BatchDecryptResponse>, Status> {
-        Err(unsupported())
-    }
-
-    async fn batch_generate_data_keys(
-        &self,
-        _request: Request<wire::BatchGenerateDataKeysRequest>,
-    ) -> Result<Response<wire::BatchGenerateDataKeysResponse>, Status> {
-        Err(unsupported())
-    }
-
-    async fn batch_re_encrypt(
-        &self,
-        _request: Request<wire::BatchReEncryptRequest>,
-    ) -> Result<Response<wire::BatchReEncryptResponse>, Status> {
-        Err(unsupported())
-    }
-
-    async fn batch_sign(
-        &self,
-        _request: Request<wire::BatchSignRequest>,
-    ) -> Result<Response<wire::BatchSignResponse>, Status> {
-        Err(unsupported())
-    }
-
-    async fn batch_verify(
-        &self,
-        _request: Request<wire::BatchVerifyRequest>,
-    ) -> Result<Response<wire::BatchVerifyResponse>, Status> {
-        Err(unsupported())
-    }
-
-    async fn batch_generate_macs(
-        &self,
-        _request: Request<wire::BatchGenerateMacsRequest>,
-    ) -> Result<Response<wire::BatchGenerateMacsResponse>, Status> {
-        Err(unsupported())
-    }
-
-    async fn batch_verify_macs(
-        &self,
-        _request: Request<wire::BatchVerifyMacsRequest>,
-    ) -> Result<Response<wire::BatchVerifyMacsResponse>, Status> {
-        Err(unsupported())
-    }
-
-    async fn batch_asymmetric_decrypt(
-        &self,
-        _request: Request<wire::BatchAsymmetricDecryptRequest>,
-    ) -> Result<Response<wire::BatchAsymmetricDecryptResponse>, Status> {
-        Err(unsupported())
-    }
-
-    async fn generate_random(
-        &self,
-        _request: Request<wire::GenerateRandomRequest>,
-    ) -> Result<Response<wire::GenerateRandomResponse>, Status> {
-        Err(unsupported())
-    }
-
-    async fn encrypt_stream(
-        &self,
-        _request: Request<Streaming<wire::EncryptStreamRequest>>,
-    ) -> Result<Response<Self::EncryptStreamStream>, Status> {
-        Err(unsupported())
-    }
-
-    async fn decrypt_stream(
-        &self,
-        _request: Request<Streaming<wire::DecryptStreamRequest>>,
-    ) -> Result<Response<Self::DecryptStreamStream>, Status> {
-        Err(unsupported())
-    }
+/// Serves one method as tonic's generated servers do.
+fn unary<Q: Rpc + prost::Message + Default + 'static>(routes: Routes, echo: fn(Q) -> Q::Response) -> Routes {
+    let echo = service_fn(move |request: Request<Q>| ready(Ok::<_, Status>(Response::new(echo(request.into_inner())))));
+    let service = service_fn(move |request| async move {
+        Ok::<_, Infallible>(Grpc::new(ProstCodec::<Q::Response, Q>::default()).unary(echo, request).await)
+    });
+    routes.into_axum_router().route_service(Q::PATH, service).into()
 }
 
-fn unsupported() -> Status {
-    Status::unimplemented("the echo server implements only Encrypt and Decrypt")
+/// Like [`decrypt`], builds a response of the same size as a node's from the bytes of the request.
+fn encrypt(request: wire::EncryptRequest) -> wire::EncryptResponse {
+    let mut ciphertext = request.plaintext;
+    ciphertext.resize(ciphertext.len() + CIPHERTEXT_OVERHEAD, 0);
+    wire::EncryptResponse { ciphertext, version: 1, ciphertext_crc32c: None }
+}
+
+fn decrypt(request: wire::DecryptRequest) -> wire::DecryptResponse {
+    let mut plaintext = request.ciphertext;
+    plaintext.truncate(plaintext.len().saturating_sub(CIPHERTEXT_OVERHEAD));
+    wire::DecryptResponse { plaintext, key: crate::cluster::KEY.to_owned(), version: 1, ..Default::default() }
 }
 
 /// Adapts an established TLS stream for tonic.

@@ -8,10 +8,10 @@ use agent::FileDelivery;
 use chancery_client::join_token::JoinToken;
 use chancery_client::workload::{X509SvidStream, watch_x509};
 use crypto::sign::P256Signer;
-use proto::ca::v1::svid_service_client::SvidServiceClient;
 use proto::ca::v1::{DeleteEntryRequest, IssueX509SvidRequest, QuarantineIdentityRequest, ReleaseIdentityRequest};
 use proto::cluster::v1::CreateNamespaceRequest;
 use proto::kms::v1::{CreateKeyRequest, EncryptRequest};
+use proto::rpc::RpcChannel as _;
 use tokio_util::sync::CancellationToken;
 use tonic::transport::Channel;
 
@@ -56,7 +56,7 @@ pub(crate) fn svid_request(name: &str) -> Result<IssueX509SvidRequest, BoxError>
 }
 
 async fn issue(channel: &Channel, request: &IssueX509SvidRequest) -> Result<(), BoxError> {
-    Ok(SvidServiceClient::new(channel.clone()).issue_x509_svid(request.clone()).await.map(drop)?)
+    Ok(channel.unary(request.clone()).await.map(drop)?)
 }
 
 async fn measure_issuance(

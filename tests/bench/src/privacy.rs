@@ -7,10 +7,8 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use proto::compliance::v1::GenerateComplianceReportRequest;
-use proto::compliance::v1::compliance_service_client::ComplianceServiceClient;
 use proto::kms::v1 as wire;
-use proto::kms::v1::masking_service_client::MaskingServiceClient;
-use proto::kms::v1::subject_service_client::SubjectServiceClient;
+use proto::rpc::RpcChannel as _;
 use tonic::transport::Channel;
 use types::limits::{BATCH_ITEMS_MAX, MASKING_VALUES_MAX};
 
@@ -86,9 +84,9 @@ async fn subjects(dir: &Path, count: usize) -> Result<Vec<Row>, BoxError> {
     let batches = (0..count).step_by(BATCH_ITEMS_MAX).map(|first| first..count.min(first + BATCH_ITEMS_MAX));
     load::run_all(IN_FLIGHT, batches.map(|numbers| create_subjects(&channel, numbers))).await?;
 
-    let (mut client, parent) = (SubjectServiceClient::new(channel), NAMESPACE.to_owned());
+    let (client, parent) = (channel, NAMESPACE.to_owned());
     let list = wire::ListSubjectsRequest { parent: parent.clone(), page_size: 1, ..Default::default() };
-    let page = client.list_subjects(list).await?.into_inner();
+    let page = client.unary(list).await?.into_inner();
     if page.active_count != count as u64 {
         return Err(format!("the node has {} subjects instead of {count}", page.active_count).into());
     }
@@ -102,8 +100,8 @@ async fn subjects(dir: &Path, count: usize) -> Result<Vec<Row>, BoxError> {
     };
     let receipt = wire::GetErasureReceiptRequest { name, ..Default::default() };
     let start = Instant::now();
-    client.erase_subjects(erase).await?;
-    while client.get_erasure_receipt(receipt.clone()).await?.into_inner().receipt.is_empty() {
+    client.unary(erase).await?;
+    while client.unary(receipt.clone()).await?.into_inner().receipt.is_empty() {
         if start.elapsed() > TIMEOUT {
             return Err("timed out waiting for the erasure receipt".into());
         }
@@ -122,12 +120,12 @@ async fn subjects(dir: &Path, count: usize) -> Result<Vec<Row>, BoxError> {
 async fn compliance_report(dir: &Path, bench_config: BenchConfig) -> Result<Row, BoxError> {
     let (node, keys) = (Cluster::bootstrap(dir, 1).await?, bench_config.report_keys);
     unseal::create_keys(&node, keys).await?;
-    let mut client = ComplianceServiceClient::new(node.channel()?);
+    let client = node.channel()?;
     let (mut seconds, mut bytes) = (Vec::new(), 0);
     for _ in 0..bench_config.runs {
         let (start, mut last_file) = (Instant::now(), String::new());
         let request = GenerateComplianceReportRequest::default();
-        let mut stream = client.generate_compliance_report(request).await?.into_inner();
+        let mut stream = client.server_streaming(request).await?.into_inner();
         bytes = 0;
         while let Some(chunk) = stream.message().await? {
             bytes += chunk.data.len();
@@ -145,9 +143,9 @@ async fn compliance_report(dir: &Path, bench_config: BenchConfig) -> Result<Row,
 
 /// Masks one batch. It waits while the caller is rate limited, as the SDK does, so the limit bounds the result.
 async fn mask(channel: &Channel, request: &wire::MaskRequest) -> Result<(), BoxError> {
-    let (mut client, start) = (MaskingServiceClient::new(channel.clone()), Instant::now());
+    let start = Instant::now();
     let response = loop {
-        match client.mask(request.clone()).await {
+        match channel.unary(request.clone()).await {
             Err(status) if status.code() == tonic::Code::ResourceExhausted && start.elapsed() < TIMEOUT => {
                 tokio::time::sleep(RETRY_INTERVAL).await;
             }
@@ -166,7 +164,7 @@ async fn create_subjects(channel: &Channel, numbers: Range<usize>) -> Result<(),
     };
     let count = numbers.len();
     let request = wire::EncryptForSubjectRequest { parent: NAMESPACE.into(), items: numbers.map(item).collect() };
-    let response = SubjectServiceClient::new(channel.clone()).encrypt_for_subject(request).await?.into_inner();
+    let response = channel.unary(request).await?.into_inner();
     check_items(count, response.results.into_iter().map(|result| result.error))
 }
 

@@ -7,7 +7,7 @@ use crypto::asymmetric::SignatureInput;
 use crypto::sign::P256Signer;
 use proto::kms::v1 as wire;
 use proto::kms::v1::Algorithm;
-use proto::kms::v1::crypto_service_client::CryptoServiceClient;
+use proto::rpc::RpcChannel as _;
 
 use crate::cluster::{Cluster, NAMESPACE};
 use crate::load::{self, as_f64};
@@ -29,7 +29,7 @@ pub(crate) async fn compare(cluster: &Cluster, bench_config: BenchConfig) -> Res
         let request = wire::SignRequest { name: key_name, message: MESSAGE.to_vec(), ..Default::default() };
         let channel = cluster.channel()?;
         let call = || async {
-            CryptoServiceClient::new(channel.clone()).sign(request.clone()).await?;
+            channel.unary(request.clone()).await?;
             Ok(())
         };
         load::closed_loop(CONCURRENCY, bench_config.window, &call).await?;

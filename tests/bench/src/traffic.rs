@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 use chancery_client::credentials::CredentialsDir;
 use chancery_client::{Address, Client, Config, SecretBytes, workload};
 use crypto::entropy;
-use proto::kms::v1::crypto_service_client::CryptoServiceClient;
 use proto::kms::v1::{DecryptRequest, EncryptRequest};
+use proto::rpc::RpcChannel as _;
 use tonic::transport::Channel;
 
 use crate::BoxError;
@@ -55,7 +55,7 @@ pub(crate) async fn use_key(arguments: &TrafficArguments) -> Result<(), BoxError
 
     let (started, encrypted, decrypted) = (Instant::now(), Cell::new(0_u64), Cell::new(0_u64));
     let round_trip = async || -> Result<(), BoxError> {
-        let mut client = CryptoServiceClient::new(channels.next()?.clone());
+        let client = channels.next()?;
         let (plaintext, context) = (vec![7_u8; 32], BTreeMap::from([("order".to_owned(), random_text(16))]));
         let request = EncryptRequest {
             name: arguments.key.clone(),
@@ -63,10 +63,10 @@ pub(crate) async fn use_key(arguments: &TrafficArguments) -> Result<(), BoxError
             context: context.clone(),
             ..Default::default()
         };
-        let ciphertext = client.encrypt(request).await?.into_inner().ciphertext;
+        let ciphertext = client.unary(request).await?.into_inner().ciphertext;
         encrypted.set(encrypted.get() + 1);
         let request = DecryptRequest { parent: namespace.to_owned(), ciphertext, context, ..Default::default() };
-        if client.decrypt(request).await?.into_inner().plaintext != plaintext {
+        if client.unary(request).await?.into_inner().plaintext != plaintext {
             return Err("Decrypt returned a different plaintext".into());
         }
         decrypted.set(decrypted.get() + 1);

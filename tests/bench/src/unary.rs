@@ -1,8 +1,7 @@
 //! Compares 32-byte `Encrypt` and `Decrypt` with the echo server: server CPU time per call and wall-clock rate.
 
 use proto::kms::v1 as wire;
-use proto::kms::v1::crypto_service_client::CryptoServiceClient;
-use proto::kms::v1::key_service_client::KeyServiceClient;
+use proto::rpc::RpcChannel as _;
 use tonic::transport::Channel;
 
 use crate::child::Child;
@@ -35,7 +34,7 @@ pub(crate) async fn compare(cluster: &Cluster, nodes: usize, bench_config: Bench
     let (mut echo_server, echo_channel) = start_echo_server(cluster).await?;
 
     let encrypt = wire::EncryptRequest { name: KEY.into(), plaintext: vec![7; PLAINTEXT_BYTES], ..Default::default() };
-    let encrypted = CryptoServiceClient::new(cluster.channel()?).encrypt(encrypt.clone()).await?.into_inner();
+    let encrypted = cluster.channel()?.unary(encrypt.clone()).await?.into_inner();
     let decrypt =
         wire::DecryptRequest { parent: NAMESPACE.into(), ciphertext: encrypted.ciphertext, ..Default::default() };
     let concurrency_levels: &[usize] = if nodes == 1 { &[1, 16, 64, 256] } else { &[16] };
@@ -115,11 +114,10 @@ async fn run(
 
 impl Call {
     pub(crate) async fn send(&self, channel: &Channel) -> Result<(), BoxError> {
-        let mut client = CryptoServiceClient::new(channel.clone());
         match self {
-            Self::Encrypt(request) => drop(client.encrypt(request.clone()).await?),
-            Self::Decrypt(request) => drop(client.decrypt(request.clone()).await?),
-            Self::Describe(request) => drop(KeyServiceClient::new(channel.clone()).get_key(request.clone()).await?),
+            Self::Encrypt(request) => drop(channel.unary(request.clone()).await?),
+            Self::Decrypt(request) => drop(channel.unary(request.clone()).await?),
+            Self::Describe(request) => drop(channel.unary(request.clone()).await?),
         }
         Ok(())
     }

@@ -10,10 +10,8 @@ use std::time::{Duration, Instant};
 
 use chancery_client::tls::unix_channel;
 use proto::cluster::v1 as cluster;
-use proto::cluster::v1::seal_service_client::SealServiceClient;
 use proto::kms::v1 as wire;
-use proto::kms::v1::crypto_service_client::CryptoServiceClient;
-use proto::kms::v1::key_service_client::KeyServiceClient;
+use proto::rpc::RpcChannel as _;
 use tonic::transport::Channel;
 
 use crate::cluster::{Cluster, NAMESPACE};
@@ -35,15 +33,15 @@ pub(crate) async fn compare(dir: &Path, keys: usize, bench_config: BenchConfig) 
     let dir = dir.join("unseal");
     let node = Cluster::bootstrap(&dir, 1).await?;
     let ciphertext = create_keys(&node, keys).await?;
-    let mut seal = SealServiceClient::new(unix_channel(&dir.join("node-1/admin.sock")).await?);
+    let seal = unix_channel(&dir.join("node-1/admin.sock")).await?;
     let (mut decrypts, mut creates) = (Vec::new(), Vec::new());
     for round in 0..bench_config.runs {
         node.client.seal().seal(cluster::SealRequest::default()).await?;
-        wait_until_sealed(&mut seal).await?;
+        wait_until_sealed(&seal).await?;
         let (channel, request_id) = (node.channel()?, chancery_client::api::request_id());
         let start = Instant::now();
         let (unseal_result, decrypt, create) = tokio::join!(
-            seal.unseal(cluster::UnsealRequest::default()),
+            seal.unary(cluster::UnsealRequest::default()),
             time_to_first_success(start, || decrypt(channel.clone(), &ciphertext)),
             time_to_first_success(start, || create(channel.clone(), format!("after-{round}"), &request_id)),
         );
@@ -82,20 +80,20 @@ pub(crate) async fn create_keys(node: &Cluster, keys: usize) -> Result<Vec<u8>, 
     futures::future::try_join_all((0..IN_FLIGHT).map(|_| caller())).await?;
     let name = format!("{NAMESPACE}/keys/key-0");
     let request = wire::EncryptRequest { name, plaintext: vec![7; 32], ..Default::default() };
-    Ok(CryptoServiceClient::new(node.channel()?).encrypt(request).await?.into_inner().ciphertext)
+    Ok(node.channel()?.unary(request).await?.into_inner().ciphertext)
 }
 
 async fn create(channel: Channel, key_id: String, request_id: &str) -> Result<(), BoxError> {
     let request_id = request_id.to_owned();
     let request = wire::CreateKeyRequest { parent: NAMESPACE.into(), key_id, request_id, ..Default::default() };
-    KeyServiceClient::new(channel).create_key(request).await?;
+    channel.unary(request).await?;
     Ok(())
 }
 
 async fn decrypt(channel: Channel, ciphertext: &[u8]) -> Result<(), BoxError> {
     let ciphertext = ciphertext.to_vec();
     let request = wire::DecryptRequest { parent: NAMESPACE.into(), ciphertext, ..Default::default() };
-    CryptoServiceClient::new(channel).decrypt(request).await?;
+    channel.unary(request).await?;
     Ok(())
 }
 
@@ -113,9 +111,9 @@ where
     }
 }
 
-async fn wait_until_sealed(seal: &mut SealServiceClient<Channel>) -> Result<(), BoxError> {
+async fn wait_until_sealed(seal: &Channel) -> Result<(), BoxError> {
     let start = Instant::now();
-    while !seal.get_status(cluster::SealServiceGetStatusRequest {}).await?.into_inner().sealed {
+    while !seal.unary(cluster::SealServiceGetStatusRequest {}).await?.into_inner().sealed {
         if start.elapsed() > TIMEOUT {
             return Err("timed out waiting for the node to seal".into());
         }

@@ -8,8 +8,8 @@ use chancery_client::{Address, Client, Config};
 use crypto::sign::P256Signer;
 use proto::ca::v1 as ca;
 use proto::cluster::v1 as wire;
-use proto::cluster::v1::cluster_service_client::ClusterServiceClient;
 use proto::kms::v1 as kms;
+use proto::rpc::RpcChannel as _;
 use tonic::transport::Channel;
 use types::{ClusterId, SpkiHash, Time};
 
@@ -65,7 +65,7 @@ impl Cluster {
             operator_spki: signer.spki_der(),
             ..Default::default()
         };
-        let init_response = ClusterServiceClient::new(unix_channel(&socket).await?).init(init).await?.into_inner();
+        let init_response = unix_channel(&socket).await?.unary(init).await?.into_inner();
         let cluster_key_hash =
             SpkiHash::from_hex(&init_response.cluster_key_hash).ok_or("init returned an invalid cluster key hash")?;
         let cluster_identity = (

@@ -12,11 +12,9 @@ use chaos::check::svid_expiry::ExpiryCheck;
 use crypto::sign::P256Signer;
 use parking_lot::Mutex;
 use proto::ca::v1 as ca;
-use proto::ca::v1::agent_service_client::AgentServiceClient;
-use proto::ca::v1::svid_service_client::SvidServiceClient;
 use proto::cluster::v1 as cluster;
 use proto::kms::v1 as kms;
-use proto::kms::v1::crypto_service_client::CryptoServiceClient;
+use proto::rpc::RpcChannel as _;
 use tokio::task::JoinHandle;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Status};
@@ -84,24 +82,24 @@ impl Probes {
                 ciphertext: ciphertext.clone(),
                 ..Default::default()
             };
-            let client = CryptoServiceClient::new(clients.raw_channel(&clients.operator, node)?);
+            let client = clients.raw_channel(&clients.operator, node)?;
             probes.spawn_probe(node, ProbeKind::Decrypt, move || {
-                let (mut client, request) = (client.clone(), with_timeout(decrypt.clone()));
+                let (client, request) = (client.clone(), with_timeout(decrypt.clone()));
                 async move {
-                    let response = client.decrypt(request).await?.into_inner();
+                    let response = client.unary(request).await?.into_inner();
                     if response.plaintext == PLAINTEXT { Ok(()) } else { Err(Status::data_loss("wrong plaintext")) }
                 }
             });
             let issue = ca::IssueX509SvidRequest { entry: entry.clone(), csr: csr.clone(), ..Default::default() };
-            let client = SvidServiceClient::new(clients.raw_channel(&agent, node)?);
-            let agents = AgentServiceClient::new(clients.raw_channel(&agent, node)?);
+            let client = clients.raw_channel(&agent, node)?;
+            let agents = clients.raw_channel(&agent, node)?;
             let majority_offset_ms = Arc::clone(&probes.majority_offset_ms);
             probes.spawn_probe(node, ProbeKind::Issue, move || {
-                let (mut client, agents, request) = (client.clone(), agents.clone(), with_timeout(issue.clone()));
+                let (client, agents, request) = (client.clone(), agents.clone(), with_timeout(issue.clone()));
                 let expiry_check =
                     ExpiryCheck { issuer_expiry, majority_offset_ms: majority_offset_ms.load(Ordering::Relaxed) };
                 async move {
-                    match client.issue_x509_svid(request).await {
+                    match client.unary(request).await {
                         Ok(response) => check_svid_expiry(response.get_ref(), expiry_check),
                         Err(refusal) => Err(ack_bundle_if_required(agents, refusal).await),
                     }
@@ -192,13 +190,13 @@ impl Probes {
 ///
 /// A node issues no more SVIDs to an agent until the agent acknowledges that it pushed the bundle to its workloads. The
 /// probe agent has no workloads, so it acknowledges on demand.
-async fn ack_bundle_if_required(mut agents: AgentServiceClient<Channel>, refusal: Status) -> Status {
+async fn ack_bundle_if_required(agents: Channel, refusal: Status) -> Status {
     let required_sequence =
         refusal.message().split_once("push bundle ").and_then(|(_, rest)| rest.split(' ').next()?.parse().ok());
     if let Some(sequence) = required_sequence {
         let request_id = chancery_client::api::request_id();
         let ack_result =
-            agents.ack_bundle(with_timeout(ca::AckBundleRequest { sequence, request_id, ..Default::default() })).await;
+            agents.unary(with_timeout(ca::AckBundleRequest { sequence, request_id, ..Default::default() })).await;
         // If the acknowledgment is lost, the next refusal triggers another one.
         drop(ack_result);
     }

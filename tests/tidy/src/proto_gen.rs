@@ -1,5 +1,5 @@
-//! Generates Rust code for every `.proto` file under `proto/`: messages, clients, servers and a descriptor set for
-//! reflection.
+//! Generates Rust code for every `.proto` file under `proto/`: messages, the code that our programs need for each
+//! service, and a descriptor set for reflection.
 //!
 //! It uses protox and prost, and the output is checked in under `proto/src/gen`, so building needs neither a build
 //! script nor `protoc`. A test checks that the output is up to date. `proto/src/lib.rs` defines the module tree.
@@ -7,7 +7,8 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use protox::prost_reflect::DescriptorPool;
+use prost_build::{Service, ServiceGenerator};
+use protox::prost_reflect::{DescriptorPool, MessageDescriptor};
 
 use crate::proto_redact::{debug_impl, secret_messages};
 
@@ -17,21 +18,28 @@ pub const DESCRIPTOR_SET_FILE: &str = "descriptors.bin";
 /// prost's file name for protos without a package, and our name for it. Only the SPIFFE Workload API has no package.
 const NO_PACKAGE_RENAME: (&str, &str) = ("_.rs", "workload.rs");
 
-/// Generates code for every proto under `protos` into the existing directory `out`.
+/// Generates code for every proto under `protos` into the empty directory `out`.
 ///
 /// # Errors
 /// Fails on an I/O error, or if a proto does not compile. The message then names the file and line.
 pub fn generate(protos: &Path, out: &Path) -> io::Result<()> {
     let mut compiler = compiler(protos)?;
     let descriptors = compiler.file_descriptor_set();
-    let secrets = secret_messages(&compiler.descriptor_pool())?;
+    let pool = compiler.descriptor_pool();
+    let secrets = secret_messages(&pool)?;
+    let plain: Vec<_> = pool.all_messages().filter(|message| !secrets.contains(message) && is_plain(message)).collect();
+    let path = |message: &MessageDescriptor| format!(".{}", message.full_name());
 
-    tonic_prost_build::configure()
+    let mut config = prost_build::Config::new();
+    for message in &plain {
+        config.message_attribute(path(message), "#[derive(Debug)]");
+    }
+    config
         .out_dir(out)
-        .emit_rerun_if_changed(false)
         // Maps must encode in the same order on every node, because a request is identified by the hash of its bytes.
-        .btree_map(".")
-        .skip_debug(secrets.iter().map(|m| format!(".{}", m.full_name())))
+        .btree_map(["."])
+        .skip_debug(secrets.iter().chain(&plain).map(path))
+        .service_generator(Box::new(Services))
         .compile_fds(descriptors)?;
     for message in &secrets {
         let file = out.join(
@@ -44,10 +52,63 @@ pub fn generate(protos: &Path, out: &Path) -> io::Result<()> {
         std::fs::rename(out.join(NO_PACKAGE_RENAME.0), out.join(NO_PACKAGE_RENAME.1))?;
     }
 
-    std::fs::write(out.join("comments.txt"), comments(&compiler.descriptor_pool()))?;
+    // prost derives `Hash` wherever it can, and has no setting for it. Nothing hashes a message.
+    for entry in std::fs::read_dir(out)? {
+        let file = entry?.path();
+        std::fs::write(&file, std::fs::read_to_string(&file)?.replace("Eq, Hash, ::prost::", "Eq, ::prost::"))?;
+    }
+
+    std::fs::write(out.join("comments.txt"), comments(&pool))?;
     // Reflection does not need comments.
     compiler.include_source_info(false);
     std::fs::write(out.join(DESCRIPTOR_SET_FILE), compiler.encode_file_descriptor_set())
+}
+
+/// Generates only the code that our programs use for each service.
+struct Services;
+
+impl ServiceGenerator for Services {
+    fn generate(&mut self, service: Service, code: &mut String) {
+        let (has_methods, has_client, has_server) = match service.package.as_str() {
+            // The peer port needs tonic's clients for their interceptors and message size limits.
+            "chancery.raft.v1" | "chancery.member.v1" => (false, true, true),
+            // The node serves the public API through its own registry of operations.
+            package if package.starts_with("chancery.") => (true, false, false),
+            // Only Kubernetes calls its plugins.
+            "csi.v1" | "pluginregistration" | "v2" => (false, false, true),
+            _ => (true, false, true),
+        };
+        if has_methods {
+            code.push_str(&methods(&service));
+        }
+        let tonic = tonic_prost_build::configure().build_transport(false);
+        tonic.build_client(has_client).build_server(has_server).service_generator().generate(service, code);
+    }
+}
+
+/// Returns an implementation of `proto::rpc::Rpc` for each method of `service`.
+fn methods(service: &Service) -> String {
+    let name = format!("{}.{}", service.package, service.proto_name);
+    let lines = service.methods.iter().map(|method| {
+        let kind = match (method.client_streaming, method.server_streaming) {
+            (false, false) => "Unary",
+            (false, true) => "ServerStreaming",
+            (true, _) => "BidiStreaming",
+        };
+        let path = format!("/{}/{}", name.trim_start_matches('.'), method.proto_name);
+        format!("crate::rpc::method!({kind}, {path:?}, {}, {});\n", method.input_type, method.output_type)
+    });
+    lines.collect()
+}
+
+/// Returns whether the standard `Debug` derive prints the message as prost's does, which names enum values. The
+/// standard one is compiled only where it is used. prost applies settings to nested types too, so those are excluded.
+fn is_plain(message: &MessageDescriptor) -> bool {
+    let has_enum = |message: &MessageDescriptor| message.fields().any(|field| field.kind().as_enum().is_some());
+    message.parent_message().is_none()
+        && !has_enum(message)
+        && message.oneofs().all(|oneof| oneof.is_synthetic())
+        && message.child_messages().all(|child| child.is_map_entry() && !has_enum(&child))
 }
 
 /// Lists the comments of our RPCs, messages and fields, one per line after the full name.
@@ -119,15 +180,16 @@ mod tests {
                            service Greeter { rpc Greet(Hello) returns (Hello); }\n";
 
     #[test]
-    fn writes_messages_client_server_and_descriptors() {
+    fn public_service_gets_messages_methods_and_descriptors() {
         let (protos, out) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         std::fs::write(protos.path().join("greeter.proto"), GREETER).unwrap();
         generate(protos.path(), out.path()).unwrap();
 
         let code = std::fs::read_to_string(out.path().join("chancery.demo.v1.rs")).unwrap();
-        for part in ["/// Says hello.", "pub struct Hello", "pub mod greeter_client", "pub mod greeter_server"] {
+        for part in ["/// Says hello.", "pub struct Hello", "\"/chancery.demo.v1.Greeter/Greet\""] {
             assert!(code.contains(part), "`{part}` is missing in:\n{code}");
         }
+        assert!(!code.contains("pub mod"), "a public service needs no tonic client or server:\n{code}");
         let set = std::fs::read(out.path().join(DESCRIPTOR_SET_FILE)).unwrap();
         assert!(set.windows(7).any(|w| w == b"Greeter"), "the descriptor set must contain the service");
     }

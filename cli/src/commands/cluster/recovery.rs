@@ -3,10 +3,10 @@
 use std::path::PathBuf;
 
 use chancery_client::Error;
-use chancery_client::proto::cluster::v1::recovery_service_client::RecoveryServiceClient;
 use chancery_client::proto::cluster::v1::{
     CompromiseRecovery, FinishRecoveryRequest, GetPinsRequest, GetRecoveryRequest, Pins, StartRecoveryRequest,
 };
+use chancery_client::proto::rpc::RpcChannel as _;
 use clap::Subcommand;
 use pem::{EncodeConfig, LineEnding, Pem};
 use serde::Serialize;
@@ -128,7 +128,7 @@ pub(crate) async fn run(command: RecoveryCommand, context: &Context) -> Result<(
         }
         RecoveryCommand::ShowPins { data_dir, socket } => {
             let socket = socket.or_else(|| data_dir.map(|dir| dir.join("admin.sock"))).unwrap_or_default();
-            let response = RecoveryServiceClient::new(admin_channel(&socket).await?).get_pins(GetPinsRequest {}).await;
+            let response = admin_channel(&socket).await?.unary(GetPinsRequest {}).await;
             context.print(&PinsView::from(response.map_err(|status| Error::from_status(&status))?.into_inner()))
         }
         RecoveryCommand::Finish { force } => {

@@ -6,9 +6,8 @@
 use std::path::{Path, PathBuf};
 
 use chancery_client::Error;
-use chancery_client::proto::cluster::v1::cluster_service_client::ClusterServiceClient;
-use chancery_client::proto::cluster::v1::seal_service_client::SealServiceClient;
 use chancery_client::proto::cluster::v1::{GetTrustDocumentRequest, InitRequest, SealServiceGetStatusRequest};
+use chancery_client::proto::rpc::RpcChannel as _;
 use clap::{Args, ValueEnum};
 use prost::Message as _;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -50,18 +49,17 @@ pub(super) async fn run(PodArgs { step, data_dir }: PodArgs) -> Result<(), Failu
     let channel = admin_channel(&data_dir.join("admin.sock")).await?;
     let response = match step {
         Step::Status => {
-            let response = SealServiceClient::new(channel).get_status(SealServiceGetStatusRequest {}).await;
+            let response = channel.unary(SealServiceGetStatusRequest {}).await;
             response.map(|response| response.into_inner().encode_to_vec())
         }
         Step::TrustDocument => {
-            let response =
-                ClusterServiceClient::new(channel).get_trust_document(GetTrustDocumentRequest::default()).await;
+            let response = channel.unary(GetTrustDocumentRequest::default()).await;
             response.map(|response| response.into_inner().encode_to_vec())
         }
         Step::Init => {
             let request = InitRequest::decode(read_input().await?.as_slice())
                 .map_err(|_| Failure::new(Exit::Invalid, "the input is not an InitRequest"))?;
-            let response = ClusterServiceClient::new(channel).init(request).await;
+            let response = channel.unary(request).await;
             response.map(|response| response.into_inner().encode_to_vec())
         }
         Step::Join => return join(&data_dir.join(server::JOIN_SOCKET)).await,

@@ -6,9 +6,8 @@ use std::path::PathBuf;
 
 use chancery_client::Error;
 use chancery_client::credentials::CredentialsDir;
-use chancery_client::proto::cluster::v1::cluster_service_client::ClusterServiceClient;
-use chancery_client::proto::cluster::v1::seal_service_client::SealServiceClient;
 use chancery_client::proto::cluster::v1::{RecoverOperatorRequest, SealServiceGetStatusRequest, SealStatus};
+use chancery_client::proto::rpc::RpcChannel as _;
 use clap::Args;
 use crypto::SecretBytes;
 use types::{Millis, OperatorName, Reason};
@@ -50,7 +49,6 @@ pub(crate) struct RecoverArgs {
 pub(crate) async fn run(args: RecoverArgs, context: &Context) -> Result<(), Failure> {
     let socket = args.socket.clone().or_else(|| args.data_dir.as_ref().map(|dir| dir.join("admin.sock")));
     let channel = admin_channel(&socket.unwrap_or_default()).await?;
-    let mut seal = SealServiceClient::new(channel.clone());
     let credentials_dir = CredentialsDir::create(context.credentials_dir()?)?;
     if let Some(profile) = credentials_dir.profile()? {
         let message =
@@ -58,7 +56,7 @@ pub(crate) async fn run(args: RecoverArgs, context: &Context) -> Result<(), Fail
         return Err(Failure::new(Exit::Conflict, message).hint("pass a new directory with --identity"));
     }
     let status =
-        seal.get_status(SealServiceGetStatusRequest {}).await.map_err(|status| recovery_failure(&status))?.into_inner();
+        channel.unary(SealServiceGetStatusRequest {}).await.map_err(|status| recovery_failure(&status))?.into_inner();
     if status.sealed {
         let message = "cannot recover an operator: this node is sealed";
         return Err(Failure::new(Exit::Unavailable, message).hint("chancery seal unseal"));
@@ -73,14 +71,14 @@ pub(crate) async fn run(args: RecoverArgs, context: &Context) -> Result<(), Fail
         shares: shares.iter().map(|share| String::from_utf8_lossy(share.expose()).into_owned()).collect(),
         request_id: chancery_client::api::request_id(),
     };
-    let response = seal.recover_operator(request).await.map_err(|status| recovery_failure(&status))?.into_inner();
+    let response = channel.unary(request).await.map_err(|status| recovery_failure(&status))?.into_inner();
     let operator = response.operator.unwrap_or_default();
     let enrollment = Enrollment {
         cluster_id: response.cluster_id,
         cluster_key_hash: response.cluster_key_hash,
         operator: operator.name.clone(),
     };
-    save_profile(&credentials_dir, &enrollment, context, &mut ClusterServiceClient::new(channel)).await?;
+    save_profile(&credentials_dir, &enrollment, context, &channel).await?;
     let view = OperatorView::from(operator);
     context.print_as(
         &view,

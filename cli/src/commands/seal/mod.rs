@@ -9,10 +9,10 @@ pub(crate) mod slots;
 
 use std::path::PathBuf;
 
-use chancery_client::proto::cluster::v1::seal_service_client::SealServiceClient;
 use chancery_client::proto::cluster::v1::{
     SealRequest, SealServiceGetStatusRequest, SealSlot, SealStatus, UnsealRequest,
 };
+use chancery_client::proto::rpc::RpcChannel as _;
 use chancery_client::{Address, Client, Error};
 use clap::{Args, Subcommand};
 use serde::Serialize;
@@ -163,7 +163,7 @@ impl Row for NodeSealView {
 /// A connection to one node, through its API or its admin socket.
 enum NodeConnection {
     Api(Address, Client),
-    Socket(PathBuf, SealServiceClient<tonic::transport::Channel>),
+    Socket(PathBuf, tonic::transport::Channel),
 }
 
 /// Runs a `seal` subcommand.
@@ -273,7 +273,7 @@ async fn seal(target: &TargetArgs, context: &Context) -> Result<(), Failure> {
 
 async fn connect_nodes(target: &TargetArgs, context: &Context) -> Result<Vec<NodeConnection>, Failure> {
     if let Some(socket) = &target.socket {
-        return Ok(vec![NodeConnection::Socket(socket.clone(), SealServiceClient::new(admin_channel(socket).await?))]);
+        return Ok(vec![NodeConnection::Socket(socket.clone(), admin_channel(socket).await?)]);
     }
     let client = context.client().await?;
     let clients = context.node_clients(&client).await;
@@ -353,7 +353,7 @@ impl NodeConnection {
     async fn status(&mut self) -> Result<SealStatus, Error> {
         match self {
             Self::Api(_, client) => client.seal().status(SealServiceGetStatusRequest {}).await,
-            Self::Socket(_, node) => unwrap_response(node.get_status(SealServiceGetStatusRequest {}).await),
+            Self::Socket(_, node) => unwrap_response(node.unary(SealServiceGetStatusRequest {}).await),
         }
     }
 
@@ -361,14 +361,14 @@ impl NodeConnection {
         let request = UnsealRequest { passphrase, share };
         match self {
             Self::Api(_, client) => client.seal().unseal(request).await,
-            Self::Socket(_, node) => unwrap_response(node.unseal(request).await),
+            Self::Socket(_, node) => unwrap_response(node.unary(request).await),
         }
     }
 
     async fn seal(&mut self) -> Result<SealStatus, Error> {
         match self {
             Self::Api(_, client) => client.seal().seal(SealRequest::default()).await,
-            Self::Socket(_, node) => unwrap_response(node.seal(SealRequest::default()).await),
+            Self::Socket(_, node) => unwrap_response(node.unary(SealRequest::default()).await),
         }
     }
 }

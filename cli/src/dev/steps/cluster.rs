@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use chancery_client::credentials::{CredentialsDir, Profile, Protection};
 use chancery_client::proto::ca::v1::ListAgentsRequest;
-use chancery_client::proto::cluster::v1::cluster_service_client::ClusterServiceClient;
 use chancery_client::proto::cluster::v1::{CreateJoinTokenRequest, InitRequest, JoinTokenKind, UpgradeRequest};
+use chancery_client::proto::rpc::RpcChannel as _;
 use chancery_client::{Address, Error, private_file, tls};
 use types::{ClusterId, Reason, SpkiHash};
 
@@ -99,7 +99,7 @@ async fn init(cluster: &mut DevCluster, socket: &Path) -> Result<Profile, StepEr
         operator_spki: signer.spki_der(),
         ..InitRequest::default()
     };
-    let response = ClusterServiceClient::new(channel).init(request).await;
+    let response = channel.unary(request).await;
     let response = response.map_err(|status| Error::from_status(&status))?.into_inner();
     let malformed = || StepError::new("the `Init` response is malformed");
     Ok(Profile {

@@ -1,132 +1,110 @@
 //! Clients for the SPIFFE certificate authority services.
 
-use proto::ca::v1::agent_service_client::AgentServiceClient;
-use proto::ca::v1::authority_service_client::AuthorityServiceClient;
-use proto::ca::v1::bundle_service_client::BundleServiceClient;
-use proto::ca::v1::entry_service_client::EntryServiceClient;
-use proto::ca::v1::federation_service_client::FederationServiceClient;
-use proto::ca::v1::identity_service_client::IdentityServiceClient;
-use proto::ca::v1::svid_service_client::SvidServiceClient;
-use proto::ca::v1::{
-    AckBundleRequest, AckBundleResponse, ActivateApiRootRequest, Agent, ApiTls, AttestRequest, Attestor, Authority,
-    BatchWriteEntriesRequest, BatchWriteEntriesResponse, Bundle, CreateEntryRequest, DeleteAgentRequest,
-    DeleteAgentResponse, DeleteAttestorRequest, DeleteAttestorResponse, DeleteEntryRequest, DeleteEntryResponse,
-    DeleteRelationshipRequest, DeleteRelationshipResponse, Entry, GetApiTlsRequest, GetBundleRequest, GetEntryRequest,
-    IssueCertificateRequest, IssueCertificateResponse, IssueJwtSvidRequest, IssueJwtSvidResponse, IssueX509SvidRequest,
-    IssueX509SvidResponse, ListAgentsRequest, ListAgentsResponse, ListAttestorsRequest, ListAttestorsResponse,
-    ListAuthoritiesRequest, ListAuthoritiesResponse, ListEntriesRequest, ListEntriesResponse, ListRelationshipsRequest,
-    ListRelationshipsResponse, ListRevocationsRequest, ListRevocationsResponse, PrepareApiRootRequest,
-    QuarantineIdentityRequest, RedeemTokenRequest, Relationship, ReleaseIdentityRequest, Revocation,
-    RevokeAgentRequest, RevokeSvidsRequest, RotateAuthoritiesRequest, RotateAuthoritiesResponse, SetApiNamesRequest,
-    SetAttestorRequest, SetRelationshipRequest, TaintAuthorityRequest, UpdateEntryRequest, WatchEntriesRequest,
-    WatchEntriesResponse, WatchRequest, WatchResponse,
-};
-
 use super::service;
 
 service! {
     /// Client for workload registration entries.
-    Entries over EntryServiceClient, from entries;
+    Entries in ca, from entries;
     /// Creates a registration entry.
-    mutate create(CreateEntryRequest) -> Entry = create_entry;
+    mutate create(CreateEntryRequest) -> Entry;
     /// Updates a registration entry.
-    mutate update(UpdateEntryRequest) -> Entry = update_entry;
+    mutate update(UpdateEntryRequest) -> Entry;
     /// Deletes a registration entry.
-    mutate delete(DeleteEntryRequest) -> DeleteEntryResponse = delete_entry;
+    mutate delete(DeleteEntryRequest) -> DeleteEntryResponse;
     /// Deletes, updates and creates multiple entries atomically.
-    mutate batch_write(BatchWriteEntriesRequest) -> BatchWriteEntriesResponse = batch_write_entries;
+    mutate batch_write(BatchWriteEntriesRequest) -> BatchWriteEntriesResponse;
     /// Returns a registration entry.
-    read get(GetEntryRequest) -> Entry = get_entry;
+    read get(GetEntryRequest) -> Entry;
     /// Lists one page of a namespace's entries, ordered by name.
-    read list(ListEntriesRequest) -> ListEntriesResponse = list_entries;
+    read list(ListEntriesRequest) -> ListEntriesResponse;
     /// Streams all current entries, followed by changes.
-    stream watch(WatchEntriesRequest) -> WatchEntriesResponse = watch_entries;
+    stream watch(WatchEntriesRequest) -> WatchEntriesResponse;
 }
 
 service! {
     /// Client for quarantining and revoking workload identities.
-    Identities over IdentityServiceClient, from identities;
+    Identities in ca, from identities;
     /// Quarantines an identity: its SVIDs are rejected and no new ones are issued.
-    mutate quarantine(QuarantineIdentityRequest) -> Revocation = quarantine_identity;
+    mutate quarantine(QuarantineIdentityRequest) -> Revocation;
     /// Releases an identity from quarantine.
-    mutate release(ReleaseIdentityRequest) -> Revocation = release_identity;
+    mutate release(ReleaseIdentityRequest) -> Revocation;
     /// Revokes the SVIDs issued so far to a workload identity, which forces their replacement.
-    mutate revoke(RevokeSvidsRequest) -> Revocation = revoke_svids;
+    mutate revoke(RevokeSvidsRequest) -> Revocation;
     /// Lists one page of a namespace's quarantined and revoked identities.
-    read list(ListRevocationsRequest) -> ListRevocationsResponse = list_revocations;
+    read list(ListRevocationsRequest) -> ListRevocationsResponse;
 }
 
 service! {
     /// Client for federation with other trust domains.
-    Federations over FederationServiceClient, from federations;
+    Federations in ca, from federations;
     /// Creates or updates a federation relationship.
-    mutate set(SetRelationshipRequest) -> Relationship = set_relationship;
+    mutate set(SetRelationshipRequest) -> Relationship;
     /// Deletes a federation relationship.
-    mutate delete(DeleteRelationshipRequest) -> DeleteRelationshipResponse = delete_relationship;
+    mutate delete(DeleteRelationshipRequest) -> DeleteRelationshipResponse;
     /// Lists one page of federation relationships, ordered by name.
-    read list(ListRelationshipsRequest) -> ListRelationshipsResponse = list_relationships;
+    read list(ListRelationshipsRequest) -> ListRelationshipsResponse;
 }
 
 service! {
     /// Client for agent enrollment and management.
-    Agents over AgentServiceClient, from agents;
+    Agents in ca, from agents;
     /// Enrolls this client's key as an agent, using a join token.
-    mutate redeem_token(RedeemTokenRequest) -> Agent = redeem_token;
+    mutate redeem_token(RedeemTokenRequest) -> Agent;
     /// Enrolls this client's key as an agent, using platform attestation.
-    mutate attest(AttestRequest) -> Agent = attest;
+    mutate attest(AttestRequest) -> Agent;
     /// Creates or updates an attestor, which defines who may enroll by attestation.
-    mutate set_attestor(SetAttestorRequest) -> Attestor = set_attestor;
+    mutate set_attestor(SetAttestorRequest) -> Attestor;
     /// Deletes an attestor.
-    mutate delete_attestor(DeleteAttestorRequest) -> DeleteAttestorResponse = delete_attestor;
+    mutate delete_attestor(DeleteAttestorRequest) -> DeleteAttestorResponse;
     /// Lists one page of attestors, ordered by name.
-    read list_attestors(ListAttestorsRequest) -> ListAttestorsResponse = list_attestors;
+    read list_attestors(ListAttestorsRequest) -> ListAttestorsResponse;
     /// Lists one page of agents, ordered by name.
-    read list(ListAgentsRequest) -> ListAgentsResponse = list_agents;
+    read list(ListAgentsRequest) -> ListAgentsResponse;
     /// Bans an agent.
-    mutate revoke(RevokeAgentRequest) -> Agent = revoke_agent;
+    mutate revoke(RevokeAgentRequest) -> Agent;
     /// Deletes an agent's enrollment. The agent may enroll again.
-    mutate delete(DeleteAgentRequest) -> DeleteAgentResponse = delete_agent;
+    mutate delete(DeleteAgentRequest) -> DeleteAgentResponse;
     /// Streams the calling agent's registration entries and trust bundle, and sends them again on every change.
-    stream watch(WatchRequest) -> WatchResponse = watch;
+    stream watch(WatchRequest) -> WatchResponse;
     /// Reports that the calling agent has sent a trust bundle to all connected workloads.
-    local ack_bundle(AckBundleRequest) -> AckBundleResponse = ack_bundle;
+    local ack_bundle(AckBundleRequest) -> AckBundleResponse;
 }
 
 service! {
     /// Client for issuing SVIDs and certificates.
-    Svids over SvidServiceClient, from svids;
+    Svids in ca, from svids;
     /// Issues an X.509-SVID for one of the calling agent's entries.
-    read issue_x509(IssueX509SvidRequest) -> IssueX509SvidResponse = issue_x509_svid;
+    read issue_x509(IssueX509SvidRequest) -> IssueX509SvidResponse;
     /// Issues a JWT-SVID for one of the calling agent's entries.
-    read issue_jwt(IssueJwtSvidRequest) -> IssueJwtSvidResponse = issue_jwt_svid;
+    read issue_jwt(IssueJwtSvidRequest) -> IssueJwtSvidResponse;
     /// Issues a certificate for a program that does not support SPIFFE.
-    read issue_certificate(IssueCertificateRequest) -> IssueCertificateResponse = issue_certificate;
+    read issue_certificate(IssueCertificateRequest) -> IssueCertificateResponse;
 }
 
 service! {
     /// Client for the trust bundle.
-    Bundles over BundleServiceClient, from bundles;
+    Bundles in ca, from bundles;
     /// Returns the current trust bundle.
-    read get(GetBundleRequest) -> Bundle = get_bundle;
+    read get(GetBundleRequest) -> Bundle;
 }
 
 service! {
     /// Client for the voters' certificate authorities, and for the API roots: the CAs that sign the nodes' TLS serving
     /// certificates.
-    Authorities over AuthorityServiceClient, from authorities;
+    Authorities in ca, from authorities;
     /// Lists all authorities.
-    read list(ListAuthoritiesRequest) -> ListAuthoritiesResponse = list_authorities;
+    read list(ListAuthoritiesRequest) -> ListAuthoritiesResponse;
     /// Starts an early rotation of every active CA. Each keeps signing until its successor can be activated.
-    mutate rotate(RotateAuthoritiesRequest) -> RotateAuthoritiesResponse = rotate_authorities;
+    mutate rotate(RotateAuthoritiesRequest) -> RotateAuthoritiesResponse;
     /// Taints an authority, marking its key as possibly compromised.
-    mutate taint(TaintAuthorityRequest) -> Authority = taint_authority;
+    mutate taint(TaintAuthorityRequest) -> Authority;
     /// Returns the CAs that sign the nodes' serving certificates (the API roots), and the extra DNS names and IP
     /// addresses in those certificates.
-    read get_api_tls(GetApiTlsRequest) -> ApiTls = get_api_tls;
+    read get_api_tls(GetApiTlsRequest) -> ApiTls;
     /// Generates the next API root.
-    mutate prepare_api_root(PrepareApiRootRequest) -> ApiTls = prepare_api_root;
+    mutate prepare_api_root(PrepareApiRootRequest) -> ApiTls;
     /// Activates the prepared API root, so that it signs the nodes' serving certificates.
-    mutate activate_api_root(ActivateApiRootRequest) -> ApiTls = activate_api_root;
+    mutate activate_api_root(ActivateApiRootRequest) -> ApiTls;
     /// Replaces the extra names in every node's serving certificates.
-    mutate set_api_names(SetApiNamesRequest) -> ApiTls = set_api_names;
+    mutate set_api_names(SetApiNamesRequest) -> ApiTls;
 }

@@ -46,11 +46,13 @@ pub fn request_id() -> String {
     uuid::Uuid::now_v7().to_string()
 }
 
+/// Declares the client of a service in the package `proto::$package::v1`. A method's request type selects its RPC, so a
+/// wrong response type, or `stream` for a unary RPC, does not compile.
 macro_rules! service {
     (
         $(#[$service_doc:meta])*
-        $name:ident over $client:ident, from $accessor:ident;
-        $($(#[$doc:meta])* $kind:ident $method:ident($request:ty) -> $response:ty = $rpc:ident;)*
+        $name:ident in $package:ident, from $accessor:ident;
+        $($(#[$doc:meta])* $kind:ident $method:ident($request:ident) -> $response:ident;)*
     ) => {
         $(#[$service_doc])*
         #[derive(Clone, Debug)]
@@ -64,100 +66,46 @@ macro_rules! service {
             }
         }
 
-        impl $name {
-            $(service!(@$kind $(#[$doc])* $client $method($request) -> $response = $rpc);)*
-        }
-    };
-    (@read $(#[$doc:meta])* $client:ident $method:ident($request:ty) -> $response:ty = $rpc:ident) => {
-        $(#[$doc])*
-        ///
-        /// # Errors
-        /// Returns a [`crate::Error`] if the request is refused or no node responds.
-        pub fn $method(&self, request: $request) -> crate::ResponseFuture<'_, $response> {
-            let hedging = crate::client::Hedging::Read;
-            let send = |channel, request| async move { $client::new(channel).$rpc(request).await };
-            Box::pin(self.0.call(hedging, request, send))
-        }
-    };
-    (@checksummed $($rest:tt)*) => {
-        service!(@with_checksums Read $($rest)*);
-    };
-    (@batch $($rest:tt)*) => {
-        service!(@with_checksums Batch $($rest)*);
-    };
-    (@plaintext $($rest:tt)*) => {
-        service!(@with_recipient Read $($rest)*);
-    };
-    (@plaintext_batch $($rest:tt)*) => {
-        service!(@with_recipient Batch $($rest)*);
-    };
-    (@with_recipient $hedging:ident $(#[$doc:meta])* $client:ident $method:ident($request:ty) -> $response:ty = $rpc:ident) => {
-        $(#[$doc])*
-        ///
-        /// # Errors
-        /// Returns a [`crate::Error`] if the request is refused, no node responds, or a node ignores the recipient.
-        pub fn $method(&self, mut request: $request) -> crate::ResponseFuture<'_, $response> {
-            crate::checksums::Checksummed::add_checksums(&mut request);
-            let has_recipient = !request.recipient_public_key.is_empty();
-            let hedging = crate::client::Hedging::$hedging;
-            let send = |channel, request| async move {
-                crate::checksums::verify_response($client::new(channel).$rpc(request).await?)
-            };
-            let check = move |result: Result<$response, crate::Error>| match result {
-                Ok(response) if has_recipient => crate::recipient::check_encrypted(&response).map(|()| response),
-                other => other,
-            };
-            Box::pin(futures::FutureExt::map(self.0.call(hedging, request, send), check))
-        }
-    };
-    (@with_checksums $hedging:ident $(#[$doc:meta])* $client:ident $method:ident($request:ty) -> $response:ty = $rpc:ident) => {
-        $(#[$doc])*
-        ///
-        /// # Errors
-        /// Returns a [`crate::Error`] if the request is refused or no node responds.
-        pub fn $method(&self, mut request: $request) -> crate::ResponseFuture<'_, $response> {
-            crate::checksums::Checksummed::add_checksums(&mut request);
-            let hedging = crate::client::Hedging::$hedging;
-            let send = |channel, request| async move {
-                crate::checksums::verify_response($client::new(channel).$rpc(request).await?)
-            };
-            Box::pin(self.0.call(hedging, request, send))
-        }
-    };
-    (@local $(#[$doc:meta])* $client:ident $method:ident($request:ty) -> $response:ty = $rpc:ident) => {
-        $(#[$doc])*
-        ///
-        /// # Errors
-        /// Returns a [`crate::Error`] if the request is refused or no node responds.
-        pub fn $method(&self, request: $request) -> crate::ResponseFuture<'_, $response> {
-            let hedging = crate::client::Hedging::Never;
-            let send = |channel, request| async move { $client::new(channel).$rpc(request).await };
-            Box::pin(self.0.call(hedging, request, send))
-        }
-    };
-    (@mutate $(#[$doc:meta])* $client:ident $method:ident($request:ty) -> $response:ty = $rpc:ident) => {
-        $(#[$doc])*
-        ///
-        /// # Errors
-        /// Returns a [`crate::Error`] if the request is refused or no node responds.
-        pub fn $method(&self, mut request: $request) -> crate::ResponseFuture<'_, $response> {
-            if request.request_id.is_empty() {
-                request.request_id = crate::api::request_id();
+        impl $name {$(
+            $(#[$doc])*
+            ///
+            /// # Errors
+            /// Returns a [`crate::Error`] if the request is refused or no node responds.
+            pub fn $method(
+                &self,
+                request: proto::$package::v1::$request,
+            ) -> crate::ResponseFuture<'_, service!(@output $kind proto::$package::v1::$response)> {
+                service!(@$kind self.0, request)
             }
-            let hedging = crate::client::Hedging::Mutation;
-            let send = |channel, request| async move { $client::new(channel).$rpc(request).await };
-            Box::pin(self.0.call(hedging, request, send))
-        }
+        )*}
     };
-    (@stream $(#[$doc:meta])* $client:ident $method:ident($request:ty) -> $response:ty = $rpc:ident) => {
-        $(#[$doc])*
-        ///
-        /// # Errors
-        /// Returns a [`crate::Error`] if the stream cannot be opened.
-        pub fn $method(&self, request: $request) -> crate::ResponseFuture<'_, crate::ResponseStream<$response>> {
-            Box::pin(self.0.open_stream(request, |channel, request| async move { $client::new(channel).$rpc(request).await }))
+    (@output stream $response:ty) => { crate::ResponseStream<$response> };
+    (@output $kind:ident $response:ty) => { $response };
+    (@read $client:expr, $request:ident) => { $client.call(crate::client::Hedging::Read, $request) };
+    (@local $client:expr, $request:ident) => { $client.call(crate::client::Hedging::Never, $request) };
+    (@mutate $client:expr, $request:ident) => {{
+        let mut request = $request;
+        if request.request_id.is_empty() {
+            request.request_id = crate::api::request_id();
         }
-    };
+        $client.call(crate::client::Hedging::Mutation, request)
+    }};
+    (@checksummed $client:expr, $request:ident) => { $client.call_checksummed(crate::client::Hedging::Read, $request) };
+    (@batch $client:expr, $request:ident) => { $client.call_checksummed(crate::client::Hedging::Batch, $request) };
+    (@plaintext $client:expr, $request:ident) => { service!(@with_recipient checksummed $client, $request) };
+    (@plaintext_batch $client:expr, $request:ident) => { service!(@with_recipient batch $client, $request) };
+    (@with_recipient $kind:ident $client:expr, $request:ident) => {{
+        let has_recipient = !$request.recipient_public_key.is_empty();
+        let response = service!(@$kind $client, $request);
+        if !has_recipient {
+            return response;
+        }
+        Box::pin(async move {
+            let response = response.await?;
+            crate::recipient::check_encrypted(&response).map(|()| response)
+        })
+    }};
+    (@stream $client:expr, $request:ident) => { $client.open_stream($request) };
 }
 use service;
 

@@ -3,30 +3,19 @@
 //! Use it to exchange data with programs that do not use this SDK. Otherwise prefer [`crate::envelope`], which needs
 //! only one small request.
 
-use std::sync::Arc;
-
-use futures::channel::mpsc;
-use futures::future::BoxFuture;
-use futures::{FutureExt as _, SinkExt as _};
-use parking_lot::Mutex;
-use proto::kms::v1::crypto_service_client::CryptoServiceClient;
+use futures::SinkExt as _;
 use proto::kms::v1::{
     DecryptStreamRequest, DecryptStreamResponse, DecryptStreamStart, EncryptStreamRequest, EncryptStreamResponse,
     EncryptStreamStart,
 };
+use proto::rpc::{BidiStreaming, Rpc};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
-use tonic::transport::Channel;
-use tonic::{Response, Status, Streaming};
 use types::limits::SEGMENT_BYTES;
 
 use super::Crypto;
-use crate::Error;
 use crate::checksums::Checksummed;
 use crate::envelope::{DecryptSummary, EncryptSummary, EnvelopeError, read_up_to, write_error};
-
-/// Starts an `EncryptStream` or `DecryptStream` RPC.
-type StreamingRpc<Q, A> = fn(CryptoServiceClient<Channel>, tonic::Request<mpsc::Receiver<Q>>) -> OpenStreamFuture<A>;
-type OpenStreamFuture<A> = BoxFuture<'static, Result<Response<Streaming<A>>, Status>>;
+use crate::{Error, ResponseStream};
 
 impl Crypto {
     /// Streams `plaintext` to a node for encryption and writes the result to `ciphertext`. Any API client can decrypt
@@ -44,13 +33,12 @@ impl Crypto {
         start.add_checksums();
         let to_request = |plaintext| EncryptStreamRequest { plaintext, ..Default::default() };
         let with_start = |first| EncryptStreamRequest { start: Some(start), ..first };
-        let call: StreamingRpc<_, _> = |mut node, requests| async move { node.encrypt_stream(requests).await }.boxed();
         let mut version = 0;
         let extract_data = |response: EncryptStreamResponse| {
             version = response.version;
             response.ciphertext
         };
-        let (bytes, _) = self.run_stream(to_request, with_start, call, extract_data, plaintext, ciphertext).await?;
+        let (bytes, _) = self.run_stream(to_request, with_start, extract_data, plaintext, ciphertext).await?;
         Ok(EncryptSummary { version, bytes })
     }
 
@@ -71,57 +59,34 @@ impl Crypto {
         start.add_checksums();
         let to_request = |ciphertext| DecryptStreamRequest { ciphertext, ..Default::default() };
         let with_start = |first| DecryptStreamRequest { start: Some(start), ..first };
-        let call: StreamingRpc<_, _> = |mut node, requests| async move { node.decrypt_stream(requests).await }.boxed();
         let (mut key, mut version) = (String::new(), 0);
         let extract_data = |response: DecryptStreamResponse| {
             (key, version) = (response.key, response.version);
             response.plaintext
         };
-        let (_, bytes) = self.run_stream(to_request, with_start, call, extract_data, ciphertext, plaintext).await?;
+        let (_, bytes) = self.run_stream(to_request, with_start, extract_data, ciphertext, plaintext).await?;
         Ok(DecryptSummary { key, version, bytes })
     }
 
     /// Sends `input` and writes the responses to `output` concurrently, because the node stops reading while its
     /// responses are not consumed. Returns the number of bytes sent and received.
-    ///
-    /// Until a node accepts the call, each attempt sends only the first message. The remaining messages are held back,
-    /// so that failing over to another node loses none of them.
-    async fn run_stream<Q, A>(
+    async fn run_stream<Q>(
         &self,
         to_request: impl Fn(Vec<u8>) -> Q,
         with_start: impl FnOnce(Q) -> Q,
-        call: StreamingRpc<Q, A>,
-        mut extract_data: impl FnMut(A) -> Vec<u8>,
+        mut extract_data: impl FnMut(Q::Response) -> Vec<u8>,
         mut input: impl AsyncRead + Unpin,
         mut output: impl AsyncWrite + Unpin,
     ) -> Result<(u64, u64), EnvelopeError>
     where
-        Q: Checksummed + Clone + Send + Sync + 'static,
-        A: Checksummed + Send,
+        Q: Rpc<BidiStreaming, Response: Checksummed> + Checksummed,
     {
         let mut buffer = vec![0; SEGMENT_BYTES];
         let mut bytes_read = read_up_to(&mut input, &mut buffer, SEGMENT_BYTES).await?;
         let mut first = with_start(to_request(buffer.get(..bytes_read).unwrap_or_default().to_vec()));
         first.add_checksums();
-        let accepted_sender = Arc::new(Mutex::new(None));
-        let send = |channel, request: tonic::Request<Q>| {
-            let (mut requests, sent) = mpsc::channel(1);
-            let (headers, extensions, message) = request.into_parts();
-            let queued = requests.try_send(message);
-            let sent = tonic::Request::from_parts(headers, extensions, sent);
-            let (response, accepted_sender) =
-                (call(CryptoServiceClient::new(channel), sent), Arc::clone(&accepted_sender));
-            async move {
-                queued.map_err(|_| Status::internal("cannot queue the first stream message"))?;
-                let response = response.await?;
-                *accepted_sender.lock() = Some(requests);
-                Ok(response)
-            }
-        };
-        let mut responses = self.0.open_stream(first, send).await?;
-        let requests = accepted_sender.lock().take();
-        let mut requests =
-            requests.ok_or_else(|| Error::Setup("the stream opened without a request sender".to_owned()))?;
+        let (mut requests, responses) = self.0.open_encoded(Q::PATH, first.into_encoded().into_inner(), true).await?;
+        let mut responses = ResponseStream::<Q::Response>::new(responses);
 
         let sending = async {
             let mut sent = bytes_read as u64;
@@ -132,7 +97,7 @@ impl Crypto {
                 }
                 let mut next = to_request(buffer.get(..bytes_read).unwrap_or_default().to_vec());
                 next.add_checksums();
-                if requests.send(next).await.is_err() {
+                if requests.send(next.into_encoded().into_inner()).await.is_err() {
                     return Ok(None); // The node closed the call; its response has the reason.
                 }
                 sent += bytes_read as u64;

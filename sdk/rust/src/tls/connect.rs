@@ -5,7 +5,7 @@
 
 use std::future::Future;
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -108,13 +108,16 @@ pub fn channel(connector: Connector) -> Result<Channel, tonic::transport::Error>
 pub async fn unix_channel(path: &Path) -> io::Result<Channel> {
     // Connect directly first, because tonic would hide the cause behind "transport error".
     drop(UnixStream::connect(path).await?);
-    let path = path.to_owned();
+    Ok(lazy_unix_channel(path.to_owned()))
+}
+
+/// Not part of the `async fn`, so that tonic's connection code is not compiled in every crate that awaits it.
+fn lazy_unix_channel(path: PathBuf) -> Channel {
     let connector = tower::service_fn(move |_: http::Uri| {
         let path = path.clone();
         async move { UnixStream::connect(path).await.map(TokioIo::new) }
     });
-    let endpoint = Endpoint::from_static("http://localhost");
-    Ok(endpoint.connect_with_connector_lazy(connector))
+    Endpoint::from_static("http://localhost").connect_with_connector_lazy(connector)
 }
 
 impl tower::Service<http::Uri> for Connector {

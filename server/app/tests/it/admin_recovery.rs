@@ -8,7 +8,7 @@ use chancery_client::tls::Identity;
 use crypto::sign::P256Signer;
 use proto::audit::v1 as audit;
 use proto::cluster::v1 as wire;
-use proto::cluster::v1::seal_service_client::SealServiceClient;
+use proto::rpc::RpcChannel as _;
 use server::config::SealKind;
 use types::Reason;
 
@@ -30,7 +30,7 @@ async fn recover(
     index: usize,
     request: &wire::RecoverOperatorRequest,
 ) -> Result<wire::RecoverOperatorResponse, (Option<Reason>, String)> {
-    let result = cluster.local_seal_client(index).await.recover_operator(request.clone()).await;
+    let result = cluster.local_seal_client(index).await.unary(request.clone()).await;
     result.map(tonic::Response::into_inner).map_err(|status| {
         let error = chancery_client::Error::from_status(&status);
         (error.reason(), status.message().to_owned())
@@ -89,8 +89,8 @@ async fn shamir_shares_recover_admin() {
     assert!(text.contains("run `chancery seal unseal` first"), "{text}");
 
     // Remote callers are denied before their shares are checked.
-    let mut remote = SealServiceClient::new(cluster.channel(1));
-    let error = remote.recover_operator(enough.clone()).await.expect_err("refuses");
+    let remote = cluster.channel(1);
+    let error = remote.unary(enough.clone()).await.expect_err("refuses");
     assert_eq!(chancery_client::Error::from_status(&error).reason(), Some(Reason::PermissionDenied));
 
     // Send the request to a follower, then to the likely leader. Repeating it does not enroll a second operator.

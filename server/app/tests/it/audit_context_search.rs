@@ -8,7 +8,7 @@ use chancery_client::{Client, Error};
 use proto::audit::v1 as audit;
 use proto::cluster::v1 as wire;
 use proto::kms::v1 as kms;
-use proto::kms::v1::crypto_service_client::CryptoServiceClient;
+use proto::rpc::RpcChannel as _;
 use types::Reason;
 
 use crate::key_aliases::enroll_operator;
@@ -63,9 +63,9 @@ async fn search_matches_whole_context_across_root_key_rotation() {
     client.crypto().batch_encrypt(batch).await.expect("should respond");
     let start = kms::EncryptStreamStart { name: KEY.into(), context: acme.clone(), ..Default::default() };
     let first = kms::EncryptStreamRequest { start: Some(start), ..Default::default() };
-    let mut raw = CryptoServiceClient::new(cluster.channel(0));
+    let raw = cluster.channel(0);
     let mut stream =
-        raw.encrypt_stream(tokio_stream::iter([first])).await.expect("encrypt_stream should succeed").into_inner();
+        raw.streaming(tokio_stream::iter([first])).await.expect("encrypt_stream should succeed").into_inner();
     while stream.message().await.expect("stream should continue").is_some() {}
     // Re-encrypting from one context to another counts as a use of both.
     let rewrap = kms::ReEncryptRequest {

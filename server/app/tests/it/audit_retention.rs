@@ -9,7 +9,7 @@ use chancery_client::Client;
 use proto::audit::v1 as wire;
 use proto::cluster::v1 as cluster;
 use proto::kms::v1 as kms;
-use proto::kms::v1::crypto_service_client::CryptoServiceClient;
+use proto::rpc::RpcChannel as _;
 use server::config::{AuditConfig, SealKind, WhenFull};
 use types::{Millis, NodeId};
 
@@ -41,7 +41,7 @@ async fn encrypt(cluster: &Cluster, name: &str, items: usize) -> Result<(), toni
         kms::EncryptItem { plaintext: b"x".to_vec(), context, ..Default::default() }
     };
     let request = kms::BatchEncryptRequest { name: name.into(), items: (0..items).map(item).collect() };
-    CryptoServiceClient::new(cluster.channel(0)).batch_encrypt(request).await.map(drop)
+    cluster.channel(0).unary(request).await.map(drop)
 }
 
 async fn heads(client: &Client) -> wire::GetHeadsResponse {

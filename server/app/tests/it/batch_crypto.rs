@@ -13,7 +13,7 @@ use prost::Message as _;
 use proto::audit::v1 as audit;
 use proto::kms::v1 as kms;
 use proto::kms::v1::Algorithm;
-use proto::kms::v1::crypto_service_client::CryptoServiceClient;
+use proto::rpc::RpcChannel as _;
 use types::{Reason, Refusal, limits};
 
 use crate::support::{Cluster, wait_until};
@@ -348,7 +348,7 @@ async fn batch_limits_are_enforced_exactly() {
         assert!(error.to_string().contains("at most 200 items"), "{error}");
     }
     // Use the raw gRPC client, which adds no checksums, to control the exact request size.
-    let mut raw = CryptoServiceClient::new(cluster.channel(0));
+    let raw = cluster.channel(0);
     let batch_of_size = |bytes: usize| {
         let items = vec![kms::EncryptItem { plaintext: vec![7; 60_000], ..Default::default() }; 8];
         let mut batch = kms::BatchEncryptRequest { name: name.clone(), items };
@@ -359,15 +359,13 @@ async fn batch_limits_are_enforced_exactly() {
         assert_eq!(batch.encoded_len(), bytes);
         batch
     };
-    let largest = raw.batch_encrypt(batch_of_size(limits::BATCH_BYTES_MAX)).await.expect("should respond").into_inner();
+    let largest = raw.unary(batch_of_size(limits::BATCH_BYTES_MAX)).await.expect("should respond").into_inner();
     assert_eq!(unwrap_all(largest.results).len(), 9);
-    let status = raw.batch_encrypt(batch_of_size(limits::BATCH_BYTES_MAX + 1)).await.expect_err("batch is too large");
+    let status = raw.unary(batch_of_size(limits::BATCH_BYTES_MAX + 1)).await.expect_err("batch is too large");
     assert!(status.message().contains("524289 bytes, but the limit is 524288"), "{status:?}");
     let oversized = kms::EncryptItem { plaintext: vec![7; limits::REQUEST_BYTES_MAX], ..Default::default() };
-    let status = raw
-        .batch_encrypt(kms::BatchEncryptRequest { name, items: vec![oversized] })
-        .await
-        .expect_err("request is too large");
+    let status =
+        raw.unary(kms::BatchEncryptRequest { name, items: vec![oversized] }).await.expect_err("request is too large");
     assert_eq!(status.code(), tonic::Code::OutOfRange, "{status:?}");
     cluster.stop_all().await;
 }
@@ -377,7 +375,7 @@ async fn checksum_mismatch_is_rejected_before_key_use() {
     let cluster = Cluster::form(1).await;
     let client = cluster.client().await;
     let name = create_key(&client, "cards", Algorithm::Aes256Gcm, 2).await;
-    let mut raw = CryptoServiceClient::new(cluster.channel(0));
+    let raw = cluster.channel(0);
     let mut corrupted = item("what it was");
     corrupted.add_checksums();
     corrupted.plaintext = b"what it is".to_vec();
@@ -387,13 +385,13 @@ async fn checksum_mismatch_is_rejected_before_key_use() {
         plaintext_crc32c: corrupted.plaintext_crc32c,
         ..Default::default()
     };
-    let error = Error::from_status(&raw.encrypt(single).await.expect_err("damaged"));
+    let error = Error::from_status(&raw.unary(single).await.expect_err("damaged"));
     assert_eq!(error.reason(), Some(Reason::ChecksumMismatch));
     assert!(error.to_string().starts_with("`plaintext` does not match its CRC32C"), "{error}");
     let mut good = item("x");
     good.add_checksums();
     let batch = kms::BatchEncryptRequest { name, items: vec![corrupted, good.clone(), good] };
-    let results = raw.batch_encrypt(batch).await.expect("should respond").into_inner().results;
+    let results = raw.unary(batch).await.expect("should respond").into_inner().results;
     assert_eq!(
         error_reasons(results.clone()),
         [Some(Reason::ChecksumMismatch), None, None],

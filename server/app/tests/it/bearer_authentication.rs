@@ -9,13 +9,10 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use chancery_client::Error;
 use parking_lot::Mutex;
 use proto::access::v1 as access;
-use proto::access::v1::issuer_service_client::IssuerServiceClient;
-use proto::access::v1::token_service_client::TokenServiceClient;
-use proto::audit::v1::audit_service_client::AuditServiceClient;
 use proto::audit::v1::{SearchRequest, TailRequest};
 use proto::ca::v1 as ca;
 use proto::cluster::v1 as cluster;
-use proto::cluster::v1::cluster_service_client::ClusterServiceClient;
+use proto::rpc::RpcChannel as _;
 use serde_json::json;
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
@@ -37,29 +34,29 @@ struct Api(Channel);
 impl Api {
     async fn set_issuer(&self, issuer: access::Issuer) {
         let request = access::SetIssuerRequest { issuer: Some(issuer), ..Default::default() };
-        IssuerServiceClient::new(self.0.clone()).set_issuer(request).await.expect("sets the issuer");
+        self.0.unary(request).await.expect("sets the issuer");
     }
 
     async fn issuers(&self) -> access::ListIssuersResponse {
         let request = access::ListIssuersRequest::default();
-        reply(IssuerServiceClient::new(self.0.clone()).list_issuers(request).await).expect("lists")
+        reply(self.0.unary(request).await).expect("lists")
     }
 
     async fn login(&self, id_token: &str) -> Result<String, Reason> {
         let request = access::LoginRequest { id_token: id_token.to_owned(), ..Default::default() };
-        reply(TokenServiceClient::new(self.0.clone()).login(request).await).map(|login| login.token)
+        reply(self.0.unary(request).await).map(|login| login.token)
     }
 
     async fn create_token(&self, bearer: &str) -> Result<access::CreateAccessTokenResponse, Reason> {
         let ttl = Some(prost_types::Duration { seconds: 12 * 3_600, nanos: 0 });
         let request = with_bearer(bearer, access::CreateAccessTokenRequest { ttl, ..Default::default() });
-        reply(TokenServiceClient::new(self.0.clone()).create_access_token(request).await)
+        reply(self.0.unary(request).await)
     }
 
     /// Returns the principal that `bearer` authenticates, or `None` if it is rejected.
     async fn principal(&self, bearer: &str) -> Option<String> {
         let request = with_bearer(bearer, cluster::WhoAmIRequest {});
-        let response = reply(ClusterServiceClient::new(self.0.clone()).who_am_i(request).await);
+        let response = reply(self.0.unary(request).await);
         let response = response.inspect_err(|reason| assert_eq!(*reason, Reason::CredentialRejected));
         response.ok().map(|response| response.principal)
     }
@@ -104,10 +101,10 @@ async fn login_works_on_every_node_until_logout() {
     let token = created.token;
     assert_eq!(other.create_token(&token).await.map(drop), Err(Reason::PermissionDenied));
     let scim = access::CreateScimTokenRequest { issuer: "issuers/corp".to_owned(), ..Default::default() };
-    let mut issuers = IssuerServiceClient::new(other.0.clone());
-    let from_token = reply(issuers.create_scim_token(with_bearer(&token, scim.clone())).await);
+    let issuers = other.0.clone();
+    let from_token = reply(issuers.unary(with_bearer(&token, scim.clone())).await);
     assert_eq!(from_token.map(drop), Err(Reason::PermissionDenied));
-    let scim_token = reply(issuers.create_scim_token(with_bearer(&login, scim)).await).expect("creates").token;
+    let scim_token = reply(issuers.unary(with_bearer(&login, scim)).await).expect("creates").token;
     assert_eq!(follower.principal(&scim_token).await.as_deref(), Some("issuers/corp"));
 
     let http = Http { cluster: &nodes, node: leader, protocol: "http/1.1", has_certificate: false };
@@ -116,9 +113,9 @@ async fn login_works_on_every_node_until_logout() {
     assert_eq!(response.body()["principal"], ALICE);
 
     let tail = with_bearer(&token, TailRequest { follow: true, ..Default::default() });
-    let mut stream = reply(AuditServiceClient::new(other.0.clone()).tail(tail).await).expect("opens a stream");
+    let mut stream = reply(other.0.server_streaming(tail).await).expect("opens a stream");
     let logout = with_bearer(&login, access::LogoutRequest::default());
-    TokenServiceClient::new(follower.0.clone()).logout(logout).await.expect("logs out");
+    follower.0.unary(logout).await.expect("logs out");
     assert_eq!((other.principal(&login).await, other.principal(&token).await), (None, None));
     let end = async {
         loop {
@@ -224,7 +221,7 @@ async fn only_valid_jwts_for_this_cluster_are_accepted() {
     let jwt = corp.sign("at+jwt", &claims);
     let token = api.create_token(&jwt).await.expect("creates a token").token;
     let list = with_bearer(&jwt, access::ListIssuersRequest::default());
-    let list = reply(IssuerServiceClient::new(api.0.clone()).list_issuers(list).await);
+    let list = reply(api.0.unary(list).await);
     assert_eq!(list.map(drop), Err(Reason::PermissionDenied), "a user has no role by default");
     assert_eq!(api.principal(&token).await.as_deref(), Some(ALICE));
     assert_eq!(api.principal(&jwt).await.as_deref(), Some(ALICE));

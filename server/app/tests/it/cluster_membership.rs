@@ -8,8 +8,8 @@ use crate::support::{Cluster, wait_until};
 use chancery_client::Client;
 use proto::audit::v1 as audit;
 use proto::cluster::v1 as wire;
-use proto::cluster::v1::cluster_service_client::ClusterServiceClient;
 use proto::kms::v1 as kms;
+use proto::rpc::RpcChannel as _;
 use server::config::SealKind;
 use types::Reason;
 
@@ -72,13 +72,13 @@ async fn drain_completes_and_is_audited_after_disconnect() {
     for _ in 0..4 {
         wait_until("a leader to be elected", Duration::from_secs(20), || async { status().await.leader != 0 }).await;
         let leader = cluster.leader().await;
-        let mut node = ClusterServiceClient::new(cluster.channel(leader));
-        node.who_am_i(wire::WhoAmIRequest {}).await.expect("connect to the leader");
+        let node = cluster.channel(leader);
+        node.unary(wire::WhoAmIRequest {}).await.expect("connect to the leader");
         let drain = wire::DrainNodeRequest { node: leader as u64 + 1, ..Default::default() };
         // Use the shortest timeout that lets the drain start, so that the caller disconnects midway.
         let mut timeout = Duration::from_millis(1);
         while status().await.leader == drain.node {
-            let _ = tokio::time::timeout(timeout, node.drain_node(drain)).await;
+            let _ = tokio::time::timeout(timeout, node.unary(drain)).await;
             timeout += Duration::from_millis(1);
         }
         wait_until("the node to be drained", Duration::from_secs(20), || async {
@@ -90,7 +90,7 @@ async fn drain_completes_and_is_audited_after_disconnect() {
         let node_client = cluster.client_with_cached_trust(leader).await;
         wait_until("the audit record of the drain", Duration::from_secs(20), || async {
             let undo = wire::DrainNodeRequest { undo: true, ..drain };
-            node.clone().drain_node(undo).await.expect("undo drain");
+            node.unary(undo).await.expect("undo drain");
             let search = audit::SearchRequest { outcome: "allow".into(), page_size: 1_000, ..Default::default() };
             let records = node_client.audit().search(search).await.map(|page| page.records).unwrap_or_default();
             records.iter().any(|record| record.action == "ClusterService.DrainNode" && record.detail["undo"] == "0")

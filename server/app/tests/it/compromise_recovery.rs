@@ -10,8 +10,8 @@ use chancery_client::{Client, Error};
 use crypto::sign::P256Signer;
 use kms::wrapping::{MaterialWrapContext, unwrap_material};
 use proto::cluster::v1 as wire;
-use proto::cluster::v1::recovery_service_client::RecoveryServiceClient;
 use proto::kms::v1 as kms_wire;
+use proto::rpc::RpcChannel as _;
 use rustls::RootCertStore;
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::ServerCertVerifier as _;
@@ -134,7 +134,7 @@ async fn encrypt_for_subject(client: &Client, id: &str) -> Vec<u8> {
 /// Reads the pins from a node's admin socket, which also brings that node up to date.
 async fn pins(cluster: &Cluster, index: usize) -> Result<wire::Pins, Option<Reason>> {
     let channel = unix_channel(&cluster.dir(index).join("admin.sock")).await.expect("connects");
-    let response = RecoveryServiceClient::new(channel).get_pins(wire::GetPinsRequest {}).await;
+    let response = channel.unary(wire::GetPinsRequest {}).await;
     response.map(tonic::Response::into_inner).map_err(|status| Error::from_status(&status).reason())
 }
 

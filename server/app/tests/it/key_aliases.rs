@@ -11,6 +11,7 @@ use proto::audit::v1 as audit;
 use proto::cluster::v1 as wire;
 use proto::kms::v1 as kms;
 use proto::kms::v1::Algorithm;
+use proto::rpc::RpcChannel as _;
 use types::Reason;
 
 use crate::support::{Cluster, wait_until};
@@ -113,9 +114,9 @@ async fn alias_update_waits_for_unreachable_node() {
     let green = create_key(&client, "green", Algorithm::Aes256Gcm).await;
     create_alias(&client, "current", &blue.name).await.expect("creates");
     cluster.kill((leader + 1) % 3).await;
-    let mut raw = kms::key_service_client::KeyServiceClient::new(cluster.channel(leader));
+    let raw = cluster.channel(leader);
     let to_green = kms::UpdateAliasRequest { name: CURRENT.into(), key: green.name.clone(), ..Default::default() };
-    let pending = raw.update_alias(to_green).await.expect_err("propagation should still be pending");
+    let pending = raw.unary(to_green).await.expect_err("propagation should still be pending");
     assert_eq!(pending.code(), tonic::Code::DeadlineExceeded, "{pending}");
     // The update is committed although it was not acknowledged. Creating an alias revokes nothing, so it does not wait
     // for the unreachable node.
@@ -127,9 +128,9 @@ async fn alias_update_waits_for_unreachable_node() {
         key: blue.name.clone(),
         ..Default::default()
     };
-    raw.create_alias(another).await.expect("creates");
+    raw.unary(another).await.expect("creates");
     let delete = kms::DeleteAliasRequest { name: CURRENT.into(), ..Default::default() };
-    let pending = raw.delete_alias(delete).await.expect_err("propagation should still be pending");
+    let pending = raw.unary(delete).await.expect_err("propagation should still be pending");
     assert_eq!(pending.code(), tonic::Code::DeadlineExceeded, "{pending}");
     cluster.stop_all().await;
 }

@@ -9,6 +9,7 @@ use chancery_client::Client;
 use proto::audit::v1 as audit;
 use proto::cluster::v1 as cluster;
 use proto::kms::v1 as kms;
+use proto::rpc::RpcChannel as _;
 use types::Reason;
 
 const PARENT: &str = "namespaces/default";
@@ -92,9 +93,9 @@ async fn new_leader_waits_for_removed_node_lease() {
     let killed_at = Instant::now();
     let request_id = chancery_client::api::request_id();
     let remove = cluster::RemoveNodeRequest { node: node_id(removed), force: true, request_id, ..Default::default() };
-    let mut service = cluster::cluster_service_client::ClusterServiceClient::new(nodes.channel(leader));
+    let service = nodes.channel(leader);
     assert_eq!(
-        reason(service.remove_node(remove).await),
+        reason(service.unary(remove).await),
         "PROPAGATION_PENDING",
         "a node removal is a revocation and should be fenced"
     );
@@ -106,9 +107,9 @@ async fn new_leader_waits_for_removed_node_lease() {
     let transfer = cluster::TransferLeaderRequest { node: node_id(successor), ..Default::default() };
     client.cluster().transfer_leader(transfer).await.expect("transfer leadership");
 
-    let mut service = kms::key_service_client::KeyServiceClient::new(nodes.channel(successor));
+    let service = nodes.channel(successor);
     let request = kms::DisableKeyRequest { request_id: chancery_client::api::request_id(), ..disable_request(&name) };
-    let first_reason = reason(service.disable_key(request.clone()).await);
+    let first_reason = reason(service.unary(request.clone()).await);
     // Skip the check if the machine is so slow that the lease may already have expired.
     if killed_at.elapsed() < Duration::from_secs(19) {
         assert_eq!(
@@ -118,10 +119,10 @@ async fn new_leader_waits_for_removed_node_lease() {
             killed_at.elapsed()
         );
     }
-    let service = kms::key_service_client::KeyServiceClient::new(nodes.channel(successor));
+    let service = nodes.channel(successor);
     let is_acknowledged = || {
-        let (mut service, request) = (service.clone(), request.clone());
-        async move { service.disable_key(request).await.is_ok() }
+        let (service, request) = (service.clone(), request.clone());
+        async move { service.unary(request).await.is_ok() }
     };
     wait_until("the lease to expire", WAIT_TIMEOUT, is_acknowledged).await;
     // Once the lease expiry is committed, the next leader does not wait for it again.

@@ -7,6 +7,7 @@ use std::time::Duration;
 use proto::audit::v1 as audit;
 use proto::cluster::v1 as wire;
 use proto::member::v1 as member;
+use proto::rpc::RpcChannel as _;
 use server::config::SealKind;
 use tonic::Status;
 use types::Reason;
@@ -238,7 +239,7 @@ async fn manually_sealed_node_stays_sealed_across_restart() {
 
     for share in &cluster.shares[..3] {
         let share = wire::UnsealRequest { share: share.clone(), ..Default::default() };
-        cluster.local_seal_client(sealed).await.unseal(share).await.expect("share should be accepted");
+        cluster.local_seal_client(sealed).await.unary(share).await.expect("share should be accepted");
     }
     wait_unsealed(&cluster, sealed).await;
     assert!(!cluster.dir(sealed).join("sealed-manually").exists());

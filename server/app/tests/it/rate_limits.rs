@@ -7,7 +7,7 @@ use chancery_client::Client;
 use proto::audit::v1 as audit;
 use proto::cluster::v1 as wire;
 use proto::kms::v1 as kms;
-use proto::kms::v1::crypto_service_client::CryptoServiceClient;
+use proto::rpc::RpcChannel as _;
 use serde_json::json;
 use tonic_types::StatusExt as _;
 use types::Reason;
@@ -40,17 +40,17 @@ async fn limits_of_one_namespace_leave_others_and_admins_unaffected() {
     create_limited_namespace(&client).await;
 
     // The generated client does not retry.
-    let mut raw = CryptoServiceClient::new(cluster.channel(0));
+    let raw = cluster.channel(0);
     let mut rejections = Vec::new();
     for _ in 0..100 {
-        rejections.extend(raw.encrypt(encrypt_request(LIMITED)).await.err());
+        rejections.extend(raw.unary(encrypt_request(LIMITED)).await.err());
     }
     assert!(rejections.len() > 50, "{}", rejections.len());
     for status in &rejections {
         assert_eq!(status.code(), tonic::Code::ResourceExhausted, "{status:?}");
         assert!(status.get_details_retry_info().and_then(|info| info.retry_delay).is_some(), "{status:?}");
     }
-    raw.encrypt(encrypt_request(OTHER)).await.expect("another namespace has its own budget");
+    raw.unary(encrypt_request(OTHER)).await.expect("another namespace has its own budget");
 
     let http = Http { cluster: &cluster, node: 0, protocol: "h2", has_certificate: true };
     wait_until("HTTP status 429", Duration::from_secs(30), || async {

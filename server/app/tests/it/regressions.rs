@@ -10,6 +10,7 @@ use crypto::sign::P256Signer;
 use proto::audit::v1::TailRequest;
 use proto::cluster::v1 as wire;
 use proto::kms::v1 as kms;
+use proto::rpc::RpcChannel as _;
 use types::Reason;
 
 const KEY: &str = "namespaces/default/keys/orders";
@@ -143,8 +144,8 @@ async fn file_seal_unseals_only_locally() {
     .await;
     let error = client.seal().unseal(wire::UnsealRequest::default()).await.expect_err("refuses");
     assert_eq!(error.reason(), Some(Reason::PermissionDenied));
-    let mut local = cluster.local_seal_client(0).await;
-    let status = local.unseal(wire::UnsealRequest::default()).await.expect("unseals").into_inner();
+    let local = cluster.local_seal_client(0).await;
+    let status = local.unary(wire::UnsealRequest::default()).await.expect("unseals").into_inner();
     assert!(!status.sealed);
     cluster.stop_all().await;
 }
@@ -165,12 +166,11 @@ async fn node_key_is_rejected_by_api() {
 /// conflicts three times is aborted with a retry delay.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn repeated_conflicts_abort_with_retry_delay() {
-    use proto::cluster::v1::operator_service_client::OperatorServiceClient;
     use tonic_types::StatusExt as _;
     let cluster = Cluster::form(1).await;
     let deadline = tokio::time::Instant::now() + Duration::from_secs(60);
     let callers = (0..16).map(|n| {
-        let mut operators = OperatorServiceClient::new(cluster.channel(0));
+        let operators = cluster.channel(0);
         let binding = wire::Binding {
             principal: format!("spiffe://test.chancery/ns/default/w{n}"),
             role: "key-user".into(),
@@ -181,13 +181,13 @@ async fn repeated_conflicts_abort_with_retry_delay() {
             while tokio::time::Instant::now() < deadline {
                 let request_id = chancery_client::api::request_id();
                 let grant = wire::GrantRoleRequest { binding: Some(binding.clone()), request_id, ..Default::default() };
-                if let Err(status) = operators.grant_role(grant).await {
+                if let Err(status) = operators.unary(grant).await {
                     return Some(status);
                 }
                 let request_id = chancery_client::api::request_id();
                 let revoke =
                     wire::RevokeRoleRequest { binding: Some(binding.clone()), request_id, ..Default::default() };
-                if let Err(status) = operators.revoke_role(revoke).await {
+                if let Err(status) = operators.unary(revoke).await {
                     return Some(status);
                 }
             }

@@ -9,8 +9,8 @@ use chancery_client::tls::Identity;
 use proto::access::v1 as access;
 use proto::ca::v1 as ca;
 use proto::cluster::v1::WhoAmIRequest;
-use proto::cluster::v1::cluster_service_client::ClusterServiceClient;
 use proto::kms::v1 as kms;
+use proto::rpc::RpcChannel as _;
 use proto::security::v1 as security;
 use types::Reason;
 
@@ -30,8 +30,8 @@ async fn responses(admin: &Client) -> Vec<security::Response> {
 async fn rejections(nodes: &Cluster, identity: &Identity) -> Vec<Option<Reason>> {
     let mut reasons = Vec::new();
     for index in 0..3 {
-        let mut node = ClusterServiceClient::new(nodes.channel_as(index, identity));
-        let status = node.who_am_i(WhoAmIRequest {}).await.err();
+        let node = nodes.channel_as(index, identity);
+        let status = node.unary(WhoAmIRequest {}).await.err();
         reasons.push(status.map(|status| chancery_client::Error::from_status(&status).reason().expect("is a refusal")));
     }
     reasons

@@ -15,6 +15,7 @@ use chancery_client::{Client, Error};
 use crypto::sign::P256Signer;
 use proto::cluster::v1 as wire;
 use proto::kms::v1 as kms;
+use proto::rpc::RpcChannel as _;
 use types::Reason;
 
 const PARENT: &str = "namespaces/default";
@@ -225,8 +226,8 @@ async fn raw_disable(
     request: &kms::DisableKeyRequest,
 ) -> Result<(), (tonic::Code, String)> {
     use tonic_types::StatusExt as _;
-    let mut service = kms::key_service_client::KeyServiceClient::new(cluster.channel(node));
-    let result = tokio::time::timeout(Duration::from_secs(10), service.disable_key(request.clone())).await;
+    let service = cluster.channel(node);
+    let result = tokio::time::timeout(Duration::from_secs(10), service.unary(request.clone())).await;
     let Ok(result) = result else { return Err((tonic::Code::Unavailable, "NO_QUORUM".to_owned())) };
     result.map(drop).map_err(|status| {
         let reason = status.get_details_error_info().map_or_else(String::new, |info| info.reason);

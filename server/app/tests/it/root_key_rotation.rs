@@ -14,6 +14,7 @@ use crate::support::{Cluster, PASSPHRASE, wait_until, wait_until_every};
 use chancery_client::Client;
 use proto::cluster::v1 as wire;
 use proto::kms::v1 as kms;
+use proto::rpc::RpcChannel as _;
 use server::config::SealKind;
 use types::{ClusterId, Reason};
 
@@ -250,7 +251,7 @@ async fn submit_shares(cluster: &Cluster, index: usize, shares: &[String]) -> Re
     let mut last = Ok(wire::SealStatus::default());
     for share in shares {
         let request = wire::UnsealRequest { share: share.clone(), ..Default::default() };
-        last = cluster.local_seal_client(index).await.unseal(request).await.map(tonic::Response::into_inner);
+        last = cluster.local_seal_client(index).await.unary(request).await.map(tonic::Response::into_inner);
     }
     last
 }

@@ -9,6 +9,7 @@ use chancery_client::Client;
 use crypto::sign::P256Signer;
 use futures::future::join_all;
 use proto::access::v1 as wire;
+use proto::rpc::RpcChannel as _;
 use serde_json::{Value, json};
 
 use crate::http_api::Http;
@@ -213,9 +214,9 @@ async fn a_flood_of_changes_does_not_starve_an_admin() {
     });
     let admin = async {
         // The SDK would hide a conflict by retrying.
-        let mut tokens = wire::token_service_client::TokenServiceClient::new(cluster.channel(0));
+        let tokens = cluster.channel(0);
         for _ in 0..20 {
-            tokens.create_access_token(wire::CreateAccessTokenRequest::default()).await.expect("no conflict");
+            tokens.unary(wire::CreateAccessTokenRequest::default()).await.expect("no conflict");
         }
         is_done.store(true, Ordering::Relaxed);
     };

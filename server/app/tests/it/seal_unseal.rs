@@ -9,8 +9,8 @@ use crate::support::{Cluster, PASSPHRASE, wait_until};
 use chancery_client::tls::unix_channel;
 use crypto::sign::P256Signer;
 use proto::cluster::v1 as wire;
-use proto::cluster::v1::cluster_service_client::ClusterServiceClient;
 use proto::kms::v1 as kms;
+use proto::rpc::RpcChannel as _;
 use server::config::SealKind;
 use tokio_util::sync::CancellationToken;
 use types::Reason;
@@ -31,7 +31,7 @@ async fn seal(cluster: &Cluster, index: usize) {
 }
 
 async fn is_sealed(cluster: &Cluster, index: usize) -> bool {
-    let status = cluster.local_seal_client(index).await.get_status(wire::SealServiceGetStatusRequest {}).await;
+    let status = cluster.local_seal_client(index).await.unary(wire::SealServiceGetStatusRequest {}).await;
     status.expect("get status").into_inner().sealed
 }
 
@@ -44,7 +44,7 @@ async fn failed_init_can_be_retried() {
     let running = tokio::spawn(server::run(config, None, stop.clone()));
     let socket = dir.join("admin.sock");
     wait_until("the admin socket", WAIT_TIMEOUT, || async { unix_channel(&socket).await.is_ok() }).await;
-    let mut admin = ClusterServiceClient::new(unix_channel(&socket).await.expect("connects"));
+    let admin = unix_channel(&socket).await.expect("connects");
     let init = wire::InitRequest {
         trust_domain: "test.chancery".into(),
         operator_spki: P256Signer::generate().spki_der(),
@@ -53,9 +53,9 @@ async fn failed_init_can_be_retried() {
     // Make the last step fail by putting a directory where the file belongs.
     let obstacle = dir.join("node.json");
     std::fs::create_dir(&obstacle).expect("create_dir should succeed");
-    admin.init(init.clone()).await.expect_err("fails");
+    admin.unary(init.clone()).await.expect_err("fails");
     std::fs::remove_dir(&obstacle).expect("removes");
-    admin.init(init).await.expect("forms");
+    admin.unary(init).await.expect("forms");
     stop.cancel();
     running.await.expect("should finish").expect("server should exit cleanly");
 }
@@ -67,8 +67,8 @@ async fn unseal_completes_after_caller_disconnects() {
     seal(&cluster, 0).await;
     // Every call times out on purpose: Argon2id alone takes longer than the timeout.
     wait_until("the node to unseal", WAIT_TIMEOUT, || async {
-        let mut local = cluster.local_seal_client(0).await;
-        let call = local.unseal(wire::UnsealRequest { passphrase: PASSPHRASE.to_vec(), ..Default::default() });
+        let local = cluster.local_seal_client(0).await;
+        let call = local.unary(wire::UnsealRequest { passphrase: PASSPHRASE.to_vec(), ..Default::default() });
         let outcome = tokio::time::timeout(Duration::from_millis(10), call).await;
         !is_sealed(&cluster, 0).await || outcome.is_ok_and(|result| result.is_ok())
     })
@@ -89,14 +89,14 @@ async fn failed_unseal_leaves_nothing_running() {
     let mut damaged = intact.clone();
     *damaged.last_mut().expect("file should not be empty") ^= 1;
     std::fs::write(&file, damaged).expect("writes");
-    let mut local = cluster.local_seal_client(0).await;
+    let local = cluster.local_seal_client(0).await;
     for _ in 0..2 {
-        let error = local.unseal(wire::UnsealRequest::default()).await.expect_err("refuses");
+        let error = local.unary(wire::UnsealRequest::default()).await.expect_err("refuses");
         assert!(error.message().contains("cannot decrypt authority.sealed"), "{error}");
         assert!(is_sealed(&cluster, 0).await);
     }
     std::fs::write(&file, intact).expect("writes");
-    local.unseal(wire::UnsealRequest::default()).await.expect("unseals");
+    local.unary(wire::UnsealRequest::default()).await.expect("unseals");
     create_key(&cluster.client().await, "orders").await;
     cluster.stop_all().await;
 }
@@ -197,7 +197,7 @@ async fn three_of_five_shares_unseal_every_node() {
     assert_eq!(cluster.shares.len(), 5);
     let submit_share = |index: usize, share: String| {
         let local = cluster.local_seal_client(index);
-        async move { local.await.unseal(wire::UnsealRequest { share, ..Default::default() }).await }
+        async move { local.await.unary(wire::UnsealRequest { share, ..Default::default() }).await }
     };
     let share = |share_index: usize| cluster.shares[share_index].clone();
     for index in [1, 0] {
@@ -213,7 +213,7 @@ async fn three_of_five_shares_unseal_every_node() {
             assert!(error.message().contains(expected_text), "{error}");
         }
         let no_share_error =
-            cluster.local_seal_client(index).await.unseal(wire::UnsealRequest::default()).await.expect_err("refuses");
+            cluster.local_seal_client(index).await.unary(wire::UnsealRequest::default()).await.expect_err("refuses");
         assert!(no_share_error.message().contains("needs 3 shares"), "{no_share_error}");
         let status = submit_share(index, share(4)).await.expect("opens").into_inner();
         assert_eq!((status.sealed, status.threshold), (false, 0));
@@ -228,7 +228,7 @@ async fn three_of_five_shares_unseal_every_node() {
     .await;
     for share_index in 0..3 {
         let request = wire::UnsealRequest { share: cluster.shares[share_index].clone(), ..Default::default() };
-        cluster.local_seal_client(1).await.unseal(request).await.expect("share should be accepted");
+        cluster.local_seal_client(1).await.unary(request).await.expect("share should be accepted");
     }
     cluster.wait_caught_up(1).await;
     cluster.stop_all().await;

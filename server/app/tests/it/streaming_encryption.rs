@@ -10,11 +10,11 @@ use chancery_client::checksums::Checksummed as _;
 use chancery_client::{Client, Error};
 use proto::audit::v1 as audit;
 use proto::kms::v1 as kms;
-use proto::kms::v1::crypto_service_client::CryptoServiceClient;
+use proto::rpc::{RpcChannel as _, Streaming};
 use tokio::sync::mpsc;
 use tokio_stream::StreamExt as _;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Status, Streaming};
+use tonic::Status;
 use types::Reason;
 
 use crate::support::{Cluster, wait_until};
@@ -58,7 +58,7 @@ fn decrypt_messages(tenant: &str, ciphertext: &[u8]) -> Vec<kms::DecryptStreamRe
 }
 
 /// Reads a response stream to its end. Returns the data received and the error reason, if any.
-async fn read_to_end<M>(
+async fn read_to_end<M: prost::Message + Default>(
     response: Result<tonic::Response<Streaming<M>>, Status>,
     extract: fn(M) -> Vec<u8>,
 ) -> (Vec<u8>, Option<Reason>) {
@@ -93,18 +93,16 @@ async fn stream_round_trips_and_detects_truncation() {
     let cluster = Cluster::form(1).await;
     let client = cluster.client().await;
     let name = create_key(&client, "orders", None).await;
-    let mut raw = CryptoServiceClient::new(cluster.channel(0));
+    let raw = cluster.channel(0);
     for length in [0, 1, SEGMENT_BYTES, 3 * SEGMENT_BYTES, 3 * SEGMENT_BYTES + 7] {
         let data: Vec<u8> = (0..length).map(|n| (n % 251) as u8).collect();
         let chunks = data.chunks(70_000).map(<[u8]>::to_vec).collect::<Vec<_>>();
-        let (ciphertext, end_reason) = read_to_end(
-            raw.encrypt_stream(tokio_stream::iter(encrypt_messages(&name, chunks))).await,
-            checked_ciphertext,
-        )
-        .await;
+        let (ciphertext, end_reason) =
+            read_to_end(raw.streaming(tokio_stream::iter(encrypt_messages(&name, chunks))).await, checked_ciphertext)
+                .await;
         assert_eq!(end_reason, None);
         let (plaintext, end_reason) = read_to_end(
-            raw.decrypt_stream(tokio_stream::iter(decrypt_messages("acme", &ciphertext))).await,
+            raw.streaming(tokio_stream::iter(decrypt_messages("acme", &ciphertext))).await,
             checked_plaintext,
         )
         .await;
@@ -115,17 +113,15 @@ async fn stream_round_trips_and_detects_truncation() {
         // A truncated ciphertext yields only authenticated plaintext, and then an error.
         let truncated = &ciphertext[..90 + 2 * (SEGMENT_BYTES + 16)];
         let (plaintext, end_reason) = read_to_end(
-            raw.decrypt_stream(tokio_stream::iter(decrypt_messages("acme", truncated))).await,
+            raw.streaming(tokio_stream::iter(decrypt_messages("acme", truncated))).await,
             checked_plaintext,
         )
         .await;
         assert_eq!((plaintext.len(), end_reason), (SEGMENT_BYTES, Some(Reason::InvalidCiphertext)));
         assert_eq!(plaintext, data[..SEGMENT_BYTES]);
-        let (empty, end_reason) = read_to_end(
-            raw.decrypt_stream(tokio_stream::iter(decrypt_messages("b", &ciphertext))).await,
-            checked_plaintext,
-        )
-        .await;
+        let (empty, end_reason) =
+            read_to_end(raw.streaming(tokio_stream::iter(decrypt_messages("b", &ciphertext))).await, checked_plaintext)
+                .await;
         assert_eq!((empty.len(), end_reason), (0, Some(Reason::InvalidCiphertext)));
     }
     let search = audit::SearchRequest { resource: name, page_size: 1_000, ..Default::default() };
@@ -147,9 +143,9 @@ async fn invalid_streams_are_rejected() {
     let cluster = Cluster::form(1).await;
     let client = cluster.client().await;
     let name = create_key(&client, "orders", None).await;
-    let mut raw = CryptoServiceClient::new(cluster.channel(0));
+    let raw = cluster.channel(0);
     let mut end_reason = async |messages: Vec<kms::EncryptStreamRequest>| {
-        read_to_end(raw.encrypt_stream(tokio_stream::iter(messages)).await, checked_ciphertext).await.1
+        read_to_end(raw.streaming(tokio_stream::iter(messages)).await, checked_ciphertext).await.1
     };
     assert_eq!(end_reason(Vec::new()).await, Some(Reason::InvalidArgument), "a stream needs a start message");
     assert_eq!(end_reason(vec![kms::EncryptStreamRequest::default()]).await, Some(Reason::InvalidArgument));
@@ -167,14 +163,11 @@ async fn invalid_streams_are_rejected() {
     let encrypt = kms::EncryptRequest { name: name.clone(), plaintext: b"x".to_vec(), ..Default::default() };
     let unary = client.crypto().encrypt(encrypt).await.expect("encrypts").ciphertext;
     let (_, end_reason) =
-        read_to_end(raw.decrypt_stream(tokio_stream::iter(decrypt_messages("acme", &unary))).await, checked_plaintext)
-            .await;
+        read_to_end(raw.streaming(tokio_stream::iter(decrypt_messages("acme", &unary))).await, checked_plaintext).await;
     assert_eq!(end_reason, Some(Reason::InvalidArgument));
-    let (_, end_reason) = read_to_end(
-        raw.decrypt_stream(tokio_stream::iter(decrypt_messages("acme", &unary[..89]))).await,
-        checked_plaintext,
-    )
-    .await;
+    let (_, end_reason) =
+        read_to_end(raw.streaming(tokio_stream::iter(decrypt_messages("acme", &unary[..89]))).await, checked_plaintext)
+            .await;
     assert_eq!(end_reason, Some(Reason::InvalidArgument));
     cluster.stop_all().await;
 }
@@ -184,15 +177,15 @@ async fn stream_ends_on_disable_or_usage_limit() {
     let cluster = Cluster::form(1).await;
     let client = cluster.client().await;
     let name = create_key(&client, "orders", None).await;
-    let mut raw = CryptoServiceClient::new(cluster.channel(0));
+    let raw = cluster.channel(0);
     let input = tokio_stream::iter(encrypt_messages(&name, [vec![7; 3 * SEGMENT_BYTES]]));
-    let (ciphertext, _) = read_to_end(raw.encrypt_stream(input).await, checked_ciphertext).await;
+    let (ciphertext, _) = read_to_end(raw.streaming(input).await, checked_ciphertext).await;
 
     let (encrypt_tx, messages) = mpsc::channel(1);
     let [start, chunk] = encrypt_messages(&name, [vec![7; 2 * SEGMENT_BYTES]]).try_into().expect("should fit");
     encrypt_tx.send(start).await.expect("send stream message");
     let mut encrypted =
-        raw.encrypt_stream(ReceiverStream::new(messages)).await.expect("encrypt_stream should succeed").into_inner();
+        raw.streaming(ReceiverStream::new(messages)).await.expect("encrypt_stream should succeed").into_inner();
     assert_eq!(encrypted.message().await.expect("stream should continue").expect("header").ciphertext.len(), 90);
     encrypt_tx.send(chunk.clone()).await.expect("send stream message");
     assert_eq!(
@@ -204,7 +197,7 @@ async fn stream_ends_on_disable_or_usage_limit() {
     let mut chunks = decrypt_messages("acme", &ciphertext).into_iter();
     decrypt_tx.send(chunks.next().expect("first chunk")).await.expect("send stream message");
     let mut decrypted =
-        raw.decrypt_stream(ReceiverStream::new(messages)).await.expect("decrypt_stream should succeed").into_inner();
+        raw.streaming(ReceiverStream::new(messages)).await.expect("decrypt_stream should succeed").into_inner();
     // The second chunk completes the first segment, but no other.
     decrypt_tx.send(chunks.next().expect("second chunk")).await.expect("send stream message");
     assert_eq!(
@@ -224,11 +217,9 @@ async fn stream_ends_on_disable_or_usage_limit() {
     let usage_limit = kms::UsageLimits { uses: 0, bytes: 3 * SEGMENT_BYTES as u64 };
     let limited = create_key(&client, "limited", Some(usage_limit)).await;
     let chunks = vec![vec![7; SEGMENT_BYTES]; 5];
-    let (ciphertext, end_reason) = read_to_end(
-        raw.encrypt_stream(tokio_stream::iter(encrypt_messages(&limited, chunks))).await,
-        checked_ciphertext,
-    )
-    .await;
+    let (ciphertext, end_reason) =
+        read_to_end(raw.streaming(tokio_stream::iter(encrypt_messages(&limited, chunks))).await, checked_ciphertext)
+            .await;
     assert_eq!((ciphertext.len(), end_reason), (90 + 2 * (SEGMENT_BYTES + 16), Some(Reason::UsageExhausted)));
     cluster.stop_all().await;
 }
@@ -240,7 +231,7 @@ async fn unread_response_applies_backpressure() {
     let cluster = Cluster::form(1).await;
     let client = cluster.client().await;
     let name = create_key(&client, "orders", None).await;
-    let mut raw = CryptoServiceClient::new(cluster.channel(0));
+    let raw = cluster.channel(0);
     let consumed = Arc::new(AtomicUsize::new(0));
     let counter = Arc::clone(&consumed);
     let messages =
@@ -248,7 +239,7 @@ async fn unread_response_applies_backpressure() {
             counter.fetch_add(1, Ordering::Relaxed);
             message
         });
-    let response = raw.encrypt_stream(messages).await;
+    let response = raw.streaming(messages).await;
     // Wait until no message has been consumed for a while.
     let (mut last, mut idle_polls) = (0, 0);
     wait_until("the stream to stall", WAIT_TIMEOUT, || {

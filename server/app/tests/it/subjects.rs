@@ -10,6 +10,7 @@ use chancery_client::Client;
 use chancery_client::batch::refusal;
 use proto::audit::v1::{GetHeadsRequest, SearchRequest};
 use proto::kms::v1 as kms;
+use proto::rpc::RpcChannel as _;
 use types::Reason;
 
 use crate::support::{Cluster, wait_until};
@@ -89,8 +90,8 @@ async fn subject_is_created_held_erased_and_created_again() {
     // An erasure takes effect at once, but has no receipt while the key is on the disks or the journal lacks it.
     let (journal, moved) = (journals.path().join(format!("{}.journal", leader + 1)), journals.path().join("away"));
     std::fs::rename(&journal, &moved).expect("moves the journal");
-    let mut without_retries = kms::subject_service_client::SubjectServiceClient::new(cluster.channel(leader));
-    let status = without_retries.erase_subjects(erase_request(false)).await.expect_err("the journal is missing");
+    let without_retries = cluster.channel(leader);
+    let status = without_retries.unary(erase_request(false)).await.expect_err("the journal is missing");
     assert!(status.message().contains("journal"), "{status}");
     assert_eq!(decrypt(&second, ANN, &ann).await, Err(Reason::SubjectErased));
     assert_eq!(decrypt(&second, BOB, &bob).await, Ok(PLAINTEXT.to_vec()));
@@ -99,7 +100,7 @@ async fn subject_is_created_held_erased_and_created_again() {
     let response = get_receipt(ANN).await.expect("reports progress");
     assert!(response.receipt.is_empty() && response.pending.contains("disk"), "{response:?}");
 
-    without_retries.erase_subjects(erase_request(true)).await.expect_err("is urgent now, but still not journaled");
+    without_retries.unary(erase_request(true)).await.expect_err("is urgent now, but still not journaled");
     let waits_for_journal =
         || async { get_receipt(ANN).await.is_ok_and(|response| response.pending.contains("journal")) };
     wait_until("every node to erase its disk", WAIT_TIMEOUT, waits_for_journal).await;

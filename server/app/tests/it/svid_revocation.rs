@@ -10,10 +10,10 @@ use chancery_client::tls::{Connector, Identity, PinSet, PinnedServerVerifier, ch
 use chancery_client::{Client, Error, ResponseStream};
 use crypto::sign::P256Signer;
 use proto::ca::v1 as ca;
-use proto::cluster::v1::cluster_service_client::ClusterServiceClient;
 use proto::cluster::v1::{
     CreateNamespaceRequest, DestroyNamespaceRequest, Namespace, UpdateNamespaceRequest, WhoAmIRequest,
 };
+use proto::rpc::RpcChannel as _;
 use tonic::transport::Channel;
 use types::{Profile, Reason};
 
@@ -58,14 +58,10 @@ impl Workload {
             let tls = client_config(&identity, PinnedServerVerifier::new(PinSet::new([spki]))).expect("TLS 1.3");
             channel(Connector::new(address, Arc::new(tls))).expect("build channel")
         });
-        let mut node = ClusterServiceClient::new(connection.clone());
+        let node = connection.clone();
         let assert_rejected =
             |status| assert_eq!(Error::from_status(&status).reason(), Some(Reason::CredentialRejected));
-        node.who_am_i(WhoAmIRequest {})
-            .await
-            .map_err(assert_rejected)
-            .ok()
-            .map(|response| response.into_inner().principal)
+        node.unary(WhoAmIRequest {}).await.map_err(assert_rejected).ok().map(|response| response.into_inner().principal)
     }
 }
 

@@ -6,7 +6,7 @@ use agent::{AgentError, Config};
 use agent_tests::{Cluster, eventually, own_uid, soon};
 use chancery_client::join_token::JoinToken;
 use chancery_client::tls::Identity;
-use proto::workload::spiffe_workload_api_client::SpiffeWorkloadApiClient;
+use proto::rpc::RpcChannel as _;
 use proto::workload::{X509svid, X509svidRequest};
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
@@ -55,13 +55,13 @@ impl AgentHandle {
     async fn wait_for_svid(&self, dir: &Path) -> X509svid {
         let socket = dir.join("agent.sock");
         eventually("the socket exists", || async { socket.exists().then_some(()) }).await;
-        let client = SpiffeWorkloadApiClient::new(channel(&socket).await);
+        let client = channel(&socket).await;
         eventually("the agent serves an SVID", || {
-            let mut client = client.clone();
+            let client = client.clone();
             async move {
                 let mut request = Request::new(X509svidRequest {});
                 request.metadata_mut().insert("workload.spiffe.io", "true".parse().expect("valid header value"));
-                let message = client.fetch_x509svid(request).await.ok()?.into_inner().message().await.ok()??;
+                let message = client.server_streaming(request).await.ok()?.into_inner().message().await.ok()??;
                 message.svids.into_iter().next()
             }
         })

@@ -6,9 +6,8 @@ use std::path::Path;
 use agent_tests::{Cluster, RunningAgent, eventually, own_uid};
 use ca::mesh::{MeshChange, MeshDocument, MeshPolicies};
 use proto::envoy_auth as wire;
-use proto::envoy_auth::authorization_client::AuthorizationClient;
+use proto::rpc::RpcChannel as _;
 use proto::workload::X509svidRequest;
-use proto::workload::spiffe_workload_api_client::SpiffeWorkloadApiClient;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 use tonic::Code;
@@ -21,7 +20,7 @@ const POLICY: &str = r#"permit (principal, action == Action::"HttpRequest", reso
 async fn fetch_certificate(channel: &Channel) -> String {
     let mut request = tonic::Request::new(X509svidRequest::default());
     request.metadata_mut().insert("workload.spiffe.io", "true".parse().expect("valid value"));
-    let response = SpiffeWorkloadApiClient::new(channel.clone()).fetch_x509svid(request).await.expect("has an entry");
+    let response = channel.server_streaming(request).await.expect("has an entry");
     let message = response.into_inner().message().await.expect("streams").expect("has a first message");
     ca::certificate_pem(&message.svids[0].x509_svid).replace('\n', "%0A")
 }
@@ -35,7 +34,7 @@ async fn check(channel: &Channel, certificate: &str, path: Option<&str>) -> Resu
         ..Default::default()
     };
     let request = wire::CheckRequest { attributes: Some(attributes) };
-    let response = AuthorizationClient::new(channel.clone()).check(request).await;
+    let response = channel.unary(request).await;
     response.map(tonic::Response::into_inner).map_err(|status| status.code())
 }
 

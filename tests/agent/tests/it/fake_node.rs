@@ -2,6 +2,7 @@
 //! used join tokens in memory.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::convert::Infallible;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -19,17 +20,19 @@ use futures::StreamExt;
 use futures::stream::BoxStream;
 use parking_lot::Mutex;
 use proto::ca::v1 as ca_wire;
-use proto::ca::v1::agent_service_server::{AgentService, AgentServiceServer};
-use proto::ca::v1::svid_service_server::{SvidService, SvidServiceServer};
 use proto::cluster::v1 as wire;
-use proto::cluster::v1::cluster_service_server::{ClusterService, ClusterServiceServer};
+use proto::rpc::Rpc;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
+use tonic::server::Grpc;
+use tonic::service::Routes;
 use tonic::transport::server::Connected;
 use tonic::{Request, Response, Status};
+use tonic_prost::ProstCodec;
+use tower::service_fn;
 use types::{AgentName, ClusterId, NodeId, SpkiHash, TokenId};
 
 /// The fake node. Clones share state.
@@ -70,10 +73,7 @@ impl Node {
             let connection = acceptor.accept(tcp).await.map(Connection);
             Some((connection, (listener, acceptor)))
         });
-        let router = tonic::transport::Server::builder()
-            .add_service(ClusterServiceServer::new(node.clone()))
-            .add_service(AgentServiceServer::new(node.clone()))
-            .add_service(SvidServiceServer::new(node.clone()));
+        let router = tonic::transport::Server::builder().add_routes(node.routes());
         let server = router.serve_with_incoming(Box::pin(connections));
         let accept_task = tokio::spawn(async move { server.await.expect("serves") });
         *node.accept_task.lock() = Some(accept_task);
@@ -185,12 +185,42 @@ fn wire_entry(name: &str, entry: &ca::Entry) -> ca_wire::Entry {
     }
 }
 
-#[tonic::async_trait]
-impl AgentService for Node {
-    type WatchStream = BoxStream<'static, Result<ca_wire::WatchResponse, Status>>;
+/// The RPCs that the agent calls. All others fail with `UNIMPLEMENTED`.
+impl Node {
+    fn routes(&self) -> Routes {
+        let node = self.clone();
+        let watch = service_fn(move |request| node.clone().watch(request));
+        let watch = service_fn(move |request| {
+            let watch = watch.clone();
+            async move { Ok::<_, Infallible>(Grpc::new(ProstCodec::default()).server_streaming(watch, request).await) }
+        });
+        let mut routes = Routes::default().into_axum_router().route_service(ca_wire::WatchRequest::PATH, watch).into();
+        self.add_unary(&mut routes, Self::redeem_token);
+        self.add_unary(&mut routes, Self::ack_bundle);
+        self.add_unary(&mut routes, Self::attest);
+        self.add_unary(&mut routes, Self::issue_x509_svid);
+        self.add_unary(&mut routes, Self::issue_jwt_svid);
+        self.add_unary(&mut routes, Self::get_trust_document);
+        self.add_unary(&mut routes, Self::who_am_i);
+        routes
+    }
+
+    fn add_unary<Q, F>(&self, routes: &mut Routes, handler: fn(Self, Request<Q>) -> F)
+    where
+        Q: Rpc + prost::Message + Default + 'static,
+        F: Future<Output = Result<Response<Q::Response>, Status>> + Send + 'static,
+    {
+        let node = self.clone();
+        let handler = service_fn(move |request| handler(node.clone(), request));
+        let service = service_fn(move |request| {
+            let handler = handler.clone();
+            async move { Ok::<_, Infallible>(Grpc::new(ProstCodec::default()).unary(handler, request).await) }
+        });
+        *routes = std::mem::take(routes).into_axum_router().route_service(Q::PATH, service).into();
+    }
 
     async fn redeem_token(
-        &self,
+        self,
         request: Request<ca_wire::RedeemTokenRequest>,
     ) -> Result<Response<ca_wire::Agent>, Status> {
         let key = *request.extensions().get::<SpkiHash>().expect("TLS should require a client certificate");
@@ -206,7 +236,10 @@ impl AgentService for Node {
         Ok(Response::new(ca_wire::Agent { name: "agents/dev".to_owned(), ..ca_wire::Agent::default() }))
     }
 
-    async fn watch(&self, request: Request<ca_wire::WatchRequest>) -> Result<Response<Self::WatchStream>, Status> {
+    async fn watch(
+        self,
+        request: Request<ca_wire::WatchRequest>,
+    ) -> Result<Response<BoxStream<'static, Result<ca_wire::WatchResponse, Status>>>, Status> {
         self.caller(&request)?;
         let states =
             futures::stream::unfold((self.clone(), self.cluster.changes()), |(node, mut changes)| async move {
@@ -217,7 +250,7 @@ impl AgentService for Node {
     }
 
     async fn ack_bundle(
-        &self,
+        self,
         request: Request<ca_wire::AckBundleRequest>,
     ) -> Result<Response<ca_wire::AckBundleResponse>, Status> {
         self.caller(&request)?;
@@ -231,14 +264,7 @@ impl AgentService for Node {
         Ok(Response::new(ca_wire::AckBundleResponse {}))
     }
 
-    async fn list_agents(
-        &self,
-        _request: Request<ca_wire::ListAgentsRequest>,
-    ) -> Result<Response<ca_wire::ListAgentsResponse>, Status> {
-        Err(Status::unimplemented("not used by the agent"))
-    }
-
-    async fn attest(&self, request: Request<ca_wire::AttestRequest>) -> Result<Response<ca_wire::Agent>, Status> {
+    async fn attest(self, request: Request<ca_wire::AttestRequest>) -> Result<Response<ca_wire::Agent>, Status> {
         let key = *request.extensions().get::<SpkiHash>().expect("TLS should require a client certificate");
         if request.get_ref().token != self.evidence() {
             return Err(refusal("TOKEN_REJECTED"));
@@ -247,46 +273,8 @@ impl AgentService for Node {
         Ok(Response::new(ca_wire::Agent { name: "agents/dev".to_owned(), ..ca_wire::Agent::default() }))
     }
 
-    async fn set_attestor(
-        &self,
-        _request: Request<ca_wire::SetAttestorRequest>,
-    ) -> Result<Response<ca_wire::Attestor>, Status> {
-        Err(Status::unimplemented("not used by the agent"))
-    }
-
-    async fn delete_attestor(
-        &self,
-        _request: Request<ca_wire::DeleteAttestorRequest>,
-    ) -> Result<Response<ca_wire::DeleteAttestorResponse>, Status> {
-        Err(Status::unimplemented("not used by the agent"))
-    }
-
-    async fn list_attestors(
-        &self,
-        _request: Request<ca_wire::ListAttestorsRequest>,
-    ) -> Result<Response<ca_wire::ListAttestorsResponse>, Status> {
-        Err(Status::unimplemented("not used by the agent"))
-    }
-
-    async fn revoke_agent(
-        &self,
-        _request: Request<ca_wire::RevokeAgentRequest>,
-    ) -> Result<Response<ca_wire::Agent>, Status> {
-        Err(Status::unimplemented("not used by the agent"))
-    }
-
-    async fn delete_agent(
-        &self,
-        _request: Request<ca_wire::DeleteAgentRequest>,
-    ) -> Result<Response<ca_wire::DeleteAgentResponse>, Status> {
-        Err(Status::unimplemented("not used by the agent"))
-    }
-}
-
-#[tonic::async_trait]
-impl SvidService for Node {
     async fn issue_x509_svid(
-        &self,
+        self,
         request: Request<ca_wire::IssueX509SvidRequest>,
     ) -> Result<Response<ca_wire::IssueX509SvidResponse>, Status> {
         self.caller(&request)?;
@@ -300,15 +288,8 @@ impl SvidService for Node {
         }))
     }
 
-    async fn issue_certificate(
-        &self,
-        _: Request<ca_wire::IssueCertificateRequest>,
-    ) -> Result<Response<ca_wire::IssueCertificateResponse>, Status> {
-        Err(Status::unimplemented("not used by the agent"))
-    }
-
     async fn issue_jwt_svid(
-        &self,
+        self,
         request: Request<ca_wire::IssueJwtSvidRequest>,
     ) -> Result<Response<ca_wire::IssueJwtSvidResponse>, Status> {
         self.caller(&request)?;
@@ -318,12 +299,9 @@ impl SvidService for Node {
         let expire_time = timestamp(issued.expires);
         Ok(Response::new(ca_wire::IssueJwtSvidResponse { token: issued.token, expire_time, ..Default::default() }))
     }
-}
 
-#[tonic::async_trait]
-impl ClusterService for Node {
     async fn get_trust_document(
-        &self,
+        self,
         _request: Request<wire::GetTrustDocumentRequest>,
     ) -> Result<Response<wire::TrustDocument>, Status> {
         let mut remaining = self.sealed_responses.lock();
@@ -342,112 +320,10 @@ impl ClusterService for Node {
         Ok(Response::new(sign(&statement, &self.key.lock())))
     }
 
-    async fn who_am_i(&self, request: Request<wire::WhoAmIRequest>) -> Result<Response<wire::WhoAmIResponse>, Status> {
+    async fn who_am_i(self, request: Request<wire::WhoAmIRequest>) -> Result<Response<wire::WhoAmIResponse>, Status> {
         self.caller(&request)?;
         let principal = "agents/dev".to_owned();
         Ok(Response::new(wire::WhoAmIResponse { principal, ..wire::WhoAmIResponse::default() }))
-    }
-
-    async fn init(&self, _request: Request<wire::InitRequest>) -> Result<Response<wire::InitResponse>, Status> {
-        Err(Status::unimplemented("not used by the agent"))
-    }
-
-    async fn get_status(
-        &self,
-        _request: Request<wire::GetStatusRequest>,
-    ) -> Result<Response<wire::ClusterStatus>, Status> {
-        Err(Status::unimplemented("not used by the agent"))
-    }
-
-    async fn create_join_token(
-        &self,
-        _request: Request<wire::CreateJoinTokenRequest>,
-    ) -> Result<Response<wire::CreateJoinTokenResponse>, Status> {
-        Err(Status::unimplemented("not used by the agent"))
-    }
-
-    async fn list_join_tokens(
-        &self,
-        _request: Request<wire::ListJoinTokensRequest>,
-    ) -> Result<Response<wire::ListJoinTokensResponse>, Status> {
-        Err(Status::unimplemented("not used by the agent"))
-    }
-
-    async fn revoke_join_token(
-        &self,
-        _request: Request<wire::RevokeJoinTokenRequest>,
-    ) -> Result<Response<wire::RevokeJoinTokenResponse>, Status> {
-        Err(Status::unimplemented("not used by the agent"))
-    }
-
-    async fn redeem_node_token(
-        &self,
-        _request: Request<wire::RedeemNodeTokenRequest>,
-    ) -> Result<Response<wire::RedeemNodeTokenResponse>, Status> {
-        Err(Status::unimplemented("not used by the agent"))
-    }
-
-    async fn transfer_leader(
-        &self,
-        _request: Request<wire::TransferLeaderRequest>,
-    ) -> Result<Response<wire::TransferLeaderResponse>, Status> {
-        Err(Status::unimplemented("not used by the agent"))
-    }
-
-    async fn drain_node(
-        &self,
-        _request: Request<wire::DrainNodeRequest>,
-    ) -> Result<Response<wire::DrainNodeResponse>, Status> {
-        Err(Status::unimplemented("not used by the agent"))
-    }
-
-    async fn remove_node(
-        &self,
-        _request: Request<wire::RemoveNodeRequest>,
-    ) -> Result<Response<wire::RemoveNodeResponse>, Status> {
-        Err(Status::unimplemented("not used by the agent"))
-    }
-
-    async fn promote_node(
-        &self,
-        _request: Request<wire::PromoteNodeRequest>,
-    ) -> Result<Response<wire::PromoteNodeResponse>, Status> {
-        Err(Status::unimplemented("not used by the agent"))
-    }
-
-    async fn set_lease(
-        &self,
-        _request: Request<wire::SetLeaseRequest>,
-    ) -> Result<Response<wire::SetLeaseResponse>, Status> {
-        Err(Status::unimplemented("not used by the agent"))
-    }
-
-    async fn set_limits(
-        &self,
-        _request: Request<wire::SetLimitsRequest>,
-    ) -> Result<Response<wire::ClusterLimits>, Status> {
-        Err(Status::unimplemented("not used by the agent"))
-    }
-
-    async fn reset_time(
-        &self,
-        _request: Request<wire::ResetTimeRequest>,
-    ) -> Result<Response<wire::ResetTimeResponse>, Status> {
-        Err(Status::unimplemented("not used by the agent"))
-    }
-
-    async fn confirm_time(
-        &self,
-        _request: Request<wire::ConfirmTimeRequest>,
-    ) -> Result<Response<wire::ConfirmTimeResponse>, Status> {
-        Err(Status::unimplemented("not used by the agent"))
-    }
-
-    async fn upgrade(
-        &self,
-        _request: Request<wire::UpgradeRequest>,
-    ) -> Result<Response<wire::UpgradeResponse>, Status> {
-        Err(Status::unimplemented("not used by the agent"))
     }
 }
 

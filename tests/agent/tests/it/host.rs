@@ -13,7 +13,7 @@ use crypto::SecretBytes;
 use p12_keystore::{KeyStore, KeyStoreEntry, Pkcs12ImportPolicy};
 use prost::Message as _;
 use proto::envoy as wire;
-use proto::envoy::secret_discovery_service_client::SecretDiscoveryServiceClient;
+use proto::rpc::RpcChannel as _;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer};
 use tokio::sync::mpsc;
@@ -297,9 +297,9 @@ async fn invalid_delivery_fails_at_startup() {
     }
 }
 
-async fn sds(agent: &RunningAgent) -> SecretDiscoveryServiceClient<tonic::transport::Channel> {
+async fn sds(agent: &RunningAgent) -> tonic::transport::Channel {
     svids(agent).await;
-    SecretDiscoveryServiceClient::new(crate::channel(&agent.socket()).await)
+    crate::channel(&agent.socket()).await
 }
 
 fn secret(any: &prost_types::Any) -> wire::Secret {
@@ -326,7 +326,7 @@ async fn sds_streams_requested_secrets_after_ack() {
         let resource_names = names.iter().map(|name| (*name).to_owned()).collect();
         wire::DiscoveryRequest { resource_names, response_nonce: nonce.to_owned(), ..Default::default() }
     };
-    let mut responses = sds(&agent).await.stream_secrets(stream).await.expect("opens").into_inner();
+    let mut responses = sds(&agent).await.streaming(stream).await.expect("opens").into_inner();
     requests.send(request(&["default"], "")).await.expect("sent");
     let first =
         soon("the first response", responses.message()).await.expect("stream should not fail").expect("should exist");
@@ -363,7 +363,7 @@ async fn sds_fetch_returns_svid_and_bundle() {
     let agent = RunningAgent::start(cluster.clone()).await;
     let resource_names = vec!["default".to_owned(), "ROOTCA".to_owned()];
     let fetch_request = wire::DiscoveryRequest { resource_names, ..wire::DiscoveryRequest::default() };
-    let response = sds(&agent).await.fetch_secrets(fetch_request).await.expect("should respond").into_inner();
+    let response = sds(&agent).await.unary(fetch_request).await.expect("should respond").into_inner();
     let secrets: Vec<_> = response.resources.iter().map(secret).collect();
     let [trust, svid] = secrets.as_slice() else { panic!("{} secrets", secrets.len()) };
     assert_eq!([&trust.name, &svid.name], ["ROOTCA", "default"]);
@@ -384,10 +384,10 @@ async fn sds_delta_sends_only_changes() {
     let (cluster, other) = (Cluster::new(), TrustDomain::parse("other.example").expect("valid name"));
     cluster.register("api", &[own_uid()], 1, "");
     let agent = RunningAgent::start(cluster.clone()).await;
-    let mut client = sds(&agent).await;
+    let client = sds(&agent).await;
     let (requests, stream) = mpsc::channel(8);
     let stream = tokio_stream::wrappers::ReceiverStream::new(stream);
-    let mut responses = client.delta_secrets(stream).await.expect("opens").into_inner();
+    let mut responses = client.streaming(stream).await.expect("opens").into_inner();
     let names = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect::<Vec<_>>();
     let id = cluster.id("api").to_string();
     let request = wire::DeltaDiscoveryRequest {
@@ -431,7 +431,7 @@ async fn sds_delta_sends_only_changes() {
     let fetch_request =
         wire::DiscoveryRequest { resource_names: names(&["nothing"]), ..wire::DiscoveryRequest::default() };
     assert_eq!(
-        client.fetch_secrets(fetch_request).await.expect_err("fetch_secrets should fail").code(),
+        client.unary(fetch_request).await.expect_err("fetch_secrets should fail").code(),
         tonic::Code::PermissionDenied
     );
     agent.stop().await;

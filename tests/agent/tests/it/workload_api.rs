@@ -6,12 +6,12 @@ use std::time::Duration;
 use agent::upstream::UpstreamError;
 use agent_tests::{Cluster, RunningAgent, UnreachableUpstream, eventually, now, own_hash, own_path, own_uid, soon};
 use ca::{Bundles, Revocation, RevocationTarget, Selector};
+use proto::rpc::{RpcChannel as _, Streaming};
 use proto::workload as wire;
-use proto::workload::spiffe_workload_api_client::SpiffeWorkloadApiClient;
 use rustls::pki_types::CertificateDer;
 use tonic::codegen::http;
 use tonic::transport::Channel;
-use tonic::{Code, Request, Status, Streaming};
+use tonic::{Code, Request, Status};
 use tonic_types::StatusExt as _;
 use tower::ServiceExt as _;
 use types::{Millis, NamespaceName};
@@ -24,24 +24,24 @@ fn with_header<T>(message: T) -> Request<T> {
     request
 }
 
-async fn client(agent: &RunningAgent) -> SpiffeWorkloadApiClient<Channel> {
-    SpiffeWorkloadApiClient::new(channel(&agent.socket()).await)
+async fn client(agent: &RunningAgent) -> Channel {
+    channel(&agent.socket()).await
 }
 
 /// Waits until the agent has a snapshot, then opens an X.509-SVID stream.
 async fn svids(agent: &RunningAgent) -> Result<Streaming<wire::X509svidResponse>, Status> {
-    let mut client = client(agent).await;
+    let client = client(agent).await;
     eventually("the agent has a snapshot", || {
-        let mut client = client.clone();
+        let client = client.clone();
         async move {
-            match client.fetch_x509svid(with_header(wire::X509svidRequest {})).await {
+            match client.server_streaming(with_header(wire::X509svidRequest {})).await {
                 Err(status) if status.code() == Code::Unavailable && status.message().contains("yet") => None,
                 _ => Some(()),
             }
         }
     })
     .await;
-    let result = soon("a response", client.fetch_x509svid(with_header(wire::X509svidRequest {}))).await;
+    let result = soon("a response", client.server_streaming(with_header(wire::X509svidRequest {}))).await;
     result.map(tonic::Response::into_inner)
 }
 
@@ -54,7 +54,7 @@ fn ids(message: &wire::X509svidResponse) -> Vec<&str> {
 }
 
 async fn bundles(agent: &RunningAgent) -> Streaming<wire::X509BundlesResponse> {
-    let result = client(agent).await.fetch_x509_bundles(with_header(wire::X509BundlesRequest {})).await;
+    let result = client(agent).await.server_streaming(with_header(wire::X509BundlesRequest {})).await;
     result.expect("opens").into_inner()
 }
 
@@ -100,7 +100,7 @@ async fn p62_p64_p89_api_is_plain_grpc_on_unix_socket() {
     let agent = RunningAgent::start(Cluster::new()).await;
     let socket = agent.socket();
     assert!(std::fs::metadata(&socket).expect("should exist").file_type().is_socket());
-    let response = client(&agent).await.fetch_jwtsvid(with_header(wire::JwtsvidRequest::default())).await;
+    let response = client(&agent).await.unary(with_header(wire::JwtsvidRequest::default())).await;
     assert_eq!(
         response.expect_err("a missing audience should be rejected").code(),
         Code::InvalidArgument,
@@ -116,17 +116,16 @@ async fn p63_requires_exactly_one_true_security_header() {
     cluster.register("api", &[own_uid()], 1, "");
     let agent = RunningAgent::start(cluster).await;
     svids(&agent).await.expect("the stream should open with the header");
-    let mut client = client(&agent).await;
+    let client = client(&agent).await;
     for values in [&[][..], &["True"], &["TRUE"], &[""], &["false"], &["true", "true"], &["true", "false"]] {
         let mut request = Request::new(wire::X509svidRequest {});
         for value in values {
             request.metadata_mut().append("workload.spiffe.io", value.parse().expect("valid header value"));
         }
-        let status = client.fetch_x509svid(request).await.expect_err("refused");
+        let status = client.server_streaming(request).await.expect_err("refused");
         assert_eq!(status.code(), Code::InvalidArgument, "{values:?}");
     }
-    let without_header =
-        client.fetch_jwtsvid(Request::new(wire::JwtsvidRequest::default())).await.expect_err("refused");
+    let without_header = client.unary(Request::new(wire::JwtsvidRequest::default())).await.expect_err("refused");
     assert_eq!(without_header.code(), Code::InvalidArgument);
 }
 
@@ -140,9 +139,9 @@ async fn p66_unmatched_process_is_denied() {
     let agent = RunningAgent::start(cluster.clone()).await;
     let status = svids(&agent).await.expect_err("no entry should match");
     assert_eq!(status.code(), Code::PermissionDenied);
-    let mut client = client(&agent).await;
+    let client = client(&agent).await;
     let status =
-        client.fetch_x509_bundles(with_header(wire::X509BundlesRequest {})).await.expect_err("no entry should match");
+        client.server_streaming(with_header(wire::X509BundlesRequest {})).await.expect_err("no entry should match");
     assert_eq!(status.code(), Code::PermissionDenied);
     assert_eq!(cluster.issued(), [""; 0], "no SVID should be issued");
 }
@@ -152,7 +151,7 @@ async fn p66_unavailable_without_cluster() {
     let agent = RunningAgent::start(UnreachableUpstream).await;
     let status = client(&agent)
         .await
-        .fetch_x509svid(with_header(wire::X509svidRequest {}))
+        .server_streaming(with_header(wire::X509svidRequest {}))
         .await
         .expect_err("the agent should have no snapshot");
     assert_eq!(status.code(), Code::Unavailable);
@@ -164,10 +163,10 @@ async fn p66_unavailable_without_cluster() {
 #[tokio::test]
 async fn p68_wit_calls_are_unimplemented() {
     let agent = RunningAgent::start(Cluster::new()).await;
-    let mut client = client(&agent).await;
+    let client = client(&agent).await;
     let codes = [
-        client.fetch_witsvid(with_header(wire::WitsvidRequest::default())).await.map(drop),
-        client.fetch_wit_bundles(with_header(wire::WitBundlesRequest {})).await.map(drop),
+        client.server_streaming(with_header(wire::WitsvidRequest::default())).await.map(drop),
+        client.server_streaming(with_header(wire::WitBundlesRequest {})).await.map(drop),
     ]
     .map(|response| response.expect_err("WIT calls should fail").code());
     assert_eq!(codes, [Code::Unimplemented; 2]);
@@ -202,21 +201,17 @@ async fn p72_p77_issues_jwts_for_all_or_requested_identity() {
     cluster.register("elsewhere", &[Selector::UnixUid(1)], 3, "");
     let agent = RunningAgent::start(cluster.clone()).await;
     drop(svids(&agent).await.expect("open SVID stream"));
-    let mut client = client(&agent).await;
-    let all = client
-        .fetch_jwtsvid(token_request(&["db", ""], ""))
-        .await
-        .expect("fetch_jwtsvid should succeed")
-        .into_inner()
-        .svids;
+    let client = client(&agent).await;
+    let all =
+        client.unary(token_request(&["db", ""], "")).await.expect("fetch_jwtsvid should succeed").into_inner().svids;
     let actual: Vec<_> = all.iter().map(|svid| (svid.spiffe_id.as_str(), svid.hint.as_str())).collect();
     let (a, b) = ("spiffe://test.chancery/ns/default/a", "spiffe://test.chancery/ns/default/b");
     assert_eq!(actual, [(a, "x"), (b, "")]);
     let single =
-        client.fetch_jwtsvid(token_request(&["db"], b)).await.expect("fetch_jwtsvid should succeed").into_inner().svids;
+        client.unary(token_request(&["db"], b)).await.expect("fetch_jwtsvid should succeed").into_inner().svids;
     assert_eq!(single[0].svid, all[1].svid, "the token should be cached");
 
-    let mut error_code = async |request| client.fetch_jwtsvid(request).await.expect_err("refused").code();
+    let error_code = async |request| client.unary(request).await.expect_err("refused").code();
     let elsewhere = "spiffe://test.chancery/ns/default/elsewhere";
     assert_eq!(error_code(token_request(&["db"], elsewhere)).await, Code::PermissionDenied);
     assert_eq!(error_code(token_request(&["db"], "b")).await, Code::InvalidArgument);
@@ -226,7 +221,7 @@ async fn p72_p77_issues_jwts_for_all_or_requested_identity() {
     cluster.new_authority();
     let issued = cluster.issued().len();
     let refetched =
-        client.fetch_jwtsvid(token_request(&["db"], b)).await.expect("fetch_jwtsvid should succeed").into_inner().svids;
+        client.unary(token_request(&["db"], b)).await.expect("fetch_jwtsvid should succeed").into_inner().svids;
     assert_eq!(
         (&refetched[0].svid, cluster.issued().len()),
         (&all[1].svid, issued),
@@ -240,18 +235,18 @@ async fn p40_p78_p79_validates_jwt_against_bundle_keys() {
     cluster.register("a", &[own_uid()], 1, "");
     let agent = RunningAgent::start(cluster.clone()).await;
     drop(svids(&agent).await.expect("open SVID stream"));
-    let mut client = client(&agent).await;
+    let client = client(&agent).await;
     let svid = client
-        .fetch_jwtsvid(token_request(&["db"], ""))
+        .unary(token_request(&["db"], ""))
         .await
         .expect("fetch_jwtsvid should succeed")
         .into_inner()
         .svids
         .remove(0)
         .svid;
-    let mut validate = async |audience: &str, svid: &str| {
+    let validate = async |audience: &str, svid: &str| {
         let request = wire::ValidateJwtsvidRequest { audience: audience.to_owned(), svid: svid.to_owned() };
-        client.validate_jwtsvid(with_header(request)).await.map(tonic::Response::into_inner)
+        client.unary(with_header(request)).await.map(tonic::Response::into_inner)
     };
     validate("db", &svid).await.expect("the token should be valid");
     let verified = validate("db", &svid).await.expect("the token should validate twice");
@@ -262,7 +257,7 @@ async fn p40_p78_p79_validates_jwt_against_bundle_keys() {
         assert_eq!(validate(audience, svid).await.expect_err("refused").code(), Code::InvalidArgument, "{audience}");
     }
 
-    let stream = client.fetch_jwt_bundles(with_header(wire::JwtBundlesRequest {})).await.expect("opens");
+    let stream = client.server_streaming(with_header(wire::JwtBundlesRequest {})).await.expect("opens");
     let mut stream = stream.into_inner();
     let keys = |message: wire::JwtBundlesResponse| {
         let document = &message.bundles["spiffe://test.chancery"];
@@ -287,17 +282,13 @@ async fn rejects_revoked_or_quarantined_jwt() {
     cluster.register("b", &[own_uid()], 2, "");
     let agent = RunningAgent::start(cluster.clone()).await;
     drop(svids(&agent).await.expect("open SVID stream"));
-    let mut client = client(&agent).await;
-    let tokens = client
-        .fetch_jwtsvid(token_request(&["db"], ""))
-        .await
-        .expect("fetch_jwtsvid should succeed")
-        .into_inner()
-        .svids;
+    let client = client(&agent).await;
+    let tokens =
+        client.unary(token_request(&["db"], "")).await.expect("fetch_jwtsvid should succeed").into_inner().svids;
     let validate = |index: usize| {
-        let (mut client, svid) = (client.clone(), tokens[index].svid.clone());
+        let (client, svid) = (client.clone(), tokens[index].svid.clone());
         let request = wire::ValidateJwtsvidRequest { audience: "db".to_owned(), svid };
-        async move { client.validate_jwtsvid(with_header(request)).await.map(drop) }
+        async move { client.unary(with_header(request)).await.map(drop) }
     };
     let verified =
         ca::jwt::verify(&tokens[0].svid, "db", &[&cluster.bundle()], now()).expect("the token should be valid");
@@ -466,9 +457,9 @@ async fn tainted_svids_are_replaced_before_final_ack() {
     let agent = RunningAgent::start(cluster.clone()).await;
     let mut stream = svids(&agent).await.expect("opens");
     next(&mut stream).await.expect("first message");
-    let mut api = client(&agent).await;
+    let api = client(&agent).await;
     let token = api
-        .fetch_jwtsvid(token_request(&["db"], ""))
+        .unary(token_request(&["db"], ""))
         .await
         .expect("fetch_jwtsvid should succeed")
         .into_inner()
@@ -500,7 +491,7 @@ async fn tainted_svids_are_replaced_before_final_ack() {
     let leaf = CertificateDer::from(replaced.svids[0].x509_svid.as_slice());
     ca::verify_peer(&[leaf], &Bundles::new([newest]), now()).expect("the new authority should have signed the SVID");
     let refetched = api
-        .fetch_jwtsvid(token_request(&["db"], ""))
+        .unary(token_request(&["db"], ""))
         .await
         .expect("fetch_jwtsvid should succeed")
         .into_inner()
@@ -626,8 +617,8 @@ async fn streams_close_when_agent_stops() {
 #[tokio::test]
 async fn child_process_fetches_svids() {
     let Some(socket) = std::env::var_os("WORKLOAD_SOCKET") else { return };
-    let mut client = SpiffeWorkloadApiClient::new(channel(std::path::Path::new(&socket)).await);
-    match client.fetch_x509svid(with_header(wire::X509svidRequest {})).await {
+    let client = channel(std::path::Path::new(&socket)).await;
+    match client.server_streaming(with_header(wire::X509svidRequest {})).await {
         Ok(response) => {
             let message = response.into_inner().message().await.expect("receive message").expect("should be present");
             println!("identities: {}", ids(&message).join(" "));
@@ -688,7 +679,7 @@ async fn limited_agent(limits: agent::Limits) -> (Cluster, RunningAgent) {
 /// Fetches JWT-SVIDs, each on a new connection, until a call fails. Returns its retry delay.
 async fn fetch_until_limited(agent: &RunningAgent, audience: impl Fn(usize) -> String) -> Option<Duration> {
     for call in 0..200 {
-        let result = client(agent).await.fetch_jwtsvid(token_request(&[audience(call).as_str()], "")).await;
+        let result = client(agent).await.unary(token_request(&[audience(call).as_str()], "")).await;
         if let Err(status) = result {
             assert_eq!(status.code(), Code::ResourceExhausted, "{status}");
             assert!(status.message().contains("retry in"), "{status}");
@@ -702,11 +693,11 @@ async fn fetch_until_limited(agent: &RunningAgent, audience: impl Fn(usize) -> S
 async fn new_jwts_are_rate_limited_but_cached_ones_are_served() {
     let limits = agent::Limits { jwt_svids_per_second: std::num::NonZeroU32::MIN, ..agent::Limits::default() };
     let (cluster, agent) = limited_agent(limits).await;
-    client(&agent).await.fetch_jwtsvid(token_request(&["db"], "")).await.expect("within the limit");
+    client(&agent).await.unary(token_request(&["db"], "")).await.expect("within the limit");
     assert!(fetch_until_limited(&agent, |call| format!("{call:x<2048}")).await.is_some());
     let issued = cluster.issued().iter().filter(|line| line.contains(" for ")).count();
     assert!(issued < 10, "large audiences should count more: {issued}");
-    client(&agent).await.fetch_jwtsvid(token_request(&["db"], "")).await.expect("cached");
+    client(&agent).await.unary(token_request(&["db"], "")).await.expect("cached");
 }
 
 #[tokio::test]

@@ -18,12 +18,10 @@ use chancery_client::tls::{Identity, PinSet, PinnedServerVerifier, client_config
 use crypto::sign::P256Signer;
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
-use proto::access::v1::mesh_service_client::MeshServiceClient;
 use proto::access::v1::{ReportPostureRequest, ReportTrafficRequest, WatchMeshRequest};
-use proto::ca::v1::agent_service_client::AgentServiceClient;
 use proto::ca::v1::{AckBundleRequest, Posture, RedeemTokenRequest, WatchRequest};
 use proto::cluster::v1::GetTrustDocumentRequest;
-use proto::cluster::v1::cluster_service_client::ClusterServiceClient;
+use proto::rpc::RpcChannel as _;
 use tokio::net::TcpSocket;
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::{sleep, timeout};
@@ -125,14 +123,14 @@ impl Agent {
     /// Redeems a join token, on a connection that is then closed. Retries for up to a minute.
     pub(super) async fn enroll(&self, token: String) -> Result<(), BoxError> {
         let request = RedeemTokenRequest { token, request_id: request_id() };
-        let (mut client, mut backoff) = (AgentServiceClient::new(self.channel()), Backoff::default());
+        let (client, mut backoff) = (self.channel(), Backoff::default());
         for _ in 0..10 {
-            if call(client.redeem_token(request.clone())).await.is_ok() {
+            if call(client.unary(request.clone())).await.is_ok() {
                 return Ok(());
             }
             backoff.wait().await;
         }
-        call(client.redeem_token(request)).await.map(drop)
+        call(client.unary(request)).await.map(drop)
     }
 
     /// Holds both streams and sends the reports. Never returns.
@@ -199,13 +197,12 @@ impl Agent {
     async fn watch_entries(&self, channel: &Channel, backoff: &mut Backoff) -> Result<(), BoxError> {
         // A real agent first refreshes the trust document on a separate connection, and continues if that fails.
         let permit = self.shared.trust_fetches.acquire().await?;
-        let mut bootstrap = ClusterServiceClient::new(self.channel());
-        let fetched = call(bootstrap.get_trust_document(GetTrustDocumentRequest::default())).await;
+        let bootstrap = self.channel();
+        let fetched = call(bootstrap.unary(GetTrustDocumentRequest::default())).await;
         self.count_failure(fetched.map(drop));
         drop((bootstrap, permit));
 
-        let mut client = AgentServiceClient::new(channel.clone());
-        let mut stream = call(client.watch(WatchRequest { supports_path_prefixes: true })).await?;
+        let mut stream = call(channel.server_streaming(WatchRequest { supports_path_prefixes: true })).await?;
         let (round, mut received) = (self.shared.round.load(SeqCst), 0);
         while let Some(message) = stream.message().await? {
             received += message.entries.len() as u64;
@@ -226,8 +223,7 @@ impl Agent {
     }
 
     async fn watch_mesh(&self, channel: &Channel, backoff: &mut Backoff) -> Result<(), BoxError> {
-        let mut client = MeshServiceClient::new(channel.clone());
-        let mut stream = call(client.watch_mesh(WatchMeshRequest {})).await?;
+        let mut stream = call(channel.server_streaming(WatchMeshRequest {})).await?;
         let (round, mut json) = (self.shared.round.load(SeqCst), Vec::<u8>::new());
         while let Some(message) = timeout(MESH_HEARTBEAT_TIMEOUT.to_std(), stream.message()).await?? {
             json.extend(message.changes);
@@ -280,17 +276,17 @@ impl Agent {
             Report::Bundle => {
                 let sequence = self.bundle_sequence.load(SeqCst);
                 let request = AckBundleRequest { sequence, replacement_pending: false, request_id: request_id() };
-                call(AgentServiceClient::new(channel).ack_bundle(request)).await.map(drop)
+                call(channel.unary(request)).await.map(drop)
             }
             Report::Posture => {
                 let posture = Some(Posture { os: "debian".to_owned(), ..Default::default() });
                 let request = ReportPostureRequest { posture, request_id: request_id() };
-                call(MeshServiceClient::new(channel).report_posture(request)).await.map(drop)
+                call(channel.unary(request)).await.map(drop)
             }
             Report::Revisions => {
                 let revisions = self.revisions.lock().clone();
                 let request = ReportTrafficRequest { revisions: revisions.into_iter().collect(), ..Default::default() };
-                call(MeshServiceClient::new(channel).report_traffic(request)).await.map(drop)
+                call(channel.unary(request)).await.map(drop)
             }
         }
     }

@@ -6,8 +6,8 @@ use std::path::Path;
 use chancery_client::tls::unix_channel;
 use chancery_client::{Client, api::request_id};
 use proto::cluster::v1 as wire;
-use proto::cluster::v1::seal_service_client::SealServiceClient;
 use proto::kms::v1 as kms;
+use proto::rpc::RpcChannel as _;
 use tonic::transport::Channel;
 
 use crate::support::softhsm::SoftHsm;
@@ -76,11 +76,9 @@ async fn hsm_auto_unseals_and_failures_leave_node_sealed() {
     cluster.nodes[1].start(&[]);
     assert_stays_sealed(&cluster, "no token has the label `chancery`").await;
     assert!(hsm.initialize(PIN));
-    let mut seal = admin_socket_client(&cluster).await;
-    let error = seal
-        .unseal(wire::UnsealRequest::default())
-        .await
-        .expect_err("a different HSM token should not unseal the node");
+    let seal = admin_socket_client(&cluster).await;
+    let error =
+        seal.unary(wire::UnsealRequest::default()).await.expect_err("a different HSM token should not unseal the node");
     assert!(error.message().contains("has no AES key with the label `chancery-seal`"), "{}", error.message());
     unseal(&cluster, PASSPHRASE).await;
     wait_until("the node to unseal", async || can_decrypt(&cluster.node_client(1).await, &ciphertext).await).await;
@@ -93,10 +91,10 @@ fn seal_types(dir: &Path) -> Vec<String> {
     slots.map(|slot| slot["parameters"]["type"].as_str().expect("seal type should be a string").to_owned()).collect()
 }
 
-async fn admin_socket_client(cluster: &Cluster) -> SealServiceClient<Channel> {
+async fn admin_socket_client(cluster: &Cluster) -> Channel {
     let socket = cluster.nodes[1].dir().join("admin.sock");
     wait_until("the admin socket", async || unix_channel(&socket).await.is_ok()).await;
-    SealServiceClient::new(unix_channel(&socket).await.expect("connects"))
+    unix_channel(&socket).await.expect("connects")
 }
 
 async fn assert_stays_sealed(cluster: &Cluster, reason: &str) {
@@ -107,7 +105,7 @@ async fn assert_stays_sealed(cluster: &Cluster, reason: &str) {
     .await;
     let status = admin_socket_client(cluster)
         .await
-        .get_status(wire::SealServiceGetStatusRequest {})
+        .unary(wire::SealServiceGetStatusRequest {})
         .await
         .expect("should get the seal status");
     assert!(status.get_ref().sealed, "{status:?}");
@@ -115,7 +113,7 @@ async fn assert_stays_sealed(cluster: &Cluster, reason: &str) {
 
 async fn unseal(cluster: &Cluster, passphrase: &str) {
     let request = wire::UnsealRequest { passphrase: passphrase.into(), ..Default::default() };
-    let status = admin_socket_client(cluster).await.unseal(request).await.expect("unseals");
+    let status = admin_socket_client(cluster).await.unary(request).await.expect("unseals");
     assert!(!status.get_ref().sealed, "{status:?}");
 }
 

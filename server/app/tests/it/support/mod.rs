@@ -16,10 +16,9 @@ use chancery_client::trust::TrustCache;
 use chancery_client::{Address, Client, Config as ClientConfig};
 use crypto::sign::P256Signer;
 use proto::cluster::v1 as wire;
-use proto::cluster::v1::cluster_service_client::ClusterServiceClient;
-use proto::cluster::v1::seal_service_client::SealServiceClient;
 use proto::member::v1::member_service_client::MemberServiceClient;
 use proto::member::v1::{RootKeyRef, UnsealPeerRequest};
+use proto::rpc::RpcChannel as _;
 use server::Config;
 use server::config::{ArchiveSettings, AuditConfig, BackupSettings, SealKind, SinkSettings, WebSettings};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -158,7 +157,7 @@ impl Cluster {
         cluster.nodes[0].start(None);
         let socket = cluster.nodes[0].dir.join("admin.sock");
         wait_until("the admin socket", Duration::from_secs(10), || async { unix_channel(&socket).await.is_ok() }).await;
-        let mut admin = ClusterServiceClient::new(unix_channel(&socket).await.expect("connects"));
+        let admin = unix_channel(&socket).await.expect("connects");
         let init = wire::InitRequest {
             trust_domain: trust_domain.into(),
             operator_spki: signer.spki_der(),
@@ -167,7 +166,7 @@ impl Cluster {
             seal_threshold: if seal == SealKind::Shamir { 3 } else { 0 },
             ..Default::default()
         };
-        let formed = admin.init(init).await.expect("forms").into_inner();
+        let formed = admin.unary(init).await.expect("forms").into_inner();
         cluster.shares = formed.seal_shares;
         cluster.cluster_key_hash = SpkiHash::from_hex(&formed.cluster_key_hash).expect("parse cluster key hash");
         let client = cluster.operator_client(&[0]).await;
@@ -274,12 +273,12 @@ impl Cluster {
     pub(crate) async fn unseal_locally(&self, index: usize, passphrase: &[u8]) {
         wait_until("the node to wait for its passphrase", Duration::from_secs(10), || async {
             let Ok(channel) = unix_channel(&self.nodes[index].dir.join("admin.sock")).await else { return false };
-            let status = SealServiceClient::new(channel).get_status(wire::SealServiceGetStatusRequest {}).await;
+            let status = channel.unary(wire::SealServiceGetStatusRequest {}).await;
             status.is_ok_and(|status| status.get_ref().sealed && status.get_ref().initialized)
         })
         .await;
         let request = wire::UnsealRequest { passphrase: passphrase.to_vec(), ..Default::default() };
-        self.local_seal_client(index).await.unseal(request).await.expect("unseals");
+        self.local_seal_client(index).await.unary(request).await.expect("unseals");
     }
 
     /// Returns an operator client for one node, which may be sealed. The client first caches the trust document from
@@ -339,8 +338,8 @@ impl Cluster {
     }
 
     /// Returns a seal service client on a node's admin socket.
-    pub(crate) async fn local_seal_client(&self, index: usize) -> SealServiceClient<Channel> {
-        SealServiceClient::new(unix_channel(&self.nodes[index].dir.join("admin.sock")).await.expect("connects"))
+    pub(crate) async fn local_seal_client(&self, index: usize) -> Channel {
+        unix_channel(&self.nodes[index].dir.join("admin.sock")).await.expect("connects")
     }
 
     /// Returns an operator client that connects only to the given node.
@@ -557,7 +556,7 @@ impl Cluster {
     }
 
     pub(crate) async fn is_sealed(&self, index: usize) -> bool {
-        let status = self.local_seal_client(index).await.get_status(wire::SealServiceGetStatusRequest {}).await;
+        let status = self.local_seal_client(index).await.unary(wire::SealServiceGetStatusRequest {}).await;
         status.is_ok_and(|status| status.get_ref().sealed)
     }
 

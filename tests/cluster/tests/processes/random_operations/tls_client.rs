@@ -9,10 +9,8 @@ use chancery_client::Address;
 use chancery_client::tls::{self, DangerousRecordingVerifier, Identity};
 use hyper_util::rt::TokioIo;
 use proto::ca::v1 as ca_wire;
-use proto::ca::v1::bundle_service_client::BundleServiceClient;
-use proto::ca::v1::svid_service_client::SvidServiceClient;
 use proto::kms::v1 as kms;
-use proto::kms::v1::crypto_service_client::CryptoServiceClient;
+use proto::rpc::RpcChannel as _;
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::ServerCertVerifier as _;
 use rustls::pki_types::pem::PemObject as _;
@@ -66,7 +64,7 @@ impl TlsClient {
     pub(super) async fn decrypt(&self, ciphertext: &[u8]) -> Result<Vec<u8>, Status> {
         let parent = "namespaces/default".to_owned();
         let request = kms::DecryptRequest { parent, ciphertext: ciphertext.to_vec(), ..Default::default() };
-        Ok(CryptoServiceClient::new(self.channel.clone()).decrypt(request).await?.into_inner().plaintext)
+        Ok(self.channel.unary(request).await?.into_inner().plaintext)
     }
 
     /// Requests a server certificate, and verifies it against the bundle that the same node returns.
@@ -77,7 +75,7 @@ impl TlsClient {
             ip_addresses: vec![SUBJECT.into()],
             ..Default::default()
         };
-        let issued = SvidServiceClient::new(self.channel.clone()).issue_certificate(request).await;
+        let issued = self.channel.unary(request).await;
         let chain = issued.map_err(|status| status.to_string())?.into_inner().chain;
         let chain: Vec<_> = chain.into_iter().map(CertificateDer::from).collect();
         let roots = root_store(self.bundle().await?.x509_authorities.into_iter().map(CertificateDer::from));
@@ -111,7 +109,7 @@ impl TlsClient {
     }
 
     async fn bundle(&self) -> Result<ca_wire::Bundle, String> {
-        let bundle = BundleServiceClient::new(self.channel.clone()).get_bundle(ca_wire::GetBundleRequest {}).await;
+        let bundle = self.channel.unary(ca_wire::GetBundleRequest {}).await;
         bundle.map(tonic::Response::into_inner).map_err(|status| status.to_string())
     }
 }

@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 use chancery_client::tls::unix_channel;
 use chancery_client::{Address, Client, Config, Error};
 use proto::cluster::v1 as wire;
-use proto::cluster::v1::cluster_service_client::ClusterServiceClient;
+use proto::rpc::RpcChannel as _;
 use types::{ClusterId, Reason, SpkiHash};
 
 pub(crate) use node::{Node, command, command_with_ulimit, free_port};
@@ -71,7 +71,7 @@ impl Cluster {
             ..Default::default()
         };
         let channel = unix_channel(&admin_socket).await.expect("connects");
-        let response = ClusterServiceClient::new(channel).init(request).await.expect("forms").into_inner();
+        let response = channel.unary(request).await.expect("forms").into_inner();
         let id = ClusterId::from_hex(&response.cluster_id).expect("cluster ID should be valid hex");
         let key_hash = SpkiHash::from_hex(&response.cluster_key_hash).expect("cluster key hash should be valid hex");
         root.save_profile(id, key_hash, &nodes);

@@ -39,7 +39,7 @@ async fn limits_of_one_namespace_leave_others_and_admins_unaffected() {
     let client = cluster.client().await;
     create_limited_namespace(&client).await;
 
-    // The generated client does not retry.
+    // A call on a channel is not retried.
     let raw = cluster.channel(0);
     let mut rejections = Vec::new();
     for _ in 0..100 {

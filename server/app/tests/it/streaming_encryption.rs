@@ -144,7 +144,7 @@ async fn invalid_streams_are_rejected() {
     let client = cluster.client().await;
     let name = create_key(&client, "orders", None).await;
     let raw = cluster.channel(0);
-    let mut end_reason = async |messages: Vec<kms::EncryptStreamRequest>| {
+    let end_reason = async |messages: Vec<kms::EncryptStreamRequest>| {
         read_to_end(raw.streaming(tokio_stream::iter(messages)).await, checked_ciphertext).await.1
     };
     assert_eq!(end_reason(Vec::new()).await, Some(Reason::InvalidArgument), "a stream needs a start message");

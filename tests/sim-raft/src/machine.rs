@@ -68,6 +68,5 @@ impl Machine for SimMachine {
 
 /// Decodes the reply that the proposer of an entry receives.
 pub(crate) fn decode_reply(bytes: &[u8]) -> Result<Reply, Refusal> {
-    state::codec::decode_reply(bytes)
-        .unwrap_or_else(|_| Err(Refusal::new(Reason::Internal, "cannot decode reply")))
+    state::codec::decode_reply(bytes).unwrap_or_else(|_| Err(Refusal::new(Reason::Internal, "cannot decode reply")))
 }

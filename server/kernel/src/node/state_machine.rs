@@ -214,7 +214,6 @@ impl Machine for StateMachine {
     }
 }
 
-
 /// Decodes the reply to a proposal.
 ///
 /// # Errors
@@ -265,7 +264,8 @@ mod tests {
             matches!(actor, Principal::Operator(_)).then(|| machine.state.preconditions(&command, Time::NEVER));
         let origin = state::RequestOrigin::default();
         let proposal = Proposal { actor, at: Time(1), request: None, preconditions, origin, command };
-        decode_reply(&machine.apply(machine.state.index() + 1, &codec::encode_proposal(&proposal))).expect("is accepted");
+        decode_reply(&machine.apply(machine.state.index() + 1, &codec::encode_proposal(&proposal)))
+            .expect("is accepted");
     }
 
     fn report(machine: &mut StateMachine, number: u64, hash: StateHash) {

@@ -59,7 +59,6 @@ const RESTRICTED_CRATES: &[(&str, &str)] = &[
     ("aes", "crypto"),
     ("aes-siv", "crypto"),
     ("fpe", "crypto"),
-    ("age", "crypto"),
     ("blahaj", "crypto"),
     ("cryptoki", "server"),
     ("openraft", "raft"),

@@ -15,7 +15,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use chancery_client::private_file;
-use p12_keystore::{Certificate as P12Certificate, KeyStore, KeyStoreEntry, PrivateKey, PrivateKeyChain};
+use crypto::pki_file::Keystore;
 use zeroize::Zeroizing;
 
 use self::account::Account;
@@ -289,19 +289,9 @@ impl KeystoreInput {
     /// keystore and truststore.
     fn encode(&self) -> Result<Vec<u8>, String> {
         let Self { svid, roots, password } = self;
-        let describe = |error: p12_keystore::error::Error| format!("cannot encode the keystore: {error}");
-        let certificate = |der: &Vec<u8>| P12Certificate::from_der(der);
-        let chain: Vec<_> = svid.chain().iter().map(certificate).collect::<Result<_, _>>().map_err(describe)?;
-        let key = PrivateKey::from_der(svid.key().expose()).map_err(describe)?;
-        let mut store = KeyStore::new();
-        store.add_entry(
-            KEYSTORE_ALIAS,
-            KeyStoreEntry::PrivateKeyChain(PrivateKeyChain::new(KEYSTORE_ALIAS, key, chain)),
-        );
-        for (index, root) in roots.iter().enumerate() {
-            let root = certificate(root).map_err(describe)?;
-            store.add_entry(&format!("authority-{index}"), KeyStoreEntry::Certificate(root));
-        }
-        store.writer(password).write().map_err(describe)
+        let store = Keystore { alias: KEYSTORE_ALIAS, key: svid.key().expose(), chain: svid.chain(), roots };
+        store
+            .encode(password, &crypto::entropy::array())
+            .map_err(|error| format!("cannot encode the keystore: {error}"))
     }
 }

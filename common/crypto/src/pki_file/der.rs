@@ -2,12 +2,12 @@
 
 use crate::SecretBytes;
 
-const INTEGER: u8 = 0x02;
+pub(super) const INTEGER: u8 = 0x02;
 const BIT_STRING: u8 = 0x03;
-const OCTET_STRING: u8 = 0x04;
-const OID: u8 = 0x06;
-const SEQUENCE: u8 = 0x30;
-const CONTEXT_0: u8 = 0xa0;
+pub(super) const OCTET_STRING: u8 = 0x04;
+pub(super) const OID: u8 = 0x06;
+pub(super) const SEQUENCE: u8 = 0x30;
+pub(super) const CONTEXT_0: u8 = 0xa0;
 
 const VERSION_0: &[u8] = &[INTEGER, 1, 0];
 /// The AlgorithmIdentifier rsaEncryption with NULL parameters (RFC 8017 appendix A.1).
@@ -145,7 +145,7 @@ fn tags(fields: &[Value<'_>]) -> Vec<u8> {
     fields.iter().map(|field| field.tag).collect()
 }
 
-fn encode(tag: u8, parts: &[&[u8]]) -> SecretBytes {
+pub(super) fn encode(tag: u8, parts: &[&[u8]]) -> SecretBytes {
     let length: usize = parts.iter().map(|part| part.len()).sum();
     let digits: Vec<u8> = length.to_be_bytes().into_iter().skip_while(|digit| *digit == 0).collect();
     let header = match u8::try_from(length) {

@@ -4,11 +4,15 @@
 //! or UTF-16, with or without a byte order mark, and have any line ending. Each function returns only objects of the
 //! requested kind, identified by their ASN.1 structure, so a private key is never mistaken for something public.
 //! Objects are not otherwise validated. Errors never contain file content.
+//!
+//! [`Keystore`] writes PKCS#12 files. They are never read.
 
 mod der;
 mod pem;
+mod pkcs12;
 
 use self::der::Kind;
+pub use self::pkcs12::Keystore;
 use crate::SecretBytes;
 
 /// Why a file does not provide the requested object.

@@ -112,3 +112,50 @@ fn raw_secrets_are_not_mistaken_for_key_files() {
         assert!(!is_pem_or_der(secret));
     }
 }
+
+/// Encodes a keystore with a chain of two certificates and one root.
+fn keystore(password: &str) -> Vec<u8> {
+    let key = private_key(&fixture("rsa2048.key")).expect("key");
+    let chain = certificates(&fixture("pkcs12-all.pem")).expect("certificates");
+    let store = Keystore { alias: "svid", key: key.expose(), chain: &chain, roots: &[fixture("ca.der")] };
+    store.encode(password, &[7; 32]).expect("encodes")
+}
+
+/// Update the hash only if `openssl_and_keytool_read_the_keystore` passes.
+#[test]
+fn keystore_has_the_bytes_that_openssl_and_keytool_read() {
+    assert_eq!(
+        hex::encode(crate::hash::sha256(&keystore("changeit"))),
+        "3de68b0cdfc4575d4d125d57175f3fae5a1d534414b97301ce927aa845f5b9a5"
+    );
+}
+
+#[test]
+#[ignore = "needs `openssl` and Java's `keytool`"]
+fn openssl_and_keytool_read_the_keystore() {
+    let file = tempfile::NamedTempFile::new().expect("create temp file");
+    let run = |program: &str, args: &[&str]| {
+        let output = std::process::Command::new(program).args(args).arg(file.path()).output().expect(program);
+        output.status.success().then_some(output.stdout)
+    };
+    let openssl = |password: &str| run("openssl", &["pkcs12", "-nodes", "-passin", &format!("pass:{password}"), "-in"]);
+    let chain = certificates(&fixture("pkcs12-all.pem")).expect("certificates");
+    let key = private_key(&fixture("rsa2048.key")).expect("key");
+    for password in ["", "contraseña 🔑", &"long".repeat(20), "changeit"] {
+        std::fs::write(&file, keystore(password)).expect("writes");
+        let pem = openssl(password).expect(password);
+        assert_eq!(private_key(&pem).expect("key").expose(), key.expose());
+        assert_eq!(certificates(&pem), Ok([&[fixture("ca.der")], chain.as_slice()].concat()));
+        assert_eq!(openssl("wrong"), None);
+    }
+    let keytool = |args: &[&str]| {
+        let output = run("keytool", &[args, &["-J-Duser.language=en", "-storepass", "changeit", "-keystore"]].concat());
+        String::from_utf8(output.expect("keytool succeeds")).expect("text")
+    };
+    let list = keytool(&["-list", "-v"]);
+    for line in ["contains 2 entries", "name: authority-0", "trustedCertEntry", "PrivateKeyEntry", "chain length: 2"] {
+        assert!(list.contains(line), "{list}");
+    }
+    // Signing a request needs the private key.
+    assert!(certificate_request(keytool(&["-certreq", "-alias", "svid"]).as_bytes()).is_ok());
+}

@@ -10,7 +10,7 @@ use agent_tests::{Cluster, RunningAgent, UnreachableUpstream, eventually, now, o
 use ca::{Bundles, Revocation, RevocationTarget};
 use chancery_client::workload::{WorkloadError, X509Svid, watch_x509};
 use crypto::SecretBytes;
-use p12_keystore::{KeyStore, KeyStoreEntry, Pkcs12ImportPolicy};
+use crypto::pki_file::{self, Keystore};
 use prost::Message as _;
 use proto::envoy as wire;
 use proto::envoy::secret_discovery_service_client::SecretDiscoveryServiceClient;
@@ -171,22 +171,16 @@ fn check_pair(cluster: &Cluster, pem: &[u8]) {
     assert_eq!(id, cluster.id("api"), "an entry with a path selector should not match a file delivery");
 }
 
-/// Checks that the keystore opens with the password and matches the PEM files.
+/// Checks that the keystore has the contents of the PEM files, under the password without its trailing newline.
 fn check_keystore(cluster: &Cluster, files: &Path) {
     let read = |name: &str| std::fs::read(files.join(name)).expect("should exist");
-    let open = |password| KeyStore::from_pkcs12(&read("identity.p12"), password, Pkcs12ImportPolicy::Strict);
-    assert!(open("changeit\n").is_err(), "the trailing newline should not be part of the password");
-    let store = open("changeit").expect("opens");
-    let (_, pair) = store.private_key_chain().expect("private key should be present");
-    let chain: String = pair.certs().iter().map(|certificate| ca::certificate_pem(certificate.as_der())).collect();
-    assert_eq!(chain.into_bytes(), read("svid.pem"));
-    let key = PrivatePkcs8KeyDer::from_pem_slice(&read("key.pem")).expect("private key should be present");
-    assert!(pair.key().as_der() == key.secret_pkcs8_der());
-    let trusted = store.entries().filter_map(|(_, entry)| match entry {
-        KeyStoreEntry::Certificate(root) => Some(root.as_der().to_vec()),
-        _ => None,
-    });
-    assert_eq!(trusted.collect::<Vec<_>>(), cluster.bundle().roots);
+    let key = pki_file::private_key(&read("key.pem")).expect("private key should be present");
+    let chain = pki_file::certificates(&read("svid.pem")).expect("chain should be present");
+    let expected = Keystore { alias: "svid", key: key.expose(), chain: &chain, roots: &cluster.bundle().roots };
+    let written = read("identity.p12");
+    // A keystore ends with its salt and a 4-byte iteration count.
+    let salt = written[..written.len() - 4].last_chunk().expect("has a salt");
+    assert!(written == expected.encode("changeit", salt).expect("encodes"));
 }
 
 #[tokio::test]

@@ -137,32 +137,6 @@ impl Key {
     }
 }
 
-/// Calls [`Key::seal`] with an AES-256-GCM key that is expanded for this call only.
-///
-/// # Errors
-/// Fails if the plaintext is longer than the cipher allows.
-pub fn seal_in_place(
-    key: &[u8; KEY_BYTES],
-    nonce: [u8; NONCE_BYTES],
-    aad: &[u8],
-    buffer: &mut Vec<u8>,
-) -> Result<(), LengthError> {
-    Key::new(key).seal(nonce, aad, buffer)
-}
-
-/// Calls [`Key::open`] with an AES-256-GCM key that is expanded for this call only.
-///
-/// # Errors
-/// Fails if authentication fails. `buffer` is then empty.
-pub fn open_in_place(
-    key: &[u8; KEY_BYTES],
-    nonce: [u8; NONCE_BYTES],
-    aad: &[u8],
-    buffer: &mut Vec<u8>,
-) -> Result<(), VerificationError> {
-    Key::new(key).open(nonce, aad, buffer)
-}
-
 impl std::fmt::Debug for Key {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("aead::Key(redacted)")
@@ -189,7 +163,7 @@ mod tests {
         let mut opened = b"head".to_vec();
         key.open_into([1; 12], b"aad", &in_place, &mut opened).expect("opens");
         assert_eq!(opened, b"headplaintext");
-        open_in_place(&[3; 32], [1; 12], b"aad", &mut in_place).expect("opens");
+        key.open([1; 12], b"aad", &mut in_place).expect("opens");
         assert_eq!(in_place, b"plaintext");
     }
 

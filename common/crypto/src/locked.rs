@@ -35,15 +35,6 @@ pub struct LockedBytes {
 /// A 32-byte secret in locked memory, zeroized on drop.
 pub struct LockedSecret(LockedBytes);
 
-/// The mechanism that protects a page.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum Protection {
-    /// `mlock`, `MADV_DONTDUMP` and `MADV_DONTFORK`.
-    LockedPages,
-    /// `memfd_secret`, which gives the same guarantees and also unmaps the page from the kernel.
-    SecretMemory,
-}
-
 /// No more memory can be locked.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot lock memory for keys: {0}; raise RLIMIT_MEMLOCK (`LimitMEMLOCK=` in systemd, `ulimit -l`)")]
@@ -129,19 +120,6 @@ impl std::fmt::Debug for LockedSecret {
     }
 }
 
-/// Returns the weakest protection of any page, which a node logs at startup. Maps the first page if there is none yet.
-///
-/// # Errors
-/// Fails if no memory can be locked.
-pub fn protection() -> Result<Protection, LockError> {
-    let mut arena = arena();
-    if arena.pages.is_empty() {
-        arena.grow()?;
-    }
-    let weakest = arena.pages.iter().map(|page| page.protection).min();
-    Ok(weakest.unwrap_or(Protection::LockedPages))
-}
-
 /// Checks that `bytes` of memory can be locked in addition to what is locked now. The memory is released again.
 ///
 /// # Errors
@@ -164,7 +142,6 @@ struct Arena {
 struct Page {
     base: NonNull<[u8; SLOT_BYTES]>,
     used: u128,
-    protection: Protection,
 }
 
 // SAFETY: `base` points to a process-wide mapping that is not tied to a thread.
@@ -208,11 +185,8 @@ impl Arena {
 
     /// Maps one more page. Pages are never unmapped, because they are reused and unmapping would race with `expose`.
     fn grow(&mut self) -> Result<(), LockError> {
-        let (base, protection) = match map_secret() {
-            Ok(base) => (base, Protection::SecretMemory),
-            Err(_) => (map_locked()?, Protection::LockedPages),
-        };
-        self.pages.push(Page { base: base.cast(), used: 0, protection });
+        let base = map_secret().or_else(|_| map_locked())?;
+        self.pages.push(Page { base: base.cast(), used: 0 });
         Ok(())
     }
 }
@@ -427,10 +401,8 @@ mod tests {
 
     #[test]
     fn uses_strongest_available_protection() {
-        let best = map_secret().map_or(Protection::LockedPages, |base| {
-            unmap(base);
-            Protection::SecretMemory
-        });
-        assert_eq!(protection().expect("locks"), best);
+        let is_available = map_secret().map(unmap).is_ok();
+        let secret = LockedSecret::new(&[7; 32]).expect("locks");
+        assert_eq!(name_and_flags(secret.expose().as_ptr() as usize).contains("/secretmem"), is_available);
     }
 }

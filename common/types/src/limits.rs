@@ -319,8 +319,6 @@ pub const SVID_BACKDATE: Millis = Millis::from_secs(60);
 pub const AUTHORITY_LIFETIME: Millis = Millis::from_days(7);
 /// How long an authority may sign.
 pub const AUTHORITY_ACTIVE_PERIOD: Millis = Millis::from_hours(60);
-/// How long an authority may be on standby: published, but not yet signing.
-pub const AUTHORITY_STANDBY_PERIOD: Millis = Millis::from_hours(60);
 /// How long an authority stays in the bundle after it stops signing.
 pub const AUTHORITY_DRAIN_PERIOD: Millis = Millis::from_hours(28);
 /// Lifetime of an API root: ten years.

@@ -69,18 +69,6 @@ impl Sequence {
     pub const fn get(self) -> u64 {
         self.0
     }
-
-    /// Returns the generation part.
-    #[must_use]
-    pub const fn generation(self) -> Generation {
-        Generation(self.0 >> INDEX_BITS)
-    }
-
-    /// Returns the revision within the generation.
-    #[must_use]
-    pub const fn revision(self) -> Revision {
-        Revision(self.0 & ((1 << INDEX_BITS) - 1))
-    }
 }
 
 impl TryFrom<u64> for Generation {
@@ -147,7 +135,7 @@ mod tests {
         let late = Sequence::new(Generation::FIRST, Revision(u64::MAX));
         let early = Sequence::new(second, Revision(7));
         assert!(late < early, "every sequence of a later generation must be greater");
-        assert_eq!((early.generation(), early.revision()), (second, Revision(7)));
+        assert_eq!(early.get(), second.0 << 40 | 7);
         assert_eq!(Sequence::try_from(early.get()), Ok(early));
     }
 

@@ -71,7 +71,7 @@ pub use settings::{KeyChange, KeySettings, MinPeriods};
 pub use signature::{MessageOrDigest, asymmetric_decrypt, check_signing_input, sign, verify};
 pub use signature_format::SignatureFormat;
 pub use stream::{StreamDecryptor, StreamEncryptor};
-pub use unary::{decrypt, encrypt, re_encrypt};
+pub use unary::{decrypt, encrypt};
 pub use usage::{LimitsChange, Usage, UsageChange, UsageLevel, UsageLimits, UsagePolicy, VersionUsage};
 pub use version::{KeyVersion, Origin, VersionState, WrappedMaterial};
 pub use wrapping::KeyUnwrapError;

@@ -55,17 +55,3 @@ pub fn decrypt(
     key.open_into(aead::SINGLE_USE_NONCE, &[], body, &mut plaintext).map_err(|_| refusals::invalid_ciphertext())?;
     Ok(SecretBytes::from_vec(plaintext))
 }
-
-/// Decrypts with `from` and encrypts with `to`, without exposing the plaintext to the caller.
-///
-/// # Errors
-/// Fails like [`decrypt`] and [`encrypt`].
-pub fn re_encrypt(
-    from: (&KeyMaterial, &Binding<'_>),
-    ciphertext: &Ciphertext<'_>,
-    to: (&KeyMaterial, &Binding<'_>),
-    salt: [u8; SALT_BYTES],
-) -> Result<Vec<u8>, Refusal> {
-    let plaintext = decrypt(from.0, from.1, ciphertext)?;
-    encrypt(to.0, to.1, salt, plaintext.expose())
-}

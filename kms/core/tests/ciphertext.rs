@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use kms::{
     Algorithm, Binding, Ciphertext, EncryptionContext, EnvelopeHeader, HEADER_BYTES, KeyMaterial, StreamDecryptor,
-    StreamEncryptor, decrypt, encrypt, envelope, re_encrypt,
+    StreamEncryptor, decrypt, encrypt, envelope,
 };
 use proptest::prelude::*;
 use types::{KeyId, NamespaceName, Reason, Refusal, limits::SEGMENT_BYTES, limits::UNARY_PLAINTEXT_BYTES_MAX};
@@ -146,19 +146,6 @@ fn unary_plaintext_length_is_limited() {
     let refusal = with_default_binding(|b| encrypt(&key, b, SALT, &[longest, vec![1]].concat()))
         .expect_err("plaintext is too long");
     assert_eq!(refusal.reason, Reason::LimitExceeded);
-}
-
-#[test]
-fn re_encrypt_changes_version_and_context() {
-    let (old, new) = (material(1, 1, 9), material(1, 2, 8));
-    let encrypted = with_default_binding(|b| encrypt(&old, b, SALT, b"plaintext")).expect("encrypts");
-    with_binding("default", &[], b"", |to| {
-        let ciphertext = Ciphertext::parse(&encrypted).expect("parses");
-        let rewritten =
-            with_default_binding(|from| re_encrypt((&old, from), &ciphertext, (&new, to), [4; 32])).expect("moves");
-        assert_eq!(decrypt_unary(&new, to, &rewritten).expect("opens"), b"plaintext");
-        assert_invalid_ciphertext(re_encrypt((&old, to), &ciphertext, (&new, to), [4; 32]), "wrong source context");
-    });
 }
 
 #[test]

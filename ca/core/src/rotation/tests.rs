@@ -2,7 +2,7 @@
 //! agent's SVIDs checks invariant 8.
 
 use proptest::prelude::*;
-use types::limits::{AUTHORITY_LIFETIME, AUTHORITY_STANDBY_PERIOD, BUNDLE_ROOTS_MAX, SVID_TTL_DEFAULT};
+use types::limits::{AUTHORITY_ACTIVE_PERIOD, AUTHORITY_LIFETIME, BUNDLE_ROOTS_MAX, SVID_TTL_DEFAULT};
 
 use super::*;
 use crate::testkit::NOW;
@@ -416,7 +416,7 @@ fn five_voters_run_for_two_months() {
         for authority in &model.authorities {
             let standby_time = authority.activated.unwrap_or(model.now).since(authority.generated);
             assert!(
-                standby_time <= Millis(AUTHORITY_STANDBY_PERIOD.0 + 2 * SVID_TTL_DEFAULT.0 + HOUR.0),
+                standby_time <= Millis(AUTHORITY_ACTIVE_PERIOD.0 + 2 * SVID_TTL_DEFAULT.0 + HOUR.0),
                 "on standby for {standby_time}"
             );
         }

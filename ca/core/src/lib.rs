@@ -4,6 +4,15 @@
 //!
 //! The behavior is specified in `docs/spec/identities.md`. This crate does no I/O and reads no clock: time and serial
 //! numbers are passed as arguments, and keys come from `crypto`. Authorization is left to `policy` and `state`.
+//!
+//! - Entries: [`entry`] validates, [`selector`] parses, [`selector_pattern`] matches, and [`template`] fills in
+//!   variables.
+//! - Issuing: [`csr`] checks requests, [`issue`] sets fields and lifetimes and signs, and [`lint`] checks the result.
+//! - Verifying: [`verify`] checks X.509-SVID chains, and [`tls`] calls it from rustls. [`jwt`] has JWT-SVIDs.
+//! - CAs: [`authority`] has a CA's states, [`rotation`] decides when each step is due, and [`bundle`] encodes bundles.
+//! - Other credentials: [`attest`] verifies those of enrolling agents, and [`issuer`] the JWTs of identity providers.
+//! - Certificate issuers: [`pki`] checks chains and profiles, and signs leaves and CRLs. [`acme`] parses and verifies
+//!   ACME requests. In these two modules, an *issuer* is a certificate issuer, not an identity provider.
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
 pub mod acme;

@@ -1,10 +1,13 @@
-//! Cryptographic operations for the other crates, none of which use primitives directly.
+//! Cryptographic operations for the other crates, none of which use primitives directly. Each module explains why its
+//! choices are safe.
 //!
-//! This crate provides zeroizing secrets, locked memory, random bytes, hashing, HMAC, HKDF, AES-256-GCM and
-//! ChaCha20-Poly1305, key wrapping for storage (`wrap`) and for import and export (`key_wrap`), X25519 sealed boxes,
-//! age encryption to offline recipients, secret sharing, the cluster's own ECDSA P-256 keys (`sign`), application key
-//! pairs (`asymmetric`), Argon2id and the TLS provider. FF1 and AES-SIV serve data masking. Each module explains why
-//! its choices are safe.
+//! - Memory: [`secret`] zeroizes it, and [`locked`] also keeps it out of swap.
+//! - Primitives: [`entropy`], [`hash`], [`mac`], [`kdf`], [`aead`], [`password`] (Argon2id) and [`shamir`]. [`ff1`] and
+//!   [`siv`] are the deterministic ciphers for masking.
+//! - Encrypting keys: [`wrap`] for storage, [`key_wrap`] for import and export, [`sealed_box`] (HPKE) to a public key,
+//!   and [`recipients`] (age) for backups.
+//! - Key pairs: [`asymmetric`] has those of applications, and [`sign`] the P-256 keys of nodes, operators and CAs.
+//! - [`pki_file`] reads PEM and DER and writes PKCS#12. [`tls`] chooses TLS versions and ciphers.
 //!
 //! Formats, key lifetimes and policy belong to `kms`, `ca` and `server`. This crate performs no I/O and reads no clock.
 //!

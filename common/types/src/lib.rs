@@ -2,6 +2,9 @@
 //!
 //! Values are validated on construction ("parse, don't validate"), so they can be assumed to be well formed. This crate
 //! performs no I/O, reads no clock and uses no randomness.
+//!
+//! [`limits`] has the fixed limits, [`rate_limit`] the names and defaults of the configurable ones, and [`refusal`] the
+//! error reasons. [`time`] is the only parser of durations.
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
 pub mod action;

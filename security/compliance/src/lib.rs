@@ -2,6 +2,9 @@
 //!
 //! A node gathers [`Facts`], and [`assess`] turns them into an [`Assessment`]. This crate performs no I/O and reads no
 //! clock. The checks cover Chancery's technical controls only, and passing them is not a certification.
+//!
+//! `checks` has one file per area. The files in `frameworks/` map each framework's clauses to checks. [`report`] writes
+//! HTML, OSCAL and CycloneDX, and the manifest that a node signs.
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
 mod assessment;

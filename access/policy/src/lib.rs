@@ -6,9 +6,9 @@
 //! The crate has no access to state, the network or a clock: the caller authenticates the principal, and looks up its
 //! groups and, with [`roles_on`], its roles. No Cedar type appears in the public API.
 //!
-//! The schema and the built-in roles are in `cedar/`. `source` limits the size and nesting of a policy, `document` parses
-//! it, and `validation` checks it against the schema. `policy_set` finds the statements in scope, and `authorizer`
-//! evaluates them and caches the decision. `recorded` is the context that audit records keep for replay.
+//! The schema and the built-in roles are in `cedar/`. `source` limits the size and nesting of a policy, `document`
+//! parses it, and `validation` checks it against the schema. `policy_set` finds the statements in scope, and
+//! `authorizer` evaluates them and caches the decision. `recorded` is the context that audit records keep for replay.
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
 mod attributes;

@@ -4,7 +4,8 @@
 //! This crate performs no I/O and reads no clock: callers pass timestamps in events and leaves as bytes. The server's
 //! `audit_store` persists the leaves, and the cluster log's [`Frontier`] is part of the replicated state.
 //!
-//! - Records: [`leaf`] encodes a [`record`], [`ocsf`] maps it to a SIEM event, and [`tenant`] says who is charged for it.
+//! - Records: [`leaf`] encodes a [`record`], [`ocsf`] maps it to a SIEM event, and [`tenant`] says who is charged for
+//!   it.
 //! - Merkle trees: [`frontier`] computes the root, [`proof`] builds and checks proofs, and [`verify`] checks a log.
 //! - Statements that [`note`] signs: [`head`] is one log's checkpoint, [`manifest`] lists all logs and their gaps, and
 //!   [`receipt`] attests an erasure.

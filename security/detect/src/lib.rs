@@ -4,9 +4,9 @@
 //! learned baseline. It uses only the times in the events and those that its caller passes, so a node and
 //! `chancery detect replay` get the same alerts from the same events.
 //!
-//! `event` maps audit records and OCSF events to events, and `detector` passes each one to [`rules`], [`baselines`] (one
-//! file per learned rule) and [`activity`] (the service graph and access violations). It also saves and loads their
-//! state. The shipped Sigma files are in `rules/`, beside `src/`. A *subject* here is what an alert is about.
+//! `event` maps audit records and OCSF events to events, and `detector` passes each one to [`rules`], [`baselines`]
+//! (one file per learned rule) and [`activity`] (the service graph and access violations). It also saves and loads
+//! their state. The shipped Sigma files are in `rules/`, beside `src/`. A *subject* here is what an alert is about.
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
 pub mod activity;

@@ -6,8 +6,8 @@
 //! Every request passes `guard`, which checks its origin and sets the security headers. `login` starts and ends
 //! sessions, `session` identifies the user, and `pages` renders. `public` has what is served without a session.
 //!
-//! `pages` has one file or directory per page, and `pages::view` the values that `templates/` renders. `assets/` has the
-//! style sheet and the only script.
+//! `pages` has one file or directory per page, and `pages::view` the values that `templates/` renders. `assets/` has
+//! the style sheet and the only script.
 
 mod backend;
 mod cookie;

@@ -81,7 +81,6 @@ const RESTRICTED_CRATES: &[(&str, &str)] = &[
     ("aes", "crypto"),
     ("aes-siv", "crypto"),
     ("fpe", "crypto"),
-    ("age", "crypto"),
     ("blahaj", "crypto"),
     ("cryptoki", "cluster-service"),
     ("openraft", "raft"),

@@ -198,7 +198,7 @@ def main():
         if not is_refused(load_bytes(path.parent, vector, "ciphertext"), *arguments(vector)):
             sys.exit(f"{vector['name']}: not refused ({vector['why']})")
     valid, invalid = len(vectors["vectors"]), len(vectors["refused"])
-    # tests/python.rs matches this output.
+    # tests/it/python.rs matches this output.
     print(f"opened {valid} vectors, refused {invalid} bad ones and {tampered_count} tampered ciphertexts")
 
 

@@ -389,24 +389,25 @@ mod tests {
         assert_ne!(&remaining[64..], [0x5a; 36], "all slots must be zeroized");
     }
 
-    /// Checks the VmFlags from proc(5): `dd` (not dumped), `dc` (not copied on fork) and `lo` (locked). `memfd_secret`
-    /// pages are never swapped, but Linux 7.3 no longer reports `lo` for them.
     #[test]
-    fn kernel_reports_expected_page_flags() {
-        let secret = map_secret();
-        if let Err(error) = &secret {
-            // Write to stderr directly, because the test harness hides the output of passing tests.
-            let line = format!("\nSKIPPED for memfd_secret pages: {error}\n");
-            io::Write::write_all(&mut io::stderr(), line.as_bytes()).expect("writes");
+    fn kernel_reports_flags_of_locked_pages() {
+        check_page_flags(map_locked().expect("locks"), ["dd", "dc", "lo"]);
+    }
+
+    /// These pages are never swapped, but Linux 7.3 no longer reports `lo` for them.
+    #[test]
+    #[ignore = "needs a kernel with memfd_secret"]
+    fn kernel_reports_flags_of_secret_pages() {
+        check_page_flags(map_secret().expect("maps"), ["dd", "dc", "/secretmem"]);
+    }
+
+    /// Checks the VmFlags from proc(5): `dd` (not dumped), `dc` (not copied on fork) and `lo` (locked).
+    fn check_page_flags(base: NonNull<libc::c_void>, expected_flags: [&str; 3]) {
+        let flags = name_and_flags(base.as_ptr() as usize);
+        for flag in expected_flags {
+            assert!(flags.split_whitespace().any(|f| f == flag), "{flag} is missing in {flags}");
         }
-        let secret = secret.map(|base| (base, ["dd", "dc", "/secretmem"]));
-        for (base, expected_flags) in secret.into_iter().chain([(map_locked().expect("locks"), ["dd", "dc", "lo"])]) {
-            let flags = name_and_flags(base.as_ptr() as usize);
-            for flag in expected_flags {
-                assert!(flags.split_whitespace().any(|f| f == flag), "{flag} is missing in {flags}");
-            }
-            unmap(base);
-        }
+        unmap(base);
     }
 
     fn name_and_flags(address: usize) -> String {

@@ -1,14 +1,10 @@
 //! Crash and I/O fault tests. A node that is killed at any sync, rename or unlink must restart with all acknowledged
 //! entries. A node whose sync fails must acknowledge nothing more. A short write must not lose acknowledged entries.
 //!
-//! The test binary reruns itself as a child process ([`child`]) under strace, which kills the child or injects an error
-//! at the k-th system call. strace counts calls per thread, and one thread makes all of the log's syncs.
+//! The test binary reruns itself as a child process under strace, which kills the child or injects an error at the k-th
+//! system call. strace counts calls per thread, and one thread makes all of the log's syncs.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing, reason = "test helpers")]
-#![allow(
-    clippy::print_stdout,
-    clippy::print_stderr,
-    reason = "the child reports to its parent, and skipped tests print a notice"
-)]
+#![allow(clippy::print_stdout, clippy::print_stderr, reason = "the child reports to its parent; tests print counts")]
 
 use std::io::Write;
 use std::path::Path;
@@ -36,10 +32,10 @@ fn report(message: &str) {
     out.flush().unwrap();
 }
 
-/// Entry point of the child process that the other tests run. It does nothing unless [`DIR_ENV_VAR`] is set.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn child() {
-    let Some(dir) = std::env::var_os(DIR_ENV_VAR) else { return };
+#[ignore = "not a test: the other crash tests run it"]
+async fn child_process_main() {
+    let dir = std::env::var_os(DIR_ENV_VAR).expect(DIR_ENV_VAR);
     let node = TestNode::new(1).await;
     let run_workload = async {
         let handle = open(&node, Path::new(&dir)).await.map_err(|error| error.to_string())?;
@@ -89,8 +85,9 @@ fn run_child(dir: &Path, wrapper: &[String]) -> ChildOutput {
     if wrapper[0] == "strace" {
         command.args(["-o", trace.to_str().unwrap(), "--"]);
     }
-    command.arg(std::env::current_exe().unwrap()).args(["--exact", "crash::child", "--nocapture", "--test-threads=1"]);
-    let output = command.env(DIR_ENV_VAR, dir).stdin(Stdio::null()).stderr(Stdio::null()).output().unwrap();
+    command.arg(std::env::current_exe().unwrap());
+    command.args(["crash::child_process_main", "--ignored", "--nocapture", "--test-threads=1"]);
+    let output = command.env(DIR_ENV_VAR, dir).stdin(Stdio::null()).stderr(Stdio::null()).output().expect(&wrapper[0]);
     let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
     let acknowledged = stdout.lines().filter_map(|line| Some(line.split_once("ack ")?.1.to_owned())).collect();
     let done = stdout.lines().any(|line| line == "done");
@@ -123,21 +120,8 @@ fn strace_command(call: &str, fault: &str) -> Vec<String> {
     args.chain([format!("trace={call},write"), "-e".to_owned(), format!("inject={call}:{fault}")]).collect()
 }
 
-/// Returns whether `tool` runs successfully. Prints a notice if it does not.
-fn is_tool_available(tool: &str, arguments: &[&str]) -> bool {
-    let result = Command::new(tool).args(arguments).stdout(Stdio::null()).stderr(Stdio::null()).status();
-    let works = result.is_ok_and(|status| status.success());
-    if !works {
-        eprintln!("SKIPPED: `{tool}` cannot be used here");
-    }
-    works
-}
-
 /// Kills the child at the k-th invocation of `call`, for increasing k until the child completes.
 async fn kill_at_each_call(call: &str) {
-    if !is_tool_available("strace", &["-qq", "-o", "/dev/null", "true"]) {
-        return;
-    }
     for k in 1..CALLS_MAX {
         let dir = tempfile::tempdir().unwrap();
         let child_output = run_child(dir.path(), &strace_command(call, &format!("signal=SIGKILL:when={k}")));
@@ -155,30 +139,32 @@ async fn kill_at_each_call(call: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs strace"]
 async fn kill_at_fdatasync_keeps_acknowledged_entries() {
     kill_at_each_call("fdatasync").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs strace"]
 async fn kill_at_fsync_keeps_acknowledged_entries() {
     kill_at_each_call("fsync").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs strace"]
 async fn kill_at_rename_keeps_acknowledged_entries() {
     kill_at_each_call("rename").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs strace"]
 async fn kill_at_unlink_keeps_acknowledged_entries() {
     kill_at_each_call("unlink").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs strace"]
 async fn failed_sync_stops_acknowledgments() {
-    if !is_tool_available("strace", &["-qq", "-o", "/dev/null", "true"]) {
-        return;
-    }
     for k in 1..CALLS_MAX {
         let dir = tempfile::tempdir().unwrap();
         let child_output = run_child(dir.path(), &strace_command("fdatasync", &format!("error=EIO:when={k}")));
@@ -201,10 +187,8 @@ async fn failed_sync_stops_acknowledgments() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs strace"]
 async fn lost_write_is_detected() {
-    if !is_tool_available("strace", &["-qq", "-o", "/dev/null", "true"]) {
-        return;
-    }
     let mut refused = 0;
     for k in 1..CALLS_MAX {
         let dir = tempfile::tempdir().unwrap();
@@ -223,10 +207,8 @@ async fn lost_write_is_detected() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs prlimit"]
 async fn short_write_and_crash_keep_acknowledged_entries() {
-    if !is_tool_available("prlimit", &["--fsize=1000000", "true"]) {
-        return;
-    }
     // The write that crosses the limit is short, and the next one kills the process.
     for limit in (150..1_200).step_by(35) {
         let dir = tempfile::tempdir().unwrap();

@@ -1,13 +1,11 @@
 //! Full disk tests: changes are refused before a write can fail, a leader transfers leadership, a full follower does
-//! not block the cluster, and nodes recover when space is freed. The tests use small tmpfs mounts, and are skipped if
-//! mounting fails.
+//! not block the cluster, and nodes recover when space is freed. The tests use small tmpfs mounts.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing, reason = "test helpers")]
-#![allow(clippy::print_stderr, reason = "skipped tests print a notice")]
 
 use std::fs::{self, File};
 use std::io::Write;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::time::Duration;
 
 use crate::common::{
@@ -23,19 +21,15 @@ struct SmallDisk {
 }
 
 impl SmallDisk {
-    /// Mounts a tmpfs of `mib` MiB. Prints a notice and returns `None` if mounting fails.
-    fn new(mib: u64) -> Option<Self> {
+    /// Mounts a tmpfs of `mib` MiB.
+    fn new(mib: u64) -> Self {
         let mount = tempfile::tempdir().unwrap();
         let mounted = Command::new("mount")
             .args(["-t", "tmpfs", "-o", &format!("size={mib}m"), "tmpfs"])
             .arg(mount.path())
-            .stderr(Stdio::null())
             .status();
-        if !mounted.is_ok_and(|status| status.success()) {
-            eprintln!("SKIPPED: a tmpfs cannot be mounted here; run as root");
-            return None;
-        }
-        Some(Self { mount })
+        assert!(mounted.is_ok_and(|status| status.success()), "cannot mount a tmpfs; run as root");
+        Self { mount }
     }
 
     fn path(&self) -> &Path {
@@ -85,8 +79,9 @@ async fn wait_for_disk_space(handle: &RaftHandle<LineMachine>, expected: DiskSpa
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs root, to mount a tmpfs"]
 async fn changes_are_refused_while_disk_space_is_low() {
-    let Some(disk) = SmallDisk::new(32) else { return };
+    let disk = SmallDisk::new(32);
     let node = TestNode::new(1).await;
     let known_keys = KnownKeys::from_nodes([&node]);
     let handle = node.open_with(config(&node, &disk), &known_keys).await.unwrap();
@@ -131,8 +126,9 @@ async fn changes_are_refused_while_disk_space_is_low() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs root, to mount a tmpfs"]
 async fn full_node_yields_leadership_without_blocking_cluster() {
-    let Some(disk) = SmallDisk::new(32) else { return };
+    let disk = SmallDisk::new(32);
     let nodes = [TestNode::new(1).await, TestNode::new(2).await, TestNode::new(3).await];
     let known_keys = KnownKeys::from_nodes(&nodes);
     let mut handles = vec![nodes[0].open_with(config(&nodes[0], &disk), &known_keys).await.unwrap()];
@@ -169,8 +165,9 @@ async fn full_node_yields_leadership_without_blocking_cluster() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs root, to mount a tmpfs"]
 async fn snapshot_waits_for_disk_space() {
-    let Some(disk) = SmallDisk::new(32) else { return };
+    let disk = SmallDisk::new(32);
     let node = TestNode::new(1).await;
     let mut config = config(&node, &disk);
     config.snapshot_log_bytes_min = 512 * 1_024;

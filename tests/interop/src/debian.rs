@@ -4,12 +4,12 @@ use std::fs::File;
 use std::path::Path;
 use std::process::Command;
 
-/// Returns a command that runs the server `name`, preferring an installed copy. If it is neither installed nor
-/// available from Debian, prints a skip message and returns `None`.
+/// Returns a command that runs the server `name`, preferring an installed copy. Panics if it is neither
+/// installed nor available from Debian.
 #[must_use]
-pub fn program(name: &str) -> Option<Command> {
+pub fn program(name: &str) -> Command {
     if is_runnable(Command::new(name)) {
-        return Some(Command::new(name));
+        return Command::new(name);
     }
     let dir = crate::workspace_root().join("target/interop-debian").join(name);
     std::fs::create_dir_all(&dir).expect("target directory should be writable");
@@ -18,10 +18,8 @@ pub fn program(name: &str) -> Option<Command> {
     lock.lock().expect("locks");
     let is_available = is_runnable(unpacked_command(name, &dir))
         || (unpack(name, &dir).is_some() && is_runnable(unpacked_command(name, &dir)));
-    if !is_available {
-        eprintln!("SKIPPED: {name} is not installed and cannot be fetched from Debian");
-    }
-    is_available.then(|| unpacked_command(name, &dir))
+    assert!(is_available, "{name} is not installed and cannot be fetched from Debian");
+    unpacked_command(name, &dir)
 }
 
 fn is_runnable(mut program: Command) -> bool {

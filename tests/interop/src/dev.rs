@@ -20,19 +20,11 @@ pub struct DevCluster {
     addresses: String,
 }
 
-/// Returns the binary named by `CHANCERY_BIN`. There is no fallback, because any other copy might be outdated.
-fn program() -> Option<PathBuf> {
-    std::env::var_os("CHANCERY_BIN").map(PathBuf::from)
-}
-
 impl DevCluster {
-    /// Starts `chancery dev` and waits for its introductory tour to finish. Reports `check` as skipped and returns
-    /// `None` if `CHANCERY_BIN` is not set.
-    pub async fn start(check: &str) -> Option<Self> {
-        let Some(program) = program() else {
-            crate::report_skipped(check, "set CHANCERY_BIN to a built `chancery` binary, or run `make interop`");
-            return None;
-        };
+    /// Starts `chancery dev` and waits for its introductory tour to finish.
+    pub async fn start() -> Self {
+        // There is no fallback, because any other copy of the binary might be outdated.
+        let program = PathBuf::from(std::env::var_os("CHANCERY_BIN").expect("set CHANCERY_BIN, or run `make interop`"));
         let dir = tempfile::tempdir().expect("failed to create temp dir");
         let mut child = Command::new(&program)
             .args(["dev", "--data-dir"])
@@ -48,7 +40,7 @@ impl DevCluster {
         let addresses = tokio::time::timeout(Duration::from_secs(120), addresses).await;
         dev.addresses = addresses.expect("timed out waiting for `chancery dev` to start").expect("reads");
         eventually("the agent socket to exist", || async { dev.socket().exists().then_some(()) }).await;
-        Some(dev)
+        dev
     }
 
     /// Starts a second cluster with one node and one agent, as described in docs/operate/getting-started.md. `chancery

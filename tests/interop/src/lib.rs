@@ -1,17 +1,17 @@
 //! Interoperability tests with third-party software: rust-spiffe, py-spiffe, OpenSSL, grpcio, Envoy, nginx, HAProxy,
 //! PyJWT and pkilint.
 //!
-//! The same checks run against an agent backed by an in-process CA (`tests/in_process.rs`) and against a real cluster
-//! (`tests/dev_cluster.rs`). The latter also runs the Rust client's examples, because users copy them.
+//! The same checks run against an agent backed by an in-process CA (`tests/it/in_process.rs`) and against a real
+//! cluster (`tests/it/dev_cluster.rs`). The latter also runs the Rust client's examples, because users copy them.
 //!
-//! If a tool is missing, its check prints a message and is skipped. With `CHANCERY_INTEROP_REQUIRED=1`, which `make
-//! interop` sets, the check fails instead.
+//! `cargo test` ignores the tests that need other programs. `make interop` installs the packages of `requirements.txt`,
+//! puts them on the `PATH`, and runs all tests.
 #![allow(
     clippy::expect_used,
     clippy::panic,
     clippy::print_stderr,
     clippy::indexing_slicing,
-    reason = "tests fail by panicking, and skipped tests print a message"
+    reason = "tests fail by panicking and print their progress"
 )]
 
 pub mod aliases;
@@ -25,16 +25,9 @@ pub mod key_lifecycle;
 pub mod openssl;
 pub mod pki;
 pub mod proxies;
-pub mod python;
 pub mod quarantine;
 pub mod verifiers;
 pub mod workload;
-
-/// Reports that a check was skipped. Panics if `CHANCERY_INTEROP_REQUIRED` is set.
-pub fn report_skipped(check: &str, reason: &str) {
-    assert!(std::env::var_os("CHANCERY_INTEROP_REQUIRED").is_none(), "cannot run required check {check}: {reason}");
-    eprintln!("SKIPPED: {check}: {reason}");
-}
 
 /// Returns the root directory of the workspace.
 #[must_use]

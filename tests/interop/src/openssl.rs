@@ -9,16 +9,6 @@ use spiffe::{TrustDomain, X509Bundle, X509BundleSet, X509Source};
 use crate::dev::DevCluster;
 use crate::workload::leaf;
 
-/// Returns whether `openssl` is installed, and reports a skip if it is not.
-#[must_use]
-pub fn is_installed() -> bool {
-    let installed = Command::new("openssl").arg("version").output().is_ok_and(|output| output.status.success());
-    if !installed {
-        crate::report_skipped("openssl", "the `openssl` command is not installed");
-    }
-    installed
-}
-
 /// Writes the SVID, key and bundle from the Workload API as PEM files. OpenSSL does the conversion, which verifies that
 /// it can parse our DER.
 pub fn write_files(source: &X509Source, dir: &Path) {

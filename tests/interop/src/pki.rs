@@ -39,7 +39,7 @@ pub fn check_certificates_and_crls() {
 
     let time = NOW.as_unix_seconds().to_string();
     let stdout = run_script("check_company_pki.py", &[&time, "ecdsa", "rsa", "self-signed"], "", dir);
-    assert!(stdout.is_none_or(|count| count == "3"));
+    assert_eq!(stdout, "3");
 }
 
 /// Writes a chain, two certificates for the given CSRs and names, an empty CRL and one that revokes the second.

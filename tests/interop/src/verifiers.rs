@@ -6,13 +6,12 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use crate::dev::DevCluster;
-use crate::python;
 
 /// Checks that PyJWT validates a JWT-SVID using discovery alone.
 pub fn check_jwt_relying_party(dev: &DevCluster, files: &Path, id: &str) {
     let token = dev.admin(&["svid", "token", "--audience", "billing"]);
     let stdout = run_script("relying_party.py", &[&dev.issuer(), "billing", "bundle.pem"], &token, files);
-    assert!(stdout.is_none_or(|subject| subject == id));
+    assert_eq!(stdout, id);
 }
 
 /// Checks that pkilint accepts every certificate profile: authorities, SVIDs, the node's API and web certificates, and
@@ -25,12 +24,12 @@ pub fn lint_certificates(dev: &DevCluster, files: &Path) {
     }
     let sources = ["bundle.pem", "svid.pem", "server/cert.pem", "client/cert.pem", dev.address(), &dev.web_address()];
     let stdout = run_script("lint_certificates.py", &sources, "", files);
-    assert!(stdout.is_none_or(|count| count.parse::<usize>().is_ok_and(|count| count >= sources.len())));
+    assert!(stdout.parse::<usize>().is_ok_and(|count| count >= sources.len()), "{stdout}");
 }
 
-/// Runs a Python script and returns its stdout, or `None` if Python is unavailable.
-pub(crate) fn run_script(name: &str, arguments: &[&str], input: &str, dir: &Path) -> Option<String> {
-    let mut child = Command::new(python::interpreter(name)?)
+/// Runs a Python script and returns its stdout.
+pub(crate) fn run_script(name: &str, arguments: &[&str], input: &str, dir: &Path) -> String {
+    let mut child = Command::new("python3")
         .arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("scripts").join(name))
         .args(arguments)
         .current_dir(dir)
@@ -42,5 +41,5 @@ pub(crate) fn run_script(name: &str, arguments: &[&str], input: &str, dir: &Path
     child.stdin.take().expect("piped").write_all(input.as_bytes()).expect("reads");
     let output = child.wait_with_output().expect("should finish");
     assert!(output.status.success(), "{name}: {}", String::from_utf8_lossy(&output.stderr));
-    Some(String::from_utf8(output.stdout).expect("text").trim().to_owned())
+    String::from_utf8(output.stdout).expect("text").trim().to_owned()
 }

@@ -56,8 +56,7 @@ pub fn leaf(svid: &X509Svid) -> &[u8] {
 /// Checks that py-spiffe's `WorkloadApiClient.stream_x509_contexts`, run in a subprocess, fetches the SVID and follows
 /// its rotation.
 pub async fn py_spiffe(endpoint: &str, id: &str, rotate: impl AsyncFnOnce()) {
-    let Some(python) = crate::python::interpreter("py-spiffe") else { return };
-    let mut child = Command::new(python)
+    let mut child = Command::new("python3")
         .arg(concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/watch_svid.py"))
         .env("SPIFFE_ENDPOINT_SOCKET", endpoint)
         .stdin(Stdio::piped())
@@ -97,8 +96,7 @@ pub async fn rust_spiffe_token(endpoint: &str, id: &str) {
 
 /// Checks that py-spiffe fetches and validates a JWT-SVID.
 pub async fn py_spiffe_token(endpoint: &str, id: &str) {
-    let Some(python) = crate::python::interpreter("py-spiffe") else { return };
-    let output = Command::new(python)
+    let output = Command::new("python3")
         .args([concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/fetch_jwt.py"), "db"])
         .env("SPIFFE_ENDPOINT_SOCKET", endpoint)
         .output()

@@ -42,6 +42,6 @@ pub use root_keys::wrapped_under;
 /// Returns the failed check and the command that replays the run.
 pub fn run(seed: u64, steps: usize) -> Result<world::RunStats, String> {
     world::World::new(seed).run(steps).map_err(|error| {
-        format!("seed {seed}: {error}\nreplay: SEED={seed} SEEDS=1 STEPS={steps} cargo test -p sim --test seeds")
+        format!("seed {seed}: {error}\nreplay: SEED={seed} SEEDS=1 STEPS={steps} cargo test -p sim short_runs")
     })
 }

@@ -197,6 +197,7 @@ fn p12_longest_id_is_not_truncated() {
 }
 
 #[test]
+#[ignore = "needs openssl"]
 fn openssl_verifies_issued_certificates() {
     let test_ca = TestCa::new("example.org");
     let issued = test_ca.issue(&P256Signer::generate());
@@ -218,19 +219,11 @@ fn openssl_verifies_issued_certificates() {
             let leaf = write(name, der);
             let mut openssl = Command::new("openssl");
             openssl.args(["verify", "-x509_strict", "-check_ss_sig", "-purpose", purpose, "-attime"]);
-            let Ok(output) =
-                openssl.arg(NOW.as_unix_seconds().to_string()).arg("-CAfile").arg(&root).arg(leaf).output()
-            else {
-                return report_skipped();
-            };
+            openssl.arg(NOW.as_unix_seconds().to_string()).arg("-CAfile").arg(&root).arg(leaf);
+            let output = openssl.output().expect("openssl should be installed");
             assert!(output.status.success(), "{name} {purpose}: {}", String::from_utf8_lossy(&output.stderr));
         }
     }
-}
-
-#[expect(clippy::print_stderr, reason = "reports that the test was skipped")]
-fn report_skipped() {
-    eprintln!("SKIPPED: openssl is not installed, so these certificates were not verified independently");
 }
 
 fn issue_svid(

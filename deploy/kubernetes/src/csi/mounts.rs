@@ -160,21 +160,20 @@ mod tests {
         assert_eq!(shared.map(|path| is_shared(table, Path::new(path))), [true, false, true]);
     }
 
-    /// Runs itself again in a new mount namespace. Checks nothing on a host that does not allow one.
+    /// Runs itself again in a new mount namespace.
     #[test]
+    #[ignore = "needs unshare, and root or user namespaces"]
     fn publish_and_unpublish_are_idempotent() {
         const IN_NAMESPACE: &str = "CSI_TEST_IN_NAMESPACE";
         if std::env::var_os(IN_NAMESPACE).is_none() {
-            let unshare = || {
-                let mut command = Command::new("unshare");
-                command.arg(if rustix::process::geteuid().is_root() { "-m" } else { "-rm" }).env(IN_NAMESPACE, "1");
-                command
-            };
-            if unshare().arg("true").output().is_ok_and(|output| output.status.success()) {
-                let program = std::env::current_exe().expect("get executable path");
-                let output = unshare().arg(program).arg("publish_and_unpublish_are_idempotent").output().expect("runs");
-                assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stdout));
-            }
+            let output = Command::new("unshare")
+                .arg(if rustix::process::geteuid().is_root() { "-m" } else { "-rm" })
+                .arg(std::env::current_exe().expect("get executable path"))
+                .args(["publish_and_unpublish_are_idempotent", "--ignored"])
+                .env(IN_NAMESPACE, "1")
+                .output()
+                .expect("unshare should be installed");
+            assert!(String::from_utf8_lossy(&output.stdout).contains("ok. 1 passed"), "{output:?}");
             return;
         }
         let dir = tempfile::tempdir().expect("create temp dir");

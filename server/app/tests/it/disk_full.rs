@@ -1,7 +1,6 @@
 //! Tests for a node on a full or read-only disk: which calls fail, which keep working, and automatic recovery. Each
-//! test mounts a small tmpfs, and is skipped if it cannot.
+//! test mounts a small tmpfs.
 #![expect(clippy::expect_used, reason = "a test should panic if its setup fails")]
-#![expect(clippy::print_stderr, reason = "a skipped test prints the reason")]
 
 use std::fs::File;
 use std::io::Write;
@@ -24,15 +23,11 @@ struct SmallDisk {
 }
 
 impl SmallDisk {
-    fn new(mib: u64) -> Option<Self> {
+    fn new(mib: u64) -> Self {
         let mount = tempfile::tempdir().expect("create temp dir");
         let size = format!("size={mib}m");
-        let mounted = run_mount(&["-t", "tmpfs", "-o", &size, "tmpfs"], mount.path());
-        if !mounted {
-            eprintln!("SKIPPED: cannot mount a tmpfs; run as root");
-            return None;
-        }
-        Some(Self { mount })
+        assert!(run_mount(&["-t", "tmpfs", "-o", &size, "tmpfs"], mount.path()), "cannot mount a tmpfs; run as root");
+        Self { mount }
     }
 
     fn path(&self) -> &Path {
@@ -80,8 +75,9 @@ async fn encrypt(client: &Client, key: &str) -> Result<(), Option<Reason>> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[ignore = "needs root, to mount a tmpfs"]
 async fn full_disk_refuses_writes_and_uses_audit_reserve() {
-    let Some(disk) = SmallDisk::new(320) else { return };
+    let disk = SmallDisk::new(320);
     let dir = tempfile::tempdir_in(disk.path()).expect("create temp dir");
     let mut cluster = Cluster::form_in_dir(dir, 1, SealKind::File).await;
     let client = cluster.short_deadline_client().await;
@@ -138,8 +134,9 @@ async fn full_disk_refuses_writes_and_uses_audit_reserve() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+#[ignore = "needs root, to mount a tmpfs"]
 async fn read_only_data_dir_is_reported_at_startup() {
-    let Some(disk) = SmallDisk::new(320) else { return };
+    let disk = SmallDisk::new(320);
     let dir = tempfile::tempdir_in(disk.path()).expect("create temp dir");
     let mut cluster = Cluster::form_in_dir(dir, 1, SealKind::File).await;
     cluster.stop(0).await;

@@ -94,6 +94,7 @@ impl CompanyRoot {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs openssl"]
 async fn issues_revokes_and_renews_under_a_company_root() {
     let (cluster, root) = (Cluster::form(1).await, CompanyRoot::new());
     let admin = JsonClient::admin(&cluster);

@@ -621,11 +621,11 @@ async fn streams_close_when_agent_stops() {
     assert_eq!(end.expect_err("should fail").code(), Code::Unavailable);
 }
 
-/// Helper that the next test runs as a child process to act as a workload. Does nothing unless `WORKLOAD_SOCKET` is
-/// set.
+/// Helper that the next test runs as a child process to act as a workload.
 #[tokio::test]
-async fn child_process_fetches_svids() {
-    let Some(socket) = std::env::var_os("WORKLOAD_SOCKET") else { return };
+#[ignore = "not a test: the next test runs it"]
+async fn child_process_main() {
+    let socket = std::env::var_os("WORKLOAD_SOCKET").expect("WORKLOAD_SOCKET should be set");
     let mut client = SpiffeWorkloadApiClient::new(channel(std::path::Path::new(&socket)).await);
     match client.fetch_x509svid(with_header(wire::X509svidRequest {})).await {
         Ok(response) => {
@@ -662,7 +662,7 @@ async fn path_and_hash_distinguish_program_copies() {
         ("changed", "refused: PermissionDenied".to_owned()),
     ] {
         let child = tokio::process::Command::new(dir.path().join(name))
-            .args(["--exact", "workload_api::child_process_fetches_svids", "--nocapture"])
+            .args(["workload_api::child_process_main", "--ignored", "--nocapture"])
             .env("WORKLOAD_SOCKET", agent.socket())
             .output();
         let output = soon("the child exits", child).await.expect("runs");

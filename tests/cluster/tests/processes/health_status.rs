@@ -60,13 +60,10 @@ async fn status_fails_while_no_ca_can_sign() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[expect(clippy::print_stderr, reason = "reports that the test was skipped")]
+#[ignore = "needs root, to mount a tmpfs"]
 async fn low_disk_node_is_unhealthy_but_ready() {
     let mut cluster = Cluster::start(ClusterSpec::with_nodes(1)).await;
-    let Some(disk) = Tmpfs::mount(cluster.scratch_dir().join("node-2")) else {
-        eprintln!("SKIPPED: a tmpfs cannot be mounted here; run as root");
-        return;
-    };
+    let disk = Tmpfs::mount(cluster.scratch_dir().join("node-2"));
     let learner = join_learner(&mut cluster).await;
     wait_for_status(&cluster, 0, "2 of 2 healthy").await;
     assert!(disk.resize("64m"));
@@ -209,10 +206,12 @@ async fn join_learner(cluster: &mut Cluster) -> usize {
 struct Tmpfs(PathBuf);
 
 impl Tmpfs {
-    fn mount(path: PathBuf) -> Option<Self> {
+    fn mount(path: PathBuf) -> Self {
         std::fs::create_dir(&path).expect("should create the mount point");
         let disk = Self(path);
-        disk.run("mount", &["-t", "tmpfs", "-o", "size=320m,mode=0700", "tmpfs"]).then_some(disk)
+        let is_mounted = disk.run("mount", &["-t", "tmpfs", "-o", "size=320m,mode=0700", "tmpfs"]);
+        assert!(is_mounted, "cannot mount a tmpfs; run as root");
+        disk
     }
 
     fn resize(&self, size: &str) -> bool {

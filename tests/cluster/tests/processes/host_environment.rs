@@ -31,11 +31,10 @@ const FLOOD_CONNECTIONS: usize = 1_100;
 const RELOAD_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs a hard limit of 2,048 open files"]
 async fn idle_connection_flood_does_not_block_clients() {
     let maximum = getrlimit(Resource::Nofile).maximum;
-    if maximum.is_some_and(|maximum| maximum < 2_048) {
-        return skip("the hard limit on open files is below 2048");
-    }
+    assert!(maximum.is_none_or(|maximum| maximum >= 2_048), "the hard limit on open files is below 2048");
     setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).expect("should raise the soft limit");
     let mut cluster = Cluster::start(ClusterSpec::with_nodes(1)).await;
     cluster.nodes[0].stop();
@@ -76,7 +75,7 @@ async fn idle_connection_flood_does_not_block_clients() {
 }
 
 #[test]
-fn startup_error_names_insufficient_resource_limit() {
+fn startup_error_names_insufficient_file_limit() {
     let directory = tempfile::tempdir().expect("should create a temporary directory");
     let data = directory.path().join("data");
     let error = startup_error(command_with_ulimit("-n 200"), &data);
@@ -84,18 +83,20 @@ fn startup_error_names_insufficient_resource_limit() {
     let agent =
         command_with_ulimit("-n 200").args(["agent", "run", "--data-dir", path_str(&data)]).output().expect("runs");
     assert!(stderr(&agent).contains("RLIMIT_NOFILE"), "{}", stderr(&agent));
+}
 
+#[test]
+#[ignore = "needs setpriv if run as root"]
+fn startup_error_names_insufficient_memory_limit() {
+    let directory = tempfile::tempdir().expect("should create a temporary directory");
     let mut node = command_with_ulimit("-l 64");
     if geteuid().is_root() {
         let drop_capability = ["--bounding-set=-ipc_lock", "--inh-caps=-ipc_lock"];
-        if !Command::new("setpriv").args(drop_capability).arg("true").status().is_ok_and(|status| status.success()) {
-            return skip("root needs `setpriv` to drop CAP_IPC_LOCK");
-        }
         let mut wrapper = Command::new("setpriv");
         wrapper.args(drop_capability).arg(node.get_program()).args(node.get_args());
         node = wrapper;
     }
-    let error = startup_error(node, &data);
+    let error = startup_error(node, &directory.path().join("data"));
     assert!(error.contains("1024 KiB") && error.contains("RLIMIT_MEMLOCK"), "{error}");
 }
 
@@ -318,9 +319,4 @@ fn stderr(output: &Output) -> String {
 #[track_caller]
 fn assert_success(output: &Output) {
     assert!(output.status.success(), "{}", stderr(output));
-}
-
-/// Reports a skipped test. Writes to stderr directly, because the test harness captures the output of passing tests.
-fn skip(reason: &str) {
-    std::io::Write::write_all(&mut std::io::stderr(), format!("\nSKIPPED: {reason}\n").as_bytes()).expect("writes");
 }

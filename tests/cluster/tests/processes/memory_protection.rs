@@ -21,16 +21,16 @@ const PASSPHRASE: &str = "canary passphrase 41d80b6e";
 const ZEROIZE_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn node_disables_core_dumps() {
+    let cluster = Cluster::start(ClusterSpec::with_nodes(1)).await;
+    assert_no_core_dumps(cluster.nodes[0].pid());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs root, to read the node's memory"]
 async fn keys_stay_locked_and_are_zeroized_on_seal() {
     let cluster = Cluster::start(ClusterSpec { passphrase: Some(PASSPHRASE), ..ClusterSpec::with_nodes(1) }).await;
     let node = &cluster.nodes[0];
-    assert_no_core_dumps(node.pid());
-    if let Err(error) = process_memory::read_mappings(node.pid()) {
-        // Write to stderr directly, because the test harness captures the output of passing tests.
-        let line = format!("\nSKIPPED: this user cannot read the node's memory: {error}\n");
-        std::io::Write::write_all(&mut std::io::stderr(), line.as_bytes()).expect("writes");
-        return;
-    }
     let client = cluster.client().await;
     let name = create_key(&client, "canary").await;
     use_key(&client, &name).await;

@@ -250,7 +250,7 @@ async fn failed_rotation_continues_in_current_segment() {
     assert_eq!(open_small(dir.path(), &[head], 1_000).expect("opens").head(LOG), Some(head));
 }
 
-/// Manual test: `mount -t tmpfs -o size=4m tmpfs DIR`, then run with `--ignored` and `CHANCERY_SMALL_DISK=DIR`.
+/// `make test-ignored` provides the file system.
 #[tokio::test]
 #[ignore = "needs a file system of 4 MiB, mounted at CHANCERY_SMALL_DISK"]
 async fn real_full_disk_exhausts_reserve_then_recovers() {

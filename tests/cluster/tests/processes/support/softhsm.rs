@@ -28,9 +28,10 @@ pub(crate) struct SoftHsm {
 }
 
 impl SoftHsm {
-    /// Creates a token under `dir`. Returns `None` if SoftHSM is not installed.
-    pub(crate) fn new(dir: &Path, pin: &str) -> Option<Self> {
-        let module = MODULE_PATHS.into_iter().find(|module| Path::new(module).exists())?;
+    /// Creates a token under `dir`.
+    pub(crate) fn new(dir: &Path, pin: &str) -> Self {
+        let module = MODULE_PATHS.into_iter().find(|module| Path::new(module).exists());
+        let module = module.expect("SoftHSM 2 should be installed");
         let (token_dir, softhsm_config) = (dir.join("tokens"), dir.join("softhsm2.conf"));
         std::fs::create_dir(&token_dir).expect("should create the token directory");
         let contents = format!("directories.tokendir = {}\nobjectstore.backend = file\n", token_dir.display());
@@ -42,21 +43,17 @@ impl SoftHsm {
         );
         let node_config = write_private_file(dir.join("chancery.toml"), &node_config);
         let token = Self { softhsm_config, node_config, pin_file, token_dir };
-        token.initialize(pin).then_some(token)
+        token.initialize(pin);
+        token
     }
 
-    /// Initializes the token. Returns false if `softhsm2-util` is not installed.
-    pub(crate) fn initialize(&self, pin: &str) -> bool {
-        let result = Command::new("softhsm2-util")
+    /// Initializes the token.
+    pub(crate) fn initialize(&self, pin: &str) {
+        let output = Command::new("softhsm2-util")
             .args(["--init-token", "--free", "--label", LABEL, "--so-pin", "87654321", "--pin", pin])
             .env("SOFTHSM2_CONF", &self.softhsm_config)
-            .output();
-        match result {
-            Ok(output) => {
-                assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-                true
-            }
-            Err(_) => false,
-        }
+            .output()
+            .expect("softhsm2-util should be installed");
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     }
 }

@@ -50,7 +50,7 @@ fn baseline_entries_have_the_same_results() {
 
 #[test]
 #[ignore = "overwrites the baseline; run by `make baseline`"]
-fn record() {
+fn regenerate_recorded_log() {
     let mut state = State::new();
     let step = |entry: Entry| {
         let record = fingerprint(&apply(&mut state, &entry));

@@ -1,7 +1,4 @@
 //! Tests the code that runs a fuzz target.
-//!
-//! The Makefile's `BUILD` variable names this test: dev builds need some test target to get the same features as `cargo
-//! test`, and this one is small.
 
 use std::panic::catch_unwind;
 

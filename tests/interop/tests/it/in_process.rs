@@ -27,6 +27,7 @@ async fn rust_spiffe_receives_svid_and_rotation() {
 }
 
 #[tokio::test]
+#[ignore = "needs python3 with the spiffe package"]
 async fn py_spiffe_receives_svid_and_rotation() {
     let cluster = cluster_with_entry();
     let agent = RunningAgent::start(cluster.clone()).await;
@@ -35,19 +36,25 @@ async fn py_spiffe_receives_svid_and_rotation() {
 }
 
 #[tokio::test]
-async fn third_party_clients_accept_jwt_svids() {
+async fn rust_spiffe_accepts_jwt_svids() {
     let cluster = cluster_with_entry();
     let agent = RunningAgent::start(cluster.clone()).await;
     let id = cluster.id(ENTRY_NAME).to_string();
     workload::rust_spiffe_token(&agent.endpoint(), &id).await;
+}
+
+#[tokio::test]
+#[ignore = "needs python3 with the spiffe package"]
+async fn py_spiffe_accepts_jwt_svids() {
+    let cluster = cluster_with_entry();
+    let agent = RunningAgent::start(cluster.clone()).await;
+    let id = cluster.id(ENTRY_NAME).to_string();
     workload::py_spiffe_token(&agent.endpoint(), &id).await;
 }
 
 #[tokio::test]
+#[ignore = "needs openssl"]
 async fn openssl_verifies_chain_and_completes_mutual_tls() {
-    if !openssl::is_installed() {
-        return;
-    }
     let agent = RunningAgent::start(cluster_with_entry()).await;
     let source = workload::source(&agent.endpoint()).await;
     let dir = tempfile::tempdir().expect("failed to create temp dir");
@@ -62,6 +69,7 @@ async fn openssl_verifies_chain_and_completes_mutual_tls() {
 }
 
 #[test]
+#[ignore = "needs openssl, and python3 with pkilint"]
 fn third_party_verifiers_accept_company_certificates_and_crls() {
     interop::pki::check_certificates_and_crls();
 }

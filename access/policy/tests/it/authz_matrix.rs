@@ -117,5 +117,5 @@ fn authorization_matrix_matches_reviewed_file() {
         }
         table.push('\n');
     }
-    expect_test::expect_file!["authz-matrix.txt"].assert_eq(&table);
+    expect_test::expect_file!["../authz-matrix.txt"].assert_eq(&table);
 }

@@ -7,7 +7,7 @@ use types::{NodeId, TrustDomain};
 
 #[test]
 #[ignore = "writes testdata; run only to regenerate the certificates"]
-fn generate_certificates() {
+fn regenerate_certificates() {
     let domain = TrustDomain::parse(TRUST_DOMAIN).expect("valid name");
     for number in 0..16 {
         let serial = Serial::from_random(crypto::entropy::array());

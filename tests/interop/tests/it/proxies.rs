@@ -8,7 +8,6 @@ use agent::{FileDelivery, ServeConfig};
 use agent_tests::{Cluster, RunningAgent, eventually, own_uid};
 use interop::debian;
 use interop::proxies::{Connection, Proxy, free_port, render_config, request_succeeds, start_backend, svid};
-use interop::python;
 use tokio::net::TcpStream;
 
 /// Creates a cluster with the entries `peer` and `caller`. Every process here runs as the same user and matches both;
@@ -26,8 +25,8 @@ fn rotate(cluster: &Cluster) {
 }
 
 #[tokio::test]
+#[ignore = "needs envoy"]
 async fn envoy_enforces_mtls_and_keeps_connections_on_renewal() {
-    let Some(python) = python::interpreter("Envoy") else { return };
     let (dir, cluster) = (tempfile::tempdir().expect("failed to create temp dir"), cluster_with_entries());
     let agent = RunningAgent::start(cluster.clone()).await;
     let (inbound, outbound, backend_port) = (free_port().await, free_port().await, start_backend().await);
@@ -44,7 +43,7 @@ async fn envoy_enforces_mtls_and_keeps_connections_on_renewal() {
     ];
     let replacements: Vec<_> = replacements.iter().map(|(old, new)| (*old, new.as_str())).collect();
     let config = render_config("envoy/envoy.yaml", dir.path(), &replacements);
-    let mut envoy = Command::new(python.with_file_name("envoy"));
+    let mut envoy = Command::new("envoy");
     envoy.args(["--disable-hot-restart", "--concurrency", "1", "--log-level", "warning", "-c"]).arg(config);
     let _envoy = Proxy::start(&mut envoy, dir.path());
 
@@ -111,8 +110,9 @@ async fn check_file_based_proxy(signal: &str, start: impl AsyncFnOnce(&Path, u16
 }
 
 #[tokio::test]
+#[ignore = "needs nginx, or apt-get to download it"]
 async fn nginx_reloads_renewed_files_on_signal() {
-    let Some(mut nginx) = debian::program("nginx") else { return };
+    let mut nginx = debian::program("nginx");
     check_file_based_proxy("HUP", async |dir, port, backend_port| {
         let files = dir.join("files").display().to_string();
         let (listen, pass) = (format!("listen 127.0.0.1:{port} ssl"), format!("127.0.0.1:{backend_port}"));
@@ -133,8 +133,9 @@ async fn nginx_reloads_renewed_files_on_signal() {
 }
 
 #[tokio::test]
+#[ignore = "needs haproxy, or apt-get to download it"]
 async fn haproxy_reloads_renewed_files_on_signal() {
-    let Some(mut haproxy) = debian::program("haproxy") else { return };
+    let mut haproxy = debian::program("haproxy");
     check_file_based_proxy("USR2", async |dir, port, backend_port| {
         let files = dir.join("files").display().to_string();
         let (bind, server) = (format!("bind 127.0.0.1:{port} ssl"), format!("127.0.0.1:{backend_port}"));

@@ -1,9 +1,7 @@
-//! Tests that the independent decoder, `decode.py`, decrypts every vector and rejects all tampering. If Python 3 or its
-//! `cryptography` package is missing, the tests print a skip message that bypasses output capture.
+//! Tests that the independent decoder, `decode.py`, decrypts every vector and rejects all tampering.
 #![expect(clippy::expect_used, reason = "test helpers fail by panicking")]
 
 use std::{
-    io::Write as _,
     path::Path,
     process::{Command, Output},
 };
@@ -15,32 +13,19 @@ fn decode(vectors: &Path) -> Output {
     Command::new("python3").arg("-B").arg(script).arg(vectors).output().expect("python3 runs")
 }
 
-fn python_available(test: &str) -> bool {
-    let probe = Command::new("python3").args(["-c", "import cryptography"]).output();
-    let is_available = probe.is_ok_and(|output| output.status.success());
-    if !is_available {
-        let line = format!("\nSKIPPED {test}: needs python3 with `cryptography` (pip install cryptography)\n");
-        std::io::stderr().write_all(line.as_bytes()).expect("writes");
-    }
-    is_available
-}
-
 #[test]
+#[ignore = "needs python3 with the cryptography package"]
 fn python_decoder_accepts_vectors_and_rejects_tampering() {
-    if python_available("python_decoder_accepts_vectors_and_rejects_tampering") {
-        let output = decode(&vectors_dir().join("vectors.json"));
-        let (stdout, error) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
-        assert!(output.status.success(), "{stdout}{error}");
-        assert!(stdout.contains("opened 14 vectors, refused 21 bad ones"), "{stdout}");
-    }
+    let output = decode(&vectors_dir().join("vectors.json"));
+    let (stdout, error) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    assert!(output.status.success(), "{stdout}{error}");
+    assert!(stdout.contains("opened 14 vectors, refused 21 bad ones"), "{stdout}");
 }
 
 /// Verifies that the decoder can fail, by changing one value at a time.
 #[test]
+#[ignore = "needs python3 with the cryptography package"]
 fn python_decoder_detects_incorrect_vector() {
-    if !python_available("python_decoder_detects_incorrect_vector") {
-        return;
-    }
     let original = std::fs::read_to_string(vectors_dir().join("vectors.json")).expect("reads");
     let set: vectors::VectorSet = serde_json::from_str(&original).expect("parses");
     let dir = tempfile::tempdir().expect("failed to create temp dir");

@@ -5,14 +5,14 @@ use std::process::Command;
 
 use interop::dev::DevCluster;
 use interop::{
-    aliases, byok, examples, exec, federation, key_lifecycle, openssl, python, quarantine, verifiers, workload,
-    workspace_root,
+    aliases, byok, examples, exec, federation, key_lifecycle, openssl, quarantine, verifiers, workload, workspace_root,
 };
 
 /// All checks share one cluster, because starting it takes longer than running them.
 #[tokio::test]
+#[ignore = "needs CHANCERY_BIN, openssl and the packages of requirements.txt"]
 async fn third_party_clients_work_with_real_cluster() {
-    let Some(dev) = DevCluster::start("third-party clients against `chancery dev`").await else { return };
+    let dev = DevCluster::start().await;
     let id = dev.register_own_uid("/ns/default/interop");
     workload::rust_spiffe(&dev.endpoint(), &id, async || ()).await;
     workload::py_spiffe(&dev.endpoint(), &id, async || ()).await;
@@ -25,22 +25,19 @@ async fn third_party_clients_work_with_real_cluster() {
     aliases::check_alias_commands(&dev, files.path());
     key_lifecycle::check_key_lifecycle(&dev);
     examples::run_all(&dev, files.path(), &id).await;
-    if openssl::is_installed() {
-        // The SVID that was fetched earlier is short-lived, and may have expired on a slow machine.
-        dev.fetch_files(files.path());
-        openssl::verify(files.path());
-        openssl::mutual_tls(files.path());
-        openssl::check_key_operations(&dev, files.path());
-        byok::check_rfc_5649_vectors();
-        byok::check_import_and_export(&dev, files.path());
-        grpcio_encrypts_and_decrypts(&dev, files.path());
-        federation::check_trust_until_deleted(&dev).await;
-    }
+    // The SVID that was fetched earlier is short-lived, and may have expired on a slow machine.
+    dev.fetch_files(files.path());
+    openssl::verify(files.path());
+    openssl::mutual_tls(files.path());
+    openssl::check_key_operations(&dev, files.path());
+    byok::check_rfc_5649_vectors();
+    byok::check_import_and_export(&dev, files.path());
+    grpcio_encrypts_and_decrypts(&dev, files.path());
+    federation::check_trust_until_deleted(&dev).await;
 }
 
 /// Unlike our own clients, grpcio requires the node's certificate to chain to the API root and to match the address.
 fn grpcio_encrypts_and_decrypts(dev: &DevCluster, files: &std::path::Path) {
-    let Some(python) = python::interpreter("grpcio") else { return };
     // Operators are identified by their enrolled key, so any self-signed certificate for that key works.
     let certificate = Command::new("openssl")
         .args(["req", "-x509", "-new", "-subj", "/CN=root", "-days", "1", "-out", "operator.pem", "-key"])
@@ -51,7 +48,7 @@ fn grpcio_encrypts_and_decrypts(dev: &DevCluster, files: &std::path::Path) {
     assert!(certificate.status.success(), "{}", String::from_utf8_lossy(&certificate.stderr));
     dev.admin(&["key", "create", "interop"]);
     std::fs::write(files.join("api-root.pem"), dev.admin(&["ca", "root"])).expect("writes");
-    let output = Command::new(python)
+    let output = Command::new("python3")
         .arg(concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/encrypt_file.py"))
         .arg(workspace_root().join("proto"))
         .args([dev.address(), "api-root.pem", "operator.pem"])

@@ -10,7 +10,7 @@ use types::approvals::ApprovalKind;
 #[test]
 fn every_mutation_has_reviewed_approval_kind() {
     let mut reviewed = BTreeMap::new();
-    for row in include_str!("../approvals.txt").lines().filter(|row| !row.is_empty() && !row.starts_with('#')) {
+    for row in include_str!("../../approvals.txt").lines().filter(|row| !row.is_empty() && !row.starts_with('#')) {
         let mut words = row.split_whitespace();
         let (call, kind) = (words.next().unwrap(), words.next().unwrap());
         assert!(words.next().is_some(), "{call}: the row needs a condition or a reason");

@@ -5,7 +5,7 @@ use expect_test::{expect, expect_file};
 
 #[test]
 fn every_endpoint_has_an_action() {
-    expect_file!["../endpoints.out"].assert_eq(&endpoints::table().unwrap());
+    expect_file!["../../endpoints.out"].assert_eq(&endpoints::table().unwrap());
 }
 
 /// The exceptions to `validate_only` are calls that programs make for themselves and calls that initialize, seal,

@@ -1,0 +1,4 @@
+//! Tests of the fuzz targets and of the code that runs them.
+
+mod harness;
+mod replay;

@@ -1,0 +1,5 @@
+//! Seeded simulations of the state machine, and checks of their recorded inputs.
+
+mod certificates;
+mod recorded_log;
+mod seeds;

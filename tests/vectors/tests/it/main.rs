@@ -1,0 +1,5 @@
+//! Tests of the ciphertext test vectors against each implementation.
+
+mod python;
+mod sdk;
+mod stored;

@@ -1,24 +1,50 @@
 # Target names are a stable interface. Do not rename them.
-.PHONY: verify test-slow check-macos deny fix proto programs interop acceptance baseline bench bench-peers bench-detection bench-fleet bench-nab chaos power-cut sim sim-build sim-plants fuzz fuzz-build
+.PHONY: verify test-slow test-tools test-ignored check-macos deny fix proto programs interop acceptance baseline bench bench-peers bench-detection bench-fleet bench-nab chaos power-cut sim sim-build sim-plants fuzz fuzz-build
 
-# Binaries use the release profile by default. PROFILE=dev reuses the `cargo test` build: it also selects a test target,
-# so that libraries get the same features as in that build.
+# Binaries use the release profile by default. PROFILE=dev reuses the `cargo test` build: it also selects an example, so
+# that libraries get the same features as in that build.
 PROFILE ?= release
 BUILT = $(CURDIR)/target/$(if $(filter dev,$(PROFILE)),debug,$(PROFILE))
-BUILD = cargo build --locked --profile $(PROFILE) $(if $(filter dev,$(PROFILE)),--workspace --test harness)
+BUILD = cargo build --locked --profile $(PROFILE) $(if $(filter dev,$(PROFILE)),--workspace --example values)
 
-# Checks formatting and lints and runs all tests, including the tier A simulation and tests/tidy. Changes no sources.
+# Checks formatting and lints and runs every test that needs only Rust and a C compiler. Changes no sources.
 verify:
 	cargo fmt --all --check
 	cargo clippy --workspace --all-targets --locked -- -D warnings
 	cargo test --workspace --locked
 	$(MAKE) test-slow
 
-# Runs the cluster tests that `cargo test` skips because each takes over 20 seconds, and more seeds of the tier A
-# simulation. Reuses the `cargo test` build.
+# Runs the tests that `cargo test` ignores as slow, and more seeds of the tier A simulation. The test harness cannot
+# select tests by the reason for ignoring them, so their names are read from the sources.
+SLOW_TESTS = $(shell git grep -h -A1 'ignore = "slow' -- '*.rs' | sed -n 's/.*fn \([a-z0-9_]*\).*/\1/p')
 test-slow:
-	cargo test --workspace --locked --no-fail-fast --test it --test processes -- --ignored
-	SEEDS=2000 cargo test --workspace --locked --test seeds short_runs
+	cargo test --workspace --locked --no-fail-fast --tests -- --ignored --test-threads=$(TEST_THREADS) \
+		$(or $(SLOW_TESTS),$(error found no slow tests))
+	SEEDS=2000 cargo test --workspace --locked --test it seeds::invariants_hold_in_short_runs
+
+# Runs every test that `cargo test` ignores: the slow ones, and those that need root or other programs. A missing
+# prerequisite fails. Functions named `regenerate_*` overwrite fixtures, and `child_process_main` is run by other tests.
+# Cluster tests mostly wait, so TEST_THREADS of them run at once even on two cores.
+TEST_THREADS ?= 3
+test-ignored: PROFILE = dev
+test-ignored: test-tools
+	$(BUILD) --bin chancery
+	disk=$$(mktemp -d) && mount -t tmpfs -o size=4m tmpfs $$disk && trap "umount -l $$disk; rmdir $$disk" EXIT && \
+		CHANCERY_SMALL_DISK=$$disk $(TEST_ENV) cargo test --workspace --locked --no-fail-fast --tests -- \
+		--ignored --skip ::regenerate_ --skip ::child_process_main --test-threads=$(TEST_THREADS)
+
+# Installs what the ignored tests and CI's fault scenarios need. Requires root, Debian or Ubuntu, and Python 3.
+TEST_VENV = $(CURDIR)/target/tools/test-venv
+TEST_ENV = CHANCERY_BIN=$(BUILT)/chancery PATH="$(TEST_VENV)/bin:$$PATH"
+test-tools: $(TEST_VENV)/installed
+	apt-get update -qq
+	DEBIAN_FRONTEND=noninteractive apt-get install -qq --yes --no-install-recommends --no-upgrade \
+		e2fsprogs iproute2 iptables mount openssl softhsm2 strace util-linux
+
+$(TEST_VENV)/installed: tests/interop/requirements.txt
+	python3 -m venv --clear $(TEST_VENV)
+	$(TEST_VENV)/bin/pip install --quiet --requirement $<
+	touch $@
 
 # Checks dependency bans, licenses and sources against deny.toml. Installs cargo-deny under target/: from conda-forge if
 # micromamba is available, otherwise from source.
@@ -110,12 +136,11 @@ $(MDBOOK_PREFIX)/bin/mdbook:
 		|| cargo install --locked --debug --root $(MDBOOK_PREFIX) mdbook --version $(MDBOOK_VERSION)
 
 # Tests third-party clients against a real cluster and agent. Installs them under target/: py-spiffe, grpcio, Envoy,
-# PyJWT, pkilint, and Debian's nginx and HAProxy. On other systems, install nginx and HAProxy first. A missing tool
-# fails this target, whereas `cargo test` only reports a skip.
-interop:
+# PyJWT, pkilint, and Debian's nginx and HAProxy. On other systems, install nginx and HAProxy first. Does not need root.
+interop: $(TEST_VENV)/installed
 	$(BUILD) --bin chancery
-	CHANCERY_BIN=$(BUILT)/chancery CHANCERY_INTEROP_REQUIRED=1 \
-		cargo test --workspace --locked --test in_process --test proxies --test dev_cluster -- --nocapture
+	$(TEST_ENV) cargo test --workspace --locked --test it -- --include-ignored --nocapture \
+		in_process:: proxies:: dev_cluster::
 
 # Runs one end-to-end suite on real processes against third-party software (tests/acceptance/README.md). Set
 # CHANCERY_BIN to use an existing binary, CHANCERY_BENCH_BIN for the load generator of `audit` and `soak`, and
@@ -134,7 +159,7 @@ acceptance:
 # read docs/spec/compatibility.md first.
 baseline: PROFILE = dev
 baseline:
-	cargo test --workspace --locked --test recorded_log -- --ignored
+	cargo test --workspace --locked --test it regenerate_recorded_log -- --ignored
 	$(if $(CHANCERY_BIN),,$(BUILD) --bin chancery)
 	CHANCERY_BIN=$(or $(CHANCERY_BIN),$(BUILT)/chancery) python3 tests/acceptance/record_baseline.py
 

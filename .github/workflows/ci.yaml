@@ -15,13 +15,12 @@ concurrency:
 jobs:
   ci:
     runs-on: ubuntu-24.04
-    timeout-minutes: 100
+    timeout-minutes: 65
     steps:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
       - name: Install Rust
         run: rustup toolchain install 1.95 --profile minimal --component clippy,rustfmt && rustup default 1.95
-      - name: Update the package lists for the interop tests
-        run: sudo apt-get update
-      - run: .ci/run
+      # Root is needed to install packages, mount file systems and create network namespaces.
+      - run: sudo env "PATH=$PATH" "HOME=$HOME" .ci/run

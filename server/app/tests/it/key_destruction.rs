@@ -81,13 +81,14 @@ async fn destroyed_version_is_refused_and_erased_everywhere() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 #[ignore = "slow: run by `make test-slow`"]
 async fn new_leader_waits_for_removed_node_lease() {
-    let mut nodes = Cluster::form(3).await;
+    const LEASE: Duration = Duration::from_secs(15);
+    let mut nodes = Cluster::form_with_lease(3, LEASE).await;
     let leader = nodes.leader().await;
     let (removed, successor) = ((leader + 1) % 3, (leader + 2) % 3);
     let client = nodes.node_client(successor).await;
     let (name, _) = create_key_and_encrypt(&client, "orders").await;
     let node_id = |index: usize| index as u64 + 1;
-    // The other nodes must assume that the killed node serves until its lease expires, at least 20 s from now.
+    // The other nodes must assume that the killed node serves until its lease expires, about 10 s from now or later.
     nodes.kill(removed).await;
     let killed_at = Instant::now();
     let request_id = chancery_client::api::request_id();
@@ -110,7 +111,7 @@ async fn new_leader_waits_for_removed_node_lease() {
     let request = kms::DisableKeyRequest { request_id: chancery_client::api::request_id(), ..disable_request(&name) };
     let first_reason = reason(service.disable_key(request.clone()).await);
     // Skip the check if the machine is so slow that the lease may already have expired.
-    if killed_at.elapsed() < Duration::from_secs(19) {
+    if killed_at.elapsed() < LEASE * 3 / 5 {
         assert_eq!(
             first_reason,
             "PROPAGATION_PENDING",
@@ -140,7 +141,7 @@ async fn new_leader_waits_for_removed_node_lease() {
     let enable = kms::EnableKeyRequest { name: name.clone(), ..Default::default() };
     client.keys().enable(enable).await.expect("enables");
     client.keys().disable(disable_request(&name)).await.expect("disables");
-    assert!(started.elapsed() < Duration::from_secs(15), "took {:?}", started.elapsed());
+    assert!(started.elapsed() < LEASE * 2 / 3, "took {:?}", started.elapsed());
     nodes.stop_all().await;
 }
 

@@ -165,7 +165,8 @@ async fn svids_name_the_agent_whose_posture_is_listed() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 #[ignore = "slow: run by `make test-slow`"]
 async fn node_without_lease_sends_no_heartbeats_but_shows_its_status() {
-    let mut nodes = Cluster::form(2).await;
+    let lease = types::limits::NODE_LEASE_MIN.to_std();
+    let mut nodes = Cluster::form_with_lease(2, lease).await;
     let client = nodes.client().await;
     let agent = enroll_agent(&nodes, &client, "edge", &[]).await;
     create_entry(&client, "api", ca::MeshMode::Monitor).await;
@@ -181,9 +182,7 @@ async fn node_without_lease_sends_no_heartbeats_but_shows_its_status() {
             message.expect("no error").expect("the stream stays open");
         }
     };
-    timeout(types::limits::NODE_LEASE_DEFAULT.to_std() + WAIT_TIMEOUT, until_silent)
-        .await
-        .expect("the heartbeats stop");
+    timeout(lease + WAIT_TIMEOUT, until_silent).await.expect("the heartbeats stop");
     assert!(agent_status(&client).await.connected);
     nodes.stop_all().await;
 }

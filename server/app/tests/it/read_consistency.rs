@@ -7,10 +7,9 @@
 
 use std::time::{Duration, Instant};
 
-use crate::support::{Cluster, wait_until};
+use crate::support::Cluster;
 use chancery_client::Client;
-use chancery_client::freshness::IndexToken;
-use proto::cluster::v1 as wire;
+use chancery_client::freshness::{INDEX_HEADER, IndexToken};
 use proto::kms::v1 as kms;
 use types::Reason;
 
@@ -24,6 +23,16 @@ async fn create_key(client: &Client, id: &str) {
 
 async fn get_key(client: &Client) -> Result<kms::Key, Option<Reason>> {
     client.keys().get(kms::GetKeyRequest { name: KEY.into() }).await.map_err(|error| error.reason())
+}
+
+/// Reads from the first node without the client's retries.
+async fn get_key_once(cluster: &Cluster, min_index: Option<u64>) -> Result<(), Option<Reason>> {
+    let mut request = tonic::Request::new(kms::GetKeyRequest { name: KEY.into() });
+    if let Some(index) = min_index {
+        request.metadata_mut().insert(INDEX_HEADER, index.into());
+    }
+    let result = kms::key_service_client::KeyServiceClient::new(cluster.channel(0)).get_key(request).await;
+    result.map(drop).map_err(|status| chancery_client::Error::from_status(&status).reason())
 }
 
 /// The leader responds once a majority has the write. The test reads immediately from both followers, one of which may
@@ -60,21 +69,11 @@ async fn index_token_gives_read_your_writes() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 #[ignore = "slow: run by `make test-slow`"]
 async fn isolated_node_serves_stale_reads_until_lease_expires() {
-    let mut cluster = Cluster::form(3).await;
+    const LEASE: Duration = Duration::from_secs(10);
+    let mut cluster = Cluster::form_with_lease(3, LEASE).await;
     let client = cluster.client().await;
     create_key(&client, "orders").await;
-    let ten_seconds = prost_types::Duration { seconds: 10, nanos: 0 };
-    client
-        .cluster()
-        .set_lease(wire::SetLeaseRequest { lease_duration: Some(ten_seconds), ..Default::default() })
-        .await
-        .expect("set lease duration");
-    wait_until("the previous, longer lease to expire", Duration::from_secs(60), || async {
-        let status = client.cluster().status(wire::GetStatusRequest {}).await.expect("get status");
-        status.lease_duration == Some(ten_seconds) && status.previous_lease_duration.is_none()
-    })
-    .await;
-    let isolated = cluster.node_client(0).await;
+    let isolated = cluster.short_deadline_node_client(0).await;
     assert_eq!(isolated.staleness(), None);
     get_key(&isolated.with_stale_reads()).await.expect("reads");
     assert!(isolated.staleness().is_some_and(|age| age < Duration::from_secs(12)), "{:?}", isolated.staleness());
@@ -82,13 +81,16 @@ async fn isolated_node_serves_stale_reads_until_lease_expires() {
     cluster.kill(2).await;
     let killed_at = Instant::now();
     get_key(&isolated.with_stale_reads()).await.expect("stale read should succeed without a quorum");
-    assert_eq!(get_key(&isolated).await.expect_err("a linearizable read needs a quorum"), Some(Reason::NoQuorum));
+    assert_eq!(get_key_once(&cluster, None).await, Err(Some(Reason::NoQuorum)), "a linearizable read needs a quorum");
     let mut age = Duration::ZERO;
     let refusal_reason = loop {
+        let sent_at = Instant::now();
         match get_key(&isolated.with_stale_reads()).await {
             Ok(_) => {
                 let new_age = isolated.staleness().expect("response should report its age");
                 assert!(new_age >= age, "age should not decrease on an isolated node");
+                // The lease is checked at some time during the call, and the age is measured later.
+                assert!(new_age < LEASE + sent_at.elapsed(), "served a read aged {new_age:?}");
                 age = new_age;
             }
             Err(reason) => break reason,
@@ -97,12 +99,10 @@ async fn isolated_node_serves_stale_reads_until_lease_expires() {
         tokio::time::sleep(Duration::from_millis(100)).await;
     };
     assert_eq!(refusal_reason, Some(Reason::NodeNotReady));
-    assert!(age < Duration::from_secs(10), "served a read aged {age:?} under a 10 s lease");
     cluster.stop_all().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-#[ignore = "slow: run by `make test-slow`"]
 async fn future_or_other_generation_token_is_rejected() {
     let cluster = Cluster::form(1).await;
     let client = cluster.client().await;
@@ -112,7 +112,7 @@ async fn future_or_other_generation_token_is_rejected() {
     let restored = get_key(&client.with_min_index(IndexToken(token + (1 << 40)))).await;
     assert_eq!(restored.expect_err("request should be refused"), Some(Reason::PreconditionFailed));
     let started = Instant::now();
-    let future = get_key(&cluster.node_client(0).await.with_min_index(IndexToken(token + 1_000_000))).await;
+    let future = get_key_once(&cluster, Some(token + 1_000_000)).await;
     assert_eq!(future.expect_err("request should be refused"), Some(Reason::NoQuorum));
     assert!(started.elapsed() > Duration::from_secs(2), "the node should wait briefly for the index");
     cluster.stop_all().await;

@@ -18,6 +18,8 @@ use proto::kms::v1 as kms;
 use types::Reason;
 
 const PARENT: &str = "namespaces/default";
+/// Lease duration for the tests that wait for a lease to expire. Nodes renew it after a third of that time.
+const LEASE: Duration = Duration::from_secs(15);
 
 async fn create_key_and_encrypt(client: &Client, id: &str) -> (String, Vec<u8>) {
     let request = kms::CreateKeyRequest { parent: PARENT.into(), key_id: id.into(), ..Default::default() };
@@ -110,7 +112,7 @@ async fn fence_does_not_wait_for_leases_when_all_nodes_are_up() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 #[ignore = "slow: run by `make test-slow`"]
 async fn dead_node_delays_disable_until_lease_expires() {
-    let mut cluster = Cluster::form(3).await;
+    let mut cluster = Cluster::form_with_lease(3, LEASE).await;
     let leader = cluster.leader().await;
     let client = cluster.node_client(leader).await;
     let (name, ciphertext) = create_key_and_encrypt(&client, "orders").await;
@@ -118,7 +120,7 @@ async fn dead_node_delays_disable_until_lease_expires() {
     cluster.kill((leader + 1) % 3).await;
     let killed_at = Instant::now();
     create_key_and_encrypt(&client, "invoices").await;
-    assert!(killed_at.elapsed() < Duration::from_secs(10), "an unfenced change took {:?}", killed_at.elapsed());
+    assert!(killed_at.elapsed() < LEASE / 2, "an unfenced change took {:?}", killed_at.elapsed());
 
     let request = kms::DisableKeyRequest {
         name: name.clone(),
@@ -144,12 +146,9 @@ async fn dead_node_delays_disable_until_lease_expires() {
     let elapsed = killed_at.elapsed();
     println!("fence completed {elapsed:?} after the node was killed, {} retries", pending.load(Ordering::Relaxed));
     assert!(pending.load(Ordering::Relaxed) > 0, "retries should not bypass the fence");
-    // The lease was renewed at most 10 s before the node was killed.
-    assert!(
-        elapsed > Duration::from_secs(19),
-        "fence completed after {elapsed:?}, before the lease could have expired"
-    );
-    assert!(elapsed < Duration::from_secs(45), "fence completed after {elapsed:?}, but a lease lasts only 30 s");
+    // The lease was renewed at most about 5 s before the node was killed.
+    assert!(elapsed > LEASE / 2, "fence completed after {elapsed:?}, before the lease could have expired");
+    assert!(elapsed < LEASE * 3 / 2, "fence completed after {elapsed:?}, but a lease lasts only {LEASE:?}");
     // The lease is now known to have expired, so the next fence does not wait.
     let started = Instant::now();
     enroll_and_revoke_operator(&client).await;
@@ -161,7 +160,7 @@ async fn dead_node_delays_disable_until_lease_expires() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 #[ignore = "slow: run by `make test-slow`"]
 async fn new_leader_waits_for_leases_of_predecessor() {
-    let mut cluster = Cluster::form(3).await;
+    let mut cluster = Cluster::form_with_lease(3, LEASE).await;
     let leader = cluster.leader().await;
     let client = cluster.client().await;
     let (name, _) = create_key_and_encrypt(&client, "orders").await;
@@ -188,7 +187,7 @@ async fn new_leader_waits_for_leases_of_predecessor() {
     }
     println!("acknowledged {:?} after the leader was killed, {pending} pending responses", killed_at.elapsed());
     assert!(
-        pending > 0 && killed_at.elapsed() > Duration::from_secs(29),
+        pending > 0 && killed_at.elapsed() > LEASE - Duration::from_secs(1),
         "{pending} pending responses in {:?}",
         killed_at.elapsed()
     );

@@ -305,7 +305,7 @@ async fn isolated_node_uses_only_its_allocated_quota() {
         kms::CreateKeyRequest { key_id: "cards".into(), usage_limit: limits(2_400), ..Default::default() },
     )
     .await;
-    let isolated = cluster.node_client(2).await;
+    let isolated = cluster.short_deadline_node_client(2).await;
     let ciphertext = encrypt(&isolated, &name).await.expect("encrypts").ciphertext;
     cluster.kill(0).await;
     cluster.kill(1).await;

@@ -140,7 +140,7 @@ async fn rotation_applies_once_despite_leader_crashes() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: run by `make test-slow`"]
 async fn destruction_applies_once_despite_leader_crashes() {
-    let mut cluster = Cluster::start(ClusterSpec::with_nodes(3)).await;
+    let mut cluster = Cluster::start(ClusterSpec { short_lease: true, ..ClusterSpec::with_nodes(3) }).await;
     let client = cluster.client().await;
     let name = create_destroyable_key(&client).await;
     let duration = measure_rotation(&client, &name).await;

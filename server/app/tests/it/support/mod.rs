@@ -50,6 +50,8 @@ pub(crate) struct ClusterOptions {
     pub(crate) limits: LimitValues,
     /// Changes the resolved audit settings, which allows values below the limits of the configuration file.
     pub(crate) configure_audit: fn(&mut AuditConfig),
+    /// Duration of node leases, if shorter than the default.
+    pub(crate) lease: Option<Duration>,
 }
 
 impl Default for ClusterOptions {
@@ -68,6 +70,7 @@ impl Default for ClusterOptions {
             acme: Default::default(),
             limits: LimitValues::new(),
             configure_audit: |_| {},
+            lease: None,
         }
     }
 }
@@ -102,6 +105,11 @@ impl Cluster {
         Self::bootstrap(dir, ClusterOptions { size, seal, ..ClusterOptions::default() }, None).await
     }
 
+    /// Forms a cluster of `size` voters in which no node holds a lease longer than `lease`.
+    pub(crate) async fn form_with_lease(size: usize, lease: Duration) -> Self {
+        Self::form_with_options(ClusterOptions { size, lease: Some(lease), ..ClusterOptions::default() }).await
+    }
+
     /// Forms a cluster with the given options.
     pub(crate) async fn form_with_options(options: ClusterOptions) -> Self {
         Self::bootstrap(tempfile::tempdir().expect("create temp dir"), options, None).await
@@ -133,6 +141,7 @@ impl Cluster {
             acme,
             limits,
             configure_audit,
+            lease,
         } = options;
         let signer = P256Signer::generate();
         let operator = Identity::self_signed(&signer, "operators/root", now()).expect("build client identity");
@@ -172,6 +181,9 @@ impl Cluster {
         cluster.cluster_key_hash = SpkiHash::from_hex(&formed.cluster_key_hash).expect("parse cluster key hash");
         let client = cluster.operator_client(&[0]).await;
         cluster.wait_for_voters(&client, 1).await;
+        if let Some(lease) = lease {
+            cluster.shorten_lease(&client, lease).await;
+        }
         for index in 1..size {
             cluster.nodes[index].start(Some(create_join_token(&client).await));
             if seal == SealKind::Passphrase {
@@ -181,6 +193,19 @@ impl Cluster {
             cluster.wait_for_voters(&client, index + 1).await;
         }
         cluster
+    }
+
+    /// Sets the lease duration while the cluster has one node, and restarts that node so that it drops its longer lease.
+    async fn shorten_lease(&mut self, client: &Client, lease: Duration) {
+        let request = wire::SetLeaseRequest { lease_duration: lease.try_into().ok(), ..Default::default() };
+        client.cluster().set_lease(request).await.expect("sets the lease duration");
+        self.stop(0).await;
+        self.start(0).await;
+        wait_until("the longer lease to be cleared", Duration::from_secs(60), || async {
+            let status = client.cluster().status(wire::GetStatusRequest {}).await;
+            status.is_ok_and(|status| status.previous_lease_duration.is_none())
+        })
+        .await;
     }
 
     /// Reserves a slot for the first node of a restored cluster, and returns it with the node's configuration.
@@ -314,6 +339,11 @@ impl Cluster {
     pub(crate) async fn short_deadline_client(&self) -> Client {
         let all: Vec<_> = (0..self.nodes.len()).collect();
         self.connect_with_deadline(&all, self.operator.clone(), None, Duration::from_secs(2)).await
+    }
+
+    /// Like [`Self::node_client`], but with a 10 s deadline, for tests that wait until its retries end.
+    pub(crate) async fn short_deadline_node_client(&self, index: usize) -> Client {
+        self.connect_with_deadline(&[index], self.operator.clone(), None, Duration::from_secs(10)).await
     }
 
     /// Returns a client for all nodes, authenticated as `identity`.

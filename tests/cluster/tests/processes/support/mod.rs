@@ -37,6 +37,8 @@ pub(crate) struct ClusterSpec {
     pub(crate) passphrase: Option<&'static str>,
     /// If set, nodes use the PKCS#11 seal with this HSM.
     pub(crate) hsm: Option<&'static SoftHsm>,
+    /// Whether to use the shortest node lease, for tests that wait for the lease of a killed node to expire.
+    pub(crate) short_lease: bool,
 }
 
 /// A running cluster. Dropping it kills its processes and deletes its directory.
@@ -51,7 +53,7 @@ pub(crate) struct Cluster {
 
 impl ClusterSpec {
     pub(crate) const fn with_nodes(nodes: usize) -> Self {
-        Self { nodes, log_level: "info", passphrase: None, hsm: None }
+        Self { nodes, log_level: "info", passphrase: None, hsm: None, short_lease: false }
     }
 }
 
@@ -77,6 +79,9 @@ impl Cluster {
         root.save_profile(id, key_hash, &nodes);
         let mut cluster = Self { nodes, root, id, key_hash, dir, spec };
         let first_client = cluster.client_as(&cluster.root, &[0]).await;
+        if spec.short_lease {
+            cluster.shorten_lease(&first_client).await;
+        }
         for index in 1..spec.nodes {
             let token = create_join_token(&first_client, None).await;
             cluster.nodes[index].join(&token);
@@ -88,6 +93,18 @@ impl Cluster {
         }
         cluster.wait_for_voters(&first_client).await;
         cluster
+    }
+
+    /// Sets the lease duration while the cluster has one node, and restarts that node so that it drops its longer lease.
+    async fn shorten_lease(&mut self, client: &Client) {
+        let lease_duration = types::limits::NODE_LEASE_MIN.to_std().try_into().ok();
+        client.cluster().set_lease(wire::SetLeaseRequest { lease_duration, ..Default::default() }).await.expect("sets");
+        self.nodes[0].stop();
+        self.nodes[0].start(&[]);
+        wait_until("the longer lease to be cleared", async || {
+            status(client).await.is_some_and(|status| status.previous_lease_duration.is_none())
+        })
+        .await;
     }
 
     /// Starts an additional node with a join token and `flags`, and returns its index. Does not wait for it to join.

@@ -18,20 +18,17 @@ verify:
 # select tests by the reason for ignoring them, so their names are read from the sources.
 SLOW_TESTS = $(shell git grep -h -A1 'ignore = "slow' -- '*.rs' | sed -n 's/.*fn \([a-z0-9_]*\).*/\1/p')
 test-slow:
-	cargo test --workspace --locked --no-fail-fast --tests -- --ignored --test-threads=$(TEST_THREADS) \
-		$(or $(SLOW_TESTS),$(error found no slow tests))
+	cargo test --workspace --locked --no-fail-fast --tests -- --ignored $(or $(SLOW_TESTS),$(error found no slow tests))
 	SEEDS=2000 cargo test --workspace --locked --test it seeds::invariants_hold_in_short_runs
 
 # Runs every test that `cargo test` ignores: the slow ones, and those that need root or other programs. A missing
 # prerequisite fails. Functions named `regenerate_*` overwrite fixtures, and `child_process_main` is run by other tests.
-# Cluster tests mostly wait, so TEST_THREADS of them run at once even on two cores.
-TEST_THREADS ?= 3
 test-ignored: PROFILE = dev
 test-ignored: test-tools
 	$(BUILD) --bin chancery
 	disk=$$(mktemp -d) && mount -t tmpfs -o size=4m tmpfs $$disk && trap "umount -l $$disk; rmdir $$disk" EXIT && \
 		CHANCERY_SMALL_DISK=$$disk $(TEST_ENV) cargo test --workspace --locked --no-fail-fast --tests -- \
-		--ignored --skip ::regenerate_ --skip ::child_process_main --test-threads=$(TEST_THREADS)
+		--ignored --skip ::regenerate_ --skip ::child_process_main
 
 # Installs what the ignored tests and CI's fault scenarios need. Requires root, Debian or Ubuntu, and Python 3.
 TEST_VENV = $(CURDIR)/target/tools/test-venv

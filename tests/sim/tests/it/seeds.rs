@@ -1,5 +1,5 @@
-//! Runs hundreds of short simulations and a few long ones. `SEEDS` and `LONG_SEEDS` set the number of runs, `SEED` the
-//! first seed, and `STEPS` the number of proposals in a short run.
+//! Runs short and long simulations: a sample by default, and more in a slow test. `SEEDS` and `LONG_SEEDS` set the
+//! number of runs, `SEED` the first seed, and `STEPS` the number of proposals in a short run.
 #![expect(clippy::print_stderr, clippy::panic, reason = "the test prints statistics and panics on failure")]
 
 use sim::world::RunStats;
@@ -35,7 +35,23 @@ fn run_seeds(first: u64, seeds: u64, steps: usize) -> Vec<RunStats> {
 
 #[test]
 fn invariants_hold_in_short_runs() {
-    let (first, seeds, steps) = (env_or("SEED", 1), env_or("SEEDS", SEEDS), env_or("STEPS", STEPS));
+    check_short_runs(SEEDS / 10);
+}
+
+#[test]
+fn invariants_hold_in_long_runs() {
+    check_long_runs(LONG_SEEDS / 10);
+}
+
+#[test]
+#[ignore = "slow: run by `make test-slow`"]
+fn many_runs_reach_rare_events() {
+    check_short_runs(SEEDS);
+    check_long_runs(LONG_SEEDS);
+}
+
+fn check_short_runs(seeds: u64) {
+    let (first, seeds, steps) = (env_or("SEED", 1), env_or("SEEDS", seeds), env_or("STEPS", STEPS));
     let stats = run_seeds(first, seeds, usize::try_from(steps).unwrap_or(usize::MAX));
     let total = |field: fn(&RunStats) -> u64| stats.iter().map(field).sum::<u64>();
     let [entries, accepted, stale] = [total(|t| t.entries), total(|t| t.accepted), total(|t| t.stale)];
@@ -57,9 +73,8 @@ fn invariants_hold_in_short_runs() {
 }
 
 /// Covers events that take many steps: version activation, and scheduled destructions that are executed or canceled.
-#[test]
-fn invariants_hold_in_long_runs() {
-    let (first, seeds) = (env_or("SEED", 1), env_or("LONG_SEEDS", LONG_SEEDS));
+fn check_long_runs(seeds: u64) {
+    let (first, seeds) = (env_or("SEED", 1), env_or("LONG_SEEDS", seeds));
     let stats = run_seeds(first, seeds, LONG_STEPS);
     let total = |field: fn(&RunStats) -> u64| stats.iter().map(field).sum::<u64>();
     let [activated, destroyed, restored] = [total(|t| t.activated), total(|t| t.destroyed), total(|t| t.restored)];

@@ -195,7 +195,7 @@ impl Cluster {
         cluster
     }
 
-    /// Sets the lease duration while the cluster has one node, and restarts that node so that it drops its longer lease.
+    /// Sets the lease duration while the cluster has one node, and restarts that node to drop its longer lease.
     async fn shorten_lease(&mut self, client: &Client, lease: Duration) {
         let request = wire::SetLeaseRequest { lease_duration: lease.try_into().ok(), ..Default::default() };
         client.cluster().set_lease(request).await.expect("sets the lease duration");

@@ -95,7 +95,7 @@ impl Cluster {
         cluster
     }
 
-    /// Sets the lease duration while the cluster has one node, and restarts that node so that it drops its longer lease.
+    /// Sets the lease duration while the cluster has one node, and restarts that node to drop its longer lease.
     async fn shorten_lease(&mut self, client: &Client) {
         let lease_duration = types::limits::NODE_LEASE_MIN.to_std().try_into().ok();
         client.cluster().set_lease(wire::SetLeaseRequest { lease_duration, ..Default::default() }).await.expect("sets");

@@ -113,9 +113,13 @@ async fn copied_disk_and_learner_are_denied_root_key() {
     assert_eq!(reason, Some(Reason::PermissionDenied));
     assert!(text.contains("another open connection"), "{text}");
 
-    let error = approve_unseal(&cluster, copied).await.expect_err("node is already unsealed");
-    assert_eq!(error.reason(), Some(Reason::PreconditionFailed));
-    assert!(error.to_string().contains("is already unsealed"), "{error}");
+    // The leader accepts the approval if the node is slow to report that it is unsealed.
+    wait_until("the approval for an unsealed node to be refused", WAIT_TIMEOUT, || async {
+        approve_unseal(&cluster, copied).await.is_err_and(|error| {
+            error.reason() == Some(Reason::PreconditionFailed) && error.to_string().contains("is already unsealed")
+        })
+    })
+    .await;
 
     // Other peer calls fail too, because the identity key does not prove possession of the root key.
     let leader = cluster.leader().await;

@@ -141,15 +141,23 @@ impl Cluster {
         self.connect(operator, nodes, CALL_TIMEOUT).await
     }
 
+    /// Retries the connection, because a node that was just started may need longer than a short `deadline`.
     async fn connect(&self, operator: &Operator, nodes: &[usize], deadline: Duration) -> Client {
-        let config = Config {
+        let config = || Config {
             endpoints: nodes.iter().map(|index| self.nodes[*index].api_address()).collect(),
             identity: operator.identity(),
             cluster_key_hash: self.key_hash,
             trust_cache: None,
             timeout: deadline,
         };
-        Client::connect(config).await.expect("connects")
+        let started = Instant::now();
+        loop {
+            match Client::connect(config()).await {
+                Ok(client) => return client,
+                Err(error) => assert!(started.elapsed() < WAIT_TIMEOUT, "cannot connect: {error}"),
+            }
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
     }
 
     /// Enrolls a new operator. If `ttl_secs` is set, the enrollment expires after that many seconds.

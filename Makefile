@@ -36,7 +36,7 @@ TEST_ENV = CHANCERY_BIN=$(BUILT)/chancery PATH="$(TEST_VENV)/bin:$$PATH"
 test-tools: $(TEST_VENV)/installed
 	apt-get update -qq
 	DEBIAN_FRONTEND=noninteractive apt-get install -qq --yes --no-install-recommends --no-upgrade \
-		e2fsprogs iproute2 iptables mount openssl softhsm2 strace util-linux
+		age default-jre-headless e2fsprogs iproute2 iptables mount openssl softhsm2 strace util-linux
 
 $(TEST_VENV)/installed: tests/interop/requirements.txt
 	python3 -m venv --clear $(TEST_VENV)

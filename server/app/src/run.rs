@@ -306,7 +306,7 @@ async fn serve_admin(node: Arc<Node>) -> Result<(), RunError> {
 
 #[cfg(test)]
 mod tests {
-    use config::Settings;
+    use config::{SealKind, Settings};
 
     use super::*;
 

@@ -46,7 +46,7 @@ pub(crate) fn samples(unsealed: &UnsealedNode) -> Vec<Sample> {
 }
 
 /// Returns the name of every gauge that [`samples`] can return.
-#[cfg(test)]
+#[doc(hidden)]
 pub fn sample_names() -> Vec<&'static str> {
     let latency = || Some(wire::Latency { median: Some(Default::default()), ..Default::default() });
     let metrics = || wire::IncidentMetrics {

@@ -11,6 +11,7 @@ use crate::support::Cluster;
 use chancery_client::Client;
 use chancery_client::freshness::{INDEX_HEADER, IndexToken};
 use proto::kms::v1 as kms;
+use proto::rpc::RpcChannel as _;
 use types::Reason;
 
 const PARENT: &str = "namespaces/default";
@@ -31,7 +32,7 @@ async fn get_key_once(cluster: &Cluster, min_index: Option<u64>) -> Result<(), O
     if let Some(index) = min_index {
         request.metadata_mut().insert(INDEX_HEADER, index.into());
     }
-    let result = kms::key_service_client::KeyServiceClient::new(cluster.channel(0)).get_key(request).await;
+    let result = cluster.channel(0).unary(request).await;
     result.map(drop).map_err(|status| chancery_client::Error::from_status(&status).reason())
 }
 

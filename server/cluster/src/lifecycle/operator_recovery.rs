@@ -125,7 +125,7 @@ async fn verify_seal_secret(
     secret: SealSecret,
 ) -> Result<SealProof, Refusal> {
     let active = unsealed.keyring.root(root_epoch)?;
-    let record = SealStore::of(&unsealed)?.read(SealRecord::clone).await;
+    let record = SealStore::of(unsealed)?.read(SealRecord::clone).await;
     let (task_node, cluster) = (Arc::clone(node), unsealed.cluster);
     // Argon2id and HSM calls are slow, so keep them off the async worker threads.
     let task =

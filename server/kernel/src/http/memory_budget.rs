@@ -16,7 +16,8 @@ pub struct MemoryBudget(Arc<AtomicUsize>);
 /// The bytes reserved for one call. They are released on drop.
 pub struct Reservation {
     budget: MemoryBudget,
-    pub(crate) bytes: usize,
+    /// The reserved size.
+    pub bytes: usize,
 }
 
 impl MemoryBudget {

@@ -197,9 +197,8 @@ impl StreamSession {
             Err(StreamAbort::Disconnected) => (Outcome::Allow, "aborted"),
         };
         let detail = Detail::new().text("stream", completion).count("bytes", self.bytes);
-        let denied_versions = std::mem::take(&mut self.denied_versions);
-        let entry =
-            AuditScope { node: &self.node, action: self.action, started: std::time::Instant::now(), denied_versions };
+        let mut entry = AuditScope::new(&self.node, self.action);
+        entry.denied_versions = std::mem::take(&mut self.denied_versions);
         let recorded =
             entry.record(&self.unsealed, &self.caller, Some(&self.target), None, (audit_outcome, detail)).await;
         // Release the unsealed node now, so that a stalled client cannot keep its keys in memory or delay sealing.

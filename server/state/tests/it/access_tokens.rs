@@ -4,7 +4,7 @@
 use ca::issuer::{LoginSettings, TrustedIssuer};
 use state::{
     AccessTokenCommand, AuthorityCommand, AuthorityStep, Command, IssuerCommand, NamespaceCommand, OperatorCommand,
-    Proposal, Reply, RevocationAction, TokenGrant, TokenOrigin,
+    Reply, RevocationAction, TokenGrant, TokenOrigin,
 };
 use types::limits::{ACCESS_TOKEN_RETENTION, LOGIN_LINK_TTL, LOGINS_PER_USER_MAX};
 use types::{
@@ -39,8 +39,7 @@ fn cluster_with_issuer() -> Cluster {
 
 fn execute_as(cluster: &mut Cluster, actor: &str, command: AccessTokenCommand) -> Result<Reply, Reason> {
     let (actor, command) = (Principal::parse(actor).expect("valid principal"), Command::AccessToken(command));
-    let preconditions = Some(cluster.state.preconditions(&command, Time::NEVER));
-    cluster.propose(Proposal { preconditions, ..proposal(actor, command) }).reply.map_err(|refusal| refusal.reason)
+    cluster.execute_as(actor, command).reply.map_err(|refusal| refusal.reason)
 }
 
 fn create(cluster: &mut Cluster, holder: &str, id: u8, origin: TokenOrigin) -> Result<(), Reason> {

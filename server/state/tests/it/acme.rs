@@ -9,8 +9,8 @@ use state::{AcmeChange, AcmeCommand, AcmeFailure, CertificateProfileCommand, Pro
 use types::limits::{ACME_AUTHORIZATIONS_PER_ACCOUNT_MAX, CERTIFICATE_NAMES_MAX};
 use types::{AcmeAccountId, AcmeKeyId, AcmeOrderId, NamespaceName, NodeId, Principal, Time};
 
-use crate::common::{Cluster, INIT_TIME, proposal};
-use crate::pki::{corp, day, ns, restore, serial, signed, web};
+use crate::common::{Cluster, INIT_TIME, ns, proposal};
+use crate::pki::{corp, day, restore, serial, signed, web};
 
 /// The reply, or the problem type that the client would get.
 type Outcome = Result<Reply, &'static str>;

@@ -1,11 +1,11 @@
 //! Tests of key version activity: uses are counted once from the nodes' audit logs, and recent use blocks destruction.
 #![expect(clippy::expect_used, reason = "tests should panic if setup fails")]
 
-use crate::common::{Cluster, INIT_TIME, proposal};
+use crate::common::{Cluster, INIT_TIME, node_report, orders, proposal, snapshot_bytes};
 use kms::{ActivityKind, KeyChange, KeySettings, RotationCause, VersionActivity, WrappedMaterial};
 use state::{
     Command, KeyCommand, NamespaceCommand, NamespaceSettings, NodeCommand, NodeReport, Reply, State, UsageCommand,
-    read_snapshot, write_snapshot,
+    read_snapshot,
 };
 use types::limits::{DESTROYED_KEY_RETENTION, WAITING_PERIOD_DEFAULT};
 use types::{KeyId, KeyName, Millis, NamespaceName, NodeId, Principal, Reason, Refusal, Revision, Time};
@@ -16,10 +16,6 @@ const DAY: Millis = Millis::from_days(1);
 
 fn ns() -> NamespaceName {
     NamespaceName::default_namespace()
-}
-
-fn orders() -> KeyName {
-    KeyName::parse("orders").expect("valid name")
 }
 
 /// Returns a cluster with a key that has two versions.
@@ -40,21 +36,8 @@ fn cluster_with_key() -> Cluster {
 
 /// Commits a node report with the given clock and audit log size.
 fn report_audit_size(cluster: &mut Cluster, clock: Time, audit_size: u64) {
-    let (audit_root, api_address) = ([0; 32], "127.0.0.1:7443".to_owned());
-    let report = NodeReport {
-        node: NODE,
-        clock,
-        audit_size,
-        audit_root,
-        api_address,
-        max_version: 1,
-        serves_bundle: false,
-        state_hash: None,
-    };
-    cluster
-        .propose(proposal(Principal::Node(NODE), Command::Node(NodeCommand::Report(report))))
-        .reply
-        .expect("report is accepted");
+    let report = NodeReport { audit_size, ..node_report(NODE, clock) };
+    cluster.send_report(report).reply.expect("report is accepted");
 }
 
 fn count_uses(cluster: &mut Cluster, from: u64, upto: u64, uses: &[(u32, VersionActivity)]) -> Result<Reply, Refusal> {
@@ -78,13 +61,7 @@ fn disable_and_destroy(cluster: &mut Cluster, force: bool) -> Result<Reply, Refu
 
 /// Returns the state as a node would load it from a snapshot.
 fn snapshot_roundtrip(cluster: &Cluster) -> State {
-    let mut bytes = Vec::new();
-    write_snapshot(&cluster.state, &mut |chunk| {
-        bytes.extend_from_slice(chunk);
-        Ok(())
-    })
-    .expect("written");
-    read_snapshot(&mut bytes.as_slice()).expect("read")
+    read_snapshot(&mut snapshot_bytes(&cluster.state).as_slice()).expect("read")
 }
 
 fn raise_min_version(cluster: &mut Cluster, force: bool) -> Result<Reply, Refusal> {

@@ -4,26 +4,13 @@
 
 use state::{
     AliasCommand, Command, KeyCommand, NamespaceCommand, NamespaceSettings, Proposal, Reply, State, read_snapshot,
-    write_snapshot,
 };
-use types::{AliasName, KeyId, KeyName, Millis, NamespaceName, Reason, Refusal, Time};
+use types::{AliasName, KeyId, Millis, Reason, Time};
 
-use crate::common::{Cluster, INIT_TIME, proposal, request_id, root};
-
-fn ns(name: &str) -> NamespaceName {
-    NamespaceName::parse(name).expect("valid name")
-}
-
-fn key(name: &str) -> KeyName {
-    KeyName::parse(name).expect("valid name")
-}
+use crate::common::{Cluster, INIT_TIME, key, ns, proposal, refusal_reason, request_id, root, snapshot_bytes};
 
 fn alias(name: &str) -> AliasName {
     AliasName::parse(name).expect("valid name")
-}
-
-fn refusal_reason<T>(result: Result<T, Refusal>) -> Option<Reason> {
-    result.err().map(|refusal| refusal.reason)
 }
 
 fn create(namespace: &str, name: &str, target: &str) -> Command {
@@ -68,13 +55,7 @@ fn alias_target(state: &State, namespace: &str, name: &str) -> Option<String> {
 }
 
 fn snapshot_roundtrip(state: &State) -> State {
-    let mut bytes = Vec::new();
-    let sink = &mut |chunk: &[u8]| {
-        bytes.extend_from_slice(chunk);
-        Ok(())
-    };
-    write_snapshot(state, sink).expect("written");
-    let loaded = read_snapshot(&mut bytes.as_slice()).expect("reads");
+    let loaded = read_snapshot(&mut snapshot_bytes(state).as_slice()).expect("reads");
     assert_eq!(loaded.hash(), state.hash());
     loaded.check().expect("consistent");
     loaded
@@ -202,8 +183,7 @@ fn audit_record_names_old_and_new_key() {
     let mut cluster = cluster_with_keys();
     cluster.execute(create("default", "current", "blue")).expect("create alias");
     let command = update("default", "current", "green");
-    let preconditions = Some(cluster.state.preconditions(&command, Time::NEVER));
-    let leaf = cluster.propose(Proposal { preconditions, ..proposal(root(), command) }).record.expect("audit record");
+    let leaf = cluster.execute_as(root(), command).record.expect("audit record");
     let text = String::from_utf8_lossy(&leaf.bytes).into_owned();
     for expected in [
         "namespaces/default/aliases/current",

@@ -6,9 +6,8 @@ use std::collections::BTreeMap;
 use crypto::sign::P256Signer;
 use state::rows::QuarantineReason;
 use state::{
-    ApprovalCommand, ClusterCommand, Command, IdempotencyKey, JoinKind, JoinTokenCommand, NamespaceCommand,
-    NamespaceSettings, NewGeneration, NodeCommand, NodeInfo, OperatorCommand, PeerUnsealCommand, Proposal, Reply,
-    RoleCommand, RootKeyCommand,
+    ApprovalCommand, ClusterCommand, Command, IdempotencyKey, JoinKind, NamespaceCommand, NamespaceSettings,
+    NodeCommand, OperatorCommand, PeerUnsealCommand, Proposal, Reply, RoleCommand, RootKeyCommand,
 };
 use types::approvals::{ApprovalKind, change_bytes, signed_bytes};
 use types::limits::{
@@ -20,7 +19,7 @@ use types::{
     Time, TokenId,
 };
 
-use crate::common::{Cluster, proposal, request_id, root};
+use crate::common::{Cluster, join_token, new_generation, node_info, proposal, refusal_reason, request_id, root};
 use crate::policies::apply_policies;
 use crate::roles::{binding, create_group, update_group};
 
@@ -96,10 +95,7 @@ impl ApprovalFixture {
     }
 
     fn approve_as(&mut self, name: &str, command: Command) -> Result<Reply, Refusal> {
-        let preconditions = Some(self.cluster.state.preconditions(&command, Time::NEVER));
-        self.cluster
-            .propose(Proposal { preconditions, ..proposal(Principal::Operator(operator_name(name)), command) })
-            .reply
+        self.cluster.execute_as(Principal::Operator(operator_name(name)), command).reply
     }
 }
 
@@ -126,10 +122,6 @@ const fn delete_approval(approval: Revision) -> Command {
 /// Returns the command that consumes an approval before a key is exported.
 const fn consume_for_export(approval: Revision) -> Command {
     Command::Approval(ApprovalCommand::Delete { approval, action: EXPORT })
-}
-
-fn refusal_reason(reply: Result<Reply, Refusal>) -> Option<Reason> {
-    reply.err().map(|refusal| refusal.reason)
 }
 
 #[test]
@@ -241,21 +233,8 @@ fn raise_minimums(cluster: &mut Cluster) {
 fn restore_without_journal(cluster: &mut Cluster) {
     let generation = cluster.state.generation().next().expect("next generation");
     let spki = SpkiHash([u8::try_from(generation.get()).expect("generation fits in u8"); 32]);
-    let open = Command::Cluster(ClusterCommand::OpenGeneration(NewGeneration {
-        generation,
-        backup_hash: Some([0xbb; 32]),
-        info: NodeInfo {
-            spki,
-            peer_address: "a:1".to_owned(),
-            api_address: "a:2".to_owned(),
-            seals: [state::SealKind::File].into(),
-        },
-        compromised: false,
-        quarantine: Some(QuarantineReason::NoJournal),
-        replayed_count: 0,
-        audit_copies: Vec::new(),
-    }));
-    cluster.propose(proposal(Principal::LocalAdmin, open)).reply.expect("opens");
+    let new = new_generation(generation, spki, Some(QuarantineReason::NoJournal));
+    cluster.propose(proposal(Principal::LocalAdmin, ClusterCommand::OpenGeneration(new).into())).reply.expect("opens");
     // Request IDs from the moment of the restore may belong to the previous generation and are refused.
     cluster.advance_to(cluster.state.time().after(Millis(1)));
 }
@@ -354,15 +333,7 @@ fn approval_requires_signature_of_current_admin() {
 fn single_admin_cannot_create_another_admin() {
     let mut fixture = ApprovalFixture::with_threshold(1);
     let expires = fixture.cluster.state.time().after(Millis::from_hours(1));
-    let token = |kind| {
-        Command::JoinToken(JoinTokenCommand::Create {
-            id: TokenId([1; 16]),
-            secret_hash: [1; 32],
-            kind,
-            expires,
-            allowed_namespaces: Vec::new(),
-        })
-    };
+    let token = |kind| join_token(1, kind, expires);
     // A node join token needs approval: the new node receives the root key, so an attacker could run admin recovery on
     // that host.
     assert_eq!(refusal_reason(fixture.cluster.execute(token(JoinKind::Node))), Some(Reason::ApprovalRequired));
@@ -544,23 +515,9 @@ fn setting_rules_invalidates_node_join_tokens() {
     fixture.send(Action::SetApprovalRules, b"off", rules(None)).expect("should succeed");
     let expires = fixture.cluster.state.time().after(Millis::from_hours(1));
     let (id, secret_hash) = (TokenId([1; 16]), [1; 32]);
-    fixture
-        .cluster
-        .execute(JoinTokenCommand::Create {
-            id,
-            secret_hash,
-            kind: JoinKind::Node,
-            expires,
-            allowed_namespaces: Vec::new(),
-        })
-        .expect("created");
+    fixture.cluster.execute(join_token(1, JoinKind::Node, expires)).expect("created");
     fixture.cluster.execute(rules(Some(uniform_rules(1)))).expect("set");
-    let info = NodeInfo {
-        spki: SpkiHash([9; 32]),
-        peer_address: "a:1".to_owned(),
-        api_address: "a:2".to_owned(),
-        seals: [state::SealKind::File].into(),
-    };
+    let info = node_info(SpkiHash([9; 32]));
     let redeem = Command::Node(NodeCommand::RedeemToken { token: id, secret_hash, info, learner: true });
     let redeemed = fixture.cluster.propose(proposal(Principal::JoinToken, redeem)).reply;
     assert_eq!(refusal_reason(redeemed), Some(Reason::TokenRejected));

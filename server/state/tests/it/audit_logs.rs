@@ -4,13 +4,13 @@
 use audit::GapCause::{Archived, Lost, NotRestored, Pruned, UnknownTail};
 use audit::{Frontier, GapCause, Head, LogName};
 use state::{
-    AuditCommand, ClusterCommand, Command, NewGeneration, NodeCommand, NodeInfo, NodeReport, Outcome, PruneCause,
-    UsageCommand, read_snapshot, write_snapshot,
+    AuditCommand, ClusterCommand, Command, NewGeneration, NodeCommand, NodeReport, Outcome, PruneCause, UsageCommand,
+    read_snapshot,
 };
 use types::limits::{AUDIT_SINK_IDLE_MAX, AUDIT_SINKS_MAX};
 use types::{Generation, Millis, NodeId, Principal, Reason, SpkiHash};
 
-use crate::common::{Cluster, INIT_TIME, proposal};
+use crate::common::{Cluster, INIT_TIME, new_generation, node_report, proposal, snapshot_bytes};
 use crate::membership::join;
 
 const TWO: NodeId = NodeId(2);
@@ -30,14 +30,10 @@ fn propose(cluster: &mut Cluster, node: NodeId, command: impl Into<Command>) -> 
 
 fn report(cluster: &mut Cluster, node: NodeId, size: u64) -> Outcome {
     let report = NodeReport {
-        node,
-        clock: INIT_TIME,
         audit_size: size,
         audit_root: tree(size).root().0,
         api_address: "a:2".to_owned(),
-        max_version: 1,
-        serves_bundle: false,
-        state_hash: None,
+        ..node_report(node, INIT_TIME)
     };
     propose(cluster, node, NodeCommand::Report(report))
 }
@@ -70,26 +66,12 @@ fn remove(cluster: &mut Cluster, final_audit_size: Option<u64>, copied: u64, for
     let copied_head = Some(tree(copied).head(LOG));
     let command =
         Command::Node(NodeCommand::Remove { node: TWO, final_audit_size, copied_head, forced, compromised: false });
-    let preconditions = Some(cluster.state.preconditions(&command, types::Time::NEVER));
-    cluster.propose(state::Proposal { preconditions, ..proposal(crate::common::root(), command) })
+    cluster.execute_as(crate::common::root(), command)
 }
 
 fn open_generation(cluster: &mut Cluster, backup_hash: Option<[u8; 32]>, audit_copies: Vec<Head>) {
-    let info = NodeInfo {
-        spki: SpkiHash([0xee; 32]),
-        peer_address: "b:1".to_owned(),
-        api_address: "b:2".to_owned(),
-        seals: [state::SealKind::File].into(),
-    };
-    let new = NewGeneration {
-        generation: Generation::try_from(2_u64).expect("generation is in range"),
-        backup_hash,
-        info,
-        compromised: false,
-        quarantine: None,
-        replayed_count: 0,
-        audit_copies,
-    };
+    let generation = Generation::try_from(2_u64).expect("generation is in range");
+    let new = NewGeneration { backup_hash, audit_copies, ..new_generation(generation, SpkiHash([0xee; 32]), None) };
     cluster.propose(proposal(Principal::LocalAdmin, ClusterCommand::OpenGeneration(new).into())).reply.expect("opens");
 }
 
@@ -249,9 +231,7 @@ fn audit_rows_and_commands_survive_encoding() {
     deliver(&mut cluster, "siem", LOG, 6);
     remove(&mut cluster, None, 7, true).reply.expect("removes");
     cluster.state.check().expect("consistent");
-    let mut bytes = Vec::new();
-    write_snapshot(&cluster.state, &mut |part| std::io::Write::write_all(&mut bytes, part)).expect("writes");
-    let loaded = read_snapshot(&mut bytes.as_slice()).expect("reads");
+    let loaded = read_snapshot(&mut snapshot_bytes(&cluster.state).as_slice()).expect("reads");
     assert_eq!(loaded.audit_log(LOG), cluster.state.audit_log(LOG));
     let command =
         Command::Audit(AuditCommand::Delivered { sink: "siem".to_owned(), cursors: loaded.sink_cursors("siem") });

@@ -12,7 +12,7 @@ use types::limits::{KEYS_MARKED_PER_ENTRY, PREVIOUS_KEY_SETS_MAX};
 use types::{KeyId, KeyName, Millis, NamespaceName, NodeId, Principal, Reason, RootId, SpkiHash, SubjectHash, TokenId};
 
 use crate::common::{Cluster, INIT_TIME, proposal};
-use crate::root_keys::join;
+use crate::membership::join;
 
 type Outcome = Result<(), Reason>;
 
@@ -117,7 +117,7 @@ fn replace_all_keys(cluster: &mut Cluster) -> Outcome {
 #[test]
 fn version_1_only_removes_the_node() {
     let mut cluster = Cluster::at_version(1);
-    let (node, token) = (join(&mut cluster, 2), create_join_token(&mut cluster));
+    let (node, token) = (join(&mut cluster, 2, false), create_join_token(&mut cluster));
     remove_compromised(&mut cluster, node);
     assert!(cluster.state.compromise_recovery().is_none() && cluster.state.token(&token).is_some());
 }
@@ -125,7 +125,7 @@ fn version_1_only_removes_the_node() {
 #[test]
 fn steps_run_in_order_and_end_derived_tokens() {
     let mut cluster = Cluster::initialized();
-    let (node, token) = (join(&mut cluster, 2), create_join_token(&mut cluster));
+    let (node, token) = (join(&mut cluster, 2, false), create_join_token(&mut cluster));
     assert_eq!(as_leader(&mut cluster, ApiTlsCommand::Initialize(api_root(0))), Ok(()));
     assert_eq!(create_key(&mut cluster, 1, 0), Ok(()));
     remove_compromised(&mut cluster, node);
@@ -180,7 +180,7 @@ fn entries_in_flight_store_nothing_under_a_replaced_key() {
 #[test]
 fn second_compromise_discards_what_that_node_has_seen() {
     let mut cluster = Cluster::initialized();
-    let [two, three, four] = [2, 3, 4].map(|number| join(&mut cluster, number));
+    let [two, three, four] = [2, 3, 4].map(|number| join(&mut cluster, number, false));
     remove_compromised(&mut cluster, two);
     assert_eq!(start_root_rotation(&mut cluster), Ok(()));
     assert_eq!(as_admin(&mut cluster, RootKeyCommand::CancelRotation), Err(Reason::PreconditionFailed));
@@ -219,7 +219,7 @@ fn keys_are_marked_in_batches_and_disabled_keys_rotate_later() {
 #[test]
 fn previous_keys_are_bounded_but_removal_is_never_refused() {
     let mut cluster = Cluster::initialized();
-    let node = join(&mut cluster, 2);
+    let node = join(&mut cluster, 2, false);
     for _ in 0..PREVIOUS_KEY_SETS_MAX {
         assert_eq!(as_admin(&mut cluster, CompromiseCommand::Start), Ok(()));
         assert_eq!(replace_all_keys(&mut cluster), Ok(()));

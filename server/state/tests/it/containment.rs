@@ -6,15 +6,13 @@ use std::collections::BTreeSet;
 use ca::RevocationTarget;
 use ca::mesh::MeshChange;
 use state::{
-    AccessTokenCommand, Command, MeshFeed, Proposal, ResponseCommand, RevocationAction, RevocationCommand,
-    SignalCommand, TokenGrant, TokenOrigin,
+    AccessTokenCommand, Command, MeshFeed, ResponseCommand, RevocationAction, RevocationCommand, SignalCommand,
+    TokenGrant, TokenOrigin,
 };
-use types::{Authentication, NamespaceName, RiskLevel, Signals, SpiffeId, SpkiHash, Time, TokenId};
+use types::{Authentication, NamespaceName, RiskLevel, Signals, SpiffeId, SpkiHash, TokenId};
 
-use crate::common::{Cluster, INIT_TIME, proposal};
-use crate::responses::{
-    API, HOUR, NODES, agent, alert, as_leader, enforcing, enroll_bob, principal, reconcile, report, undo,
-};
+use crate::common::{Cluster, INIT_TIME, agent};
+use crate::responses::{API, HOUR, NODES, alert, as_leader, enforcing, enroll_bob, principal, reconcile, report, undo};
 use crate::signals::{at, rejection};
 
 fn api() -> SpiffeId {
@@ -141,8 +139,7 @@ fn ended_tokens_stay_revoked_but_quarantined_ones_work_again() {
             expires: at(HOUR),
         });
         let create = Command::AccessToken(AccessTokenCommand::Create { id, token });
-        let preconditions = Some(cluster.state.preconditions(&create, Time::NEVER));
-        cluster.propose(Proposal { preconditions, ..proposal(bob, create) }).reply.expect("created");
+        cluster.execute_as(bob, create).reply.expect("created");
         let rejection = |cluster: &Cluster| {
             cluster.state.access_token_rejection(cluster.state.access_token(&id).expect("exists"), INIT_TIME)
         };

@@ -11,7 +11,7 @@ use types::limits::{
 };
 use types::{HoldName, KeyId, Millis, NamespaceName, NodeId, Principal, Reason, Revision, SubjectHash};
 
-use crate::common::{Cluster, INIT_TIME, proposal, request_id};
+use crate::common::{Cluster, INIT_TIME, proposal, request_id, snapshot_bytes};
 use crate::journal::{build_journal, open_next_generation, reconcile};
 
 const ALICE: SubjectHash = SubjectHash([0; 16]);
@@ -211,15 +211,7 @@ fn erasure_is_atomic_and_idempotent() {
 
 #[test]
 fn erased_key_and_its_id_leave_the_snapshot() {
-    let has_key = |state: &State| {
-        let mut bytes = Vec::new();
-        state::write_snapshot(state, &mut |buffer| {
-            bytes.extend_from_slice(buffer);
-            Ok(())
-        })
-        .expect("writes");
-        bytes.windows(16).any(|window| window == [0x5a; 16])
-    };
+    let has_key = |state: &State| snapshot_bytes(state).windows(16).any(|window| window == [0x5a; 16]);
     let mut cluster = cluster_with(&[]);
     cluster.execute_with_id(request_id(INIT_TIME, 1), 1, create(&[ALICE], 0x5a, false).into()).expect("created");
     assert!(has_key(&cluster.state));
@@ -233,8 +225,7 @@ fn audit_record_lists_a_full_batch() {
     let mut cluster = cluster_with(&subjects);
     assert_eq!(run(&mut cluster, erase(&subjects, false)), Err(Reason::LimitExceeded));
     let command = Command::from(erase(&subjects[1..], false));
-    let preconditions = Some(cluster.state.preconditions(&command, types::Time::NEVER));
-    let leaf = cluster.propose(state::Proposal { preconditions, ..proposal(crate::common::root(), command) }).record;
+    let leaf = cluster.execute_as(crate::common::root(), command).record;
     let record = String::from_utf8(leaf.expect("is audited").bytes).expect("is text");
     assert!(record.contains(&subjects[1].to_hex()) && record.contains(&subjects[BATCH_ITEMS_MAX].to_hex()));
 }

@@ -2,31 +2,23 @@
 //! reused, and the name stays reserved while the receipt lists a disk that may still have the material.
 #![expect(clippy::expect_used, reason = "tests should panic if setup fails")]
 
-use crate::common::{Cluster, INIT_TIME, proposal};
+use crate::common::{
+    Cluster, INIT_TIME, forced_removal, node_report, orders, proposal, refusal_reason, snapshot_bytes,
+};
+use crate::membership::join;
 use kms::{RotationCause, VersionState};
 use state::{
-    AliasCommand, Command, ErasureStatus, JoinKind, JoinTokenCommand, KeyCommand, NamespaceCommand, NodeCommand,
-    NodeInfo, NodeReport, Outcome, Reply, RootKeyCommand, read_snapshot, write_snapshot,
+    AliasCommand, Command, ErasureStatus, KeyCommand, NamespaceCommand, NodeCommand, NodeReport, Outcome, Reply,
+    RootKeyCommand, read_snapshot,
 };
 use types::limits::{DESTROYED_KEY_RETENTION, ERASURE_DELAY, VERSIONS_DESTROYED_MAX};
-use types::{
-    AliasName, KeyId, KeyName, Millis, NamespaceName, NodeId, Principal, Reason, Refusal, Revision, RootId, SpkiHash,
-    Time, TokenId,
-};
+use types::{AliasName, KeyId, Millis, NamespaceName, NodeId, Principal, Reason, Refusal, Revision, RootId, Time};
 
 /// Fill bytes of the wrapped key material of versions 1 and 2.
 const WRAPPED: [u8; 2] = [0x91, 0x92];
 
-fn refusal_reason<T>(result: Result<T, Refusal>) -> Option<Reason> {
-    result.err().map(|refusal| refusal.reason)
-}
-
 fn ns() -> NamespaceName {
     NamespaceName::default_namespace()
-}
-
-fn orders() -> KeyName {
-    KeyName::parse("orders").expect("valid name")
 }
 
 fn id() -> KeyId {
@@ -80,30 +72,6 @@ fn cluster_with_key() -> Cluster {
     cluster
 }
 
-fn join(cluster: &mut Cluster, number: u8) -> NodeId {
-    let (id, expires) = (TokenId([number; 16]), INIT_TIME.after(Millis::from_hours(1)));
-    let token = Command::JoinToken(JoinTokenCommand::Create {
-        id,
-        secret_hash: [number; 32],
-        kind: JoinKind::Node,
-        expires,
-        allowed_namespaces: Vec::new(),
-    });
-    cluster.execute(token).expect("create join token");
-    let spki = SpkiHash([number; 32]);
-    let info = NodeInfo {
-        spki,
-        peer_address: "a:1".to_owned(),
-        api_address: "a:2".to_owned(),
-        seals: [state::SealKind::File].into(),
-    };
-    let redeem = Command::Node(NodeCommand::RedeemToken { token: id, secret_hash: [number; 32], info, learner: false });
-    match cluster.propose(proposal(Principal::JoinToken, redeem)).reply {
-        Ok(Reply::Node(node)) => node,
-        other => unreachable!("{other:?}"),
-    }
-}
-
 fn report_erasure(cluster: &mut Cluster, node: NodeId, upto: u64) -> Result<Reply, Refusal> {
     let command = Command::Node(NodeCommand::ReportErasure { node, through: Revision(upto) });
     cluster.propose(proposal(Principal::Node(node), command)).reply
@@ -115,16 +83,6 @@ fn execute_destruction(cluster: &mut Cluster) -> Outcome {
     cluster.propose(proposal(Principal::Node(NodeId(1)), command))
 }
 
-fn snapshot_bytes(cluster: &Cluster) -> Vec<u8> {
-    let mut snapshot = Vec::new();
-    let result = write_snapshot(&cluster.state, &mut |chunk| {
-        snapshot.extend_from_slice(chunk);
-        Ok(())
-    });
-    result.expect("written");
-    snapshot
-}
-
 fn contains_material(snapshot: &[u8], fill: u8) -> bool {
     snapshot.windows(16).any(|window| window.iter().all(|byte| *byte == fill))
 }
@@ -133,8 +91,8 @@ fn contains_material(snapshot: &[u8], fill: u8) -> bool {
 fn destruction_removes_wrapped_material_from_state() {
     let mut cluster = cluster_with_key();
     assert!(
-        contains_material(&snapshot_bytes(&cluster), WRAPPED[0])
-            && contains_material(&snapshot_bytes(&cluster), WRAPPED[1])
+        contains_material(&snapshot_bytes(&cluster.state), WRAPPED[0])
+            && contains_material(&snapshot_bytes(&cluster.state), WRAPPED[1])
     );
     let refused = cluster.execute(destroy(Some(1), false)).expect_err("version is still enabled");
     assert_eq!(refused.reason, Reason::PreconditionFailed);
@@ -142,7 +100,7 @@ fn destruction_removes_wrapped_material_from_state() {
     cluster.execute(disable(Some(1))).expect("disabled");
     assert_eq!(cluster.execute(destroy(Some(1), false)), Ok(Reply::Done));
 
-    let snapshot = snapshot_bytes(&cluster);
+    let snapshot = snapshot_bytes(&cluster.state);
     assert!(
         !contains_material(&snapshot, WRAPPED[0]) && contains_material(&snapshot, WRAPPED[1]),
         "only version 1 should be removed"
@@ -172,7 +130,7 @@ fn key_must_be_disabled_before_destruction() {
     );
     cluster.execute(disable(None)).expect("disabled");
     assert_eq!(cluster.execute(destroy(None, false)), Ok(Reply::Done));
-    let snapshot = snapshot_bytes(&cluster);
+    let snapshot = snapshot_bytes(&cluster.state);
     assert!(!contains_material(&snapshot, WRAPPED[0]) && !contains_material(&snapshot, WRAPPED[1]));
     assert_eq!(cluster.state.rotations_due(types::Time::NEVER).count(), 0);
     let update = Command::Key(KeyCommand::Update {
@@ -263,19 +221,12 @@ fn tombstone_is_removed_after_erasure_and_retention() {
 #[test]
 fn removed_node_does_not_block_tombstone_removal() {
     let mut cluster = cluster_with_key();
-    let two = join(&mut cluster, 2);
+    let two = join(&mut cluster, 2, false);
     cluster.execute(disable(None)).expect("disabled");
     cluster.execute(destroy(None, false)).expect("destroyed");
     let destroy_index = cluster.index;
     report_erasure(&mut cluster, NodeId(1), destroy_index).expect("report_erasure should succeed");
-    let remove = Command::Node(NodeCommand::Remove {
-        node: two,
-        final_audit_size: None,
-        copied_head: None,
-        forced: true,
-        compromised: false,
-    });
-    cluster.execute(remove).expect("removed");
+    cluster.execute(forced_removal(two)).expect("removed");
     cluster.advance_to(INIT_TIME.after(DESTROYED_KEY_RETENTION));
     let outcome = execute_destruction(&mut cluster);
     assert_eq!(outcome.reply, Ok(Reply::Done));
@@ -325,11 +276,11 @@ fn destruction_and_node_removal_require_fence() {
 #[test]
 fn receipt_tracks_erasure_on_every_node() {
     let mut cluster = cluster_with_key();
-    let two = join(&mut cluster, 2);
+    let two = join(&mut cluster, 2, false);
     cluster.execute(disable(None)).expect("disabled");
     cluster.execute(destroy(None, false)).expect("destroyed");
     let destroy_index = cluster.index;
-    let three = join(&mut cluster, 3);
+    let three = join(&mut cluster, 3, false);
     let receipt = cluster.state.receipts_of(&id(), 10);
     assert_eq!(receipt.len(), 1, "one receipt per log entry");
     assert_eq!(
@@ -368,24 +319,8 @@ fn receipt_tracks_erasure_on_every_node() {
     );
 
     // A node that was a member at the destruction and is removed without reporting erasure stays on the receipt.
-    let command = Command::Node(NodeCommand::Remove {
-        node: three,
-        final_audit_size: None,
-        copied_head: None,
-        forced: true,
-        compromised: false,
-    });
-    cluster.execute(command).expect("removed");
-    let remove = |node| {
-        Command::Node(NodeCommand::Remove {
-            node,
-            final_audit_size: None,
-            copied_head: None,
-            forced: true,
-            compromised: false,
-        })
-    };
-    cluster.execute(remove(NodeId(1))).expect("removed");
+    cluster.execute(forced_removal(three)).expect("removed");
+    cluster.execute(forced_removal(NodeId(1))).expect("removed");
     let nodes = cluster.state.receipt(Revision(destroy_index)).expect("should be present").nodes.clone();
     assert_eq!(nodes, [(NodeId(1), ErasureStatus::Removed), (two, done)]);
     cluster.state.check().expect("consistent");
@@ -414,21 +349,9 @@ fn compromised_node_removal_is_audited() {
     // Authorities need certificates, so `tests/sim` checks that the node's authorities are tainted (marked as
     // compromised). This test checks only the reply and the audit record.
     let mut cluster = Cluster::initialized();
-    let two = join(&mut cluster, 2);
-    let report = NodeReport {
-        node: two,
-        clock: INIT_TIME,
-        audit_size: 0,
-        audit_root: [0; 32],
-        api_address: "a:2".to_owned(),
-        max_version: 1,
-        serves_bundle: false,
-        state_hash: None,
-    };
-    cluster
-        .propose(proposal(Principal::Node(two), Command::Node(NodeCommand::Report(report))))
-        .reply
-        .expect("report is accepted");
+    let two = join(&mut cluster, 2, false);
+    let report = NodeReport { api_address: "a:2".to_owned(), ..node_report(two, INIT_TIME) };
+    cluster.send_report(report).reply.expect("report is accepted");
     let command = Command::Node(NodeCommand::Remove {
         node: two,
         final_audit_size: Some(0),
@@ -436,8 +359,7 @@ fn compromised_node_removal_is_audited() {
         forced: false,
         compromised: true,
     });
-    let preconditions = Some(cluster.state.preconditions(&command, types::Time::NEVER));
-    let outcome = cluster.propose(state::Proposal { preconditions, ..proposal(crate::common::root(), command) });
+    let outcome = cluster.execute_as(crate::common::root(), command);
     assert_eq!(outcome.reply, Ok(Reply::Done));
     let leaf = String::from_utf8_lossy(&outcome.record.expect("audit record").bytes).into_owned();
     assert!(leaf.contains("compromised"), "{leaf}");

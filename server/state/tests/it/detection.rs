@@ -45,9 +45,7 @@ pub(crate) fn prune_at(cluster: &mut Cluster, time: Time) -> bool {
 }
 
 fn audited(cluster: &mut Cluster, command: DetectionCommand) -> Event {
-    let command = Command::from(command);
-    let preconditions = Some(cluster.state.preconditions(&command, Time::NEVER));
-    let outcome = cluster.propose(Proposal { preconditions, ..proposal(root(), command) });
+    let outcome = cluster.execute_as(root(), command);
     assert!(outcome.reply.is_ok(), "{:?}", outcome.reply);
     record(outcome)
 }

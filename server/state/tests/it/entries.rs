@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::common::{Cluster, INIT_TIME, proposal, root};
+use crate::common::{Cluster, INIT_TIME, agent, entry_body, ns, proposal, refusal_reason, root};
 use crate::roles::{binding, create_group, update_group};
 use ca::Parent;
 use proptest::prelude::*;
@@ -16,18 +16,6 @@ use types::{
     Role, Scope, SpkiHash, Time, TokenId, limits,
 };
 
-fn refusal_reason<T>(result: Result<T, Refusal>) -> Option<Reason> {
-    result.err().map(|refusal| refusal.reason)
-}
-
-fn ns(name: &str) -> NamespaceName {
-    NamespaceName::parse(name).expect("valid name")
-}
-
-fn agent(name: &str) -> AgentName {
-    AgentName::parse(name).expect("valid name")
-}
-
 fn entry(namespace: &str, path: &str, dns: &[&str]) -> Command {
     Command::Entry(EntryCommand::Create {
         namespace: ns(namespace),
@@ -38,16 +26,8 @@ fn entry(namespace: &str, path: &str, dns: &[&str]) -> Command {
 
 fn body(path: &str, dns: &[&str]) -> EntryBody {
     EntryBody {
-        path: path.to_owned(),
-        parent: Parent::Agent(agent("edge")),
-        selectors: vec!["unix:uid:1000".to_owned()],
-        svid_ttl: types::limits::SVID_TTL_DEFAULT,
         dns_names: dns.iter().map(|name| (*name).to_owned()).collect(),
-        hint: String::new(),
-        expires: None,
-        labels: types::Labels::default(),
-        federates_with: std::collections::BTreeSet::new(),
-        mesh: None,
+        ..entry_body(path, Parent::Agent(agent("edge")))
     }
 }
 
@@ -132,8 +112,7 @@ fn entry_batch_is_atomic() {
     assert_eq!(cluster.state.content_hash(), before, "no part of the batch should be applied");
 
     let command = Command::Entry(EntryCommand::WriteBatch(batch(&["old"], &["web"], &["api", "db"])));
-    let preconditions = Some(cluster.state.preconditions(&command, Time::NEVER));
-    let outcome = cluster.propose(Proposal { preconditions, ..proposal(root(), command) });
+    let outcome = cluster.execute_as(root(), command);
     assert_eq!(outcome.reply, Ok(Reply::Done));
     let entries = cluster.state.entries(&ns("default"), None, 10).items;
     let changed: Vec<_> = entries.iter().map(|(name, entry)| (name.as_str(), entry.revision().0)).collect();
@@ -156,8 +135,7 @@ fn batch_records_changed_selectors() {
     let mut updates = batch(&[], &["api", "web"], &[]);
     updates.updates.last_mut().expect("two updates").1.selectors = vec!["unix:uid:0".to_owned()];
     let command = Command::Entry(EntryCommand::WriteBatch(updates));
-    let preconditions = Some(cluster.state.preconditions(&command, Time::NEVER));
-    let outcome = cluster.propose(Proposal { preconditions, ..proposal(root(), command) });
+    let outcome = cluster.execute_as(root(), command);
     let record = String::from_utf8(outcome.record.expect("audit record").bytes).expect("text");
     assert!(record.contains(r#""selector_changes":{"text":"web: unix:uid:1000 -> unix:uid:0"}"#), "{record}");
 }
@@ -174,8 +152,7 @@ fn batch_must_fit_in_its_audit_record() {
     assert_eq!(refusal_reason(refused), Some(Reason::LimitExceeded));
     let subset = batch(&[], &[], long.get(..200).expect("at least 200 names"));
     let command = Command::Entry(EntryCommand::WriteBatch(subset.clone()));
-    let preconditions = Some(cluster.state.preconditions(&command, Time::NEVER));
-    let outcome = cluster.propose(Proposal { preconditions, ..proposal(root(), command) });
+    let outcome = cluster.execute_as(root(), command);
     assert_eq!(outcome.reply, Ok(Reply::Done));
     let record = audit::Record::from_leaf(&outcome.record.expect("audit record").bytes).expect("reads");
     let texts = record.event.detail.iter().filter(|(name, _)| name.as_str().starts_with("changes"));

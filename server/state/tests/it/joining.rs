@@ -3,12 +3,10 @@
 #![expect(clippy::expect_used, reason = "tests should panic if setup fails")]
 
 use state::{
-    AgentCommand, Command, JoinKind, JoinTokenCommand, NodeChange, NodeCommand, NodeInfo, OperatorCommand, Proposal,
-    Reply, RoleCommand, SealKind,
+    AgentCommand, Command, JoinKind, JoinTokenCommand, NodeChange, NodeCommand, NodeInfo, OperatorCommand, Reply,
+    RoleCommand, SealKind,
 };
-use types::{
-    AgentName, Binding, Millis, NodeId, OperatorName, Principal, Reason, Role, Scope, SpkiHash, Time, TokenId,
-};
+use types::{AgentName, Binding, Millis, NodeId, OperatorName, Principal, Reason, Role, Scope, SpkiHash, TokenId};
 
 use crate::common::{Cluster, INIT_TIME, proposal};
 
@@ -44,11 +42,7 @@ fn cluster_with_tokens() -> Cluster {
             expires,
             allowed_namespaces: Vec::new(),
         });
-        let preconditions = Some(cluster.state.preconditions(&command, Time::NEVER));
-        cluster
-            .propose(Proposal { preconditions, ..proposal(Principal::Operator(eve()), command) })
-            .reply
-            .expect("created");
+        cluster.execute_as(Principal::Operator(eve()), command).reply.expect("created");
     }
     cluster
 }

@@ -2,27 +2,23 @@
 //! effect, and an incomplete journal causes a quarantine.
 #![expect(clippy::expect_used, reason = "tests should panic if setup fails")]
 
-use crate::common::{Cluster, INIT_TIME, proposal, request_id};
+use crate::common::{Cluster, INIT_TIME, edge, entry_body, key, new_generation, proposal, request_id};
 use audit::{JournalError, JournalEvent, JournalLine, JournalPosition, VerifiedJournal};
 use kms::{RotationCause, VersionState};
 use state::rows::QuarantineReason;
 use state::{
     AgentCommand, AuthorityCommand, ClusterCommand, Command, CredentialError, EntryBody, EntryCommand, IdempotencyKey,
-    JoinKind, JoinTokenCommand, KeyCommand, NamespaceCommand, NamespaceSettings, NewGeneration, NodeCommand, NodeInfo,
+    JoinKind, JoinTokenCommand, KeyCommand, NamespaceCommand, NamespaceSettings, NewGeneration, NodeCommand,
     OperatorCommand, Proposal, Reply, RoleCommand, SealProof, State,
 };
 use types::limits::{DESTROYED_KEY_RETENTION, ENROLLMENT_TTL_MAX, KEY_VERSION_STEP};
 use types::{
-    AgentName, Binding, ClusterId, EntryName, Generation, KeyId, KeyName, Millis, NamespaceName, NodeId, OperatorName,
+    AgentName, Binding, ClusterId, EntryName, Generation, KeyId, Millis, NamespaceName, NodeId, OperatorName,
     Principal, Profile, Reason, Revision, Role, Scope, SpkiHash, Time, TokenId,
 };
 
 fn ns() -> NamespaceName {
     NamespaceName::default_namespace()
-}
-
-fn key(name: &str) -> KeyName {
-    KeyName::parse(name).expect("valid name")
 }
 
 pub(crate) fn create(cluster: &mut Cluster, name: &str, id: u8) {
@@ -61,10 +57,6 @@ fn bob() -> OperatorName {
     OperatorName::parse("bob").expect("valid name")
 }
 
-fn edge() -> AgentName {
-    AgentName::parse("edge").expect("valid name")
-}
-
 fn web() -> EntryName {
     EntryName::parse("web").expect("valid name")
 }
@@ -97,19 +89,9 @@ fn set_dns_suffixes(suffixes: &[&str]) -> Command {
     Command::Namespace(NamespaceCommand::Update { name: ns(), settings: new_settings })
 }
 
-fn entry_body(ttl: Millis) -> EntryBody {
-    EntryBody {
-        path: "/ns/default/web".to_owned(),
-        parent: ca::Parent::Agent(edge()),
-        selectors: vec!["unix:uid:1".to_owned()],
-        svid_ttl: ttl,
-        dns_names: Vec::new(),
-        hint: String::new(),
-        expires: None,
-        labels: types::Labels::default(),
-        federates_with: std::collections::BTreeSet::new(),
-        mesh: None,
-    }
+fn web_entry(svid_ttl: Millis) -> EntryBody {
+    let selectors = vec!["unix:uid:1".to_owned()];
+    EntryBody { selectors, svid_ttl, ..entry_body("/ns/default/web", ca::Parent::Agent(edge())) }
 }
 
 /// Returns a cluster with three keys, an operator, an agent, a role binding, a registration entry and two DNS suffixes.
@@ -124,7 +106,7 @@ fn populated_cluster() -> Cluster {
     cluster.execute(RoleCommand::Grant(key_user_binding(Principal::Operator(bob())))).expect("granted");
     enroll_agent(&mut cluster, edge(), EDGE);
     cluster.execute(set_dns_suffixes(&["a.example", "b.example"])).expect("updated");
-    let body = entry_body(Millis::from_hours(1));
+    let body = web_entry(Millis::from_hours(1));
     cluster.execute(EntryCommand::Create { namespace: ns(), name: web(), body }).expect("registered");
     cluster
 }
@@ -176,23 +158,9 @@ pub(crate) fn reconcile(backup: &State, journal: VerifiedJournal) -> state::Reco
 /// Completes the restore by starting the next cluster generation from the backup with its journal applied.
 pub(crate) fn open_next_generation(reconciled: state::ReconciledBackup, spki: u8) -> Cluster {
     let generation = reconciled.state.next_generation(reconciled.latest_generation).expect("generation is in range");
-    let info = NodeInfo {
-        spki: SpkiHash([spki; 32]),
-        peer_address: "b:1".to_owned(),
-        api_address: "b:2".to_owned(),
-        seals: [state::SealKind::File].into(),
-    };
-    let quarantine = reconciled.quarantine;
-    let replayed = reconciled.replayed_count;
-    let open = Command::Cluster(ClusterCommand::OpenGeneration(NewGeneration {
-        replayed_count: replayed,
-        generation,
-        backup_hash: Some([1; 32]),
-        info,
-        compromised: false,
-        quarantine,
-        audit_copies: Vec::new(),
-    }));
+    let new = new_generation(generation, SpkiHash([spki; 32]), reconciled.quarantine);
+    let open =
+        ClusterCommand::OpenGeneration(NewGeneration { replayed_count: reconciled.replayed_count, ..new }).into();
     let index = reconciled.state.index();
     let mut cluster = Cluster { state: reconciled.state, index };
     cluster.propose(proposal(Principal::LocalAdmin, open)).reply.expect("opened");
@@ -294,7 +262,7 @@ fn journal_replays_restrictions_but_not_grants() {
     disable(&mut cluster, "bills", None);
     disable(&mut cluster, "mails", Some(1));
     cluster.execute(set_dns_suffixes(&["b.example"])).expect("updated");
-    let body = entry_body(Millis::from_hours(2));
+    let body = web_entry(Millis::from_hours(2));
     cluster.execute(EntryCommand::Update { namespace: ns(), name: web(), body }).expect("updated");
     enroll(&mut cluster, bob(), BOB, INIT_TIME.after(Millis::from_hours(1)));
     // The journal replays revocations and never grants, so an admin must enable the key again after a restore.
@@ -327,7 +295,7 @@ fn journal_replays_restrictions_but_not_grants() {
 fn unchanged_entry_update_is_not_journaled() {
     let mut cluster = populated_cluster();
     let mut records_after_update = |svid_ttl| {
-        let body = entry_body(svid_ttl);
+        let body = web_entry(svid_ttl);
         cluster.execute(EntryCommand::Update { namespace: ns(), name: web(), body }).expect("updated");
         cluster.state.pending_journal_records((Generation::FIRST, cluster.index - 1)).len()
     };

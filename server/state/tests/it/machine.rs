@@ -1,28 +1,19 @@
 //! Tests of individual state machine rules. `tests/sim` tests how they interact.
 #![expect(clippy::expect_used, clippy::indexing_slicing, reason = "tests should panic if setup fails")]
 
-use crate::common::{Cluster, INIT_TIME, init, proposal, request_id, root};
+use crate::common::{
+    Cluster, INIT_TIME, default_ns, init, join_token, key, node_info, node_report, proposal, refusal_reason,
+    request_id, root,
+};
 use kms::{Algorithm, RotationCause};
 use state::{
-    Command, CredentialError, Entry, IdempotencyKey, JoinKind, JoinTokenCommand, KeyCommand, NodeCommand, NodeInfo,
-    NodeReport, OperatorCommand, Proposal, Reply, RoleCommand, State,
+    Command, CredentialError, Entry, IdempotencyKey, JoinKind, KeyCommand, NodeCommand, NodeReport, OperatorCommand,
+    Proposal, Reply, RoleCommand, State,
 };
 use types::{
-    Binding, KeyId, KeyName, Millis, NamespaceName, NodeId, OperatorName, Principal, Reason, Refusal, Role, Scope,
-    SpkiHash, Time, TokenId,
+    Binding, KeyId, Millis, NamespaceName, NodeId, OperatorName, Principal, Reason, Refusal, Role, Scope, SpkiHash,
+    Time, TokenId,
 };
-
-fn refusal_reason<T>(result: Result<T, Refusal>) -> Option<Reason> {
-    result.err().map(|refusal| refusal.reason)
-}
-
-fn default_ns() -> NamespaceName {
-    NamespaceName::default_namespace()
-}
-
-fn key(name: &str) -> KeyName {
-    KeyName::parse(name).expect("valid name")
-}
 
 fn create_key(name: &str, period: Option<Millis>) -> Command {
     Command::Key(KeyCommand::Create {
@@ -47,28 +38,16 @@ fn rotate(name: &str, expect_last: u32, cause: RotationCause) -> Command {
 
 fn report(cluster: &mut Cluster, node: u64, clock: Time, audit_size: u64) -> Result<Reply, Refusal> {
     let report = NodeReport {
-        node: NodeId(node),
-        clock,
         audit_size,
         audit_root: [u8::try_from(audit_size).expect("small"); 32],
-        api_address: "127.0.0.1:7443".to_owned(),
-        max_version: 1,
-        serves_bundle: false,
-        state_hash: None,
+        ..node_report(NodeId(node), clock)
     };
-    cluster.propose(proposal(Principal::Node(NodeId(node)), Command::Node(NodeCommand::Report(report)))).reply
+    cluster.send_report(report).reply
 }
 
 fn join(cluster: &mut Cluster, number: u8) -> Result<Reply, Refusal> {
     let expires = cluster.state.time().after(Millis::from_hours(1));
-    let token = Command::JoinToken(JoinTokenCommand::Create {
-        id: TokenId([number; 16]),
-        secret_hash: [number; 32],
-        kind: JoinKind::Node,
-        expires,
-        allowed_namespaces: Vec::new(),
-    });
-    cluster.execute(token).expect("create join token");
+    cluster.execute(join_token(number, JoinKind::Node, expires)).expect("create join token");
     redeem(cluster, number, number)
 }
 
@@ -78,12 +57,7 @@ fn redeem(cluster: &mut Cluster, number: u8, secret: u8) -> Result<Reply, Refusa
 
 /// Redeems join token `number` for a node whose key is derived from `key`.
 fn redeem_as(cluster: &mut Cluster, key: u8, number: u8, secret: u8) -> Result<Reply, Refusal> {
-    let info = NodeInfo {
-        spki: SpkiHash([0xa0 | key; 32]),
-        peer_address: "a:1".to_owned(),
-        api_address: "a:2".to_owned(),
-        seals: [state::SealKind::File].into(),
-    };
+    let info = node_info(SpkiHash([0xa0 | key; 32]));
     let command = Command::Node(NodeCommand::RedeemToken {
         token: TokenId([number; 16]),
         secret_hash: [secret; 32],
@@ -245,29 +219,11 @@ fn truncated_or_forked_audit_log_is_refused() {
     report(&mut cluster, 1, INIT_TIME, 5).expect("report is accepted");
     let shorter = report(&mut cluster, 1, INIT_TIME.after(Millis(9)), 4);
     assert_eq!((refusal_reason(shorter), cluster.state.time()), (Some(Reason::PreconditionFailed), INIT_TIME));
-    let forked = NodeReport {
-        node: NodeId(1),
-        clock: INIT_TIME,
-        audit_size: 5,
-        audit_root: [0xff; 32],
-        api_address: "127.0.0.1:7443".to_owned(),
-        max_version: 1,
-        serves_bundle: false,
-        state_hash: None,
-    };
-    let forked = cluster.propose(proposal(Principal::Node(NodeId(1)), Command::Node(NodeCommand::Report(forked))));
+    let forked = NodeReport { audit_size: 5, audit_root: [0xff; 32], ..node_report(NodeId(1), INIT_TIME) };
+    let forked = cluster.send_report(forked);
     assert_eq!(refusal_reason(forked.reply), Some(Reason::PreconditionFailed));
     assert!(forked.record.is_some(), "the attempt should be audited");
-    let other = NodeReport {
-        node: NodeId(1),
-        clock: INIT_TIME,
-        audit_size: 6,
-        audit_root: [0; 32],
-        api_address: "a:1".into(),
-        max_version: 1,
-        serves_bundle: false,
-        state_hash: None,
-    };
+    let other = NodeReport { audit_size: 6, api_address: "a:1".into(), ..node_report(NodeId(1), INIT_TIME) };
     let other = proposal(Principal::Node(NodeId(2)), Command::Node(NodeCommand::Report(other)));
     assert_eq!(refusal_reason(cluster.propose(other).reply), Some(Reason::PermissionDenied));
 }
@@ -290,25 +246,11 @@ fn join_tokens_are_single_use_and_fail_uniformly() {
     assert_eq!(join(&mut cluster, 2), Ok(Reply::Node(NodeId(2))));
     assert_eq!(redeem_as(&mut cluster, 9, 2, 2), Err(unknown.clone()), "spent");
     let hour = Millis::from_hours(1);
-    let (id, expires) = (TokenId([3; 16]), INIT_TIME.after(hour));
-    let token = Command::JoinToken(JoinTokenCommand::Create {
-        id,
-        secret_hash: [3; 32],
-        kind: JoinKind::Node,
-        expires,
-        allowed_namespaces: Vec::new(),
-    });
-    cluster.execute(token).expect("create join token");
+    let expires = INIT_TIME.after(hour);
+    cluster.execute(join_token(3, JoinKind::Node, expires)).expect("create join token");
     assert_eq!(redeem(&mut cluster, 3, 9), Err(unknown.clone()), "wrong secret");
     assert_eq!(redeem(&mut cluster, 3, 3), Ok(Reply::Node(NodeId(3))), "a failed attempt should not consume the token");
-    let expiring = Command::JoinToken(JoinTokenCommand::Create {
-        id: TokenId([4; 16]),
-        secret_hash: [4; 32],
-        kind: JoinKind::Node,
-        expires,
-        allowed_namespaces: Vec::new(),
-    });
-    cluster.execute(expiring).expect("create join token");
+    cluster.execute(join_token(4, JoinKind::Node, expires)).expect("create join token");
     report(&mut cluster, 1, INIT_TIME.after(hour), 0).expect("report is accepted");
     assert_eq!(redeem(&mut cluster, 4, 4), Err(unknown), "expired");
 }
@@ -412,8 +354,7 @@ fn audit_record_has_only_the_settings_that_changed() {
         let settings =
             state::NamespaceSettings { keys_max, dns_suffixes: vec![suffix.to_owned()], ..Default::default() };
         let command: Command = state::NamespaceCommand::Update { name: default_ns(), settings }.into();
-        let preconditions = Some(cluster.state.preconditions(&command, Time::NEVER));
-        let outcome = cluster.propose(Proposal { preconditions, ..proposal(root(), command) });
+        let outcome = cluster.execute_as(root(), command);
         audit::Record::from_leaf(&outcome.record.expect("audit record").bytes).expect("valid leaf").event.detail
     };
     update(Some(5), "a.example");

@@ -1,16 +1,10 @@
 //! Tests of cluster membership: joining, promoting, replacing and removing nodes, and raising the cluster version.
 #![expect(clippy::expect_used, reason = "tests should panic if setup fails")]
 
-use crate::common::{Cluster, INIT_TIME, proposal};
-use state::{
-    ClusterCommand, Command, CredentialError, JoinKind, JoinTokenCommand, NodeCommand, NodeInfo, NodeReport, Reply,
-};
+use crate::common::{Cluster, INIT_TIME, forced_removal, join_token, node_info, node_report, proposal, refusal_reason};
+use state::{ClusterCommand, Command, CredentialError, JoinKind, NodeCommand, NodeReport, Reply};
 use types::limits::VOTERS_MAX;
 use types::{Millis, NodeId, Principal, Reason, Refusal, SpkiHash, TokenId};
-
-fn refusal_reason<T>(result: Result<T, Refusal>) -> Option<Reason> {
-    result.err().map(|refusal| refusal.reason)
-}
 
 fn node_spki(number: u8) -> SpkiHash {
     SpkiHash([0xa0 | number; 32])
@@ -18,22 +12,11 @@ fn node_spki(number: u8) -> SpkiHash {
 
 fn create_token(cluster: &mut Cluster, number: u8, kind: JoinKind) -> Result<Reply, Refusal> {
     let expires = INIT_TIME.after(Millis::from_hours(1));
-    cluster.execute(JoinTokenCommand::Create {
-        id: TokenId([number; 16]),
-        secret_hash: [number; 32],
-        kind,
-        expires,
-        allowed_namespaces: Vec::new(),
-    })
+    cluster.execute(join_token(number, kind, expires))
 }
 
 fn redeem(cluster: &mut Cluster, number: u8, learner: bool) -> Result<Reply, Refusal> {
-    let info = NodeInfo {
-        spki: node_spki(number),
-        peer_address: "a:1".to_owned(),
-        api_address: "a:2".to_owned(),
-        seals: [state::SealKind::File].into(),
-    };
+    let info = node_info(node_spki(number));
     let command = Command::Node(NodeCommand::RedeemToken {
         token: TokenId([number; 16]),
         secret_hash: [number; 32],
@@ -52,21 +35,9 @@ pub(crate) fn join(cluster: &mut Cluster, number: u8, learner: bool) -> NodeId {
 }
 
 fn report(cluster: &mut Cluster, node: NodeId, audit_size: u64, supports: u32) {
-    let (clock, audit_root, api_address) = (INIT_TIME, [0; 32], "a:2".to_owned());
-    let report = NodeReport {
-        node,
-        clock,
-        audit_size,
-        audit_root,
-        api_address,
-        max_version: supports,
-        serves_bundle: false,
-        state_hash: None,
-    };
-    cluster
-        .propose(proposal(Principal::Node(node), Command::Node(NodeCommand::Report(report))))
-        .reply
-        .expect("report is accepted");
+    let report =
+        NodeReport { audit_size, api_address: "a:2".to_owned(), max_version: supports, ..node_report(node, INIT_TIME) };
+    cluster.send_report(report).reply.expect("report is accepted");
 }
 
 fn remove(cluster: &mut Cluster, node: NodeId, audit_closed: Option<u64>, forced: bool) -> Result<Reply, Refusal> {
@@ -97,17 +68,9 @@ fn removed_node_key_and_id_are_never_reused() {
     assert_eq!(refusal_reason(redeem(&mut cluster, 2, false)), Some(Reason::PreconditionFailed));
     assert_eq!(join(&mut cluster, 3, false), NodeId(3));
     assert_eq!(refusal_reason(remove(&mut cluster, two, Some(7), false)), Some(Reason::NotFound));
-    let late = NodeReport {
-        node: two,
-        clock: INIT_TIME,
-        audit_size: 8,
-        audit_root: [1; 32],
-        api_address: "a:2".to_owned(),
-        max_version: 1,
-        serves_bundle: false,
-        state_hash: None,
-    };
-    let late = cluster.propose(proposal(Principal::Node(two), Command::Node(NodeCommand::Report(late))));
+    let late =
+        NodeReport { audit_size: 8, audit_root: [1; 32], api_address: "a:2".to_owned(), ..node_report(two, INIT_TIME) };
+    let late = cluster.send_report(late);
     assert_eq!(refusal_reason(late.reply), Some(Reason::NotFound));
 }
 
@@ -122,15 +85,8 @@ fn removal_needs_committed_audit_log_or_force() {
         assert_eq!(refusal.reason, Reason::PreconditionFailed);
         assert!(refusal.message.contains("only its first 7 records are committed"), "{}", refusal.message);
     }
-    let command = Command::Node(NodeCommand::Remove {
-        node: two,
-        final_audit_size: None,
-        copied_head: None,
-        forced: true,
-        compromised: false,
-    });
-    let preconditions = Some(cluster.state.preconditions(&command, types::Time::NEVER));
-    let outcome = cluster.propose(state::Proposal { preconditions, ..proposal(crate::common::root(), command) });
+    let command = Command::Node(forced_removal(two));
+    let outcome = cluster.execute_as(crate::common::root(), command);
     assert_eq!(outcome.reply, Ok(Reply::Done));
     let leaf = String::from_utf8_lossy(&outcome.record.expect("audit record").bytes).into_owned();
     assert!(leaf.contains("unknown after audit_size"), "{leaf}");
@@ -178,13 +134,7 @@ fn node_can_only_remove_replaced_node() {
     let mut cluster = Cluster::initialized();
     let two = join(&mut cluster, 2, false);
     let remove_as_node = |node| {
-        let command = Command::Node(NodeCommand::Remove {
-            node,
-            final_audit_size: None,
-            copied_head: None,
-            forced: true,
-            compromised: false,
-        });
+        let command = Command::Node(forced_removal(node));
         proposal(Principal::Node(NodeId(1)), command)
     };
     assert_eq!(refusal_reason(cluster.propose(remove_as_node(two)).reply), Some(Reason::PermissionDenied));

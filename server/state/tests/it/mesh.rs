@@ -11,18 +11,14 @@ use state::{
     PostureCommand, RevocationAction, RevocationCommand, ScimCommand, ScimGroupChange, SignalCommand,
 };
 use types::{
-    AgentName, GroupName, Member, Millis, NamespaceName, PolicyName, Posture, Principal, Reason, RiskLevel, SpkiHash,
-    Time, TokenId, UserId,
+    GroupName, Member, Millis, NamespaceName, PolicyName, Posture, Principal, Reason, RiskLevel, SpkiHash, Time,
+    TokenId, UserId,
 };
 
-use crate::common::{Cluster, INIT_TIME, proposal};
+use crate::common::{Cluster, INIT_TIME, edge, proposal};
 use crate::journal::{build_journal, open_next_generation, reconcile};
 use crate::signals::{cluster_with_issuer, corp, send};
 use crate::{roles, scim};
-
-fn edge() -> AgentName {
-    AgentName::parse("edge").expect("valid name")
-}
 
 /// Enrolls `edge` with a key derived from `number`.
 fn enroll(cluster: &mut Cluster, number: u8) {

@@ -9,9 +9,9 @@ use state::{
     RoleCommand,
 };
 use types::limits::{CLOCK_JUMP_MAX, SVID_TTL_MAX};
-use types::{Binding, EntryName, KeyId, Millis, NamespaceName, Principal, Reason, Role, Scope, SpiffeId};
+use types::{Binding, EntryName, KeyId, Millis, Principal, Reason, Role, Scope, SpiffeId};
 
-use crate::common::{Cluster, INIT_TIME};
+use crate::common::{Cluster, INIT_TIME, entry_body, ns};
 use crate::journal::{build_journal, reconcile};
 
 const API: &str = "spiffe://example.org/billing/api";
@@ -97,10 +97,6 @@ fn mesh_agents_receive_prefixes_only_when_they_change() {
     assert!(!has_prefixes(&cluster));
 }
 
-fn ns(name: &str) -> NamespaceName {
-    NamespaceName::parse(name).expect("valid name")
-}
-
 fn api() -> SpiffeId {
     SpiffeId::parse(API).expect("valid SPIFFE ID")
 }
@@ -121,18 +117,8 @@ fn assign(cluster: &mut Cluster, name: &str, prefixes: &[&str]) -> Result<(), Re
 }
 
 fn create_entry(cluster: &mut Cluster, namespace: &str, path: &str) -> Result<(), Reason> {
-    let body = EntryBody {
-        path: path.to_owned(),
-        parent: ca::Parent::AnyAgent,
-        selectors: vec!["unix:path:/srv/{x}/run".to_owned()],
-        svid_ttl: Millis::from_hours(1),
-        dns_names: Vec::new(),
-        hint: String::new(),
-        expires: None,
-        labels: types::Labels::default(),
-        federates_with: BTreeSet::new(),
-        mesh: None,
-    };
+    let body =
+        EntryBody { selectors: vec!["unix:path:/srv/{x}/run".to_owned()], ..entry_body(path, ca::Parent::AnyAgent) };
     let (namespace, name) = (ns(namespace), EntryName::parse("services").expect("valid name"));
     cluster.execute(EntryCommand::Create { namespace, name, body }).map(drop).map_err(|refusal| refusal.reason)
 }

@@ -3,13 +3,13 @@
 #![expect(clippy::expect_used, reason = "tests should panic if setup fails")]
 
 use state::{
-    Command, JoinKind, JoinTokenCommand, KeyTransfer, NodeCommand, NodeInfo, NodeReport, OperatorCommand, Outcome,
-    PeerUnsealCommand, Proposal, Reply, RoleCommand,
+    Command, JoinKind, KeyTransfer, NodeCommand, NodeInfo, NodeReport, OperatorCommand, Outcome, PeerUnsealCommand,
+    Proposal, Reply, RoleCommand,
 };
 use types::limits::{PEER_UNSEAL_COOLDOWN, PEER_UNSEAL_GRANT_TTL, PEER_UNSEAL_WINDOW};
 use types::{Binding, Millis, NodeId, OperatorName, Principal, Reason, Role, Scope, SpkiHash, Time, TokenId};
 
-use crate::common::{Cluster, INIT_TIME, proposal};
+use crate::common::{Cluster, INIT_TIME, join_token, node_report, proposal};
 
 const LEADER: NodeId = NodeId(1);
 
@@ -19,15 +19,7 @@ fn cluster() -> Cluster {
     for number in 2..=4 {
         let (id, secret_hash) = (TokenId([number; 16]), [number; 32]);
         let expires = INIT_TIME.after(Millis::from_hours(1));
-        cluster
-            .execute(JoinTokenCommand::Create {
-                id,
-                secret_hash,
-                kind: JoinKind::Node,
-                expires,
-                allowed_namespaces: Vec::new(),
-            })
-            .expect("created");
+        cluster.execute(join_token(number, JoinKind::Node, expires)).expect("created");
         let info = NodeInfo {
             spki: SpkiHash([100 + number; 32]),
             peer_address: format!("10.0.0.{number}:7444"),
@@ -43,30 +35,12 @@ fn cluster() -> Cluster {
 
 fn report(cluster: &mut Cluster, nodes: &[u64], clock: Time) {
     for node in nodes.iter().map(|node| NodeId(*node)) {
-        let report = NodeReport { node, ..node_report(clock) };
-        cluster
-            .propose(proposal(Principal::Node(node), Command::Node(NodeCommand::Report(report))))
-            .reply
-            .expect("should be present");
+        cluster.send_report(clock_report(node, clock)).reply.expect("should be present");
     }
 }
 
-fn node_report(clock: Time) -> NodeReport {
-    let api_address = "a:1".to_owned();
-    NodeReport {
-        node: LEADER,
-        clock,
-        audit_size: 0,
-        audit_root: empty_audit_root(),
-        api_address,
-        max_version: 1,
-        serves_bundle: false,
-        state_hash: None,
-    }
-}
-
-fn empty_audit_root() -> [u8; 32] {
-    crypto::hash::sha256(b"")
+fn clock_report(node: NodeId, clock: Time) -> NodeReport {
+    NodeReport { audit_root: crypto::hash::sha256(b""), api_address: "a:1".to_owned(), ..node_report(node, clock) }
 }
 
 /// Advances cluster time with reports from all nodes except node 2, in steps small enough to avoid a clock jump.
@@ -221,7 +195,7 @@ fn leader_clock_applies_when_cluster_time_stalls() {
     );
     // A node that sends a report while cluster time is stalled counts as recently online by the leader's clock.
     let mut send_report = |node_clock: Time, leader_clock: Time| {
-        let report = NodeReport { node: NodeId(2), ..node_report(node_clock) };
+        let report = clock_report(NodeId(2), node_clock);
         let request = proposal(Principal::Node(NodeId(2)), Command::Node(NodeCommand::Report(report)));
         cluster.propose(Proposal { at: leader_clock, ..request }).reply.expect("should be present");
     };
@@ -282,8 +256,7 @@ fn cluster_with_helper_grant() -> Cluster {
     cluster.execute(OperatorCommand::Enroll { name: helper(), spki: SpkiHash([55; 32]), expires }).expect("enrolled");
     cluster.execute(RoleCommand::Grant(helper_admin_binding())).expect("granted");
     let grant = Command::PeerUnseal(PeerUnsealCommand::Approve { node: NodeId(2) });
-    let preconditions = Some(cluster.state.preconditions(&grant, Time::NEVER));
-    let outcome = cluster.propose(Proposal { preconditions, ..proposal(Principal::Operator(helper()), grant) });
+    let outcome = cluster.execute_as(Principal::Operator(helper()), grant);
     assert_eq!(outcome.reply, Ok(Reply::Done));
     cluster
 }

@@ -14,21 +14,16 @@ use types::limits::{
     CRL_LIFETIME_DEFAULT, INVENTORY_BYTES_PER_NAMESPACE_MAX,
 };
 use types::{
-    CertificateIssuerName, CertificateProfileName, KeyId, Millis, NamespaceName, Principal, Reason, Revision, SpkiHash,
-    Time,
+    CertificateIssuerName, CertificateProfileName, KeyId, Millis, Principal, Reason, Revision, SpkiHash, Time,
 };
 
-use crate::common::{Cluster, INIT_TIME, proposal};
+use crate::common::{Cluster, INIT_TIME, ns, proposal};
 use crate::journal::{build_journal, open_next_generation, reconcile};
 
 type Outcome = Result<Reply, Reason>;
 
 /// The ID of the first issuer key.
 const KEY: SpkiHash = SpkiHash([1; 32]);
-
-pub(crate) fn ns(name: &str) -> NamespaceName {
-    NamespaceName::parse(name).expect("valid name")
-}
 
 pub(crate) fn corp() -> CertificateIssuerName {
     CertificateIssuerName::parse("corp").expect("valid name")

@@ -1,11 +1,11 @@
 //! Tests of stored policies. The state does not parse their text.
 #![expect(clippy::expect_used, reason = "tests should panic if setup fails")]
 
-use state::{Command, NamespaceCommand, PolicyCommand, Proposal};
+use state::{Command, NamespaceCommand, PolicyCommand};
 use types::limits::{POLICY_BYTES_MAX, POLICY_SET_BYTES_MAX, POLICY_SET_FILES_MAX};
-use types::{NamespaceName, PolicyName, Reason, Time};
+use types::{NamespaceName, PolicyName, Reason};
 
-use crate::common::{Cluster, proposal, root};
+use crate::common::{Cluster, root};
 
 pub(crate) fn apply_policies(namespace: Option<&str>, set: &[(&str, &str)], delete: &[&str]) -> Command {
     let parse = |name: &str| PolicyName::parse(name).expect("valid name");
@@ -18,8 +18,7 @@ pub(crate) fn apply_policies(namespace: Option<&str>, set: &[(&str, &str)], dele
 
 /// Applies a command, and returns the details of its audit record.
 fn audited(cluster: &mut Cluster, command: Command) -> audit::Detail {
-    let preconditions = Some(cluster.state.preconditions(&command, Time::NEVER));
-    let outcome = cluster.propose(Proposal { preconditions, ..proposal(root(), command) });
+    let outcome = cluster.execute_as(root(), command);
     outcome.reply.expect("applied");
     audit::Record::from_leaf(&outcome.record.expect("audit record").bytes).expect("valid leaf").event.detail
 }

@@ -2,12 +2,12 @@
 #![expect(clippy::expect_used, reason = "tests should panic if setup fails")]
 
 use state::{
-    Command, Effect, IdempotencyKey, NodeCommand, NodeReport, OperatorCommand, Outcome, Proposal, Reply, RoleCommand,
-    SealProof, rows,
+    Command, Effect, IdempotencyKey, NodeReport, OperatorCommand, Outcome, Proposal, Reply, RoleCommand, SealProof,
+    rows,
 };
-use types::{Binding, Millis, NodeId, OperatorName, Principal, Reason, Refusal, Role, Scope, SpkiHash, Time};
+use types::{Binding, Millis, NodeId, OperatorName, Principal, Reason, Refusal, Role, Scope, SpkiHash};
 
-use crate::common::{Cluster, INIT_TIME, proposal, request_id, root};
+use crate::common::{Cluster, INIT_TIME, node_report, proposal, request_id, root};
 
 const KEY: SpkiHash = SpkiHash([77; 32]);
 
@@ -74,8 +74,7 @@ fn seal_principal_is_required_and_only_recovers() {
     let without_request_id = cluster.propose(proposal(Principal::Seal, recover("rescue", KEY)));
     assert_eq!(refusal_reason(without_request_id), Some(Reason::PermissionDenied));
     let revoke = Command::Operator(OperatorCommand::Revoke { name: name("root") });
-    let preconditions = Some(cluster.state.preconditions(&revoke, Time::NEVER));
-    let outcome = cluster.propose(Proposal { preconditions, ..proposal(Principal::Seal, revoke) });
+    let outcome = cluster.execute_as(Principal::Seal, revoke);
     assert_eq!(refusal_reason(outcome), Some(Reason::PermissionDenied));
     assert_eq!(cluster.state.operators(None, 10).items.len(), 1);
 }
@@ -102,8 +101,7 @@ fn recovery_refuses_used_names_and_keys() {
 }
 
 fn execute_as(cluster: &mut Cluster, operator: &str, command: Command) -> Result<Reply, Refusal> {
-    let preconditions = Some(cluster.state.preconditions(&command, Time::NEVER));
-    cluster.propose(Proposal { preconditions, ..proposal(Principal::Operator(name(operator)), command) }).reply
+    cluster.execute_as(Principal::Operator(name(operator)), command).reply
 }
 
 fn enroll(operator: &str, key: u8) -> Command {
@@ -139,19 +137,11 @@ fn recovery_mark_spreads_to_new_admins() {
     }
     let next = INIT_TIME.after(Millis(1_000));
     let report = NodeReport {
-        node: NodeId(1),
-        clock: next,
-        audit_size: 0,
         audit_root: crypto::hash::sha256(b""),
         api_address: "a:1".to_owned(),
-        max_version: 1,
-        serves_bundle: false,
-        state_hash: None,
+        ..node_report(NodeId(1), next)
     };
-    cluster
-        .propose(proposal(Principal::Node(NodeId(1)), Command::Node(NodeCommand::Report(report))))
-        .reply
-        .expect("reports");
+    cluster.send_report(report).reply.expect("reports");
     execute_as(&mut cluster, "rescue", enroll("gone", 83)).expect("enrolls");
     for marked in ["clerk", "friend", "gone"] {
         let row =

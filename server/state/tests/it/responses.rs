@@ -9,11 +9,10 @@ use state::{
 use types::detection::{Alert, EvidenceSource, ResponseMode, ResponseStep, Severity, Verdict};
 use types::limits::ENROLLMENT_TTL_MAX;
 use types::{
-    AgentName, Binding, Millis, NamespaceName, NodeId, OperatorName, Principal, Reason, Role, RuleName, Scope,
-    SpkiHash, TokenId,
+    Binding, Millis, NamespaceName, NodeId, OperatorName, Principal, Reason, Role, RuleName, Scope, SpkiHash, TokenId,
 };
 
-use crate::common::{Cluster, INIT_TIME, proposal, root};
+use crate::common::{Cluster, INIT_TIME, agent, proposal, root};
 use crate::signals::{at, cluster_with_issuer};
 
 pub(crate) const API: &str = "spiffe://example.org/ns/default/api";
@@ -36,10 +35,6 @@ pub(crate) fn enforcing() -> Cluster {
     }
     configure(&mut cluster, ResponseMode::Enforce, 10);
     cluster
-}
-
-pub(crate) fn agent(name: &str) -> AgentName {
-    AgentName::parse(name).expect("valid name")
 }
 
 pub(crate) fn principal(text: &str) -> Principal {

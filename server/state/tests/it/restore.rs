@@ -2,32 +2,20 @@
 //! version number is reused, and a quarantined namespace is unusable until it is released.
 #![expect(clippy::expect_used, reason = "tests should panic if setup fails")]
 
-use crate::common::{Cluster, INIT_TIME, proposal, request_id};
+use crate::common::{
+    Cluster, INIT_TIME, default_ns, join_token, new_generation, orders, proposal, refusal_reason, request_id,
+};
 use kms::RotationCause;
 use state::rows::QuarantineReason;
 use state::{
-    ClusterCommand, Command, JoinKind, JoinTokenCommand, KeyCommand, NamespaceCommand, NewGeneration, NodeInfo,
-    Outcome, Proposal, Reply, RootKeyCommand,
+    ClusterCommand, Command, JoinKind, KeyCommand, NamespaceCommand, Outcome, Proposal, Reply, RootKeyCommand,
 };
 use types::limits::{KEY_VERSION_STEP, NODE_ID_STEP};
 use types::{
-    Generation, KeyId, KeyName, Millis, NamespaceName, NodeId, Principal, Reason, Refusal, RootId, SpkiHash, Time,
-    TokenId,
+    Generation, KeyId, Millis, NamespaceName, NodeId, Principal, Reason, Refusal, RootId, SpkiHash, Time, TokenId,
 };
 
 const RESTORE_TIME: Time = Time(INIT_TIME.0 + 7 * 24 * 3_600_000);
-
-fn refusal_reason<T>(result: Result<T, Refusal>) -> Option<Reason> {
-    result.err().map(|refusal| refusal.reason)
-}
-
-fn default_ns() -> NamespaceName {
-    NamespaceName::default_namespace()
-}
-
-fn orders() -> KeyName {
-    KeyName::parse("orders").expect("valid name")
-}
 
 /// Returns a cluster with a join token and a key that has two versions.
 fn populated_cluster() -> Cluster {
@@ -42,15 +30,8 @@ fn populated_cluster() -> Cluster {
     });
     cluster.execute(create).expect("create key");
     assert_eq!(rotate(&mut cluster, 1), Ok(Reply::Version(2)));
-    let (id, expires) = (TokenId([1; 16]), INIT_TIME.after(Millis::from_hours(1)));
-    let token = Command::JoinToken(JoinTokenCommand::Create {
-        id,
-        secret_hash: [1; 32],
-        kind: JoinKind::Node,
-        expires,
-        allowed_namespaces: Vec::new(),
-    });
-    cluster.execute(token).expect("create join token");
+    let expires = INIT_TIME.after(Millis::from_hours(1));
+    cluster.execute(join_token(1, JoinKind::Node, expires)).expect("create join token");
     cluster
 }
 
@@ -61,20 +42,8 @@ fn rotate(cluster: &mut Cluster, expect_last: u32) -> Result<Reply, Refusal> {
 }
 
 fn open_generation_command(generation: u64, quarantine: Option<QuarantineReason>) -> Command {
-    Command::Cluster(ClusterCommand::OpenGeneration(NewGeneration {
-        generation: Generation::try_from(generation).expect("generation is in range"),
-        backup_hash: Some([0xbb; 32]),
-        info: NodeInfo {
-            spki: SpkiHash([0xee; 32]),
-            peer_address: "b:1".to_owned(),
-            api_address: "b:2".to_owned(),
-            seals: [state::SealKind::File].into(),
-        },
-        compromised: false,
-        quarantine,
-        replayed_count: 0,
-        audit_copies: Vec::new(),
-    }))
+    let generation = Generation::try_from(generation).expect("generation is in range");
+    ClusterCommand::OpenGeneration(new_generation(generation, SpkiHash([0xee; 32]), quarantine)).into()
 }
 
 fn propose_restore(cluster: &mut Cluster, command: Command) -> Outcome {

@@ -9,15 +9,15 @@ use ca::mesh::MeshChange;
 use state::rows::QuarantineReason;
 use state::{
     AccessTokenCommand, Command, GroupCommand, IssuerCommand, KeyCommand, MeshFeed, NamespaceCommand, OperatorCommand,
-    PendingReview, PolicyCommand, Proposal, RoleCommand, ScimCommand, ScimGroupChange, ScimUserChange, SecurityEvent,
+    PendingReview, PolicyCommand, RoleCommand, ScimCommand, ScimGroupChange, ScimUserChange, SecurityEvent,
     SignalChange, SignalCommand, State, TokenGrant, TokenOrigin,
 };
 use types::{
-    Authentication, Binding, CredentialKind, GroupName, KeyName, Labels, Member, NamespaceName, NodeId, OperatorName,
-    PolicyName, Principal, RiskLevel, Role, Scope, Signals, SpkiHash, Time, TokenId,
+    Authentication, Binding, CredentialKind, GroupName, Labels, Member, NamespaceName, NodeId, OperatorName,
+    PolicyName, Principal, RiskLevel, Role, Scope, Signals, SpkiHash, TokenId,
 };
 
-use crate::common::{Cluster, proposal, root};
+use crate::common::{Cluster, orders, proposal, root};
 use crate::journal::{build_journal, create, open_next_generation, reconcile};
 use crate::signals::{at, cluster_with_issuer, corp, rejection, send};
 
@@ -31,10 +31,6 @@ fn ns() -> NamespaceName {
 
 fn sre() -> GroupName {
     GroupName::parse("sre").expect("valid name")
-}
-
-fn orders() -> KeyName {
-    KeyName::parse("orders").expect("valid name")
 }
 
 fn user(name: &str) -> Principal {
@@ -96,8 +92,7 @@ fn create_token(cluster: &mut Cluster, actor: Principal, id: TokenId, principal:
     let authentication = Authentication { kind: CredentialKind::Login, ..Authentication::default() };
     let token = Box::new(TokenGrant { secret_hash: [1; 32], principal, authentication, origin, expires: at(600) });
     let command: Command = AccessTokenCommand::Create { id, token }.into();
-    let preconditions = Some(cluster.state.preconditions(&command, Time::NEVER));
-    cluster.propose(Proposal { preconditions, ..proposal(actor, command) }).reply.expect("created");
+    cluster.execute_as(actor, command).reply.expect("created");
 }
 
 /// Alice is in the group `sre` through the provisioned group `Engineering`, and Bob is listed in it by name.

@@ -4,14 +4,14 @@
 use std::collections::BTreeSet;
 
 use ca::issuer::TrustedIssuer;
-use state::{Command, GroupCommand, IssuerCommand, OperatorCommand, Reply, RoleCommand};
+use state::{Command, GroupCommand, IssuerCommand, OperatorCommand, RoleCommand};
 use types::limits::{BINDING_TTL_MAX, GROUP_MEMBERS_MAX, NAMESPACE_BINDINGS_LIMIT_DEFAULT};
 use types::{
-    Binding, GroupName, IssuerName, Member, Millis, NamespaceName, NodeId, OperatorName, Principal, Reason, Refusal,
-    Role, Scope, SpkiHash, Time,
+    Binding, GroupName, IssuerName, Member, Millis, NamespaceName, NodeId, OperatorName, Principal, Reason, Role,
+    Scope, SpkiHash, Time,
 };
 
-use crate::common::{Cluster, INIT_TIME, proposal};
+use crate::common::{Cluster, INIT_TIME, proposal, refusal_reason};
 
 const WORKLOAD: &str = "spiffe://example.org/ns/default/api";
 
@@ -53,10 +53,6 @@ fn roles_at(cluster: &Cluster, principal: &str, now: Time) -> Vec<Role> {
     cluster.state.active_bindings(&principal, &groups, now).into_iter().map(|binding| binding.role).collect()
 }
 
-fn reason(result: Result<Reply, Refusal>) -> Option<Reason> {
-    result.err().map(|refusal| refusal.reason)
-}
-
 #[test]
 fn invalid_grants_are_refused() {
     let mut cluster = Cluster::initialized();
@@ -83,7 +79,7 @@ fn invalid_grants_are_refused() {
             None => RoleCommand::Grant(binding(text)),
             Some(ttl) => RoleCommand::GrantUntil(binding(text), INIT_TIME.after(ttl)),
         };
-        assert_eq!(reason(cluster.execute(command)), expected, "{text}");
+        assert_eq!(refusal_reason(cluster.execute(command)), expected, "{text}");
     }
     assert_eq!(cluster.state.check(), Ok(()));
 }
@@ -95,7 +91,7 @@ fn expired_binding_is_ignored_and_then_pruned() {
     let (early, late) = (INIT_TIME.after(Millis::from_secs(60)), INIT_TIME.after(Millis::from_secs(120)));
     let prune = |cluster: &mut Cluster| {
         let command = Command::Role(RoleCommand::Prune(grant.clone()));
-        reason(cluster.propose(proposal(Principal::Node(NodeId(1)), command)).reply)
+        refusal_reason(cluster.propose(proposal(Principal::Node(NodeId(1)), command)).reply)
     };
     cluster.execute(RoleCommand::GrantUntil(grant.clone(), early)).expect("granted");
     cluster.execute(RoleCommand::Grant(grant.clone())).expect("made permanent");
@@ -129,7 +125,11 @@ fn members_get_only_the_roles_that_they_can_hold() {
     assert_eq!(roles_at(&cluster, WORKLOAD, INIT_TIME), [Role::Auditor]);
     assert_eq!(roles_at(&cluster, "agents/edge", INIT_TIME), [Role::Deliverer]);
     let last_admin = cluster.execute(RoleCommand::Revoke(binding("operators/root admin cluster")));
-    assert_eq!(reason(last_admin), Some(Reason::PreconditionFailed), "a group's admin is not a break-glass admin");
+    assert_eq!(
+        refusal_reason(last_admin),
+        Some(Reason::PreconditionFailed),
+        "a group's admin is not a break-glass admin"
+    );
 
     let before = cluster.state.global_revision();
     cluster.execute(update_group("all", &[], &[WORKLOAD])).expect("removed");
@@ -204,7 +204,7 @@ fn invalid_group_changes_are_refused() {
         (update_group("sre", &[WORKLOAD], &[WORKLOAD]), Reason::InvalidArgument),
         (update_group("sre", &many, &[]), Reason::LimitExceeded),
     ] {
-        assert_eq!(reason(cluster.execute(command.clone())), Some(expected), "{command:?}");
+        assert_eq!(refusal_reason(cluster.execute(command.clone())), Some(expected), "{command:?}");
     }
     assert_eq!(cluster.state.group(&group("sre")).map(|row| row.members.len()), Some(1));
 }
@@ -217,7 +217,7 @@ fn one_namespace_cannot_use_up_the_bindings() {
         cluster.execute(RoleCommand::Grant(numbered(number))).expect("granted");
     }
     let one_more = || RoleCommand::Grant(numbered(NAMESPACE_BINDINGS_LIMIT_DEFAULT));
-    assert_eq!(reason(cluster.execute(one_more())), Some(Reason::LimitExceeded));
+    assert_eq!(refusal_reason(cluster.execute(one_more())), Some(Reason::LimitExceeded));
     cluster.execute(RoleCommand::Grant(binding("operators/root auditor cluster"))).expect("other scopes have room");
     cluster.execute(RoleCommand::Revoke(numbered(0))).expect("revoked");
     cluster.execute(one_more()).expect("fits again");

@@ -1,21 +1,14 @@
 //! Tests of root key rotation. A new key becomes active only after every node has confirmed it and all keys are
 //! rewrapped under it.
-#![expect(clippy::expect_used, reason = "tests should panic if setup fails")]
 
-use crate::common::{Cluster, INIT_TIME, proposal};
-use state::{
-    Command, JoinKind, JoinTokenCommand, NamespaceCommand, NamespaceSettings, NodeCommand, NodeInfo, Reply,
-    RootKeyCommand, read_snapshot, write_snapshot,
-};
-use types::{KeyId, Millis, NamespaceName, NodeId, Principal, Reason, Refusal, RootId, SpkiHash, TokenId};
+use crate::common::{Cluster, forced_removal, ns, proposal, refusal_reason, snapshot_bytes};
+use crate::membership::join;
+use state::{Command, NamespaceCommand, NamespaceSettings, Reply, RootKeyCommand, read_snapshot};
+use types::{KeyId, NodeId, Principal, Reason, Refusal, RootId};
 
 const NODE_1: NodeId = NodeId(1);
 const FIRST_ROOT: RootId = RootId([1; 16]);
 const OTHER_ROOT: RootId = RootId([2; 16]);
-
-fn refusal_reason(result: Result<Reply, Refusal>) -> Option<Reason> {
-    result.err().map(|refusal| refusal.reason)
-}
 
 fn propose_as_node(cluster: &mut Cluster, node: NodeId, command: Command) -> Result<Reply, Refusal> {
     cluster.propose(proposal(Principal::Node(node), command)).reply
@@ -34,40 +27,12 @@ fn confirm(cluster: &mut Cluster, node: NodeId, epoch: u32, id: RootId) -> Resul
 }
 
 fn activate(cluster: &mut Cluster, epoch: u32, id: RootId, namespaces: &[&str]) -> Result<Reply, Refusal> {
-    let keks_wrapped = namespaces.iter().map(|name| (namespace(name), vec![0xaa; 81])).collect();
+    let keks_wrapped = namespaces.iter().map(|name| (ns(name), vec![0xaa; 81])).collect();
     propose_as_node(
         cluster,
         NODE_1,
         Command::RootKey(RootKeyCommand::Activate { epoch, id, keks_wrapped, cluster_key_wrapped: vec![0xbb; 187] }),
     )
-}
-
-fn namespace(name: &str) -> NamespaceName {
-    NamespaceName::parse(name).expect("valid name")
-}
-
-pub(crate) fn join(cluster: &mut Cluster, number: u8) -> NodeId {
-    let (id, secret_hash, expires) = (TokenId([number; 16]), [number; 32], INIT_TIME.after(Millis::from_hours(1)));
-    cluster
-        .execute(JoinTokenCommand::Create {
-            id,
-            secret_hash,
-            kind: JoinKind::Node,
-            expires,
-            allowed_namespaces: Vec::new(),
-        })
-        .expect("create join token");
-    let info = NodeInfo {
-        spki: SpkiHash([0xa0 | number; 32]),
-        peer_address: "a:1".to_owned(),
-        api_address: "a:2".to_owned(),
-        seals: [state::SealKind::File].into(),
-    };
-    let redeem = Command::Node(NodeCommand::RedeemToken { token: id, secret_hash, info, learner: false });
-    match cluster.propose(proposal(Principal::JoinToken, redeem)).reply {
-        Ok(Reply::Node(node)) => node,
-        other => unreachable!("{other:?}"),
-    }
 }
 
 fn unconfirmed_nodes(cluster: &Cluster) -> Vec<NodeId> {
@@ -77,7 +42,7 @@ fn unconfirmed_nodes(cluster: &Cluster) -> Vec<NodeId> {
 #[test]
 fn root_key_activates_after_all_nodes_confirm() {
     let mut cluster = Cluster::initialized();
-    let two = join(&mut cluster, 2);
+    let two = join(&mut cluster, 2, false);
     assert_eq!((cluster.state.root_epoch(), cluster.state.root_keys()), (1, None));
     begin(&mut cluster).expect("begin root key rotation");
     assert_eq!(
@@ -96,7 +61,7 @@ fn root_key_activates_after_all_nodes_confirm() {
     activate(&mut cluster, 2, FIRST_ROOT, &["default"]).expect("activate root key");
     assert_eq!((cluster.state.root_epoch(), cluster.state.staged_root()), (2, None));
     assert_eq!(cluster.state.root_keys().and_then(|row| row.id), Some(FIRST_ROOT));
-    let row = cluster.state.namespace(&namespace("default")).expect("row exists");
+    let row = cluster.state.namespace(&ns("default")).expect("row exists");
     assert_eq!(row.kek_wrapped, vec![0xaa; 81]);
     assert_eq!(cluster.state.cluster().expect("row exists").key_wrapped, vec![0xbb; 187]);
     assert!(
@@ -114,23 +79,15 @@ fn root_key_activates_after_all_nodes_confirm() {
 #[test]
 fn rotation_waits_for_current_nodes_only() {
     let mut cluster = Cluster::initialized();
-    let two = join(&mut cluster, 2);
+    let two = join(&mut cluster, 2, false);
     begin(&mut cluster).expect("begin root key rotation");
     stage(&mut cluster, 2, FIRST_ROOT).expect("stage root key");
     confirm(&mut cluster, NODE_1, 2, FIRST_ROOT).expect("confirm root key");
-    let three = join(&mut cluster, 3);
+    let three = join(&mut cluster, 3, false);
     confirm(&mut cluster, two, 2, FIRST_ROOT).expect("confirm root key");
     assert_eq!(unconfirmed_nodes(&cluster), [three]);
     assert_eq!(refusal_reason(activate(&mut cluster, 2, FIRST_ROOT, &["default"])), Some(Reason::PreconditionFailed));
-    cluster
-        .execute(NodeCommand::Remove {
-            node: three,
-            final_audit_size: None,
-            copied_head: None,
-            forced: true,
-            compromised: false,
-        })
-        .expect("remove node");
+    cluster.execute(forced_removal(three)).expect("remove node");
     activate(&mut cluster, 2, FIRST_ROOT, &["default"]).expect("all remaining nodes have confirmed");
 }
 
@@ -155,20 +112,12 @@ fn only_last_staged_key_can_activate() {
 #[test]
 fn key_confirmed_only_by_removed_node_is_replaceable() {
     let mut cluster = Cluster::initialized();
-    let two = join(&mut cluster, 2);
+    let two = join(&mut cluster, 2, false);
     begin(&mut cluster).expect("begin root key rotation");
     stage(&mut cluster, 2, FIRST_ROOT).expect("stage root key");
     confirm(&mut cluster, two, 2, FIRST_ROOT).expect("confirm root key");
     assert_eq!(refusal_reason(stage(&mut cluster, 2, OTHER_ROOT)), Some(Reason::PreconditionFailed));
-    cluster
-        .execute(NodeCommand::Remove {
-            node: two,
-            final_audit_size: None,
-            copied_head: None,
-            forced: true,
-            compromised: false,
-        })
-        .expect("remove node");
+    cluster.execute(forced_removal(two)).expect("remove node");
     stage(&mut cluster, 2, OTHER_ROOT).expect("no remaining node has the previous key");
     assert_eq!(unconfirmed_nodes(&cluster), [NODE_1]);
 }
@@ -180,7 +129,7 @@ fn activation_must_rewrap_every_namespace() {
     stage(&mut cluster, 2, FIRST_ROOT).expect("stage root key");
     confirm(&mut cluster, NODE_1, 2, FIRST_ROOT).expect("confirm root key");
     let settings = NamespaceSettings::default();
-    let (name, id) = (namespace("late"), KeyId([0x33; 16]));
+    let (name, id) = (ns("late"), KeyId([0x33; 16]));
     cluster
         .execute(NamespaceCommand::Create { name, id, settings, kek_wrapped: vec![1; 81] })
         .expect("create namespace");
@@ -188,9 +137,9 @@ fn activation_must_rewrap_every_namespace() {
         let refusal = activate(&mut cluster, 2, FIRST_ROOT, namespaces);
         assert_eq!(refusal_reason(refusal), Some(Reason::PreconditionFailed), "{namespaces:?}");
     }
-    assert_eq!(cluster.state.namespace(&namespace("late")).expect("row exists").kek_wrapped, vec![1; 81]);
+    assert_eq!(cluster.state.namespace(&ns("late")).expect("row exists").kek_wrapped, vec![1; 81]);
     activate(&mut cluster, 2, FIRST_ROOT, &["default", "late"]).expect("activate root key");
-    assert_eq!(cluster.state.namespace(&namespace("late")).expect("row exists").kek_wrapped, vec![0xaa; 81]);
+    assert_eq!(cluster.state.namespace(&ns("late")).expect("row exists").kek_wrapped, vec![0xaa; 81]);
 }
 
 #[test]
@@ -211,7 +160,7 @@ fn rotation_is_exclusive_and_can_be_canceled() {
 #[test]
 fn rotation_steps_require_correct_principal() {
     let mut cluster = Cluster::initialized();
-    let two = join(&mut cluster, 2);
+    let two = join(&mut cluster, 2, false);
     begin(&mut cluster).expect("begin root key rotation");
     stage(&mut cluster, 2, FIRST_ROOT).expect("stage root key");
     let forged = propose_as_node(
@@ -252,12 +201,6 @@ fn staged_root_key_survives_snapshot() {
     begin(&mut cluster).expect("begin root key rotation");
     stage(&mut cluster, 2, FIRST_ROOT).expect("stage root key");
     confirm(&mut cluster, NODE_1, 2, FIRST_ROOT).expect("confirm root key");
-    let mut bytes = Vec::new();
-    write_snapshot(&cluster.state, &mut |chunk| {
-        bytes.extend_from_slice(chunk);
-        Ok(())
-    })
-    .expect("writes");
-    let loaded = read_snapshot(&mut bytes.as_slice()).expect("reads");
+    let loaded = read_snapshot(&mut snapshot_bytes(&cluster.state).as_slice()).expect("reads");
     assert_eq!((loaded.root_keys(), loaded.hash()), (cluster.state.root_keys(), cluster.state.hash()));
 }

@@ -5,12 +5,12 @@ use std::collections::BTreeSet;
 
 use ca::Parent;
 use state::{
-    AffectedAgents, AgentCommand, ClusterCommand, ClusterLimits, Command, EntryBody, EntryCommand, JoinKind,
-    JoinTokenCommand, PolicyCommand, PostureCommand, RoleCommand,
+    AffectedAgents, AgentCommand, ClusterCommand, ClusterLimits, Command, EntryCommand, JoinKind, JoinTokenCommand,
+    PolicyCommand, PostureCommand, RoleCommand,
 };
 use types::{AgentName, EntryName, Millis, NamespaceName, PolicyName, Posture, Principal, Reason, SpkiHash, TokenId};
 
-use crate::common::{Cluster, INIT_TIME, proposal};
+use crate::common::{Cluster, INIT_TIME, entry_body, proposal};
 use crate::roles::binding;
 
 fn agent(number: u8) -> AgentName {
@@ -32,18 +32,7 @@ fn execute(cluster: &mut Cluster, command: Command) -> Result<(), Reason> {
 }
 
 fn entry(name: &str, parent: Parent) -> Command {
-    let body = EntryBody {
-        path: format!("/ns/default/{name}"),
-        parent,
-        selectors: vec!["unix:uid:1000".to_owned()],
-        svid_ttl: types::limits::SVID_TTL_DEFAULT,
-        dns_names: Vec::new(),
-        hint: String::new(),
-        expires: None,
-        labels: types::Labels::default(),
-        federates_with: BTreeSet::new(),
-        mesh: None,
-    };
+    let body = entry_body(&format!("/ns/default/{name}"), parent);
     let (namespace, name) = (NamespaceName::default_namespace(), EntryName::parse(name).expect("valid name"));
     Command::Entry(EntryCommand::Create { namespace, name, body })
 }

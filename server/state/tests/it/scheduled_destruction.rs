@@ -2,33 +2,21 @@
 //! be restored. They are destroyed once they are due and no clock jump is pending or unconfirmed.
 #![expect(clippy::expect_used, reason = "tests should panic if setup fails")]
 
-use crate::common::{Cluster, INIT_TIME, proposal};
+use crate::common::{Cluster, INIT_TIME, entry_body, new_generation, ns, orders, proposal, refusal_reason};
+use crate::membership::join;
 use kms::{KeyChange, KeySettings, VersionState, WrappedMaterial};
 use state::rows::{NamespaceLifecycle, QuarantineReason};
 use state::{
-    ClusterCommand, Command, DestructionDue, Effect, EntryCommand, JoinKind, JoinTokenCommand, KeyCommand,
-    NamespaceCommand, NamespaceSettings, NewGeneration, NodeCommand, NodeInfo, Reply, RootKeyCommand, State,
+    ClusterCommand, Command, DestructionDue, Effect, EntryCommand, KeyCommand, NamespaceCommand, NamespaceSettings,
+    Reply, RootKeyCommand, State,
 };
 use types::limits::{MIN_WAITING_PERIOD_DEFAULT, WAITING_PERIOD_DEFAULT};
 use types::{
-    EntryName, Generation, KeyId, KeyName, Millis, NamespaceName, NodeId, Principal, Reason, Refusal, RootId, SpkiHash,
-    Time, TokenId,
+    EntryName, Generation, KeyId, KeyName, Millis, NodeId, Principal, Reason, Refusal, RootId, SpkiHash, Time,
 };
 
 const ID: KeyId = KeyId([8; 16]);
 const DAY: Millis = Millis::from_hours(24);
-
-fn refusal_reason<T>(result: Result<T, Refusal>) -> Option<Reason> {
-    result.err().map(|refusal| refusal.reason)
-}
-
-fn ns(name: &str) -> NamespaceName {
-    NamespaceName::parse(name).expect("valid name")
-}
-
-fn orders() -> KeyName {
-    KeyName::parse("orders").expect("valid name")
-}
 
 fn create(namespace: &str, name: &str, id: KeyId, settings: KeySettings) -> Command {
     Command::Key(KeyCommand::Create {
@@ -98,23 +86,7 @@ fn due_count(state: &State) -> usize {
 
 /// Adds a second node, because clock jumps are not detected in a single-node cluster.
 fn add_second_node(cluster: &mut Cluster) {
-    let (id, expires) = (TokenId([2; 16]), INIT_TIME.after(Millis::from_hours(1)));
-    let token = Command::JoinToken(JoinTokenCommand::Create {
-        id,
-        secret_hash: [2; 32],
-        kind: JoinKind::Node,
-        expires,
-        allowed_namespaces: Vec::new(),
-    });
-    cluster.execute(token).expect("create join token");
-    let info = NodeInfo {
-        spki: SpkiHash([2; 32]),
-        peer_address: "a:1".to_owned(),
-        api_address: "a:2".to_owned(),
-        seals: [state::SealKind::File].into(),
-    };
-    let redeem = Command::Node(NodeCommand::RedeemToken { token: id, secret_hash: [2; 32], info, learner: false });
-    cluster.propose(proposal(Principal::JoinToken, redeem)).reply.expect("admitted");
+    join(cluster, 2, false);
 }
 
 #[test]
@@ -447,20 +419,8 @@ fn raising_min_version_is_fenced_and_journaled() {
 }
 
 fn open_generation(cluster: &mut Cluster, at: Time, quarantine: Option<QuarantineReason>) {
-    let open = Command::Cluster(ClusterCommand::OpenGeneration(NewGeneration {
-        generation: Generation::FIRST.next().expect("next generation"),
-        backup_hash: Some([1; 32]),
-        info: NodeInfo {
-            spki: SpkiHash([9; 32]),
-            peer_address: "a:1".to_owned(),
-            api_address: "a:2".to_owned(),
-            seals: [state::SealKind::File].into(),
-        },
-        compromised: false,
-        quarantine,
-        replayed_count: 0,
-        audit_copies: Vec::new(),
-    }));
+    let generation = Generation::FIRST.next().expect("next generation");
+    let open = ClusterCommand::OpenGeneration(new_generation(generation, SpkiHash([9; 32]), quarantine)).into();
     let request = state::Proposal { at, ..proposal(Principal::LocalAdmin, open) };
     cluster.propose(request).reply.expect("opened");
 }
@@ -657,18 +617,7 @@ fn namespace_quotas_limit_keys_and_entries() {
     assert!(refused.message.contains("quota of keys (1 of 1)"), "{refused}");
     cluster.execute(quota(Some(0))).expect("quota may be set below the current count");
     assert_eq!(key(&cluster).check_usable(), Ok(()));
-    let body = state::EntryBody {
-        path: "/ns/default/web".to_owned(),
-        parent: ca::Parent::parse("edge").expect("valid name"),
-        selectors: vec!["unix:uid:1000".to_owned()],
-        svid_ttl: Millis::from_hours(1),
-        dns_names: Vec::new(),
-        hint: String::new(),
-        expires: None,
-        labels: types::Labels::default(),
-        federates_with: std::collections::BTreeSet::new(),
-        mesh: None,
-    };
+    let body = entry_body("/ns/default/web", ca::Parent::parse("edge").expect("valid name"));
     let name = EntryName::parse("web").expect("valid name");
     let entry = Command::Entry(EntryCommand::Create { namespace: ns("default"), name, body });
     cluster.grant_deliverer("edge", &ns("default"));

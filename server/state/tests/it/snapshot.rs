@@ -1,11 +1,10 @@
 //! Tests of the snapshot format: round trips, corruption detection, and format stability.
 #![expect(clippy::expect_used, reason = "tests should panic if setup fails")]
 
-use crate::common::{Cluster, INIT_TIME, proposal, request_id};
+use crate::common::{Cluster, INIT_TIME, entry_body, join_token, node_report, proposal, request_id, snapshot_bytes};
 use expect_test::expect;
 use state::{
-    AgentCommand, Command, EntryBody, EntryCommand, JoinKind, JoinTokenCommand, KeyCommand, NodeCommand, NodeReport,
-    SnapshotError, State, read_snapshot, write_snapshot,
+    AgentCommand, Command, EntryCommand, JoinKind, KeyCommand, NodeReport, SnapshotError, State, read_snapshot,
 };
 use types::{AgentName, EntryName, KeyId, KeyName, Millis, NamespaceName, NodeId, Principal, SpkiHash, TokenId};
 
@@ -26,62 +25,19 @@ fn sample_state() -> State {
     let agent = AgentName::parse("edge").expect("valid name");
     let expires = INIT_TIME.after(Millis::from_hours(1));
     for (number, kind) in [(1, JoinKind::Agent(agent.clone())), (2, JoinKind::Node)] {
-        let id = TokenId([number; 16]);
-        cluster
-            .execute(JoinTokenCommand::Create {
-                id,
-                secret_hash: [number; 32],
-                kind,
-                expires,
-                allowed_namespaces: Vec::new(),
-            })
-            .expect("create join token");
+        cluster.execute(join_token(number, kind, expires)).expect("create join token");
     }
     let spki = SpkiHash([0x0a; 32]);
     let redeem =
         Command::Agent(AgentCommand::RedeemToken { token: TokenId([1; 16]), secret_hash: [1; 32], spki, expires });
     cluster.propose(proposal(Principal::JoinToken, redeem)).reply.expect("enrolled");
-    let body = EntryBody {
-        path: "/ns/default/api".to_owned(),
-        parent: ca::Parent::Agent(agent.clone()),
-        selectors: vec!["unix:uid:1000".to_owned()],
-        svid_ttl: Millis::from_hours(1),
-        dns_names: Vec::new(),
-        hint: String::new(),
-        expires: None,
-        labels: types::Labels::default(),
-        federates_with: std::collections::BTreeSet::new(),
-        mesh: None,
-    };
+    let body = entry_body("/ns/default/api", ca::Parent::Agent(agent.clone()));
     let (namespace, name) = (NamespaceName::default_namespace(), EntryName::parse("api").expect("valid name"));
     cluster.execute(EntryCommand::Create { namespace, name, body }).expect("create entry");
     cluster.execute(AgentCommand::Revoke { name: agent, ban: true }).expect("revoked");
-    let (node, api_address) = (NodeId(1), "127.0.0.1:7443".to_owned());
-    let report = NodeReport {
-        node,
-        clock: INIT_TIME,
-        audit_size: 3,
-        audit_root: [0x0b; 32],
-        api_address,
-        max_version: 1,
-        serves_bundle: false,
-        state_hash: None,
-    };
-    cluster
-        .propose(proposal(Principal::Node(node), Command::Node(NodeCommand::Report(report))))
-        .reply
-        .expect("reported");
+    let report = NodeReport { audit_size: 3, audit_root: [0x0b; 32], ..node_report(NodeId(1), INIT_TIME) };
+    cluster.send_report(report).reply.expect("reported");
     cluster.state
-}
-
-fn snapshot_bytes(state: &State) -> Vec<u8> {
-    let mut bytes = Vec::new();
-    let result = write_snapshot(state, &mut |chunk| {
-        bytes.extend_from_slice(chunk);
-        Ok(())
-    });
-    result.expect("written");
-    bytes
 }
 
 #[test]

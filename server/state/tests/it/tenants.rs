@@ -2,8 +2,6 @@
 //! what happens in other namespaces.
 #![expect(clippy::expect_used, reason = "tests should panic if setup fails")]
 
-use std::collections::BTreeSet;
-
 use ca::Parent;
 use kms::{Algorithm, KeySettings, RotationCause, WrappedMaterial};
 use proptest::prelude::*;
@@ -12,23 +10,15 @@ use state::{
     Reply, RoleCommand, State,
 };
 use types::{
-    AgentName, AliasName, Binding, EntryName, KeyId, KeyName, Labels, Millis, NamespaceName, Preconditions, Principal,
-    Refusal, Role, Scope, Time, limits,
+    AliasName, Binding, EntryName, KeyId, KeyName, Millis, NamespaceName, Preconditions, Principal, Refusal, Role,
+    Scope, Time,
 };
 
-use crate::common::{Cluster, proposal, root};
+use crate::common::{Cluster, edge, entry_body, ns, proposal, root};
 
 /// One name is a prefix of the other, to catch errors in range scans.
 const TENANTS: [&str; 2] = ["pay", "pay-eu"];
 const KEYS: [&str; 3] = ["blue", "green", "red"];
-
-fn ns(name: &str) -> NamespaceName {
-    NamespaceName::parse(name).expect("valid name")
-}
-
-fn edge() -> AgentName {
-    AgentName::parse("edge").expect("valid name")
-}
 
 /// Returns a cluster with both namespaces and one agent that delivers for both.
 fn cluster_with_tenants() -> Cluster {
@@ -54,16 +44,8 @@ fn strict_settings() -> NamespaceSettings {
 
 fn body(namespace: &NamespaceName, number: u8) -> EntryBody {
     EntryBody {
-        path: format!("/ns/{namespace}/api"),
-        parent: Parent::Agent(edge()),
         selectors: vec![format!("unix:uid:{number}")],
-        svid_ttl: limits::SVID_TTL_DEFAULT,
-        dns_names: Vec::new(),
-        hint: String::new(),
-        expires: None,
-        labels: Labels::default(),
-        federates_with: BTreeSet::new(),
-        mesh: None,
+        ..entry_body(&format!("/ns/{namespace}/api"), Parent::Agent(edge()))
     }
 }
 

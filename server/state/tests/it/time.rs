@@ -2,10 +2,10 @@
 //! lease duration.
 #![expect(clippy::expect_used, reason = "tests should panic if setup fails")]
 
-use crate::common::{Cluster, INIT_TIME, proposal, request_id};
+use crate::common::{Cluster, INIT_TIME, join_token, node_report, proposal, refusal_reason, request_id};
 use state::{
-    AuthorityCommand, ClusterCommand, Command, JoinKind, JoinTokenCommand, KeyCommand, NamespaceCommand, NodeCommand,
-    NodeInfo, NodeReport, Reply,
+    AuthorityCommand, ClusterCommand, Command, JoinKind, KeyCommand, NamespaceCommand, NodeCommand, NodeInfo,
+    NodeReport, Reply,
 };
 use types::{KeyId, KeyName, Millis, NamespaceName, NodeId, Principal, Reason, Revision, SpkiHash, Time, TokenId};
 
@@ -18,15 +18,7 @@ fn three_node_cluster() -> Cluster {
     for node in 2..=3 {
         let (id, hash) = (TokenId([node; 16]), [node; 32]);
         let expires = INIT_TIME.after(HOUR);
-        let kind = JoinKind::Node;
-        let token = Command::JoinToken(JoinTokenCommand::Create {
-            id,
-            secret_hash: hash,
-            kind,
-            expires,
-            allowed_namespaces: Vec::new(),
-        });
-        cluster.execute(token).expect("create join token");
+        cluster.execute(join_token(node, JoinKind::Node, expires)).expect("create join token");
         let info = NodeInfo {
             spki: SpkiHash([0x40 + node; 32]),
             peer_address: format!("127.0.0.{node}:7444"),
@@ -42,19 +34,8 @@ fn three_node_cluster() -> Cluster {
 }
 
 fn report_clock(cluster: &mut Cluster, node: u64, clock: Time) {
-    let report = NodeReport {
-        node: NodeId(node),
-        clock,
-        audit_size: 0,
-        audit_root: [0; 32],
-        max_version: 1,
-        serves_bundle: false,
-        api_address: format!("127.0.0.{node}:7443"),
-        state_hash: None,
-    };
-    let reply =
-        cluster.propose(proposal(Principal::Node(NodeId(node)), Command::Node(NodeCommand::Report(report)))).reply;
-    reply.expect("report is accepted");
+    let report = NodeReport { api_address: format!("127.0.0.{node}:7443"), ..node_report(NodeId(node), clock) };
+    cluster.send_report(report).reply.expect("report is accepted");
 }
 
 fn report_all_clocks(cluster: &mut Cluster, clock: Time) {
@@ -92,10 +73,6 @@ fn rotate(cluster: &mut Cluster) -> Result<Reply, Reason> {
         material: kms::WrappedMaterial::symmetric(vec![2; 64]),
     });
     cluster.propose(proposal(Principal::Node(NodeId(1)), command)).reply.map_err(|refusal| refusal.reason)
-}
-
-fn refusal_reason(reply: Result<Reply, types::Refusal>) -> Option<Reason> {
-    reply.err().map(|refusal| refusal.reason)
 }
 
 /// After a cluster was off overnight, scheduled rotations wait until a majority of clocks has agreed for ten minutes.

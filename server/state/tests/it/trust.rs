@@ -5,19 +5,15 @@ use std::collections::BTreeSet;
 
 use ca::{Endpoint, EndpointProfile, Parent, RevocationTarget, Serial};
 use state::{
-    AgentCommand, Command, EntryBody, EntryCommand, FederationCommand, JoinKind, JoinTokenCommand, Reply,
-    RevocationAction, RevocationCommand,
+    AgentCommand, Command, EntryBody, EntryCommand, FederationCommand, JoinKind, Reply, RevocationAction,
+    RevocationCommand,
 };
 use types::{
     AgentName, EntryName, Millis, NamespaceName, NodeId, Principal, Reason, Refusal, Revision, SpiffeId, SpkiHash,
     TokenId, TrustDomain, limits,
 };
 
-use crate::common::{Cluster, INIT_TIME, proposal};
-
-fn refusal_reason<T>(result: Result<T, Refusal>) -> Option<Reason> {
-    result.err().map(|refusal| refusal.reason)
-}
+use crate::common::{Cluster, INIT_TIME, entry_body, join_token, proposal, refusal_reason};
 
 pub(crate) fn revocation_command(subject: &str, step: RevocationAction) -> Command {
     let subject = RevocationTarget::parse(subject).expect("parse should succeed");
@@ -114,14 +110,7 @@ fn banning_agent_revokes_its_svids() {
     let edge = AgentName::parse("edge").expect("valid name");
     let expires = INIT_TIME.after(Millis::from_hours(1));
     let kind = JoinKind::Agent(edge.clone());
-    let token = Command::JoinToken(JoinTokenCommand::Create {
-        id: TokenId([1; 16]),
-        secret_hash: [1; 32],
-        kind,
-        expires,
-        allowed_namespaces: Vec::new(),
-    });
-    cluster.execute(token).expect("create join token");
+    cluster.execute(join_token(1, kind, expires)).expect("create join token");
     let redeem = Command::Agent(AgentCommand::RedeemToken {
         token: TokenId([1; 16]),
         secret_hash: [1; 32],
@@ -203,16 +192,9 @@ fn entries_federate_only_with_configured_domains() {
             namespace: namespace.clone(),
             name: EntryName::parse("api").expect("valid name"),
             body: EntryBody {
-                path: "/ns/default/api".to_owned(),
-                parent: Parent::AnyAgent,
                 selectors: vec!["unix:uid:1".to_owned()],
-                svid_ttl: limits::SVID_TTL_DEFAULT,
-                dns_names: Vec::new(),
-                hint: String::new(),
-                expires: None,
-                labels: types::Labels::default(),
                 federates_with,
-                mesh: None,
+                ..entry_body("/ns/default/api", Parent::AnyAgent)
             },
         })
     };

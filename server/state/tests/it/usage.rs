@@ -1,30 +1,22 @@
 //! Tests of key usage: leasing usage quota to nodes in blocks, usage limits, and count-based rotation.
 #![expect(clippy::expect_used, reason = "tests should panic if setup fails")]
 
-use crate::common::{Cluster, INIT_TIME, proposal, root};
+use crate::common::{Cluster, INIT_TIME, new_generation, orders, proposal, refusal_reason, root, snapshot_bytes};
 use kms::{
     KeyChange, KeySettings, LimitsChange, RotationCause, Usage, UsageChange, UsageLevel, UsageLimits, UsagePolicy,
 };
 use kms::{VersionUsage, WrappedMaterial};
 use state::rows::QuarantineReason;
 use state::{
-    ClusterCommand, Command, KeyCommand, NamespaceCommand, NamespaceSettings, NewGeneration, NodeInfo, Outcome,
-    Proposal, Reply, State, UsageCommand, read_snapshot, write_snapshot,
+    ClusterCommand, Command, KeyCommand, NamespaceCommand, NamespaceSettings, Outcome, Reply, State, UsageCommand,
+    read_snapshot,
 };
 use types::{Generation, KeyId, KeyName, Millis, NamespaceName, NodeId, Principal, Reason, Refusal, SpkiHash, Time};
 
 const ID: KeyId = KeyId([8; 16]);
 
-fn refusal_reason<T>(result: Result<T, Refusal>) -> Option<Reason> {
-    result.err().map(|refusal| refusal.reason)
-}
-
 fn ns() -> NamespaceName {
     NamespaceName::default_namespace()
-}
-
-fn orders() -> KeyName {
-    KeyName::parse("orders").expect("valid name")
 }
 
 fn uses(uses: u64) -> UsageLimits {
@@ -271,8 +263,7 @@ fn usage_level_is_audited_only_on_change() {
         let usage_limit = LimitsChange { uses: Some(Some(max)), bytes: None };
         let change = KeyChange { usage: UsageChange { usage_limit, ..UsageChange::default() }, ..KeyChange::default() };
         let command = Command::Key(KeyCommand::Update { namespace: ns(), name: orders(), change });
-        let preconditions = Some(cluster.state.preconditions(&command, Time::NEVER));
-        let outcome = cluster.propose(Proposal { preconditions, ..proposal(root(), command) });
+        let outcome = cluster.execute_as(root(), command);
         assert_eq!(audited_level(outcome).as_deref(), level, "100 of {max}");
         reached = level.unwrap_or(reached);
         assert_eq!(metric_level(&cluster), reached, "100 of {max}");
@@ -283,13 +274,7 @@ fn usage_level_is_audited_only_on_change() {
 fn usage_and_due_rotations_survive_snapshot() {
     let mut cluster = cluster_with_key(UsagePolicy { rotate_after: uses(1_000), usage_limit: uses(1_200) });
     lease(&mut cluster, 1, 1_150).expect("lease block");
-    let mut bytes = Vec::new();
-    let result = write_snapshot(&cluster.state, &mut |chunk: &[u8]| {
-        bytes.extend_from_slice(chunk);
-        Ok(())
-    });
-    result.expect("writes");
-    let loaded: State = read_snapshot(&mut bytes.as_slice()).expect("reads");
+    let loaded: State = read_snapshot(&mut snapshot_bytes(&cluster.state).as_slice()).expect("reads");
     loaded.check().expect("consistent");
     assert_eq!(loaded.usage(&ID, 1), cluster.state.usage(&ID, 1));
     assert_eq!(loaded.rotations_due(INIT_TIME).count(), 1);
@@ -306,21 +291,9 @@ fn usage_and_due_rotations_survive_snapshot() {
 #[test]
 fn restore_treats_usage_limit_as_exhausted() {
     let mut cluster = cluster_with_key(UsagePolicy { usage_limit: uses(10_000), ..UsagePolicy::default() });
-    let open = Command::Cluster(ClusterCommand::OpenGeneration(NewGeneration {
-        generation: Generation::FIRST.next().expect("next generation"),
-        backup_hash: Some([3; 32]),
-        info: NodeInfo {
-            spki: SpkiHash([9; 32]),
-            peer_address: "127.0.0.1:7444".to_owned(),
-            api_address: "127.0.0.1:7443".to_owned(),
-            seals: [state::SealKind::File].into(),
-        },
-        compromised: false,
-        quarantine: Some(QuarantineReason::NoJournal),
-        replayed_count: 0,
-        audit_copies: Vec::new(),
-    }));
-    cluster.propose(proposal(Principal::LocalAdmin, open)).reply.expect("opens");
+    let generation = Generation::FIRST.next().expect("next generation");
+    let new = new_generation(generation, SpkiHash([9; 32]), Some(QuarantineReason::NoJournal));
+    cluster.propose(proposal(Principal::LocalAdmin, ClusterCommand::OpenGeneration(new).into())).reply.expect("opens");
     let (node, last) = (cluster.state.nodes().next().expect("should be present").0, 65_535);
     let request_lease = |cluster: &mut Cluster, version| {
         let command = lease_command(node.0, version, 1);

@@ -1,13 +1,18 @@
 //! Shared fixtures for the state machine tests.
 #![expect(clippy::expect_used, reason = "tests should panic if setup fails")]
 
+use std::collections::BTreeSet;
+use std::io::Write as _;
+
+use state::rows::QuarantineReason;
 use state::{
-    ClusterCommand, Command, Entry, IdempotencyKey, NamespaceCommand, NamespaceSettings, NewCluster, NodeCommand,
-    NodeInfo, NodeReport, Outcome, Proposal, Reply, RoleCommand, State,
+    ClusterCommand, Command, Entry, EntryBody, IdempotencyKey, JoinKind, JoinTokenCommand, NamespaceCommand,
+    NamespaceSettings, NewCluster, NewGeneration, NodeCommand, NodeInfo, NodeReport, Outcome, Proposal, Reply,
+    RoleCommand, State, write_snapshot,
 };
 use types::{
-    AgentName, Binding, ClusterId, KeyId, Millis, NamespaceName, NodeId, OperatorName, Principal, Refusal, RequestId,
-    Role, Scope, SpkiHash, Time, TrustDomain,
+    AgentName, Binding, ClusterId, Generation, KeyId, KeyName, Millis, NamespaceName, NodeId, OperatorName, Principal,
+    Reason, Refusal, RequestId, Role, Scope, SpkiHash, Time, TokenId, TrustDomain,
 };
 
 /// Time at which the test cluster is initialized.
@@ -40,9 +45,14 @@ impl Cluster {
 
     /// Applies `command` as the first operator, with current preconditions.
     pub(crate) fn execute(&mut self, command: impl Into<Command>) -> Result<Reply, Refusal> {
+        self.execute_as(root(), command).reply
+    }
+
+    /// Applies `command` as `actor`, with current preconditions.
+    pub(crate) fn execute_as(&mut self, actor: Principal, command: impl Into<Command>) -> Outcome {
         let command = command.into();
         let preconditions = Some(self.state.preconditions(&command, Time::NEVER));
-        self.propose(Proposal { preconditions, ..proposal(root(), command) }).reply
+        self.propose(Proposal { preconditions, ..proposal(actor, command) })
     }
 
     /// Sets the default namespace's minimum waiting period to zero, so that keys without a waiting period are destroyed
@@ -54,9 +64,9 @@ impl Cluster {
         self.execute(NamespaceCommand::Update { name, settings }).expect("changed");
     }
 
-    /// Grants `agent` the deliverer role, so that it can be the parent of entries in `namespace`.
-    pub(crate) fn grant_deliverer(&mut self, agent: &str, namespace: &NamespaceName) {
-        let principal = Principal::Agent(AgentName::parse(agent).expect("valid name"));
+    /// Grants the named agent the deliverer role, so that it can be the parent of entries in `namespace`.
+    pub(crate) fn grant_deliverer(&mut self, name: &str, namespace: &NamespaceName) {
+        let principal = Principal::Agent(agent(name));
         let scope = Scope::Namespace(namespace.clone());
         self.execute(RoleCommand::Grant(Binding { principal, role: Role::Deliverer, scope })).expect("granted");
     }
@@ -69,19 +79,12 @@ impl Cluster {
 
     /// Makes one node report `clock`.
     pub(crate) fn report(&mut self, node: NodeId, clock: Time) {
-        let (audit_size, audit_root, api_address) = (0, [0; 32], "127.0.0.1:7443".to_owned());
-        let report = NodeReport {
-            node,
-            clock,
-            audit_size,
-            audit_root,
-            api_address,
-            max_version: 1,
-            serves_bundle: false,
-            state_hash: None,
-        };
-        let outcome = self.propose(proposal(Principal::Node(node), Command::Node(NodeCommand::Report(report))));
-        outcome.reply.expect("report is accepted");
+        self.send_report(node_report(node, clock)).reply.expect("report is accepted");
+    }
+
+    /// Applies `report` as the node that it names.
+    pub(crate) fn send_report(&mut self, report: NodeReport) -> Outcome {
+        self.propose(proposal(Principal::Node(report.node), Command::Node(NodeCommand::Report(report))))
     }
 
     /// Like `execute`, with a request ID and a body hash derived from `body`.
@@ -135,4 +138,102 @@ pub(crate) fn init() -> Command {
         namespace_id: KeyId([7; 16]),
         version: state::VERSION_NEWEST,
     }))
+}
+
+pub(crate) fn refusal_reason<T>(result: Result<T, Refusal>) -> Option<Reason> {
+    result.err().map(|refusal| refusal.reason)
+}
+
+pub(crate) fn ns(name: &str) -> NamespaceName {
+    NamespaceName::parse(name).expect("valid name")
+}
+
+pub(crate) fn default_ns() -> NamespaceName {
+    NamespaceName::default_namespace()
+}
+
+pub(crate) fn key(name: &str) -> KeyName {
+    KeyName::parse(name).expect("valid name")
+}
+
+pub(crate) fn orders() -> KeyName {
+    key("orders")
+}
+
+pub(crate) fn agent(name: &str) -> AgentName {
+    AgentName::parse(name).expect("valid name")
+}
+
+pub(crate) fn edge() -> AgentName {
+    agent("edge")
+}
+
+/// Returns a command that creates a join token whose ID and secret hash are filled with `number`.
+pub(crate) fn join_token(number: u8, kind: JoinKind, expires: Time) -> Command {
+    let (id, secret_hash) = (TokenId([number; 16]), [number; 32]);
+    Command::JoinToken(JoinTokenCommand::Create { id, secret_hash, kind, expires, allowed_namespaces: Vec::new() })
+}
+
+/// Describes a node with the file seal.
+pub(crate) fn node_info(spki: SpkiHash) -> NodeInfo {
+    let (peer_address, api_address) = ("a:1".to_owned(), "a:2".to_owned());
+    NodeInfo { spki, peer_address, api_address, seals: [state::SealKind::File].into() }
+}
+
+/// Returns a report with an empty audit log and the first node's API address.
+pub(crate) fn node_report(node: NodeId, clock: Time) -> NodeReport {
+    NodeReport {
+        node,
+        clock,
+        audit_size: 0,
+        audit_root: [0; 32],
+        api_address: "127.0.0.1:7443".to_owned(),
+        max_version: 1,
+        serves_bundle: false,
+        state_hash: None,
+    }
+}
+
+/// Returns a command that removes a node without waiting for its audit log.
+pub(crate) fn forced_removal(node: NodeId) -> NodeCommand {
+    NodeCommand::Remove { node, final_audit_size: None, copied_head: None, forced: true, compromised: false }
+}
+
+/// Describes a restore from a backup onto a node with the key `spki`.
+pub(crate) fn new_generation(
+    generation: Generation,
+    spki: SpkiHash,
+    quarantine: Option<QuarantineReason>,
+) -> NewGeneration {
+    NewGeneration {
+        generation,
+        backup_hash: Some([0xbb; 32]),
+        info: node_info(spki),
+        compromised: false,
+        quarantine,
+        replayed_count: 0,
+        audit_copies: Vec::new(),
+    }
+}
+
+/// Returns an entry for the processes of UID 1000, with no optional settings.
+pub(crate) fn entry_body(path: &str, parent: ca::Parent) -> EntryBody {
+    EntryBody {
+        path: path.to_owned(),
+        parent,
+        selectors: vec!["unix:uid:1000".to_owned()],
+        svid_ttl: Millis::from_hours(1),
+        dns_names: Vec::new(),
+        hint: String::new(),
+        expires: None,
+        labels: types::Labels::default(),
+        federates_with: BTreeSet::new(),
+        mesh: None,
+    }
+}
+
+pub(crate) fn snapshot_bytes(state: &State) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    write_snapshot(state, &mut |chunk| bytes.write_all(chunk)).expect("writes");
+    bytes
 }

@@ -15,12 +15,8 @@ use server::config::WebSettings;
 use types::Reason;
 
 use crate::federation::{own_bundle, start_cluster, start_web_server_at};
-use crate::support::{Cluster, now, wait_until};
+use crate::support::{Cluster, now, reason, wait_until};
 use crate::svid_revocation::issue_certificate;
-
-fn reason<T>(result: Result<T, Error>) -> Result<(), Option<Reason>> {
-    result.map(drop).map_err(|error| error.reason())
-}
 
 /// A fake OIDC identity provider.
 struct FakeIssuer {

@@ -14,6 +14,7 @@ use proto::kms::v1 as kms;
 use types::approvals::{ApprovalKind, signed_bytes};
 use types::{Reason, Revision};
 
+use crate::support::keys::create_request;
 use crate::support::{Cluster, now, wait_until};
 
 const PARENT: &str = "namespaces/default";
@@ -52,8 +53,7 @@ async fn require_one_approval(root: &Client) {
 }
 
 async fn create_key(client: &Client, id: &str) -> String {
-    let request =
-        kms::CreateKeyRequest { parent: PARENT.into(), key_id: id.into(), exportable: true, ..Default::default() };
+    let request = kms::CreateKeyRequest { exportable: true, ..create_request(id) };
     client.keys().create(request).await.expect("creates").name
 }
 

@@ -10,9 +10,9 @@ use audit::manifest::Manifest;
 use audit::{Checkpoint, Frontier, Head};
 use chancery_client::Client;
 use proto::cluster::v1 as wire;
-use proto::kms::v1 as kms;
 use server::config::ArchiveSettings;
 
+use crate::support::keys::{create_key, encrypt};
 use crate::support::{Cluster, ClusterOptions, wait_until};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -51,10 +51,8 @@ async fn archive_resumes_after_outage_and_leader_change() {
 
 /// Creates a key and encrypts with it, which adds records to the cluster log and to a node's log.
 async fn use_new_key(client: &Client, id: &str) {
-    let create = kms::CreateKeyRequest { parent: "namespaces/default".into(), key_id: id.into(), ..Default::default() };
-    let name = client.keys().create(create).await.expect("creates").name;
-    let encrypt = kms::EncryptRequest { name, plaintext: b"x".to_vec(), ..Default::default() };
-    client.crypto().encrypt(encrypt).await.expect("encrypts");
+    let name = create_key(client, id).await;
+    encrypt(client, &name).await.expect("encrypts");
 }
 
 async fn metric(cluster: &Cluster, index: usize, name: &str) -> u64 {

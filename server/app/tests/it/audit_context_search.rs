@@ -14,6 +14,7 @@ use types::Reason;
 use crate::key_aliases::enroll_operator;
 use crate::root_key_rotation::{rotate_root_key, wait_for_active_epoch};
 use crate::support::Cluster;
+use crate::support::keys::create_key;
 
 const PARENT: &str = "namespaces/default";
 const KEY: &str = "namespaces/default/keys/orders";
@@ -22,11 +23,6 @@ type Context = BTreeMap<String, String>;
 
 fn context<const N: usize>(pairs: [(&str, &str); N]) -> Context {
     pairs.map(|(key, value)| (key.to_owned(), value.to_owned())).into()
-}
-
-async fn create_key(client: &Client) {
-    let (parent, key_id) = (PARENT.to_owned(), "orders".to_owned());
-    client.keys().create(kms::CreateKeyRequest { parent, key_id, ..Default::default() }).await.expect("creates");
 }
 
 async fn encrypt(client: &Client, context: &Context) -> Vec<u8> {
@@ -46,7 +42,7 @@ async fn actions_with_context(client: &Client, context: &Context) -> Result<Vec<
 async fn search_matches_whole_context_across_root_key_rotation() {
     let cluster = Cluster::form(1).await;
     let client = cluster.client().await;
-    create_key(&client).await;
+    create_key(&client, "orders").await;
     let acme = context([("tenant", "acme"), ("table", "orders")]);
     let other = context([("tenant", "other")]);
     let ciphertext = encrypt(&client, &acme).await;
@@ -91,7 +87,7 @@ async fn search_matches_whole_context_across_root_key_rotation() {
 async fn context_search_requires_encrypt_permission() {
     let cluster = Cluster::form(1).await;
     let client = cluster.client().await;
-    create_key(&client).await;
+    create_key(&client, "orders").await;
     let acme = context([("tenant", "acme")]);
     encrypt(&client, &acme).await;
     let auditor = enroll_operator(&cluster, "eve", Some(("auditor", "cluster"))).await;

@@ -11,6 +11,7 @@ use proto::kms::v1 as kms;
 use types::{Reason, limits};
 
 use crate::key_aliases::enroll_operator;
+use crate::support::keys::get_key;
 use crate::support::{Cluster, wait_until};
 
 const KEY: &str = "namespaces/default/keys/orders";
@@ -30,7 +31,7 @@ async fn one_node_searches_and_resumes_all_logs() {
     let mut first_stream = node(stopped).audit().tail(follow.clone()).await.expect("tails");
     assert_eq!(next_message(&mut first_stream).await.record, None, "the stream should start with a cursor");
     for client in nodes.iter().chain(&nodes) {
-        get_key(client).await;
+        get_key(client, KEY).await;
     }
 
     // There is no wait: the search itself fetches the calls that were just made on the other nodes.
@@ -67,7 +68,7 @@ async fn one_node_searches_and_resumes_all_logs() {
     drop(first_stream);
     cluster.stop(stopped).await;
     let mut second_stream = node(survivor).audit().tail(TailRequest { cursor, ..follow }).await.expect("resumes");
-    get_key(node(leader)).await;
+    get_key(node(leader), KEY).await;
     while seen.len() < 7 {
         seen.extend(next_message(&mut second_stream).await.record);
     }
@@ -168,10 +169,6 @@ async fn namespace_auditor_sees_only_its_namespace() {
 async fn create_key(client: &Client, parent: &str) {
     let request = kms::CreateKeyRequest { parent: parent.into(), key_id: "orders".into(), ..Default::default() };
     client.keys().create(request).await.expect("creates");
-}
-
-async fn get_key(client: &Client) {
-    client.keys().get(kms::GetKeyRequest { name: KEY.into() }).await.expect("key should exist");
 }
 
 async fn grant_encrypter(admin: &Client, scope: &str) {

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use crate::support::keys::{create_key, decrypt_request, rotate};
 use crate::support::{Cluster, clear_waiting_period, wait_until};
 use chancery_client::Client;
 use crypto::recipients::Identity;
@@ -24,11 +25,6 @@ fn backup_settings(identity: &Identity, dir: Option<PathBuf>) -> BackupSettings 
     BackupSettings { recipients: Some(vec![identity.recipient().to_string()]), dir, every, ..BackupSettings::default() }
 }
 
-async fn create_key(client: &Client, id: &str) {
-    let create = kms::CreateKeyRequest { parent: "namespaces/default".into(), key_id: id.into(), ..Default::default() };
-    client.keys().create(create).await.expect("creates");
-}
-
 async fn back_up(client: &Client, path: &Path) {
     let mut stream = client.backups().create(wire::CreateBackupRequest {}).await.expect("create should succeed");
     let mut bytes = Vec::new();
@@ -43,8 +39,7 @@ async fn generate_load(client: Client, stop: Arc<AtomicBool>) -> u32 {
     let mut created = 0;
     while !stop.load(Ordering::Relaxed) {
         create_key(&client, &format!("load-{created}")).await;
-        let rotate = kms::RotateKeyRequest { name: KEY.into(), ..Default::default() };
-        client.keys().rotate(rotate).await.expect("rotates");
+        rotate(&client, KEY).await;
         created += 1;
     }
     created
@@ -137,17 +132,7 @@ async fn encrypt_with(client: &Client, name: &str, plaintext: &[u8]) -> Vec<u8> 
 }
 
 async fn decrypt(client: &Client, ciphertext: &[u8]) -> Result<Vec<u8>, chancery_client::Error> {
-    let request = kms::DecryptRequest {
-        parent: "namespaces/default".into(),
-        ciphertext: ciphertext.to_vec(),
-        ..Default::default()
-    };
-    client.crypto().decrypt(request).await.map(|response| response.plaintext)
-}
-
-async fn rotate(client: &Client) -> u32 {
-    let rotate = kms::RotateKeyRequest { name: KEY.into(), ..Default::default() };
-    client.keys().rotate(rotate).await.expect("rotates").primary_version
+    client.crypto().decrypt(decrypt_request(ciphertext)).await.map(|response| response.plaintext)
 }
 
 /// Creates a key, encrypts with it, destroys it, and returns the ciphertext.
@@ -197,7 +182,7 @@ async fn lost_cluster_is_restored_from_backup() {
     stop.store(true, Ordering::Relaxed);
     load_task.await.expect("should finish");
     create_key(&client, "late").await;
-    let last_version = rotate(&client).await;
+    let last_version = rotate(&client, KEY).await;
     let lost_ciphertext = encrypt(&client, b"under a version that is lost").await;
     let sequence = client.trust_document().statement().version();
     for node in 0..3 {
@@ -219,7 +204,7 @@ async fn lost_cluster_is_restored_from_backup() {
     let unknown = client.keys().get(kms::GetKeyRequest { name: "namespaces/default/keys/late".into() }).await;
     assert_eq!(unknown.expect_err("key was created after the backup").reason(), Some(Reason::NotFound));
     assert!(decrypt(&client, &lost_ciphertext).await.is_err(), "version was created after the backup");
-    let next_version = rotate(&client).await;
+    let next_version = rotate(&client, KEY).await;
     assert!(
         next_version > last_version && next_version.is_multiple_of(65_536),
         "version {next_version} should skip past lost version {last_version}"
@@ -245,7 +230,7 @@ async fn lost_cluster_is_restored_from_backup() {
         decrypt(&client, &old_ciphertext).await.is_ok()
     })
     .await;
-    assert_eq!(rotate(&client).await, next_version + 1);
+    assert_eq!(rotate(&client, KEY).await, next_version + 1);
     cluster.stop_all().await;
 }
 

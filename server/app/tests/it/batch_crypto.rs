@@ -16,6 +16,7 @@ use proto::kms::v1::Algorithm;
 use proto::rpc::RpcChannel as _;
 use types::{Reason, Refusal, limits};
 
+use crate::support::keys::{disable, rotate};
 use crate::support::{Cluster, wait_until};
 
 const PARENT: &str = "namespaces/default";
@@ -26,15 +27,6 @@ async fn create_key(client: &Client, id: &str, algorithm: Algorithm, usage_limit
     let (parent, key_id, algorithm) = (PARENT.to_owned(), id.to_owned(), algorithm.into());
     let request = kms::CreateKeyRequest { parent, key_id, algorithm, usage_limit, ..Default::default() };
     client.keys().create(request).await.expect("creates").name
-}
-
-async fn rotate(client: &Client, name: &str) {
-    client.keys().rotate(kms::RotateKeyRequest { name: name.into(), ..Default::default() }).await.expect("rotates");
-}
-
-async fn disable(client: &Client, name: &str, version: u32) {
-    let disable = kms::DisableKeyRequest { name: name.into(), version, ..Default::default() };
-    client.keys().disable(disable).await.expect("disables");
 }
 
 fn tenant(name: &str) -> BTreeMap<String, String> {

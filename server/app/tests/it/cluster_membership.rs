@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use crate::support::keys::{create_key, create_request};
 use crate::support::{Cluster, wait_until};
 use chancery_client::Client;
 use proto::audit::v1 as audit;
@@ -17,15 +18,7 @@ use types::Reason;
 async fn cluster_keeps_serving_after_losing_leader() {
     let mut cluster = Cluster::form(3).await;
     let client = cluster.client().await;
-    let created = client
-        .keys()
-        .create(kms::CreateKeyRequest {
-            parent: "namespaces/default".into(),
-            key_id: "orders".into(),
-            ..Default::default()
-        })
-        .await
-        .expect("creates");
+    let created = client.keys().create(create_request("orders")).await.expect("creates");
     assert_eq!(created.primary_version, 1);
     let name = "namespaces/default/keys/orders".to_owned();
     let context = BTreeMap::from([("tenant".to_owned(), "acme".to_owned())]);
@@ -113,12 +106,7 @@ async fn schedule_rotates_once_per_period() {
     let update =
         proto::cluster::v1::UpdateNamespaceRequest { namespace: Some(namespace), update_mask, ..Default::default() };
     client.namespaces().update(update).await.expect("lower the minimum rotation period");
-    let create = kms::CreateKeyRequest {
-        parent: "namespaces/default".into(),
-        key_id: "quick".into(),
-        rotation_period: Some(seconds(1)),
-        ..Default::default()
-    };
+    let create = kms::CreateKeyRequest { rotation_period: Some(seconds(1)), ..create_request("quick") };
     client.keys().create(create).await.expect("creates");
     let name = "namespaces/default/keys/quick";
     let get = || async { client.keys().get(kms::GetKeyRequest { name: name.into() }).await.expect("describes") };
@@ -202,10 +190,7 @@ async fn transfer_leadership(client: &Client, node: u64) {
 
 async fn create_keys(client: &Client, name: &str, count: usize) {
     for n in 0..count {
-        let parent = "namespaces/default".to_owned();
-        let create = kms::CreateKeyRequest { parent, key_id: format!("{name}-{n}"), ..Default::default() };
-        let created = client.keys().create(create).await;
-        assert!(created.is_ok(), "{created:?}");
+        create_key(client, &format!("{name}-{n}")).await;
     }
 }
 

@@ -8,7 +8,8 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use crate::support::{Cluster, wait_until};
+use crate::support::keys::{create_request, encrypt_request};
+use crate::support::{Cluster, reason, wait_until};
 use chancery_client::Client;
 use proto::kms::v1 as kms;
 use server::config::SealKind;
@@ -60,18 +61,11 @@ fn run_mount(arguments: &[&str], mount_point: &Path) -> bool {
 }
 
 async fn create_key(client: &Client, key: &str) -> Result<(), Option<Reason>> {
-    let request =
-        kms::CreateKeyRequest { parent: "namespaces/default".into(), key_id: key.into(), ..Default::default() };
-    client.keys().create(request).await.map(drop).map_err(|error| error.reason())
+    reason(client.keys().create(create_request(key)).await)
 }
 
 async fn encrypt(client: &Client, key: &str) -> Result<(), Option<Reason>> {
-    let request = kms::EncryptRequest {
-        name: format!("namespaces/default/keys/{key}"),
-        plaintext: b"a line of a book".to_vec(),
-        ..Default::default()
-    };
-    client.crypto().encrypt(request).await.map(drop).map_err(|error| error.reason())
+    reason(client.crypto().encrypt(encrypt_request(&format!("namespaces/default/keys/{key}"))).await)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]

@@ -9,6 +9,7 @@ use proto::kms::v1 as kms;
 use types::Reason;
 
 use crate::support::Cluster;
+use crate::support::keys::create_request;
 
 const PARENT: &str = "namespaces/default";
 
@@ -71,12 +72,7 @@ async fn list_applies_filter() {
     let client = nodes.client().await;
     for (number, env) in ["prod", "test", "prod"].into_iter().enumerate() {
         let labels = [("env".to_owned(), env.to_owned())].into();
-        let create = kms::CreateKeyRequest {
-            parent: PARENT.into(),
-            key_id: format!("k-{number}"),
-            labels,
-            ..Default::default()
-        };
+        let create = kms::CreateKeyRequest { labels, ..create_request(&format!("k-{number}")) };
         client.keys().create(create).await.expect("creates");
     }
     let list = async |filter: &str| {

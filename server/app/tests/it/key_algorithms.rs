@@ -7,7 +7,7 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use chancery_client::batch::ItemResult as _;
-use chancery_client::{Client, Error, signing};
+use chancery_client::{Client, signing};
 use crypto::asymmetric::{MessageHasher, SignatureInput, oaep_encrypt};
 use crypto::hash::HashFunction;
 use proto::audit::v1 as audit;
@@ -15,24 +15,11 @@ use proto::kms::v1 as kms;
 use proto::kms::v1::{Algorithm, Purpose};
 use types::Reason;
 
-use crate::support::{Cluster, clear_waiting_period, wait_until};
+use crate::support::keys::{create_key_with, create_request};
+use crate::support::{Cluster, clear_waiting_period, reason, wait_until};
 
 const PARENT: &str = "namespaces/default";
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
-
-async fn create_key(client: &Client, id: &str, algorithm: Algorithm) -> kms::Key {
-    let request = kms::CreateKeyRequest {
-        parent: PARENT.into(),
-        key_id: id.into(),
-        algorithm: algorithm.into(),
-        ..Default::default()
-    };
-    client.keys().create(request).await.expect("creates")
-}
-
-fn reason<T>(result: Result<T, Error>) -> Result<(), Option<Reason>> {
-    result.map(drop).map_err(|error| error.reason())
-}
 
 fn sign_request(name: &str, message: &[u8]) -> kms::SignRequest {
     kms::SignRequest { name: name.into(), message: message.into(), ..Default::default() }
@@ -85,7 +72,7 @@ async fn key_supports_only_operations_of_its_purpose() {
         (Algorithm::RsaOaep2048Sha256, Purpose::AsymmetricDecrypt),
     ] {
         let id = algorithm.as_str_name().trim_start_matches("ALGORITHM_").to_lowercase().replace('_', "-");
-        let key = create_key(&client, &id, algorithm).await;
+        let key = create_key_with(&client, &id, algorithm).await;
         assert_eq!((key.algorithm(), key.purpose()), (algorithm, purpose));
         let wrong_purpose = Err(Some(Reason::WrongPurpose));
         for (operation, result) in call_all_operations(&client, &key.name).await {
@@ -133,7 +120,7 @@ async fn public_key_verifies_and_encrypts_offline() {
         Algorithm::MlDsa87,
     ] {
         let id = algorithm.as_str_name().to_lowercase().replace('_', "-");
-        let name = create_key(&client, &id, algorithm).await.name;
+        let name = create_key_with(&client, &id, algorithm).await.name;
         let signed = client.crypto().sign(sign_request(&name, b"a release")).await.expect("signs");
         assert_eq!((signed.version, signed.algorithm()), (1, algorithm));
         let public = public_key(&client, &name, 0).await;
@@ -170,7 +157,7 @@ async fn public_key_verifies_and_encrypts_offline() {
             }
         }
     }
-    let name = create_key(&client, "letters", Algorithm::RsaOaep2048Sha256).await.name;
+    let name = create_key_with(&client, "letters", Algorithm::RsaOaep2048Sha256).await.name;
     let public = public_key(&client, &name, 0).await;
     let ciphertext = oaep_encrypt(&public.der, &[], b"a letter").expect("encrypts");
     let request = kms::AsymmetricDecryptRequest { name, version: 1, ciphertext, ..Default::default() };
@@ -205,8 +192,8 @@ async fn signatures_verify_on_any_node_and_are_audited() {
     let nodes = [cluster.node_client(0).await, cluster.node_client(1).await, cluster.node_client(2).await];
     let leader = cluster.client().await;
     let (signing_key, mac_key) = (
-        create_key(&leader, "releases", Algorithm::EcdsaP256Sha256).await.name,
-        create_key(&leader, "cookies", Algorithm::HmacSha512).await.name,
+        create_key_with(&leader, "releases", Algorithm::EcdsaP256Sha256).await.name,
+        create_key_with(&leader, "cookies", Algorithm::HmacSha512).await.name,
     );
     for round in 1..=3_u32 {
         for (index, node) in nodes.iter().enumerate() {
@@ -246,7 +233,7 @@ async fn signatures_verify_on_any_node_and_are_audited() {
 async fn destroyed_version_keeps_public_key_but_cannot_sign() {
     let cluster = Cluster::form(1).await;
     let client = cluster.client().await;
-    let name = create_key(&client, "releases", Algorithm::Ed25519).await.name;
+    let name = create_key_with(&client, "releases", Algorithm::Ed25519).await.name;
     let signature = client.crypto().sign(sign_request(&name, b"m")).await.expect("signs").signature;
     let before = public_key(&client, &name, 1).await;
     client.keys().rotate(kms::RotateKeyRequest { name: name.clone(), ..Default::default() }).await.expect("rotates");
@@ -282,8 +269,8 @@ async fn long_messages_are_signed_by_digest() {
     let cluster = Cluster::form(1).await;
     let client = cluster.client().await;
     let (p384, ed25519) = (
-        create_key(&client, "p384", Algorithm::EcdsaP384Sha384).await.name,
-        create_key(&client, "ed25519", Algorithm::Ed25519).await.name,
+        create_key_with(&client, "p384", Algorithm::EcdsaP384Sha384).await.name,
+        create_key_with(&client, "ed25519", Algorithm::Ed25519).await.name,
     );
     let long: Vec<u8> = (0..300_000_u32).map(|n| n as u8).collect();
     for length in [0, 1, 65_536, 65_537, 300_000] {
@@ -310,12 +297,7 @@ async fn long_messages_are_signed_by_digest() {
 async fn rsa_create_and_rotate_validate_before_generating() {
     let cluster = Cluster::form(1).await;
     let client = cluster.client().await;
-    let request = kms::CreateKeyRequest {
-        parent: PARENT.into(),
-        key_id: "releases".into(),
-        algorithm: Algorithm::RsaPss2048Sha256.into(),
-        ..Default::default()
-    };
+    let request = kms::CreateKeyRequest { algorithm: Algorithm::RsaPss2048Sha256.into(), ..create_request("releases") };
     let dry_run = kms::CreateKeyRequest { validate_only: true, ..request.clone() };
     assert_eq!(client.keys().create(dry_run.clone()).await.expect("dry run should succeed").primary_version, 1);
     let name = client.keys().create(request.clone()).await.expect("creates").name;

@@ -14,21 +14,12 @@ use proto::kms::v1::Algorithm;
 use proto::rpc::RpcChannel as _;
 use types::Reason;
 
-use crate::support::{Cluster, wait_until};
+use crate::support::keys::{create_key_with, encrypt_request};
+use crate::support::{Cluster, reason, wait_until};
 
 const PARENT: &str = "namespaces/default";
 const CURRENT: &str = "namespaces/default/aliases/current";
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
-
-async fn create_key(client: &Client, id: &str, algorithm: Algorithm) -> kms::Key {
-    let request = kms::CreateKeyRequest {
-        parent: PARENT.into(),
-        key_id: id.into(),
-        algorithm: algorithm.into(),
-        ..Default::default()
-    };
-    client.keys().create(request).await.expect("creates")
-}
 
 async fn create_alias(client: &Client, id: &str, key: &str) -> Result<kms::Alias, Error> {
     let request =
@@ -41,17 +32,9 @@ async fn update_alias(client: &Client, name: &str, key: &str) -> Result<kms::Ali
     client.keys().update_alias(request).await
 }
 
-fn encrypt_request(name: &str) -> kms::EncryptRequest {
-    kms::EncryptRequest { name: name.into(), plaintext: b"x".to_vec(), ..Default::default() }
-}
-
 /// Returns the key ID from a ciphertext header (docs/spec/ciphertext.md).
 fn key_id(ciphertext: &[u8]) -> String {
     hex::encode(ciphertext.get(6..22).unwrap_or_default())
-}
-
-fn reason<T>(result: Result<T, Error>) -> Result<(), Option<Reason>> {
-    result.map(drop).map_err(|error| error.reason())
 }
 
 /// Returns the reason and message of an error with `name` masked, so that errors for different names can be compared.
@@ -66,8 +49,8 @@ async fn alias_update_is_visible_on_every_node() {
     let cluster = Cluster::form(3).await;
     let nodes = [cluster.node_client(0).await, cluster.node_client(1).await, cluster.node_client(2).await];
     let keys = [
-        create_key(&nodes[0], "blue", Algorithm::Aes256Gcm).await,
-        create_key(&nodes[0], "green", Algorithm::Aes256Gcm).await,
+        create_key_with(&nodes[0], "blue", Algorithm::Aes256Gcm).await,
+        create_key_with(&nodes[0], "green", Algorithm::Aes256Gcm).await,
     ];
     create_alias(&nodes[0], "current", &keys[0].name).await.expect("creates");
     let mut ciphertexts = Vec::new();
@@ -110,8 +93,8 @@ async fn alias_update_waits_for_unreachable_node() {
     let mut cluster = Cluster::form(3).await;
     let leader = cluster.leader().await;
     let client = cluster.node_client(leader).await;
-    let blue = create_key(&client, "blue", Algorithm::Aes256Gcm).await;
-    let green = create_key(&client, "green", Algorithm::Aes256Gcm).await;
+    let blue = create_key_with(&client, "blue", Algorithm::Aes256Gcm).await;
+    let green = create_key_with(&client, "green", Algorithm::Aes256Gcm).await;
     create_alias(&client, "current", &blue.name).await.expect("creates");
     cluster.kill((leader + 1) % 3).await;
     let raw = cluster.channel(leader);
@@ -195,7 +178,7 @@ async fn create_keys_and_aliases(client: &Client) -> SampleOutputs {
         ("mac", Algorithm::HmacSha256),
         ("letters", Algorithm::RsaOaep2048Sha256),
     ] {
-        let key = create_key(client, id, algorithm).await;
+        let key = create_key_with(client, id, algorithm).await;
         create_alias(client, id, &key.name).await.expect("creates");
     }
     let crypto = client.crypto();
@@ -257,7 +240,7 @@ pub(crate) async fn enroll_operator(cluster: &Cluster, name: &str, role: Option<
 async fn missing_alias_looks_like_missing_key() {
     let cluster = Cluster::form(1).await;
     let admin = cluster.client().await;
-    let key = create_key(&admin, "orders", Algorithm::Aes256Gcm).await;
+    let key = create_key_with(&admin, "orders", Algorithm::Aes256Gcm).await;
     create_alias(&admin, "current", &key.name).await.expect("creates");
     let errors_for = async |client: &Client, collection: &str, id: &str| {
         let name = format!("{PARENT}/{collection}/{id}");
@@ -292,8 +275,8 @@ async fn missing_alias_looks_like_missing_key() {
 async fn aliases_support_dry_run_etags_and_paging() {
     let cluster = Cluster::form(1).await;
     let client = cluster.client().await;
-    let key = create_key(&client, "blue", Algorithm::Aes256Gcm).await;
-    let other = create_key(&client, "green", Algorithm::Aes256Gcm).await;
+    let key = create_key_with(&client, "blue", Algorithm::Aes256Gcm).await;
+    let other = create_key_with(&client, "green", Algorithm::Aes256Gcm).await;
     let created = create_alias(&client, "a", &key.name).await.expect("creates");
     assert_eq!((created.name.as_str(), &created.key), ("namespaces/default/aliases/a", &key.name));
     assert_eq!(reason(create_alias(&client, "a", &other.name).await), Err(Some(Reason::AlreadyExists)));

@@ -4,6 +4,7 @@
 
 use std::time::{Duration, Instant};
 
+use crate::support::keys::{create_key, decrypt_request, disable_request, encrypt};
 use crate::support::{Cluster, clear_waiting_period, wait_until};
 use chancery_client::Client;
 use proto::audit::v1 as audit;
@@ -12,19 +13,12 @@ use proto::kms::v1 as kms;
 use proto::rpc::RpcChannel as _;
 use types::Reason;
 
-const PARENT: &str = "namespaces/default";
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 async fn create_key_and_encrypt(client: &Client, id: &str) -> (String, kms::DecryptRequest) {
-    let request = kms::CreateKeyRequest { parent: PARENT.into(), key_id: id.into(), ..Default::default() };
-    let name = client.keys().create(request).await.expect("creates").name;
-    let encrypt = kms::EncryptRequest { name: name.clone(), plaintext: b"x".to_vec(), ..Default::default() };
-    let ciphertext = client.crypto().encrypt(encrypt).await.expect("encrypts").ciphertext;
-    (name, kms::DecryptRequest { parent: PARENT.into(), ciphertext, ..Default::default() })
-}
-
-fn disable_request(name: &str) -> kms::DisableKeyRequest {
-    kms::DisableKeyRequest { name: name.into(), ..Default::default() }
+    let name = create_key(client, id).await;
+    let ciphertext = encrypt(client, &name).await.expect("encrypts").ciphertext;
+    (name, decrypt_request(&ciphertext))
 }
 
 fn destroy_request(name: &str, version: u32, erase_now: bool) -> kms::DestroyKeyRequest {
@@ -50,7 +44,7 @@ async fn destroyed_version_is_refused_and_erased_everywhere() {
     let destroy_error =
         client.keys().destroy(destroy_request(&name, 1, true)).await.expect_err("version is still enabled");
     assert_eq!(destroy_error.reason(), Some(Reason::PreconditionFailed));
-    client.keys().disable(kms::DisableKeyRequest { version: 1, ..disable_request(&name) }).await.expect("disables");
+    client.keys().disable(disable_request(&name, 1)).await.expect("disables");
 
     clear_waiting_period(&client, &name).await;
     let destroyed = client.keys().destroy(destroy_request(&name, 1, true)).await.expect("destroys");
@@ -109,7 +103,8 @@ async fn new_leader_waits_for_removed_node_lease() {
     client.cluster().transfer_leader(transfer).await.expect("transfer leadership");
 
     let service = nodes.channel(successor);
-    let request = kms::DisableKeyRequest { request_id: chancery_client::api::request_id(), ..disable_request(&name) };
+    let request =
+        kms::DisableKeyRequest { request_id: chancery_client::api::request_id(), ..disable_request(&name, 0) };
     let first_reason = reason(service.unary(request.clone()).await);
     // Skip the check if the machine is so slow that the lease may already have expired.
     if killed_at.elapsed() < LEASE * 3 / 5 {
@@ -141,7 +136,7 @@ async fn new_leader_waits_for_removed_node_lease() {
     let started = Instant::now();
     let enable = kms::EnableKeyRequest { name: name.clone(), ..Default::default() };
     client.keys().enable(enable).await.expect("enables");
-    client.keys().disable(disable_request(&name)).await.expect("disables");
+    client.keys().disable(disable_request(&name, 0)).await.expect("disables");
     assert!(started.elapsed() < LEASE * 2 / 3, "took {:?}", started.elapsed());
     nodes.stop_all().await;
 }

@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use chancery_client::{Client, Error, key_wrap};
+use chancery_client::{Client, key_wrap};
 use crypto::asymmetric::{KeyType, SignatureInput, SignatureScheme};
 use crypto::hash::HashFunction;
 use proto::audit::v1 as audit;
@@ -13,16 +13,12 @@ use proto::kms::v1::{Algorithm, Origin};
 use types::Reason;
 
 use crate::key_aliases::enroll_operator;
-use crate::support::{Cluster, wait_until};
+use crate::support::{Cluster, reason, wait_until};
 
 const PARENT: &str = "namespaces/default";
 const WRAPPING_KEY: &str = "namespaces/default/keys/wrapping";
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 const SECRET: [u8; 32] = *b"a secret of thirty-two bytes, ah";
-
-fn reason<T>(result: Result<T, Error>) -> Result<(), Option<Reason>> {
-    result.map(drop).map_err(|error| error.reason())
-}
 
 fn create_request(id: &str, algorithm: Algorithm) -> kms::CreateKeyRequest {
     let (parent, key_id) = (PARENT.to_owned(), id.to_owned());

@@ -5,21 +5,18 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use chancery_client::{Client, Error};
+use chancery_client::Client;
 use proto::cluster::v1 as cluster;
 use proto::kms::v1 as kms;
 use types::Reason;
 
-use crate::support::{Cluster, wait_until};
+use crate::support::keys::{create_key_with, disable_request, encrypt, get_key};
+use crate::support::{Cluster, reason, wait_until};
 
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 fn seconds(seconds: i64) -> Option<prost_types::Duration> {
     Some(prost_types::Duration { seconds, nanos: 0 })
-}
-
-fn reason<T>(result: Result<T, Error>) -> Result<(), Option<Reason>> {
-    result.map(drop).map_err(|error| error.reason())
 }
 
 /// Creates a namespace with no minimum waiting period.
@@ -43,30 +40,13 @@ async fn create_key(client: &Client, parent: &str, id: &str, waiting_period: i64
     client.keys().create(create).await.expect("creates").name
 }
 
-async fn get_key(client: &Client, name: &str) -> kms::Key {
-    client.keys().get(kms::GetKeyRequest { name: name.to_owned() }).await.expect("describes")
-}
-
-async fn encrypt(client: &Client, name: &str) -> Result<kms::EncryptResponse, Error> {
-    let encrypt = kms::EncryptRequest { name: name.to_owned(), plaintext: b"x".to_vec(), ..Default::default() };
-    client.crypto().encrypt(encrypt).await
-}
-
 async fn decrypt(client: &Client, parent: &str, ciphertext: &[u8]) -> Result<(), Option<Reason>> {
     let (parent, ciphertext) = (parent.to_owned(), ciphertext.to_vec());
     reason(client.crypto().decrypt(kms::DecryptRequest { parent, ciphertext, ..Default::default() }).await)
 }
 
-fn disable_request(name: &str, version: u32) -> kms::DisableKeyRequest {
-    kms::DisableKeyRequest { name: name.to_owned(), version, ..Default::default() }
-}
-
 fn destroy_request(name: &str, version: u32) -> kms::DestroyKeyRequest {
     kms::DestroyKeyRequest { name: name.to_owned(), version, erase_now: true, force: true, ..Default::default() }
-}
-
-async fn node_clients(cluster: &Cluster) -> [Client; 3] {
-    [cluster.node_client(0).await, cluster.node_client(1).await, cluster.node_client(2).await]
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
@@ -82,7 +62,7 @@ async fn scheduled_destruction_blocks_use_and_is_reversible() {
     assert!(scheduled.scheduled_destroy_time.is_some() && scheduled.destroy_time.is_none());
     let enable = || kms::EnableKeyRequest { name: name.clone(), ..Default::default() };
     assert_eq!(reason(client.keys().enable(enable()).await), Err(Some(Reason::PreconditionFailed)));
-    for node in &node_clients(&cluster).await {
+    for node in &cluster.node_clients().await {
         assert_eq!(decrypt(node, &parent, &ciphertext).await, Err(Some(Reason::KeyDisabled)));
     }
     let restore = kms::RestoreKeyRequest { name: name.clone(), ..Default::default() };
@@ -157,7 +137,7 @@ async fn destruction_completes_once_despite_leader_crashes() {
     let remaining: Vec<_> = log_files.iter().filter(|file| file.exists()).collect();
     assert!(remaining.is_empty(), "the wrapped key is still in {remaining:?}");
     client.keys().destroy(request).await.expect("retry should succeed");
-    for node in &node_clients(&cluster).await {
+    for node in &cluster.node_clients().await {
         let described = get_key(node, &name).await;
         assert_eq!(
             (described.receipts.len(), described.receipts[0].versions.as_slice()),
@@ -190,7 +170,7 @@ async fn closed_or_destroyed_namespace_is_unusable_everywhere() {
     let name = create_key(&client, &parent, "cards", 3_600).await;
     let other = create_key(&client, "namespaces/default", "orders", 86_400).await;
     let ciphertext = encrypt(&client, &name).await.expect("encrypts").ciphertext;
-    let clients = node_clients(&cluster).await;
+    let clients = cluster.node_clients().await;
     for node in &clients {
         decrypt(node, &parent, &ciphertext).await.expect("decrypt should succeed and cache the key");
     }
@@ -244,13 +224,7 @@ async fn closed_or_destroyed_namespace_is_unusable_everywhere() {
 async fn pre_active_and_min_version_restrict_use() {
     let cluster = Cluster::form(3).await;
     let client = cluster.client().await;
-    let create = kms::CreateKeyRequest {
-        parent: "namespaces/default".into(),
-        key_id: "releases".into(),
-        algorithm: kms::Algorithm::Ed25519.into(),
-        ..Default::default()
-    };
-    let name = client.keys().create(create).await.expect("creates").name;
+    let name = create_key_with(&client, "releases", kms::Algorithm::Ed25519).await.name;
     let sign = |version| kms::SignRequest { name: name.clone(), version, message: b"m".to_vec(), ..Default::default() };
     let first = client.crypto().sign(sign(0)).await.expect("signs").signature;
     let rotate = kms::RotateKeyRequest { name: name.clone(), pre_active: true, ..Default::default() };
@@ -265,7 +239,7 @@ async fn pre_active_and_min_version_restrict_use() {
     let activate = kms::ActivateKeyVersionRequest { name: name.clone(), version: 2, ..Default::default() };
     assert_eq!(client.keys().activate(activate.clone()).await.expect("activates").primary_version, 2);
     assert_eq!(reason(client.keys().activate(activate).await), Err(Some(Reason::PreconditionFailed)));
-    let clients = node_clients(&cluster).await;
+    let clients = cluster.node_clients().await;
     let second = client.crypto().sign(sign(0)).await.expect("signs");
     assert_eq!(second.version, 2);
     let verify = |version, signature: &[u8]| {

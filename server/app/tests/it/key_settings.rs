@@ -1,13 +1,12 @@
 //! Tests for key updates, which are atomic and change only the fields in the mask, and for deletion protection.
-#![expect(clippy::expect_used, reason = "a test should panic if its setup fails")]
 
 use std::collections::BTreeMap;
 
-use chancery_client::{Client, Error};
 use proto::kms::v1 as kms;
 use types::Reason;
 
-use crate::support::{Cluster, clear_waiting_period};
+use crate::support::keys::{create_request, get_key};
+use crate::support::{Cluster, clear_waiting_period, reason};
 
 const PARENT: &str = "namespaces/default";
 const KEY: &str = "namespaces/default/keys/orders";
@@ -23,14 +22,6 @@ fn update_request(paths: &[&str]) -> kms::UpdateKeyRequest {
 
 fn days(days: i64) -> Option<prost_types::Duration> {
     Some(prost_types::Duration { seconds: days * 86_400, nanos: 0 })
-}
-
-fn reason<T>(result: Result<T, Error>) -> Result<(), Option<Reason>> {
-    result.map(drop).map_err(|error| error.reason())
-}
-
-async fn get_key(client: &Client) -> kms::Key {
-    client.keys().get(kms::GetKeyRequest { name: KEY.into() }).await.expect("describes")
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
@@ -56,7 +47,7 @@ async fn update_changes_only_masked_fields() {
     client.keys().update(protect).await.expect("changes");
     let shorter_period = kms::UpdateKeyRequest { rotation_period: days(30), ..update_request(&["rotation_period"]) };
     client.keys().update(shorter_period).await.expect("changes");
-    let key = get_key(&client).await;
+    let key = get_key(&client, KEY).await;
     assert_eq!((&key.labels, key.deletion_protection), (&labels(&[("team", "risk")]), true));
     assert_eq!(key.rotation_period, days(30));
 
@@ -70,7 +61,7 @@ async fn update_changes_only_masked_fields() {
     let partly_invalid =
         kms::UpdateKeyRequest { rotation_period: days(9_999), ..update_request(&["labels", "rotation_period"]) };
     assert_eq!(reason(client.keys().update(partly_invalid).await), Err(Some(Reason::InvalidArgument)));
-    assert_eq!(get_key(&client).await, key, "a failed update should change nothing");
+    assert_eq!(get_key(&client, KEY).await, key, "a failed update should change nothing");
     cluster.stop_all().await;
 }
 
@@ -78,12 +69,7 @@ async fn update_changes_only_masked_fields() {
 async fn deletion_protection_blocks_destroy() {
     let cluster = Cluster::form(1).await;
     let client = cluster.client().await;
-    let create = kms::CreateKeyRequest {
-        parent: PARENT.into(),
-        key_id: "orders".into(),
-        deletion_protection: true,
-        ..Default::default()
-    };
+    let create = kms::CreateKeyRequest { deletion_protection: true, ..create_request("orders") };
     client.keys().create(create).await.expect("creates");
     client.keys().rotate(kms::RotateKeyRequest { name: KEY.into(), ..Default::default() }).await.expect("rotates");
     client.keys().disable(kms::DisableKeyRequest { name: KEY.into(), ..Default::default() }).await.expect("disables");

@@ -8,6 +8,7 @@ use chancery_client::Client;
 use proto::kms::v1 as kms;
 use types::Reason;
 
+use crate::support::keys::{create_key_with, create_request, disable};
 use crate::support::{Cluster, wait_until};
 
 const PARENT: &str = "namespaces/default";
@@ -32,8 +33,7 @@ async fn activity_counts(client: &Client, name: &str, version: u32) -> [u64; 4] 
 async fn uses_are_counted_once_despite_node_crash() {
     let mut cluster = Cluster::form(3).await;
     let client = cluster.client().await;
-    let create_request = kms::CreateKeyRequest { parent: PARENT.into(), key_id: "orders".into(), ..Default::default() };
-    let name = client.keys().create(create_request).await.expect("creates").name;
+    let name = client.keys().create(create_request("orders")).await.expect("creates").name;
     let first = encrypt(&client, &name).await;
     client.keys().rotate(kms::RotateKeyRequest { name: name.clone(), ..Default::default() }).await.expect("rotates");
     let victim = (cluster.leader().await + 1) % 3;
@@ -78,9 +78,7 @@ async fn uses_are_counted_once_despite_node_crash() {
         .destroy(kms::DestroyKeyRequest { force: true, ..destroy })
         .await
         .expect("forced destroy should succeed");
-    let create_request =
-        kms::CreateKeyRequest { parent: PARENT.into(), key_id: "mistake".into(), ..Default::default() };
-    let unused = client.keys().create(create_request).await.expect("creates").name;
+    let unused = client.keys().create(create_request("mistake")).await.expect("creates").name;
     client
         .keys()
         .disable(kms::DisableKeyRequest { name: unused.clone(), ..Default::default() })
@@ -92,14 +90,7 @@ async fn uses_are_counted_once_despite_node_crash() {
 }
 
 async fn create_key(client: &Client, id: &str, algorithm: kms::Algorithm) -> String {
-    let (parent, key_id, algorithm) = (PARENT.to_owned(), id.to_owned(), algorithm.into());
-    let create_request = kms::CreateKeyRequest { parent, key_id, algorithm, ..Default::default() };
-    client.keys().create(create_request).await.expect("creates").name
-}
-
-async fn disable(client: &Client, name: &str, version: u32) {
-    let disable = kms::DisableKeyRequest { name: name.to_owned(), version, ..Default::default() };
-    client.keys().disable(disable).await.expect("disables");
+    create_key_with(client, id, algorithm).await.name
 }
 
 /// Waits until the cluster has counted `times` refused uses of a version, then asserts that the count is exact.

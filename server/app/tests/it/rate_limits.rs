@@ -13,6 +13,7 @@ use tonic_types::StatusExt as _;
 use types::Reason;
 
 use crate::http_api::Http;
+use crate::support::keys::encrypt_request;
 use crate::support::{Cluster, wait_until};
 
 const LIMITED: &str = "namespaces/limited/keys/orders";
@@ -27,10 +28,6 @@ async fn create_limited_namespace(client: &Client) {
         let request = kms::CreateKeyRequest { parent: parent.into(), key_id: "orders".into(), ..Default::default() };
         client.keys().create(request).await.expect("creates the key");
     }
-}
-
-fn encrypt_request(name: &str) -> kms::EncryptRequest {
-    kms::EncryptRequest { name: name.into(), plaintext: b"an order".to_vec(), ..Default::default() }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]

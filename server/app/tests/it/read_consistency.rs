@@ -1,13 +1,10 @@
 //! Tests for read consistency: read-your-writes on any node, stale reads on an isolated node, and invalid index tokens.
-#![expect(
-    clippy::expect_used,
-    clippy::print_stdout,
-    reason = "tests panic if setup fails, and print their measurements"
-)]
+#![expect(clippy::print_stdout, reason = "tests print their measurements")]
 
 use std::time::{Duration, Instant};
 
 use crate::support::Cluster;
+use crate::support::keys::create_key;
 use chancery_client::Client;
 use chancery_client::freshness::{INDEX_HEADER, IndexToken};
 use proto::kms::v1 as kms;
@@ -16,11 +13,6 @@ use types::Reason;
 
 const PARENT: &str = "namespaces/default";
 const KEY: &str = "namespaces/default/keys/orders";
-
-async fn create_key(client: &Client, id: &str) {
-    let request = kms::CreateKeyRequest { parent: PARENT.into(), key_id: id.into(), ..Default::default() };
-    client.keys().create(request).await.expect("creates");
-}
 
 async fn get_key(client: &Client) -> Result<kms::Key, Option<Reason>> {
     client.keys().get(kms::GetKeyRequest { name: KEY.into() }).await.map_err(|error| error.reason())

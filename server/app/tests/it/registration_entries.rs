@@ -5,20 +5,16 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use chancery_client::tls::Identity;
-use chancery_client::{Client, Error, ResponseStream};
+use chancery_client::{Client, ResponseStream};
 use crypto::sign::P256Signer;
 use proto::ca::v1 as ca;
 use proto::cluster::v1 as cluster;
 use types::Reason;
 use types::limits::{AUDIENCE_BYTES_MAX, AUDIENCES_MAX};
 
-use crate::support::{Cluster, now, wait_until};
+use crate::support::{Cluster, now, reason, wait_until};
 
 const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
-
-fn reason<T>(result: Result<T, Error>) -> Result<(), Option<Reason>> {
-    result.map(drop).map_err(|error| error.reason())
-}
 
 /// Enrolls an agent that may serve identities of the given namespaces, and returns its client.
 pub(crate) async fn enroll_agent(nodes: &Cluster, client: &Client, name: &str, allowed_namespaces: &[&str]) -> Client {

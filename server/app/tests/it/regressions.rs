@@ -4,6 +4,8 @@
 
 use std::time::Duration;
 
+use crate::key_aliases::enroll_operator;
+use crate::support::keys::create_request;
 use crate::support::{Cluster, wait_until};
 use chancery_client::tls::Identity;
 use crypto::sign::P256Signer;
@@ -16,9 +18,7 @@ use types::Reason;
 const KEY: &str = "namespaces/default/keys/orders";
 
 async fn create_key(cluster: &Cluster) -> kms::Key {
-    let create =
-        kms::CreateKeyRequest { parent: "namespaces/default".into(), key_id: "orders".into(), ..Default::default() };
-    cluster.client().await.keys().create(create).await.expect("creates")
+    cluster.client().await.keys().create(create_request("orders")).await.expect("creates")
 }
 
 /// The first attempt changed the key's etag, so the retry was refused. A caller that then re-read the key rotated it
@@ -63,21 +63,7 @@ async fn rotate_returns_version_it_created() {
 async fn audit_tail_ends_when_reader_is_revoked() {
     let cluster = Cluster::form(1).await;
     let client = cluster.client().await;
-    let signer = P256Signer::generate();
-    let enroll =
-        wire::EnrollOperatorRequest { operator_id: "reader".into(), spki: signer.spki_der(), ..Default::default() };
-    client.operators().enroll(enroll).await.expect("enrolls");
-    let binding = wire::Binding {
-        principal: "operators/reader".into(),
-        role: "auditor".into(),
-        scope: "cluster".into(),
-        expire_time: None,
-    };
-    let grant = wire::GrantRoleRequest { binding: Some(binding), ..Default::default() };
-    client.operators().grant_role(grant).await.expect("grants");
-    let reader =
-        Identity::self_signed(&signer, "operators/reader", crate::support::now()).expect("build client identity");
-    let reader = cluster.client_as(reader).await;
+    let reader = enroll_operator(&cluster, "reader", Some(("auditor", "cluster"))).await;
     let mut tail = reader
         .audit()
         .tail(TailRequest { limit: 1, follow: true, ..Default::default() })

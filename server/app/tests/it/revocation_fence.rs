@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use crate::support::keys::{create_key, decrypt_request, disable_request, encrypt, rotate};
 use crate::support::{Cluster, wait_until};
 use chancery_client::{Client, Error};
 use crypto::sign::P256Signer;
@@ -18,20 +19,13 @@ use proto::kms::v1 as kms;
 use proto::rpc::RpcChannel as _;
 use types::Reason;
 
-const PARENT: &str = "namespaces/default";
 /// Lease duration for the tests that wait for a lease to expire. Nodes renew it after a third of that time.
 const LEASE: Duration = Duration::from_secs(15);
 
 async fn create_key_and_encrypt(client: &Client, id: &str) -> (String, Vec<u8>) {
-    let request = kms::CreateKeyRequest { parent: PARENT.into(), key_id: id.into(), ..Default::default() };
-    let name = client.keys().create(request).await.expect("creates").name;
-    let encrypt = kms::EncryptRequest { name: name.clone(), plaintext: b"x".to_vec(), ..Default::default() };
-    let ciphertext = client.crypto().encrypt(encrypt).await.expect("encrypts").ciphertext;
+    let name = create_key(client, id).await;
+    let ciphertext = encrypt(client, &name).await.expect("encrypts").ciphertext;
     (name, ciphertext)
-}
-
-fn decrypt_request(ciphertext: &[u8]) -> kms::DecryptRequest {
-    kms::DecryptRequest { parent: PARENT.into(), ciphertext: ciphertext.to_vec(), ..Default::default() }
 }
 
 async fn disable(client: &Client, name: &str) -> Result<kms::Key, Error> {
@@ -87,8 +81,7 @@ async fn acknowledged_disable_is_enforced_on_every_node() {
 async fn rotate_until(client: Client, n: u32, stop: Arc<AtomicBool>) {
     let (name, _) = create_key_and_encrypt(&client, &format!("load-{n}")).await;
     while !stop.load(Ordering::Relaxed) {
-        let rotate = kms::RotateKeyRequest { name: name.clone(), ..Default::default() };
-        client.keys().rotate(rotate).await.expect("rotates");
+        rotate(&client, &name).await;
     }
 }
 
@@ -123,11 +116,8 @@ async fn dead_node_delays_disable_until_lease_expires() {
     create_key_and_encrypt(&client, "invoices").await;
     assert!(killed_at.elapsed() < LEASE / 2, "an unfenced change took {:?}", killed_at.elapsed());
 
-    let request = kms::DisableKeyRequest {
-        name: name.clone(),
-        request_id: chancery_client::api::request_id(),
-        ..Default::default()
-    };
+    let request =
+        kms::DisableKeyRequest { request_id: chancery_client::api::request_id(), ..disable_request(&name, 0) };
     let failure = raw_disable(&cluster, leader, &request).await.expect_err("propagation should still be pending");
     assert_eq!((failure.0, failure.1), (tonic::Code::DeadlineExceeded, "PROPAGATION_PENDING".to_owned()));
     // The change is committed even so, and a retry waits for the same fence.
@@ -165,11 +155,8 @@ async fn new_leader_waits_for_leases_of_predecessor() {
     let leader = cluster.leader().await;
     let client = cluster.client().await;
     let (name, _) = create_key_and_encrypt(&client, "orders").await;
-    let request = kms::DisableKeyRequest {
-        name: name.clone(),
-        request_id: chancery_client::api::request_id(),
-        ..Default::default()
-    };
+    let request =
+        kms::DisableKeyRequest { request_id: chancery_client::api::request_id(), ..disable_request(&name, 0) };
     raw_disable(&cluster, leader, &request).await.expect("disables");
     cluster.kill(leader).await;
     let killed_at = Instant::now();

@@ -1,31 +1,18 @@
 //! Tests that a revocation is written to the revocation journal before it is acknowledged, and is not acknowledged
 //! while the journal is unwritable.
 
-#![expect(clippy::expect_used, reason = "a test should panic if its setup fails")]
-
 use std::path::Path;
 use std::time::Duration;
 
 use audit::JournalEvent;
-use chancery_client::Client;
 use proto::cluster::v1 as cluster;
 use proto::kms::v1 as kms;
 use types::Reason;
 
+use crate::support::keys::{create_key, disable_request};
 use crate::support::{Cluster, clear_waiting_period, wait_until};
 
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
-
-/// Creates a key and returns its resource name.
-async fn create_key(client: &Client, id: &str) -> String {
-    let request =
-        kms::CreateKeyRequest { parent: "namespaces/default".into(), key_id: id.into(), ..Default::default() };
-    client.keys().create(request).await.expect("creates").name
-}
-
-fn disable_request(name: &str) -> kms::DisableKeyRequest {
-    kms::DisableKeyRequest { name: name.into(), ..Default::default() }
-}
 
 fn read_journal(path: &Path) -> Vec<JournalEvent> {
     let bytes = std::fs::read(path).unwrap_or_default();
@@ -46,7 +33,7 @@ async fn revocation_is_journaled_before_acknowledgment() {
     let leader = cluster.leader().await;
     let journal = |node: usize| dir.path().join(format!("{}.journal", node + 1));
 
-    client.keys().disable(disable_request(&name)).await.expect("disables");
+    client.keys().disable(disable_request(&name, 0)).await.expect("disables");
     assert!(
         journal_contains(&journal(leader), |fact| matches!(fact, JournalEvent::Disabled { .. })),
         "the journal should be written before the response"
@@ -106,7 +93,7 @@ async fn new_leader_writes_backlog_and_missing_journal_is_reported() {
     .await;
     std::fs::remove_file(journal(old_leader)).expect("removed");
     let short_deadline_client = cluster.short_deadline_client().await;
-    let request = kms::DisableKeyRequest { request_id: uuid::Uuid::now_v7().to_string(), ..disable_request(&name) };
+    let request = kms::DisableKeyRequest { request_id: uuid::Uuid::now_v7().to_string(), ..disable_request(&name, 0) };
     let error =
         short_deadline_client.keys().disable(request.clone()).await.expect_err("journal write should be pending");
     assert_eq!(error.reason(), Some(Reason::JournalPending), "{error}");
@@ -123,7 +110,7 @@ async fn new_leader_writes_backlog_and_missing_journal_is_reported() {
         let client = cluster.node_client(node).await;
         let name = create_key(&client, &format!("orders-{node}")).await;
         assert!(!client.has_unjournaled_revocation(), "nothing has been revoked yet");
-        client.keys().disable(disable_request(&name)).await.expect("disables");
+        client.keys().disable(disable_request(&name, 0)).await.expect("disables");
         assert!(client.has_unjournaled_revocation(), "node {node} should report that there is no journal");
     }
     cluster.stop_all().await;

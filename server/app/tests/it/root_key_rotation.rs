@@ -10,6 +10,7 @@
 use std::path::Path;
 use std::time::Duration;
 
+use crate::support::keys::{create_key, decrypt_request};
 use crate::support::{Cluster, PASSPHRASE, wait_until, wait_until_every};
 use chancery_client::Client;
 use proto::cluster::v1 as wire;
@@ -22,24 +23,13 @@ const KEY: &str = "namespaces/default/keys/orders";
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 const PLAINTEXT: &[u8] = b"an order";
 
-async fn create_key(client: &Client, key_id: &str) {
-    let request =
-        kms::CreateKeyRequest { parent: "namespaces/default".into(), key_id: key_id.into(), ..Default::default() };
-    client.keys().create(request).await.expect("creates");
-}
-
 async fn encrypt(client: &Client) -> Vec<u8> {
     let request = kms::EncryptRequest { name: KEY.into(), plaintext: PLAINTEXT.to_vec(), ..Default::default() };
     client.crypto().encrypt(request).await.expect("encrypts").ciphertext
 }
 
 async fn assert_decrypts(client: &Client, ciphertext: &[u8]) {
-    let request = kms::DecryptRequest {
-        parent: "namespaces/default".into(),
-        ciphertext: ciphertext.to_vec(),
-        ..Default::default()
-    };
-    assert_eq!(client.crypto().decrypt(request).await.expect("decrypts").plaintext, PLAINTEXT);
+    assert_eq!(client.crypto().decrypt(decrypt_request(ciphertext)).await.expect("decrypts").plaintext, PLAINTEXT);
 }
 
 pub(crate) async fn rotate_root_key(client: &Client) -> wire::RootKey {

@@ -3,16 +3,14 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use base64::Engine as _;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use chancery_client::Client;
-use crypto::sign::P256Signer;
 use futures::future::join_all;
 use proto::access::v1 as wire;
 use proto::rpc::RpcChannel as _;
 use serde_json::{Value, json};
 
 use crate::http_api::Http;
+use crate::support::issuer::TestIssuer;
 use crate::support::{Cluster, now};
 
 pub(crate) const SIGNALS_AUDIENCE: &str = "https://kms.example";
@@ -20,12 +18,12 @@ pub(crate) const SIGNALS_AUDIENCE: &str = "https://kms.example";
 /// An identity provider whose users log in and present bearer JWTs.
 pub(crate) struct Provider {
     name: &'static str,
-    key: P256Signer,
+    issuer: TestIssuer,
 }
 
 impl Provider {
     pub(crate) fn new(name: &'static str) -> Self {
-        Self { name, key: P256Signer::generate() }
+        Self { name, issuer: TestIssuer::new(&format!("https://{name}.example"), "k1") }
     }
 
     pub(crate) fn url(&self) -> String {
@@ -34,14 +32,11 @@ impl Provider {
 
     /// Makes the cluster trust the provider, and returns a SCIM token.
     pub(crate) async fn register(&self, client: &Client, signals_audience: &str) -> String {
-        let point = self.key.public_point();
-        let (x, y) = point.get(1..).expect("point should be uncompressed").split_at(32);
-        let [x, y] = [x, y].map(|half| URL_SAFE_NO_PAD.encode(half));
         let name = format!("issuers/{}", self.name);
         let issuer = wire::Issuer {
             name: name.clone(),
             url: self.url(),
-            jwks: json!({ "keys": [{ "kty": "EC", "crv": "P-256", "kid": "k1", "x": x, "y": y }] }).to_string(),
+            jwks: self.issuer.jwks(),
             username_claim: "name".into(),
             required_claims: vec!["org=acme".into()],
             client_id: "cli".into(),
@@ -56,9 +51,7 @@ impl Provider {
     }
 
     pub(crate) fn sign(&self, typ: &str, claims: &Value) -> String {
-        let encode = |part: &Value| URL_SAFE_NO_PAD.encode(part.to_string());
-        let signed = format!("{}.{}", encode(&json!({ "alg": "ES256", "kid": "k1", "typ": typ })), encode(claims));
-        format!("{signed}.{}", URL_SAFE_NO_PAD.encode(crypto::jws::sign_es256(&self.key, signed.as_bytes())))
+        self.issuer.sign(typ, claims)
     }
 
     /// Returns a bearer JWT and a login for a user who authenticated at `auth_time`.

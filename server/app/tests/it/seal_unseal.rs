@@ -2,9 +2,9 @@
 //! guessing. Also checks that a restarted node does not serve stale state.
 #![expect(clippy::expect_used, reason = "a test should panic if its setup fails")]
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
+use crate::support::keys::{create_key, decrypt_request};
 use crate::support::{Cluster, PASSPHRASE, wait_until};
 use chancery_client::tls::unix_channel;
 use crypto::sign::P256Signer;
@@ -17,12 +17,6 @@ use types::Reason;
 
 const KEY: &str = "namespaces/default/keys/orders";
 const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
-
-async fn create_key(client: &chancery_client::Client, key_id: &str) {
-    let request =
-        kms::CreateKeyRequest { parent: "namespaces/default".into(), key_id: key_id.into(), ..Default::default() };
-    client.keys().create(request).await.expect("creates");
-}
 
 async fn seal(cluster: &Cluster, index: usize) {
     let client = cluster.client_with_cached_trust(index).await;
@@ -160,12 +154,6 @@ async fn restarted_node_does_not_serve_stale_state() {
         create_key(&client, key).await;
     }
     let encrypt = |name: &str| kms::EncryptRequest { name: name.into(), plaintext: vec![7; 32], ..Default::default() };
-    let decrypt = |ciphertext: &[u8]| kms::DecryptRequest {
-        parent: "namespaces/default".into(),
-        ciphertext: ciphertext.to_vec(),
-        context: BTreeMap::new(),
-        ..Default::default()
-    };
     let stopped = client.crypto().encrypt(encrypt("namespaces/default/keys/stopped")).await.expect("encrypts");
     let restarted = (cluster.leader().await + 1) % 3;
     cluster.stop(restarted).await;
@@ -181,9 +169,9 @@ async fn restarted_node_does_not_serve_stale_state() {
 
     cluster.start(restarted).await;
     let restarted_client = cluster.client_with_cached_trust(restarted).await;
-    let error = restarted_client.crypto().decrypt(decrypt(&stopped.ciphertext)).await.expect_err("refuses");
+    let error = restarted_client.crypto().decrypt(decrypt_request(&stopped.ciphertext)).await.expect_err("refuses");
     assert_eq!(error.reason(), Some(Reason::KeyDisabled));
-    let decrypted = restarted_client.crypto().decrypt(decrypt(&newest.ciphertext)).await.expect("decrypts");
+    let decrypted = restarted_client.crypto().decrypt(decrypt_request(&newest.ciphertext)).await.expect("decrypts");
     assert_eq!(decrypted.version, 2);
     cluster.stop_all().await;
 }

@@ -17,6 +17,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 use types::Reason;
 
+use crate::support::keys::create_request;
 use crate::support::{Cluster, wait_until};
 
 const PARENT: &str = "namespaces/default";
@@ -24,13 +25,8 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 const SEGMENT_BYTES: usize = 65_536;
 
 async fn create_key(client: &Client, id: &str, usage_limit: Option<kms::UsageLimits>) -> String {
-    let (parent, key_id) = (PARENT.to_owned(), id.to_owned());
-    client
-        .keys()
-        .create(kms::CreateKeyRequest { parent, key_id, usage_limit, ..Default::default() })
-        .await
-        .expect("creates")
-        .name
+    let request = kms::CreateKeyRequest { usage_limit, ..create_request(id) };
+    client.keys().create(request).await.expect("creates").name
 }
 
 fn encrypt_messages(name: &str, chunks: impl IntoIterator<Item = Vec<u8>>) -> Vec<kms::EncryptStreamRequest> {

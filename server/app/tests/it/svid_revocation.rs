@@ -19,13 +19,9 @@ use types::{Profile, Reason};
 
 use crate::key_aliases::enroll_operator;
 use crate::registration_entries::{enroll_agent, entry};
-use crate::support::Cluster;
+use crate::support::{Cluster, reason};
 
 const API: &str = "spiffe://test.chancery/ns/default/api";
-
-fn reason<T>(result: Result<T, Error>) -> Result<(), Option<Reason>> {
-    result.map(drop).map_err(|error| error.reason())
-}
 
 /// A workload's certificate chain and private key.
 pub(crate) struct Workload {

@@ -8,7 +8,8 @@ use chancery_client::{Client, Error};
 use proto::kms::v1 as kms;
 use types::Reason;
 
-use crate::support::{Cluster, wait_until};
+use crate::support::keys::{encrypt, get_key};
+use crate::support::{Cluster, reason, wait_until};
 
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -19,15 +20,6 @@ fn limits(uses: u64) -> Option<kms::UsageLimits> {
 async fn create_key(client: &Client, create: kms::CreateKeyRequest) -> String {
     let create = kms::CreateKeyRequest { parent: "namespaces/default".into(), ..create };
     client.keys().create(create).await.expect("creates").name
-}
-
-async fn get_key(client: &Client, name: &str) -> kms::Key {
-    client.keys().get(kms::GetKeyRequest { name: name.to_owned() }).await.expect("describes")
-}
-
-async fn encrypt(client: &Client, name: &str) -> Result<kms::EncryptResponse, Error> {
-    let encrypt = kms::EncryptRequest { name: name.to_owned(), plaintext: b"x".to_vec(), ..Default::default() };
-    client.crypto().encrypt(encrypt).await
 }
 
 async fn decrypt(client: &Client, ciphertext: &[u8]) -> Result<(), Error> {
@@ -45,14 +37,6 @@ async fn set_limit(client: &Client, name: &str, path: &str, limit: u64) -> Resul
         .await
 }
 
-async fn node_clients(cluster: &Cluster) -> [Client; 3] {
-    [cluster.node_client(0).await, cluster.node_client(1).await, cluster.node_client(2).await]
-}
-
-fn reason<T>(result: Result<T, Error>) -> Result<(), Option<Reason>> {
-    result.map(drop).map_err(|error| error.reason())
-}
-
 /// Encrypts with a key until a call fails. Returns the number of successful calls and the error reason.
 async fn exhaust(client: Client, name: String) -> (u64, Option<Reason>) {
     let mut used = 0;
@@ -68,7 +52,7 @@ async fn exhaust(client: Client, name: String) -> (u64, Option<Reason>) {
 async fn nodes_share_usage_limit_until_rotation() {
     let cluster = Cluster::form(3).await;
     let client = cluster.client().await;
-    let clients = node_clients(&cluster).await;
+    let clients = cluster.node_clients().await;
     let name = create_key(
         &client,
         kms::CreateKeyRequest { key_id: "cards".into(), usage_limit: limits(600), ..Default::default() },
@@ -115,7 +99,7 @@ async fn nodes_share_usage_limit_until_rotation() {
 async fn key_rotates_by_usage_count_and_records_cause() {
     let cluster = Cluster::form(3).await;
     let client = cluster.client().await;
-    let clients = node_clients(&cluster).await;
+    let clients = cluster.node_clients().await;
     let request = kms::CreateKeyRequest { key_id: "orders".into(), rotate_after: limits(1_000), ..Default::default() };
     let name = create_key(&client, request).await;
     let idle = get_key(&client, &name).await.rotation_forecast.expect("key should have a rotation forecast");
@@ -159,7 +143,7 @@ async fn key_rotates_by_usage_count_and_records_cause() {
 async fn lowered_limit_applies_on_every_node_once_acknowledged() {
     let cluster = Cluster::form(3).await;
     let client = cluster.client().await;
-    let clients = node_clients(&cluster).await;
+    let clients = cluster.node_clients().await;
     let name = create_key(&client, kms::CreateKeyRequest { key_id: "cards".into(), ..Default::default() }).await;
     encrypt(&client, &name).await.expect("encrypt without a usage limit");
     set_limit(&client, &name, "usage_limit.uses", 10_000).await.expect("sets");

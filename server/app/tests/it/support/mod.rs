@@ -4,6 +4,7 @@
 
 pub(crate) mod issuer;
 pub(crate) mod json_client;
+pub(crate) mod keys;
 mod node;
 pub(crate) mod stolen;
 
@@ -24,7 +25,7 @@ use server::config::{ArchiveSettings, AuditConfig, BackupSettings, SealKind, Sin
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
-use types::{ClusterId, LimitValues, NodeId, SpkiHash, Time};
+use types::{ClusterId, LimitValues, NodeId, Reason, SpkiHash, Time};
 
 use self::node::Node;
 
@@ -252,30 +253,17 @@ impl Cluster {
 
     /// Starts another node with a new join token, and returns its index without waiting for it to join.
     pub(crate) async fn add_node(&mut self, seal: SealKind) -> usize {
-        let client = self.client().await;
-        let index = self.nodes.len();
-        self.nodes.push(Node::new(self.temp_dir.path().join(format!("node-{}", index + 1)), seal));
-        self.nodes[index].start(Some(create_join_token(&client).await));
-        index
+        self.add_configured_node(seal, |_| {}).await
     }
 
     /// Like [`Self::add_node`], but with changed audit settings.
     pub(crate) async fn add_node_with_audit(&mut self, configure_audit: fn(&mut AuditConfig)) {
-        let mut node = Node::new(self.temp_dir.path().join(format!("node-{}", self.nodes.len() + 1)), SealKind::File);
-        node.configure_audit = configure_audit;
-        node.start(Some(create_join_token(&self.client().await).await));
-        self.nodes.push(node);
+        self.add_configured_node(SealKind::File, |node| node.configure_audit = configure_audit).await;
     }
 
     /// Like [`Self::add_node`], but the node's peer port listens on `ip`.
     pub(crate) async fn add_node_at(&mut self, ip: [u8; 4], seal: SealKind) -> usize {
-        let client = self.client().await;
-        let index = self.nodes.len();
-        let mut node = Node::new(self.temp_dir.path().join(format!("node-{}", index + 1)), seal);
-        node.peer_ip = ip;
-        node.start(Some(create_join_token(&client).await));
-        self.nodes.push(node);
-        index
+        self.add_configured_node(seal, |node| node.peer_ip = ip).await
     }
 
     /// Starts a learner with the file seal, and returns its index without waiting for it to join.
@@ -285,10 +273,14 @@ impl Cluster {
 
     /// Like [`Self::add_learner`], but with the given seal.
     pub(crate) async fn add_learner_with_seal(&mut self, seal: SealKind) -> usize {
+        self.add_configured_node(seal, |node| node.learner = true).await
+    }
+
+    async fn add_configured_node(&mut self, seal: SealKind, configure: impl FnOnce(&mut Node)) -> usize {
         let client = self.client().await;
         let index = self.nodes.len();
         let mut node = Node::new(self.temp_dir.path().join(format!("node-{}", index + 1)), seal);
-        node.learner = true;
+        configure(&mut node);
         node.start(Some(create_join_token(&client).await));
         self.nodes.push(node);
         index
@@ -375,6 +367,11 @@ impl Cluster {
     /// Returns an operator client that connects only to the given node.
     pub(crate) async fn node_client(&self, index: usize) -> Client {
         self.operator_client(&[index]).await
+    }
+
+    /// Returns an operator client for each of three nodes.
+    pub(crate) async fn node_clients(&self) -> [Client; 3] {
+        [self.node_client(0).await, self.node_client(1).await, self.node_client(2).await]
     }
 
     /// Returns a node's API address and the hash of its identity key.
@@ -640,6 +637,11 @@ pub(crate) async fn wait_until_every<F: Future<Output = bool>>(
         assert!(started.elapsed() < timeout, "timed out waiting for {description}");
         tokio::time::sleep(interval).await;
     }
+}
+
+/// Reduces the result of a call to the reason why it failed.
+pub(crate) fn reason<T>(result: Result<T, chancery_client::Error>) -> Result<(), Option<Reason>> {
+    result.map(drop).map_err(|error| error.reason())
 }
 
 pub(crate) fn now() -> Time {

@@ -202,48 +202,14 @@ async fn run_inner(mut config: Config, mut shutdown: BoxFuture<'_, ()>) -> Resul
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::upstream::{
-        BundleProgress, IssuedCertificate, IssuedJwt, MeshStream, SnapshotStream, TrafficReport, UpstreamError,
-        Workload,
-    };
-
-    struct PanickingUpstream;
-
-    impl Upstream for PanickingUpstream {
-        async fn watch(&self) -> Result<SnapshotStream, UpstreamError> {
-            panic!("injected")
-        }
-
-        async fn issue_x509(&self, _: &Workload, _: Vec<u8>) -> Result<IssuedCertificate, UpstreamError> {
-            std::future::pending().await
-        }
-
-        async fn issue_jwt(&self, _: &Workload, _: &[String]) -> Result<IssuedJwt, UpstreamError> {
-            std::future::pending().await
-        }
-
-        async fn report_posture(&self, _: &types::Posture) -> Result<(), UpstreamError> {
-            std::future::pending().await
-        }
-
-        async fn watch_mesh(&self) -> Result<MeshStream, UpstreamError> {
-            std::future::pending().await
-        }
-
-        async fn report_traffic(&self, _: &TrafficReport) -> Result<Vec<usize>, UpstreamError> {
-            std::future::pending().await
-        }
-
-        async fn acknowledge(&self, _: BundleProgress) -> Result<(), UpstreamError> {
-            std::future::pending().await
-        }
-    }
+    use crate::testkit::UnresponsiveUpstream;
 
     #[tokio::test]
     async fn failed_task_stops_agent_with_task_name() {
         let directory = tempfile::tempdir().expect("create temp dir");
         let config = ServeConfig::new(directory.path().join("agent.sock"));
-        let error = serve(PanickingUpstream, config, std::future::pending()).await.expect_err("fails");
+        let upstream = UnresponsiveUpstream { watch_panics: true };
+        let error = serve(upstream, config, std::future::pending()).await.expect_err("fails");
         assert_eq!(error.to_string(), "the agent has stopped: background task `cluster watch` panicked");
     }
 }

@@ -1,4 +1,4 @@
-//! Test fixture: a host with a certificate from an external CA.
+//! Test fixtures: a host with a certificate from an external CA, and a cluster that never responds.
 
 use std::net::Ipv4Addr;
 
@@ -7,6 +7,10 @@ use crypto::sign::P256Signer;
 use types::{Millis, NodeId, TrustDomain};
 
 use crate::common::clock;
+use crate::upstream::{
+    BundleProgress, IssuedCertificate, IssuedJwt, MeshStream, SnapshotStream, TrafficReport, Upstream, UpstreamError,
+    Workload,
+};
 
 /// A host with a certificate issued by its platform.
 pub(crate) struct Host {
@@ -40,5 +44,35 @@ impl Host {
         };
         let issued = Issuer::new(&authority, &signer, now).expect("create issuer").issue_node(&request).expect("signs");
         Self { root, certificate: issued.certificate.into_der(), key }
+    }
+}
+
+/// An upstream whose calls never complete.
+pub(crate) struct UnresponsiveUpstream {
+    pub(crate) watch_panics: bool,
+}
+
+impl Upstream for UnresponsiveUpstream {
+    async fn watch(&self) -> Result<SnapshotStream, UpstreamError> {
+        assert!(!self.watch_panics, "injected");
+        std::future::pending().await
+    }
+    async fn issue_x509(&self, _: &Workload, _: Vec<u8>) -> Result<IssuedCertificate, UpstreamError> {
+        std::future::pending().await
+    }
+    async fn issue_jwt(&self, _: &Workload, _: &[String]) -> Result<IssuedJwt, UpstreamError> {
+        std::future::pending().await
+    }
+    async fn report_posture(&self, _: &types::Posture) -> Result<(), UpstreamError> {
+        std::future::pending().await
+    }
+    async fn watch_mesh(&self) -> Result<MeshStream, UpstreamError> {
+        std::future::pending().await
+    }
+    async fn report_traffic(&self, _: &TrafficReport) -> Result<Vec<usize>, UpstreamError> {
+        std::future::pending().await
+    }
+    async fn acknowledge(&self, _: BundleProgress) -> Result<(), UpstreamError> {
+        std::future::pending().await
     }
 }

@@ -251,35 +251,8 @@ mod tests {
     use types::TrustDomain;
 
     use super::*;
-    use crate::upstream::{
-        BundleProgress, IssuedCertificate, IssuedJwt, MeshStream, SnapshotStream, TrafficReport, Trust,
-    };
-
-    struct UnresponsiveUpstream;
-
-    impl Upstream for UnresponsiveUpstream {
-        async fn watch(&self) -> Result<SnapshotStream, UpstreamError> {
-            std::future::pending().await
-        }
-        async fn issue_x509(&self, _: &Workload, _: Vec<u8>) -> Result<IssuedCertificate, UpstreamError> {
-            std::future::pending().await
-        }
-        async fn issue_jwt(&self, _: &Workload, _: &[String]) -> Result<IssuedJwt, UpstreamError> {
-            std::future::pending().await
-        }
-        async fn report_posture(&self, _: &types::Posture) -> Result<(), UpstreamError> {
-            std::future::pending().await
-        }
-        async fn watch_mesh(&self) -> Result<MeshStream, UpstreamError> {
-            std::future::pending().await
-        }
-        async fn report_traffic(&self, _: &TrafficReport) -> Result<Vec<usize>, UpstreamError> {
-            std::future::pending().await
-        }
-        async fn acknowledge(&self, _: BundleProgress) -> Result<(), UpstreamError> {
-            std::future::pending().await
-        }
-    }
+    use crate::testkit::UnresponsiveUpstream;
+    use crate::upstream::Trust;
 
     fn snapshot(sequence: u64) -> Snapshot {
         let bundle = Bundle::from_authorities(TrustDomain::parse("td").expect("valid name"), sequence, []);
@@ -295,9 +268,8 @@ mod tests {
         let (_requests_tx, svid_requests) = mpsc::channel(1);
         let (view_tx, view) = watch::channel(Arc::new(View::default()));
         let cached = CachedState { snapshot: snapshot(7), svids: Vec::new() };
-        let manager = tokio::spawn(
-            SvidManager::new(Arc::new(UnresponsiveUpstream), events, svid_requests, view_tx, Some(cached)).run(),
-        );
+        let upstream = Arc::new(UnresponsiveUpstream { watch_panics: false });
+        let manager = tokio::spawn(SvidManager::new(upstream, events, svid_requests, view_tx, Some(cached)).run());
         let mut served = Vec::new();
         for event in event {
             if let Some(event) = event {

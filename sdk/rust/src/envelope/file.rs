@@ -9,7 +9,7 @@ use tempfile::NamedTempFile;
 use tokio::fs::File;
 use tokio::io::{AsyncRead, AsyncWriteExt};
 
-use crate::private_file;
+use crate::private_file::{self, parent_dir};
 
 use super::{
     AssociatedData, BUFFER_BYTES, DecryptSummary, EncryptSummary, EnvelopeError, KeyProvider, decrypt, encrypt,
@@ -68,11 +68,4 @@ async fn persist(temp_file: NamedTempFile, mut file: File, output: &Path) -> Res
     temp_file.persist(output).map_err(|error| write_error()(error.error))?;
     // Sync the directory to make the rename durable.
     std::fs::File::open(parent_dir(output)).and_then(|dir| dir.sync_all()).map_err(write_error())
-}
-
-fn parent_dir(output: &Path) -> &Path {
-    match output.parent() {
-        Some(dir) if !dir.as_os_str().is_empty() => dir,
-        _ => Path::new("."),
-    }
 }

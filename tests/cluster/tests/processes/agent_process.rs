@@ -5,7 +5,6 @@ use std::io::{Read as _, Write as _};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -13,7 +12,9 @@ use crypto::sign::P256Signer;
 use serde_json::{Value, json};
 
 use crate::backup_restore::path_str;
-use crate::support::{Cluster, ClusterSpec, WAIT_TIMEOUT, command, create_join_token, wait_until, write_private_file};
+use crate::support::{
+    Cluster, ClusterSpec, WAIT_TIMEOUT, command, create_join_token, now, run_ok, wait_until, write_private_file,
+};
 
 /// Makes `getsockopt(SO_PEERPIDFD)` fail as it does before Linux 6.5.
 const OLD_KERNEL_SHIM: &str = "
@@ -80,13 +81,13 @@ async fn path_selector_survives_executable_replacement() {
     fs::write(&new, "the next version").expect("writes");
     fs::rename(&new, &path).expect("replaces");
     create_entry(&cluster, "second", &selector);
-    run(&cluster, &["entry", "delete", "first"]);
+    run_ok(&cluster, &["entry", "delete", "first"]);
     workload.wait_for_log("/ns/default/second").await;
 
     // Restart the agent, so that it has never seen the workload's executable from before the replacement.
     drop(agent);
     create_entry(&cluster, "third", &selector);
-    run(&cluster, &["entry", "delete", "second"]);
+    run_ok(&cluster, &["entry", "delete", "second"]);
     let agent = start_agent(&cluster, "agent", &mut launch_command).await;
     workload.wait_for_log("/ns/default/third").await;
 
@@ -139,7 +140,7 @@ async fn displaced_agent_reattests_with_new_key() {
     // Evict the agent to skip the one-minute minimum interval between key changes.
     for name in ["original", "copy"] {
         drop(start_agent(&cluster, name, &mut attesting_agent_command(&cluster, name, &evidence, 0)).await);
-        run(&cluster, &["agent", "evict", "host-1"]);
+        run_ok(&cluster, &["agent", "evict", "host-1"]);
     }
     let displaced_key = key();
     create_entry(&cluster, "app", &own_uid_selector());
@@ -147,7 +148,7 @@ async fn displaced_agent_reattests_with_new_key() {
         start_agent(&cluster, "original", &mut attesting_agent_command(&cluster, "original", &evidence, 0)).await;
     wait_until("an SVID", async || can_fetch_svid(&cluster, "original")).await;
     assert!(key() != displaced_key && agent.log().contains("joining with a new key"), "{}", agent.log());
-    let is_recorded = || run(&cluster, &["audit", "search", "-o", "json"]).contains("old_spki_sha256");
+    let is_recorded = || run_ok(&cluster, &["audit", "search", "-o", "json"]).contains("old_spki_sha256");
     wait_until("the replacement to be in the audit log", async || is_recorded()).await;
 }
 
@@ -235,9 +236,12 @@ fn set_attestor(cluster: &Cluster) -> PathBuf {
     let jwks = json!({"keys": [{"kty": "EC", "use": "sig", "crv": "P-256", "kid": "k1", "x": x, "y": y}]});
     let jwks = write_private_file(cluster.scratch_dir().join("jwks.json"), &jwks.to_string());
     let set = ["attestor", "set", "hosts", "--issuer", issuer, "--audience", "chancery"];
-    run(cluster, &[&set[..], &["--jwks", path_str(&jwks), "--condition", "sub={host}", "--agent", "{host}"]].concat());
+    run_ok(
+        cluster,
+        &[&set[..], &["--jwks", path_str(&jwks), "--condition", "sub={host}", "--agent", "{host}"]].concat(),
+    );
 
-    let expires = SystemTime::now().duration_since(UNIX_EPOCH).expect("after 1970").as_secs() + 600;
+    let expires = now().as_unix_seconds() + 600;
     let claims = json!({"iss": issuer, "aud": ["chancery"], "exp": expires, "sub": "host-1"});
     let encode = |part: &Value| URL_SAFE_NO_PAD.encode(part.to_string());
     let signing_input = format!("{}.{}", encode(&json!({"alg": "ES256", "kid": "k1"})), encode(&claims));
@@ -246,13 +250,7 @@ fn set_attestor(cluster: &Cluster) -> PathBuf {
 }
 
 fn create_entry(cluster: &Cluster, name: &str, selector: &str) {
-    run(cluster, &["entry", "create", name, "--parent", "agents/-", "--selector", selector]);
-}
-
-fn run(cluster: &Cluster, arguments: &[&str]) -> String {
-    let output = cluster.cli(&cluster.root, arguments);
-    assert!(output.status.success(), "{arguments:?}: {}", String::from_utf8_lossy(&output.stderr));
-    String::from_utf8(output.stdout).expect("text")
+    run_ok(cluster, &["entry", "create", name, "--parent", "agents/-", "--selector", selector]);
 }
 
 fn can_fetch_svid(cluster: &Cluster, agent: &str) -> bool {

@@ -9,19 +9,19 @@ use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{ClientConfig, ClientConnection, RootCertStore};
 use serde_json::Value;
-use types::{Millis, NodeId, Time};
+use types::{Millis, NodeId};
 
-use crate::support::{Cluster, ClusterSpec, Node, create_join_token, wait_until, write_private_file};
+use crate::support::{Cluster, ClusterSpec, Node, create_join_token, now, run_ok, wait_until, write_private_file};
 
 #[tokio::test]
 async fn ready_nodes_verify_against_api_root_and_bundle() {
     let mut cluster = Cluster::start(ClusterSpec::with_nodes(1)).await;
-    let root = cli(&cluster, &["ca", "root"]);
+    let root = run_ok(&cluster, &["ca", "root"]);
     let der = CertificateDer::from_pem_slice(root.as_bytes()).expect("root should be a PEM certificate");
     let expires = ca::keys::split_certificates(&der).expect("parses")[0].1;
     assert!(expires > now().after(Millis::from_days(3_600)));
     assert!(
-        !cli(&cluster, &["bundle", "show"])
+        !run_ok(&cluster, &["bundle", "show"])
             .contains(root.lines().nth(2).expect("PEM should have at least three lines"))
     );
 
@@ -31,7 +31,7 @@ async fn ready_nodes_verify_against_api_root_and_bundle() {
         wait_until("the new node to be ready", async || cluster.nodes[index].is_ready()).await;
     }
     for step in ["after joining", "after the taint"] {
-        let bundle = cli(&cluster, &["bundle", "show"]);
+        let bundle = run_ok(&cluster, &["bundle", "show"]);
         for node in &cluster.nodes {
             wait_until("the node to be ready", async || node.is_ready()).await;
             handshake(node, &root, "127.0.0.1").expect(step);
@@ -42,13 +42,13 @@ async fn ready_nodes_verify_against_api_root_and_bundle() {
         }
         if step == "after joining" {
             wait_until("the second voter's CA", async || {
-                cli(&cluster, &["ca", "status", "-o", "json"]).matches("\"ACTIVE\"").count() == 2
+                run_ok(&cluster, &["ca", "status", "-o", "json"]).matches("\"ACTIVE\"").count() == 2
             })
             .await;
-            cli(&cluster, &["ca", "taint", "nodes/1", "--force"]);
+            run_ok(&cluster, &["ca", "taint", "nodes/1", "--force"]);
             // Do a linearizable read on each node, so that each has applied the `ca taint` command.
             for node in &cluster.nodes {
-                cli(&cluster, &["--addr", node.api_address().as_str(), "key", "list"]);
+                run_ok(&cluster, &["--addr", node.api_address().as_str(), "key", "list"]);
             }
         }
     }
@@ -57,36 +57,37 @@ async fn ready_nodes_verify_against_api_root_and_bundle() {
 #[tokio::test]
 async fn api_root_supports_rotation_and_extra_names() {
     let mut cluster = Cluster::start(ClusterSpec::with_nodes(1)).await;
-    let old_root = cli(&cluster, &["ca", "root"]);
+    let old_root = run_ok(&cluster, &["ca", "root"]);
     wait_until("the node to be ready", async || cluster.nodes[0].is_ready()).await;
     handshake(&cluster.nodes[0], &old_root, "kms.example.org").expect_err("certificate should not cover this name yet");
-    cli(&cluster, &["ca", "root", "set-names", "kms.example.org", "192.0.2.10"]);
+    run_ok(&cluster, &["ca", "root", "set-names", "kms.example.org", "192.0.2.10"]);
     wait_until("the new names", async || handshake(&cluster.nodes[0], &old_root, "kms.example.org").is_ok()).await;
     handshake(&cluster.nodes[0], &old_root, "192.0.2.10").expect("certificate should cover the extra address");
     assert!(!cluster.cli(&cluster.root, &["ca", "root", "set-names", "not a name"]).status.success());
-    cli(&cluster, &["namespace", "update", "default", "--dns-suffix", "example.org"]);
+    run_ok(&cluster, &["namespace", "update", "default", "--dns-suffix", "example.org"]);
     let entry = "entry create /ns/default/db --parent agents/- --selector unix:uid:1 --dns db.example.org";
-    cli(&cluster, &entry.split(' ').collect::<Vec<_>>());
+    run_ok(&cluster, &entry.split(' ').collect::<Vec<_>>());
     let in_use = cluster.cli(&cluster.root, &["ca", "root", "set-names", "db.example.org"]);
     assert!(String::from_utf8_lossy(&in_use.stderr).contains("would get no more SVIDs"), "{in_use:?}");
 
-    let prepared: Value = serde_json::from_str(&cli(&cluster, &["ca", "root", "prepare", "-o", "json"])).expect("JSON");
+    let prepared: Value =
+        serde_json::from_str(&run_ok(&cluster, &["ca", "root", "prepare", "-o", "json"])).expect("JSON");
     let field = |index: usize, name: &str| prepared["roots"][index][name].as_str().expect("text").to_owned();
-    let (both_roots, new_root) = (cli(&cluster, &["ca", "root"]), field(1, "certificate"));
+    let (both_roots, new_root) = (run_ok(&cluster, &["ca", "root"]), field(1, "certificate"));
     handshake(&cluster.nodes[0], &both_roots, "127.0.0.1").expect("before activation");
     handshake(&cluster.nodes[0], &new_root, "127.0.0.1").expect_err("prepared root should not sign before activation");
     assert!(!cluster.cli(&cluster.root, &["ca", "root", "activate", &field(0, "id")]).status.success());
 
     // The key of the prepared API root must survive a rotation of the seal's root key and a restart.
-    cli(&cluster, &["seal", "rotate-root-key"]);
+    run_ok(&cluster, &["seal", "rotate-root-key"]);
     cluster.nodes[0].stop();
     cluster.nodes[0].start(&[]);
     wait_until("the node to be ready", async || cluster.nodes[0].is_ready()).await;
-    cli(&cluster, &["ca", "root", "activate", &field(1, "id")]);
+    run_ok(&cluster, &["ca", "root", "activate", &field(1, "id")]);
     wait_until("the node to be ready", async || cluster.nodes[0].is_ready()).await;
     handshake(&cluster.nodes[0], &both_roots, "kms.example.org").expect("after activation");
     handshake(&cluster.nodes[0], &old_root, "127.0.0.1").expect_err("previous root should no longer sign");
-    assert_eq!(cli(&cluster, &["ca", "root"]), new_root);
+    assert_eq!(run_ok(&cluster, &["ca", "root"]), new_root);
 }
 
 #[tokio::test]
@@ -102,14 +103,8 @@ async fn supplied_certificate_does_not_break_pinned_clients() {
     cluster.nodes[0].start(&flags);
     wait_until("the node to be ready", async || cluster.nodes[0].is_ready()).await;
     handshake(&cluster.nodes[0], &company_root, "127.0.0.1").expect("supplied certificate should verify");
-    handshake(&cluster.nodes[0], &cli(&cluster, &["bundle", "show"]), SPIFFE_SERVER_NAME).expect("SVID should verify");
-}
-
-/// Runs a command that must succeed, and returns its output.
-fn cli(cluster: &Cluster, arguments: &[&str]) -> String {
-    let output = cluster.cli(&cluster.root, arguments);
-    assert!(output.status.success(), "{arguments:?}: {}", String::from_utf8_lossy(&output.stderr));
-    String::from_utf8(output.stdout).expect("text")
+    handshake(&cluster.nodes[0], &run_ok(&cluster, &["bundle", "show"]), SPIFFE_SERVER_NAME)
+        .expect("SVID should verify");
 }
 
 /// Connects with rustls's standard verifier and the roots in `pem`. Returns the node's certificate.
@@ -152,9 +147,4 @@ fn company_certificate() -> (String, String, String) {
         .expect("issues");
     let key = ca::certificate_pem(key.to_pkcs8().expose()).replace("CERTIFICATE", "PRIVATE KEY");
     (ca::certificate_pem(&root), ca::certificate_pem(issued.certificate.der()), key)
-}
-
-fn now() -> Time {
-    let since_epoch = std::time::UNIX_EPOCH.elapsed().expect("after 1970");
-    Time(u64::try_from(since_epoch.as_millis()).expect("fits"))
 }

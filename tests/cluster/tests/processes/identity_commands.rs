@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::Value;
 
 use crate::backup_restore::{parse_json, path_str};
-use crate::support::{Cluster, ClusterSpec, wait_until, write_private_file};
+use crate::support::{Cluster, ClusterSpec, run_ok, wait_until, write_private_file};
 
 const ENTRIES: &str = "
 owner: team-pay
@@ -209,13 +209,6 @@ fn check_orphan_pruning(cluster: &Cluster) {
     assert_eq!(list_entries(), all_entries, "dry run should not delete entries");
     assert_eq!(prune(&["--older-than", "0s", "-o", "json"]), all_entries);
     assert_eq!(run_ok(cluster, &["entry", "list"]), "none\n");
-}
-
-/// Runs a command that must succeed, and returns its stdout.
-fn run_ok(cluster: &Cluster, command: &[&str]) -> String {
-    let output = cluster.cli(&cluster.root, command);
-    assert!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
-    String::from_utf8(output.stdout).expect("text")
 }
 
 /// Returns the state of each authority by ID.

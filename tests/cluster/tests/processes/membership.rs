@@ -21,7 +21,7 @@ async fn removed_node_stops_serving_and_cannot_rejoin() {
     let victim = (cluster.leader(&client).await + 1) % 3;
     let node_id = victim as u64 + 1;
     let (node_client, remaining_nodes) =
-        (cluster.short_timeout_client(victim).await, client_excluding(&cluster, victim).await);
+        (cluster.short_timeout_client(victim).await, cluster.client_excluding(victim).await);
     node_client.keys().list(list_request()).await.expect("serves");
 
     let output = remove(&cluster, victim, &[]);
@@ -60,7 +60,7 @@ async fn leaders_are_removable_until_one_voter_remains() {
     let node_client = cluster.short_timeout_client(first).await;
     remove(&cluster, first, &[]);
     wait_for_removed_error(&node_client).await;
-    let remaining_nodes = client_excluding(&cluster, first).await;
+    let remaining_nodes = cluster.client_excluding(first).await;
     assert_eq!(
         remaining_nodes
             .keys()
@@ -92,7 +92,7 @@ async fn offline_node_learns_of_its_removal() {
     let leader = cluster.leader(&client).await;
     let (victim, other) = ((leader + 1) % 3, (leader + 2) % 3);
     cluster.nodes[victim].kill();
-    let remaining_nodes = client_excluding(&cluster, victim).await;
+    let remaining_nodes = cluster.client_excluding(victim).await;
     let request = |node: usize, force| {
         let request_id = chancery_client::api::request_id();
         wire::RemoveNodeRequest { node: node as u64 + 1, force, request_id, ..Default::default() }
@@ -176,7 +176,7 @@ async fn replace_works_for_dead_node_and_leader() {
         let output = cluster.cli(&cluster.root, &["cluster", "replace", &format!("node-{}", replaced + 1)]);
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
         let new = cluster.join(String::from_utf8_lossy(&output.stdout).trim(), &[]);
-        let remaining_nodes = client_excluding(&cluster, dead).await;
+        let remaining_nodes = cluster.client_excluding(dead).await;
         wait_until("the old node to be removed and the new node to vote", async || {
             let voters = voters(&remaining_nodes).await;
             voters.len() == 3 && voters.contains(&(new as u64 + 1)) && !voters.contains(&(replaced as u64 + 1))
@@ -219,11 +219,6 @@ async fn wait_for_removed_error(node_client: &Client) {
     .await;
     let (reason, text) = expect_refusal(node_client.cluster().status(wire::GetStatusRequest {}).await);
     assert_eq!((reason, text.contains("permanently removed")), (Reason::Removed, true), "{text}");
-}
-
-async fn client_excluding(cluster: &Cluster, victim: usize) -> Client {
-    let remaining_nodes: Vec<usize> = (0..cluster.nodes.len()).filter(|node| *node != victim).collect();
-    cluster.client_as(&cluster.root, &remaining_nodes).await
 }
 
 /// Returns the IDs of the voters, as reported by the node that responds.

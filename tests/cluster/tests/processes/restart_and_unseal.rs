@@ -59,7 +59,7 @@ async fn sealed_node_is_unavailable_until_unsealed() {
     let key = create_key(&client, "orders").await;
     let encrypted = encrypt(&client, &key).await;
     let victim = (cluster.leader(&client).await + 1) % 3;
-    let (node_client, other_nodes) = (cluster.node_client(victim).await, client_excluding(&cluster, victim).await);
+    let (node_client, other_nodes) = (cluster.node_client(victim).await, cluster.client_excluding(victim).await);
 
     let address = cluster.nodes[victim].api_address().to_string();
     let output = cluster.cli(&cluster.root, &["seal", "seal", "--addr", &address]);
@@ -114,10 +114,6 @@ async fn client_waits_for_auto_unsealing_node() {
     let address = cluster.nodes[0].api_address().to_string();
     wait_until("the port to be open", async || std::net::TcpStream::connect(&address).is_ok()).await;
     assert_eq!(client.crypto().decrypt(decrypt_request(&encrypted)).await.expect("waits").plaintext, b"attack at dawn");
-}
-
-async fn client_excluding(cluster: &Cluster, victim: usize) -> Client {
-    cluster.client_as(&cluster.root, &[(victim + 1) % 3, (victim + 2) % 3]).await
 }
 
 async fn encrypt(client: &Client, key: &str) -> Vec<u8> {

@@ -2,7 +2,6 @@
 //! and all namespaces are usable immediately. Without it, all namespaces are quarantined.
 
 use std::path::{Path, PathBuf};
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -15,7 +14,7 @@ use proto::kms::v1 as kms;
 use serde_json::{Value, json};
 
 use crate::backup_restore::{BackupFixture, parse_json, path_str};
-use crate::support::{ClusterSpec, Node, WAIT_TIMEOUT, create_key, wait_until, write_private_file};
+use crate::support::{ClusterSpec, Node, WAIT_TIMEOUT, create_key, now, wait_until, write_private_file};
 
 const PLAINTEXT: &[u8] = b"attack at dawn";
 const ISSUER_URL: &str = "https://login.example.org";
@@ -170,7 +169,7 @@ fn trust_issuer(fixture: &BackupFixture) -> [PathBuf; 2] {
     let jwks = write_private_file(dir.join("jwks.json"), &jwks.to_string());
     let create = ["issuer", "create", "corp", "--url", ISSUER_URL, "--jwks", path_str(&jwks), "-o", "json"];
     parse_json(&fixture.cli(&[&create[..], &["--accept-bearer-jwts", "--require-claim", "org=acme"]].concat()));
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).expect("after 1970").as_secs();
+    let now = now().as_unix_seconds();
     let (audience, expires) = (fixture.cluster.id.audience(), now + 600);
     ["alice", "bob"].map(|name| {
         let claims =

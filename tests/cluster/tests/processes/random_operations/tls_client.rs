@@ -3,7 +3,6 @@
 
 use std::path::Path;
 use std::sync::Arc;
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use chancery_client::Address;
 use chancery_client::tls::{self, DangerousRecordingVerifier, Identity};
@@ -21,9 +20,9 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use tonic::Status;
 use tonic::transport::{Channel, Endpoint};
-use types::{Time, TrustDomain};
+use types::TrustDomain;
 
-use crate::support::WAIT_TIMEOUT;
+use crate::support::{WAIT_TIMEOUT, now};
 
 /// The address that test certificates are issued for (RFC 5737).
 const SUBJECT: &str = "192.0.2.1";
@@ -101,8 +100,7 @@ impl TlsClient {
         let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
         let trust_domain = TrustDomain::parse(TRUST_DOMAIN).expect("trust domain should be valid");
         let bundle = ca::Bundle::from_json(trust_domain, &self.bundle().await?.document).expect("bundle should parse");
-        let now = SystemTime::now().duration_since(UNIX_EPOCH).expect("after 1970").as_millis();
-        let id = ca::verify_peer(chain, &ca::Bundles::new([bundle]), Time(u64::try_from(now).expect("fits")));
+        let id = ca::verify_peer(chain, &ca::Bundles::new([bundle]), now());
         let id = id.map_err(|refusal| refusal.to_string())?;
         assert_eq!(id.to_string(), format!("spiffe://{TRUST_DOMAIN}/chancery/server"));
         Ok(())

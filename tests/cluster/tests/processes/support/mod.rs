@@ -19,7 +19,7 @@ use proto::rpc::RpcChannel as _;
 use types::{ClusterId, Reason, SpkiHash};
 
 pub(crate) use node::{Node, command, command_with_ulimit, free_port};
-pub(crate) use operator::Operator;
+pub(crate) use operator::{Operator, now};
 pub(crate) use secret_scanner::{SecretScanner, files_under};
 use softhsm::SoftHsm;
 
@@ -136,6 +136,12 @@ impl Cluster {
         self.connect(&self.root, &[node], Duration::from_secs(2)).await
     }
 
+    /// Returns a client for all nodes but one, authenticated as the first operator.
+    pub(crate) async fn client_excluding(&self, excluded: usize) -> Client {
+        let others: Vec<usize> = (0..self.nodes.len()).filter(|node| *node != excluded).collect();
+        self.client_as(&self.root, &others).await
+    }
+
     /// Returns a client for `nodes`, authenticated as `operator`.
     pub(crate) async fn client_as(&self, operator: &Operator, nodes: &[usize]) -> Client {
         self.connect(operator, nodes, CALL_TIMEOUT).await
@@ -220,6 +226,13 @@ impl Cluster {
         })
         .await;
     }
+}
+
+/// Runs a CLI command as the first operator, asserts that it succeeds, and returns its standard output.
+pub(crate) fn run_ok(cluster: &Cluster, arguments: &[&str]) -> String {
+    let output = cluster.cli(&cluster.root, arguments);
+    assert!(output.status.success(), "{arguments:?}: {}", String::from_utf8_lossy(&output.stderr));
+    String::from_utf8(output.stdout).expect("text")
 }
 
 /// Returns the cluster status, or `None` if the call fails.

@@ -14,7 +14,6 @@ use tokio::time::Instant;
 
 use crate::config::{APPLY_BATCH, APPLY_YIELD_INTERVAL};
 use crate::machine::{Machine, View};
-use crate::member::Members;
 use crate::storage::snapshot::{SnapshotFile, SnapshotStore};
 use crate::system::{block_in_place, blocking};
 use crate::type_config::{
@@ -33,7 +32,6 @@ pub(crate) struct Applier<M: Machine> {
     /// them, and each published state forces a copy-on-write when the next entry is applied.
     restoring: bool,
     views: ViewSender<M>,
-    members: watch::Sender<Arc<Members>>,
     snapshots: SnapshotStore,
 }
 
@@ -48,15 +46,10 @@ pub(crate) struct SnapshotTask<M: Machine> {
 impl<M: Machine> Applier<M> {
     /// Creates an applier from the `newest` valid snapshot, or from the machine's current state if there is none.
     /// Blocks.
-    pub(crate) fn start(
-        machine: M,
-        snapshots: SnapshotStore,
-        newest: Option<&SnapshotFile>,
-        members: watch::Sender<Arc<Members>>,
-    ) -> io::Result<Self> {
+    pub(crate) fn start(machine: M, snapshots: SnapshotStore, newest: Option<&SnapshotFile>) -> io::Result<Self> {
         let (views, _) = watch::channel(Arc::new(View { applied: 0, state: machine.snapshot() }));
         let membership = StoredMembership::default();
-        let mut applier = Self { machine, applied: None, membership, restoring: true, views, members, snapshots };
+        let mut applier = Self { machine, applied: None, membership, restoring: true, views, snapshots };
         if let Some(file) = newest {
             applier.load(file)?;
         }
@@ -92,7 +85,6 @@ impl<M: Machine> Applier<M> {
         let members = to_members(membership.membership());
         let index = membership.log_id().as_ref().map_or(0, |id| id.index);
         self.machine.on_membership_applied(index, &members);
-        self.members.send_replace(Arc::new(members));
         self.membership = membership;
     }
 

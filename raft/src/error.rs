@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use types::NodeId;
 
 use crate::cipher::RecordAuthError;
+use crate::config::Config;
 
 /// Error returned when a node cannot start.
 #[derive(Debug, thiserror::Error)]
@@ -135,6 +136,10 @@ pub enum ChangeError {
 }
 
 impl OpenError {
+    pub(crate) fn corrupt(config: &Config, reason: impl Into<String>) -> Self {
+        Self::Corrupt { dir: config.log_dir(), reason: reason.into() }
+    }
+
     /// Returns a `map_err` adapter that wraps an I/O error with `context`.
     pub(crate) fn io(context: impl Into<String>) -> impl FnOnce(std::io::Error) -> Self {
         let context = context.into();

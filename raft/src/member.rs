@@ -41,12 +41,6 @@ impl Members {
         self.all.get(&id)
     }
 
-    /// Returns the node with the given key hash.
-    #[must_use]
-    pub fn find_by_key(&self, spki: &SpkiHash) -> Option<(NodeId, &Member)> {
-        self.all.iter().find(|(_, member)| member.spki == *spki).map(|(id, member)| (*id, member))
-    }
-
     /// Returns whether the node is a voter.
     #[must_use]
     pub fn is_voter(&self, id: NodeId) -> bool {

@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use openraft::StorageError;
 use openraft::testing::log::{StoreBuilder, Suite};
-use tokio::sync::watch;
 
 use crate::apply::Applier;
 use crate::machine::Machine;
@@ -55,8 +54,7 @@ impl StoreBuilder<TypeConfig, LogStore, Applier<LastPayloadMachine>, tempfile::T
         let config = config(dir.path());
         let log = log::open(&config, Arc::new(PlaintextCipher)).unwrap();
         let snapshots = snapshot_store(&config);
-        let (members, _) = watch::channel(Arc::new(Members::default()));
-        let applier = Applier::start(LastPayloadMachine::default(), snapshots, None, members).unwrap();
+        let applier = Applier::start(LastPayloadMachine::default(), snapshots, None).unwrap();
         Ok((dir, log, applier))
     }
 }

@@ -5,8 +5,6 @@
 
 use std::sync::Arc;
 
-use tokio::sync::watch;
-
 use crate::apply::Applier;
 use crate::cipher::{LocalNode, RecordCipher};
 use crate::config::Config;
@@ -35,7 +33,6 @@ pub(crate) async fn open<M: Machine>(
     config: &Config,
     machine: M,
     cipher: Arc<dyn RecordCipher>,
-    members: watch::Sender<Arc<Members>>,
     pool: &ConnectionPool,
     known_members: &Members,
 ) -> Result<NodeStorage<M>, OpenError> {
@@ -49,7 +46,7 @@ pub(crate) async fn open<M: Machine>(
     };
     let (dir, applier_snapshots) = (config.snapshot_dir(), snapshots.clone());
     let applier = run_blocking(move || {
-        Applier::start(machine, applier_snapshots, newest.as_ref(), members)
+        Applier::start(machine, applier_snapshots, newest.as_ref())
             .map_err(OpenError::io(format!("cannot load the newest snapshot in `{}`", dir.display())))
     })
     .await?;

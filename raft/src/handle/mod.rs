@@ -73,7 +73,6 @@ struct Inner<M: Machine> {
     config: Config,
     raft: Raft<TypeConfig, Applier<M>>,
     views: ViewSender<M>,
-    members: watch::Sender<Arc<Members>>,
     status: watch::Receiver<Arc<Status>>,
     pool: ConnectionPool,
     disk_monitor: DiskMonitor,
@@ -126,14 +125,13 @@ impl<M: Machine> RaftHandle<M> {
         caller_runtime: Handle,
     ) -> Result<Inner<M>, OpenError> {
         let settings = config.to_openraft().map_err(|error| OpenError::Config(error.to_string()))?;
-        let (members, _) = watch::channel(Arc::new(Members::default()));
         let local_node = LocalNode { cluster: config.cluster, node: config.node };
         let pool = ConnectionPool::new(
             local_node,
             Arc::clone(&peer_config.client_tls),
             Arc::clone(&peer_config.authenticator),
         );
-        let open_storage = startup::open(&config, machine, cipher, members.clone(), &pool, &peer_config.known_members);
+        let open_storage = startup::open(&config, machine, cipher, &pool, &peer_config.known_members);
         let NodeStorage { log, snapshots, disk_monitor, applier } = open_storage.await?;
         let views = applier.views();
 
@@ -179,7 +177,6 @@ impl<M: Machine> RaftHandle<M> {
             config,
             raft,
             views,
-            members,
             status: status_receiver,
             pool,
             disk_monitor,
@@ -323,12 +320,6 @@ impl<M: Machine> RaftHandle<M> {
     #[must_use]
     pub fn watch_state(&self) -> watch::Receiver<Arc<View<M::Snapshot>>> {
         self.inner.views.subscribe()
-    }
-
-    /// Subscribes to the last applied membership.
-    #[must_use]
-    pub fn watch_members(&self) -> watch::Receiver<Arc<Members>> {
-        self.inner.members.subscribe()
     }
 
     /// Returns this node's current status.

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use super::record::{LogPosition, StoredVote};
 use super::store::LogStore;
-use super::wal::{self, corrupt_log_error};
+use super::wal;
 use super::watermark::{Watermark, WatermarkFile};
 use crate::cipher::{LocalNode, RecordCipher};
 use crate::config::Config;
@@ -44,7 +44,7 @@ fn check_watermark(config: &Config, watermark: Option<&Watermark>, log_end: &Wat
         if log_end.vote.is_none() && log_end.synced.is_none() {
             return Ok(());
         }
-        return Err(corrupt_log_error(
+        return Err(OpenError::corrupt(
             config,
             format!(
                 "the log exists but there is no watermark file at `{}` to verify its end",
@@ -53,7 +53,7 @@ fn check_watermark(config: &Config, watermark: Option<&Watermark>, log_end: &Wat
         ));
     };
     if log_end.synced < watermark.synced {
-        return Err(corrupt_log_error(
+        return Err(OpenError::corrupt(
             config,
             format!(
                 "it ends at {} but was synced up to {}",
@@ -71,7 +71,7 @@ fn check_watermark(config: &Config, watermark: Option<&Watermark>, log_end: &Wat
     if is_vote_intact {
         return Ok(());
     }
-    Err(corrupt_log_error(
+    Err(OpenError::corrupt(
         config,
         format!(
             "its vote is {} but the last saved vote was {}",

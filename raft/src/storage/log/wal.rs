@@ -33,7 +33,7 @@ pub(super) fn open(config: &Config, check: impl Fn(&Watermark) -> Result<(), Ope
     // Check before opening: raft-log deletes the last file if its first record is unreadable, even with truncation
     // disabled, and cannot handle this in any other file.
     if !is_last_file_start_valid(config)? {
-        check(&scan_readable_end(config).map_err(|reason| corrupt_log_error(config, reason))?)?;
+        check(&scan_readable_end(config).map_err(|reason| OpenError::corrupt(config, reason))?)?;
     }
     let log = open_files(config, check)?;
     check_first_entry(config, &log)?;
@@ -49,10 +49,10 @@ fn open_files(config: &Config, check: impl Fn(&Watermark) -> Result<(), OpenErro
         }
         Err(error) => {
             let log_end =
-                scan_readable_end(config).map_err(|reason| corrupt_log_error(config, format!("{error}; {reason}")))?;
+                scan_readable_end(config).map_err(|reason| OpenError::corrupt(config, format!("{error}; {reason}")))?;
             check(&log_end)?;
             tracing::warn!(%error, dir = %dir.display(), "truncating an incomplete, unacknowledged record at the end of the log");
-            RaftLog::open(wal_config(config, true)).map_err(|error| corrupt_log_error(config, error.to_string()))
+            RaftLog::open(wal_config(config, true)).map_err(|error| OpenError::corrupt(config, error.to_string()))
         }
     }
 }
@@ -107,7 +107,7 @@ fn is_last_file_start_valid(config: &Config) -> Result<bool, OpenError> {
     let last = files.pop();
     for path in files {
         if !has_valid_first_record(&path).map_err(read_error)? {
-            return Err(corrupt_log_error(config, format!("`{}` does not start with a valid record", path.display())));
+            return Err(OpenError::corrupt(config, format!("`{}` does not start with a valid record", path.display())));
         }
     }
     last.map_or(Ok(true), |last| has_valid_first_record(&last).map_err(read_error))
@@ -127,8 +127,8 @@ fn check_first_entry(config: &Config, log: &Wal) -> Result<(), OpenError> {
     let first = state.purged().map_or(0, |position| position.index + 1);
     match log.read(first, first.saturating_add(1)).next() {
         Some(Ok(_)) => Ok(()),
-        Some(Err(error)) => Err(corrupt_log_error(config, format!("cannot read entry {first}: {error}"))),
-        None => Err(corrupt_log_error(config, format!("its first entry, {first}, is missing"))),
+        Some(Err(error)) => Err(OpenError::corrupt(config, format!("cannot read entry {first}: {error}"))),
+        None => Err(OpenError::corrupt(config, format!("its first entry, {first}, is missing"))),
     }
 }
 
@@ -168,10 +168,6 @@ fn apply_record(log_end: &mut Watermark, record: RaftLogRecord<LogTypes>) {
 /// Returns whether raft-log failed because another process holds the directory's lock.
 fn is_locked(error: &io::Error) -> bool {
     error.kind() == io::ErrorKind::WouldBlock
-}
-
-pub(super) fn corrupt_log_error(config: &Config, reason: impl Into<String>) -> OpenError {
-    OpenError::Corrupt { dir: config.log_dir(), reason: reason.into() }
 }
 
 #[cfg(test)]

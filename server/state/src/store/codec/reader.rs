@@ -11,7 +11,7 @@ use serde::de::{self, DeserializeOwned, DeserializeSeed, Deserializer, Visitor};
 
 use super::DecodeError;
 
-/// Maximum nesting of arrays and maps.
+/// Maximum nesting of arrays, maps and variants.
 const DEPTH_MAX: u16 = 1_024;
 
 /// The input that has not been read yet.
@@ -82,11 +82,16 @@ impl<'de> Reader<'de> {
         if length as usize > self.rest.len() {
             return Err(expected("more input"));
         }
+        self.descend()?;
+        Ok(Items { reader: self, left: length as usize })
+    }
+
+    fn descend(&mut self) -> Result<(), Error> {
         if self.depth == DEPTH_MAX {
             return Err(expected("less nesting"));
         }
         self.depth += 1;
-        Ok(Items { reader: self, left: length as usize })
+        Ok(())
     }
 
     const fn end_items(&mut self) {
@@ -208,7 +213,10 @@ impl<'de> de::VariantAccess<'de> for &mut Reader<'de> {
     }
 
     fn newtype_variant_seed<S: DeserializeSeed<'de>>(self, seed: S) -> Result<S::Value, Error> {
-        seed.deserialize(self)
+        self.descend()?;
+        let result = seed.deserialize(&mut *self);
+        self.end_items();
+        result
     }
 }
 
@@ -301,7 +309,14 @@ mod tests {
         #[derive(Debug, Serialize, Deserialize)]
         struct Nested(Vec<Nested>);
 
+        #[derive(Debug, Serialize, Deserialize)]
+        enum Variant {
+            A(Box<Variant>),
+        }
+
         let error = decode::<Nested>(&vec![0x91; 1_000_000]).expect_err("is too deep");
+        assert_eq!(error.to_string(), "expected less nesting");
+        let error = decode::<Variant>(&b"\x81\xa1A".repeat(1_000_000)).expect_err("is too deep");
         assert_eq!(error.to_string(), "expected less nesting");
     }
 }

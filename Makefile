@@ -71,7 +71,7 @@ fix: proto
 	cargo fmt --all
 	cargo clippy --workspace --all-targets --fix --allow-dirty --allow-staged
 
-# Generates proto/src/gen from the .proto files. Does not require protoc.
+# Generates code from the .proto files and each feature's actions.toml. Does not require protoc.
 proto:
 	cargo run --quiet --package tidy --bin proto-gen
 

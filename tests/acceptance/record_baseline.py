@@ -161,8 +161,8 @@ def record(cluster, out):
 
 
 def record_actions(out):
-    """Lists the actions that this build knows. A test requires `since N` on any other."""
-    actions = re.findall(r'= "(\w+)"\."(\w+)",', (tools.REPOSITORY / "common/types/src/action.rs").read_text())
+    """Lists the actions that this build knows. A test requires `since` on any other."""
+    actions = re.findall(r'= "(\w+)"\."(\w+)",', (tools.REPOSITORY / "common/types/src/action/generated.rs").read_text())
     (out / "actions.txt").write_text("".join(f"{service}.{method}\n" for service, method in sorted(actions)))
 
 

@@ -11,7 +11,7 @@ use crate::stack;
 /// Returns the schema that policies are validated against, in Cedar's schema format.
 #[must_use]
 pub const fn schema() -> &'static str {
-    include_str!("../cedar/schema.cedarschema")
+    concat!(include_str!("../cedar/schema.cedarschema"), "\n", include_str!("../cedar/generated.cedarschema"))
 }
 
 /// Returns the action that policies see: the single call for a batch or stream, `CreateAccessToken` for a login link,
@@ -187,10 +187,7 @@ mod tests {
         let model = Model::get().expect("valid schema");
         for &action in Action::ALL {
             let is_declared = model.actions.contains_key(&canonical_action(action));
-            assert!(
-                is_declared || tables.contains(&action),
-                "add {action:?} to access/policy/cedar/schema.cedarschema"
-            );
+            assert!(is_declared || tables.contains(&action), "give {action:?} an `on` in its feature's actions.toml");
             assert!(canonical_action(action) == action || !model.actions.contains_key(&action), "{action:?}");
         }
         let declared = model.validator.schema().actions().count();

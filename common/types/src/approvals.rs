@@ -78,7 +78,7 @@ impl ApprovalKind {
 
     /// Returns the kind of change that an action can make, or `None` if it never requires approval.
     ///
-    /// `tests/authz/approvals.txt` is the reviewed table of these decisions.
+    /// Each feature's `tests/approvals.txt` is the reviewed table of these decisions.
     #[must_use]
     pub const fn for_action(action: Action) -> Option<Self> {
         match action {

@@ -67,7 +67,7 @@ class Book(unittest.TestCase):
     def test_api_reference_has_every_method(self):
         pages = [self.pages[path] for path in BOOK.glob("reference/api/*")]
         sections = {name: text for page in pages for name, text in page.sections.items()}
-        matrix = (tools.REPOSITORY / "server/app/tests/authz-requests.txt").read_text()
+        matrix = (tools.REPOSITORY / "server/app/tests/authz-matrix.txt").read_text()
         methods = set(re.findall(r"^(\w+Service)\.(\w+)", matrix, re.MULTILINE))
         self.assertIn(("CryptoService", "Encrypt"), methods)
         self.assertEqual([method for method in methods if "".join(method).lower() not in sections], [])

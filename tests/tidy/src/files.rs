@@ -79,7 +79,7 @@ pub fn rust_files(root: &Path) -> Result<Vec<RustFile>, String> {
 
 /// Returns whether the file is generated code.
 pub fn is_generated(file: &TextFile) -> bool {
-    file.path.starts_with(GENERATED_DIR)
+    file.path.starts_with(GENERATED_DIR) || file.path.ends_with("/generated.rs")
 }
 
 /// Returns whether the directory holds build output, hidden files or third-party packages.

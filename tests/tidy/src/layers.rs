@@ -67,11 +67,12 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
     ),
     ("agent", &["daemon", "client", "proto", "policy", "ca", "crypto", "types"]),
     ("kubernetes", &["daemon", "client", "proto", "types"]),
-    ("cli", &["server", "agent", "kubernetes", "detect", "compliance", "client", "policy", "audit", "crypto", "types"]),
+    ("cli", &["server", "agent", "kubernetes", "detect", "compliance"]),
+    ("cli", &["client", "proto", "policy", "audit", "crypto", "types"]),
 ];
 
 /// Additional dependencies allowed in tests.
-const ALLOWED_DEV_IMPORTS: &[(&str, &[&str])] = &[("raft", &["ca", "crypto"])];
+const ALLOWED_DEV_IMPORTS: &[(&str, &[&str])] = &[("raft", &["ca", "crypto"]), ("server", &["compliance"])];
 
 /// Third-party crates, each with the only workspace crate that may depend on it directly.
 const RESTRICTED_CRATES: &[(&str, &str)] = &[

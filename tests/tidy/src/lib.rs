@@ -2,11 +2,12 @@
 //! workspace.
 //!
 //! Each check has a unit test with a planted violation, so that it cannot pass vacuously. Rules that clippy and rustc
-//! enforce are not repeated, except where macros hide code from them. This crate also generates the Rust code for
-//! `proto/`.
+//! enforce are not repeated, except where macros hide code from them. This crate also generates the code that
+//! `make proto` writes.
 
 use std::path::{Path, PathBuf};
 
+pub mod action_gen;
 pub mod files;
 pub mod layers;
 pub mod lints;

@@ -8,7 +8,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use prost_build::{Service, ServiceGenerator};
-use protox::prost_reflect::{DescriptorPool, MessageDescriptor};
+use protox::prost_reflect::{DescriptorPool, FileDescriptor, MessageDescriptor};
 
 use crate::proto_redact::{debug_impl, secret_messages};
 
@@ -70,10 +70,10 @@ struct Services;
 impl ServiceGenerator for Services {
     fn generate(&mut self, service: Service, code: &mut String) {
         let (has_methods, has_client, has_server) = match service.package.as_str() {
-            // The peer port needs tonic's clients for their interceptors and message size limits.
-            "chancery.raft.v1" | "chancery.member.v1" => (false, true, true),
             // The node serves the public API through its own registry of operations.
-            package if package.starts_with("chancery.") => (true, false, false),
+            package if is_public(package) => (true, false, false),
+            // The peer port needs tonic's clients for their interceptors and message size limits.
+            package if package.starts_with("chancery.") => (false, true, true),
             // Only Kubernetes calls its plugins.
             "csi.v1" | "pluginregistration" | "v2" => (false, false, true),
             _ => (true, false, true),
@@ -124,11 +124,20 @@ fn comments(pool: &DescriptorPool) -> String {
         );
     }
     let lines = items.iter().filter(|(name, ..)| name.starts_with("chancery.")).filter_map(|(name, file, path)| {
-        let locations = &file.file_descriptor_proto().source_code_info.as_ref()?.location;
-        let comment = locations.iter().find(|location| location.path == *path)?.leading_comments.as_ref()?;
-        Some(format!("{name} {}\n", comment.split_whitespace().collect::<Vec<_>>().join(" ")))
+        Some(format!("{name} {}\n", comment(file, path)?.split_whitespace().collect::<Vec<_>>().join(" ")))
     });
     lines.collect()
+}
+
+/// Returns the comment above the item at `path` in `file`.
+pub(crate) fn comment<'a>(file: &'a FileDescriptor, path: &[i32]) -> Option<&'a str> {
+    let locations = &file.file_descriptor_proto().source_code_info.as_ref()?.location;
+    locations.iter().find(|location| location.path == path)?.leading_comments.as_deref()
+}
+
+/// Returns whether the package belongs to the public API.
+pub(crate) fn is_public(package: &str) -> bool {
+    package.starts_with("chancery.") && !["chancery.raft.v1", "chancery.member.v1"].contains(&package)
 }
 
 /// Compiles every proto under `protos`, including imports (for reflection) and comments (for the generated docs).

@@ -10,8 +10,8 @@ use crate::files::RustFile;
 /// Files that may contain `unsafe`: locked memory.
 const UNSAFE_ALLOWED_FILES: [&str; 1] = ["common/crypto/src/locked.rs"];
 
-/// Directory where time is simulated, so a sleep models a duration and causes no real wait.
-const SIMULATED_TIME_DIR: &str = "tests/sim-raft/";
+/// Directories where a sleep models a duration: the simulation's time is not real, and benchmarks pace their load.
+const MODELED_TIME_DIRS: [&str; 2] = ["tests/sim-raft/", "tests/bench/"];
 
 /// Macros that mark unfinished work; clippy does not see them inside other macros.
 const UNFINISHED_MACROS: &[&str] = &["todo", "unimplemented", "dbg"];
@@ -79,7 +79,7 @@ pub fn check_lint_reasons(source: &RustFile) -> Vec<String> {
 
 /// Reports sleeps outside a loop in test code. Tests should poll for a condition and sleep only between polls.
 pub fn check_test_sleeps(source: &RustFile) -> Vec<String> {
-    if source.path.starts_with(SIMULATED_TIME_DIR) {
+    if MODELED_TIME_DIRS.iter().any(|dir| source.path.starts_with(dir)) {
         return Vec::new();
     }
     let in_test_file =

@@ -1,7 +1,14 @@
 //! Typed clients for the gRPC API: one type per service and one method per RPC, using the messages from the `.proto`
 //! files. Requests are validated by the server, not here.
 //!
-//! Each method is declared with a kind that determines how it is sent:
+//! - Checksums are added to cryptographic requests and verified on their responses. Plaintext in messages is not
+//!   zeroized, so drop messages promptly.
+//! - Each item of a batch has its own result, which [`crate::batch`] converts to a `Result`.
+//! - Calls of [`Seal`], [`Backups`] and [`Audit`] apply to the node that responds. Select one with
+//!   [`crate::Client::for_endpoint`].
+//! - [`crate::key_wrap`] wraps material for [`Keys::import`], and [`crate::signing`] signs long messages.
+//!
+//! `make proto` generates the clients. The `send` field in a feature's `actions.toml` says how a method is sent:
 //!
 //! - `read`: hedged to a second node if the first is slow.
 //! - `checksummed`: a `read` with checksums on the request and the response (see [`crate::checksums`]).
@@ -13,32 +20,7 @@
 //! - `local`: applies to the node that responds, so it is never hedged.
 //! - `stream`: opens a response stream, and is never hedged.
 
-mod access;
-mod acme;
-mod ca;
-mod cluster;
-mod compliance;
-mod kms;
-mod masking;
-mod mesh;
-mod pki;
-mod scim;
-mod security;
 mod streams;
-mod subjects;
-
-pub use access::{Evaluations, Groups, Issuers, Policies, Tokens};
-pub use acme::Acme;
-pub use ca::{Agents, Authorities, Bundles, Entries, Federations, Identities, Svids};
-pub use cluster::{Approvals, Audit, Backups, Cluster, Namespaces, Operators, Recovery, Seal};
-pub use compliance::Compliance;
-pub use kms::{Crypto, Keys};
-pub use masking::Masking;
-pub use mesh::Mesh;
-pub use pki::Pki;
-pub use scim::{Scim, Signals};
-pub use security::{Detection, Findings, Responses, Security};
-pub use subjects::Subjects;
 
 /// Generates a request ID (UUIDv7). Every mutation needs one for idempotency (AIP-155).
 #[must_use]
@@ -56,7 +38,7 @@ macro_rules! service {
     ) => {
         $(#[$service_doc])*
         #[derive(Clone, Debug)]
-        pub struct $name(pub(super) crate::Client);
+        pub struct $name(crate::Client);
 
         impl crate::Client {
             $(#[$service_doc])*
@@ -107,7 +89,8 @@ macro_rules! service {
     }};
     (@stream $client:expr, $request:ident) => { $client.open_stream($request) };
 }
-use service;
+
+include!("generated.rs");
 
 #[cfg(test)]
 mod tests {

@@ -1,5 +1,22 @@
-//! Calls every RPC with every kind of credential, over gRPC and over HTTP. `authz-requests.txt` has the requests, and
-//! `authz-matrix.txt` the reviewed results. Update the latter with `UPDATE_EXPECT=1`.
+//! Calls every RPC with every kind of credential, over gRPC and over HTTP. `authz-matrix.txt` has the reviewed results.
+//! Update it with `UPDATE_EXPECT=1`.
+//!
+//! Each feature's `tests/authz-requests.txt` has a row for each RPC: its name, who may call it, and a request. The test
+//! adds `validateOnly` if the request has that field. The second column is one of:
+//!
+//! - `anyone`: needs no credential.
+//! - `identity`: any operator, user or workload.
+//! - `role`: needs a role. An admin must pass, which also checks that the Cedar schema declares the call.
+//! - `agent`: only an agent.
+//! - `issuer`: only an issuer's SCIM token (`role+issuer`: both).
+//! - `message`: the request contains its own credential. That is invalid here, and the connection's must not replace it.
+//! - `socket`: only on the admin socket.
+//!
+//! With `*`, callers with equal roles may get different results, for the reason in the comment above the row.
+//!
+//! A namespace, key, alias, entry, agent or operator that a request acts on must exist (see `classify`), and the IDs in
+//! a route must be those of `path_parameter`. A request may fail after authorization. Node 99 does not exist, which
+//! keeps `Seal` harmless although it has no dry run.
 #![expect(clippy::expect_used, clippy::indexing_slicing, reason = "a test should panic if its setup fails")]
 
 use std::collections::BTreeMap;
@@ -42,6 +59,15 @@ enum Outcome {
     Passed,
 }
 
+const REQUESTS: &str = concat!(
+    include_str!("../../../../kms/service/tests/authz-requests.txt"),
+    include_str!("../../../../ca/service/tests/authz-requests.txt"),
+    include_str!("../../../../access/service/tests/authz-requests.txt"),
+    include_str!("../../../../audit/service/tests/authz-requests.txt"),
+    include_str!("../../../../security/service/tests/authz-requests.txt"),
+    include_str!("../../../../server/cluster/tests/authz-requests.txt"),
+);
+
 /// A row of `authz-requests.txt`.
 struct Row {
     /// Who may make the call.
@@ -75,7 +101,7 @@ async fn every_rpc_is_authorized_for_every_credential_and_front_end() {
     let (mut matrix, mut problems) = (legend(&groups), Vec::new());
     for (name, rpc) in PUBLIC_RPCS.iter() {
         let Some(mut row) = rows.remove(name) else {
-            problems.push(format!("{name}: add a row to server/app/tests/authz-requests.txt"));
+            problems.push(format!("{name}: add a row to its feature's tests/authz-requests.txt"));
             continue;
         };
         if rpc.input().get_field_by_name("validate_only").is_some() {
@@ -212,7 +238,7 @@ async fn set_up(admin: &JsonClient) -> (Vec<Group>, String) {
         ("$REVOKED_TOKEN", text(&join_token["token"]).to_owned()),
         ("$FORGED_JWT", TestIssuer::new("https://idp.example", "k1").token("alice", CLIENT_ID)),
     ];
-    let table = include_str!("../authz-requests.txt").to_owned();
+    let table = REQUESTS.to_owned();
     (groups, variables.iter().fold(table, |table, (name, value)| table.replace(*name, value)))
 }
 

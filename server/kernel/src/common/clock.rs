@@ -1,4 +1,4 @@
-//! The node's clocks.
+//! Reads the node's clocks.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Checks that no step of adding an RPC was forgotten: its SDK method, its CLI command and its cluster version.
+//! Checks that no step of adding an RPC was forgotten: its CLI command and its cluster version.
 #![expect(clippy::unwrap_used, reason = "a test should panic if its setup fails")]
 
 use std::collections::BTreeSet;
@@ -10,26 +10,6 @@ use prost::Message as _;
 use prost_types::FileDescriptorSet;
 use types::Action;
 use types::action::ActionKind;
-
-/// The exceptions are served only on the admin socket, are called before there is a client, or carry the requests of
-/// ACME clients.
-#[test]
-fn every_rpc_has_an_sdk_method() {
-    expect![[r#"
-        AcmeService.CreateAcmeAccount
-        AcmeService.CreateAcmeOrder
-        AcmeService.FinalizeAcmeOrder
-        AcmeService.ReadAcmeResource
-        AcmeService.RevokeAcmeCertificate
-        AcmeService.UpdateAcmeAccount
-        AcmeService.UpdateAcmeAuthorization
-        ClusterService.GetTrustDocument
-        ClusterService.Init
-        RecoveryService.GetPins
-        SealService.RecoverOperator
-    "#]]
-    .assert_eq(&rpcs_unused_in("sdk/rust/src/api", |_| true));
-}
 
 /// The exceptions are called by agents and joining nodes for themselves, by identity providers, or by the console.
 #[test]
@@ -64,7 +44,7 @@ fn new_actions_name_their_cluster_version() {
     let baseline = baseline.expect("`make baseline` should have recorded the actions");
     let ungated = Action::ALL.iter().filter(|action| action.since_version().is_none()).map(|action| action.as_str());
     let new: Vec<&str> = ungated.filter(|name| !baseline.lines().any(|line| line == *name)).collect();
-    assert!(new.is_empty(), "add `, since N` to these actions in common/types/src/action.rs: {new:?}");
+    assert!(new.is_empty(), "give these actions `since = N` in their feature's actions.toml: {new:?}");
 }
 
 /// Lists the selected public RPCs whose request message is not named by the code in `dir`. Each RPC has its own request

@@ -201,6 +201,11 @@ fn generated_code_is_up_to_date() {
     for (name, _) in &expected {
         assert!(lib.contains(&format!("(\"gen/{name}\")")), "proto/src/lib.rs does not include gen/{name}");
     }
+
+    let pool = proto_gen::compiler(&protos).unwrap().descriptor_pool();
+    for file in tidy::action_gen::generate(&files::text_files(&root(), &["toml"]).unwrap(), &pool).unwrap() {
+        assert!(files::read(&root(), &file.path) == Ok(file.text), "{} is out of date; run `make proto`", file.path);
+    }
 }
 
 #[test]

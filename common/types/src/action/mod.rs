@@ -1,0 +1,85 @@
+//! All API actions, as used in authorization and in audit records. Each feature declares its own in its
+//! `actions.toml`, from which `make proto` generates the list.
+
+use serde::{Deserialize, Serialize};
+
+macro_rules! actions {
+    ($($variant:ident = $service:literal . $method:literal, $kind:ident, $since:expr;)*) => {
+        /// An RPC of the API, or a step that a node or an agent takes on its own.
+        #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
+        pub enum Action {
+            $(#[doc = concat!("`", $service, ".", $method, "`.")] $variant,)*
+        }
+
+        impl Action {
+            /// Every action.
+            pub const ALL: &[Self] = &[$(Self::$variant,)*];
+
+            /// Returns `Service.Method`, the name used in audit records and the authorization matrix.
+            #[must_use]
+            pub const fn as_str(self) -> &'static str {
+                match self { $(Self::$variant => concat!($service, ".", $method),)* }
+            }
+
+            /// Returns the name that policies use, such as `Decrypt` in `Action::"Decrypt"`.
+            #[must_use]
+            pub const fn name(self) -> &'static str {
+                match self { $(Self::$variant => stringify!($variant),)* }
+            }
+
+            /// Returns whether the action reads state, uses key material or changes state.
+            #[must_use]
+            pub const fn kind(self) -> ActionKind {
+                match self { $(Self::$variant => ActionKind::$kind,)* }
+            }
+
+            /// Returns the cluster version that introduced the action, or `None` if every version has it.
+            #[must_use]
+            pub const fn since_version(self) -> Option<u32> {
+                match self { $(Self::$variant => $since,)* }
+            }
+
+            /// Parses a `Service.Method` name.
+            #[must_use]
+            pub fn parse(text: &str) -> Option<Self> {
+                Self::ALL.iter().copied().find(|action| action.as_str() == text)
+            }
+        }
+    };
+}
+
+impl Action {
+    /// Returns whether the action issues a certificate or JWT. Agents request these credentials before they are needed,
+    /// and request all of them at once after an outage.
+    #[must_use]
+    pub const fn is_issuance(self) -> bool {
+        matches!(self, Self::IssueSvid | Self::IssueJwtSvid | Self::IssueCertificate)
+    }
+}
+
+/// The effect of an action, which determines how it is audited and which node may handle it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ActionKind {
+    /// Reads state. Any node can handle it.
+    Read,
+    /// Uses key material or a signing authority on the node that handles the call, while that node holds its lease to
+    /// serve. It writes no Raft entry.
+    Use,
+    /// Changes state through one Raft entry.
+    Mutate,
+}
+
+include!("generated.rs");
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn action_names_round_trip() {
+        for action in Action::ALL {
+            assert_eq!(Action::parse(action.as_str()), Some(*action));
+        }
+        assert_eq!(Action::parse("KeyService.Explode"), None);
+    }
+}

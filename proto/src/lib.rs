@@ -1,13 +1,15 @@
 //! Messages and services generated from the `.proto` files in this directory. The generated code is checked in.
 //!
-//! `make proto` regenerates `src/gen`, and a test in `tests/tidy` fails if it is stale. `server`, `client`, `agent` and
-//! `raft` each convert these types once, at their API boundary. This crate contains no validation: the `.proto`
-//! comments document the valid values, and the `types` crate enforces them.
+//! `make proto` regenerates `src/gen`, and a test in `tests/tidy` fails if it is stale. Other crates convert these
+//! types once, at their API boundary. This crate contains no validation: the `.proto` comments document the valid
+//! values, and the `types` crate enforces them.
 //!
 //! The public API has no generated clients or servers: callers use the SDK or [`rpc`], and the node has its own
 //! registry of operations. tonic servers are generated for the peer port, the agent and the Kubernetes plugins, and
 //! tonic clients only for the peer port.
 
+#[cfg(feature = "descriptors")]
+pub mod descriptors;
 pub mod rpc;
 
 /// Key management and cryptographic operations: `chancery.kms.v1`.

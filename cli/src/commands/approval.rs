@@ -10,8 +10,8 @@ use chancery_client::proto::cluster::v1::{
     ListApprovalsRequest, SetApprovalRulesRequest, Signature,
 };
 use clap::{Args, Subcommand};
-use prost_reflect::DynamicMessage;
 use prost_types::Timestamp;
+use proto::descriptors::request_to_json;
 use serde::Serialize;
 use serde_json::Value;
 use types::approvals::{ApprovalKind, change_bytes, signed_bytes};
@@ -23,7 +23,7 @@ use crate::failure::Failure;
 use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
 use crate::input::values::short_name;
 use crate::output::fields::{NodeName, format_fields, or_dash, rfc3339, table_time};
-use crate::output::{Format, List, Row, Show, Table, api_json, note, print_line};
+use crate::output::{Format, List, Row, Show, Table, note, print_line};
 
 /// Subcommands of `approval`.
 #[derive(Subcommand, Debug)]
@@ -361,21 +361,6 @@ fn undecodable_request(approval: &Approval) -> Failure {
     let message =
         format!("cannot show or sign {}: this version of the CLI cannot fully decode its request", approval.name);
     Failure::new(Exit::Failed, message).hint("upgrade the CLI to the cluster's version")
-}
-
-/// Decodes a request to JSON. Returns `None` if the action is unknown or the JSON would omit part of the request.
-fn request_to_json(action: &str, request: &[u8]) -> Option<Value> {
-    let (service, method) = action.split_once('.')?;
-    let pool = api_json::descriptors()?;
-    let services = pool
-        .services()
-        .filter(|descriptor| descriptor.name() == service && descriptor.package_name().starts_with("chancery."));
-    let methods = services.flat_map(|service| service.methods().collect::<Vec<_>>());
-    let message = methods.into_iter().find(|descriptor| descriptor.name() == method)?.input();
-    let decoded = DynamicMessage::decode(message.clone(), request).ok()?;
-    let json = serde_json::to_value(&decoded).ok()?;
-    let round_tripped = DynamicMessage::deserialize(message, &json).ok()?;
-    (round_tripped == decoded).then_some(json)
 }
 
 #[cfg(test)]

@@ -52,7 +52,7 @@ pub(crate) struct ServerArgs {
     /// Private key for --tls-certificate
     #[arg(long, value_name = "FILE")]
     tls_key: Option<PathBuf>,
-    /// Log filter, for example info or warn,raft=debug
+    /// Log filter, for example info or warn,kernel=debug
     #[arg(long, value_name = "FILTER")]
     log_level: Option<String>,
     /// Format of the log on stderr

@@ -7,11 +7,10 @@ use crate::commands::agent::views::AgentView;
 use crate::commands::attestor::AttestorView;
 use crate::commands::federation::RelationshipView;
 use crate::commands::issuer::IssuerView;
-use crate::output::api_json;
 
 /// Asserts that every field of `view` exists in the protobuf `message`, and so can be used in a filter.
 pub(crate) fn assert_fields_filterable(message: &str, view: &impl Serialize) {
-    let pool = api_json::descriptors().expect("descriptors");
+    let pool = proto::descriptors::pool().expect("descriptors");
     let message = pool.get_message_by_name(message).expect("message type exists");
     let view = serde_json::to_value(view).expect("json");
     let unknown = |field: &&String| message.get_field_by_name(field).is_none();

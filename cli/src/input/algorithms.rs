@@ -3,26 +3,31 @@
 use std::sync::LazyLock;
 
 use chancery_client::proto::kms::v1 as kms;
-use clap::builder::PossibleValuesParser;
+use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 
 /// Returns the algorithm's name without the enum's prefix, such as `AES_256_GCM`.
 pub(crate) fn algorithm_name(algorithm: kms::Algorithm) -> String {
     algorithm.as_str_name().trim_start_matches("ALGORITHM_").to_owned()
 }
 
-/// Returns a clap parser that accepts algorithm names such as `aes-256-gcm`.
-pub(crate) fn algorithm_parser() -> PossibleValuesParser {
-    static NAMES: LazyLock<Vec<String>> = LazyLock::new(|| {
-        let to_cli_name = |algorithm| algorithm_name(algorithm).to_lowercase().replace('_', "-");
-        (1..).map_while(|number| kms::Algorithm::try_from(number).ok()).map(to_cli_name).collect()
+/// Returns a clap parser for algorithm names such as `aes-256-gcm`. It converts the API's names to that form.
+pub(crate) fn algorithm_parser() -> impl TypedValueParser<Value = String> {
+    static NAMES: LazyLock<Vec<(String, &str)>> = LazyLock::new(|| {
+        let algorithms = (1..).map_while(|number| kms::Algorithm::try_from(number).ok());
+        algorithms.map(|algorithm| (flag_value(algorithm), algorithm.as_str_name())).collect()
     });
-    PossibleValuesParser::new(NAMES.iter().map(String::as_str))
+    let values = NAMES.iter().map(|(name, api_name)| PossibleValue::new(name.as_str()).alias(api_name));
+    PossibleValuesParser::new(values).map(|text| flag_value(parse_algorithm(&text)))
 }
 
-/// Parses a name such as `aes-256-gcm`. Returns `Unspecified` if the name is unknown.
+/// Parses a name such as `aes-256-gcm` or `ALGORITHM_AES_256_GCM`. Returns `Unspecified` if the name is unknown.
 pub(crate) fn parse_algorithm(text: &str) -> kms::Algorithm {
-    let name = format!("ALGORITHM_{}", text.to_uppercase().replace('-', "_"));
+    let name = format!("ALGORITHM_{}", text.trim_start_matches("ALGORITHM_").to_uppercase().replace('-', "_"));
     kms::Algorithm::from_str_name(&name).unwrap_or_default()
+}
+
+fn flag_value(algorithm: kms::Algorithm) -> String {
+    algorithm_name(algorithm).to_lowercase().replace('_', "-")
 }
 
 /// Returns true for RSA algorithms, whose keys are slow to generate.
@@ -54,8 +59,10 @@ mod tests {
         let all: Vec<_> = (1..).map_while(|number| kms::Algorithm::try_from(number).ok()).collect();
         assert_eq!(all.len(), 27);
         for algorithm in all {
-            let printed = algorithm_name(algorithm).replace('_', "-");
-            assert_eq!(parse_algorithm(&printed.to_lowercase()), algorithm);
+            assert_eq!(parse_algorithm(&flag_value(algorithm)), algorithm);
+            let from_json =
+                algorithm_parser().parse_ref(&clap::Command::new(""), None, algorithm.as_str_name().as_ref());
+            assert_eq!(from_json.expect("accepts what `-o json` prints"), flag_value(algorithm));
         }
     }
 }

@@ -32,14 +32,24 @@ pub(crate) struct MaskingSettingsArgs {
 #[serde(rename_all = "kebab-case")]
 enum Template {
     /// 12 to 19 digits that pass the Luhn check; the last four are kept
+    #[value(alias = "MASKING_TEMPLATE_CARD_NUMBER")]
+    #[serde(alias = "MASKING_TEMPLATE_CARD_NUMBER")]
     CardNumber,
     /// 9 digits
+    #[value(alias = "MASKING_TEMPLATE_US_SSN")]
+    #[serde(alias = "MASKING_TEMPLATE_US_SSN")]
     UsSsn,
     /// Digits and the letters A to Z; digits stay digits, and letters stay letters
+    #[value(alias = "MASKING_TEMPLATE_NATIONAL_ID")]
+    #[serde(alias = "MASKING_TEMPLATE_NATIONAL_ID")]
     NationalId,
     /// At least 6 digits; a + is kept
+    #[value(alias = "MASKING_TEMPLATE_PHONE_NUMBER")]
+    #[serde(alias = "MASKING_TEMPLATE_PHONE_NUMBER")]
     PhoneNumber,
     /// Characters from --alphabet
+    #[value(alias = "MASKING_TEMPLATE_CUSTOM")]
+    #[serde(alias = "MASKING_TEMPLATE_CUSTOM")]
     Custom,
 }
 

@@ -9,11 +9,17 @@ use serde::Deserialize;
 #[serde(rename_all = "lowercase")]
 pub(crate) enum MeshSetting {
     /// Record traffic that policy denies, but allow it
+    #[value(alias = "MESH_MODE_MONITOR")]
+    #[serde(alias = "MESH_MODE_MONITOR")]
     Monitor,
     /// Refuse traffic that policy denies
+    #[value(alias = "MESH_MODE_ENFORCE")]
+    #[serde(alias = "MESH_MODE_ENFORCE")]
     Enforce,
     /// Answer no questions about this service
     #[default]
+    #[value(alias = "MESH_MODE_UNSPECIFIED")]
+    #[serde(alias = "MESH_MODE_UNSPECIFIED")]
     Off,
 }
 

@@ -3,13 +3,14 @@
 //! Two of the mapping's options differ from the HTTP API's responses, so that messages match `--filter`, manifests and
 //! the other commands' output: fields have their `.proto` names, and 64-bit integers are numbers. The API accepts both.
 
-use std::sync::LazyLock;
-
-use chancery_client::proto;
-use prost_reflect::{DescriptorPool, DynamicMessage, SerializeOptions};
+use prost_reflect::SerializeOptions;
+use proto::descriptors;
 use serde::ser::Error as _;
 use serde::{Serialize as _, Serializer};
 use serde_json::{Error, Value};
+
+/// Lists that only some RPCs fill in. They are omitted if empty, because `[]` would claim that there is nothing.
+const DETAIL_FIELDS: [&str; 3] = ["destroy_scheduled_versions", "evidence", "receipts"];
 
 /// An API message that commands print in full, or a list of such messages.
 pub(crate) trait ApiJson {
@@ -58,20 +59,16 @@ pub(crate) fn serialize<S: Serializer>(message: &dyn ApiJson, serializer: S) -> 
     message.to_json().map_err(S::Error::custom)?.serialize(serializer)
 }
 
-/// Returns the API's descriptors, or `None` if the embedded set cannot be decoded.
-pub(crate) fn descriptors() -> Option<&'static DescriptorPool> {
-    static POOL: LazyLock<Option<DescriptorPool>> =
-        LazyLock::new(|| DescriptorPool::decode(proto::FILE_DESCRIPTOR_SET).ok());
-    POOL.as_ref()
-}
-
 fn convert(name: &str, encoded: &[u8]) -> Result<Value, Error> {
-    let descriptor = descriptors().and_then(|pool| pool.get_message_by_name(name));
+    let descriptor = descriptors::pool().and_then(|pool| pool.get_message_by_name(name));
     let descriptor = descriptor.ok_or_else(|| Error::custom(format!("unknown message type `{name}`")))?;
     let options =
         SerializeOptions::new().skip_default_fields(false).use_proto_field_name(true).stringify_64_bit_integers(false);
-    let message = DynamicMessage::decode(descriptor, encoded).map_err(Error::custom)?;
-    message.serialize_with_options(serde_json::value::Serializer, &options)
+    let mut json = descriptors::to_json(&descriptor, encoded, &options).map_err(Error::custom)?;
+    if let Value::Object(fields) = &mut json {
+        fields.retain(|name, value| !(DETAIL_FIELDS.contains(&name.as_str()) && *value == Value::Array(Vec::new())));
+    }
+    Ok(json)
 }
 
 #[cfg(test)]
@@ -82,7 +79,7 @@ mod tests {
     use super::*;
 
     fn descriptor(name: &str) -> MessageDescriptor {
-        descriptors().expect("descriptors").get_message_by_name(name).expect(name)
+        descriptors::pool().expect("descriptors").get_message_by_name(name).expect(name)
     }
 
     fn has_secret(message: &MessageDescriptor) -> bool {
@@ -100,6 +97,20 @@ mod tests {
                 assert!(!has_secret(&descriptor(&format!("chancery.{package}.v1.{message}"))), "{message}");
             }
         }
+    }
+
+    #[test]
+    fn labels_are_sorted() {
+        let names: Vec<_> = ('a'..='z').map(String::from).collect();
+        let labels = names.iter().map(|name| (name.clone(), String::new())).collect();
+        let json = proto::kms::v1::Key { labels, ..Default::default() }.to_json().expect("JSON");
+        assert!(json["labels"].as_object().expect("a map").keys().eq(&names), "{json}");
+    }
+
+    #[test]
+    fn listed_key_does_not_claim_that_no_destruction_is_scheduled() {
+        let json = proto::kms::v1::Key::default().to_json().expect("JSON");
+        assert_eq!((json.get("destroy_scheduled_versions"), json.get("receipts")), (None, None));
     }
 
     #[test]

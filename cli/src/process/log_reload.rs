@@ -13,7 +13,7 @@ use crate::failure::Failure;
 /// Replaces the filter of the running logger.
 pub(crate) type FilterHandle = reload::Handle<EnvFilter, Registry>;
 
-/// Parses a log level such as `info` or `warn,raft=debug`.
+/// Parses a log level such as `info` or `warn,kernel=debug`.
 pub(crate) fn parse_filter(filter: &str) -> Result<EnvFilter, Failure> {
     let invalid =
         |reason: &dyn std::fmt::Display| Failure::new(Exit::Usage, format!("`{filter}` is not a log filter: {reason}"));
@@ -59,7 +59,7 @@ mod tests {
 
     #[test]
     fn mistyped_level_is_rejected() {
-        assert!(parse_filter("warn,raft=debug").is_ok());
+        assert!(parse_filter("warn,kernel=debug").is_ok());
         for filter in ["warning", "info,inof", "raft=loud"] {
             assert!(parse_filter(filter).is_err(), "{filter}");
         }

@@ -9,7 +9,7 @@
 //! - Key pairs: [`asymmetric`] has those of applications, and [`sign`] the P-256 keys of nodes, operators and CAs.
 //! - [`pki_file`] reads PEM and DER and writes PKCS#12. [`tls`] chooses TLS versions and ciphers.
 //!
-//! Formats, key lifetimes and policy belong to `kms`, `ca` and `server`. This crate performs no I/O and reads no clock.
+//! Formats, key lifetimes and policy belong to its callers. This crate performs no I/O and reads no clock.
 //!
 //! AWS-LC zeroizes its expanded keys and intermediate values (ciphers, HKDF, HMAC, X25519, key pairs). An ECDSA key
 //! inside `ring` lives as long as the value that holds it and is not zeroized, although the bytes it was parsed from

@@ -480,4 +480,15 @@ mod tests {
         assert_eq!(parse_algorithm(0), Ok(Algorithm::Aes256Gcm));
         assert!(parse_algorithm(Algorithm::ALL.len() as i32 + 1).is_err() && parse_algorithm(-1).is_err());
     }
+
+    /// Nodes identify a retry and an approved change by the hash of these bytes.
+    #[test]
+    fn encoded_request_does_not_depend_on_label_order() {
+        let encode = |names: &mut dyn Iterator<Item = char>| {
+            let labels = names.map(|name| (name.to_string(), String::new())).collect();
+            let request = proto::kms::v1::CreateKeyRequest { labels, ..Default::default() };
+            kernel::pipeline::mutation::encode_for_approval::<crate::KmsFeature, _>(request)
+        };
+        assert_eq!(encode(&mut ('a'..='z')), encode(&mut ('a'..='z').rev()));
+    }
 }

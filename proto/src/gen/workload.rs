@@ -10,7 +10,7 @@ pub struct X509svidRequest {}
 pub struct X509svidResponse {
     #[prost(message, repeated, tag = "1")]
     pub svids: ::prost::alloc::vec::Vec<X509svid>,
-    /// Filled by nobody.
+    /// Never set.
     #[prost(bytes = "vec", repeated, tag = "2")]
     pub crl: ::prost::alloc::vec::Vec<::prost::alloc::vec::Vec<u8>>,
     /// Keyed by the SPIFFE ID of the trust domain; DER certificates, concatenated.

@@ -1,5 +1,5 @@
 # Distinct attempts are counted, so a misconfigured service that retries a few denied calls does not match. The
-# denials that someone else may have induced count as one toward a response, so that nobody can frame the caller.
+# denials that someone else may have induced count as one toward a response, so that no attacker can frame the caller.
 title: Probing
 id: 6f0d8c1e-3b52-4c7a-9a41-2e7d5b8f1c01
 description: An identity is denied many different operations or resources.

@@ -27,7 +27,7 @@ pub(crate) fn find(name: &str) -> Option<&'static Operation> {
 
 #[cfg(test)]
 mod tests {
-    use kernel::common::descriptors;
+    use proto::descriptors;
     use types::Action;
     use types::action::ActionKind;
 

@@ -160,7 +160,7 @@ pub struct BackupSettings {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct LogSettings {
-    /// A `tracing` filter such as `info` or `warn,raft=debug`.
+    /// A `tracing` filter such as `info` or `warn,kernel=debug`.
     pub level: Option<String>,
     /// `text` or `json`.
     pub format: Option<LogFormat>,

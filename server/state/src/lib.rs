@@ -1,6 +1,6 @@
 //! The replicated state machine: the state that every node holds, and the single function that changes it.
 //!
-//! Start with [`State::apply`] in `engine/apply.rs`. The state lives only in memory; the `raft` and `server` crates
+//! Start with [`State::apply`] in `engine/apply.rs`. The state lives only in memory; the `raft` and `kernel` crates
 //! make it durable with the log and snapshots. This crate does not read clocks, generate randomness, perform I/O,
 //! authorize requests or see plaintext secrets: key material arrives wrapped and join tokens arrive hashed. The
 //! encodings are specified in `docs/spec/state.md`.

@@ -117,14 +117,19 @@ pub(crate) struct UpdateArgs {
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
 enum Usage {
+    #[value(alias = "CERTIFICATE_USAGE_SERVER")]
     Server,
+    #[value(alias = "CERTIFICATE_USAGE_CLIENT")]
     Client,
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
 enum KeyFamily {
+    #[value(alias = "CERTIFICATE_KEY_TYPE_RSA")]
     Rsa,
+    #[value(alias = "CERTIFICATE_KEY_TYPE_ECDSA")]
     Ecdsa,
+    #[value(alias = "CERTIFICATE_KEY_TYPE_ED25519")]
     Ed25519,
 }
 

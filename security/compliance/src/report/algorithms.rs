@@ -83,7 +83,7 @@ enum Family {
     LatticeSignature,
 }
 
-/// A test in the `server` crate checks that every key algorithm has a row.
+/// `every_algorithm_is_described` in `security/service` checks that every key algorithm has a row.
 static ALGORITHMS: &[Algorithm] = &[
     row("AES_256_GCM", Family::Encryption("gcm"), 256, 256, 5),
     row("CHACHA20_POLY1305", Family::Encryption("other"), 256, 256, 5),

@@ -2,10 +2,7 @@
 //!
 //! An approval is a signature by an admin's own key, which the console never has. The page shows the command instead.
 
-use std::sync::LazyLock;
-
 use axum::response::Response;
-use prost_reflect::{DescriptorPool, DynamicMessage};
 use proto::cluster::v1::{
     Approval, ApprovalRules, DeleteApprovalRequest, DeleteApprovalResponse, GetApprovalRequest,
     GetApprovalRulesRequest, ListApprovalsRequest, ListApprovalsResponse,
@@ -53,7 +50,9 @@ pub(crate) async fn show(context: Context) -> Response {
         ("Expires", Cell::time(approval.expire_time)),
         ("Change hash", Cell::name(hex::encode(&approval.change_sha256))),
     ]);
-    let change = match decode_request(&approval).and_then(|json| serde_json::to_string_pretty(&json).ok()) {
+    let change = match proto::descriptors::request_to_json(&approval.action, &approval.request)
+        .and_then(|json| serde_json::to_string_pretty(&json).ok())
+    {
         Some(json) => Part::Code(json),
         None => Part::notice(Tone::Bad, "Do not approve it", "This node cannot show the whole request."),
     };
@@ -116,7 +115,7 @@ async fn rules(context: &Context) -> Option<Section> {
 fn table(approvals: &[Approval]) -> Part {
     let rows = approvals.iter().map(|approval| {
         let id = short_name(&approval.name);
-        let request = decode_request(approval).unwrap_or_default();
+        let request = proto::descriptors::request_to_json(&approval.action, &approval.request).unwrap_or_default();
         let target = ["name", "operatorId", "groupId", "parent"].iter().find_map(|field| request.get(field)?.as_str());
         [
             Cell::text(format!("Request {id}")).link(format!("{}/{id}", APPROVALS.path)),
@@ -132,18 +131,4 @@ fn table(approvals: &[Approval]) -> Part {
 fn progress(approval: &Approval) -> Cell {
     let (given, required) = (approval.signatures.len(), approval.required_approvals as usize);
     Cell::badge(if given >= required { Tone::Good } else { Tone::Info }, &format!("{given} of {required}"))
-}
-
-/// Decodes the request to JSON. Returns `None` if the JSON would omit something, such as a field of a newer version.
-fn decode_request(approval: &Approval) -> Option<serde_json::Value> {
-    static POOL: LazyLock<Option<DescriptorPool>> =
-        LazyLock::new(|| DescriptorPool::decode(proto::FILE_DESCRIPTOR_SET).ok());
-    let (service, method) = approval.action.split_once('.')?;
-    let mut services = POOL.as_ref()?.services().filter(|known| known.package_name().starts_with("chancery."));
-    let service = services.find(|known| known.name() == service)?;
-    let input = service.methods().find(|known| known.name() == method)?.input();
-    let decoded = DynamicMessage::decode(input.clone(), approval.request.as_slice()).ok()?;
-    let json = serde_json::to_value(&decoded).ok()?;
-    let is_complete = DynamicMessage::deserialize(input, &json).ok()? == decoded;
-    is_complete.then_some(json)
 }

@@ -4,7 +4,6 @@ pub mod aws;
 pub mod bucket;
 pub mod clock;
 pub mod data_dir;
-pub mod descriptors;
 pub mod errors;
 pub mod etag;
 pub mod grpc_status;

@@ -1,5 +1,5 @@
 //! Asks the leader to fetch a trusted issuer's keys when a token names an unknown one, so that a key rollover does not
-//! lock users out. `controllers::issuer_keys` does the fetching, and limits its rate.
+//! lock users out. The access feature does the fetching, and limits its rate.
 
 use std::collections::BTreeMap;
 

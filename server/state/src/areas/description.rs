@@ -142,7 +142,7 @@ impl Actor<'_> {
 
 /// The approval by other admins that a command needs while approvals are enabled (`docs/spec/approvals.md`).
 pub(crate) enum Approval<'a> {
-    /// `tests/authz/approvals.txt` gives the reason for each operation that needs none.
+    /// Each feature's `tests/approvals.txt` gives the reason for each operation that needs none.
     Never,
     Always(ApprovalKind),
     /// Depends on the state or the actor. See [`Approval::when`].

@@ -34,8 +34,7 @@ pub enum SubjectCommand {
         /// If true, nodes erase the keys from their disks now instead of within a day.
         urgent: bool,
     },
-    /// Removes one batch of old tombstones. [`State::purgeable_subjects`](crate::State::purgeable_subjects) tells
-    /// whether more remain.
+    /// Removes one batch of old tombstones.
     Purge {
         /// Namespace name.
         namespace: NamespaceName,

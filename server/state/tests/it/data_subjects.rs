@@ -272,7 +272,6 @@ fn purge_removes_old_tombstones_that_every_node_erased() {
     assert_eq!(run(&mut cluster, purge.clone()), Ok(Reply::Count(0)), "the node has not erased its disk");
     run(&mut cluster, erase(&[BOB], false)).expect("erased again");
     report_erasure(&mut cluster);
-    assert_eq!(cluster.state.purgeable_subjects(&ns(), cluster.state.time()), 1);
     assert_eq!(run(&mut cluster, purge), Ok(Reply::Count(1)));
     assert_eq!((key_of(&cluster.state, ALICE), key_of(&cluster.state, BOB)), (Ok(None), Err(Reason::SubjectErased)));
     assert_eq!((cluster.state.destructions().count(), cluster.state.check()), (1, Ok(())));

@@ -1,4 +1,4 @@
-//! `ScimService`: the users and groups that issuers provision. `frontend/http/scim` translates SCIM to these calls.
+//! `ScimService`: the users and groups that issuers provision. `http::scim` translates SCIM to these calls.
 
 pub(crate) mod filter;
 

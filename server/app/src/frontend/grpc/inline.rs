@@ -61,9 +61,9 @@ fn encode_prefix(length: usize) -> Option<[u8; PREFIX_BYTES]> {
 #[cfg(test)]
 mod tests {
     use http_body_util::{BodyExt as _, Full};
+    use proto::rpc::BytesCodec;
     use tonic::server::Grpc;
 
-    use super::super::operation::BytesCodec;
     use super::*;
 
     /// An encoded request with `service: "ab"`.
@@ -76,7 +76,7 @@ mod tests {
         bodies.extend((0..VALID_BODY.len()).flat_map(|at| (0..=255).map(move |byte| changed(at, byte))));
         bodies.extend((0..=2 * VALID_BODY.len()).map(|length| VALID_BODY.repeat(2)[..length].to_vec()));
         let echo = tower::service_fn(|request: tonic::Request<Bytes>| {
-            std::future::ready(Ok::<_, Status>(tonic::Response::new(request.into_inner().to_vec())))
+            std::future::ready(Ok::<_, Status>(tonic::Response::new(request.into_inner())))
         });
         for (body, encoding) in bodies.iter().flat_map(|body| [(body, "identity"), (body, "gzip")]) {
             let request = http::Request::post("/").header(&ENCODING, encoding);

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use bytes::{Buf as _, BufMut as _, Bytes};
+use bytes::Bytes;
 use futures::stream::BoxStream;
 use futures::{StreamExt as _, TryStreamExt as _};
 use http::request::Parts;
@@ -12,8 +12,8 @@ use kernel::http::ApiConnection;
 use kernel::node::Node;
 use kernel::pipeline::context::{RequestContext, Response, ResponseFuture};
 use kernel::pipeline::operation::Operation;
+use proto::rpc::BytesCodec;
 use tonic::body::Body;
-use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::metadata::MetadataMap;
 use tonic::server::Grpc;
 use tonic::{Code, Request, Status, Streaming};
@@ -45,22 +45,24 @@ impl GrpcOperation {
         }
     }
 
-    async fn unary(self, request: Request<Bytes>) -> Result<tonic::Response<Vec<u8>>, Status> {
+    async fn unary(self, request: Request<Bytes>) -> Result<tonic::Response<Bytes>, Status> {
         let context = self.context(request.extensions(), request.metadata().as_ref());
         let call = self.operation.call(&self.node, context, request.get_ref());
         drop(request);
-        call.await.map(into_tonic).map_err(|refusal| status(&refusal))
+        call.await.map(|response| into_tonic(response.map(Bytes::from))).map_err(|refusal| status(&refusal))
     }
 
     async fn streaming(
         self,
         request: Request<Streaming<Bytes>>,
-    ) -> Result<tonic::Response<BoxStream<'static, Result<Vec<u8>, Status>>>, Status> {
+    ) -> Result<tonic::Response<BoxStream<'static, Result<Bytes, Status>>>, Status> {
         let context = self.context(request.extensions(), request.metadata().as_ref());
         let requests = request.into_inner().map_err(|error| read_error(&error)).boxed();
         let response =
             self.operation.call_streaming(&self.node, context, requests).await.map_err(|refusal| status(&refusal))?;
-        Ok(into_tonic(response.map(|messages| messages.map_err(|refusal| status(&refusal)).boxed())))
+        Ok(into_tonic(
+            response.map(|messages| messages.map_ok(Bytes::from).map_err(|refusal| status(&refusal)).boxed()),
+        ))
     }
 
     fn context(&self, extensions: &Extensions, headers: &HeaderMap) -> RequestContext {
@@ -82,41 +84,4 @@ fn into_tonic<T>(response: Response<T>) -> tonic::Response<T> {
 fn read_error(error: &Status) -> Refusal {
     let reason = if error.code() == Code::OutOfRange { Reason::LimitExceeded } else { Reason::InvalidArgument };
     Refusal::new(reason, format!("cannot read a stream message: {}", error.message()))
-}
-
-/// Passes encoded messages through unchanged.
-pub(super) struct BytesCodec;
-
-impl Codec for BytesCodec {
-    type Encode = Vec<u8>;
-    type Decode = Bytes;
-    type Encoder = Self;
-    type Decoder = Self;
-
-    fn encoder(&mut self) -> Self {
-        Self
-    }
-
-    fn decoder(&mut self) -> Self {
-        Self
-    }
-}
-
-impl Encoder for BytesCodec {
-    type Item = Vec<u8>;
-    type Error = Status;
-
-    fn encode(&mut self, message: Vec<u8>, buffer: &mut EncodeBuf<'_>) -> Result<(), Status> {
-        buffer.put_slice(&message);
-        Ok(())
-    }
-}
-
-impl Decoder for BytesCodec {
-    type Item = Bytes;
-    type Error = Status;
-
-    fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<Bytes>, Status> {
-        Ok(Some(buffer.copy_to_bytes(buffer.remaining())))
-    }
 }

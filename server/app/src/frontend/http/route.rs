@@ -1,10 +1,10 @@
 //! Maps an HTTP method and path to an operation, following AIP-127.
 
 use http::Method;
-use kernel::common::descriptors;
 use kernel::pipeline::operation::Operation;
 use percent_encoding::percent_decode_str;
 use prost_reflect::MethodDescriptor;
+use proto::descriptors;
 
 /// One HTTP binding of an operation.
 pub(super) struct Route {

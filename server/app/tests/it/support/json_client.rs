@@ -12,7 +12,7 @@ use crypto::sign::P256Signer;
 use http::uri::PathAndQuery;
 use http_body_util::{BodyExt as _, Full};
 use prost::Message as _;
-use prost_reflect::{DescriptorPool, DynamicMessage, MessageDescriptor, MethodDescriptor};
+use prost_reflect::{DynamicMessage, MessageDescriptor, MethodDescriptor};
 use serde_json::{Value, json};
 use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::transport::Channel;
@@ -26,7 +26,7 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Every RPC that clients can call, with its name in the form `Service.Method`.
 pub(crate) static PUBLIC_RPCS: LazyLock<Vec<(String, MethodDescriptor)>> = LazyLock::new(|| {
-    let pool = DescriptorPool::decode(proto::FILE_DESCRIPTOR_SET).expect("valid descriptors");
+    let pool = proto::descriptors::pool().expect("valid descriptors");
     let mut rpcs: Vec<(String, MethodDescriptor)> = Vec::new();
     for service in pool.services() {
         let package = service.package_name();

@@ -119,7 +119,7 @@ impl Filter {
     /// # Errors
     /// Returns `InvalidArgument` if the filter has a syntax error or does not apply to the message type.
     pub fn new(text: &str, message: &str) -> Result<Self, Refusal> {
-        let message = crate::common::descriptors::pool().and_then(|pool| pool.get_message_by_name(message));
+        let message = proto::descriptors::pool().and_then(|pool| pool.get_message_by_name(message));
         let message = message.ok_or_else(|| Refusal::new(Reason::Internal, "this list cannot be filtered"))?;
         let expression = syntax::parse(text)?.try_map(&|comparison| Predicate::new(&message, &comparison))?;
         Ok(Self { message, expression })

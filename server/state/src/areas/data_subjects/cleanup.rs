@@ -13,12 +13,6 @@ use crate::model::{Namespace, Reply};
 use crate::store::State;
 
 impl State {
-    /// Returns the number of tombstones that the next `Purge` would remove at the cluster time `now`.
-    #[must_use]
-    pub fn purgeable_subjects(&self, namespace: &NamespaceName, now: Time) -> u64 {
-        self.namespace(namespace).map_or(0, |row| self.purge_batch(row, now).subjects.len() as u64)
-    }
-
     /// Returns the destroyed namespaces whose subjects the leader should remove.
     pub fn subject_prunes_due(&self) -> impl Iterator<Item = &NamespaceName> {
         self.namespaces().filter(|(_, row)| self.is_prune_due(row)).map(|(name, _)| name)

@@ -1,21 +1,27 @@
 //! The examples at the end of each command's help.
 
+use std::sync::LazyLock;
+
 use clap::Command;
 
 /// One example per line. It appears in the help of the command that it runs.
-const EXAMPLES: &str = include_str!("examples.txt");
+static EXAMPLES: LazyLock<Vec<&str>> = LazyLock::new(|| include_str!("examples.txt").lines().collect());
 
-/// Adds the examples to the help of `command` and its subcommands. `parent` is the command line up to `command`.
-pub(super) fn add_to_help(command: Command, parent: &str) -> Command {
+/// Adds the examples to the help of a top-level command and its subcommands.
+pub(super) fn add_to_help(command: Command) -> Command {
+    add_matching(command, "chancery", &EXAMPLES)
+}
+
+/// Adds those `candidates` that run `command` or a subcommand. `parent` is the command line up to `command`.
+fn add_matching(command: Command, parent: &str, candidates: &[&str]) -> Command {
     let path = format!("{parent} {}", command.get_name());
-    let runs_command = |line: &&str| match line.strip_prefix(&path).map(|rest| rest.split(' ')) {
-        Some(mut words) => {
-            words.next() == Some("") && words.next().and_then(|word| command.find_subcommand(word)).is_none()
-        }
-        None => false,
+    let candidates: Vec<&str> = candidates.iter().copied().filter(|line| line.starts_with(&path)).collect();
+    let runs_command = |line: &&str| {
+        let mut words = line.trim_start_matches(&path).split(' ');
+        words.next() == Some("") && words.next().and_then(|word| command.find_subcommand(word)).is_none()
     };
-    let examples: Vec<&str> = EXAMPLES.lines().filter(runs_command).collect();
-    let command = command.mut_subcommands(|subcommand| add_to_help(subcommand, &path));
+    let examples: Vec<&str> = candidates.iter().copied().filter(runs_command).collect();
+    let command = command.mut_subcommands(|subcommand| add_matching(subcommand, &path, &candidates));
     match examples.as_slice() {
         [] => command,
         [example] => command.after_help(format!("Example:\n  {example}")),
@@ -45,7 +51,7 @@ mod tests {
 
     #[test]
     fn examples_parse() {
-        for example in EXAMPLES.lines() {
+        for example in EXAMPLES.iter() {
             let line = example.replace("$CLUSTER_ID", &"0".repeat(32)).replace("$CLUSTER_KEY", &"0".repeat(64));
             let words = line.split(' ').take_while(|word| !matches!(*word, "<" | ">"));
             let parsed = global_flags::parse(words.map(|word| word.trim_matches('\'')));

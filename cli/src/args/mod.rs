@@ -23,7 +23,7 @@ use crate::{
 #[command(
     name = "chancery",
     version,
-    mut_subcommands = |command| examples::add_to_help(command, "chancery"),
+    mut_subcommands = examples::add_to_help,
     max_term_width = 100,
     after_help = "Exit codes: 0 success, 1 failure, 2 usage error, 3 not found, 4 denied, 5 conflict, 6 invalid value, \
                   7 verification failed, 8 unavailable (retryable), 9 untrusted cluster."

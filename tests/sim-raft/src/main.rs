@@ -35,7 +35,7 @@ mod scripts;
 // The server's own lease table.
 #[cfg(chancery_sim)]
 #[path = "../../../server/kernel/src/node/fence/table/mod.rs"]
-#[allow(dead_code, reason = "the simulation has no sealed nodes, unlike the server")]
+#[allow(dead_code, unreachable_pub, reason = "the simulation has no sealed nodes, unlike the server")]
 mod table;
 // The same rustls configurations as in raft's own tests.
 #[cfg(chancery_sim)]

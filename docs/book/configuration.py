@@ -15,7 +15,7 @@ def generate(repository):
     index, pages = "", []
     for program, name in FILES.items():
         title = f"{program.capitalize()} settings"
-        source = f"Generated from [`{name}`]({ROOT}/deploy/conf/{name}), which you can copy."
+        source = f"Generated from [`{name}`]({ROOT}/../deploy/conf/{name}), which you can copy."
         text = f"# {title}\n\n{source}\n\n{describe((repository / 'deploy/conf' / name).read_text())}"
         index += f"- [{title}](configuration/{program}.md)\n"
         pages.append((f"reference/configuration/{program}.md", title, text))

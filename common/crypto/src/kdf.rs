@@ -9,7 +9,7 @@
 use aws_lc_rs::hmac::{HMAC_SHA512, Key, sign_to_buffer};
 use zeroize::Zeroizing;
 
-use crate::{LengthError, Secret};
+use crate::Secret;
 
 /// Digest length in bytes, which is the output of one HKDF-Expand round.
 const DIGEST_BYTES: usize = 64;
@@ -21,46 +21,27 @@ pub struct Prk(Key);
 /// its own key. The chance of a collision among 2^96 salts is 2^-64.
 #[must_use]
 pub fn extract_sha512(salt: &[u8], ikm: &[u8]) -> Prk {
-    let mut prk = Secret::<DIGEST_BYTES>::zeroed();
-    hmac_into(&Key::new(HMAC_SHA512, salt), ikm, prk.expose_mut());
-    Prk(Key::new(HMAC_SHA512, prk.expose()))
+    let mut prk = Zeroizing::new([0; DIGEST_BYTES]);
+    hmac_into(&Key::new(HMAC_SHA512, salt), ikm, &mut prk);
+    Prk(Key::new(HMAC_SHA512, &*prk))
 }
 
 impl Prk {
     /// Runs HKDF-Expand to derive 32 bytes, using the concatenated parts of `info`.
     ///
     /// Different purposes under one `Prk` must use different `info`. The parts need fixed lengths or length prefixes,
-    /// so that the concatenation is unambiguous.
+    /// so that the concatenation is unambiguous. `info` must not be secret, because its copy is not zeroized.
     #[must_use]
-    #[expect(clippy::expect_used, reason = "32 bytes is below the HKDF-SHA-512 limit of 16,320")]
     pub fn expand(&self, info: &[&[u8]]) -> Secret<32> {
+        // The key fits in the first round, T(1) = HMAC(prk, info ‖ 1). Its input is not secret.
+        let mut message = Vec::with_capacity(info.iter().map(|part| part.len()).sum::<usize>().saturating_add(1));
+        info.iter().for_each(|part| message.extend_from_slice(part));
+        message.push(1);
+        let mut digest = Zeroizing::new([0; DIGEST_BYTES]);
+        hmac_into(&self.0, &message, &mut digest);
         let mut key = Secret::zeroed();
-        self.expand_into(info, key.expose_mut()).expect("32 bytes is within the HKDF limit");
+        key.expose_mut().copy_from_slice(&digest[..32]);
         key
-    }
-
-    /// Runs HKDF-Expand to fill `out`.
-    ///
-    /// # Errors
-    /// Fails if `out` is longer than 255 digests (16,320 bytes).
-    pub fn expand_into(&self, info: &[&[u8]], out: &mut [u8]) -> Result<(), LengthError> {
-        if out.len() > 255 * DIGEST_BYTES {
-            return Err(LengthError);
-        }
-        // T(n) = HMAC(prk, T(n − 1) ‖ info ‖ n), where T(0) is empty. The input is assembled in one buffer that is
-        // zeroized on drop.
-        let info_bytes: usize = info.iter().map(|part| part.len()).sum();
-        let mut message = Zeroizing::new(Vec::with_capacity(info_bytes.saturating_add(DIGEST_BYTES + 1)));
-        let mut digest = Secret::<DIGEST_BYTES>::zeroed();
-        for (counter, chunk) in (1..=255).zip(out.chunks_mut(DIGEST_BYTES)) {
-            info.iter().for_each(|part| message.extend_from_slice(part));
-            message.push(counter);
-            hmac_into(&self.0, &message, digest.expose_mut());
-            chunk.copy_from_slice(digest.expose().get(..chunk.len()).unwrap_or_default());
-            message.clear();
-            message.extend_from_slice(digest.expose());
-        }
-        Ok(())
     }
 }
 
@@ -85,12 +66,5 @@ mod tests {
         let expected = crate::mac::hmac_sha512(&crate::mac::hmac_sha512(&[7; 32], &[b"secret"]), &[b"info", &[1]]);
         assert_eq!(prk.expand(&[b"in", b"fo"]).expose(), &expected[..32]);
         assert_ne!(prk.expand(&[b"info"]).expose(), prk.expand(&[b"inf0"]).expose());
-    }
-
-    #[test]
-    fn output_over_255_digests_is_rejected() {
-        let prk = extract_sha512(&[7; 32], b"secret");
-        assert_eq!(prk.expand_into(&[], &mut vec![0; 16_320]), Ok(()));
-        assert_eq!(prk.expand_into(&[], &mut vec![0; 16_321]), Err(LengthError));
     }
 }

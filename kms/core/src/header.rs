@@ -119,11 +119,10 @@ impl HeaderPrefix {
     pub(crate) fn to_bytes(self) -> [u8; PREFIX_BYTES] {
         let Self { suite, kind, key_id, version } = self;
         let mut out = [0; PREFIX_BYTES];
-        let fields =
-            MAGIC.into_iter().chain([suite.number(), kind.flags()]).chain(key_id.0).chain(version.to_be_bytes());
-        for (slot, byte) in out.iter_mut().zip(fields) {
-            *slot = byte;
-        }
+        out[..4].copy_from_slice(&MAGIC);
+        out[4..6].copy_from_slice(&[suite.number(), kind.flags()]);
+        out[6..22].copy_from_slice(&key_id.0);
+        out[22..].copy_from_slice(&version.to_be_bytes());
         out
     }
 }

@@ -40,7 +40,7 @@ impl Prk {
         let mut digest = Zeroizing::new([0; DIGEST_BYTES]);
         hmac_into(&self.0, &message, &mut digest);
         let mut key = Secret::zeroed();
-        key.expose_mut().copy_from_slice(&digest[..32]);
+        key.expose_mut().copy_from_slice(digest.split_at(32).0);
         key
     }
 }

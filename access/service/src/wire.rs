@@ -34,6 +34,8 @@ pub(crate) fn namespace(state: &State, name: &NamespaceName, row: &rows::Namespa
         max_entries: row.settings.entries_max,
         max_versions: row.settings.versions_max,
         max_subjects: row.settings.subjects_max,
+        max_memory_mib: row.settings.memory_max_mib,
+        memory_bytes: state.namespace_memory(name),
         subject_count: state.subject_counts(name).0,
         limits: row.settings.limits.iter().map(|(limit, value)| (limit.to_string(), *value)).collect(),
         version_count: state.version_count(name),
@@ -64,6 +66,7 @@ pub fn parse_namespace_settings(wire: &wire::Namespace) -> Result<NamespaceSetti
         entries_max: wire.max_entries,
         versions_max: wire.max_versions,
         subjects_max: wire.max_subjects,
+        memory_max_mib: wire.max_memory_mib,
         path_prefixes: wire.path_prefixes.clone(),
         limits: wire
             .limits
@@ -106,6 +109,7 @@ pub(crate) fn apply_settings_update(
             "max_entries" => updated.entries_max = requested.entries_max,
             "max_versions" => updated.versions_max = requested.versions_max,
             "max_subjects" => updated.subjects_max = requested.subjects_max,
+            "max_memory_mib" => updated.memory_max_mib = requested.memory_max_mib,
             "path_prefixes" => updated.path_prefixes.clone_from(&requested.path_prefixes),
             "limits" => updated.limits.clone_from(&requested.limits),
             "selectors" => updated.selectors.clone_from(&requested.selectors),
@@ -121,7 +125,8 @@ pub(crate) fn apply_settings_update(
 }
 
 const UPDATABLE_FIELDS: &str = "`min_rotation_period`, `dns_suffixes`, `min_waiting_period`, `max_keys`, `max_entries`, \
-                          `max_versions`, `max_subjects`, `limits`, `selectors`, `denied_profiles` and `path_prefixes`";
+                          `max_versions`, `max_subjects`, `max_memory_mib`, `limits`, `selectors`, `denied_profiles` \
+                          and `path_prefixes`";
 
 /// Parses a role binding.
 ///
@@ -179,6 +184,7 @@ mod tests {
             denied_profiles: BTreeSet::from([Profile::JwtSvid]),
             versions_max: Some(7),
             subjects_max: Some(3),
+            memory_max_mib: Some(4),
             path_prefixes: vec!["/billing".to_owned()],
             limits: [(Limit::NamespaceCalls, 8)].into(),
         };

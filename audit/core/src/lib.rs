@@ -42,8 +42,8 @@ pub use gap::{Gap, GapCause};
 pub use hash::{Hash, leaf_hash};
 pub use head::{Checkpoint, Head};
 pub use journal::{
-    AccessEvent, ErasedSubject, JournalError, JournalEvent, JournalLine, JournalPosition, JournalReader, PkiEvent,
-    VerifiedJournal, salvage_journal, verify_journal,
+    AccessEvent, ErasedSubject, JournalCompaction, JournalError, JournalEvent, JournalLine, JournalPosition,
+    JournalReader, PkiEvent, VerifiedJournal, plan_compaction, salvage_journal, verify_journal,
 };
 pub use leaf::{LeafError, LeafPrincipal};
 pub use record::{Event, LogName, Outcome, Record};

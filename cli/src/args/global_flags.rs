@@ -52,6 +52,7 @@ const RULES: &[(&[&str], &[Flags])] = &[
     (&["operator key join", "login"], &[OUTPUT, &["addr", "identity", "cluster-key", "timeout"]]),
     (&["logout", "pin"], &[OUTPUT, &["addr", "identity", "cluster-key", "timeout", "dry-run"]]),
     (&["backup verify", "backup restore", "journal"], &[OUTPUT, &["identity", "cluster-key"]]),
+    (&["journal compact"], &[OUTPUT, &["dry-run"]]),
     // Commands on the resources of a namespace.
     (&["key", "alias", "entry", "identity"], &[CONNECT, OUTPUT, NAMESPACE, CHANGE]),
     (

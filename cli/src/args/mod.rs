@@ -166,7 +166,7 @@ pub(crate) enum Command {
     #[cfg(feature = "server")]
     #[command(subcommand)]
     Backup(backup::BackupCommand),
-    /// Inspect the revocation journal, which is replayed after a restore
+    /// Verify or compact the revocation journal, which is replayed after a restore
     #[command(subcommand)]
     Journal(journal::JournalCommand),
     /// Manage the certificate authorities that sign SVIDs

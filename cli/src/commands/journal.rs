@@ -1,5 +1,5 @@
-//! `chancery journal`: verifies a revocation journal offline. The journal lists the revocations that a restore must
-//! replay.
+//! `chancery journal`: verifies or compacts a revocation journal offline. The journal lists the revocations that a
+//! restore must replay.
 
 use std::path::{Path, PathBuf};
 
@@ -28,6 +28,17 @@ pub(crate) enum JournalCommand {
         file: PathBuf,
         #[command(flatten)]
         origin: SignerArgs,
+    },
+    /// Remove the lines that only deleted backups need; the nodes can keep running
+    ///
+    /// Restoring an older backup with the compacted journal quarantines all namespaces.
+    #[cfg(feature = "server")]
+    Compact {
+        /// Revocation journal file or s3://bucket/prefix, as set in the node configuration
+        file: PathBuf,
+        /// The oldest backup that you may still restore: a file or s3://bucket/key
+        #[arg(long, value_name = "FILE")]
+        backup: PathBuf,
     },
 }
 
@@ -114,7 +125,9 @@ impl Show for JournalView {
             ));
         }
         if self.gaps > 0 {
-            text.push_str("\nthe journal has gaps: restoring a backup from before a gap quarantines the namespaces");
+            text.push_str(
+                "\nthe journal has gaps or was compacted: restoring an earlier backup quarantines the namespaces",
+            );
         }
         if self.torn_bytes > 0 {
             let bytes = self.torn_bytes;
@@ -128,10 +141,38 @@ impl Show for JournalView {
 
 /// Runs a `journal` subcommand.
 pub(crate) fn run(command: JournalCommand, context: &Context) -> Result<(), Failure> {
-    let JournalCommand::Verify { file, origin } = command;
+    match command {
+        JournalCommand::Verify { file, origin } => print_summary(&file, origin, context),
+        #[cfg(feature = "server")]
+        JournalCommand::Compact { file, backup } => compact(&file, &backup, context),
+    }
+}
+
+#[cfg(feature = "server")]
+fn compact(file: &Path, backup: &Path, context: &Context) -> Result<(), Failure> {
+    let download = server::backup::download(backup)?;
+    let manifest = server::backup::inspect(download.as_deref().unwrap_or(backup), &mut |_| {})?.manifest;
+    let origin =
+        types::ClusterId::from_hex(&manifest.cluster_id).zip(types::Generation::try_from(manifest.generation).ok());
+    // Builds before cluster version 3 cannot read a compacted journal.
+    let Some((cluster, generation)) = origin.filter(|_| manifest.state_version >= 3) else {
+        let message = format!("`{}` is from before cluster version 3, and needs the whole journal", backup.display());
+        return Err(
+            Failure::new(Exit::Conflict, message).hint("run `chancery cluster upgrade`, and use a later backup")
+        );
+    };
+    let oldest = server::backup::OldestBackup { cluster, end: (generation, manifest.index) };
+    let removed = server::backup::compact_journal(file, oldest, context.dry_run())
+        .map_err(|error| Failure::from_file_error("compact", file, &error))?;
+    let verb = if context.dry_run() { "would remove" } else { "removed" };
+    let text = format!("{verb} {} from {}", crate::input::values::format_size(removed), file.display());
+    context.print_as(&serde_json::json!({ "removed_bytes": removed }), &text)
+}
+
+fn print_summary(file: &Path, origin: SignerArgs, context: &Context) -> Result<(), Failure> {
     let pinned = origin.pinned_keys(context)?;
     // The newest key also authenticates the lines of earlier keys.
-    let view = verify(&file, pinned.last().copied())?;
+    let view = verify(file, pinned.last().copied())?;
     for key in pinned.iter().map(|key| key.to_hex()) {
         if key != view.cluster_key_hash && !view.replaced_cluster_key_hashes.contains(&key) {
             note(&format!("note: cluster key {key} signed no line of this journal"));
@@ -179,7 +220,7 @@ fn summarize(journal: &VerifiedJournal) -> JournalView {
         cluster_id: journal.lines.first().map(|line| line.cluster.to_hex()).unwrap_or_default(),
         cluster_key_hash: keys.pop().unwrap_or_default(),
         replaced_cluster_key_hashes: keys,
-        lines: journal.lines.len(),
+        lines: journal.lines.chunk_by(|a, b| a.number == b.number).count(),
         generation: journal.end.last_mark.0.get(),
         index: journal.end.last_mark.1,
         last_line_sha256: SpkiHash(journal.end.previous).to_hex(),

@@ -71,6 +71,12 @@ pub(crate) fn parse_bytes(text: &str) -> Result<LimitArg, String> {
     })
 }
 
+/// Parses a size that is a whole number of MiB, and returns that number.
+pub(crate) fn parse_mib(text: &str) -> Result<u32, String> {
+    let mib = parse_size(text).filter(|bytes| bytes.is_multiple_of(1 << 20)).map(|bytes| u32::try_from(bytes >> 20));
+    mib.and_then(Result::ok).ok_or_else(|| "expected a size in MiB or GiB, such as 512MiB".to_owned())
+}
+
 fn parse_limit(text: &str, parse: impl Fn(&str) -> Option<u64>) -> Option<LimitArg> {
     match text {
         "none" => Some(LimitArg(None)),

@@ -86,6 +86,13 @@ pub const DESTROYED_KEY_RETENTION: Millis = Millis::from_days(90);
 pub const KEYS_QUOTA_DEFAULT: u32 = 100_000;
 /// Default quota of a namespace's key versions, counted like [`VERSIONS_MAX`].
 pub const VERSIONS_QUOTA_DEFAULT: u32 = 1_000_000;
+/// Default quota of the memory that a namespace's keys, registration entries and data subjects take on each node.
+pub const MEMORY_QUOTA_DEFAULT_MIB: u32 = 256;
+/// Default limit on that memory for all namespaces together: half of what the Helm chart gives a node.
+pub const MEMORY_LIMIT_DEFAULT_MIB: u32 = 1_024;
+/// A namespace may take more of a cluster-wide limit only while it has less than this many times what is still free.
+/// However many namespaces take all that they can, one that has less than they do can still grow.
+pub const SHARE_TO_FREE_RATIO: u64 = 4;
 /// Maximum number of aliases in a cluster.
 pub const ALIASES_MAX: usize = 100_000;
 /// Maximum number of aliases in a namespace.

@@ -36,6 +36,8 @@ pub enum Limit {
     PrincipalStreams,
     /// Open streams charged to one namespace.
     NamespaceStreams,
+    /// Bytes that one namespace's changes add to the revocation journal. Since cluster version 3.
+    NamespaceJournalBytes,
 }
 
 impl Limit {
@@ -53,6 +55,7 @@ impl Limit {
         Self::NamespaceRsaOperations,
         Self::PrincipalStreams,
         Self::NamespaceStreams,
+        Self::NamespaceJournalBytes,
     ];
 
     /// Returns the name that the configuration file, the API and the metrics use.
@@ -109,6 +112,7 @@ impl Limit {
             Self::NamespaceRsaOperations => ("namespace_rsa_operations_per_second", 4_000),
             Self::PrincipalStreams => ("principal_streams", 64),
             Self::NamespaceStreams => ("namespace_streams", 128),
+            Self::NamespaceJournalBytes => ("namespace_journal_bytes_per_second", 4 << 10),
         }
     }
 }

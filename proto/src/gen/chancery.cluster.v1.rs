@@ -720,7 +720,7 @@ pub struct ClusterStatus {
     /// Whether a restarted voter can get the root key from the leader.
     #[prost(bool, tag = "24")]
     pub peer_unseal_enabled: bool,
-    /// The limits on agents, registration entries and role bindings, and their use.
+    /// The limits on agents, registration entries, role bindings and memory, and their use.
     #[prost(message, optional, tag = "30")]
     pub limits: ::core::option::Option<ClusterLimits>,
     /// Set while a jump in cluster time is waiting for ConfirmTime or ResetTime. Scheduled destructions are paused until
@@ -735,6 +735,9 @@ pub struct ClusterStatus {
     /// Time when a recovery from a compromise started. Unset unless one is in progress.
     #[prost(message, optional, tag = "40")]
     pub recovery_start_time: ::core::option::Option<::prost_types::Timestamp>,
+    /// Human-readable descriptions of other conditions that need an admin's decision.
+    #[prost(string, repeated, tag = "50")]
+    pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// One or more forward jumps in cluster time of more than one hour each.
 #[derive(Debug)]
@@ -811,6 +814,9 @@ pub struct SetLimitsRequest {
     /// Maximum number of role bindings in one namespace, not counting those of `deliverer`.
     #[prost(uint32, optional, tag = "4")]
     pub max_namespace_bindings: ::core::option::Option<u32>,
+    /// Maximum memory that all keys, entries and data subjects take on each node, in MiB. Needs cluster version 3.
+    #[prost(uint32, optional, tag = "7")]
+    pub max_memory_mib: ::core::option::Option<u32>,
     /// Optional idempotency key, a UUIDv7 (AIP-155). A retry with the same ID does not repeat the change.
     #[prost(string, tag = "5")]
     pub request_id: ::prost::alloc::string::String,
@@ -835,6 +841,9 @@ pub struct ClusterLimits {
     /// Role bindings in one namespace, not counting those of `deliverer`. The use is that of the fullest namespace.
     #[prost(message, optional, tag = "4")]
     pub namespace_bindings: ::core::option::Option<LimitUsage>,
+    /// Estimated memory that all keys, entries and data subjects take on each node, in MiB.
+    #[prost(message, optional, tag = "5")]
+    pub memory_mib: ::core::option::Option<LimitUsage>,
 }
 /// A limit and its use.
 #[derive(Debug)]
@@ -1967,6 +1976,13 @@ pub struct Namespace {
     /// revocations still apply to their IDs (docs/spec/identities.md).
     #[prost(string, repeated, tag = "23")]
     pub removed_path_prefixes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Maximum memory that the namespace's keys, entries and data subjects take on each node, in MiB. Defaults to 256.
+    /// Needs cluster version 3.
+    #[prost(uint32, optional, tag = "30")]
+    pub max_memory_mib: ::core::option::Option<u32>,
+    /// Output only. Current estimate of that memory, in bytes.
+    #[prost(uint64, tag = "31")]
+    pub memory_bytes: u64,
 }
 /// The quarantine of a namespace after a restore.
 #[derive(Debug)]
@@ -2080,8 +2096,8 @@ pub struct UpdateNamespaceRequest {
     #[prost(bool, tag = "3")]
     pub validate_only: bool,
     /// Required. Fields to update (AIP-134): one or more of `min_rotation_period`, `dns_suffixes`, `min_waiting_period`,
-    /// `max_keys`, `max_entries`, `max_versions`, `max_subjects`, `limits`, `selectors`, `denied_profiles` and
-    /// `path_prefixes`.
+    /// `max_keys`, `max_entries`, `max_versions`, `max_subjects`, `max_memory_mib`, `limits`, `selectors`,
+    /// `denied_profiles` and `path_prefixes`.
     #[prost(message, optional, tag = "4")]
     pub update_mask: ::core::option::Option<::prost_types::FieldMask>,
 }

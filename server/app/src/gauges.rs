@@ -72,6 +72,8 @@ fn sample_cluster(metrics: &Metrics, unsealed: &UnsealedNode, state: &StateView)
     health.voters.set(to_i64(status.members.voters.len() as u64));
     health.replication_lag.set(to_i64(status.lag.values().flatten().copied().max().unwrap_or(0)));
     health.journal_enabled.set(i64::from(unsealed.journal.is_enabled()));
+    health.tenant_memory_bytes.set(to_i64(state.total_memory()));
+    health.tenant_memory_limit_bytes.set(i64::from(state.limits().memory_mib) << 20);
     health.recovery_unfinished.set(i64::from(state.unfinished_recovery().is_some()));
     for (kind, count) in [
         ("federation", state.federations().filter(|(_, row)| row.fetch_error.is_some()).count()),

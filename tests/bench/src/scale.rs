@@ -254,7 +254,11 @@ impl BenchMachine {
     fn with_keys(keys: usize) -> Result<Self, BoxError> {
         let mut machine = Self::default();
         machine.apply_command(Principal::LocalAdmin, init_command()?)?;
-        let settings = NamespaceSettings { keys_max: Some(u32::try_from(keys)?), ..NamespaceSettings::default() };
+        let memory_mib = types::limits::CLUSTER_LIMIT_MAX;
+        let limits = state::ClusterLimits { memory_mib, ..state::ClusterLimits::default() };
+        machine.apply_command(operator()?, Command::Cluster(ClusterCommand::SetLimits(limits)))?;
+        let (keys_max, memory_max_mib) = (Some(u32::try_from(keys)?), Some(memory_mib));
+        let settings = NamespaceSettings { keys_max, memory_max_mib, ..NamespaceSettings::default() };
         machine.apply_command(
             operator()?,
             Command::Namespace(NamespaceCommand::Update { name: NamespaceName::default_namespace(), settings }),

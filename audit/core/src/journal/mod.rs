@@ -256,12 +256,23 @@ pub struct JournalPosition {
 /// The verified lines of a revocation journal.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct VerifiedJournal {
-    /// The lines, in order.
+    /// The lines, in order. A [`JournalEvent::Gap`] with the number of the next line stands for compacted lines.
     pub lines: Vec<JournalLine>,
     /// The position after the last verified line.
     pub end: JournalPosition,
     /// Number of bytes after the last complete line, left by an interrupted write.
     pub torn_bytes: u64,
+}
+
+/// How to compact a journal: its first `replaced_bytes` are replaced by `head`. The default changes nothing.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct JournalCompaction {
+    /// The line that names the cluster key, followed by a mark.
+    pub head: Vec<u8>,
+    /// The offset of the first byte after that mark.
+    pub replaced_bytes: u64,
+    /// The number of the line after that mark.
+    pub next_line: u64,
 }
 
 /// An error from verifying a revocation journal.
@@ -522,7 +533,7 @@ pub fn salvage_journal(
     bytes: &[u8],
     expected: Option<SpkiHash>,
 ) -> Result<(VerifiedJournal, Option<JournalError>), JournalError> {
-    let mut reader = JournalReader { key: None, end: JournalPosition::START, expected };
+    let mut reader = JournalReader { key: None, end: JournalPosition::START, expected, has_read_one_line: false };
     let (journal, error) = reader.read(bytes);
     match (reader.key_hash(), expected) {
         (None, _) => Err(error.unwrap_or(JournalError::Empty)),
@@ -530,6 +541,41 @@ pub fn salvage_journal(
             Err(error.unwrap_or(JournalError::WrongClusterKey { found, expected }))
         }
         _ => Ok((journal, error)),
+    }
+}
+
+/// Plans the removal of the lines that a backup of `cluster` does not need. `backup_end` is the backup's generation and
+/// last log index. The keys that the journal names are trusted.
+///
+/// # Errors
+/// Returns the error for the first invalid line, or [`JournalError::ForeignLine`] for another cluster's journal.
+pub fn plan_compaction(
+    bytes: &[u8],
+    cluster: ClusterId,
+    backup_end: (Generation, u64),
+) -> Result<JournalCompaction, JournalError> {
+    let mut reader = JournalReader { key: None, end: JournalPosition::START, expected: None, has_read_one_line: false };
+    let (mut key_line, mut plan): (&[u8], _) = (&[], JournalCompaction::default());
+    for text in bytes.split_inclusive(|byte| *byte == b'\n') {
+        let Some(line) = text.strip_suffix(b"\n").map(|text| reader.verify_line(text)).transpose()? else { break };
+        match line.event {
+            _ if line.cluster != cluster => return Err(JournalError::ForeignLine(line.number)),
+            JournalEvent::Start(_) | JournalEvent::KeyReplaced(_) => key_line = text,
+            JournalEvent::Mark if (line.generation, line.index) <= backup_end => {
+                let JournalPosition { bytes: replaced_bytes, next_line, .. } = reader.end;
+                plan = JournalCompaction { head: [key_line, text].concat(), replaced_bytes, next_line };
+            }
+            _ => {}
+        }
+    }
+    Ok(plan)
+}
+
+impl JournalCompaction {
+    /// Returns by how many bytes the journal shrinks.
+    #[must_use]
+    pub fn removed_bytes(&self) -> u64 {
+        self.replaced_bytes.saturating_sub(self.head.len() as u64)
     }
 }
 
@@ -543,24 +589,26 @@ pub struct JournalReader {
     key: Option<(Vec<u8>, ClusterId)>,
     end: JournalPosition,
     expected: Option<SpkiHash>,
+    /// Whether only the first line was read. Compacted lines can be missing only after it.
+    has_read_one_line: bool,
 }
 
 impl JournalReader {
     /// Creates a reader at the start of a journal that must not continue under another key after the key `expected`.
     #[must_use]
     pub const fn new(expected: SpkiHash) -> Self {
-        Self { key: None, end: JournalPosition::START, expected: Some(expected) }
+        Self { key: None, end: JournalPosition::START, expected: Some(expected), has_read_one_line: false }
     }
 
     /// Creates a reader that continues after the line `text`, without the lines before it. Returns `None` unless the
-    /// line is a mark signed by `cluster_key`, a DER SubjectPublicKeyInfo. Byte counts start at that line.
+    /// line is a mark signed by `cluster_key`, a DER SubjectPublicKeyInfo. `offset` is where the line starts.
     #[must_use]
-    pub fn after_mark(text: &[u8], cluster_key: &[u8]) -> Option<(Self, JournalLine)> {
+    pub fn after_mark(text: &[u8], offset: u64, cluster_key: &[u8]) -> Option<(Self, JournalLine)> {
         let (_, body) = std::str::from_utf8(text).ok()?.split_once(' ')?;
         let mark = parse_body(body).filter(|line| line.event == JournalEvent::Mark)?;
         let mut reader = Self::new(SpkiHash(crypto::hash::sha256(cluster_key)));
         reader.key = Some((cluster_key.to_vec(), mark.cluster));
-        (reader.end.next_line, reader.end.previous) = (mark.number, mark.previous);
+        (reader.end.next_line, reader.end.previous, reader.end.bytes) = (mark.number, mark.previous, offset);
         let line = reader.verify_line(text).ok()?;
         Some((reader, line))
     }
@@ -589,7 +637,11 @@ impl JournalReader {
         let (complete, torn) = bytes.split_at(complete_len);
         let (mut lines, mut error) = (Vec::new(), None);
         for text in complete.split_terminator_lines() {
+            let number = self.end.next_line;
             match self.verify_line(text) {
+                Ok(mark) if mark.event == JournalEvent::Mark && mark.number > number => {
+                    lines.extend([JournalLine { event: JournalEvent::Gap, ..mark.clone() }, mark]);
+                }
                 Ok(line) => lines.push(line),
                 Err(line_error) => {
                     error = Some(line_error);
@@ -606,7 +658,7 @@ impl JournalReader {
         let (signature, body) = text.split_once(' ').ok_or(JournalError::Malformed(number))?;
         let line = parse_body(body).ok_or(JournalError::Malformed(number))?;
         let spki = match (&self.key, &line.event) {
-            (None, JournalEvent::Start(spki)) => spki.clone(),
+            (None, JournalEvent::Start(spki) | JournalEvent::KeyReplaced(spki)) => spki.clone(),
             (None, _) => return Err(JournalError::BrokenChain(number)),
             (Some(_), JournalEvent::Start(_)) => return Err(JournalError::ForeignLine(number)),
             (Some((_, cluster)), _) if line.cluster != *cluster => return Err(JournalError::ForeignLine(number)),
@@ -615,16 +667,19 @@ impl JournalReader {
         let signature = STANDARD.decode(signature).map_err(|_| JournalError::Malformed(number))?;
         let signed = [DOMAIN_SEPARATOR, body.as_bytes()].concat();
         crypto::sign::verify_p256_spki(&spki, &signed, &signature).map_err(|_| JournalError::BadSignature(number))?;
-        let follows = line.number == number && line.previous == self.end.previous;
-        let starts_over = matches!(line.event, JournalEvent::KeyReplaced(_));
+        let (is_first, starts_over) = (self.key.is_none(), matches!(line.event, JournalEvent::KeyReplaced(_)));
+        let is_compacted = (is_first && starts_over)
+            || (self.has_read_one_line && line.event == JournalEvent::Mark && line.number > number);
+        let follows = is_compacted || (line.number == number && line.previous == self.end.previous);
         if !follows || (!starts_over && (line.generation, line.index) < self.end.last) {
             return Err(JournalError::BrokenChain(number));
         }
         // Anyone can sign such a line, so trust in a key never passes to its successor.
-        if starts_over && self.key_hash() == self.expected {
+        if starts_over && !is_first && self.key_hash() == self.expected {
             return Err(JournalError::KeyReplaced(number));
         }
         self.key = Some((spki, line.cluster));
+        (self.end.next_line, self.has_read_one_line) = (line.number, is_first);
         self.end = self.end.advance(&line, text);
         Ok(line)
     }

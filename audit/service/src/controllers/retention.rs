@@ -37,11 +37,12 @@ const WARN_PERCENT: u64 = 60;
 const TARGET_PERCENT: u64 = 70;
 /// Percentage of the budget at which pruning by size starts.
 const PRUNE_PERCENT: u64 = 80;
-/// Percentage of the budget at which the largest tenants are throttled.
 /// Tenants over their share are throttled from `THROTTLE_PERCENT`, and refused from `REFUSE_PERCENT`, which leaves the
 /// rest of the budget to the others.
 const THROTTLE_PERCENT: u64 = 90;
 const REFUSE_PERCENT: u64 = 95;
+/// The operators of a throttled tenant may write another percent of the budget, but no more than this.
+const RESERVE_BYTES_MAX: u64 = 1 << 20;
 
 /// The retention controller of one node.
 pub(super) struct Retention {
@@ -201,6 +202,7 @@ impl Retention {
         };
         AuditPressure {
             throttled: tenants.into_iter().map(|tenant| (tenant, rate)).collect(),
+            reserve_bytes: self.budget_percent(1).min(RESERVE_BYTES_MAX),
             refuse_all: is_full && config.when_full == WhenFull::Refuse,
         }
     }

@@ -1,4 +1,4 @@
-//! `chancery cluster limits`: the limits on agents, registration entries and role bindings.
+//! `chancery cluster limits`: the limits on agents, registration entries, role bindings and memory.
 
 use chancery_client::proto::cluster::v1::{ClusterLimits, GetStatusRequest, LimitUsage, SetLimitsRequest};
 use clap::{Args, Subcommand};
@@ -6,6 +6,7 @@ use clap::{Args, Subcommand};
 use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
+use crate::input::usage_limits::parse_mib;
 use crate::output::{Show, Table};
 
 /// Subcommands of `cluster limits`.
@@ -13,7 +14,7 @@ use crate::output::{Show, Table};
 pub(crate) enum LimitsCommand {
     /// Show each limit and how much of it is used
     Show,
-    /// Change limits, each to a number from 1 to 10000000
+    /// Change limits; each count can be from 1 to 10000000
     ///
     /// Every node keeps all agents, entries and role bindings in memory, so read docs/operate/capacity.md first.
     Set(SetArgs),
@@ -35,6 +36,9 @@ pub(crate) struct SetArgs {
     /// Role bindings in one namespace, not counting those of `deliverer`; a new cluster allows 5000
     #[arg(long, value_name = "N")]
     max_namespace_bindings: Option<u32>,
+    /// Memory that keys, entries and data subjects may take on each node; a new cluster allows 1GiB
+    #[arg(long, value_name = "SIZE", value_parser = parse_mib)]
+    max_memory: Option<u32>,
 }
 
 /// Runs a `cluster limits` subcommand.
@@ -44,12 +48,13 @@ pub(crate) async fn run(command: LimitsCommand, context: &Context) -> Result<(),
         LimitsCommand::Show => cluster.status(GetStatusRequest {}).await?.limits.ok_or_else(|| {
             Failure::new(Exit::Unavailable, "the node's build does not report its limits").hint("upgrade the node")
         })?,
-        LimitsCommand::Set(SetArgs { max_agents, max_entries, max_bindings, max_namespace_bindings }) => {
+        LimitsCommand::Set(SetArgs { max_agents, max_entries, max_bindings, max_namespace_bindings, max_memory }) => {
             let request = SetLimitsRequest {
                 max_agents,
                 max_entries,
                 max_bindings,
                 max_namespace_bindings,
+                max_memory_mib: max_memory,
                 validate_only: context.dry_run(),
                 ..SetLimitsRequest::default()
             };
@@ -70,6 +75,9 @@ impl Show for ClusterLimits {
         ] {
             let LimitUsage { limit, used } = usage.unwrap_or_default();
             table.row([name.to_owned(), used.to_string(), limit.to_string()]);
+        }
+        if let Some(LimitUsage { limit, used }) = self.memory_mib {
+            table.row(["memory".to_owned(), format!("{used} MiB"), format!("{limit} MiB")]);
         }
         table.text()
     }

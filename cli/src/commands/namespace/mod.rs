@@ -18,6 +18,7 @@ use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
+use crate::input::usage_limits::parse_mib;
 use crate::input::values::{parse_duration, to_wire_duration};
 use crate::output::counted;
 
@@ -87,6 +88,10 @@ fn parse_limit(text: &str) -> Result<OptionalLimit, String> {
     text.parse()
         .map(|number| OptionalLimit(Some(number)))
         .map_err(|_| "expected a number, `default` or `none`".to_owned())
+}
+
+fn parse_memory(text: &str) -> Result<OptionalLimit, String> {
+    Ok(OptionalLimit(if matches!(text, "none" | "default") { None } else { Some(parse_mib(text)?) }))
 }
 
 /// Parses `NAME=VALUE`. The value is `None` for `default`.
@@ -189,6 +194,9 @@ pub(crate) struct NamespaceChangeArgs {
     /// Maximum number of data subjects, excluding erased ones; `none` restores the default of 1000000
     #[arg(long, value_name = "N", value_parser = parse_limit)]
     max_subjects: Option<OptionalLimit>,
+    /// Memory that keys, entries and data subjects may take on each node; `none` restores the default of 256MiB
+    #[arg(long, value_name = "SIZE", value_parser = parse_memory)]
+    max_memory: Option<OptionalLimit>,
     /// Override a rate limit of the nodes, for example namespace_calls_per_second=500; the value may be `unlimited`, or
     /// `default` to remove the override; may be repeated
     #[arg(long = "limit", value_name = "NAME=VALUE", value_parser = parse_override)]
@@ -261,6 +269,7 @@ impl NamespaceChangeArgs {
             ("max_entries", max_entries.is_some()),
             ("max_versions", max_versions.is_some()),
             ("max_subjects", max_subjects.is_some()),
+            ("max_memory_mib", self.max_memory.is_some()),
             ("limits", !self.limits.is_empty()),
             ("selectors", selectors.is_some()),
             ("denied_profiles", denied_profiles.is_some()),
@@ -279,6 +288,7 @@ impl NamespaceChangeArgs {
             max_entries: max_entries.and_then(|OptionalLimit(limit)| limit),
             max_versions: max_versions.and_then(|OptionalLimit(limit)| limit),
             max_subjects: max_subjects.and_then(|OptionalLimit(limit)| limit),
+            max_memory_mib: self.max_memory.and_then(|OptionalLimit(limit)| limit),
             limits,
             ..Namespace::default()
         };

@@ -3,7 +3,7 @@
 use chancery_client::proto::cluster::v1 as cluster;
 
 use crate::commands::key::receipt::receipt_text;
-use crate::input::values::{format_minute, from_wire_time, short_name};
+use crate::input::values::{format_minute, format_size, from_wire_time, short_name};
 use crate::output::fields::{format_fields, full_time, or_dash, table_duration, table_time};
 use crate::output::{Row, Show, Table};
 
@@ -35,6 +35,7 @@ impl Show for cluster::Namespace {
         let limits: Vec<_> = self.limits.iter().map(format_limit).collect();
         let removed = self.removed_path_prefixes.iter().map(|prefix| format!("{prefix} (removed)"));
         let prefixes: Vec<String> = self.path_prefixes.iter().cloned().chain(removed).collect();
+        let quota = self.max_memory_mib.unwrap_or(types::limits::MEMORY_QUOTA_DEFAULT_MIB);
         let text = format_fields(&[
             ("name", self.name.clone()),
             ("state", state(self)),
@@ -42,6 +43,7 @@ impl Show for cluster::Namespace {
             ("entries", format_quota(self.entry_count, self.max_entries)),
             ("rotated versions", format_quota(self.version_count, self.max_versions)),
             ("data subjects", format_quota(self.subject_count, self.max_subjects)),
+            ("memory", format!("{} of {quota} MiB", format_size(self.memory_bytes))),
             ("limit overrides", or_dash(&limits.join(", "))),
             ("min rotation period", table_duration(self.min_rotation_period.as_ref())),
             ("min waiting period", table_duration(self.min_waiting_period.as_ref())),

@@ -13,6 +13,7 @@ use tonic_types::StatusExt as _;
 use types::Reason;
 
 use crate::http_api::Http;
+use crate::support::json_client::JsonClient;
 use crate::support::keys::encrypt_request;
 use crate::support::{Cluster, wait_until};
 
@@ -73,5 +74,52 @@ async fn limits_of_one_namespace_leave_others_and_admins_unaffected() {
     };
     assert_eq!([rotate(LIMITED).await, rotate(LIMITED).await], [None, Some(Reason::LimitExceeded)]);
     assert_eq!([rotate(OTHER).await, rotate(OTHER).await], [None, None]);
+    cluster.stop_all().await;
+}
+
+/// Makes calls until one is rate limited, and returns its error message. `request` gets the number of the call.
+async fn call_until_limited(client: &JsonClient, rpc: &str, request: impl Fn(usize) -> serde_json::Value) -> String {
+    for number in 0..300 {
+        match client.call(rpc, &request(number)).await {
+            Err(refusal) if refusal.reason == Reason::RateLimited => return refusal.message,
+            result => drop(result.expect("the call is valid")),
+        }
+    }
+    format!("no call of {rpc} was limited")
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn revocations_are_charged_to_their_namespace() {
+    let dir = tempfile::tempdir().expect("create temp dir");
+    let cluster = Cluster::form_with_journals(1, dir.path()).await;
+    let admin = JsonClient::admin(&cluster);
+    let eve = admin.enroll_operator("eve").await;
+    for (name, limit) in
+        [("audit", "namespace_audit_bytes_per_second"), ("journal", "namespace_journal_bytes_per_second")]
+    {
+        let request = json!({"namespaceId": name, "namespace": {"limits": {limit: "1"}}});
+        admin.must("NamespaceService.CreateNamespace", &request).await;
+        admin.grant("operators/eve", "policy-admin", &format!("namespaces/{name}")).await;
+    }
+    let large = |number: usize| {
+        let text =
+            format!("// {number} {}\nforbid (principal, action == Action::\"Sign\", resource);", "x".repeat(14_000));
+        json!({"parent": "namespaces/audit", "changes": {"set": {"large": text}}})
+    };
+    let rpc = "PolicyService.ApplyPolicies";
+    let message = call_until_limited(&eve, rpc, large).await;
+    assert!(message.contains("reserve"), "{message}");
+    admin.must(rpc, &large(0)).await;
+
+    let many = |number: usize| {
+        let text = format!("// {number}\nforbid (principal, action == Action::\"Sign\", resource);");
+        let set: serde_json::Map<_, _> = (0..50).map(|name| (format!("p{name}"), text.clone().into())).collect();
+        json!({"parent": "namespaces/journal", "changes": {"set": set}})
+    };
+    let message = call_until_limited(&eve, rpc, many).await;
+    assert!(message.contains("namespace_journal_bytes_per_second"), "{message}");
+    let metrics = cluster.metrics(0).await;
+    let written = metrics.lines().find_map(|line| line.strip_prefix("chancery_journal_written_bytes_total "));
+    assert!(written.is_some_and(|bytes| bytes.len() >= 5), "{written:?}");
     cluster.stop_all().await;
 }

@@ -83,6 +83,12 @@ impl Bucket {
         run(async move { store.put_opts(&path, bytes.into(), PutMode::Create.into()).await.map(drop) }.boxed())
     }
 
+    /// Creates or replaces an object.
+    pub fn replace(&self, name: &str, bytes: Vec<u8>) -> io::Result<()> {
+        let (store, path) = (Arc::clone(&self.store), Path::from(name));
+        run(async move { store.put(&path, bytes.into()).await.map(drop) }.boxed())
+    }
+
     /// Stores a file of any size. The object appears only when it is complete.
     pub fn upload(&self, name: &str, mut file: std::fs::File) -> io::Result<()> {
         if file.metadata()?.len() <= PART_BYTES {

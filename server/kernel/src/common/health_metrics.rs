@@ -17,6 +17,8 @@ use super::clock;
 pub struct HealthMetrics {
     pub ready: Gauge,
     pub resident_bytes: Gauge,
+    pub tenant_memory_bytes: Gauge,
+    pub tenant_memory_limit_bytes: Gauge,
     pub disk_available_bytes: Gauge,
     pub disk_size_bytes: Gauge,
     pub backup_interval: Gauge,
@@ -55,6 +57,8 @@ impl HealthMetrics {
             ("start_timestamp_seconds", "When the process started", &started),
             ("ready", "1 while /readyz succeeds", &metrics.ready),
             ("resident_memory_bytes", "Resident memory of the process", &metrics.resident_bytes),
+            ("tenant_memory_bytes", "Estimated memory of keys, entries and subjects", &metrics.tenant_memory_bytes),
+            ("tenant_memory_limit_bytes", "The cluster's limit on that memory", &metrics.tenant_memory_limit_bytes),
             ("disk_available_bytes", "Free space for the data directory", &metrics.disk_available_bytes),
             ("disk_size_bytes", "Size of the data directory's file system", &metrics.disk_size_bytes),
             ("backup_interval_seconds", "Interval between scheduled backups; 0 if none", &metrics.backup_interval),

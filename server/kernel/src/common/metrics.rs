@@ -41,6 +41,7 @@ pub struct Metrics {
     /// 1 while the revocation journal cannot be written, otherwise 0. `journal_failures` counts the failed writes.
     pub journal_behind: Gauge<i64, AtomicI64>,
     pub(crate) journal_failures: Counter<u64, AtomicU64>,
+    pub(crate) journal_written_bytes: Counter<u64, AtomicU64>,
     /// The gauges that most alerts use.
     pub health: HealthMetrics,
 }
@@ -100,6 +101,7 @@ impl Metrics {
             lease: add(&mut registry, "node_lease", "1 while the node may serve and sign"),
             audit_records: add(&mut registry, "audit_records", "Records in this node's audit log"),
             journal_failures: add(&mut registry, "journal_failures", "Failed writes to the revocation journal"),
+            journal_written_bytes: add(&mut registry, "journal_written_bytes", "Bytes appended to the journal"),
             journal_behind: add(
                 &mut registry,
                 "journal_behind",

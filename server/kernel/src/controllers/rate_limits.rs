@@ -1,7 +1,6 @@
 //! Maintains the rate limits: watches the free disk space, records counted rejections and forgets idle callers.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures::future::join_all;
 use tokio::time::{MissedTickBehavior, interval};
@@ -9,11 +8,8 @@ use types::limits::DISK_CHECK_INTERVAL;
 
 use crate::common::clock;
 use crate::node::Node;
-use crate::node::rate_limits::DiskPressure;
+use crate::node::rate_limits::{DiskPressure, IDLE_SWEEP_INTERVAL};
 use crate::node::unsealed::UnsealedNode;
-
-/// How often idle callers are forgotten. Their buckets have refilled by then.
-const IDLE_SWEEP_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Runs until the node is sealed or stopped.
 pub async fn run(node: Arc<Node>, unsealed: Arc<UnsealedNode>) {

@@ -44,6 +44,7 @@ struct ActiveJournal {
     /// The log index up to which revocations may be missing, because the state dropped them before they were written.
     incomplete_through: AtomicU64,
     failures: Counter<u64, AtomicU64>,
+    written_bytes: Counter<u64, AtomicU64>,
     is_behind: Gauge<i64, AtomicI64>,
 }
 
@@ -79,6 +80,7 @@ impl RevocationJournal {
             index: AtomicU64::new(0),
             incomplete_through: AtomicU64::new(0),
             failures: metrics.journal_failures.clone(),
+            written_bytes: metrics.journal_written_bytes.clone(),
             is_behind: metrics.journal_behind.clone(),
         });
         Self { active }
@@ -147,8 +149,10 @@ impl UnsealedNode {
             .cluster_key(state.root_epoch(), &row.key_wrapped)
             .map_err(|_| JournalWriteError::ClusterKey)?;
         let signer = P256Signer::from_pkcs8(pkcs8.expose()).map_err(|_| JournalWriteError::ClusterKey)?;
+        let written_bytes = journal.written_bytes.clone();
         let task = tokio::task::spawn_blocking(move || {
             let end = file.append(&state, &signer, mark)?;
+            written_bytes.inc_by(file.take_written_bytes());
             Ok::<_, JournalWriteError>((end.last.1, file.incomplete_through()))
         });
         let (last, incomplete_through) =

@@ -9,7 +9,7 @@ use types::{Action, LimitValues, NamespaceName, Principal, Refusal, Role};
 use super::authn::Caller;
 use super::target::Target;
 use crate::node::Node;
-use crate::node::rate_limits::{Call, Cost, Rejection, removes_access};
+use crate::node::rate_limits::{Call, Cost, Rejection};
 use crate::node::unsealed::StateView;
 
 /// Typical size of the field names, numbers, action and source address of an audit record.
@@ -56,10 +56,6 @@ pub(super) fn admit(
     {
         return Ok(());
     }
-    // A namespace that is over its limits must not lock out the operators who investigate and stop the cause.
-    let is_incident_response =
-        is_person && (matches!(action, Action::SearchRecords | Action::TailRecords) || removes_access(action));
-    let target_namespace = target_namespace.filter(|_| !is_incident_response);
     // A role at cluster scope also authorizes calls in namespaces that do not exist, which must not each get a budget.
     let existing = target_namespace.filter(|name| state.namespace(name).is_some());
     let namespace = match Tenant::of_call(principal, existing, state.path_prefixes()) {

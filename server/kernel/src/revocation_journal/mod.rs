@@ -2,11 +2,13 @@
 //! after the last known line, truncates a torn tail, writes, and syncs the file and its directory. All operations
 //! block. `objects` stores the same lines in S3 instead.
 
+mod compaction;
 mod objects;
 pub mod replay;
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read as _, Seek as _, SeekFrom, Write as _};
+use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 
 use audit::{JournalError, JournalEvent, JournalLine, JournalPosition, JournalReader};
@@ -15,11 +17,17 @@ use crypto::sign::P256Signer;
 use state::{PendingJournalRecord, State};
 use types::{Generation, Millis, SpkiHash, Time};
 
+pub use self::compaction::{OldestBackup, compact_journal};
 use self::objects::JournalObjects;
 pub use self::objects::read_journal;
 
 /// How often an append is tried while other nodes keep appending first.
 const APPEND_ATTEMPTS: usize = 8;
+
+/// A node that starts verifies and rewrites only the end of a file: from the last mark before this many bytes.
+const STARTUP_TAIL_BYTES: u64 = 1 << 20;
+/// How far back it looks for that mark, before it reads the whole file instead.
+const MARK_SEARCH_BYTES: u64 = 8 << 20;
 
 /// How often a mark is written even without revocations. A mark is a line that states up to which log entry the journal
 /// is complete. The journal does not cover a backup that is newer than its last mark.
@@ -71,6 +79,8 @@ pub(crate) struct JournalFile {
     /// The log index up to which revocations may be missing, because the state dropped them before they were written.
     /// The journal records that there is a gap, but not which revocations are missing.
     incomplete_through: u64,
+    /// Bytes that this node has appended since [`Self::take_written_bytes`].
+    written_bytes: u64,
 }
 
 /// The end of the verified part of the file. Later appends check that its last line is still present.
@@ -96,7 +106,7 @@ impl JournalWriteError {
 
 impl JournalFile {
     pub(crate) const fn new(path: PathBuf) -> Self {
-        Self { path, objects: None, verified: None, unsynced: true, incomplete_through: 0 }
+        Self { path, objects: None, verified: None, unsynced: true, incomplete_through: 0, written_bytes: 0 }
     }
 
     /// Creates a journal that is stored in S3.
@@ -113,6 +123,11 @@ impl JournalFile {
     /// Returns the log index up to which the journal may be missing revocations.
     pub(crate) const fn incomplete_through(&self) -> u64 {
         self.incomplete_through
+    }
+
+    /// Returns how many bytes this node has appended since the previous call.
+    pub(crate) fn take_written_bytes(&mut self) -> u64 {
+        std::mem::take(&mut self.written_bytes)
     }
 
     /// Appends all revocations in `state` that the journal lacks, and returns the journal's end. Does no I/O if this
@@ -180,12 +195,38 @@ impl JournalFile {
             return Err(self.io(source));
         }
         (self.unsynced, self.verified) = (false, Some(verified.clone()));
+        self.written_bytes = self.written_bytes.saturating_add(text.len() as u64);
         self.incomplete_through = self.incomplete_through.max(gap.unwrap_or(0));
         Ok(verified.reader.end())
     }
 
     /// Verifies the lines that this node has not seen yet. Unless the journal is in S3, also returns the locked file.
     fn read_to_end(
+        &mut self,
+        state: &State,
+        signer: &P256Signer,
+    ) -> Result<(Option<File>, VerifiedTail), JournalWriteError> {
+        match self.read_new_lines(state, signer) {
+            Err(error @ JournalWriteError::Truncated { .. }) => self.read_compacted(state, signer).ok_or(error),
+            result => result,
+        }
+    }
+
+    /// Reads the journal as after a restart. Returns `None` unless it reaches as far as this node has seen before.
+    fn read_compacted(&mut self, state: &State, signer: &P256Signer) -> Option<(Option<File>, VerifiedTail)> {
+        let seen = self.verified.as_ref().filter(|_| self.objects.is_some() || self.path.exists())?.reader.end();
+        let objects = self.objects.as_ref().map(JournalObjects::unverified);
+        let mut restarted = Self { objects, ..Self::new(self.path.clone()) };
+        let (file, verified) = restarted.read_new_lines(state, signer).ok()?;
+        let end = verified.reader.end();
+        if end.last_mark < seen.last_mark || end.next_line < seen.next_line {
+            return None;
+        }
+        (self.objects, self.verified, self.unsynced) = (restarted.objects, Some(verified.clone()), true);
+        Some((file, verified))
+    }
+
+    fn read_new_lines(
         &mut self,
         state: &State,
         signer: &P256Signer,
@@ -203,6 +244,9 @@ impl JournalFile {
         }
         let mut file = self.open()?;
         file.lock().map_err(|source| self.io(source))?;
+        if !is_at_path(&file, &self.path).map_err(|source| self.io(source))? {
+            return Err(self.io(io::Error::new(io::ErrorKind::AlreadyExists, "the file was replaced during a write")));
+        }
         let verified = self.verify_tail(&mut file, state, signer)?;
         Ok((Some(file), verified))
     }
@@ -235,7 +279,10 @@ impl JournalFile {
         state: &State,
         signer: &P256Signer,
     ) -> Result<VerifiedTail, JournalWriteError> {
-        let mut verified = self.verified.clone().unwrap_or_else(|| VerifiedTail::initial(signer));
+        let mut verified = match &self.verified {
+            Some(verified) => verified.clone(),
+            None => VerifiedTail::near_end(file, signer).map_err(|source| self.io(source))?,
+        };
         let end = verified.reader.end();
         let from = end.bytes.saturating_sub(verified.last_line_len);
         let mut bytes = Vec::new();
@@ -275,6 +322,17 @@ impl VerifiedTail {
         Self { reader: JournalReader::new(key_hash(signer)), last_line_len: 0, last_line_time: Time::EPOCH }
     }
 
+    /// Returns the position at which a node that starts begins to verify `file`.
+    fn near_end(file: &File, signer: &P256Signer) -> io::Result<Self> {
+        let end = file.metadata()?.len().saturating_sub(STARTUP_TAIL_BYTES);
+        let start = end.saturating_sub(MARK_SEARCH_BYTES);
+        let mut bytes = vec![0; usize::try_from(end - start).unwrap_or(0)];
+        file.read_exact_at(&mut bytes, start)?;
+        let suffix = b"\"fact\":{\"mark\":{}}}\n";
+        bytes.truncate(bytes.windows(suffix.len()).rposition(|text| text == suffix).map_or(0, |at| at + suffix.len()));
+        Ok(Self::resume(&bytes, start, &signer.spki_der()).unwrap_or_else(|| Self::initial(signer)))
+    }
+
     /// Returns whether there is a last line, and `signer` did not sign it.
     fn has_other_key(&self, signer: &P256Signer) -> bool {
         self.reader.key_hash().is_some_and(|found| found != key_hash(signer))
@@ -291,10 +349,12 @@ impl VerifiedTail {
         }
     }
 
-    /// Returns the position after `bytes`, if their last line is a mark that `cluster_key` signed.
-    fn resume(bytes: &[u8], cluster_key: &[u8]) -> Option<Self> {
+    /// Returns the position after `bytes`, which start at `offset`, if their last line is a mark that `cluster_key`
+    /// signed.
+    fn resume(bytes: &[u8], offset: u64, cluster_key: &[u8]) -> Option<Self> {
         let text = bytes.strip_suffix(b"\n")?.rsplit(|byte| *byte == b'\n').next()?;
-        let (reader, line) = JournalReader::after_mark(text, cluster_key)?;
+        let offset = offset.saturating_add((bytes.len() - text.len() - 1) as u64);
+        let (reader, line) = JournalReader::after_mark(text, offset, cluster_key)?;
         Some(Self { reader, last_line_len: (text.len() as u64).saturating_add(1), last_line_time: line.at })
     }
 
@@ -321,6 +381,21 @@ impl VerifiedTail {
     fn is_old(&self, state: &State) -> bool {
         state.time() >= self.last_line_time.after(MARK_INTERVAL)
     }
+}
+
+/// Returns the size of the lines for the last entry that `state` has applied, including their mark.
+pub(crate) fn last_entry_bytes(state: &State) -> u64 {
+    /// A signature in base64, a space and a newline.
+    const SIGNATURE_BYTES: u64 = 98;
+    let (generation, index) = (state.generation(), state.index());
+    let facts =
+        state.pending_journal_records((generation, index.saturating_sub(1))).into_iter().map(|record| record.fact);
+    let line_bytes = |event| {
+        let (cluster, at) = (types::ClusterId([0; 16]), state.time());
+        let line = JournalLine { number: 0, previous: [0; 32], cluster, generation, index, at, event };
+        SIGNATURE_BYTES + line.to_body().0.len() as u64
+    };
+    facts.chain([JournalEvent::Mark]).map(line_bytes).sum()
 }
 
 /// Encodes and signs the lines for `facts`. They always end with a mark, because a reader knows that the journal is
@@ -367,6 +442,11 @@ fn encode_lines(
 
 fn key_hash(signer: &P256Signer) -> SpkiHash {
     ca::spki_hash(&signer.spki_der())
+}
+
+/// Returns whether `path` still names `file`. A compaction renames another file over it.
+fn is_at_path(file: &File, path: &Path) -> io::Result<bool> {
+    Ok(file.metadata()?.ino() == std::fs::metadata(path)?.ino())
 }
 
 /// Syncs the parent directory, because the file may have just been created.

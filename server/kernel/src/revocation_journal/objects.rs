@@ -5,7 +5,7 @@
 use std::io;
 use std::path::Path;
 
-use audit::JournalError;
+use audit::{JournalCompaction, JournalError};
 use config::S3Location;
 
 use super::{JournalWriteError, VerifiedTail};
@@ -46,6 +46,11 @@ impl JournalObjects {
         Self { location, bucket: None, last: None }
     }
 
+    /// Returns the same journal with no object verified yet.
+    pub(super) fn unverified(&self) -> Self {
+        Self { location: self.location.clone(), bucket: self.bucket.clone(), last: None }
+    }
+
     #[cfg(test)]
     pub(super) fn with_bucket(bucket: Bucket) -> Self {
         let location = S3Location {
@@ -73,20 +78,19 @@ impl JournalObjects {
         // The listing includes the last verified object, to check that it is still there.
         let after = self.last.and_then(|last| last.checked_sub(1)).map(object_name);
         let mut lines = list(&bucket, after.as_deref()).map_err(io_error)?;
-        if let Some(last) = self.last {
-            if !lines.contains(&last) {
-                return Err(JournalWriteError::Truncated { path: path.clone() });
-            }
-            lines.retain(|line| *line > last);
+        if self.last.is_some_and(|last| !lines.contains(&last)) {
+            return Err(JournalWriteError::Truncated { path: path.clone() });
         }
         let next_line = verified.reader.end().next_line;
+        lines.retain(|line| *line >= next_line);
         if lines.first().is_some_and(|first| *first != next_line) {
             return Err(corrupt(JournalError::BrokenChain(next_line)));
         }
         if let Some(&last) = lines.last().filter(|_| lines.len() > CATCH_UP_OBJECTS_MAX) {
             let object = read(&bucket, &[last]).map_err(io_error)?.concat();
             // If an earlier cluster key signed the last line, all objects are read instead.
-            let resumed = VerifiedTail::resume(&object, cluster_key).filter(|tail| tail.reader.end().next_line > last);
+            let resumed =
+                VerifiedTail::resume(&object, 0, cluster_key).filter(|tail| tail.reader.end().next_line > last);
             if let Some(resumed) = resumed {
                 (*verified, self.last) = (resumed, Some(last));
                 return Ok(());
@@ -95,6 +99,10 @@ impl JournalObjects {
         for batch in lines.chunks(BATCH_OBJECTS) {
             for (&line, object) in batch.iter().zip(read(&bucket, batch).map_err(io_error)?) {
                 let mut next = verified.clone();
+                // An interrupted compaction leaves objects whose lines the first object has replaced.
+                if line < next.reader.end().next_line {
+                    continue;
+                }
                 if line != next.reader.end().next_line {
                     return Err(corrupt(JournalError::BrokenChain(next.reader.end().next_line)));
                 }
@@ -126,15 +134,32 @@ impl JournalObjects {
 
 /// Returns all objects in order. A verifier detects a missing one as a broken chain.
 pub(super) fn concatenate(bucket: &Bucket) -> io::Result<Vec<u8>> {
-    let lines = list(bucket, None)?;
-    if lines.is_empty() {
+    let mut lines = list(bucket, None)?;
+    let Some(&first) = lines.first() else {
         return Err(io::Error::new(io::ErrorKind::NotFound, "no journal objects: pass the `journal.url` of the nodes"));
-    }
-    let mut journal = Vec::new();
+    };
+    let mut journal = read(bucket, &[first])?.concat();
+    let next_line = audit::verify_journal(&journal, None).map_or(0, |journal| journal.end.next_line);
+    lines.retain(|line| *line > first && *line >= next_line);
     for batch in lines.chunks(BATCH_OBJECTS) {
         journal.extend(read(bucket, batch)?.concat());
     }
     Ok(journal)
+}
+
+/// Replaces the first object with the head of a compaction, and then deletes the objects that the head stands for.
+pub(super) fn replace_start(bucket: &Bucket, plan: &JournalCompaction) -> io::Result<()> {
+    let mut lines = list(bucket, None)?;
+    lines.retain(|line| (1..plan.next_line).contains(line));
+    let last = read(bucket, &[lines.last().copied().unwrap_or(0)])?.concat();
+    let mark = plan.head.split_inclusive(|byte| *byte == b'\n').next_back().unwrap_or_default();
+    if plan.removed_bytes() > 0 {
+        if !last.ends_with(mark) {
+            return Err(io::Error::other("an object has lines after a mark: Chancery did not write it"));
+        }
+        bucket.replace(&object_name(0), plan.head.clone())?;
+    }
+    lines.into_iter().try_for_each(|line| bucket.delete(&object_name(line)))
 }
 
 /// Returns the name of the object that starts with a line, such as `00000000000000000042.journal`.

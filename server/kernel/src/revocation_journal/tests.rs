@@ -377,3 +377,97 @@ fn nodes_share_a_journal_in_s3() {
     let expired = cluster.append_to(&mut journal_in(&bucket), MarkPolicy::WithFacts);
     assert!(matches!(expired, Err(JournalWriteError::Corrupt { .. })), "{expired:?}");
 }
+
+#[test]
+fn restart_reads_only_the_end_of_a_long_journal() {
+    let (temp, mut cluster) = (tempfile::tempdir().expect("temp dir"), Cluster::initialized());
+    let path = temp.path().join("journal");
+    while std::fs::metadata(&path).map_or(0, |file| file.len()) < 2 * STARTUP_TAIL_BYTES {
+        let end = cluster.append_to(&mut JournalFile::new(path.clone()), MarkPolicy::WithFacts).expect("appends");
+        let fact = JournalEvent::SuffixWithdrawn { namespace: ns(), suffix: "a".repeat(100_000) };
+        let facts = vec![PendingJournalRecord { generation: Generation::FIRST, index: 1, at: INIT_TIME, fact }; 3];
+        let text = encode_lines(&cluster.state, &cluster.signer, end, facts, false, false);
+        OpenOptions::new().append(true).open(&path).expect("opens").write_all(text.as_bytes()).expect("appends");
+    }
+    let overwrite_start = |byte| {
+        OpenOptions::new().write(true).open(&path).expect("opens").write_all_at(&[byte], 0).expect("writes");
+    };
+    let first = *std::fs::read(&path).expect("reads").first().expect("not empty");
+    overwrite_start(b'!');
+    cluster.revoke();
+    let end = cluster.append_to(&mut JournalFile::new(path.clone()), MarkPolicy::WithFacts).expect("skips the start");
+    overwrite_start(first);
+    assert_eq!((revoked_count(&path), end.bytes), (1, std::fs::metadata(&path).expect("exists").len()));
+}
+
+fn ns() -> types::NamespaceName {
+    types::NamespaceName::default_namespace()
+}
+
+/// Compacts a journal while a node writes to it, and restores a backup from before and one from after the cut.
+fn check_compaction(mut writer: JournalFile, compact: impl Fn(OldestBackup) -> u64, read: impl Fn() -> Vec<u8>) {
+    let mut cluster = Cluster::initialized();
+    let mut revoke = |cluster: &mut Cluster| {
+        cluster.revoke();
+        cluster.append_to(&mut writer, MarkPolicy::WithFacts).expect("appends");
+        cluster.state.clone()
+    };
+    let oldest = |state: &State| OldestBackup { cluster: ClusterId([1; 16]), end: (state.generation(), state.index()) };
+    let restore = |cluster: &Cluster, backup: &State| {
+        let journal = audit::verify_journal(&read(), Some(key_hash(&cluster.signer))).expect("verifies");
+        backup.reconcile_with_journals(&[(journal, None)]).expect("replays")
+    };
+    for replaces_key in [false, true] {
+        if replaces_key {
+            cluster.replace_cluster_key();
+        }
+        let [deleted, _, kept, _] = [(); 4].map(|()| revoke(&mut cluster));
+        let (before, removed) = (read().len() as u64, compact(oldest(&kept)));
+        assert!(removed > 0);
+        assert_eq!((read().len() as u64, compact(oldest(&kept))), (before - removed, 0));
+        revoke(&mut cluster);
+        let restored = restore(&cluster, &kept);
+        assert_eq!(restored.quarantine, None);
+        for operator in [cluster.operators - 1, cluster.operators] {
+            assert!(restored.state.is_spki_revoked(&SpkiHash([0x80 | operator; 32])));
+        }
+        assert_eq!(restore(&cluster, &deleted).quarantine, Some(state::rows::QuarantineReason::JournalGap));
+    }
+    // The node's last line can be the only one that is kept.
+    compact(oldest(&cluster.state));
+    let backup = cluster.state.clone();
+    revoke(&mut cluster);
+    assert_eq!(restore(&cluster, &backup).quarantine, None);
+}
+
+#[test]
+fn compacted_file_covers_only_newer_backups() {
+    let temp = tempfile::tempdir().expect("temp dir");
+    let path = temp.path().join("journal");
+    let compact = |backup| {
+        let foreign = OldestBackup { cluster: ClusterId([2; 16]), ..backup };
+        compact_journal(&path, foreign, false).expect_err("the backup is of another cluster");
+        let planned = compact_journal(&path, backup, true).expect("plans");
+        assert_eq!(compact_journal(&path, backup, false).expect("compacts"), planned);
+        planned
+    };
+    check_compaction(JournalFile::new(path.clone()), compact, || std::fs::read(&path).expect("reads"));
+}
+
+#[test]
+fn compacted_objects_cover_only_newer_backups() {
+    for is_interrupted in [false, true] {
+        let bucket = crate::common::bucket::Bucket::in_memory();
+        let compact = |backup| {
+            let names = bucket.list(".journal", None).expect("lists");
+            let objects = bucket.read_each(&names, 1 << 20).expect("reads");
+            let removed = compaction::compact_objects(&bucket, backup, false).expect("compacts");
+            assert!(removed == 0 || bucket.list(".journal", None).expect("lists").len() < names.len());
+            for (name, object) in names.iter().zip(objects).skip(1).filter(|_| is_interrupted) {
+                bucket.replace(name, object.expect("reads").bytes.to_vec()).expect("puts back");
+            }
+            removed
+        };
+        check_compaction(journal_in(&bucket), compact, || objects::concatenate(&bucket).expect("reads"));
+    }
+}

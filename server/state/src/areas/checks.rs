@@ -3,7 +3,7 @@
 use kms::{Algorithm, RotationCause, WrappedMaterial};
 use types::limits::{
     DESTROYED_KEY_RETENTION, ENROLLMENT_TTL_MAX, ENTRIES_QUOTA_DEFAULT, FETCH_ERROR_BYTES_MAX, KEYS_QUOTA_DEFAULT,
-    VERSIONS_QUOTA_DEFAULT,
+    SHARE_TO_FREE_RATIO, VERSIONS_QUOTA_DEFAULT,
 };
 use types::{Millis, NamespaceName, Principal, Reason, Refusal, SpkiHash, Time};
 
@@ -12,6 +12,9 @@ use crate::store::State;
 /// Tolerance added to the maximum TTL when a deadline is validated. Cluster time can lag the clock that computed the
 /// deadline by one node report interval, and clocks are slightly skewed.
 pub(crate) const CLOCK_SLACK: Millis = Millis::from_secs(300);
+
+/// The cluster version from which namespaces have memory quotas and fair shares.
+pub(crate) const ISOLATION_VERSION: u32 = 3;
 
 /// Maximum length of `host:port`: a DNS name, a colon and five digits.
 const ADDRESS_BYTES_MAX: usize = types::limits::DNS_NAME_BYTES_MAX + 6;
@@ -140,6 +143,16 @@ pub(crate) fn cluster_limit(what: &str, count: usize, max: u32) -> Result<(), Re
     })
 }
 
+/// Checks that a tenant that has `used` of a cluster-wide limit, of which `free` is left, leaves enough to the others.
+pub(crate) fn fair_share(state: &State, what: &str, used: usize, free: usize) -> Result<(), Refusal> {
+    if state.version() < ISOLATION_VERSION || (used as u64) < (free as u64).saturating_mul(SHARE_TO_FREE_RATIO) {
+        return Ok(());
+    }
+    let message =
+        format!("the cluster is near its limit on {what}, and keeps the rest for tenants that have fewer: remove some");
+    Err(Refusal::new(Reason::LimitExceeded, message))
+}
+
 /// Checks that one more key fits. `max` limits keys that are not destroyed, and `max_with_tombstones` limits all key
 /// rows.
 pub(crate) fn key_capacity(state: &State, max: usize, max_with_tombstones: usize) -> Result<(), Refusal> {
@@ -187,7 +200,7 @@ pub(crate) enum Quota {
     Entries,
 }
 
-/// Checks that the namespace's quota allows one more item.
+/// Checks that the namespace's quotas on items and on memory allow one more item.
 pub(crate) fn quota(state: &State, namespace: &NamespaceName, kind: Quota) -> Result<(), Refusal> {
     let Some(row) = state.namespace(namespace) else { return Ok(()) };
     let indexes = state.indexes();
@@ -205,7 +218,7 @@ pub(crate) fn quota(state: &State, namespace: &NamespaceName, kind: Quota) -> Re
         }
     };
     if count < u64::from(max) {
-        return Ok(());
+        return state.check_memory(namespace);
     }
     let message = format!(
         "namespace `{namespace}` has reached its quota of {what} ({count} of {max}): a cluster admin can raise it with \

@@ -23,6 +23,7 @@ mod data_subjects;
 pub(crate) mod description;
 pub(crate) mod identity;
 pub(crate) mod keys;
+mod memory;
 mod namespaces;
 mod pki;
 mod seal;

@@ -47,13 +47,14 @@ pub enum ClusterCommand {
         /// Cluster time after the jump, as seen by the confirming admin.
         to: Time,
     },
-    /// Replaces the limits on the number of agents, registration entries and role bindings.
+    /// Replaces the limits on agents, registration entries, role bindings and memory.
     SetLimits(ClusterLimits),
 }
 
 impl ClusterCommand {
     pub(super) fn min_version(&self) -> u32 {
         match self {
+            Self::SetLimits(limits) if !is_default_memory(&limits.memory_mib) => 3,
             Self::SetLimits(_) => 2,
             Self::Init(..)
             | Self::OpenGeneration(..)
@@ -206,6 +207,17 @@ pub struct ClusterLimits {
     pub bindings: u32,
     /// Maximum number of role bindings in one namespace, not counting those of `deliverer`.
     pub namespace_bindings: u32,
+    /// Maximum estimated memory of all keys, registration entries and data subjects.
+    #[serde(default = "default_memory", skip_serializing_if = "is_default_memory")]
+    pub memory_mib: u32,
+}
+
+const fn default_memory() -> u32 {
+    types::limits::MEMORY_LIMIT_DEFAULT_MIB
+}
+
+const fn is_default_memory(mib: &u32) -> bool {
+    *mib == default_memory()
 }
 
 impl ClusterLimits {
@@ -221,6 +233,7 @@ impl Default for ClusterLimits {
             entries: ENTRIES_LIMIT_DEFAULT,
             bindings: BINDINGS_LIMIT_DEFAULT,
             namespace_bindings: NAMESPACE_BINDINGS_LIMIT_DEFAULT,
+            memory_mib: default_memory(),
         }
     }
 }

@@ -59,6 +59,11 @@ impl NamespaceCommand {
     pub(super) fn min_version(&self) -> u32 {
         match self {
             Self::Create { settings, .. } | Self::Update { settings, .. }
+                if settings.memory_max_mib.is_some() || settings.limits.contains_key(&Limit::NamespaceJournalBytes) =>
+            {
+                3
+            }
+            Self::Create { settings, .. } | Self::Update { settings, .. }
                 if settings.subjects_max.is_some() || !settings.path_prefixes.is_empty() =>
             {
                 2
@@ -143,6 +148,10 @@ pub struct NamespaceSettings {
     /// SPIFFE ID path prefixes that the namespace's entries may use in addition to `/ns/{ns}/`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub path_prefixes: Vec<String>,
+    /// Maximum estimated memory of keys, entries and data subjects. Defaults to
+    /// [`types::limits::MEMORY_QUOTA_DEFAULT_MIB`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub memory_max_mib: Option<u32>,
 }
 
 impl Default for NamespaceSettings {
@@ -159,6 +168,7 @@ impl Default for NamespaceSettings {
             limits: BTreeMap::new(),
             subjects_max: None,
             path_prefixes: Vec::new(),
+            memory_max_mib: None,
         }
     }
 }

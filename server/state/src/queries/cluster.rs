@@ -145,6 +145,7 @@ impl State {
             entries: count(self.entry_table().len()),
             bindings: count(self.binding_table().len()),
             namespace_bindings: u32::try_from(fullest).unwrap_or(u32::MAX),
+            memory_mib: u32::try_from(self.total_memory().div_ceil(1 << 20)).unwrap_or(u32::MAX),
         }
     }
 

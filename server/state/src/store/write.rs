@@ -12,6 +12,7 @@ use types::{
 
 use super::State;
 use super::indexes::edit::{decrement, increment, set_item};
+use super::indexes::memory::key_bytes;
 use crate::model::{
     AcmeOrder, Agent, Alias, Certificate, Destruction, Finding, FindingId, Group, IdempotencyRecord, LastUse,
     Namespace, Node, Operator, Progress, Response, RoleGrant, ScimGroup, ScimUser, Signals, Subject, Token, VersionKey,
@@ -110,13 +111,14 @@ impl State {
     /// Removes a key's tombstone, after all its versions were removed.
     ///
     /// A key that was destroyed with its namespace is not marked destroyed yet, so this function marks it first.
-    /// Marking removes the key from all indexes except `key_ids` and `destroyed_keys`.
+    /// Marking removes the key from all indexes except `key_ids`, `destroyed_keys` and `key_memory`.
     pub(crate) fn remove_key(&mut self, namespace: &NamespaceName, name: &KeyName, at: ChangeStamp) {
         let row_key = (namespace.clone(), name.clone());
         let Some(mut key) = self.key_table.get(&row_key).cloned() else { return };
         key.destroy(at);
-        let id = key.id;
+        let (id, bytes) = (key.id, key_bytes(&key));
         self.put_key(namespace.clone(), name.clone(), key);
+        self.indexes.key_memory.replace(namespace, bytes, 0);
         self.key_table.remove(&row_key);
         self.indexes.key_ids.remove(&id);
         self.indexes.destroyed_keys.remove(&(at.now, id));
@@ -145,6 +147,7 @@ impl State {
         self.indexes.key_destructions = other.indexes.key_destructions;
         self.indexes.destroyed_keys = other.indexes.destroyed_keys;
         self.indexes.key_counts = other.indexes.key_counts;
+        self.indexes.key_memory = other.indexes.key_memory;
         self.indexes.usage_rotations = other.indexes.usage_rotations;
         self.indexes.usage_levels = other.indexes.usage_levels;
         self.indexes.recount_versions();

@@ -6,15 +6,16 @@ use ca::Parent;
 use kms::{Algorithm, KeySettings, RotationCause, WrappedMaterial};
 use proptest::prelude::*;
 use state::{
-    AliasCommand, Command, Effect, EntryBody, EntryCommand, KeyCommand, NamespaceCommand, NamespaceSettings, Proposal,
-    Reply, RoleCommand, State,
+    AliasCommand, ClusterCommand, ClusterLimits, Command, Effect, EntryBatch, EntryBody, EntryCommand, HoldCommand,
+    KeyCommand, NamespaceCommand, NamespaceSettings, PolicyCommand, Proposal, Reply, RoleCommand, State,
+    SubjectCommand,
 };
 use types::{
-    AliasName, Binding, EntryName, KeyId, KeyName, Millis, NamespaceName, Preconditions, Principal, Refusal, Role,
-    Scope, Time,
+    AliasName, Binding, EntryName, KeyId, KeyName, Labels, Millis, NamespaceName, Preconditions, Principal, Reason,
+    Refusal, Role, Scope, SubjectHash, Time, limits,
 };
 
-use crate::common::{Cluster, edge, entry_body, ns, proposal, root};
+use crate::common::{Cluster, edge, entry_body, ns, proposal, refusal_reason, root};
 
 /// One name is a prefix of the other, to catch errors in range scans.
 const TENANTS: [&str; 2] = ["pay", "pay-eu"];
@@ -22,7 +23,10 @@ const KEYS: [&str; 3] = ["blue", "green", "red"];
 
 /// Returns a cluster with both namespaces and one agent that delivers for both.
 fn cluster_with_tenants() -> Cluster {
-    let mut cluster = Cluster::initialized();
+    with_tenants(Cluster::initialized())
+}
+
+fn with_tenants(mut cluster: Cluster) -> Cluster {
     for (number, name) in (1..).zip(TENANTS) {
         let (id, kek_wrapped) = (KeyId([number; 16]), vec![number; 64]);
         cluster
@@ -120,6 +124,163 @@ fn compare(both: &State, alone: &State, namespace: &NamespaceName) -> Result<(),
         prop_assert_eq!(both.rotation_forecast(namespace, key), alone.rotation_forecast(namespace, key));
     }
     Ok(())
+}
+
+/// Builds a command of the largest allowed size, or one that removes what such a command has added. `number` must be
+/// unique. Other tenants use the same resource names.
+fn hostile_command(state: &State, namespace: NamespaceName, (verb, number): (u8, u8)) -> Command {
+    let text =
+        |prefix: &str, item: usize, length: usize| format!("{prefix}{item:a>width$}", width = length - prefix.len());
+    let pairs = (0..limits::LABELS_MAX).map(|item| (text("k", item, 63), text("v", item, 63)));
+    let labels = Labels::new(pairs).expect("valid labels");
+    let entry = |item: usize| {
+        let path = text(&format!("/ns/{namespace}/"), item, 2_000);
+        let selectors = (0..limits::SELECTORS_MAX).map(|item| text("unix:path:/", item, 320)).collect();
+        let (hint, labels) = ("h".repeat(limits::HINT_BYTES_MAX), labels.clone());
+        let body = EntryBody { selectors, hint, labels, ..entry_body(&path, Parent::Agent(edge())) };
+        (EntryName::parse(&format!("e-{number}-{item}")).expect("valid name"), body)
+    };
+    let mut batch = EntryBatch { namespace: namespace.clone(), deletes: vec![], updates: vec![], creates: vec![] };
+    let existing = state.entries(&namespace, None, 10).items.into_iter().map(|(name, _)| name.clone());
+    let name = KeyName::parse(KEYS[usize::from(number) % KEYS.len()]).expect("valid name");
+    let material = WrappedMaterial::symmetric(vec![number; 1_024]);
+    match verb {
+        0 => batch.creates = (0..24).map(entry).collect(),
+        1 => batch.deletes = existing.collect(),
+        2 => batch.updates = existing.zip(0..).map(|(name, item)| (name, entry(item + 100).1)).collect(),
+        3 => {
+            let settings = KeySettings { labels, ..KeySettings::with_rotation_period(Some(Millis::from_hours(1))) };
+            let (mut id, algorithm) = ([number; 16], Algorithm::HmacSha512);
+            id[0] = 0;
+            return KeyCommand::Create { namespace, name, id: KeyId(id), algorithm, settings, material }.into();
+        }
+        4 => {
+            let key = kms::subject::SubjectKey { id: KeyId([number; 16]), wrapped: vec![number; 81] };
+            let hash = |item: u8| SubjectHash(u128::from(u16::from_be_bytes([number, item])).to_be_bytes());
+            let keys = (0..200).map(|item| (hash(item), key.clone())).collect();
+            return SubjectCommand::Create { namespace, keys, recreate: false }.into();
+        }
+        5 => {
+            let name = types::PolicyName::parse(&format!("p-{number}")).expect("valid name");
+            let set = [(name, "/".repeat(limits::POLICY_BYTES_MAX))].into();
+            return PolicyCommand::Apply { namespace: Some(namespace), set, delete: [].into() }.into();
+        }
+        6 => {
+            let (name, reason) = (types::HoldName::parse(&format!("h-{number}")).expect("valid name"), "r".repeat(512));
+            return HoldCommand::Create { namespace, name, subject: None, reason }.into();
+        }
+        7..11 => {
+            let id = text(&format!("spiffe://example.org/ns/{namespace}/"), number.into(), 2_000);
+            let principal = Principal::parse(&id).expect("valid principal");
+            return RoleCommand::Grant(Binding { principal, role: Role::KeyUser, scope: Scope::Namespace(namespace) })
+                .into();
+        }
+        _ => return build_command(state, namespace, name.as_str(), (verb - 11, number)),
+    }
+    EntryCommand::WriteBatch(batch).into()
+}
+
+/// Returns a cluster whose limits one tenant can reach in a few commands.
+fn small_cluster() -> Cluster {
+    let mut cluster = cluster_with_tenants();
+    let limits = ClusterLimits { memory_mib: 2, bindings: 20, ..ClusterLimits::default() };
+    cluster.execute(ClusterCommand::SetLimits(limits)).expect("set");
+    cluster
+}
+
+fn execute_hostile(cluster: &mut Cluster, namespace: &str, step: (u8, u8)) -> Result<Reply, Refusal> {
+    cluster.execute(hostile_command(&cluster.state, ns(namespace), step))
+}
+
+fn set_quota(cluster: &mut Cluster, namespace: &str, mib: u32) {
+    let settings = NamespaceSettings { memory_max_mib: Some(mib), ..lenient_settings() };
+    cluster.execute(NamespaceCommand::Update { name: ns(namespace), settings }).expect("updated");
+}
+
+#[test]
+fn memory_quota_stops_growth_but_not_removal() {
+    let mut cluster = cluster_with_tenants();
+    set_quota(&mut cluster, "pay", 1);
+    for step in [(3, 0), (0, 1)] {
+        execute_hostile(&mut cluster, "pay", step).expect("fits");
+    }
+    assert_eq!(cluster.state.namespace_memory(&ns("pay")), 0, "the estimate is part of the cluster version");
+    assert_eq!(refusal_reason(execute_hostile(&mut cluster, "pay", (0, 2))), Some(Reason::LimitExceeded));
+    let filled = (3..20).take_while(|number| execute_hostile(&mut cluster, "pay", (4, *number)).is_ok()).count();
+    assert!(filled < 10, "subjects count too");
+    for step in [(3, 1), (11 + 1, 0), (11 + 12, 0)] {
+        let refusal = execute_hostile(&mut cluster, "pay", step).expect_err("the quota is reached");
+        assert!(refusal.message.contains("namespace update pay --max-memory"), "{step:?}: {refusal}");
+    }
+    assert_eq!(cluster.state.memory_warnings().len(), 1);
+    execute_hostile(&mut cluster, "pay-eu", (0, 2)).expect("another namespace has its own quota");
+    for step in [(2, 0), (1, 0), (3, 1)] {
+        execute_hostile(&mut cluster, "pay", step).expect("the namespace can change, shrink and then grow again");
+    }
+    cluster.state.check().expect("consistent");
+}
+
+#[test]
+fn automatic_rotation_takes_turns_and_stops_at_twice_the_quota() {
+    let mut cluster = cluster_with_tenants();
+    for step in [(3, 0), (3, 1), (3, 2), (0, 3), (0, 4), (0, 5), (0, 6)] {
+        execute_hostile(&mut cluster, "pay-eu", step).expect("created");
+    }
+    cluster.execute(build_command(&cluster.state, ns("pay"), "blue", (0, 9))).expect("created");
+    let due = |cluster: &Cluster| -> Vec<String> {
+        cluster.state.rotations_due(Time::NEVER).map(|due| due.namespace.to_string()).collect()
+    };
+    assert_eq!(due(&cluster), ["pay-eu", "pay", "pay-eu", "pay-eu"]);
+    set_quota(&mut cluster, "pay-eu", 2);
+    assert_eq!(due(&cluster).len(), 4);
+    set_quota(&mut cluster, "pay-eu", 1);
+    assert_eq!(due(&cluster), ["pay"]);
+}
+
+#[test]
+fn change_that_withdraws_nothing_is_not_journaled() {
+    for (version, lines) in [(2, 3), (3, 0)] {
+        let mut cluster = with_tenants(Cluster::at_version(version));
+        let (namespace, name) = (ns("pay"), EntryName::parse("api").expect("valid name"));
+        let old = EntryBody { selectors: vec!["unix:uid:1".into(), "unix:gid:1".into()], ..body(&namespace, 1) };
+        let update = |body| EntryCommand::Update { namespace: ns("pay"), name: name.clone(), body }.into();
+        let create = EntryCommand::Create { namespace, name: name.clone(), body: old.clone() };
+        cluster.execute(create).expect("created");
+        let policy = hostile_command(&cluster.state, ns("pay"), (5, 0));
+        let mut journaled = |commands: Vec<Command>| {
+            let before = (cluster.state.generation(), cluster.index);
+            commands.into_iter().for_each(|command| drop(cluster.execute(command).expect("accepted")));
+            cluster.state.pending_journal_records(before).len()
+        };
+        assert_eq!(journaled(vec![policy.clone()]), 1);
+        let hinted = update(EntryBody { hint: "new".into(), ..old.clone() });
+        assert_eq!(journaled(vec![policy, hinted, update(body(&ns("pay"), 1))]), lines);
+        let shorter = EntryBody { svid_ttl: Millis::from_secs(600), ..old.clone() };
+        assert_eq!(journaled(vec![update(old), update(shorter)]), 2, "a selector was added, and the TTL lowered");
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(16))]
+
+    /// A hostile tenant takes all that it can, and keeps making the largest changes. The other tenant's results must
+    /// equal those in a cluster without it.
+    #[test]
+    fn hostile_tenant_changes_no_result_of_another(
+        steps in proptest::collection::vec((0u8..28, 0usize..3, 0u8..17), 20..40),
+    ) {
+        let (mut both, mut alone, [victim, hostile]) = (small_cluster(), small_cluster(), TENANTS);
+        let greedy = [0, 0, 0, 0].into_iter().chain([4; 8]).chain([7; 20]).map(|verb| (verb, 0, 0));
+        for (number, (attack, key, verb)) in (100..).zip(greedy.chain(steps)) {
+            let _ = execute_hostile(&mut both, hostile, (attack, number));
+            alone.index += 1;
+            let command = build_command(&both.state, ns(victim), KEYS[key], (verb, number - 90));
+            prop_assert_eq!(observe(&mut both, &command), observe(&mut alone, &command));
+            compare(&both.state, &alone.state, &ns(victim))?;
+            prop_assert!(both.state.total_memory() <= 2 << 20);
+        }
+        both.state.check().expect("consistent");
+    }
 }
 
 proptest! {

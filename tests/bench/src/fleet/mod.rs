@@ -146,9 +146,11 @@ impl Fleet {
     }
 
     async fn register(&self) -> Result<(), BoxError> {
-        let max_entries = Some(ENTRIES_LIMIT_DEFAULT);
-        let namespace = Some(Namespace { name: NAMESPACE.into(), max_entries, ..Default::default() });
-        let update_mask = Some(prost_types::FieldMask { paths: vec!["max_entries".to_owned()] });
+        let (max_entries, max_memory_mib) =
+            (Some(ENTRIES_LIMIT_DEFAULT), Some(types::limits::MEMORY_LIMIT_DEFAULT_MIB));
+        let namespace = Some(Namespace { name: NAMESPACE.into(), max_entries, max_memory_mib, ..Default::default() });
+        let paths = vec!["max_entries".to_owned(), "max_memory_mib".to_owned()];
+        let update_mask = Some(prost_types::FieldMask { paths });
         self.client
             .namespaces()
             .update(UpdateNamespaceRequest { namespace, update_mask, ..Default::default() })

@@ -49,7 +49,8 @@ impl Mutation<ClusterFeature> for wire::SetLimitsRequest {
     }
 
     fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
-        if self.max_agents.or(self.max_entries).or(self.max_bindings).or(self.max_namespace_bindings).is_none() {
+        let counts = self.max_agents.or(self.max_entries).or(self.max_bindings).or(self.max_namespace_bindings);
+        if counts.or(self.max_memory_mib).is_none() {
             return Err(Refusal::new(Reason::InvalidArgument, "nothing to change: specify at least one limit"));
         }
         let old = context.state.limits();
@@ -58,6 +59,7 @@ impl Mutation<ClusterFeature> for wire::SetLimitsRequest {
             entries: self.max_entries.unwrap_or(old.entries),
             bindings: self.max_bindings.unwrap_or(old.bindings),
             namespace_bindings: self.max_namespace_bindings.unwrap_or(old.namespace_bindings),
+            memory_mib: self.max_memory_mib.unwrap_or(old.memory_mib),
         })))
     }
 
@@ -115,6 +117,7 @@ pub(crate) fn cluster_limits(state: &State) -> wire::ClusterLimits {
         entries: usage(limits.entries, used.entries),
         bindings: usage(limits.bindings, used.bindings),
         namespace_bindings: usage(limits.namespace_bindings, used.namespace_bindings),
+        memory_mib: usage(limits.memory_mib, used.memory_mib),
     }
 }
 

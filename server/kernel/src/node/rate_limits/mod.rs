@@ -23,14 +23,15 @@ use types::limits::{
 };
 use types::{Action, LimitValues, NamespaceName, Principal, Reason, Refusal};
 
+pub(crate) use self::account::IDLE_SWEEP_INTERVAL;
 use self::account::{Account, Accounts, Excess, StreamPermit};
 use self::rejections::RejectionCounter;
 use self::token_reviews::TokenReviewLimiter;
 
 /// The delay suggested to a tenant whose share of the audit log allows no records at all.
 const NO_SHARE_RETRY_DELAY: Duration = Duration::from_secs(10);
-/// This many bytes of a slowed call's audit records count as one more denied call.
-const SLOWED_CALL_BYTES: u64 = 1_024;
+/// What a call takes from the reserve before it runs, so that concurrent calls cannot overdraw it.
+const RESERVE_DEPOSIT_BYTES: u64 = 128;
 const DISK_RESERVED: &str = "the node's disk is nearly full, and the remaining space is reserved for cluster admins: free \
                              space in its data directory";
 const AUDIT_FULL_ADVICE: &str = "configure an archive, raise `audit.max_size`, or wait until old records are pruned";
@@ -55,6 +56,8 @@ pub struct AuditPressure {
     /// The tenants that are over their share, with the leaf bytes per second that each may still write. Zero refuses
     /// all its data-plane calls.
     pub throttled: BTreeMap<Tenant, u64>,
+    /// The leaf bytes that the operators of a throttled tenant may write in all, beyond its rate.
+    pub reserve_bytes: u64,
     /// Refuses the data-plane calls of every tenant.
     pub refuse_all: bool,
 }
@@ -110,16 +113,27 @@ pub struct Admission {
     accounts: [Option<Arc<Account>>; 2],
     throttles: Vec<Arc<RateLimiter>>,
     stream_permits: Vec<Arc<StreamPermit>>,
-    /// Whether the call's tenant is restricted, so that the call runs only at the rate of denied calls.
-    is_slowed: bool,
+    /// Whether the call may fall back on the reserve.
+    is_incident_response: bool,
+    /// Whether a limit is exceeded, so that the reserve pays for the call.
+    uses_reserve: bool,
 }
 
 #[derive(Debug, Default)]
 struct Restrictions {
-    /// Each throttled tenant's rate, and its bucket unless the rate is zero.
-    throttled: BTreeMap<Tenant, (u64, Option<Arc<RateLimiter>>)>,
+    throttled: BTreeMap<Tenant, Throttle>,
     refuse_all: bool,
     disk: DiskPressure,
+}
+
+/// The restriction of a tenant that is over its share of the audit log.
+#[derive(Debug)]
+struct Throttle {
+    rate: u64,
+    /// `None` if the rate is zero.
+    limiter: Option<Arc<RateLimiter>>,
+    /// Holds [`AuditPressure::reserve_bytes`], and practically does not refill.
+    reserve: Arc<RateLimiter>,
 }
 
 impl RateLimits {
@@ -178,19 +192,22 @@ impl RateLimits {
         let mut restrictions = self.restrictions.write();
         let previous = std::mem::take(&mut restrictions.throttled);
         for (tenant, rate) in pressure.throttled {
-            let limiter = match previous.get(&tenant) {
-                Some((previous_rate, limiter)) if *previous_rate == rate => limiter.clone(),
+            let previous = previous.get(&tenant);
+            let reserve = previous
+                .map_or_else(|| Arc::new(RateLimiter::new(1, pressure.reserve_bytes)), |old| Arc::clone(&old.reserve));
+            let limiter = match previous {
+                Some(previous) if previous.rate == rate => previous.limiter.clone(),
                 // The rate may change every second, so a new bucket must neither allow a burst nor forgive debt.
                 other => account::limiter(rate).map(|limiter| {
-                    let debt = other.and_then(|(previous_rate, previous)| {
-                        Some(previous.as_ref()?.check().err()?.as_secs_f64() * *previous_rate as f64)
+                    let debt = other.and_then(|previous| {
+                        Some(previous.limiter.as_ref()?.check().err()?.as_secs_f64() * previous.rate as f64)
                     });
                     limiter.charge(rate.saturating_mul(account::BURST_SECONDS));
                     limiter.charge(debt.unwrap_or_default() as u64);
                     Arc::new(limiter)
                 }),
             };
-            restrictions.throttled.insert(tenant, (rate, limiter));
+            restrictions.throttled.insert(tenant, Throttle { rate, limiter, reserve });
         }
         restrictions.refuse_all = pressure.refuse_all;
     }
@@ -218,9 +235,8 @@ impl RateLimits {
     }
 
     fn try_admit(&self, call: &Call<'_>) -> Result<Admission, Rejection> {
-        let mut admission = Admission::default();
-        let is_slowed = self.restrictions.read().check(call, &mut admission.throttles)?;
-        admission.is_slowed = is_slowed;
+        let mut admission = Admission { is_incident_response: call.is_incident_response(), ..Admission::default() };
+        admission.uses_reserve = self.restrictions.read().check(call, &mut admission.throttles)?;
         // Check the principal first, so that a call over the principal's limit costs its namespace nothing.
         let keys = [
             Some((call.namespace.clone(), Some(call.principal.clone()))),
@@ -230,23 +246,69 @@ impl RateLimits {
             let Some(key) = key else { continue };
             let is_principal = key.1.is_some();
             let Some(account) = self.accounts.get(key, call.overrides) else { continue };
-            let permit = charge(&account, call, call.is_denied || (is_slowed && is_principal));
-            let permit = permit.map_err(|excess| exceeded(call, is_principal, excess))?;
-            admission.stream_permits.extend(permit.map(Arc::new));
+            match charge(&account, call) {
+                Ok(permit) => admission.stream_permits.extend(permit.map(Arc::new)),
+                Err(_) if admission.is_incident_response => admission.uses_reserve = true,
+                Err(excess) => return Err(exceeded(&call.payer(is_principal), excess)),
+            }
             *slot = Some(account);
         }
+        if admission.uses_reserve {
+            admission.take_reserve(RESERVE_DEPOSIT_BYTES)?;
+        }
         Ok(admission)
+    }
+}
+
+impl Call<'_> {
+    /// Returns whether a person is investigating or stopping a misbehaving caller. A namespace that is over its limits
+    /// must not lock such people out.
+    fn is_incident_response(&self) -> bool {
+        matches!(self.principal, Principal::Operator(_) | Principal::User(_))
+            && !self.is_denied
+            && (matches!(self.action, Action::SearchRecords | Action::TailRecords) || removes_access(self.action))
+    }
+
+    fn payer(&self, is_principal: bool) -> String {
+        match &self.namespace {
+            Some(namespace) if !is_principal => format!("namespace `{namespace}`"),
+            _ => format!("`{}`", self.principal),
+        }
     }
 }
 
 impl Admission {
     /// Charges the size of an audit record. An account that goes into debt is refused until it has paid.
     pub fn charge_audit_bytes(&self, bytes: u64) {
-        self.accounts.iter().flatten().for_each(|account| account.audit_bytes.charge(bytes));
-        self.throttles.iter().for_each(|throttle| throttle.charge(bytes));
-        if let (true, [Some(principal), _]) = (self.is_slowed, &self.accounts) {
-            principal.denied_calls.charge(bytes / SLOWED_CALL_BYTES);
+        for account in self.accounts.iter().flatten() {
+            if self.uses_reserve {
+                account.reserve.charge(bytes);
+            } else {
+                account.audit_bytes.charge(bytes);
+            }
         }
+        self.throttles.iter().for_each(|throttle| throttle.charge(bytes));
+    }
+
+    /// Returns whether a namespace pays for the call.
+    pub(crate) const fn has_namespace(&self) -> bool {
+        matches!(self.accounts, [_, Some(_)])
+    }
+
+    /// Takes the size of a change's lines in the revocation journal from the namespace, or else from the reserve.
+    pub(crate) fn take_journal_bytes(&self, bytes: u64) -> Result<(), Rejection> {
+        let [_, Some(namespace)] = &self.accounts else { return Ok(()) };
+        match namespace.take_journal_bytes(bytes) {
+            Err(_) if self.is_incident_response && self.take_reserve(bytes).is_ok() => Ok(()),
+            result => result.map_err(|excess| exceeded("the namespace", excess)),
+        }
+    }
+
+    fn take_reserve(&self, bytes: u64) -> Result<(), Rejection> {
+        self.accounts.iter().flatten().try_for_each(|account| account.reserve.try_acquire(bytes)).map_err(|delay| {
+            let text = "a limit is exceeded, and the reserve for urgent calls is used up: wait, or ask a cluster admin";
+            Rejection { limit: "reserve", refusal: Refusal::rate_limited(text, delay) }
+        })
     }
 }
 
@@ -270,8 +332,8 @@ impl DiskPressure {
 }
 
 impl Restrictions {
-    /// Checks a call, and adds the buckets that its audit records are charged to. Returns whether the call is slowed:
-    /// its tenant is restricted, but the call may run at the low rate of denied calls.
+    /// Checks a call, and adds the buckets that its audit records are charged to. Returns whether its tenant is
+    /// restricted, but the reserve may pay for the call.
     fn check(&self, call: &Call<'_>, throttles: &mut Vec<Arc<RateLimiter>>) -> Result<bool, Rejection> {
         if self.disk == DiskPressure::Normal && !self.refuse_all && self.throttled.is_empty() {
             return Ok(false);
@@ -297,36 +359,41 @@ impl Restrictions {
         // A tenant's operators must be able to find and stop a flood, and agents must stay enrolled.
         let is_management = !call.is_denied
             && match call.principal {
-                Principal::Workload(_) => false,
+                Principal::Workload(_) | Principal::AcmeAccount(..) | Principal::CertificateHolder(_) => false,
                 Principal::Operator(_) | Principal::User(_) => kind == ActionKind::Read || removes_access(call.action),
                 _ => kind != ActionKind::Use,
             };
-        if self.refuse_all {
+        if self.refuse_all && !is_management {
             let text = format!("the audit log's disk budget is used up: {AUDIT_FULL_ADVICE}");
-            let rejection = Rejection { limit: "audit_full", refusal: Refusal::new(Reason::AuditUnavailable, text) };
-            return if is_management { Ok(true) } else { Err(rejection) };
+            return Err(Rejection { limit: "audit_full", refusal: Refusal::new(Reason::AuditUnavailable, text) });
         }
+        let mut uses_reserve = self.refuse_all;
         // The outcome is not known yet, and the record of a denied call is charged to its principal (`Tenant::of`).
         let principal = Tenant::Principal(call.principal.clone());
         for tenant in call.namespace.clone().map(Tenant::Namespace).into_iter().chain([principal]) {
-            let Some((_, limiter)) = self.throttled.get(&tenant) else { continue };
-            if is_management {
-                return Ok(true);
+            let Some(Throttle { limiter, reserve, .. }) = self.throttled.get(&tenant) else { continue };
+            match limiter.as_ref().map_or(Err(NO_SHARE_RETRY_DELAY), |limiter| limiter.check()) {
+                Ok(()) => throttles.extend(limiter.clone()),
+                // Revocations must keep flowing, however long the restriction lasts.
+                Err(_) if is_agent_sync || is_issuer => uses_reserve = true,
+                Err(_) if is_management && reserve.check().is_ok() => {
+                    throttles.push(Arc::clone(reserve));
+                    uses_reserve = true;
+                }
+                Err(delay) => {
+                    let text = format!(
+                        "the audit log's disk budget is nearly used and `{tenant}` is over its share: {AUDIT_FULL_ADVICE}"
+                    );
+                    return Err(Rejection { limit: "audit_share", refusal: Refusal::rate_limited(&text, delay) });
+                }
             }
-            if let Err(delay) = limiter.as_ref().map_or(Err(NO_SHARE_RETRY_DELAY), |limiter| limiter.check()) {
-                let text = format!(
-                    "the audit log's disk budget is nearly used and `{tenant}` is over its share: {AUDIT_FULL_ADVICE}"
-                );
-                return Err(Rejection { limit: "audit_share", refusal: Refusal::rate_limited(&text, delay) });
-            }
-            throttles.extend(limiter.clone());
         }
-        Ok(false)
+        Ok(uses_reserve)
     }
 }
 
 /// Returns whether `action` is one with which an operator stops a misbehaving caller.
-pub(crate) const fn removes_access(action: Action) -> bool {
+const fn removes_access(action: Action) -> bool {
     use Action as A;
     matches!(
         action,
@@ -345,11 +412,11 @@ pub(crate) const fn removes_access(action: Action) -> bool {
 }
 
 /// Takes a call's cost from one account. Returns a permit if the call opens a stream.
-fn charge(account: &Account, call: &Call<'_>, counts_as_denied: bool) -> Result<Option<StreamPermit>, Excess> {
+fn charge(account: &Account, call: &Call<'_>) -> Result<Option<StreamPermit>, Excess> {
     let Cost { batch_items, rsa_operations, audience_bytes } = call.cost;
     account.audit_bytes.take(0)?;
     for (bucket, units) in [
-        (&account.denied_calls, u64::from(counts_as_denied)),
+        (&account.denied_calls, u64::from(call.is_denied)),
         (&account.audience_bytes, audience_bytes),
         (&account.rsa_operations, rsa_operations),
         (&account.calls, batch_items.div_ceil(BATCH_ITEMS_PER_CALL).max(1)),
@@ -370,11 +437,7 @@ fn charge(account: &Account, call: &Call<'_>, counts_as_denied: bool) -> Result<
     is_stream.then(|| account.open_stream()).transpose()
 }
 
-fn exceeded(call: &Call<'_>, is_principal: bool, (limit, value, delay): Excess) -> Rejection {
-    let subject = match &call.namespace {
-        Some(namespace) if !is_principal => format!("namespace `{namespace}`"),
-        _ => format!("`{}`", call.principal),
-    };
+fn exceeded(subject: &str, (limit, value, delay): Excess) -> Rejection {
     let text = format!("{subject} exceeded `{limit}` ({value}): slow down, or ask a cluster admin to raise the limit");
     Rejection { limit: limit.as_str(), refusal: Refusal::rate_limited(&text, delay) }
 }

@@ -40,7 +40,8 @@ fn admit(limits: &RateLimits, caller: (&str, &str), action: Action) -> Result<Ad
 
 fn throttle_pay(limits: &RateLimits, rate: u64) {
     let pay = Tenant::Namespace(NamespaceName::parse("pay").expect("valid name"));
-    limits.set_audit_pressure(AuditPressure { throttled: BTreeMap::from([(pay, rate)]), refuse_all: false });
+    let throttled = BTreeMap::from([(pay, rate)]);
+    limits.set_audit_pressure(AuditPressure { throttled, reserve_bytes: 100_000, refuse_all: false });
 }
 
 #[tokio::test(start_paused = true)]
@@ -122,19 +123,58 @@ async fn audit_pressure_throttles_one_tenant_or_refuses_all() {
 async fn agent_over_its_share_is_throttled_in_every_namespace() {
     let limits = RateLimits::new(LimitValues::new());
     let agent = Tenant::Principal(Principal::parse(AGENT).expect("valid principal"));
-    limits.set_audit_pressure(AuditPressure { throttled: BTreeMap::from([(agent, 0)]), refuse_all: false });
+    limits.set_audit_pressure(AuditPressure { throttled: BTreeMap::from([(agent, 0)]), ..AuditPressure::default() });
     assert_eq!(admit(&limits, (AGENT, "pay"), Action::IssueJwtSvid).err(), Some("audit_share"));
 }
 
+/// Returns the audit bytes that operators of `pay` can write in `seconds`, with calls of 14,000 bytes.
+async fn flood(limits: &RateLimits, operators: &[&str], action: Action, seconds: u64) -> u64 {
+    let mut written = 0;
+    for _ in 0..seconds {
+        for operator in operators.repeat(20) {
+            if let Ok(admission) = admit(limits, (operator, "pay"), action) {
+                admission.charge_audit_bytes(14_000);
+                written += 14_000;
+            }
+        }
+        advance(Duration::from_secs(1)).await;
+    }
+    written
+}
+
 #[tokio::test(start_paused = true)]
-async fn throttled_operator_pays_for_large_records() {
+async fn removing_access_has_a_reserve_instead_of_an_exemption() {
+    for action in [Action::ApplyPolicies, Action::RevokeSvids, Action::RevokeRole, Action::SearchRecords] {
+        let limits = limits(Limit::NamespaceAuditBytes, 1_024);
+        assert!((28_000..100_000).contains(&flood(&limits, &["operators/eve"], action, 10).await));
+        assert_eq!(admit(&limits, ("operators/ann", "pay"), Action::RevokeRole).err(), None, "others can stop her");
+        let many = ["users/corp/a", "users/corp/b", "users/corp/c", "users/corp/d", "users/corp/e"];
+        assert!(flood(&limits, &many, action, 100).await < 400_000, "more principals share one reserve");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn tenant_over_its_share_has_a_fixed_reserve() {
     let limits = RateLimits::new(LimitValues::new());
     throttle_pay(&limits, 0);
-    let admitted = |operator, bytes| {
-        let admissions = (0..100).filter_map(|_| admit(&limits, (operator, "pay"), Action::DisableKey).ok());
-        admissions.inspect(|admission| admission.charge_audit_bytes(bytes)).count()
+    assert_eq!(flood(&limits, &["operators/eve"], Action::ApplyPolicies, 1_000).await, 112_000);
+    throttle_pay(&limits, 0);
+    assert_eq!(admit(&limits, ("operators/eve", "pay"), Action::ListKeys).err(), Some("audit_share"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn journal_debt_outlasts_idle_sweeps_and_leaves_the_reserve() {
+    let limits = limits(Limit::NamespaceJournalBytes, 1);
+    let write = |caller, action, bytes| {
+        let admission = admit(&limits, caller, action).expect("admitted");
+        admission.take_journal_bytes(bytes).err().map(|rejection| rejection.limit)
     };
-    assert_eq!((admitted("operators/ann", 500), admitted("operators/bob", 49 * 1_024)), (100, 5));
+    assert_eq!(write((APP, "pay"), Action::UpdateEntry, 3_500), None);
+    (0..3).for_each(|_| limits.remove_idle());
+    assert_eq!(write((APP, "pay"), Action::UpdateEntry, 800), Some("namespace_journal_bytes_per_second"));
+    assert_eq!(write((APP, "web"), Action::UpdateEntry, 800), None);
+    let revocations = (0..100).filter(|_| write(("operators/ann", "pay"), Action::RevokeRole, 800).is_none());
+    assert_eq!(revocations.count(), 40);
 }
 
 #[tokio::test(start_paused = true)]
@@ -172,7 +212,12 @@ async fn rejections_become_one_event_per_interval() {
     for number in 0..2_000 {
         assert!(admit(&limits, (format!("{APP}{number}").as_str(), "pay"), Action::Encrypt).is_err());
     }
-    assert_eq!(limits.rejections.take(NodeId(1), Time(1), true).len(), 1_024, "the rest share one counter");
+    assert_eq!(limits.rejections.take(NodeId(1), Time(1), true).len(), 9, "the rest share one counter");
+    limits.set_audit_pressure(AuditPressure { refuse_all: true, ..AuditPressure::default() });
+    for number in 0..2_000 {
+        assert!(admit(&limits, (APP, format!("ns-{number}").as_str()), Action::Encrypt).is_err());
+    }
+    assert!(limits.rejections.take(NodeId(1), Time(1), true).len() <= 1_025);
 }
 
 #[tokio::test(start_paused = true)]

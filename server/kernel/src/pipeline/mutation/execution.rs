@@ -22,7 +22,7 @@ use crate::common::grpc_status::refusal;
 use crate::common::{clock, trace};
 use crate::node::Node;
 use crate::node::fence::FenceTerm;
-use crate::node::rate_limits::Cost;
+use crate::node::rate_limits::{Cost, Rejection};
 use crate::node::unsealed::{ProposalError, StateView, UnsealedNode, no_leader};
 use crate::pipeline::admission::{RECORD_OVERHEAD_BYTES, admit};
 use crate::pipeline::audit_scope::{AuditScope, count_authn_failure};
@@ -273,8 +273,7 @@ pub(in crate::pipeline) async fn execute(
     }
     // `apply` builds the record of a change from the request's fields, so the request's size is the estimate. Charge it
     // now, because a caller that cancels the call after the proposal would otherwise not pay.
-    let record_bytes = (RECORD_OVERHEAD_BYTES + message.encoded_len()).min(limits::AUDIT_LEAF_BYTES_MAX) as u64;
-    caller.admission.charge_audit_bytes(record_bytes);
+    caller.admission.charge_audit_bytes(estimated_record_bytes(&message));
     let request_id = parsed.as_ref().ok().map(|request| request.id);
     let outcome = match (parsed, &target) {
         (Ok(request), Ok(target)) => {
@@ -412,6 +411,10 @@ async fn propose_with_retries(
                 Err(refusal) => Outcome::Refused(refusal),
             };
         }
+        if let Err(rejection) = proposal.charge_revocation(unsealed, request) {
+            node.metrics.record_rate_limited(rejection.limit);
+            return Outcome::Refused(rejection.refusal);
+        }
         let applied = match unsealed.propose(&proposal.0).await {
             Ok(applied) => applied,
             Err(error) => return error.into(),
@@ -533,6 +536,23 @@ impl Authorized<'_> {
 }
 
 impl ReadyProposal {
+    /// Charges a tenant for the journal lines of a change that revokes access, and for the part of its audit record
+    /// that exceeds the estimate. A small request can remove large rows, so the change is tried on a copy of the state.
+    fn charge_revocation(&self, unsealed: &UnsealedNode, request: &Authenticated) -> Result<(), Rejection> {
+        let admission = &request.caller.admission;
+        if !admission.has_namespace() || !self.0.command.requires_fence() {
+            return Ok(());
+        }
+        let mut scratch = State::clone(&unsealed.state());
+        let outcome = scratch.apply(&LogEntry { index: scratch.index() + 1, proposal: self.0.clone() });
+        if unsealed.journal.is_enabled() && scratch.has_journal_rows(scratch.index()) {
+            admission.take_journal_bytes(crate::revocation_journal::last_entry_bytes(&scratch))?;
+        }
+        let record_bytes = outcome.record.map_or(0, |record| record.bytes.len() as u64);
+        admission.charge_audit_bytes(record_bytes.saturating_sub(estimated_record_bytes(&request.message)));
+        Ok(())
+    }
+
     /// Applies the proposal to a copy of the state, and returns the response that the real request would get.
     fn dry_run(self, unsealed: &UnsealedNode, request: &Authenticated) -> Result<Vec<u8>, Refusal> {
         let mut scratch = State::clone(&unsealed.state());
@@ -540,6 +560,10 @@ impl ReadyProposal {
         let reply = outcome.reply?;
         request.message.response(&request.context(unsealed, &scratch), &reply)
     }
+}
+
+fn estimated_record_bytes(message: &AnyMutation) -> u64 {
+    (RECORD_OVERHEAD_BYTES + message.encoded_len()).min(limits::AUDIT_LEAF_BYTES_MAX) as u64
 }
 
 /// Takes the request ID out of the message and hashes the rest.

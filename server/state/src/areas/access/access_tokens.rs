@@ -212,7 +212,7 @@ impl State {
         } else if total >= ACCESS_TOKENS_MAX {
             ("the cluster".to_owned(), ACCESS_TOKENS_MAX)
         } else {
-            return Ok(());
+            return checks::fair_share(self, &format!("{what}s"), of_tenant, ACCESS_TOKENS_MAX.saturating_sub(total));
         };
         let message = format!(
             "{holder} has reached the limit of {max} {what}s: reuse one, or revoke some and wait {ACCESS_TOKEN_RETENTION}"

@@ -11,6 +11,7 @@ use types::limits::{
 };
 use types::{Action, NamespaceName, PolicyName, Reason, Refusal, Scope};
 
+use crate::areas::checks::{self, ISOLATION_VERSION};
 use crate::areas::context::{ApplyContext, HandlerResult, hex, refuse};
 use crate::areas::description::{Actor, Approval, Description, Impact, Target};
 use crate::model::{PolicyCommand, PolicyDocument, PolicySet, Reply};
@@ -59,6 +60,10 @@ pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &PolicyCommand) -> Hand
         delete.iter().filter_map(|name| Some((name, documents.remove(name)?))).collect();
     let mut written = Vec::new();
     for (name, text) in set {
+        let is_unchanged = documents.get(name).is_some_and(|old| old.text == *text && !old.is_outdated);
+        if is_unchanged && ctx.state.version() >= ISOLATION_VERSION {
+            continue;
+        }
         let row = PolicyDocument {
             text: text.clone(),
             is_outdated: false,
@@ -155,6 +160,14 @@ impl State {
                  {NAMESPACE_POLICIES_BYTES_MAX} bytes in total: delete some, or ask an admin to"
             );
             return refuse(Reason::LimitExceeded, message);
+        }
+        if files > old_files {
+            checks::fair_share(self, "policies", old_files, NAMESPACE_POLICIES_MAX.saturating_sub(all_files))?;
+        }
+        if bytes > old_bytes {
+            let free =
+                NAMESPACE_POLICIES_BYTES_MAX.saturating_sub(all_bytes.saturating_add(bytes).saturating_sub(old_bytes));
+            checks::fair_share(self, "the size of policies", bytes, free)?;
         }
         Ok(())
     }

@@ -413,17 +413,18 @@ fn check_expiry(binding: &Binding, expires: Time, now: Time) -> Result<(), Refus
 fn check_capacity(state: &State, binding: &Binding) -> Result<(), Refusal> {
     let limits = state.limits();
     let namespace_max = u64::from(limits.namespace_bindings);
-    if let Some(namespace) = binding.scope.namespace()
-        && binding.role != Role::Deliverer
-        && state.indexes().binding_counts.get(namespace).is_some_and(|count| *count >= namespace_max)
-    {
+    checks::cluster_limit("role bindings", state.binding_table().len(), limits.bindings)?;
+    let Some(namespace) = binding.scope.namespace().filter(|_| binding.role != Role::Deliverer) else { return Ok(()) };
+    let count = state.indexes().binding_counts.get(namespace).copied().unwrap_or(0);
+    if count >= namespace_max {
         let message = format!(
             "namespace `{namespace}` has reached its limit of {namespace_max} role bindings: revoke some, grant \
              roles to groups or by label, or ask an admin to raise it with `chancery cluster limits set`"
         );
         return refuse(Reason::LimitExceeded, message);
     }
-    checks::cluster_limit("role bindings", state.binding_table().len(), limits.bindings)
+    let free = (limits.bindings as usize).saturating_sub(state.binding_table().len());
+    checks::fair_share(state, "role bindings", usize::try_from(count).unwrap_or(usize::MAX), free)
 }
 
 fn mark_changed(ctx: &mut ApplyContext<'_>, binding: &Binding) {

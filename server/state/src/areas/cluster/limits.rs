@@ -1,4 +1,4 @@
-//! The cluster's limits on agents, registration entries and role bindings (`docs/operate/limits.md`).
+//! The cluster's limits on agents, registration entries, role bindings and memory (`docs/operate/limits.md`).
 
 use types::Reason;
 use types::limits::CLUSTER_LIMIT_MAX;
@@ -26,13 +26,14 @@ pub(crate) fn set_limits(ctx: &mut ApplyContext<'_>, limits: ClusterLimits) -> H
 }
 
 /// Returns each limit with its name in the API and in audit records.
-const fn by_name(limits: ClusterLimits) -> [(&'static str, u32); 4] {
-    let ClusterLimits { agents, entries, bindings, namespace_bindings } = limits;
+const fn by_name(limits: ClusterLimits) -> [(&'static str, u32); 5] {
+    let ClusterLimits { agents, entries, bindings, namespace_bindings, memory_mib } = limits;
     [
         ("max_agents", agents),
         ("max_entries", entries),
         ("max_bindings", bindings),
         ("max_namespace_bindings", namespace_bindings),
+        ("max_memory_mib", memory_mib),
     ]
 }
 

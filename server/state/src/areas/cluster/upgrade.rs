@@ -2,7 +2,9 @@
 
 use types::{NodeId, Reason};
 
+use crate::areas::checks::ISOLATION_VERSION;
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
+use crate::areas::memory;
 use crate::model::{Reply, Version};
 
 /// Raises the state machine version on all nodes at the same entry.
@@ -21,6 +23,9 @@ pub(crate) fn raise_version(ctx: &mut ApplyContext<'_>, version: u32) -> Handler
     }
     let row = Version { number: version, since: ctx.now, revision: ctx.revision };
     ctx.state.put_version_number(row);
+    if current < ISOLATION_VERSION && version >= ISOLATION_VERSION {
+        memory::fit_quotas_to_use(ctx);
+    }
     ctx.bump_global_revision();
     ctx.audit_count_change("version", current.into(), version.into());
     Ok(Reply::Done)

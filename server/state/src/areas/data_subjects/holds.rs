@@ -127,7 +127,9 @@ fn create(
         ctx.state.subject_key(namespace, subject)?.ok_or_else(|| Refusal::not_found("subject", &subject))?;
     }
     checks::capacity("holds", ctx.state.hold_table().len(), HOLDS_MAX)?;
-    if ctx.state.holds_after(namespace, None).count() >= HOLDS_PER_NAMESPACE_MAX {
+    let count = ctx.state.holds_after(namespace, None).count();
+    checks::fair_share(ctx.state, "holds", count, HOLDS_MAX.saturating_sub(ctx.state.hold_table().len()))?;
+    if count >= HOLDS_PER_NAMESPACE_MAX {
         let message = format!(
             "namespace `{namespace}` has reached its limit of {HOLDS_PER_NAMESPACE_MAX} holds: replace some with one \
              hold on the whole namespace"

@@ -237,7 +237,7 @@ fn check_capacity(state: &State, namespace: &NamespaceName, count: usize, rows_m
         );
         return refuse(Reason::LimitExceeded, message);
     }
-    Ok(())
+    state.check_memory(namespace)
 }
 
 fn check_batch_size(count: usize) -> Result<(), Refusal> {

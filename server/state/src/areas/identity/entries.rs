@@ -16,6 +16,7 @@ use crate::areas::values::Values;
 use crate::model::{EntryBatch, EntryBody, EntryCommand, Reply, RevokedItem};
 use crate::queries::page::{Page, lower_bound, page};
 use crate::store::State;
+use crate::store::indexes::memory::entry_bytes;
 
 /// Audit detail fields across which the summary of a batch is split. With the three counts and
 /// `selector_changes`, they use all the detail fields that an audit record allows.
@@ -259,8 +260,12 @@ fn update(ctx: &mut ApplyContext<'_>, namespace: &NamespaceName, name: &EntryNam
         }
         (old.clone(), old.update(parse(&scope, body)?, scope.grant(namespace), ctx.revision)?)
     };
+    if entry_bytes(&entry) > entry_bytes(&old) {
+        ctx.state.check_memory(namespace)?;
+    }
     ctx.state.record_previous_ttl(ctx.now, old.spec().svid_ttl);
-    if old.spec() != entry.spec() {
+    let withdraws_nothing = ctx.state.version() >= checks::ISOLATION_VERSION && entry.spec().includes(old.spec());
+    if old.spec() != entry.spec() && !withdraws_nothing {
         ctx.add_to_journal(RevokedItem::EntryChanged(namespace.clone(), name.clone()));
     }
     write(ctx, namespace, name, entry);
@@ -272,7 +277,11 @@ fn delete(ctx: &mut ApplyContext<'_>, namespace: &NamespaceName, name: &EntryNam
         return Err(Refusal::not_found("entry", name));
     };
     ctx.state.record_previous_ttl(ctx.now, old.spec().svid_ttl);
-    ctx.add_to_journal(RevokedItem::EntryChanged(namespace.clone(), name.clone()));
+    // A backup has the entry with the same expiry, or the journal has the change that brought the expiry forward.
+    let has_expired = old.spec().expires.is_some_and(|expires| expires.after(EXPIRED_ENTRY_RETENTION) <= ctx.now);
+    if !has_expired || ctx.state.version() < checks::ISOLATION_VERSION {
+        ctx.add_to_journal(RevokedItem::EntryChanged(namespace.clone(), name.clone()));
+    }
     ctx.state.remove_entry(namespace, name);
     ctx.audit_text("spiffe_id", old.spec().spiffe_id.as_str());
     ctx.audit_changes(&values(old.spec()), &Values::new());

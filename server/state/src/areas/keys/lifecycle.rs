@@ -12,6 +12,7 @@ use crate::areas::checks;
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
 use crate::areas::values::Values;
 use crate::model::{Reply, RevokedItem, VERSION_JOURNAL_INTERVAL};
+use crate::store::indexes::memory::key_bytes;
 
 /// Parameters of a new key.
 pub(crate) struct NewKey<'a> {
@@ -75,8 +76,11 @@ pub(crate) fn update(
     let (primary, old_min_version) = (find_version(ctx, &key, key.primary)?, key.min_version);
     let usage = ctx.state.usage(&key.id, key.primary).copied();
     let level = key.usage_level(usage.as_ref());
-    let (old_values, old_labels) = (values(&key), key.labels.clone());
+    let (old_values, old_labels, old_bytes) = (values(&key), key.labels.clone(), key_bytes(&key));
     key.update(change.clone(), min_periods, &primary, ctx.revision)?;
+    if key_bytes(&key) > old_bytes {
+        ctx.state.check_memory(namespace)?;
+    }
     if key.min_version > old_min_version {
         check_not_in_use(ctx, (name, &key), old_min_version..=key.min_version.saturating_sub(1), change.force)?;
     }

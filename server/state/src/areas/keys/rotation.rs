@@ -1,7 +1,6 @@
 //! Finds the keys that are due for automatic rotation.
 
-use std::cmp::Reverse;
-use std::collections::BinaryHeap;
+use std::collections::VecDeque;
 
 use kms::RotationCause;
 use types::{KeyName, NamespaceName, Time};
@@ -37,19 +36,47 @@ pub struct RotationForecast {
 }
 
 impl State {
-    /// Returns the keys that are due for rotation, alternating between usage-based and scheduled rotations. Scheduled
-    /// rotations come most overdue first, and are omitted during a pending clock jump.
+    /// Returns the keys that are due for rotation. Namespaces take turns, so that one's backlog delays no other.
+    /// Scheduled rotations are omitted during a pending clock jump.
     pub fn rotations_due(&self, now: Time) -> impl Iterator<Item = RotationDue<'_>> {
-        let jump_pending = self.pending_clock_jump().is_some();
+        let indexes = self.indexes();
+        // The namespace with the most overdue key goes first.
+        let first_due = indexes.rotations.iter().filter_map(|(namespace, keys)| Some((keys.get_min()?.0, namespace)));
+        let mut scheduled: Vec<_> = first_due.filter(|(due, _)| *due <= now).collect();
+        scheduled.sort_unstable();
+        let others = indexes.usage_rotations.keys().filter(|namespace| {
+            indexes.rotations.get(*namespace).and_then(|keys| keys.get_min()).is_none_or(|(due, _)| *due > now)
+        });
+        let namespaces = others.chain(scheduled.into_iter().map(|(_, namespace)| namespace));
         // Keys count as disabled until their namespace is released from restore quarantine or its destruction is
         // canceled.
-        let is_usable = |namespace: &NamespaceName| self.check_usable(namespace).is_ok();
-        let usage_due = self.indexes().usage_rotations.iter().filter(move |(namespace, _)| is_usable(namespace));
-        let usage_due = usage_due.flat_map(|(namespace, keys)| keys.iter().map(move |name| (namespace, name)));
-        let by_time = (!jump_pending).then(|| self.scheduled_rotations_due(now)).into_iter().flatten();
-        let by_count = usage_due.map(|key_path| (key_path, RotationCause::Count));
-        let by_time = by_time.map(|key_path| (key_path, RotationCause::Schedule));
-        interleave(by_count, by_time).filter_map(|((namespace, name), cause)| {
+        let usable = namespaces.filter(|namespace| self.check_usable(namespace).is_ok());
+        let mut queues: VecDeque<_> = usable.map(|namespace| self.rotations_due_in(namespace, now)).collect();
+        std::iter::from_fn(move || {
+            loop {
+                let mut queue = queues.pop_front()?;
+                if let Some(due) = queue.next() {
+                    queues.push_back(queue);
+                    return Some(due);
+                }
+            }
+        })
+    }
+
+    /// Returns a namespace's keys that are due, alternating between usage-based and scheduled rotations. Scheduled
+    /// rotations come most overdue first.
+    fn rotations_due_in<'a>(
+        &'a self,
+        namespace: &'a NamespaceName,
+        now: Time,
+    ) -> impl Iterator<Item = RotationDue<'a>> {
+        let has_memory = self.check_rotation_memory(namespace).is_ok();
+        let scheduled = self.indexes().rotations.get(namespace);
+        let scheduled = scheduled.filter(|_| has_memory && self.pending_clock_jump().is_none()).into_iter().flatten();
+        let by_time =
+            scheduled.take_while(move |(due, _)| *due <= now).map(|(_, name)| (name, RotationCause::Schedule));
+        let by_count = self.indexes().usage_rotations.get(namespace).into_iter().flatten();
+        interleave(by_count.map(|name| (name, RotationCause::Count)), by_time).filter_map(move |(name, cause)| {
             let key = self.key(namespace, name)?;
             // The index of usage-based rotations also has the exposed keys.
             if key.is_compromise_rotation_due() {
@@ -59,23 +86,7 @@ impl State {
             // A key that is due for both reasons is rotated only once.
             let due_by_usage =
                 cause == RotationCause::Schedule && key.is_usage_rotation_due(self.usage(&key.id, key.primary));
-            (!due_by_usage).then_some(RotationDue { namespace, name, key, cause })
-        })
-    }
-
-    /// Returns the keys whose scheduled rotation is due, most overdue first. The per-namespace queues are merged
-    /// lazily, so the first results are cheap however many keys are due.
-    fn scheduled_rotations_due(&self, now: Time) -> impl Iterator<Item = (&NamespaceName, &KeyName)> {
-        let usable = self.indexes().rotations.iter().filter(|(namespace, _)| self.check_usable(namespace).is_ok());
-        let mut queues: Vec<_> = usable.map(|(namespace, keys)| (namespace, keys.iter())).collect();
-        let heads =
-            queues.iter_mut().enumerate().filter_map(|(queue, (_, keys))| keys.next().map(|next| (next, queue)));
-        let mut heads: BinaryHeap<_> = heads.map(Reverse).collect();
-        std::iter::from_fn(move || {
-            let Reverse(((_, name), queue)) = heads.pop().filter(|Reverse(((due, _), _))| *due <= now)?;
-            let (namespace, keys) = queues.get_mut(queue)?;
-            heads.extend(keys.next().map(|next| Reverse((next, queue))));
-            Some((*namespace, name))
+            (has_memory && !due_by_usage).then_some(RotationDue { namespace, name, key, cause })
         })
     }
 
@@ -116,7 +127,7 @@ impl State {
     fn rotation_blocker(&self, namespace: &NamespaceName, key: &kms::Key, cause: RotationCause) -> Option<String> {
         let allowed =
             key.check_usable().and_then(|()| key.next_version().map(drop)).and_then(|()| self.check_usable(namespace));
-        match allowed {
+        match allowed.and_then(|()| self.check_rotation_memory(namespace)) {
             Err(refusal) => Some(refusal.message),
             Ok(()) if cause == RotationCause::Schedule && self.pending_clock_jump().is_some() => Some(
                 "cluster time jumped forward: scheduled rotations are paused until most nodes' clocks have agreed for a while"

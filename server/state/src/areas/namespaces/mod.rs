@@ -181,6 +181,7 @@ fn values(settings: &NamespaceSettings) -> Values {
         limits,
         subjects_max,
         path_prefixes,
+        memory_max_mib,
     } = settings;
     Values::new()
         .count("min_rotation_period_ms", min_rotation_period.0)
@@ -189,6 +190,7 @@ fn values(settings: &NamespaceSettings) -> Values {
         .count("entries_max", entries_max.map(u64::from))
         .count("versions_max", versions_max.map(u64::from))
         .count("subjects_max", subjects_max.map(u64::from))
+        .count("memory_max_mib", memory_max_mib.map(u64::from))
         .list("limits", limits.iter().map(|(limit, value)| format!("{limit}={value}")))
         .list("dns_suffixes", dns_suffixes)
         .list("path_prefixes", path_prefixes)

@@ -4,6 +4,7 @@
 pub(crate) mod certificates;
 pub(super) mod edit;
 pub(crate) mod findings;
+pub(crate) mod memory;
 mod request_shares;
 pub(crate) mod scim;
 mod subjects;
@@ -21,6 +22,7 @@ use types::{
 use self::certificates::CertificateIndex;
 use self::edit::{decrement, edit_set, increment, set_item};
 use self::findings::FindingIndex;
+use self::memory::MemoryIndex;
 use self::request_shares::RequestShares;
 use self::scim::ScimIndex;
 use self::subjects::SubjectIndex;
@@ -83,6 +85,10 @@ indexes! {
     path_prefixes: PathPrefixes,
     /// Number of entries in each namespace.
     entry_counts: OrdMap<NamespaceName, u64>,
+    /// The memory of keys and their versions.
+    key_memory: MemoryIndex,
+    /// The memory of registration entries.
+    entry_memory: MemoryIndex,
     /// Number of aliases in each namespace.
     alias_counts: OrdMap<NamespaceName, u64>,
     /// Provisioned users and groups by attribute, and the row counts of each issuer.
@@ -175,6 +181,7 @@ impl Indexes {
         if let Some(at) = new.destroyed {
             self.destroyed_keys.insert((at, new.id));
         }
+        self.key_memory.replace(namespace, old.map_or(0, memory::key_bytes), memory::key_bytes(new));
         let mut count = self.key_count(namespace);
         let counts = |key: &kms::Key| KeyCount {
             all: u64::from(key.destroyed.is_none()),
@@ -334,6 +341,7 @@ impl Indexes {
             self.entry_expiries.insert((expires, namespace.clone(), name.clone()));
         }
         increment(&mut self.entry_counts, namespace);
+        self.entry_memory.replace(namespace, 0, memory::entry_bytes(entry));
         increment(&mut self.svid_ttls, &entry.spec().svid_ttl);
     }
 
@@ -347,6 +355,7 @@ impl Indexes {
             self.entry_expiries.remove(&(expires, namespace.clone(), name.clone()));
         }
         decrement(&mut self.entry_counts, namespace);
+        self.entry_memory.replace(namespace, memory::entry_bytes(entry), 0);
         decrement(&mut self.svid_ttls, &entry.spec().svid_ttl);
     }
 }

@@ -144,6 +144,12 @@ impl EntrySpec {
         after_scheme.find('/').and_then(|start| after_scheme.get(start..)).unwrap_or_default()
     }
 
+    /// Returns the DNS names with a sample value for each variable. The name of a particular workload may still belong
+    /// to another namespace, so issuance checks it.
+    pub fn sample_dns_names(&self) -> impl Iterator<Item = DnsName> {
+        self.dns_names.iter().filter_map(|name| DnsName::parse(&name.fill_all_with("a0")).ok())
+    }
+
     /// Returns the identity that results from filling in the variables with `values`.
     ///
     /// # Errors
@@ -293,7 +299,8 @@ impl NamespaceGrant<'_> {
         if id.trust_domain() == self.trust_domain && is_own_path { Ok(()) } else { Err(self.outside(&id.to_string())) }
     }
 
-    /// Checks that the namespace owns the DNS names and that none is repeated.
+    /// Checks that the DNS names are under the namespace's suffixes, and that none is repeated. This does not know the
+    /// other namespaces: [`NameScope`](crate::pki::NameScope) decides who owns a name.
     ///
     /// # Errors
     /// Returns `OutsideNamespace` for a name that is not granted, `LimitExceeded` for too many names, and

@@ -121,6 +121,12 @@ impl IpRange {
     pub fn contains(&self, address: IpAddr) -> bool {
         self.0.contains(&address.to_canonical())
     }
+
+    /// Returns true if every address of `other` is in this range.
+    #[must_use]
+    pub fn encloses(&self, other: Self) -> bool {
+        self.0.contains(&other.0)
+    }
 }
 
 impl fmt::Display for CertificateName {

@@ -134,10 +134,14 @@ fn scope_excludes_other_namespaces_and_nodes() {
     let scope = NameScope {
         granted: domains("example.org own.hr.example.org localhost"),
         foreign: domains("hr.example.org org"),
+        granted_ranges: ["10.0.0.0/8", "10.1.1.0/24"].map(|range| range.parse().expect("range")).to_vec(),
+        foreign_ranges: ["10.1.0.0/16", "192.0.2.0/24"].map(|range| range.parse().expect("range")).to_vec(),
         reserved: ["Node.infra.example.org.", "10.0.0.1", "[::1]"].map(str::to_owned).to_vec(),
     };
     assert_eq!(scope.check(&names("example.org *.db.example.org *.own.hr.example.org 10.0.0.2")), Ok(()));
+    assert_eq!(scope.check(&names("10.1.1.1 198.51.100.1")), Ok(()));
     let cases = [
+        ("10.1.0.1 ::ffff:10.1.0.1 192.0.2.1", Reason::OutsideNamespace),
         ("other.org hr.example.org a.hr.example.org *.hr.example.org *.example.org", Reason::OutsideNamespace),
         ("node.infra.example.org *.infra.example.org 10.0.0.1 ::ffff:10.0.0.1 ::1 localhost", Reason::PermissionDenied),
     ];

@@ -92,7 +92,7 @@ pub(super) async fn run(args: IssueArgs, context: &Context) -> Result<(), Failur
     let issued = client.svids().issue_certificate(request).await.map_err(|error| {
         let hint =
             format!("chancery namespace update {} --dns-suffix SUFFIX (needs the admin role)", context.namespace());
-        Failure::from(error).hint_for(Reason::OutsideNamespace, hint)
+        Failure::from(error).hint_if_mentions(Reason::OutsideNamespace, "DNS name", hint)
     })?;
     let bundle = client.bundles().get(GetBundleRequest {}).await?;
     std::fs::create_dir_all(&args.out)

@@ -13,6 +13,7 @@ mod authorization_matrix;
 mod backup_restore;
 mod batch_crypto;
 mod bearer_authentication;
+mod certificate_names;
 mod cluster_membership;
 mod compliance;
 mod compromise_recovery;

@@ -30,6 +30,10 @@ impl State {
             let owners = others.chain(row.owned_path_prefixes().map(|prefix| (prefix, &name)));
             self.indexes.path_prefixes = owners.map(|(prefix, owner)| (prefix.clone(), owner.clone())).collect();
         }
+        if let Some(old) = self.namespace_table.get(&name) {
+            self.indexes.dns_suffixes.set(&name, old, false);
+        }
+        self.indexes.dns_suffixes.set(&name, &row, true);
         let old = self.namespace_table.put(name.clone(), row);
         self.indexes.update_namespace(&name, old.map(|old| old.lifecycle), lifecycle);
     }

@@ -6,8 +6,8 @@ use ca::pki::{CertificateName, Chain, IpRange, IssuerKeyType, Profile, Revocatio
 use ca::{DnsName, Serial};
 use state::rows::{ApiRoot, CertificateIssuerKey, CertificateIssuerSettings};
 use state::{
-    ApiTlsCommand, CertificateCommand, CertificateIssuerCommand, CertificateProfileCommand, Command, NamespaceCommand,
-    NamespaceSettings, Reply, SignedCertificate, State,
+    ApiTlsCommand, CertificateCommand, CertificateIssuerCommand, CertificateProfileCommand, Command, EntryBody,
+    EntryCommand, NamespaceCommand, NamespaceSettings, Reply, SignedCertificate, State,
 };
 use types::limits::{
     CERTIFICATE_BATCH_MAX, CERTIFICATE_RETENTION, CERTIFICATE_RETENTION_MIN, CERTIFICATES_PER_NAMESPACE_MAX,
@@ -17,7 +17,7 @@ use types::{
     CertificateIssuerName, CertificateProfileName, KeyId, Millis, Principal, Reason, Revision, SpkiHash, Time,
 };
 
-use crate::common::{Cluster, INIT_TIME, ns, proposal};
+use crate::common::{Cluster, INIT_TIME, entry_body, ns, proposal};
 use crate::journal::{build_journal, open_next_generation, reconcile};
 
 type Outcome = Result<Reply, Reason>;
@@ -134,7 +134,11 @@ fn versions(state: &State) -> Vec<(u32, &'static str)> {
 
 /// Returns a cluster in which `pay` has `example.org` and a profile, and `ops` has `ops.internal.example.org`.
 pub(crate) fn cluster() -> Cluster {
-    let mut cluster = Cluster::initialized();
+    cluster_at(state::VERSION_NEWEST)
+}
+
+pub(crate) fn cluster_at(version: u32) -> Cluster {
+    let mut cluster = Cluster::at_version(version);
     run(&mut cluster, create_namespace("pay", 8, "example.org")).expect("created");
     run(&mut cluster, create_namespace("ops", 9, "ops.internal.example.org")).expect("created");
     run(&mut cluster, create_issuer(1, Some(chain(200)))).expect("created");
@@ -228,6 +232,72 @@ fn apply_checks_names_against_the_current_state() {
     assert_eq!(issue(&mut cluster, signed(20, "*.internal.example.org", 90)), Ok(()));
     run(&mut cluster, NamespaceCommand::Update { name: ns("pay"), settings: grant("pay.example.org") }).expect("set");
     assert_eq!(issue(&mut cluster, signed(21, "example.org", 90)), Err(Reason::OutsideNamespace));
+}
+
+/// Returns a command that creates an entry of `pay` with one DNS name, which may use the variable `host`.
+fn create_entry(name: &str, dns_name: &str) -> EntryCommand {
+    let body = EntryBody {
+        selectors: vec!["unix:user:{host}".to_owned()],
+        dns_names: vec![dns_name.to_owned()],
+        ..entry_body("/ns/pay/{host}", ca::Parent::AnyAgent)
+    };
+    EntryCommand::Create { namespace: ns("pay"), name: name.parse().expect("valid name"), body }
+}
+
+#[test]
+fn entry_cannot_have_the_name_of_another_namespace() {
+    for (version, expected) in [(2, Ok(Reply::Done)), (3, Err(Reason::OutsideNamespace))] {
+        let mut cluster = cluster_at(version);
+        assert_eq!(run(&mut cluster, create_entry("own", "{host}.example.org")), Ok(Reply::Done));
+        for (name, dns_name) in [("a", "DB.ops.internal.example.org"), ("b", "{host}.ops.internal.example.org")] {
+            assert_eq!(run(&mut cluster, create_entry(name, dns_name)), expected, "{dns_name}");
+            let EntryCommand::Create { namespace, body, .. } = create_entry(name, dns_name) else { unreachable!() };
+            let update = EntryCommand::Update { namespace, name: "own".parse().expect("valid name"), body };
+            assert_eq!(run(&mut cluster, update), expected, "{dns_name}");
+        }
+    }
+}
+
+#[test]
+fn later_suffix_takes_its_names_from_entries_and_warns() {
+    for (version, taken, effect) in [(2, 0, "will omit after"), (3, 1, "SVIDs omit")] {
+        let mut cluster = cluster_at(version);
+        run(&mut cluster, create_entry("db", "db.hr.example.org")).expect("created");
+        issue(&mut cluster, signed(1, "*.example.org", 90)).expect("issued");
+        assert_eq!(cluster.state.certificate_warnings(), Vec::<String>::new());
+
+        run(&mut cluster, create_namespace("hr", 10, "hr.example.org")).expect("created");
+        let mut names = ["db.hr.example.org", "a.example.org"].map(|name| name.parse().expect("valid name")).to_vec();
+        assert_eq!((cluster.state.take_foreign_names(&ns("pay"), &mut names).len(), names.len()), (taken, 2 - taken));
+        let warnings = cluster.state.certificate_warnings();
+        let [entry, certificate] = warnings.as_slice() else { unreachable!("{warnings:?}") };
+        assert!(entry.contains("namespaces/pay/entries/db") && entry.contains(effect), "{entry}");
+        assert!(certificate.contains(&serial(1).to_hex()), "{certificate}");
+
+        run(&mut cluster, destroy_namespace("hr")).expect("destroyed");
+        assert_eq!((cluster.state.certificate_warnings().len(), cluster.state.check()), (0, Ok(())));
+    }
+}
+
+#[test]
+fn address_belongs_to_the_narrowest_range() {
+    let set_range = |namespace: &str| {
+        let ip_ranges = vec![IpRange::parse("127.1.0.0/16").expect("valid range")];
+        let (name, spec) = ("hosts".parse().expect("valid name"), Profile { ip_ranges, ..Profile::default() });
+        CertificateProfileCommand::Set { namespace: ns(namespace), name, issuer: corp(), spec: Box::new(spec) }
+    };
+    for (version, expected, warnings) in [(2, Ok(()), 1), (3, Err(Reason::OutsideNamespace), 0)] {
+        let mut cluster = cluster_at(version);
+        run(&mut cluster, set_range("ops")).expect("set");
+        assert_eq!(issue(&mut cluster, signed(1, "127.2.0.1", 90)), Ok(()));
+        assert_eq!(issue(&mut cluster, signed(2, "127.1.0.1", 90)), expected);
+        let presented = Some(signed(3, "127.1.0.1", 90));
+        assert_eq!(run(&mut cluster, revoke("pay", 3, presented)).map(drop), expected);
+        assert_eq!(cluster.state.certificate_warnings().len(), warnings);
+        run(&mut cluster, set_range("pay")).expect("shared");
+        assert_eq!(issue(&mut cluster, signed(4, "127.1.0.1", 90)), Ok(()));
+        assert_eq!(cluster.state.certificate_warnings().len(), 0);
+    }
 }
 
 #[test]

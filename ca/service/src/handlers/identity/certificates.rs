@@ -3,6 +3,7 @@
 
 use std::net::IpAddr;
 
+use ::ca::pki::CertificateName;
 use ::ca::{DnsName, HostSigningRequest, NamespaceGrant, Purpose, RequestedKey, Serial, certificate_request};
 use audit::Detail;
 use crypto::sign::P256Signer;
@@ -48,7 +49,7 @@ impl Query<CaFeature> for wire::IssueCertificateRequest {
 
     fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
         let ns = resource_name::namespace(&self.parent)?;
-        // IP addresses do not belong to a namespace, so they require cluster-wide permission.
+        // No profile limits these IP addresses, so they require cluster-wide permission.
         Ok(if self.ip_addresses.is_empty() { Target::Namespace(ns) } else { Target::Cluster })
     }
 
@@ -75,21 +76,17 @@ impl Query<CaFeature> for wire::IssueCertificateRequest {
                 return Err(invalid("`profile` is missing: specify server or client".to_owned()));
             }
         };
-        let dns_names = self.dns_names.iter().map(|name| DnsName::parse(name)).collect::<Result<Vec<_>, _>>()?;
-        let parse_address =
-            |text: &String| text.parse().map_err(|_| invalid(format!("`{text}` is not a valid IP address")));
-        let addresses = self.ip_addresses.iter().map(parse_address).collect::<Result<Vec<IpAddr>, _>>()?;
+        let (dns_names, addresses) = parse_names(&self)?;
         let ttl = self.ttl.as_ref().map(|ttl| parse_duration("ttl", ttl)).transpose()?.unwrap_or(SVID_TTL_DEFAULT);
-        let names = dns_names.iter().map(DnsName::as_str).chain(self.ip_addresses.iter().map(String::as_str));
-        let names = names.collect::<Vec<_>>().join(" ");
+        let requested = certificate_names(&dns_names, &addresses);
+        let names = requested.iter().map(ToString::to_string).collect::<Vec<_>>().join(" ");
         let (unsealed, caller) = (context.node.unsealed()?, context.caller.clone());
         let queue_namespace = ns.clone();
         let sign = move || {
             let state = recheck_before_signing(&unsealed, &caller)?;
             state.check_usable(&ns)?;
             state.check_profile(&ns, profile)?;
-            state.check_not_reserved(dns_names.iter().map(DnsName::as_str))?;
-            state.check_not_reserved(&self.ip_addresses)?;
+            state.check_names_owned(&ns, &requested)?;
             let generated_key = self.csr.is_empty().then(P256Signer::generate);
             let csr = match &generated_key {
                 Some(signer) => {
@@ -127,4 +124,19 @@ impl Query<CaFeature> for wire::IssueCertificateRequest {
         };
         Ok((response, detail))
     }
+}
+
+/// Returns the request's DNS names and IP addresses in canonical form.
+fn parse_names(request: &wire::IssueCertificateRequest) -> Result<(Vec<DnsName>, Vec<IpAddr>), Refusal> {
+    let parse_address = |text: &String| match text.parse::<IpAddr>() {
+        Ok(address) => Ok(address.to_canonical()),
+        Err(_) => Err(Refusal::new(Reason::InvalidArgument, format!("`{text}` is not a valid IP address"))),
+    };
+    let dns_names = request.dns_names.iter().map(|name| DnsName::parse(name)).collect::<Result<_, _>>()?;
+    Ok((dns_names, request.ip_addresses.iter().map(parse_address).collect::<Result<_, _>>()?))
+}
+
+fn certificate_names(dns_names: &[DnsName], addresses: &[IpAddr]) -> Vec<CertificateName> {
+    let dns_names = dns_names.iter().cloned().map(CertificateName::Dns);
+    dns_names.chain(addresses.iter().copied().map(CertificateName::Ip)).collect()
 }

@@ -2,6 +2,7 @@
 //! authority relays the request to a node that has one. Issuance writes no Raft log entry, only an audit record with
 //! the serial number.
 
+use ::ca::pki::CertificateName;
 use ::ca::{
     DnsName, Identity, IssuedCertificate, JwtSigningRequest, NamespaceGrant, RequestedKey, Serial, SvidSigningRequest,
     TemplateValues,
@@ -89,11 +90,13 @@ impl Query<CaFeature> for wire::IssueX509SvidRequest {
         let (unsealed, caller) = (context.node.unsealed()?, context.caller.clone());
         let sign = move || {
             let state = recheck_before_signing(&unsealed, &caller)?;
-            let issuable = check_issuable(&state, &caller, &self.entry, &values, Profile::X509Svid)?;
-            let IssuableIdentity { identity, agent, serial, .. } = &issuable;
-            // Check for reserved names again at issuance. A template may expand to a node's host name, and a node may
-            // have joined since the registration entry was written.
-            state.check_not_reserved(identity.dns_names.iter().map(DnsName::as_str))?;
+            let mut issuable = check_issuable(&state, &caller, &self.entry, &values, Profile::X509Svid)?;
+            // Check the names again at issuance. A template may expand to any name, and nodes and suffixes may have
+            // changed since the registration entry was written.
+            let omitted = state.take_foreign_names(&issuable.ns, &mut issuable.identity.dns_names);
+            let IssuableIdentity { ns, identity, agent, serial, .. } = &issuable;
+            let names: Vec<_> = identity.dns_names.iter().cloned().map(CertificateName::Dns).collect();
+            state.check_names_owned(ns, &names)?;
             let (grant, key) = (issuable.grant(), &RequestedKey::from_csr(&self.csr)?);
             let issued = with_issuer(&unsealed, &state, |issuer, now| {
                 issuer.issue_svid(&SvidSigningRequest {
@@ -105,16 +108,20 @@ impl Query<CaFeature> for wire::IssueX509SvidRequest {
                     now,
                 })
             })?;
-            Ok((identity.spiffe_id.to_string(), issued))
+            Ok((identity.spiffe_id.to_string(), issued, omitted))
         };
-        let (spiffe_id, issued): (_, IssuedCertificate) =
+        let (spiffe_id, issued, omitted): (_, IssuedCertificate, Vec<DnsName>) =
             context.node.local::<Signers>().run(&context.caller.principal, context.target.namespace()?, sign).await?;
         let serial = issued.serial.to_hex();
-        let detail = Detail::new()
+        let mut detail = Detail::new()
             .text("spiffe_id", &spiffe_id)
             .text("serial", &serial)
             .with("certificate", DetailValue::Digest(crypto::hash::sha256(issued.certificate.der())))
             .count("not_after_ms", issued.not_after.0);
+        if !omitted.is_empty() {
+            let names: Vec<&str> = omitted.iter().map(DnsName::as_str).collect();
+            detail = detail.text("omitted_names", &names.join(" "));
+        }
         let response = wire::IssueX509SvidResponse {
             expire_time: timestamp(issued.not_after),
             chain: vec![issued.certificate.into_der()],

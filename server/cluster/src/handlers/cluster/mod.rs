@@ -282,6 +282,8 @@ impl Query<ClusterFeature> for wire::GetStatusRequest {
         let majority = raft.members.voters.len() / 2 + 1;
         let row = context.state.cluster();
         let settings = context.state.settings();
+        let state = context.state.clone();
+        let certificate_warnings = tokio::task::spawn_blocking(move || state.certificate_warnings()).await;
         let response = wire::ClusterStatus {
             cluster_id: context.unsealed.cluster.to_hex(),
             trust_domain: row.map(|row| row.trust_domain.to_string()).unwrap_or_default(),
@@ -301,6 +303,7 @@ impl Query<ClusterFeature> for wire::GetStatusRequest {
             unconfirmed_clock_jump: unconfirmed_clock_jump(&context.state),
             recovered_operators: recovered_admins(&context.state),
             certificate_issuer_warnings: context.node.app.renewal_warnings(&context.state),
+            certificate_warnings: certificate_warnings.map_err(kernel::common::errors::log_internal)?,
             recovery_start_time: context.state.unfinished_recovery().and_then(|row| time::timestamp(row.started)),
             peer_unseal_enabled: context.state.peer_unseal().is_some_and(|row| row.enabled),
         };

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::ops::Bound;
 
 use audit::Detail;
+use ca::pki::CertificateName;
 use ca::{DnsName, EntrySpec, NamespaceGrant, Parent};
 use types::limits::{AUDIT_TEXT_BYTES_MAX, ENTRY_BATCH_AUDIT_BYTES_MAX, EXPIRED_ENTRY_RETENTION};
 use types::{Action, EntryName, Millis, NamespaceName, Reason, Refusal, Revision, Time, TrustDomain};
@@ -241,6 +242,7 @@ fn create(ctx: &mut ApplyContext<'_>, namespace: &NamespaceName, name: &EntryNam
         // cluster time advances in steps that are too coarse for that.
         ca::Entry::new(parse(&scope, body)?, scope.grant(namespace), ctx.leader_time, ctx.revision)?
     };
+    check_names_owned(ctx.state, namespace, entry.spec())?;
     write(ctx, namespace, name, entry);
     Ok(Reply::Done)
 }
@@ -259,6 +261,7 @@ fn update(ctx: &mut ApplyContext<'_>, namespace: &NamespaceName, name: &EntryNam
         }
         (old.clone(), old.update(parse(&scope, body)?, scope.grant(namespace), ctx.revision)?)
     };
+    check_names_owned(ctx.state, namespace, entry.spec())?;
     ctx.state.record_previous_ttl(ctx.now, old.spec().svid_ttl);
     if old.spec() != entry.spec() {
         ctx.add_to_journal(RevokedItem::EntryChanged(namespace.clone(), name.clone()));
@@ -325,6 +328,14 @@ fn check_federation(state: &State, body: &EntryBody, old: Option<&EntrySpec>) ->
             refuse(Reason::PreconditionFailed, message)
         }
     }
+}
+
+/// Refuses DNS names that are under a longer suffix of another namespace.
+fn check_names_owned(state: &State, namespace: &NamespaceName, spec: &EntrySpec) -> Result<(), Refusal> {
+    if state.version() < 3 {
+        return Ok(());
+    }
+    state.check_names_owned(namespace, &spec.sample_dns_names().map(CertificateName::Dns).collect::<Vec<_>>())
 }
 
 fn check_expiry(now: Time, expires: Option<Time>) -> Result<(), Refusal> {

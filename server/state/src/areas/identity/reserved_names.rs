@@ -23,11 +23,11 @@ impl State {
         hosts.chain(extra).chain([ca::SPIFFE_SERVER_NAME])
     }
 
-    /// Refuses the first reserved name among `names`.
+    /// Refuses the first reserved name among `names`, which need not be valid names.
     ///
     /// # Errors
     /// `PermissionDenied` if [`State::is_reserved_name`] holds for one of them.
-    pub fn check_not_reserved(&self, names: impl IntoIterator<Item = impl AsRef<str>>) -> Result<(), Refusal> {
+    pub(super) fn check_not_reserved(&self, names: impl IntoIterator<Item = impl AsRef<str>>) -> Result<(), Refusal> {
         let Some(name) = names.into_iter().find(|name| self.is_reserved_name(name.as_ref())) else { return Ok(()) };
         let message = format!("`{}` is reserved for the cluster's nodes: use another name or address", name.as_ref());
         Err(Refusal::new(Reason::PermissionDenied, message))

@@ -97,7 +97,7 @@ pub(crate) fn revoke(
     let row = match (ctx.state.certificate_table().get(&serial), presented) {
         (Some(row), _) if row.namespace == *namespace => row.clone(),
         (None, Some(presented)) if presented.serial == serial => {
-            ctx.state.check_names_owned(namespace, &presented.names)?;
+            ctx.state.check_presented_names(namespace, &presented.names)?;
             if presented.not_after < ctx.now {
                 let message = format!("the certificate expired at {}: it needs no revocation", presented.not_after);
                 return refuse(Reason::PreconditionFailed, message);

@@ -9,3 +9,4 @@ mod names;
 pub(crate) mod profiles;
 mod queries;
 mod replay;
+mod warnings;

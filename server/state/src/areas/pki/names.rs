@@ -1,7 +1,8 @@
-//! Decides which names a namespace may have in its certificates.
+//! Decides which names a namespace may have in its certificates. Every route that puts a name in a certificate calls
+//! [`State::check_names_owned`].
 //!
-//! The DNS suffixes of namespaces may overlap. A name belongs to the namespaces with the longest suffix that matches
-//! it. `apply` runs these checks, so changing their results needs a new cluster version.
+//! The DNS suffixes and IP ranges of namespaces may overlap, and [`NameScope`] decides between them. `apply` runs these
+//! checks, so changing their results needs a new cluster version.
 
 use ca::DnsName;
 use ca::pki::{CertificateName, NameScope};
@@ -24,13 +25,38 @@ impl State {
     ) -> Result<(), Refusal> {
         self.check_usable(namespace)?;
         self.find_certificate_profile(namespace, profile)?.spec.check_names(names)?;
+        self.check_names_owned(namespace, names)
+    }
+
+    /// Checks that a namespace owns the names. An IP address that no namespace owns passes, so the caller must have
+    /// authorized it.
+    ///
+    /// # Errors
+    /// Returns `OutsideNamespace` for a name that the namespace does not own, and `PermissionDenied` for a node's.
+    pub fn check_names_owned(&self, namespace: &NamespaceName, names: &[CertificateName]) -> Result<(), Refusal> {
+        if names.is_empty() {
+            return Ok(());
+        }
         let reserved = self.reserved_names().map(str::to_owned).collect();
-        NameScope { reserved, ..self.dns_scope(namespace) }.check(names)
+        NameScope { reserved, ..self.name_scope(namespace, names) }.check(names)
+    }
+
+    /// Removes from an SVID's DNS names those that another namespace owns, and returns them. Its entry may be older
+    /// than that namespace's suffix, or be a template. The workload keeps its identity and its other names.
+    ///
+    /// Before cluster version 3 this removes nothing, so that an admin can first act on [`Self::certificate_warnings`].
+    pub fn take_foreign_names(&self, namespace: &NamespaceName, names: &mut Vec<DnsName>) -> Vec<DnsName> {
+        if self.version() < 3 || names.is_empty() {
+            return Vec::new();
+        }
+        let all: Vec<CertificateName> = names.iter().cloned().map(CertificateName::Dns).collect();
+        let scope = self.name_scope(namespace, &all);
+        names.extract_if(.., |name| scope.is_foreign(&CertificateName::Dns(name.clone()))).collect()
     }
 
     /// Checks that the names of a certificate that is missing from the inventory are the namespace's. An IP address
     /// must be in one of its profiles.
-    pub(super) fn check_names_owned(
+    pub(super) fn check_presented_names(
         &self,
         namespace: &NamespaceName,
         names: &[CertificateName],
@@ -42,23 +68,27 @@ impl State {
             }
             CertificateName::Dns(_) | CertificateName::Wildcard(_) => true,
         };
-        if !names.is_empty() && names.iter().all(is_granted) && self.dns_scope(namespace).check(names).is_ok() {
+        if !names.is_empty() && names.iter().all(is_granted) && self.name_scope(namespace, names).check(names).is_ok() {
             return Ok(());
         }
         let message = format!("the certificate's names do not belong to `{namespace}`: revoke it in their namespace");
         Err(Refusal::new(Reason::OutsideNamespace, message))
     }
 
-    /// Returns the suffixes of a namespace and those of other namespaces that are within them, without reserved names.
-    pub(super) fn dns_scope(&self, namespace: &NamespaceName) -> NameScope {
+    /// Returns the suffixes and ranges that decide who owns `names`, without the reserved names.
+    pub(super) fn name_scope(&self, namespace: &NamespaceName, names: &[CertificateName]) -> NameScope {
         let own = self.namespace(namespace).map(|row| row.settings.dns_suffixes.as_slice()).unwrap_or_default();
-        let others = self.undestroyed_namespaces().filter(|(name, _)| *name != namespace);
-        let foreign = others.flat_map(|(_, row)| &row.settings.dns_suffixes);
-        let foreign = foreign.filter(|suffix| own.iter().any(|own| suffix.ends_with(own.as_str())));
-        NameScope {
+        let mut scope = NameScope {
             granted: own.iter().filter_map(|suffix| DnsName::parse(suffix).ok()).collect(),
-            foreign: foreign.filter_map(|suffix| DnsName::parse(suffix).ok()).collect(),
-            reserved: Vec::new(),
+            foreign: names.iter().flat_map(|name| self.indexes().dns_suffixes.foreign(namespace, name)).collect(),
+            ..NameScope::default()
+        };
+        if self.version() >= 3 && names.iter().any(|name| name.dns_name().is_none()) {
+            for ((owner, _), row) in self.certificate_profile_table().iter() {
+                let ranges = if owner == namespace { &mut scope.granted_ranges } else { &mut scope.foreign_ranges };
+                ranges.extend(&row.spec.ip_ranges);
+            }
         }
+        scope
     }
 }

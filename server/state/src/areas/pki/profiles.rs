@@ -71,9 +71,9 @@ fn set(
     state.check_not_destroyed(namespace)?;
     state.find_certificate_issuer(issuer)?;
     spec.validate()?;
-    let scope = state.dns_scope(namespace);
-    let mut suffixes = spec.dns_suffixes.iter();
-    if let Some(suffix) = suffixes.find(|suffix| scope.check(&[CertificateName::Dns((*suffix).clone())]).is_err()) {
+    let suffixes: Vec<CertificateName> = spec.dns_suffixes.iter().cloned().map(CertificateName::Dns).collect();
+    let scope = state.name_scope(namespace, &suffixes);
+    if let Some(suffix) = suffixes.iter().find(|suffix| scope.check(std::slice::from_ref(*suffix)).is_err()) {
         let message = format!(
             "namespace `{namespace}` does not own the DNS suffix `{suffix}`: grant it with \
              `chancery namespace update {namespace} --dns-suffix {suffix}`"

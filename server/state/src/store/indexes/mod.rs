@@ -2,6 +2,7 @@
 //! writing rows through the same functions as `apply`.
 
 pub(crate) mod certificates;
+mod dns_suffixes;
 pub(super) mod edit;
 pub(crate) mod findings;
 mod request_shares;
@@ -19,6 +20,7 @@ use types::{
 };
 
 use self::certificates::CertificateIndex;
+use self::dns_suffixes::SuffixIndex;
 use self::edit::{decrement, edit_set, increment, set_item};
 use self::findings::FindingIndex;
 use self::request_shares::RequestShares;
@@ -81,6 +83,8 @@ indexes! {
     version_counts: OrdMap<NamespaceName, u64>,
     /// The namespace of each SPIFFE ID path prefix, including removed ones.
     path_prefixes: PathPrefixes,
+    /// The DNS suffixes of the namespaces that are not destroyed.
+    dns_suffixes: SuffixIndex,
     /// Number of entries in each namespace.
     entry_counts: OrdMap<NamespaceName, u64>,
     /// Number of aliases in each namespace.

@@ -1,0 +1,77 @@
+//! Tells an admin about names that a namespace uses although another one owns them.
+
+use std::collections::BTreeSet;
+
+use ca::pki::{CertificateName, IpRange};
+use types::NamespaceName;
+
+use crate::store::State;
+
+/// Maximum number of warnings of one kind.
+const WARNINGS_MAX: usize = 8;
+
+impl State {
+    /// Returns the warnings about certificates for the cluster's status. It may read every entry and certificate, so
+    /// call it on a blocking thread.
+    #[must_use]
+    pub fn certificate_warnings(&self) -> Vec<String> {
+        let enclosing = self.indexes().dns_suffixes.enclosing_namespaces();
+        let entries = enclosing.iter().filter_map(|namespace| self.entry_warning(namespace));
+        let certificates = enclosing.iter().filter_map(|namespace| self.certificate_warning(namespace));
+        let mut warnings: Vec<String> = entries.take(WARNINGS_MAX).collect();
+        warnings.extend(certificates.take(WARNINGS_MAX));
+        if self.version() < 3 {
+            warnings.extend(self.range_warnings().take(WARNINGS_MAX));
+        }
+        warnings
+    }
+
+    /// Describes the first entry of a namespace that has another namespace's DNS name.
+    fn entry_warning(&self, namespace: &NamespaceName) -> Option<String> {
+        let (entry, name) = self.entries(namespace, None, usize::MAX).items.into_iter().find_map(|(entry, row)| {
+            let mut names = row.spec().sample_dns_names().map(CertificateName::Dns);
+            Some((entry, names.find(|name| self.is_foreign_dns_name(namespace, name))?))
+        })?;
+        let effect = if self.version() < 3 { "will omit after `chancery cluster upgrade`" } else { "omit" };
+        Some(format!(
+            "entry namespaces/{namespace}/entries/{entry} has another namespace's DNS name `{name}`, which its SVIDs \
+             {effect}: remove the name from the entry, or grant it to `{namespace}` as a DNS suffix"
+        ))
+    }
+
+    /// Describes the first valid certificate of a namespace that has another namespace's DNS name.
+    fn certificate_warning(&self, namespace: &NamespaceName) -> Option<String> {
+        let (serial, name) = self.valid_certificates(namespace, self.time()).find_map(|(serial, row)| {
+            Some((serial.to_hex(), row.names.iter().find(|name| self.is_foreign_dns_name(namespace, name))?))
+        })?;
+        Some(format!(
+            "a certificate of `{namespace}` is valid for another namespace's DNS name `{name}`: run `chancery pki \
+             certificate revoke {serial} --namespace {namespace}`"
+        ))
+    }
+
+    /// Describes the IP ranges that will lose addresses to a narrower range of another namespace.
+    fn range_warnings(&self) -> impl Iterator<Item = String> {
+        let profiles = self.certificate_profile_table().iter();
+        let granted: BTreeSet<(IpRange, &NamespaceName)> = profiles
+            .flat_map(|((namespace, _), row)| row.spec.ip_ranges.iter().map(move |range| (*range, namespace)))
+            .collect();
+        // A range sorts before those that it contains, so `outer` is the chain of ranges around the current one.
+        let mut outer: Vec<(IpRange, &NamespaceName)> = Vec::new();
+        granted.clone().into_iter().filter_map(move |(range, owner)| {
+            outer.retain(|(wider, _)| wider.encloses(range));
+            let has_lost = |other: &NamespaceName| other != owner && !granted.contains(&(range, other));
+            let loser = outer.iter().rev().find(|(_, other)| has_lost(other)).copied();
+            outer.push((range, owner));
+            let (wider, other) = loser?;
+            Some(format!(
+                "after `chancery cluster upgrade`, `{other}` will get no certificates for {range}, which is inside its \
+                 range {wider} but granted to `{owner}`: to share it, add it to a profile of `{other}` too"
+            ))
+        })
+    }
+
+    fn is_foreign_dns_name(&self, namespace: &NamespaceName, name: &CertificateName) -> bool {
+        name.dns_name().is_some() && self.name_scope(namespace, std::slice::from_ref(name)).is_foreign(name)
+    }
+}

@@ -356,7 +356,7 @@ impl State {
         let index = &mut self.indexes.acme;
         let is_processing = row.authorizations.iter().any(|authorization| authorization.processing().is_some());
         set_item(&mut index.processing, key.clone(), is_processing);
-        index.authorization_count = index.authorization_count.saturating_add(row.authorizations.len());
+        index.count(&key.0, row.authorizations.len(), true);
         self.acme_order_table.put(key, row);
     }
 
@@ -364,7 +364,7 @@ impl State {
         if let Some(old) = self.acme_order_table.remove(key) {
             let index = &mut self.indexes.acme;
             index.processing.remove(key);
-            index.authorization_count = index.authorization_count.saturating_sub(old.authorizations.len());
+            index.count(&key.0, old.authorizations.len(), false);
         }
     }
 }

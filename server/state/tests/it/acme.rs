@@ -10,7 +10,7 @@ use types::limits::{ACME_AUTHORIZATIONS_PER_ACCOUNT_MAX, CERTIFICATE_NAMES_MAX};
 use types::{AcmeAccountId, AcmeKeyId, AcmeOrderId, NamespaceName, NodeId, Principal, Time};
 
 use crate::common::{Cluster, INIT_TIME, ns, proposal};
-use crate::pki::{corp, day, restore, serial, signed, web};
+use crate::pki::{corp, create_namespace, day, restore, serial, signed, web};
 
 /// The reply, or the problem type that the client would get.
 type Outcome = Result<Reply, &'static str>;
@@ -230,6 +230,56 @@ fn full_account_evicts_finished_orders_but_not_pending_ones() {
     assert_eq!(send(&mut cluster, 1, new_order(fitting, &names)), Ok(Reply::Done));
     assert_eq!((status(&cluster, 0), status(&cluster, 4)), (Some(AcmeStatus::Pending), None));
     cluster.state.check().expect("consistent");
+}
+
+#[test]
+fn accounts_and_namespaces_leave_room_for_the_orders_of_others() {
+    let names = |count: usize| -> Vec<CertificateName> {
+        (0..count).map(|number| format!("h{number}.example.org").parse().expect("valid name")).collect()
+    };
+    // Lets one account order until it is refused, and returns how many names it has ordered.
+    let fill = |cluster: &mut Cluster, tenant: u8, number: u8| {
+        let (namespace, id) = (ns(&format!("n{tenant}")), account(number));
+        let actor = Principal::AcmeAccount(namespace.clone(), id);
+        let (profile, binding, contacts) = (web(), Some(BINDING), Vec::new());
+        let create = AcmeCommand::CreateAccount {
+            namespace: namespace.clone(),
+            profile,
+            id,
+            key: key(number),
+            binding,
+            contacts,
+        };
+        propose(cluster, actor.clone(), create).expect("registered");
+        let orders = (0..).take_while(|_| {
+            let order = AcmeOrderId(u128::from(cluster.index).to_be_bytes());
+            let change = AcmeChange::CreateOrder { order, names: names(25), seed: SEED };
+            let signer = key(number).thumbprint();
+            let command = AcmeCommand::Signed { namespace: namespace.clone(), account: id, signer, change };
+            propose(cluster, actor.clone(), command).is_ok()
+        });
+        orders.map(|_: u32| 25).sum::<usize>()
+    };
+    for (version, sixth_account, last_namespace) in [(2, 0, 0), (3, 500, 2_000)] {
+        let mut cluster = crate::pki::cluster_at(version);
+        for tenant in 0..12 {
+            let (name, suffix) = (format!("n{tenant}"), "example.org");
+            cluster.execute(create_namespace(&name, 20 + tenant, suffix)).expect("created");
+            let dns_suffixes = vec![DnsName::parse(suffix).expect("valid name")];
+            let spec = Box::new(Profile { dns_suffixes, acme: true, ..Profile::default() });
+            let profile = CertificateProfileCommand::Set { namespace: ns(&name), name: web(), issuer: corp(), spec };
+            cluster.execute(profile).expect("set");
+            let settings =
+                AcmeKeySettings { profile: web(), dns_suffixes: Vec::new(), max_accounts: 9, expires: day(7) };
+            cluster.execute(AcmeCommand::CreateKey { namespace: ns(&name), id: BINDING, settings }).expect("created");
+        }
+        for tenant in 0..11 {
+            let counts: Vec<usize> = (1..=6).map(|number| fill(&mut cluster, tenant, number)).collect();
+            assert!(tenant > 0 || counts.last() == Some(&sixth_account), "{counts:?}");
+        }
+        assert_eq!(fill(&mut cluster, 11, 1), last_namespace);
+        cluster.state.check().expect("consistent");
+    }
 }
 
 #[test]

@@ -86,7 +86,7 @@ fn grant(suffix: &str) -> NamespaceSettings {
     NamespaceSettings { dns_suffixes: vec![suffix.to_owned()], min_waiting_period: Millis::ZERO, ..Default::default() }
 }
 
-fn create_namespace(name: &str, id: u8, suffix: &str) -> NamespaceCommand {
+pub(crate) fn create_namespace(name: &str, id: u8, suffix: &str) -> NamespaceCommand {
     NamespaceCommand::Create { name: ns(name), id: KeyId([id; 16]), settings: grant(suffix), kek_wrapped: vec![6; 64] }
 }
 
@@ -336,6 +336,21 @@ fn inventory_size_is_limited_per_namespace() {
     let large = SignedCertificate { der: vec![0; room + 1], ..signed(2, "a.example.org", 90) };
     assert_eq!(issue(&mut cluster, large), Err(Reason::LimitExceeded));
     assert!(!Command::from(revoke("pay", 1, None)).grows_state());
+}
+
+#[test]
+fn requester_leaves_room_for_the_others() {
+    let half = INVENTORY_BYTES_PER_NAMESPACE_MAX / 2;
+    for (version, expected) in [(2, Ok(())), (3, Err(Reason::LimitExceeded))] {
+        let mut cluster = cluster_at(version);
+        issue(&mut cluster, SignedCertificate { der: vec![0; half], ..signed(1, "a.example.org", 90) })
+            .expect("issued");
+        run(&mut cluster, revoke("pay", 1, None)).expect("revoked");
+        assert_eq!(issue(&mut cluster, signed(2, "a.example.org", 90)), expected);
+        assert!(cluster.state.certificate_warnings().concat().contains("`operators/root` has"));
+        let other = Principal::parse("operators/other").expect("valid principal");
+        assert_eq!(cluster.state.check_requester_share(&ns("pay"), &other, half / 2), Ok(()));
+    }
 }
 
 #[test]

@@ -234,6 +234,7 @@ fn sign(
 ) -> Result<SignedCertificate, Refusal> {
     let AcmePath { namespace, profile, .. } = path;
     order.check_ready(now)?;
+    state.check_requester_share(namespace, &Principal::AcmeAccount(namespace.clone(), order.account), 0)?;
     let names = order.names();
     let key = parse_csr(csr, &names)?.key;
     if account_key.matches_spki(key.spki_der()) {

@@ -77,6 +77,9 @@ impl Mutation<CaFeature> for wire::CreateCertificateRequest {
     }
 
     fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
+        // A certificate that `apply` refuses would still be in the Raft log.
+        let (namespace, _) = resource_name::certificate_profile(&self.profile)?;
+        context.state.check_requester_share(&namespace, &context.caller.principal, 0)?;
         prepared_command(context)
     }
 

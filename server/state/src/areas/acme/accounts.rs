@@ -5,7 +5,6 @@ use ca::acme::{AccountKey, Binding, Problem, ProblemType};
 use types::limits::{ACME_ACCOUNT_KEY_CHANGES_MAX, ACME_ACCOUNTS_MAX, ACME_ACCOUNTS_PER_NAMESPACE_MAX};
 use types::{AcmeAccountId, AcmeKeyId, AcmeOrderId, CertificateProfileName, NamespaceName, Reason, Refusal, Time};
 
-use crate::areas::checks;
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
 use crate::model::{AcmeAccount, AcmeAccountStatus, AcmeKey, Reply};
 use crate::queries::page::{Page, page};
@@ -93,7 +92,8 @@ impl State {
             );
             return refuse(Reason::LimitExceeded, message);
         }
-        checks::capacity("ACME accounts", self.acme_account_table().len(), ACME_ACCOUNTS_MAX)
+        let rows = (self.acme_account_table().len(), ACME_ACCOUNTS_MAX);
+        self.check_cluster_share("ACME accounts", namespace, rows, |name| accounts_in(self, name).count())
     }
 
     /// Deactivates a valid account and removes its orders. Returns whether there was such an account.

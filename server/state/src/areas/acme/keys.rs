@@ -66,7 +66,8 @@ pub(super) fn create(
         let message = format!("namespace `{namespace}` has {ACME_KEYS_PER_NAMESPACE_MAX} ACME keys: delete some first");
         return refuse(Reason::LimitExceeded, message);
     }
-    checks::capacity("ACME keys", ctx.state.acme_key_table().len(), ACME_KEYS_MAX)?;
+    let rows = (ctx.state.acme_key_table().len(), ACME_KEYS_MAX);
+    ctx.state.check_cluster_share("ACME keys", namespace, rows, |name| keys_in(ctx.state, name).count())?;
     ctx.audit_changes(&Values::new(), &values(settings));
     let row =
         AcmeKey { settings: settings.clone(), account_count: 0, actor: ctx.actor.clone(), created: ctx.leader_time };

@@ -11,7 +11,7 @@ use types::{AcmeAccountId, AcmeOrderId, CertificateProfileName, NamespaceName, R
 
 use super::accounts::AccountRef;
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
-use crate::areas::pki::certificates;
+use crate::areas::pki::{certificates, shares};
 use crate::areas::values::Values;
 use crate::model::{
     AcmeAccount, AcmeAuthorization, AcmeChallenge, AcmeChallengeState, AcmeFailure, AcmeOrder, AcmeStatus, Reply,
@@ -272,10 +272,19 @@ fn orders_to_evict(
         }
     }
     finished.sort_unstable();
+    let mut account_max = ACME_AUTHORIZATIONS_PER_ACCOUNT_MAX;
+    if state.version() >= 3 {
+        let share = shares::requester_share(ACME_AUTHORIZATIONS_PER_NAMESPACE_MAX, in_namespace - in_account);
+        account_max = account_max.min(share);
+    }
+    let index = &state.indexes().acme;
+    let total = index.authorization_count;
+    let cluster_max =
+        state.cluster_share(namespace, (total, needed), ACME_AUTHORIZATIONS_MAX, |name| index.count_of(name));
     let limits: [(&str, usize, usize); 3] = [
-        ("account", in_account, ACME_AUTHORIZATIONS_PER_ACCOUNT_MAX),
+        ("account", in_account, account_max),
         ("namespace", in_namespace, ACME_AUTHORIZATIONS_PER_NAMESPACE_MAX),
-        ("cluster", state.indexes().acme.authorization_count, ACME_AUTHORIZATIONS_MAX),
+        ("cluster", total, cluster_max),
     ];
     let (mut finished, mut evicted, mut freed) = (finished.into_iter(), Vec::new(), 0);
     for (owner, count, max) in limits {

@@ -78,6 +78,7 @@ pub(crate) fn add(
         return refuse(Reason::AlreadyExists, "the serial number is already in use: try again");
     }
     state.check_inventory_capacity(namespace, certificate.der.len())?;
+    state.check_requester_share(namespace, ctx.actor, certificate.der.len())?;
     let row = new_row(ctx, namespace, certificate)?;
     let row = Certificate { profile: Some(profile.clone()), requester: Some(ctx.actor.clone()), ..row };
     audit_certificate(ctx, certificate.serial, &row);
@@ -125,13 +126,17 @@ impl State {
     /// Returns `LimitExceeded` if the namespace or the cluster has too many certificates or bytes.
     pub fn check_inventory_capacity(&self, namespace: &NamespaceName, size: usize) -> Result<(), Refusal> {
         let index = &self.indexes().certificates;
-        let bytes = index.bytes.get(namespace).copied().unwrap_or(0);
+        let (count, bytes) = (index.all.len(), index.total_bytes);
+        let count_share =
+            self.cluster_share(namespace, (count, 1), CERTIFICATES_MAX, |name| self.certificate_count(name));
+        let bytes_share =
+            self.cluster_share(namespace, (bytes, size), INVENTORY_BYTES_MAX, |name| index.bytes_of(name));
         let (owner, count_max, bytes_max) = if self.certificate_count(namespace) >= CERTIFICATES_PER_NAMESPACE_MAX
-            || bytes.saturating_add(size) > INVENTORY_BYTES_PER_NAMESPACE_MAX
+            || index.bytes_of(namespace).saturating_add(size) > INVENTORY_BYTES_PER_NAMESPACE_MAX
         {
             (format!("namespace `{namespace}`"), CERTIFICATES_PER_NAMESPACE_MAX, INVENTORY_BYTES_PER_NAMESPACE_MAX)
-        } else if index.all.len() >= CERTIFICATES_MAX || index.total_bytes.saturating_add(size) > INVENTORY_BYTES_MAX {
-            ("the cluster".to_owned(), CERTIFICATES_MAX, INVENTORY_BYTES_MAX)
+        } else if count >= count_share || bytes.saturating_add(size) > bytes_share {
+            ("apart from other namespaces' shares, the cluster".to_owned(), CERTIFICATES_MAX, INVENTORY_BYTES_MAX)
         } else {
             return Ok(());
         };

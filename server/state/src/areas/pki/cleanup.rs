@@ -45,7 +45,7 @@ impl State {
         let index = &self.indexes().certificates;
         let usage = [
             (self.certificate_count(namespace), CERTIFICATES_PER_NAMESPACE_MAX),
-            (index.bytes.get(namespace).copied().unwrap_or(0), INVENTORY_BYTES_PER_NAMESPACE_MAX),
+            (index.bytes_of(namespace), INVENTORY_BYTES_PER_NAMESPACE_MAX),
             (index.all.len(), CERTIFICATES_MAX),
             (index.total_bytes, INVENTORY_BYTES_MAX),
         ];

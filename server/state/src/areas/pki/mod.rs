@@ -9,4 +9,5 @@ mod names;
 pub(crate) mod profiles;
 mod queries;
 mod replay;
+pub(crate) mod shares;
 mod warnings;

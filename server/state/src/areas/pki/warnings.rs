@@ -1,4 +1,5 @@
-//! Tells an admin about names that a namespace uses although another one owns them.
+//! Tells an admin about names that a namespace uses although another one owns them, and about requesters that are
+//! about to be refused.
 
 use std::collections::BTreeSet;
 
@@ -20,6 +21,7 @@ impl State {
         let certificates = enclosing.iter().filter_map(|namespace| self.certificate_warning(namespace));
         let mut warnings: Vec<String> = entries.take(WARNINGS_MAX).collect();
         warnings.extend(certificates.take(WARNINGS_MAX));
+        warnings.extend(self.requester_warnings().take(WARNINGS_MAX));
         if self.version() < 3 {
             warnings.extend(self.range_warnings().take(WARNINGS_MAX));
         }
@@ -48,6 +50,18 @@ impl State {
             "a certificate of `{namespace}` is valid for another namespace's DNS name `{name}`: run `chancery pki \
              certificate revoke {serial} --namespace {namespace}`"
         ))
+    }
+
+    /// Describes the requesters whose share has no room for a quarter more than they hold.
+    fn requester_warnings(&self) -> impl Iterator<Item = String> {
+        self.indexes().certificates.by_requester.iter().filter_map(|((namespace, requester), (count, bytes))| {
+            (!self.fits_requester_share(namespace, requester, (count / 4, bytes / 4))).then(|| {
+                format!(
+                    "`{requester}` has {count} certificates in `{namespace}`, and is near or over its share of that \
+                     inventory: have it renew less often, or divide its names between several namespaces"
+                )
+            })
+        })
     }
 
     /// Describes the IP ranges that will lose addresses to a narrower range of another namespace.

@@ -2,7 +2,7 @@
 
 use ca::Serial;
 use imbl::{OrdMap, OrdSet};
-use types::{NamespaceName, SpkiHash, Time};
+use types::{NamespaceName, Principal, SpkiHash, Time};
 
 use super::edit::{edit_set, set_item};
 use crate::model::Certificate;
@@ -23,6 +23,8 @@ pub(crate) struct CertificateIndex {
     /// The total size of the certificates of each namespace that has any.
     pub(crate) bytes: OrdMap<NamespaceName, usize>,
     pub(crate) total_bytes: usize,
+    /// The number and total size of each requester's certificates in each namespace.
+    pub(crate) by_requester: OrdMap<(NamespaceName, Principal), (usize, usize)>,
 }
 
 impl CertificateIndex {
@@ -44,6 +46,19 @@ impl CertificateIndex {
             0 => self.bytes.remove(&row.namespace),
             bytes => self.bytes.insert(row.namespace.clone(), bytes),
         };
+        if let Some(requester) = &row.requester {
+            let key = (row.namespace.clone(), requester.clone());
+            let (count, bytes) = self.by_requester.get(&key).copied().unwrap_or_default();
+            match (resize(count, 1), resize(bytes, row.der.len())) {
+                (0, _) => self.by_requester.remove(&key),
+                usage => self.by_requester.insert(key, usage),
+            };
+        }
+    }
+
+    /// Returns the total size of a namespace's certificates.
+    pub(crate) fn bytes_of(&self, namespace: &NamespaceName) -> usize {
+        self.bytes.get(namespace).copied().unwrap_or(0)
     }
 }
 

@@ -136,6 +136,25 @@ pub(crate) struct AcmeIndex {
     pub(crate) processing: OrdSet<(NamespaceName, AcmeOrderId)>,
     /// Number of authorizations in all orders.
     pub(crate) authorization_count: usize,
+    /// Number of authorizations in each namespace that has any.
+    pub(crate) by_namespace: OrdMap<NamespaceName, usize>,
+}
+
+impl AcmeIndex {
+    /// Returns the number of authorizations in a namespace's orders.
+    pub(crate) fn count_of(&self, namespace: &NamespaceName) -> usize {
+        self.by_namespace.get(namespace).copied().unwrap_or(0)
+    }
+
+    /// Counts the authorizations of an order that is added or removed.
+    pub(in crate::store) fn count(&mut self, namespace: &NamespaceName, authorizations: usize, is_present: bool) {
+        let resize = if is_present { usize::saturating_add } else { usize::saturating_sub };
+        self.authorization_count = resize(self.authorization_count, authorizations);
+        match resize(self.count_of(namespace), authorizations) {
+            0 => self.by_namespace.remove(namespace),
+            count => self.by_namespace.insert(namespace.clone(), count),
+        };
+    }
 }
 
 /// Counts of a namespace's keys that are not destroyed.

@@ -1,9 +1,9 @@
 //! The CRLs of the certificate issuers. Every node with a lease signs them from its own state, and caches them until
 //! their contents change (`docs/spec/pki.md`).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
+use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use ca::pki::{self, CrlContents, RevokedCertificate};
@@ -15,23 +15,55 @@ use kernel::node::unsealed::UnsealedNode;
 use state::State;
 use state::rows::{CertificateIssuer, CertificateIssuerVersion};
 use tokio::sync::Mutex;
-use types::limits::{CRL_EXPIRED_RETENTION, CRL_MEMORY_BYTES_MAX, CRL_PERIOD, SVID_BACKDATE};
+use types::limits::{CRL_EXPIRED_RETENTION, CRL_OUTDATED_BYTES_MAX, CRL_PERIOD, SVID_BACKDATE};
 use types::{CertificateIssuerName, Reason, Refusal, Revision, SpkiHash, Time};
 
-/// The latest CRL of each issuer key.
+/// A stalled connection keeps only the chunks in its send buffer in memory.
+const CHUNK_BYTES: usize = 4_096;
+
+/// The CRLs that this node has signed.
 #[derive(Debug, Default)]
-pub(crate) struct CrlCache {
-    latest: Arc<Mutex<BTreeMap<SpkiHash, Crl>>>,
-    memory: CrlMemory,
-}
+pub(crate) struct CrlCache(Arc<Mutex<Crls>>);
 
 /// The signed CRL of one issuer version.
 #[derive(Clone, Debug)]
 pub(crate) struct Crl {
     pub(crate) version: u32,
-    pub(crate) der: Bytes,
-    pub(crate) pem: Bytes,
+    pub(crate) der: SharedFile,
+    pub(crate) pem: SharedFile,
     number: u128,
+}
+
+/// A file whose memory all its downloads share.
+#[derive(Clone, Debug)]
+pub(crate) struct SharedFile(Arc<Vec<Bytes>>);
+
+impl SharedFile {
+    fn new(bytes: &[u8]) -> Self {
+        Self(Arc::new(bytes.chunks(CHUNK_BYTES).map(Bytes::copy_from_slice).collect()))
+    }
+
+    pub(crate) fn size(&self) -> usize {
+        self.0.iter().map(Bytes::len).sum()
+    }
+
+    pub(crate) fn to_vec(&self) -> Vec<u8> {
+        self.0.concat()
+    }
+
+    /// Returns the file's chunks. The download does not keep the file in memory, and fails once the cache drops it.
+    pub(crate) fn download(&self) -> impl Iterator<Item = io::Result<Bytes>> + Send + use<> {
+        let file = Arc::downgrade(&self.0);
+        (0..self.0.len()).map(move |index| {
+            let chunk = file.upgrade().and_then(|chunks| chunks.get(index).cloned());
+            chunk.ok_or_else(|| io::Error::other("the CRL was replaced during its download"))
+        })
+    }
+
+    /// Returns whether a request has the file, or is downloading it.
+    fn is_in_use(&self) -> bool {
+        Arc::strong_count(&self.0) > 1 || Arc::weak_count(&self.0) > 0
+    }
 }
 
 /// Returns the CRL of one version of an issuer, or of every version that has a chain, ordered by version.
@@ -44,32 +76,34 @@ pub(crate) async fn current(
     name: &CertificateIssuerName,
     version: Option<u32>,
 ) -> Result<Vec<Crl>, Refusal> {
-    let mut cache = Arc::clone(&unsealed.local::<CrlCache>().latest).lock_owned().await;
+    let mut cache = Arc::clone(&unsealed.local::<CrlCache>().0).lock_owned().await;
     unsealed.lease.check(ClockReading::now())?;
     let (state, now) = (unsealed.state(), unsealed.clock_monitor.corrected_now());
     let cached: Option<Vec<Crl>> = {
         let (issuer, versions) = select(&state, name, version)?;
         let number = CrlId::of(issuer, now).number;
         let lookup =
-            |row: &CertificateIssuerVersion| cache.get(&row.key.id).filter(|crl| crl.number == number).cloned();
+            |row: &CertificateIssuerVersion| cache.latest.get(&row.key.id).filter(|crl| crl.number == number).cloned();
         versions.into_iter().map(|(_, row)| lookup(row)).collect()
     };
     if let Some(crls) = cached {
         return Ok(crls);
     }
     // The signing task holds the lock even if the caller disconnects, so repeated requests sign each CRL only once.
-    let (keyring, memory, name) =
-        (Arc::clone(&unsealed.keyring), unsealed.local::<CrlCache>().memory.clone(), name.clone());
+    let (keyring, name) = (Arc::clone(&unsealed.keyring), name.clone());
     let refresh = move || -> Result<Vec<Crl>, Refusal> {
-        cache.retain(|key, _| state.certificate_issuer_key(key).is_some());
+        cache.latest.retain(|key, _| state.certificate_issuer_key(key).is_some());
         let (issuer, versions) = select(&state, &name, version)?;
         let mut crls = Vec::new();
         for (version, row) in versions {
-            let crl = match cache.get(&row.key.id) {
+            let crl = match cache.latest.get(&row.key.id) {
                 Some(crl) if crl.number == CrlId::of(issuer, now).number => crl.clone(),
-                _ => sign(&keyring, &memory, &state, issuer, (version, row), now)?,
+                _ => {
+                    let crl = sign(&keyring, &state, issuer, (version, row), now)?;
+                    cache.replace(row.key.id, crl.clone(), CRL_OUTDATED_BYTES_MAX);
+                    crl
+                }
             };
-            cache.insert(row.key.id, crl.clone());
             crls.push(crl);
         }
         Ok(crls)
@@ -77,35 +111,26 @@ pub(crate) async fn current(
     tokio::task::spawn_blocking(refresh).await.map_err(log_internal)?
 }
 
-/// Counts the memory of CRLs. A client that stops reading keeps its CRL in memory, and each revocation causes a new
-/// CRL, so the cache alone does not bound it.
-#[derive(Clone, Debug, Default)]
-struct CrlMemory(Arc<AtomicUsize>);
-
-/// Bytes that count toward a [`CrlMemory`] until they are dropped.
-struct CountedBytes(Vec<u8>, CrlMemory);
-
-impl CrlMemory {
-    fn count(&self, bytes: Vec<u8>) -> Bytes {
-        self.0.fetch_add(bytes.len(), Ordering::Relaxed);
-        Bytes::from_owner(CountedBytes(bytes, self.clone()))
-    }
-
-    fn used(&self) -> usize {
-        self.0.load(Ordering::Relaxed)
-    }
+#[derive(Debug, Default)]
+struct Crls {
+    /// The latest CRL of each issuer key.
+    latest: BTreeMap<SpkiHash, Crl>,
+    /// The replaced files that clients are still downloading, oldest first.
+    outdated: VecDeque<SharedFile>,
 }
 
-impl AsRef<[u8]> for CountedBytes {
-    fn as_ref(&self) -> &[u8] {
-        &self.0
-    }
-}
-
-impl Drop for CountedBytes {
-    fn drop(&mut self) {
-        let Self(bytes, memory) = self;
-        memory.0.fetch_sub(bytes.len(), Ordering::Relaxed);
+impl Crls {
+    /// Stores a key's new CRL. Each revocation causes one, and a client may never finish a download, so this drops the
+    /// oldest outdated files until the others have at most `outdated_max` bytes.
+    fn replace(&mut self, key: SpkiHash, crl: Crl, outdated_max: usize) {
+        self.outdated.extend(self.latest.insert(key, crl).into_iter().flat_map(|old| [old.der, old.pem]));
+        self.outdated.retain(SharedFile::is_in_use);
+        let mut bytes: usize = self.outdated.iter().map(SharedFile::size).sum();
+        while bytes > outdated_max
+            && let Some(oldest) = self.outdated.pop_front()
+        {
+            bytes -= oldest.size();
+        }
     }
 }
 
@@ -155,16 +180,11 @@ fn select<'a>(
 
 fn sign(
     keyring: &Keyring,
-    memory: &CrlMemory,
     state: &State,
     issuer: &CertificateIssuer,
     (version, row): Version<'_>,
     now: Time,
 ) -> Result<Crl, Refusal> {
-    if memory.used() > CRL_MEMORY_BYTES_MAX {
-        let message = "unfinished downloads of CRLs use too much memory on this node: try another node";
-        return Err(Refusal::new(Reason::LimitExceeded, message));
-    }
     let CrlId { this_update, number } = CrlId::of(issuer, now);
     // A CRL covers all certificates with its issuer name, whichever key signed them (RFC 5280 §5). A client may
     // therefore check a certificate with the CRL of another version.
@@ -181,8 +201,7 @@ fn sign(
     let chain = row.chain.as_ref().ok_or_else(|| log_internal("a pending issuer version has no CRL"))?;
     let key = certificate_issuers::load(keyring, state, &row.key)?;
     let der = pki::sign_crl(&key, chain, &contents).map_err(log_internal)?;
-    let pem = memory.count(pki::crl_pem(&der).into_bytes());
-    Ok(Crl { version, der: memory.count(der), pem, number })
+    Ok(Crl { version, der: SharedFile::new(&der), pem: SharedFile::new(pki::crl_pem(&der).as_bytes()), number })
 }
 
 #[cfg(test)]
@@ -224,13 +243,18 @@ mod tests {
     }
 
     #[test]
-    fn crl_counts_until_its_last_download_ends() {
-        let memory = CrlMemory::default();
-        let cached = memory.count(vec![0; 100]);
-        let download = cached.slice(99..);
-        drop(cached);
-        assert_eq!(memory.used(), 100);
-        drop(download);
-        assert_eq!(memory.used(), 0);
+    fn stalled_downloads_end_before_they_exceed_the_memory_limit() {
+        let (mut crls, size) = (Crls::default(), 2 * CHUNK_BYTES);
+        let mut downloads = Vec::new();
+        for number in 0..5 {
+            let file = || SharedFile::new(&vec![number; size]);
+            let crl = Crl { version: 1, der: file(), pem: file(), number: number.into() };
+            let mut download = crl.der.download();
+            assert!(download.next().is_some_and(|chunk| chunk.is_ok()));
+            downloads.push(download);
+            crls.replace(SpkiHash([1; 32]), crl, 2 * size);
+        }
+        let rest = downloads.into_iter().map(|mut download| download.next()?.ok()?.first().copied());
+        assert_eq!(rest.collect::<Vec<_>>(), [None, None, Some(2), Some(3), Some(4)]);
     }
 }

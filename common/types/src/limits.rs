@@ -368,8 +368,8 @@ pub const ISSUER_CHAIN_BYTES_MAX: usize = 32 * 1_024;
 pub const CRL_PERIOD: Millis = Millis::from_secs(15 * 60);
 /// How long a revoked certificate stays on the CRL after it has expired (RFC 5280 §3.3).
 pub const CRL_EXPIRED_RETENTION: Millis = Millis::from_days(1);
-/// Maximum memory of a node's CRLs, including outdated ones that clients are still downloading.
-pub const CRL_MEMORY_BYTES_MAX: usize = 512 * 1_024 * 1_024;
+/// Maximum memory of a node's outdated CRLs, which clients are still downloading. The oldest downloads fail beyond it.
+pub const CRL_OUTDATED_BYTES_MAX: usize = 128 * 1_024 * 1_024;
 
 /// Maximum number of idempotency records across all principals. When the table is full, the principal with the most
 /// records loses one. That principal's request IDs up to the evicted one are then refused as expired.

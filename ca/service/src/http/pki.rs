@@ -1,7 +1,6 @@
 //! Serves the CRLs and CA certificates of the certificate issuers under `/pki/`, on the API port and on the optional
 //! plain HTTP listener. All content is public and signed, and clients are not authenticated (`docs/spec/pki.md`).
 
-use std::convert::Infallible;
 use std::sync::Arc;
 
 use axum::Router;
@@ -10,12 +9,11 @@ use axum::extract::{Path, State as Shared};
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
-use bytes::Bytes;
 use kernel::common::clock::ClockReading;
 use kernel::node::Node;
 use types::{CertificateIssuerName, Reason, Refusal};
 
-use crate::crls;
+use crate::crls::{self, SharedFile};
 use crate::metrics::pki::PkiMetrics;
 
 const PEM: &str = "application/x-pem-file";
@@ -73,8 +71,8 @@ async fn serve_file(Shared(node): Shared<Arc<Node>>, Path((issuer, file)): Path<
             Err(_) => "unavailable",
         });
     }
-    let parts = match result {
-        Ok(parts) => parts,
+    let (size, body) = match result {
+        Ok(found) => found,
         Err(refusal) if refusal.reason == Reason::NotFound => return not_found(),
         Err(_) => {
             let message = "this node cannot serve a current file: try another node\n";
@@ -83,15 +81,15 @@ async fn serve_file(Shared(node): Shared<Arc<Node>>, Path((issuer, file)): Path<
     };
     let headers = [
         (header::CONTENT_TYPE, file.content_type().to_owned()),
-        (header::CONTENT_LENGTH, parts.iter().map(Bytes::len).sum::<usize>().to_string()),
+        (header::CONTENT_LENGTH, size.to_string()),
         (header::CACHE_CONTROL, "no-cache".to_owned()),
     ];
-    // The parts are not joined, so that all responses share the memory of the cached CRLs.
-    (headers, Body::from_stream(futures::stream::iter(parts.into_iter().map(Ok::<Bytes, Infallible>)))).into_response()
+    (headers, body).into_response()
 }
 
-/// Returns the parts of a file. A draining node still serves them, because clients have only one URL for a CRL.
-async fn read(node: &Node, name: &CertificateIssuerName, file: File) -> Result<Vec<Bytes>, Refusal> {
+/// Returns the size and the content of a file. A draining node still serves it, because clients have only one URL for a
+/// CRL.
+async fn read(node: &Node, name: &CertificateIssuerName, file: File) -> Result<(usize, Body), Refusal> {
     let unsealed = node.unsealed()?;
     unsealed.check_alive()?;
     node.check_not_removed(&unsealed)?;
@@ -104,16 +102,21 @@ async fn read(node: &Node, name: &CertificateIssuerName, file: File) -> Result<V
         });
         row.and_then(|row| row.chain.clone()).ok_or_else(|| Refusal::not_found("certificate issuer", name))
     };
+    let whole = |bytes: Vec<u8>| (bytes.len(), Body::from(bytes));
     Ok(match file {
         File::CrlDer(version) => {
-            crls::current(&unsealed, name, Some(version)).await?.into_iter().map(|crl| crl.der).collect()
+            stream(crls::current(&unsealed, name, Some(version)).await?.iter().map(|crl| &crl.der))
         }
-        File::CrlPem(version) => {
-            crls::current(&unsealed, name, version).await?.into_iter().map(|crl| crl.pem).collect()
-        }
-        File::Certificate(version) => vec![Bytes::copy_from_slice(chain(Some(version))?.certificate())],
-        File::Chain => vec![Bytes::from(chain(None)?.to_pem())],
+        File::CrlPem(version) => stream(crls::current(&unsealed, name, version).await?.iter().map(|crl| &crl.pem)),
+        File::Certificate(version) => whole(chain(Some(version))?.certificate().to_vec()),
+        File::Chain => whole(chain(None)?.to_pem().into_bytes()),
     })
+}
+
+/// Returns the total size of the files, and a body that sends them in order.
+fn stream<'a>(files: impl Iterator<Item = &'a SharedFile>) -> (usize, Body) {
+    let (sizes, downloads): (Vec<usize>, Vec<_>) = files.map(|file| (file.size(), file.download())).unzip();
+    (sizes.into_iter().sum(), Body::from_stream(futures::stream::iter(downloads.into_iter().flatten())))
 }
 
 #[cfg(test)]

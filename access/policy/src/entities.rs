@@ -194,6 +194,9 @@ fn principal_party(request: &Request, trust_domain: Option<&TrustDomain>, prefix
         Principal::Operator(name) => (Uid::new(Kind::Operator, name.as_str()), None),
         Principal::User(user) => (Uid::new(Kind::User, user.to_string()), None),
         Principal::Agent(name) => (Uid::new(Kind::Agent, name.as_str()), None),
+        Principal::AcmeAccount(namespace, id) if request.resource.namespace().as_ref() == Some(namespace) => {
+            (Uid::new(Kind::AcmeAccount, format!("{namespace}/{id}")), None)
+        }
         // Another trust domain chooses its own paths, so they say nothing about our namespaces.
         Principal::Workload(id) => {
             let is_own = trust_domain.is_none_or(|own| own == id.trust_domain());

@@ -12,6 +12,7 @@ use types::{
     Role, SpiffeId, Time, UserId,
 };
 
+use crate::names;
 use crate::request::{Context, EndUser, HttpRequest, Request, Resource};
 use crate::roles::{AGENT, ANY_AUTHENTICATED, JOIN_TOKEN};
 use crate::schema::{Kind, Model, canonical_action};
@@ -29,8 +30,12 @@ const NAMES: &str = "source_ip, credential, is_token, mfa, login_age, risk, devi
 /// # Errors
 /// Fails if one of them is malformed, or if policies do not decide such a request.
 pub fn parse(principal: &str, action: &str, resource: &str) -> Result<(Principal, Action, Resource), String> {
-    let principal = Principal::parse(principal).filter(is_governed).ok_or_else(|| {
-        format!("`{principal}` is not a principal: use operators/NAME, users/ISSUER/NAME, agents/NAME or a SPIFFE ID")
+    let is_known = |principal: &Principal| is_governed(principal) || matches!(principal, Principal::AcmeAccount(..));
+    let principal = Principal::parse(principal).filter(is_known).ok_or_else(|| {
+        format!(
+            "`{principal}` is not a principal: use operators/NAME, users/ISSUER/NAME, agents/NAME, a SPIFFE ID or \
+             namespaces/NS/acmeAccounts/ID"
+        )
     })?;
     let action =
         Action::ALL.iter().copied().find(|known| known.name() == action || known.as_str() == action).ok_or_else(
@@ -52,6 +57,7 @@ pub fn parse(principal: &str, action: &str, resource: &str) -> Result<(Principal
         Principal::User(_) => Kind::User,
         Principal::Workload(_) => Kind::Workload,
         Principal::Agent(_) => Kind::Agent,
+        Principal::AcmeAccount(..) => Kind::AcmeAccount,
         _ => Kind::Operator,
     };
     let resource_kind = match resource {
@@ -264,7 +270,10 @@ fn set(context: &mut Context, action: Action, name: &str, value: &str) -> Result
         ("settings", Some("ttl")) => context.settings.ttl = Some(duration(value)?),
         ("settings", Some("role")) => context.settings.role = Some(Role::parse(value).ok_or("expected a role")?),
         ("settings", Some("profile")) => context.settings.profile = Some(value.to_owned()),
-        ("settings", Some("names")) => context.settings.names.extend([value.to_ascii_lowercase()]),
+        ("settings", Some("names")) => {
+            let name = names::canonical(value).ok_or("expected a DNS name, wildcard, IP address or template")?;
+            context.settings.names.insert(name);
+        }
         ("settings", Some(field)) => {
             let key = field.strip_prefix("labels.").ok_or_else(unknown)?;
             let others = context.settings.labels.iter().flat_map(Labels::iter).filter(|(other, _)| *other != key);

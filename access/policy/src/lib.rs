@@ -7,17 +7,20 @@
 //! groups and, with [`roles_on`], its roles. No Cedar type appears in the public API.
 //!
 //! The schema and the built-in roles are in `cedar/`. `source` limits the size and nesting of a policy, `document`
-//! parses it, and `validation` checks it against the schema. `policy_set` finds the statements in scope, and
-//! `authorizer` evaluates them and caches the decision. `recorded` is the context that audit records keep for replay.
+//! parses it, and `validation` checks it against the schema and, with `conditions`, against what requests contain.
+//! `policy_set` finds the statements in scope, and `authorizer` evaluates them and caches the decision. `recorded` is
+//! the context that audit records keep for replay.
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
 mod attributes;
 mod authorizer;
 mod cache;
+mod conditions;
 mod decision;
 mod document;
 mod entities;
 pub mod hypothetical;
+mod names;
 mod policy_set;
 mod recorded;
 mod request;
@@ -36,4 +39,4 @@ pub use recorded::RecordedContext;
 pub use request::{Context, EndUser, HttpRequest, Request, Resource, Settings};
 pub use roles::{role_policy, roles_on};
 pub use schema::{canonical_action, schema};
-pub use validation::{validate, validate_with_prefixes};
+pub use validation::{validate, validate_change};

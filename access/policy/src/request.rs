@@ -112,7 +112,7 @@ pub struct Settings {
     pub role: Option<Role>,
     /// The name of the certificate profile under which a certificate is requested.
     pub profile: Option<String>,
-    /// The DNS names, wildcards and IP addresses of a certificate that is requested under a profile.
+    /// The DNS names, wildcards, IP addresses and templates of a certificate or an entry, in canonical form.
     pub names: BTreeSet<String>,
 }
 

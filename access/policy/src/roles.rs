@@ -95,7 +95,7 @@ pub const ISSUER: &[Action] = &[
 ];
 
 /// Actions that an ACME account may perform in its own namespace. Their requests are signed, and need no other
-/// credential.
+/// credential. An order and its finalization also need `CreateCertificate`, which policies decide.
 pub const ACME_ACCOUNT: &[Action] = &[
     Action::CreateAcmeAccount,
     Action::UpdateAcmeAccount,
@@ -124,7 +124,7 @@ pub const BREAK_GLASS: &[Action] = &[
     Action::SetApprovalRules,
 ];
 
-/// The shipped policy for every operator, user and workload, whether or not it has a role.
+/// The shipped policy for every operator, user, workload and ACME account, whether or not it has a role.
 pub const AUTHENTICATED_POLICY: &str = include_str!("../cedar/roles/authenticated.cedar");
 
 /// The shipped policies, which every authorizer shares.

@@ -25,6 +25,8 @@ pub(crate) struct Rule {
     pub(crate) is_conditional: bool,
     pub(crate) reads: Attributes,
     pub(crate) reads_tags: bool,
+    /// The hosts that it may compare with `context.settings.names`.
+    pub(crate) names: Vec<String>,
     /// An estimate of the work to evaluate it, in tokens.
     pub(crate) work: usize,
     /// A set of only this statement, because Cedar evaluates and validates sets.
@@ -80,6 +82,7 @@ impl Rule {
             is_conditional: policy.has_non_scope_constraint(),
             reads: outline.reads,
             reads_tags: outline.reads_tags,
+            names: outline.names.clone(),
             // A pattern is matched against a value of the request, or against a literal that counts as tokens.
             work: outline.tokens + outline.pattern_bytes * (16 + outline.tokens / 4),
             cedar: cedar.map_err(|error| error.to_string())?,

@@ -40,6 +40,7 @@ pub(crate) enum Kind {
     User,
     Workload,
     Agent,
+    AcmeAccount,
     Group,
     Role,
     Cluster,
@@ -57,11 +58,12 @@ pub(crate) enum Kind {
 }
 
 /// The name of every type in the schema.
-const KINDS: [(Kind, &str); 16] = [
+const KINDS: [(Kind, &str); 17] = [
     (Kind::Operator, "Operator"),
     (Kind::User, "User"),
     (Kind::Workload, "Workload"),
     (Kind::Agent, "Agent"),
+    (Kind::AcmeAccount, "AcmeAccount"),
     (Kind::Group, "Group"),
     (Kind::Role, "Role"),
     (Kind::Cluster, "Cluster"),

@@ -7,6 +7,7 @@ use cedar_policy::ffi::DetailedError;
 use types::limits::{POLICY_BYTES_MAX, POLICY_NESTING_MAX, POLICY_STATEMENT_BYTES_MAX};
 
 use crate::attributes::{Attribute, Attributes};
+use crate::names::{self, Pattern};
 
 /// An error or warning at a byte offset in a policy.
 #[derive(PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -51,6 +52,8 @@ pub(crate) struct Outline {
     pub(crate) reads: Attributes,
     /// False only if the statement reads no tags.
     pub(crate) reads_tags: bool,
+    /// If it may read `context.settings.names`, its strings that are host names or IP addresses.
+    pub(crate) names: Vec<String>,
 }
 
 /// Splits a policy into statements, and checks the limits on the size and nesting of each.
@@ -77,7 +80,19 @@ fn outline_statement(tokens: &[(usize, &str)]) -> Result<Outline, Problem> {
         pattern_bytes: words.split(|word| *word == "like").skip(1).map(pattern_bytes).sum(),
         reads: attributes_read(&words),
         reads_tags: words.iter().any(|word| matches!(*word, "hasTag" | "getTag")),
+        names: names_mentioned(&words),
     })
+}
+
+fn names_mentioned(words: &[&str]) -> Vec<String> {
+    if !words.iter().any(|word| word.trim_matches('"') == "names") {
+        return Vec::new();
+    }
+    let strings = words.iter().filter_map(|word| word.strip_prefix('"')?.strip_suffix('"'));
+    strings
+        .filter(|text| text.contains(['.', ':']) && Pattern::parse(text).is_none())
+        .filter_map(names::canonical)
+        .collect()
 }
 
 fn check_nesting(tokens: &[(usize, &str)]) -> Result<(), Problem> {

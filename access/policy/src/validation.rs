@@ -4,14 +4,14 @@ use cedar_policy::ffi::DetailedError;
 use cedar_policy::{ActionConstraint, ValidationMode};
 use types::limits::{POLICY_DIAGNOSTICS_MAX, POLICY_VALIDATION_WORK_MAX};
 use types::path_prefixes::is_reserved;
-use types::{Action, NamespaceName, PathPrefixes, Role, SpiffeId, UserId};
+use types::{AcmeAccountId, Action, NamespaceName, PathPrefixes, PolicyName, Role, SpiffeId, UserId};
 
 use crate::document::{self, Diagnostic, Document};
 use crate::policy_set::NAMESPACE_LIFECYCLE;
 use crate::rule::Rule;
 use crate::schema::{Kind, Model, Uid, canonical_action};
 use crate::source::{Outline, Problem};
-use crate::stack;
+use crate::{conditions, stack};
 
 /// The cost of an invalid statement relative to a valid one. At each error, Cedar searches for a name to suggest.
 const FAILURE_WORK_FACTOR: usize = 64;
@@ -23,18 +23,22 @@ const FAILURE_WORK_FACTOR: usize = 64;
 /// Returns the first errors if a policy does not parse, exceeds a limit, fails Cedar's strict validation, or has a
 /// statement that can never apply.
 pub fn validate(namespace: Option<&NamespaceName>, documents: &[Document]) -> Result<Vec<Diagnostic>, Vec<Diagnostic>> {
-    validate_with_prefixes(namespace, documents, None)
+    validate_change(namespace, documents, None, &|_| true)
 }
 
-/// Like [`validate`], which assumes that the namespace owns the services outside `/ns/` that its policies name. If the
-/// cluster's path prefixes are given, this checks that too.
+/// Validates the policies that a change would leave. All of them count toward the limits, but only the statements of
+/// those that `is_changed` selects are checked, so that a policy which an earlier build accepted blocks no other.
+///
+/// [`validate`] assumes that the namespace owns the services outside `/ns/` that its policies name. If the cluster's
+/// path prefixes are given, this checks that too.
 ///
 /// # Errors
 /// Returns the same errors as [`validate`].
-pub fn validate_with_prefixes(
+pub fn validate_change(
     namespace: Option<&NamespaceName>,
     documents: &[Document],
     prefixes: Option<&PathPrefixes>,
+    is_changed: &dyn Fn(&PolicyName) -> bool,
 ) -> Result<Vec<Diagnostic>, Vec<Diagnostic>> {
     stack::for_parsing(|| {
         let parsed = document::parse_all(namespace, documents)?;
@@ -46,7 +50,9 @@ pub fn validate_with_prefixes(
             if work > POLICY_VALIDATION_WORK_MAX {
                 return Err(problem("the policies are too complex to validate: name fewer actions in their scopes"));
             }
-            checks.push((*document, check));
+            if is_changed(&document.name) {
+                checks.push((*document, check));
+            }
         }
         let (mut errors, mut warnings) = (Vec::<Diagnostic>::new(), Vec::<Diagnostic>::new());
         for (document, check) in checks {
@@ -90,6 +96,10 @@ impl Check<'_> {
             return Err(distinct(result.validation_errors().map(DetailedError::from), start));
         }
         self.check_scope(namespace, prefixes).map_err(|message| vec![Problem::new(start, message)])?;
+        conditions::check(self.rule, &self.request_types()).map_err(|defect| {
+            let statement = self.text.get(self.outline.span.clone()).unwrap_or_default();
+            vec![Problem::new(start + statement.find(&defect.text).unwrap_or(0), defect.message)]
+        })?;
         let mut warnings = distinct(result.validation_warnings().map(DetailedError::from), start);
         let is_for_agents = self.request_types().iter().all(|(principal, ..)| *principal == Kind::Agent)
             || self.rule.principal.entity == Some(Uid::new(Kind::Role, Role::Deliverer.as_str()));
@@ -192,6 +202,12 @@ fn literal_advice(model: &Model, uid: &Uid) -> Option<String> {
             id.split_once('/').is_some_and(|(namespace, name)| is_name(namespace) && is_name(name)),
             "write `NAMESPACE/NAME`",
         ),
+        Kind::AcmeAccount => (
+            id.split_once('/').is_some_and(|(namespace, account)| {
+                is_name(namespace) && AcmeAccountId::from_hex(account).is_some_and(|id| id.to_hex() == account)
+            }),
+            "write `NAMESPACE/ID`",
+        ),
         Kind::User | Kind::EndUser => (UserId::parse(id).is_some(), "write `ISSUER/NAME`"),
         Kind::Workload | Kind::Service => (
             SpiffeId::parse(id).is_ok_and(|parsed| parsed.to_string() == id),
@@ -211,6 +227,9 @@ fn literal_advice(model: &Model, uid: &Uid) -> Option<String> {
                 Action::BatchWriteEntries => Some("name CreateEntry, UpdateEntry or DeleteEntry instead".to_owned()),
                 Action::CreateAccessToken if action == Action::CreateLoginLink => {
                     Some("name `Action::\"CreateAccessToken\"`, which also covers login links".to_owned())
+                }
+                Action::CreateAcmeOrder | Action::FinalizeAcmeOrder => {
+                    Some("name `Action::\"CreateCertificate\"`, which also covers ACME orders".to_owned())
                 }
                 single if single != action => {
                     Some(format!("name `Action::\"{}\"`, which also covers its batches and streams", single.name()))

@@ -2,8 +2,7 @@
 //! address.
 
 use serde::{Deserialize, Serialize};
-use types::limits::DNS_NAME_BYTES_MAX;
-use types::{Reason, Refusal};
+use types::{Reason, Refusal, host_name};
 
 /// The TLS server name (SNI) that makes a node present its X.509-SVID instead of its certificate under the API root.
 pub const SPIFFE_SERVER_NAME: &str = "spiffe.chancery.internal";
@@ -27,7 +26,7 @@ impl DnsName {
     /// # Errors
     /// Returns `InvalidArgument` if the text is not a lowercase host name.
     pub fn parse_canonical(text: &str) -> Result<Self, Refusal> {
-        if is_host_name(text) {
+        if host_name::is_canonical(text) {
             return Ok(Self(text.to_owned()));
         }
         let excerpt: String = text.chars().take(80).collect();
@@ -51,18 +50,6 @@ impl DnsName {
     pub fn is_under(&self, suffix: &Self) -> bool {
         self.0.strip_suffix(suffix.as_str()).is_some_and(|head| head.is_empty() || head.ends_with('.'))
     }
-}
-
-fn is_host_name(text: &str) -> bool {
-    let label = |label: &str| {
-        (1..=63).contains(&label.len())
-            && label.bytes().all(|b| matches!(b, b'a'..=b'z' | b'0'..=b'9' | b'-'))
-            && !label.starts_with('-')
-            && !label.ends_with('-')
-    };
-    // A name whose last label is numeric could be mistaken for an IPv4 address.
-    let is_numeric = |label: &str| label.bytes().all(|b| b.is_ascii_digit());
-    text.len() <= DNS_NAME_BYTES_MAX && text.split('.').all(label) && !text.rsplit('.').next().is_some_and(is_numeric)
 }
 
 impl std::fmt::Display for DnsName {

@@ -12,6 +12,7 @@ pub mod approvals;
 pub mod authentication;
 pub mod detection;
 pub mod front_end;
+pub mod host_name;
 pub mod id;
 pub mod labels;
 pub mod limits;

@@ -5,3 +5,11 @@ permit (
     action in [Action::"CreateAccessToken"],
     resource
 );
+
+// An ACME account may order the certificates that its profile and its ACME key allow, unless a policy forbids it.
+@id("acme-account")
+permit (
+    principal is AcmeAccount,
+    action in [Action::"CreateCertificate"],
+    resource
+);

@@ -4,14 +4,15 @@ use std::collections::BTreeSet;
 use std::hash::Hash;
 use std::sync::Arc;
 
-use types::{PathPrefixes, Principal, TrustDomain};
+use types::{AcmeAccountId, Action, PathPrefixes, Principal, TrustDomain};
 
 use crate::attributes::Attributes;
 use crate::cache::{Cache, Key};
 use crate::decision::Decision;
 use crate::entities::{Input, Outcome, Parties};
+use crate::names::Pattern;
 use crate::policy_set::PolicySet;
-use crate::request::Request;
+use crate::request::{Context, Request};
 use crate::rule::Rule;
 use crate::schema::canonical_action;
 use crate::{roles, stack};
@@ -83,10 +84,42 @@ impl Authorizer {
         }
     }
 
+    /// Returns the denial of a statement that keeps the principal of a `CreateAcmeKey` request from getting the
+    /// certificates in its settings, but would not stop an ACME account. The key would be a way around it.
+    #[must_use]
+    pub fn deny_delegation(&self, request: &Request) -> Option<Decision> {
+        let own = Request { action: Action::CreateCertificate, ..request.clone() };
+        let Context { now, settings, .. } = own.context.clone();
+        let account = Request {
+            principal: Principal::AcmeAccount(own.resource.namespace()?, AcmeAccountId([0; 16])),
+            groups: BTreeSet::new(),
+            roles: BTreeSet::new(),
+            context: Context { now, settings, source_ip: own.context.source_ip, ..Context::default() },
+            ..own.clone()
+        };
+        let denials = |request: &Request| -> Option<BTreeSet<Arc<str>>> {
+            let parties = self.parties(request).ok()?;
+            let rules: Vec<Arc<Rule>> = self.sets_for(request).flat_map(|set| set.slice(&parties)).collect();
+            let outcomes = self.outcomes(request, &rules, Attributes::for_action(parties.action))?.into_iter();
+            let denying = outcomes.filter(|(rule, outcome)| rule.is_forbid && *outcome != Ok(false));
+            Some(denying.map(|(rule, _)| Arc::clone(&rule.id)).collect())
+        };
+        match stack::for_evaluation(|| denials(&own).zip(denials(&account))) {
+            Some((own, account)) => {
+                let policy = Arc::clone(own.difference(&account).next()?);
+                Some(Decision::Forbid { policy, would_permit: true })
+            }
+            None => Some(conversion_error()),
+        }
+    }
+
     /// Decides a request by having Cedar evaluate every statement with the whole context. The result always equals that
-    /// of [`Self::decide`], for which this is the reference.
+    /// of [`Self::decide`], for which this is the reference, except that Cedar alone cannot decide wildcards.
     #[must_use]
     pub fn decide_uncached(&self, request: &Request) -> Decision {
+        if request.context.settings.names.iter().any(|name| Pattern::parse(name).is_some()) {
+            return self.decide(request);
+        }
         let parties = match self.parties(request) {
             Ok(parties) => parties,
             Err(decision) => return decision,
@@ -123,7 +156,8 @@ impl Authorizer {
             Slice::Decided(_) => 0,
             Slice::Conditional { rules, .. } => {
                 let evaluated = rules.iter().filter(|rule| rule.is_conditional && rule.id.starts_with("namespaces/"));
-                evaluated.map(|rule| rule.work).sum()
+                // A statement about names may be evaluated twice, and is then converted again.
+                evaluated.map(|rule| if rule.names.is_empty() { rule.work } else { 4 * rule.work }).sum()
             }
         }
     }
@@ -179,15 +213,43 @@ impl Authorizer {
 
     /// Returns `None` if the request cannot be converted for Cedar.
     fn evaluate(&self, request: &Request, rules: &[Arc<Rule>], reads: Attributes) -> Option<Decision> {
+        Some(combine(self.outcomes(request, rules, reads)?.into_iter()))
+    }
+
+    /// Evaluates statements whose scope matches the request.
+    ///
+    /// A wildcard or template must not get around a statement about a name that it covers. Such a statement is evaluated
+    /// again with those names added: a `forbid` matches if it does either time, and a `permit` if it does both times.
+    fn outcomes<'a>(
+        &self,
+        request: &Request,
+        rules: &'a [Arc<Rule>],
+        reads: Attributes,
+    ) -> Option<Vec<(&'a Rule, Outcome)>> {
         let parties = Parties::new(request, self.trust_domain.as_ref(), &self.path_prefixes)?;
-        let input = Input::new(request, &parties, reads, rules.iter().any(|rule| rule.reads_tags))?;
-        Some(combine(rules.iter().map(|rule| {
+        let with_tags = rules.iter().any(|rule| rule.reads_tags);
+        let input = Input::new(request, &parties, reads, with_tags)?;
+        let patterns: Vec<Pattern<'_>> =
+            request.context.settings.names.iter().filter_map(|name| Pattern::parse(name)).collect();
+        let is_covered = |host: &&String| patterns.iter().any(|pattern| pattern.covers(host));
+        let outcome_of = |rule: &Rule, input: &Input| {
             let mut outcome = Ok(!rule.is_conditional);
             if rule.is_conditional {
                 input.evaluate(&rule.cedar, |_, result| outcome = result);
             }
-            (&**rule, outcome)
-        })))
+            outcome
+        };
+        let mut outcomes = Vec::with_capacity(rules.len());
+        for rule in rules {
+            let mut outcome = outcome_of(rule, &input);
+            if outcome == Ok(!rule.is_forbid) && rule.names.iter().any(|name| is_covered(&name)) {
+                let mut expanded = request.clone();
+                expanded.context.settings.names.extend(rule.names.iter().filter(is_covered).cloned());
+                outcome = outcome_of(rule, &Input::new(&expanded, &parties, reads, with_tags)?);
+            }
+            outcomes.push((&**rule, outcome));
+        }
+        Some(outcomes)
     }
 }
 

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use policy::{
     Authorizer, Context, Diagnostic, Document, PolicySet, Request, Resource, Statement, statements, validate,
+    validate_change,
 };
 use types::limits::{POLICY_DEPTH_MAX, POLICY_DIAGNOSTICS_MAX, POLICY_NESTING_MAX, POLICY_STATEMENTS_MAX};
 use types::{Action, NamespaceName, Principal};
@@ -65,6 +66,86 @@ fn invalid_policy_is_rejected_with_position_and_reason() {
         check_rejected(None, text, position, reason);
     }
     assert!(validate(None, &[document("p", ""), document("p", "")]).is_err());
+}
+
+fn forbid(actions: &str, condition: &str) -> String {
+    let actions: Vec<String> = actions.split(' ').map(|action| format!("Action::\"{action}\"")).collect();
+    format!("forbid (principal, action in [{}], resource)\nwhen {{ {condition} }};", actions.join(", "))
+}
+
+#[test]
+fn attribute_that_is_never_set_is_rejected() {
+    let (names, ttl) = (r#"context.settings.names.contains("a.example")"#, "context has settings.ttl");
+    for (actions, condition, reason) in [
+        ("CreateKey", names, "never set for CreateKey"),
+        ("CreateCertificate GrantRole", names, "never set for GrantRole"),
+        ("CreateEntry", "context.settings.exportable", "never set for CreateEntry"),
+        ("IssueCertificate", "context.settings has profile", "never set for IssueCertificate"),
+        ("CreateCertificate", r#"context.settings.labels.hasTag("env")"#, "never set for CreateCertificate"),
+        ("RevokeRole", ttl, "never set for RevokeRole"),
+        ("CreateJoinToken", ttl, "never set for this statement's actions"),
+        ("manage-keys", "context has settings && context.settings has role", "never set for this statement's"),
+        ("Sign Decrypt", r#"context.encryption_context.hasTag("a")"#, "never set for Sign"),
+        ("Encrypt", r#"context has "recipient""#, "never set for Encrypt"),
+        ("Mask", "context has encryption_context", "never set for this statement's actions"),
+        ("TcpConnect", "context has path", "does not exist"),
+        ("Decrypt", "context has source_address", "does not exist"),
+        ("CreateEntry", "context.settings has dns_names", "does not exist"),
+        ("mesh", "context has device_compliant", "only if the principal is a user"),
+    ] {
+        check_rejected(None, &forbid(actions, condition), "p:", reason);
+    }
+    for (actions, condition) in [
+        ("CreateEntry UpdateEntry IssueCertificate CreateCertificate", names),
+        ("manage-entries", ttl),
+        ("use-keys", r#"context.encryption_context.hasTag("Tenant")"#),
+        ("TcpConnect HttpRequest", "context has path"),
+    ] {
+        assert_eq!(validate(None, &[document("p", &forbid(actions, condition))]), Ok(Vec::new()), "{condition}");
+    }
+}
+
+#[test]
+fn string_that_can_never_match_is_rejected() {
+    // Each condition is valid with the first string in place of `TEXT`, and with none of the others.
+    let names = "db.example.org DB.example.org db.example.org. a_b.example.org 10.0.0.0/8 ::ffff:10.0.0.1 2001:DB8::1";
+    for (action, condition, texts) in [
+        ("CreateEntry", "context.settings.names.contains(TEXT)", names),
+        ("CreateEntry", r#"["{a}.example", "*.a.example", "::1", TEXT].containsAll(context.settings.names)"#, names),
+        ("CreateEntry", r#"context["settings"].names.containsAny([TEXT])"#, names),
+        ("CreateEntry", "context.settings.names != [TEXT]", names),
+        ("CreateCertificate", "context.settings has profile && context.settings.profile == TEXT", "web Web a/b"),
+        ("GrantRole", "context.settings has role && [TEXT].contains(context.settings.role)", "admin Admin root"),
+        ("Seal", "TEXT == context.risk", "high High hihg"),
+        ("Seal", "context.credential like TEXT", "*-svid *-SVID svid"),
+        ("HttpRequest", "context.method == TEXT", "POST post"),
+        ("HttpRequest", "context.method like TEXT", "P* p*"),
+        ("HttpRequest", "context.path like TEXT", "/Admin/* admin/* /a?b=* //admin* /a/../b /\u{e4}*"),
+        ("HttpRequest", "principal.trust_domain == TEXT", "example.org Example.org spiffe://example.org"),
+        ("HttpRequest", "principal.id == TEXT", "spiffe://td/A spiffe://TD/a /ns/pay/api"),
+        ("HttpRequest", "resource.path == TEXT", "/ns/pay/api ns/pay/api /ns/pay/api/"),
+        ("CreateKey", "resource.algorithm == TEXT", "aes-256-gcm AES_256_GCM"),
+        ("CreateKey", "resource.name like TEXT", "card* Card* pay/cards"),
+        ("CreateKey", "resource.hasTag(TEXT)", "env Env"),
+        ("CreateKey", r#"context.settings.labels.hasTag("a") && context.settings.labels.getTag("a") == TEXT"#, "b B"),
+    ] {
+        for (index, text) in texts.split(' ').enumerate() {
+            let policy = forbid(action, &condition.replace("TEXT", &format!("\"{text}\"")));
+            if index == 0 {
+                assert_eq!(validate(None, &[document("p", &policy)]), Ok(Vec::new()), "{policy}");
+            } else {
+                check_rejected(None, &policy, "p:2:", &format!("`{text}` can never match"));
+            }
+        }
+    }
+}
+
+#[test]
+fn stored_policy_that_is_no_longer_valid_works_and_blocks_no_other() {
+    let stored = when(r#"context.risk != "High""#);
+    let documents = [document("stored", &stored), document("new", &when("true"))];
+    assert!(is_allowed(&stored) && validate(None, &documents).is_err());
+    assert_eq!(validate_change(None, &documents, None, &|name| name.as_str() == "new"), Ok(Vec::new()));
 }
 
 #[test]
@@ -217,7 +298,7 @@ fn shipped_and_documented_policies_are_valid() {
     }
     assert!(policies.iter().any(|(path, _)| path.ends_with("docs/reference/policy.md")));
     for (path, text) in policies {
-        let errors = validate(None, &[document("p", &text)]).err();
+        let errors = validate(None, &[document("p", &text.replace("FINGERPRINT", &"0".repeat(64)))]).err();
         assert_eq!(errors, None, "{}:\n{text}", path.display());
     }
 }

@@ -138,12 +138,14 @@ fn compile_proposal(
     state.check_policy_change(parent, &set, &delete)?;
     let mut proposal = stored_documents(state, parent);
     proposal.retain(|document| !set.contains_key(&document.name) && !delete.contains(&document.name));
-    proposal.extend(set.into_iter().map(|(name, text)| Document { name, text, forbid_only: false }));
+    proposal.extend(set.clone().into_iter().map(|(name, text)| Document { name, text, forbid_only: false }));
     proposal.sort_by(|a, b| a.name.cmp(&b.name));
-    policy::validate_with_prefixes(parent, &proposal, Some(state.path_prefixes())).map_err(|errors| {
-        let first = errors.first().map(ToString::to_string).unwrap_or_default();
-        invalid(format!("the proposed policies are invalid: {first}"))
-    })?;
+    policy::validate_change(parent, &proposal, Some(state.path_prefixes()), &|name| set.contains_key(name)).map_err(
+        |errors| {
+            let first = errors.first().map(ToString::to_string).unwrap_or_default();
+            invalid(format!("the proposed policies are invalid: {first}"))
+        },
+    )?;
     Ok(Arc::new(PolicySet::compile(parent, &proposal)))
 }
 

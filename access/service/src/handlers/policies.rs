@@ -136,7 +136,7 @@ impl Change {
 /// validated, so that it works whatever the other policies contain.
 async fn validate(request: &wire::ApplyPoliciesRequest, unsealed: &UnsealedNode) -> Result<Revision, Refusal> {
     let change = Change::parse(request)?;
-    let namespace = change.namespace.clone();
+    let (namespace, changed) = (change.namespace.clone(), change.set.keys().cloned().collect::<BTreeSet<_>>());
     // An admin must be able to replace the cluster's policies, and to delete a tenant's, however busy the queue is.
     let must_wait = namespace.is_some() && !change.set.is_empty();
     let turn = if must_wait { Some(POLICY_QUEUE.wait(namespace.as_ref()).await) } else { None };
@@ -152,7 +152,7 @@ async fn validate(request: &wire::ApplyPoliciesRequest, unsealed: &UnsealedNode)
     };
     let task = tokio::task::spawn_blocking(move || {
         let _turn = turn;
-        policy::validate_with_prefixes(namespace.as_ref(), &documents, Some(&prefixes))
+        policy::validate_change(namespace.as_ref(), &documents, Some(&prefixes), &|name| changed.contains(name))
     });
     let failed = |_| Refusal::new(Reason::Internal, "the validation of the policies failed unexpectedly");
     let Err(errors) = task.await.map_err(failed)? else { return Ok(revision) };

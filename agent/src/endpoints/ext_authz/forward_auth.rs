@@ -59,8 +59,8 @@ async fn check_request(enforcer: &Enforcer, info: &ConnectionInfo, headers: &Hea
     let check = Check {
         destination: single_header(headers, DESTINATION_KEY)?,
         certificate: single_header(headers, "x-client-certificate")?.unwrap_or_default(),
-        address: single_header(headers, "x-real-ip")?.and_then(|address| address.parse().ok()),
-        port: single_header(headers, "x-forwarded-port")?.and_then(|port| port.parse().ok()),
+        address: parsed_header(headers, "x-real-ip")?,
+        port: parsed_header(headers, "x-forwarded-port")?,
         http: Some(http),
     };
     let answer = enforcer.check(&info.peer, &info.proxy, &check).await?;
@@ -77,6 +77,12 @@ fn single_header<'a>(headers: &'a HeaderMap, name: &str) -> Result<Option<&'a st
         (value, None) => Ok(value),
         _ => Err(Status::invalid_argument(format!("the header `{name}` must have one value"))),
     }
+}
+
+/// Parses a header that policies can read. A malformed value is an error, because a `forbid` would skip a missing one.
+fn parsed_header<T: std::str::FromStr>(headers: &HeaderMap, name: &str) -> Result<Option<T>, Status> {
+    let malformed = |_| Status::invalid_argument(format!("the header `{name}` is malformed: correct or remove it"));
+    single_header(headers, name)?.map(|value| value.parse().map_err(malformed)).transpose()
 }
 
 fn http_response(answer: Result<Answer, Status>) -> Response<Body> {
@@ -122,5 +128,22 @@ mod tests {
         let mut headers = HeaderMap::new();
         headers.insert("x-forwarded-uri", HeaderValue::from_bytes(b"/a/\xc0\xae").expect("valid value"));
         assert_eq!(single_header(&headers, "x-forwarded-uri").ok(), Some(Some("")));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn malformed_port_is_not_treated_as_missing() {
+        let port = |value: Option<&'static str>| {
+            let mut headers = HeaderMap::new();
+            if let Some(value) = value {
+                headers.insert("x-forwarded-port", HeaderValue::from_static(value));
+            }
+            parsed_header::<u16>(&headers, "x-forwarded-port").ok()
+        };
+        assert_eq!([None, Some("443"), Some("443, 80")].map(port), [Some(None), Some(Some(443)), None]);
     }
 }

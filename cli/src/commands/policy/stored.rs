@@ -73,6 +73,7 @@ pub(super) async fn list(args: ParentArgs, context: &Context) -> Result<(), Fail
             context.namespace()
         ));
     }
+    warn_if_invalid(&stored.policies, &args.scope(context));
     context.print(&List(stored.policies.into_iter().map(PolicyView::from).collect()))
 }
 
@@ -114,6 +115,17 @@ pub(super) async fn describe(args: DescribeArgs, context: &Context) -> Result<()
     }
     let printable_line = |line: &str| line.split('\t').map(printable).collect::<Vec<_>>().join("\t");
     context.print_as(&view, &text.lines().map(printable_line).collect::<Vec<_>>().join("\n"))
+}
+
+/// Warns about stored statements that an earlier build accepted, such as a `forbid` that can never match.
+fn warn_if_invalid(policies: &[Policy], parent: &Scope) {
+    for stored in policies {
+        let Ok(name) = PolicyName::parse(short_name(&stored.name)) else { continue };
+        let document = Document { name, text: stored.text.clone(), forbid_only: false };
+        for error in policy::validate(parent.namespace(), &[document]).err().into_iter().flatten() {
+            note(&printable(&format!("warning: {error}")));
+        }
+    }
 }
 
 /// Fetches the policies of `parent`.
@@ -158,7 +170,7 @@ pub(super) fn not_found(name: &str, parent: &Scope) -> Failure {
 }
 
 fn built_in_policy(name: &str) -> Option<&'static str> {
-    if name == "authenticated" {
+    if matches!(name, "authenticated" | "acme-account") {
         Some(policy::roles::AUTHENTICATED_POLICY)
     } else {
         Role::parse(name).map(policy::role_policy)

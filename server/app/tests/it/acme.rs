@@ -123,7 +123,64 @@ async fn client_registers_orders_and_revokes() {
     cluster.stop_all().await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn policies_govern_orders_and_acme_keys() {
+    let key = P256Signer::generate();
+    let acme = start_responders(&key).await;
+    let cluster = Cluster::form_with_options(ClusterOptions { acme, ..ClusterOptions::default() }).await;
+    let admin = JsonClient::admin(&cluster);
+    let acme_key = set_up_profile(&admin).await;
+    let secret = URL_SAFE_NO_PAD.decode(text(&acme_key["hmacKey"])).expect("key");
+    let mut client = Client::new(&cluster, "shop/web", key);
+    client.account = Some(client.register(text(&acme_key["keyId"]), &secret).await.created());
+    let order = client.order(HOST).await;
+    let authorization = client.post(text(&order.body["authorizations"][0]), None).await;
+    client.post(text(&authorization.body["challenges"][0]["url"]), Some(json!({}))).await;
+    wait_until("the validation", Duration::from_secs(30), || async {
+        client.post(&order.created(), None).await.body["status"] == "ready"
+    })
+    .await;
+
+    let forbid = async |principal: &str| {
+        let text = format!(
+            r#"forbid ({principal}, action == Action::"CreateCertificate", resource)
+            when {{ context.settings.names.contains("{HOST}") }};"#
+        );
+        admin.must("PolicyService.ApplyPolicies", &json!({"parent": "cluster", "changes": {"set": {"p": text}}})).await;
+    };
+    forbid("principal").await;
+    let csr = Some(json!({"csr": encode(certificate_request(&P256Signer::generate(), HOST))}));
+    let finalize = text(&order.body["finalize"]);
+    for denied in
+        [client.order(HOST).await, client.order("*.shop.example.org").await, client.post(finalize, csr.clone()).await]
+    {
+        assert_eq!(denied.problem(), "unauthorized");
+        assert!(text(&denied.body["detail"]).contains("policies/p#1"), "{denied:?}");
+    }
+    client.order("other.shop.example.org").await.created();
+
+    // A principal cannot get around a statement that applies to it alone by creating an ACME key.
+    let contractor = admin.enroll_operator("contractor").await;
+    admin.grant("operators/contractor", "certificate-admin", "namespaces/shop").await;
+    let create_key = async |suffixes: &[&str]| {
+        let result =
+            contractor.call("AcmeService.CreateAcmeKey", &json!({"profile": PROFILE, "dnsSuffixes": suffixes})).await;
+        result.map(drop).map_err(|refusal| refusal.reason)
+    };
+    assert_eq!(create_key(&[]).await, Ok(()), "the statement stops its accounts too");
+    forbid(r#"principal == Operator::"contractor""#).await;
+    assert_eq!(create_key(&[]).await, Err(Reason::PermissionDenied));
+    assert_eq!(create_key(&[HOST]).await, Err(Reason::PermissionDenied));
+    assert_eq!(create_key(&["other.shop.example.org"]).await, Ok(()));
+    assert_eq!(client.post(finalize, csr).await.body["status"], "valid");
+    cluster.stop_all().await;
+}
+
 impl Client {
+    async fn order(&self, name: &str) -> Reply {
+        self.post(&self.url("new-order"), Some(json!({"identifiers": [{"type": "dns", "value": name}]}))).await
+    }
+
     fn new(cluster: &Cluster, directory: &str, key: P256Signer) -> Self {
         let base = format!("https://{}/acme/{directory}", cluster.api_endpoint(0).0.as_str());
         Self { channel: cluster.channel_as(0, &Identity::anonymous()), base, key, account: None }

@@ -118,3 +118,33 @@ async fn svid_omits_names_that_moved_to_another_namespace() {
     assert!(text(&status["certificateWarnings"][0]).contains("entries/hosts"), "{status}");
     cluster.stop_all().await;
 }
+
+async fn apply(admin: &JsonClient, text: &str) {
+    admin.must("PolicyService.ApplyPolicies", &json!({"parent": "cluster", "changes": {"set": {"test": text}}})).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn policy_on_names_applies_on_every_route() {
+    let (cluster, admin, _) = set_up().await;
+    admin
+        .must("EntryService.CreateEntry", &json!({"parent": NAMESPACE, "entryId": "old", "entry": entry(&[])["entry"]}))
+        .await;
+    let forbid = |condition: &str| {
+        format!("forbid (principal, action, resource) when {{ context has settings && {condition} }};")
+    };
+    apply(&admin, &forbid(r#"context.settings.names.containsAny(["db.pay.example.org", "10.1.0.1"])"#)).await;
+    let denied = "db.pay.example.org DB.pay.example.org 10.1.0.1 ::ffff:10.1.0.1 *.pay.example.org \
+                  {host}.example.org d{host}.pay.example.org";
+    check_routes(&admin, denied, Err(Reason::PermissionDenied)).await;
+    check_routes(&admin, "www.pay.example.org *.example.org {host}.hr.example.org 10.1.0.2", Ok(())).await;
+    let changed = json!({"name": format!("{NAMESPACE}/entries/old"), "dnsNames": ["db.pay.example.org"]});
+    let update = admin.call("EntryService.UpdateEntry", &json!({"entry": changed, "updateMask": "dnsNames"})).await;
+    assert_eq!(update.map_err(|refusal| refusal.reason), Err(Reason::PermissionDenied));
+
+    // A wildcard does not pass as a name that it covers.
+    let listed = r#"["db.pay.example.org", "*.hr.example.org", "db.hr.example.org"]"#;
+    apply(&admin, &forbid(&format!("!{listed}.containsAll(context.settings.names)"))).await;
+    check_routes(&admin, "db.pay.example.org *.hr.example.org", Ok(())).await;
+    check_routes(&admin, "www.pay.example.org *.pay.example.org", Err(Reason::PermissionDenied)).await;
+    cluster.stop_all().await;
+}

@@ -110,9 +110,9 @@ pub fn request(
     build_request(state, principal, authentication, (action, resource), context)
 }
 
-/// Decides a request. Cedar governs operators, users, workloads and the delivery of SVIDs. Fixed tables govern the
-/// calls of nodes, issuers, ACME clients and joining machines, and an agent's calls about itself, so that no policy can
-/// break them.
+/// Decides a request. Cedar governs operators, users, workloads, the delivery of SVIDs and the certificates of ACME
+/// accounts. Fixed tables govern the calls of nodes, issuers and joining machines, an ACME client's other calls, and an
+/// agent's calls about itself, so that no policy can break them.
 pub fn decide(authorizer: &Authorizer, state: &State, request: &Request) -> Decision {
     let built_in = |actions: &[Action]| match actions.contains(&request.action) {
         true => Decision::Permit(Arc::clone(&BUILT_IN)),
@@ -122,6 +122,7 @@ pub fn decide(authorizer: &Authorizer, state: &State, request: &Request) -> Deci
         Principal::LocalAdmin => built_in(LOCAL_ADMIN),
         Principal::JoinToken => built_in(JOIN_TOKEN),
         Principal::Seal => built_in(SEAL),
+        Principal::AcmeAccount(..) if request.action == Action::CreateCertificate => authorizer.decide(request),
         Principal::AcmeAccount(..) => built_in(ACME_ACCOUNT),
         Principal::CertificateHolder(_) => built_in(CERTIFICATE_HOLDER),
         Principal::Unauthenticated | Principal::Group(_) => Decision::NoPermit,
@@ -137,6 +138,9 @@ pub fn decide(authorizer: &Authorizer, state: &State, request: &Request) -> Deci
             match authorizer.decide(request) {
                 denial if !denial.is_allowed() && is_break_glass(state, request) => {
                     Decision::Permit("break-glass".into())
+                }
+                permit if permit.is_allowed() && request.action == Action::CreateAcmeKey => {
+                    authorizer.deny_delegation(request).unwrap_or(permit)
                 }
                 decision => decision,
             }

@@ -283,6 +283,20 @@ fn accounts_and_namespaces_leave_room_for_the_orders_of_others() {
 }
 
 #[test]
+fn status_warns_before_policies_govern_orders() {
+    for (version, expected) in [(2, 1), (3, 0)] {
+        let mut cluster = crate::pki::cluster_at(version);
+        set_profile(&mut cluster, true);
+        cluster.execute(create_key("example.org")).expect("created");
+        register(&mut cluster, 1, 1).expect("registered");
+        assert_eq!(cluster.state.certificate_warnings().len(), 0);
+        let set = [("p".parse().expect("valid name"), "forbid (principal, action, resource);".to_owned())].into();
+        cluster.execute(state::PolicyCommand::Apply { namespace: None, set, delete: [].into() }).expect("applied");
+        assert_eq!(cluster.state.certificate_warnings().len(), expected);
+    }
+}
+
+#[test]
 fn leader_prunes_orders_keys_and_accounts() {
     let mut cluster = cluster("example.org");
     send(&mut cluster, 1, new_order(1, &[NAME])).expect("ordered");

@@ -16,11 +16,11 @@ use kernel::wire::filter::list_page;
 use kernel::wire::{page, time};
 use proto::ca::v1 as wire;
 use state::rows::{AcmeKey, AcmeKeySettings};
-use state::{AcmeCommand, Command, Reply};
+use state::{AcmeCommand, Command, Reply, State};
 use types::limits::{ACME_KEY_SUFFIXES_MAX, ACME_KEY_TTL_DEFAULT};
 use types::{AcmeAccountId, AcmeKeyId, Action, NamespaceName, Refusal};
 
-use super::{derive_id, key_secret, resources};
+use super::{certificate_settings, derive_id, key_secret, resources};
 use crate::CaFeature;
 
 impl Mutation<CaFeature> for wire::CreateAcmeKeyRequest {
@@ -36,12 +36,26 @@ impl Mutation<CaFeature> for wire::CreateAcmeKeyRequest {
         resource_name::certificate_profile(&self.profile).map(|(namespace, _)| Target::Namespace(namespace))
     }
 
+    /// Describes the certificates that the key's accounts could order. No statement reads this for `CreateAcmeKey`, but
+    /// the caller must not be forbidden those certificates while the accounts are not.
+    fn settings(&self, state: &State) -> policy::Settings {
+        let Ok((namespace, profile)) = resource_name::certificate_profile(&self.profile) else {
+            return policy::Settings::default();
+        };
+        let spec = state.certificate_profile(&namespace, &profile).map(|row| row.spec.clone()).unwrap_or_default();
+        let own = parse_suffixes(self).unwrap_or_default();
+        let suffixes = if own.is_empty() { &spec.dns_suffixes } else { &own };
+        let wildcards = suffixes.iter().filter(|_| spec.allow_wildcards).map(|suffix| format!("*.{suffix}"));
+        let names = suffixes.iter().flat_map(|suffix| [suffix.to_string(), format!("{{name}}.{suffix}")]);
+        certificate_settings(state, &namespace, &profile, names.chain(wildcards).collect())
+    }
+
     fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
         let (namespace, profile) = resource_name::certificate_profile(&self.profile)?;
         let ttl = self.ttl.as_ref().map(|ttl| time::parse_duration("ttl", ttl)).transpose()?;
         let settings = AcmeKeySettings {
             profile,
-            dns_suffixes: self.dns_suffixes.iter().map(|suffix| DnsName::parse(suffix)).collect::<Result<_, _>>()?,
+            dns_suffixes: parse_suffixes(self)?,
             max_accounts: self.max_accounts.max(1),
             expires: effective_time(context.state).after(ttl.unwrap_or(ACME_KEY_TTL_DEFAULT)),
         };
@@ -144,6 +158,10 @@ impl Query<CaFeature> for wire::ListAcmeAccountsRequest {
             detail,
         ))
     }
+}
+
+fn parse_suffixes(request: &wire::CreateAcmeKeyRequest) -> Result<Vec<DnsName>, Refusal> {
+    request.dns_suffixes.iter().map(|suffix| DnsName::parse(suffix)).collect()
 }
 
 /// The ID depends on the caller, so that no other caller can create a key with the same ID and secret.

@@ -11,6 +11,7 @@ use kernel::keystore::keyring::Keyring;
 use kernel::node::Node;
 use kernel::node::rate_limits::Cost;
 use kernel::node::unsealed::{StateView, UnsealedNode, effective_time};
+use kernel::pipeline::access::Access;
 use kernel::pipeline::authn::{Caller, Credentials};
 use kernel::pipeline::mutation::{ExecuteError, Mutation, MutationContext, Prepared};
 use kernel::pipeline::target::Target;
@@ -20,7 +21,7 @@ use state::{AcmeChange, AcmeCommand, Command, Reply, SignedCertificate, State};
 use types::{AcmeOrderId, Action, Principal, Reason, Refusal, Time};
 
 use super::request::{AcmeRequest, account_of, authenticate, check_not_revoked, cost, find_certificate, target};
-use super::{derive_id, resources};
+use super::{certificate_settings, derive_id, resources};
 use crate::CaFeature;
 use crate::handlers::pki::{prepare_command, prepared_command};
 
@@ -46,6 +47,11 @@ macro_rules! signed_mutations {
 
             fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
                 target(&self.url)
+            }
+
+            fn accesses(&self, state: &State, caller: &Caller, target: &Target) -> Vec<Access> {
+                let certificate = certificate_access(state, caller, target, (&self.url, &self.jws));
+                [Access::new(Action::$action, target)].into_iter().chain(certificate).collect()
             }
 
             fn cost(&self, _state: &State) -> Cost {
@@ -92,6 +98,22 @@ pub(super) fn check_repeats_finalization(
         return Ok(());
     }
     Err(ProblemType::OrderNotReady.refusal("the order was already finalized with another key: create a new order"))
+}
+
+/// Returns the permission that an order or its finalization needs for the certificate. The handler rejects a request
+/// that does not parse, or whose order does not exist.
+///
+/// Policies govern orders from cluster version 3, so that an admin can first review those that are stored.
+fn certificate_access(state: &State, caller: &Caller, target: &Target, (url, jws): (&str, &[u8])) -> Option<Access> {
+    let request = AcmeRequest::parse(url, jws).ok().filter(|_| state.version() >= 3)?;
+    let AcmePath { namespace, profile, .. } = &request.signed.path;
+    let names = match &request.operation {
+        Operation::NewOrder(names) => names.clone(),
+        Operation::Finalize(order, _) => state.acme_order(namespace, account_of(caller).ok()?, *order).ok()?.names(),
+        _ => return None,
+    };
+    let settings = certificate_settings(state, namespace, profile, names.iter().map(ToString::to_string).collect());
+    Some(Access::new(Action::CreateCertificate, target).with_settings(settings))
 }
 
 /// Returns the request ID in the nonce. Without one, the request fails authentication.

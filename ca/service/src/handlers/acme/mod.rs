@@ -6,6 +6,7 @@ mod read;
 mod request;
 mod resources;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use crypto::Secret;
@@ -15,7 +16,7 @@ use kernel::pipeline::context::RequestContext;
 use kernel::pipeline::{mutation, query};
 use proto::ca::v1 as wire;
 use state::State;
-use types::{AcmeKeyId, Action, NamespaceName, Reason, Refusal, RequestId};
+use types::{AcmeKeyId, Action, CertificateProfileName, NamespaceName, Reason, Refusal, RequestId};
 
 use self::request::AcmeRequest;
 
@@ -50,6 +51,17 @@ pub(crate) async fn dispatch(
         _ => query::serve(node, context, wire::ReadAcmeResourceRequest { url, jws }).await,
     };
     response.map(|response| response.message)
+}
+
+/// Returns what policies see of a certificate that is ordered under a profile.
+fn certificate_settings(
+    state: &State,
+    namespace: &NamespaceName,
+    profile: &CertificateProfileName,
+    names: BTreeSet<String>,
+) -> policy::Settings {
+    let ttl = state.certificate_profile(namespace, profile).map(|row| row.spec.default_ttl);
+    policy::Settings { ttl, profile: Some(profile.to_string()), names, ..policy::Settings::default() }
 }
 
 /// Derives an ID from a request, so that its retries and its response find the same resource.

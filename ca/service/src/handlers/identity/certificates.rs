@@ -55,8 +55,11 @@ impl Query<CaFeature> for wire::IssueCertificateRequest {
 
     fn accesses(&self, _state: &StateView, target: &Target) -> Vec<Access> {
         let ttl = self.ttl.as_ref().map_or(Ok(SVID_TTL_DEFAULT), |ttl| parse_duration("ttl", ttl)).ok();
-        let access =
-            |target| Access::new(Self::ACTION, target).with_settings(policy::Settings { ttl, ..Default::default() });
+        // `execute` rejects the request if a name is malformed.
+        let (dns_names, addresses) = parse_names(self).unwrap_or_default();
+        let names = certificate_names(&dns_names, &addresses).iter().map(ToString::to_string).collect();
+        let settings = policy::Settings { ttl, names, ..Default::default() };
+        let access = |target| Access::new(Self::ACTION, target).with_settings(settings.clone());
         // The namespace's policies apply even if the target is the cluster.
         let namespace = resource_name::namespace(&self.parent).ok().map(Target::Namespace);
         [target].into_iter().chain(namespace.as_ref().filter(|namespace| *namespace != target)).map(access).collect()

@@ -1,6 +1,6 @@
 //! ACME keys, accounts and orders (`docs/spec/acme.md`).
 //!
-//! Policies do not govern ACME clients, so the handlers check everything that the leader's decision depended on.
+//! An account is not a principal with roles, so the handlers check its key, its status and its profile again.
 
 pub(crate) mod accounts;
 mod cleanup;

@@ -113,7 +113,7 @@ mod tests {
     /// Returns a state in which 20 namespaces have a profile.
     fn state() -> State {
         let mut state = State::new();
-        state.put_version_number(Version { number: 3, revision: Revision(1) });
+        state.put_version_number(Version { number: 3, since: Time(0), revision: Revision(1) });
         for number in 0..20 {
             let (issuer, spec) = ("corp".parse().expect("valid name"), Profile::default());
             let row = CertificateProfile { issuer, spec, created: Time(0), revision: Revision(1) };

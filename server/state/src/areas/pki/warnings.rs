@@ -24,6 +24,7 @@ impl State {
         warnings.extend(self.requester_warnings().take(WARNINGS_MAX));
         if self.version() < 3 {
             warnings.extend(self.range_warnings().take(WARNINGS_MAX));
+            warnings.extend(self.acme_warnings().take(WARNINGS_MAX));
         }
         warnings
     }
@@ -82,6 +83,21 @@ impl State {
                 "after `chancery cluster upgrade`, `{other}` will get no certificates for {range}, which is inside its \
                  range {wider} but granted to `{owner}`: to share it, add it to a profile of `{other}` too"
             ))
+        })
+    }
+
+    /// Describes the namespaces whose ACME orders a stored policy may start to deny.
+    fn acme_warnings(&self) -> impl Iterator<Item = String> {
+        let namespaces: BTreeSet<&NamespaceName> = self.acme_account_table().iter().map(|(key, _)| &key.0).collect();
+        let has_forbid = move |owner: Option<&NamespaceName>| {
+            self.policy_set(owner).is_some_and(|set| set.documents.values().any(|row| row.text.contains("forbid")))
+        };
+        let in_cluster = has_forbid(None);
+        namespaces.into_iter().filter(move |namespace| in_cluster || has_forbid(Some(namespace))).map(|namespace| {
+            format!(
+                "after `chancery cluster upgrade`, policies will govern the ACME orders of `{namespace}`: check \
+                 CreateCertificate for its accounts with `chancery policy explain`"
+            )
         })
     }
 

@@ -58,7 +58,7 @@ pub fn parse_namespace_settings(wire: &wire::Namespace) -> Result<NamespaceSetti
         wire.min_waiting_period.as_ref().map(|minimum| parse_duration("min_waiting_period", minimum)).transpose()?;
     Ok(NamespaceSettings {
         min_rotation_period: minimum.unwrap_or(limits::MIN_ROTATION_PERIOD_DEFAULT),
-        dns_suffixes: wire.dns_suffixes.iter().map(|suffix| suffix.to_ascii_lowercase()).collect(),
+        dns_suffixes: wire.dns_suffixes.iter().map(|suffix| types::host_name::normalize(suffix)).collect(),
         min_waiting_period: min_waiting_period.unwrap_or(limits::MIN_WAITING_PERIOD_DEFAULT),
         keys_max: wire.max_keys,
         entries_max: wire.max_entries,

@@ -11,6 +11,7 @@ use crypto::sign::P256Signer;
 use rcgen::{CertificateParams, DistinguishedName, KeyUsagePurpose, PublicKeyData, SignatureAlgorithm, SigningKey};
 use types::limits::CSR_BYTES_MAX;
 use types::{Reason, Refusal};
+use x509_parser::asn1_rs::Any;
 use x509_parser::certification_request::X509CertificationRequest;
 use x509_parser::oid_registry::{
     OID_NIST_HASH_SHA256, OID_NIST_HASH_SHA384, OID_NIST_HASH_SHA512, OID_PKCS1_RSASSAPSS,
@@ -90,7 +91,9 @@ impl RequestedKey {
     ) -> Option<bool> {
         if let Some(hash) = pss_hash(algorithm) {
             let input = SignatureInput::Message(signed_part);
-            return Some(SignatureScheme::RsaPss(hash).verify_interoperable(&self.spki, input, signature).is_ok());
+            return Some(
+                SignatureScheme::RsaPss(hash).verify_interoperable(&self.plain_spki(), input, signature).is_ok(),
+            );
         }
         let algorithm = webpki::ALL_VERIFICATION_ALGS.iter().find(|algorithm| {
             Some(algorithm.public_key_alg_id()) == self.kind.algorithm_id()
@@ -118,23 +121,30 @@ impl RequestedKey {
             params.key_usages.push(KeyUsagePurpose::KeyEncipherment);
         }
         let der = params.signed_by(self, issuer)?.der().to_vec();
-        if self.kind != KeyKind::P521 {
+        if !matches!(self.kind, KeyKind::P521 | KeyKind::RsaPss) {
             return Ok(der);
         }
-        // rcgen cannot encode the P-521 identifier without a crypto backend, so the certificate has P-384 as a
-        // placeholder of the same length. Replace the SubjectPublicKeyInfo with the real one and sign again. The lint
-        // checks the result.
-        let (mut signed_part, placeholder_spki) =
+        // rcgen cannot encode these identifiers without a crypto backend, so the certificate has P-384 or plain RSA as
+        // a placeholder. Replace the SubjectPublicKeyInfo with the real one and sign again. The lint checks the result.
+        let missing = || CaError::Encode("the public key is missing".to_owned());
+        let (signed_part, placeholder_spki) =
             (ParsedCertificate::parse(&der).map_err(CaError::Parse)?.signed_part, self.subject_public_key_info());
-        let start = signed_part.windows(placeholder_spki.len()).position(|window| window == placeholder_spki);
-        let start = start.ok_or_else(|| CaError::Encode("the public key is missing".to_owned()))?;
-        signed_part.splice(start..start + placeholder_spki.len(), self.spki.iter().copied());
+        let mut fields = Any::from_der(&signed_part).map_err(|_| missing())?.1.data.to_vec();
+        let start = fields.windows(placeholder_spki.len()).position(|window| window == placeholder_spki);
+        let start = start.ok_or_else(missing)?;
+        fields.splice(start..start + placeholder_spki.len(), self.spki.iter().copied());
+        let signed_part = encode_tlv(0x30, &fields);
         Ok(encode_signed(&signed_part, ECDSA_SHA256, &issuer.key().sign(&signed_part)?))
+    }
+
+    /// Returns the SubjectPublicKeyInfo, with an RSA-PSS key as the plain RSA key that `crypto` reads.
+    fn plain_spki(&self) -> Vec<u8> {
+        if self.kind == KeyKind::RsaPss { self.subject_public_key_info() } else { self.spki.clone() }
     }
 
     pub(crate) fn is_supported(&self) -> bool {
         match self.kind {
-            KeyKind::Rsa => rsa_components(&self.spki).is_some_and(|(modulus, _)| {
+            KeyKind::Rsa | KeyKind::RsaPss => rsa_components(&self.plain_spki()).is_some_and(|(modulus, _)| {
                 let leading_zero_bits = modulus.first().map_or(0, |first| first.leading_zeros() as usize);
                 RSA_BITS.contains(&(8 * modulus.len() - leading_zero_bits))
             }),
@@ -152,10 +162,10 @@ impl PublicKeyData for RequestedKey {
     fn algorithm(&self) -> &'static SignatureAlgorithm {
         match self.kind {
             KeyKind::P256 | KeyKind::Other => &rcgen::PKCS_ECDSA_P256_SHA256,
-            // For P-521, see `certify`.
+            // For P-521 and RSA-PSS, see `certify`.
             KeyKind::P384 | KeyKind::P521 => &rcgen::PKCS_ECDSA_P384_SHA384,
             KeyKind::Ed25519 => &rcgen::PKCS_ED25519,
-            KeyKind::Rsa => &rcgen::PKCS_RSA_SHA256,
+            KeyKind::Rsa | KeyKind::RsaPss => &rcgen::PKCS_RSA_SHA256,
         }
     }
 }
@@ -172,7 +182,7 @@ pub fn certificate_request(signer: &P256Signer) -> Result<Vec<u8>, CaError> {
 
 /// Returns the hash function of an RSASSA-PSS algorithm identifier (RFC 4055 section 3.1), if it is SHA-256, SHA-384 or
 /// SHA-512.
-fn pss_hash(algorithm: &AlgorithmIdentifier<'_>) -> Option<HashFunction> {
+pub(crate) fn pss_hash(algorithm: &AlgorithmIdentifier<'_>) -> Option<HashFunction> {
     let parameters = algorithm.parameters.as_ref().filter(|_| algorithm.algorithm == OID_PKCS1_RSASSAPSS)?;
     let parameters = RsaSsaPssParams::try_from(parameters).ok()?;
     let hashes = [
@@ -241,7 +251,7 @@ mod tests {
         use crate::testkit::{NOW, TestCa, serial, sole_identity};
         let test_ca = TestCa::new("example.org");
         let identity = &sole_identity(&test_ca.entry(&["db.pay.example"], types::limits::SVID_TTL_DEFAULT));
-        let rsa = ["rsa2048", "rsa4096-sha512", "rsa2048-pss", "rsa2048-pss-max-salt"];
+        let rsa = ["rsa2048", "rsa4096-sha512", "rsa2048-pss", "rsa2048-pss-max-salt", "pss-key", "pss-key-sha256"];
         for name in rsa.into_iter().chain(["p256-sha512", "p384", "p521", "ed25519"]) {
             let mut der = fixture(name);
             let key = &RequestedKey::from_csr(&der).expect(name);

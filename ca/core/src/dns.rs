@@ -21,6 +21,14 @@ impl DnsName {
         Self::parse_canonical(&text.to_ascii_lowercase())
     }
 
+    /// Parses a name from a request, which may also have a final dot. `apply` and stored rows use [`Self::parse`].
+    ///
+    /// # Errors
+    /// Returns `InvalidArgument` if the text is not a host name.
+    pub fn parse_input(text: &str) -> Result<Self, Refusal> {
+        Self::parse_canonical(&host_name::normalize(text))
+    }
+
     /// Parses a name that must already be lowercase.
     ///
     /// # Errors

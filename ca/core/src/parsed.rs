@@ -45,6 +45,8 @@ pub(crate) enum KeyKind {
     P521,
     Ed25519,
     Rsa,
+    /// An RSA key that may make only PSS signatures (RFC 4055 §1.2).
+    RsaPss,
     /// Any other type. Foreign authorities may use it, but certificates issued here may not.
     Other,
 }
@@ -58,7 +60,7 @@ impl KeyKind {
             Self::P521 => Some(alg_id::ECDSA_P521),
             Self::Ed25519 => Some(alg_id::ED25519),
             Self::Rsa => Some(alg_id::RSA_ENCRYPTION),
-            Self::Other => None,
+            Self::RsaPss | Self::Other => None,
         }
     }
 }
@@ -253,6 +255,9 @@ pub(crate) fn encode_tlv(tag: u8, content: &[u8]) -> Vec<u8> {
 /// 5480 §2.1.1) and an uncompressed point where applicable.
 pub(crate) fn key_kind(spki: &SubjectPublicKeyInfo<'_>) -> KeyKind {
     let key: &[u8] = spki.subject_public_key.data.as_ref();
+    if is_pss_key(spki) {
+        return KeyKind::RsaPss;
+    }
     let kind = match (key.first(), key.len()) {
         (Some(4), 65) => KeyKind::P256,
         (Some(4), 97) => KeyKind::P384,
@@ -264,6 +269,24 @@ pub(crate) fn key_kind(spki: &SubjectPublicKeyInfo<'_>) -> KeyKind {
     let is_canonical =
         kind.algorithm_id().is_some_and(|id| is_canonical_signed(spki.raw, &[], &encode_tlv(0x30, &id), key));
     if is_canonical { kind } else { KeyKind::Other }
+}
+
+/// Returns whether a key is an RSASSA-PSS key in canonical DER, without parameters or with those of one SHA-2 function.
+fn is_pss_key(spki: &SubjectPublicKeyInfo<'_>) -> bool {
+    const OID: &[u8] = &[6, 9, 0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 1, 1, 10];
+    /// The parameters are copied into the certificate. Those of SHA-2 have 52 bytes.
+    const PARAMETER_BYTES_MAX: usize = 56;
+    if spki.algorithm.algorithm != x509_parser::oid_registry::OID_PKCS1_RSASSAPSS {
+        return false;
+    }
+    let parameters = match &spki.algorithm.parameters {
+        None => Vec::new(),
+        Some(given) if given.data.len() <= PARAMETER_BYTES_MAX && crate::csr::pss_hash(&spki.algorithm).is_some() => {
+            encode_tlv(0x30, given.data)
+        }
+        Some(_) => return false,
+    };
+    is_canonical_signed(spki.raw, &[], &encode_tlv(0x30, &[OID, &parameters].concat()), &spki.subject_public_key.data)
 }
 
 pub(crate) fn time_from_seconds(seconds: i64) -> Time {

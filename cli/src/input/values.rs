@@ -197,6 +197,11 @@ pub(crate) fn parse_lowercase(text: &str) -> Result<String, std::convert::Infall
     Ok(text.to_ascii_lowercase())
 }
 
+/// Converts a DNS name to the form in which the cluster stores it. The cluster validates it.
+pub(crate) fn parse_dns_name(text: &str) -> Result<String, std::convert::Infallible> {
+    Ok(types::host_name::normalize(text))
+}
+
 /// Parses a hexadecimal cluster ID.
 pub(crate) fn parse_cluster_id(text: &str) -> Result<ClusterId, String> {
     ClusterId::from_hex(&text.to_ascii_lowercase()).ok_or_else(|| "a cluster id is 32 hexadecimal digits".to_owned())

@@ -40,17 +40,18 @@ impl CertificateName {
         text.parse::<IpAddr>().map_or_else(|_| Self::parse_dns(text), |address| Ok(Self::Ip(address.to_canonical())))
     }
 
-    /// Parses a host name or a wildcard, and converts it to lowercase.
+    /// Parses a host name or a wildcard, converts it to lowercase, and removes a final dot.
     ///
     /// # Errors
     /// Returns `InvalidArgument` for any other text, including an IP address.
     pub fn parse_dns(text: &str) -> Result<Self, Refusal> {
-        let name = match text.strip_prefix("*.") {
+        let normalized = types::host_name::normalize(text);
+        let name = match normalized.strip_prefix("*.") {
             // Clients do not match a wildcard directly under a top-level domain.
             Some(base) => DnsName::parse(base).ok().filter(|_| base.contains('.')).map(Self::Wildcard),
-            None => DnsName::parse(text).ok().map(Self::Dns),
+            None => DnsName::parse(&normalized).ok().map(Self::Dns),
         };
-        name.filter(|_| text.len() <= DNS_NAME_BYTES_MAX).ok_or_else(|| {
+        name.filter(|_| normalized.len() <= DNS_NAME_BYTES_MAX).ok_or_else(|| {
             invalid(format!(
                 "invalid DNS name `{}`: use labels of letters, digits and hyphens, such as `db.example.org` or \
                  `*.example.org`",

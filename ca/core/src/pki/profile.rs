@@ -43,7 +43,7 @@ pub enum Usage {
 /// The algorithm of a certificate's public key.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub enum LeafKeyType {
-    /// RSA with 2,048 to 8,192 bits.
+    /// RSA or RSA-PSS with 2,048 to 8,192 bits.
     Rsa,
     /// ECDSA on P-256, P-384 or P-521.
     Ecdsa,
@@ -165,7 +165,7 @@ impl LeafKeyType {
 
     pub(super) const fn from_kind(kind: KeyKind) -> Option<Self> {
         match kind {
-            KeyKind::Rsa => Some(Self::Rsa),
+            KeyKind::Rsa | KeyKind::RsaPss => Some(Self::Rsa),
             KeyKind::P256 | KeyKind::P384 | KeyKind::P521 => Some(Self::Ecdsa),
             KeyKind::Ed25519 => Some(Self::Ed25519),
             KeyKind::Other => None,

@@ -7,7 +7,7 @@ use x509_parser::cri_attributes::ParsedCriAttribute;
 use x509_parser::extensions::ParsedExtension;
 use x509_parser::prelude::FromDer;
 
-use super::{CertificateName, invalid};
+use super::{CertificateName, excerpt, invalid};
 use crate::RequestedKey;
 
 const ASKS_FOR_CA: &str = "it asks for a CA certificate, which profiles do not issue";
@@ -27,12 +27,22 @@ impl CertificateRequest {
     /// Parses a CSR (PKCS#10, DER) and verifies its signature.
     ///
     /// # Errors
-    /// Returns `InvalidArgument` if the CSR is invalid, asks for a CA certificate, has too many names, or has a subject
-    /// alternative name that is neither a DNS name nor an IP address.
+    /// Returns `InvalidArgument` if the CSR is invalid, asks for a CA certificate, has too many names, or has a name
+    /// that is neither a DNS name nor an IP address. Its common name counts only if it has no alternative names.
     pub fn from_csr(der: &[u8]) -> Result<Self, Refusal> {
         let key = RequestedKey::from_csr(der)?;
-        let (names, common_name) = parse_names(der)?;
+        let (names, common_name) = parse_names(der, true)?;
         Ok(Self { key, names, common_name })
+    }
+
+    /// Like [`Self::from_csr`], for a certificate that gets `names` instead of the CSR's names, whatever those are.
+    ///
+    /// # Errors
+    /// Returns `InvalidArgument` if the CSR is invalid or asks for a CA certificate.
+    pub fn with_names(der: &[u8], names: Vec<CertificateName>) -> Result<Self, Refusal> {
+        let key = RequestedKey::from_csr(der)?;
+        parse_names(der, false)?;
+        Ok(Self { key, names, common_name: None })
     }
 
     /// Returns the names that [`Self::from_csr`] would return, without the cost of verifying the signature.
@@ -40,12 +50,12 @@ impl CertificateRequest {
     /// # Errors
     /// Fails like [`Self::from_csr`], except that the key and the signature are not checked.
     pub fn unverified_names(der: &[u8]) -> Result<Vec<CertificateName>, Refusal> {
-        parse_names(der).map(|(names, _)| names)
+        parse_names(der, true).map(|(names, _)| names)
     }
 }
 
-/// Returns the names and the common name.
-fn parse_names(der: &[u8]) -> Result<(Vec<CertificateName>, Option<CertificateName>), Refusal> {
+/// Checks the extensions, and returns the names and the common name if `uses_names` is set.
+fn parse_names(der: &[u8], uses_names: bool) -> Result<(Vec<CertificateName>, Option<CertificateName>), Refusal> {
     let refuse = |problem: &str| invalid(format!("invalid certificate request: {problem}"));
     if der.len() > CSR_BYTES_MAX {
         return Err(refuse(&format!("it is longer than {CSR_BYTES_MAX} bytes")));
@@ -57,7 +67,7 @@ fn parse_names(der: &[u8]) -> Result<(Vec<CertificateName>, Option<CertificateNa
         let ParsedCriAttribute::ExtensionRequest(requested) = attribute.parsed_attribute() else { continue };
         for extension in &requested.extensions {
             match extension.parsed_extension() {
-                ParsedExtension::SubjectAlternativeName(alternative) => {
+                ParsedExtension::SubjectAlternativeName(alternative) if uses_names => {
                     for name in &alternative.general_names {
                         let name = CertificateName::from_general_name(name);
                         let name = name.map_err(|refusal| refuse(&refusal.message))?;
@@ -79,7 +89,16 @@ fn parse_names(der: &[u8]) -> Result<(Vec<CertificateName>, Option<CertificateNa
         }
     }
     let common_name = info.subject.iter_common_name().next().and_then(|name| name.as_str().ok());
-    let common_name = common_name.and_then(|text| CertificateName::parse(text).ok());
+    let common_name = match common_name.filter(|_| uses_names).map(|text| (text, CertificateName::parse(text))) {
+        Some((text, Err(_))) if names.is_empty() => {
+            return Err(refuse(&format!(
+                "it has no alternative names, and its common name `{}` is not a DNS name of letters, digits and \
+                 hyphens: pass the names separately, or create another request",
+                excerpt(text)
+            )));
+        }
+        parsed => parsed.and_then(|(_, name)| name.ok()),
+    };
     if names.is_empty() {
         names.extend(common_name.clone());
     }

@@ -154,7 +154,9 @@ fn scope_excludes_other_namespaces_and_nodes() {
 
 #[test]
 fn malformed_names_and_subjects_are_refused() {
-    for name in ["*", "*.org", "*.*.example.org", "a*.example.org", "a.*.org", "example.org.", "spiffe://a/b"] {
+    for name in
+        ["*", "*.org", "*.*.example.org", "a*.example.org", "a.*.org", "example.org..", "*.org.", "spiffe://a/b"]
+    {
         assert!(CertificateName::parse(name).is_err(), "{name}");
     }
     assert!(IpRange::parse("10.0.0.1/8").is_err());
@@ -182,11 +184,37 @@ fn request_yields_only_supported_names() {
         ("address-as-dns", "invalid DNS name"),
         ("ca", "CA certificate"),
         ("cert-sign", "CA certificate"),
+        ("common-name", "common name `a_b.example.org`"),
     ];
     for (name, reason) in cases {
         let refusal = parse(&format!("pki/bad-{name}.csr")).expect_err(name);
         assert!(refusal.message.contains(reason), "{name}: {refusal}");
     }
+}
+
+#[test]
+fn request_may_have_a_final_dot_bare_base64_or_names_that_are_replaced() {
+    let der = |name: &str| pki_file::certificate_request(&fixture(&format!("pki/{name}.csr"))).expect(name);
+    assert_eq!(CertificateRequest::from_csr(&der("final-dot")).expect("valid CSR").names, names("db.example.org"));
+    let pem = String::from_utf8(fixture("pki/names.csr")).expect("text");
+    let lines: Vec<&str> = pem.lines().filter(|line| !line.starts_with('-')).collect();
+    for separator in ["", "\r\n"] {
+        assert_eq!(pki_file::certificate_request(lines.join(separator).as_bytes()), Ok(der("names")));
+    }
+    for (name, is_accepted) in [("bad-email", true), ("bad-uri", true), ("bad-common-name", true), ("bad-ca", false)] {
+        let request = CertificateRequest::with_names(&der(name), names("a.example.org"));
+        assert_eq!(request.ok().map(|request| request.names), is_accepted.then(|| names("a.example.org")), "{name}");
+    }
+}
+
+#[test]
+fn pss_key_is_certified_only_for_signatures() {
+    let (profile, key, names) = (&profile(), &requested_key("pss-key"), &names("db.example.org"));
+    let request = LeafRequest { profile, key, names, ttl: None, serial: serial(1), urls: None, now: NOW };
+    let leaf = issue(&issuer_key(), &chain("issuer policy root"), &request).expect("issues");
+    let parsed = ParsedCertificate::parse(&leaf.der).expect("DER");
+    assert_eq!(parsed.spki, key.spki_der());
+    assert_eq!(parsed.key_usage.map(|usage| usage.bits), Some(crate::parsed::usage::DIGITAL_SIGNATURE));
 }
 
 #[test]

@@ -73,7 +73,7 @@ pub fn parse_entry_body(wire: &wire::Entry) -> Result<EntryBody, Refusal> {
         parent: kernel::common::resource_name::parent_agent(&wire.parent_agent)?,
         selectors: wire.selectors.clone(),
         svid_ttl: ttl.unwrap_or(limits::SVID_TTL_DEFAULT),
-        dns_names: wire.dns_names.clone(),
+        dns_names: wire.dns_names.iter().map(|name| types::host_name::normalize(name)).collect(),
         hint: wire.hint.clone(),
         expires: wire.expire_time.as_ref().map(|expires| time("expire_time", expires)).transpose()?,
         labels: Labels::new(&wire.labels)?,

@@ -130,7 +130,7 @@ pub(crate) fn parse_profile(profile: &wire::PkiProfile) -> Result<Profile, Refus
     let max_ttl = profile.max_ttl.as_ref().map(|ttl| parse_duration("max_ttl", ttl)).transpose()?;
     let max_ttl = max_ttl.unwrap_or(defaults.max_ttl);
     let default_ttl = profile.default_ttl.as_ref().map(|ttl| parse_duration("default_ttl", ttl)).transpose()?;
-    let suffixes = profile.dns_suffixes.iter().map(|text| DnsName::parse(text));
+    let suffixes = profile.dns_suffixes.iter().map(|text| DnsName::parse_input(text));
     let spec = Profile {
         dns_suffixes: parse_set("dns_suffixes", suffixes, Vec::new())?,
         allow_wildcards: profile.allow_wildcards,

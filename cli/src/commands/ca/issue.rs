@@ -35,7 +35,7 @@ pub(crate) struct IssueArgs {
     /// Certificate profile
     profile: Profile,
     /// DNS name under one of the namespace's DNS suffixes; may be repeated
-    #[arg(long, value_name = "NAME", value_parser = crate::input::values::parse_lowercase)]
+    #[arg(long, value_name = "NAME", value_parser = crate::input::values::parse_dns_name)]
     dns: Vec<String>,
     /// IP address (cluster admins only); may be repeated
     #[arg(long, value_name = "ADDRESS")]

@@ -123,7 +123,7 @@ pub(crate) struct CreateArgs {
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     min_rotation_period: Option<Millis>,
     /// DNS suffix that the namespace's entries may use; may be repeated
-    #[arg(long = "dns-suffix", value_name = "SUFFIX", value_parser = crate::input::values::parse_lowercase)]
+    #[arg(long = "dns-suffix", value_name = "SUFFIX", value_parser = crate::input::values::parse_dns_name)]
     dns_suffixes: Vec<String>,
     /// SPIFFE ID path prefix that the namespace owns in addition to /ns/NAME/, for example /billing; may be repeated
     #[arg(long = "path-prefix", value_name = "PREFIX")]
@@ -163,10 +163,10 @@ pub(crate) struct NamespaceChangeArgs {
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     min_rotation_period: Option<Millis>,
     /// Add a DNS suffix that the namespace's entries may use; may be repeated
-    #[arg(long = "dns-suffix", value_name = "SUFFIX", value_parser = crate::input::values::parse_lowercase)]
+    #[arg(long = "dns-suffix", value_name = "SUFFIX", value_parser = crate::input::values::parse_dns_name)]
     dns_suffixes: Vec<String>,
     /// Remove this DNS suffix; may be repeated
-    #[arg(long = "remove-dns-suffix", value_name = "SUFFIX", value_parser = crate::input::values::parse_lowercase)]
+    #[arg(long = "remove-dns-suffix", value_name = "SUFFIX", value_parser = crate::input::values::parse_dns_name)]
     removed: Vec<String>,
     /// Add a SPIFFE ID path prefix that the namespace owns, for example /billing; may be repeated
     #[arg(long = "path-prefix", value_name = "PREFIX")]

@@ -9,7 +9,7 @@ use types::{CertificateProfileName, Millis, Reason};
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
-use crate::input::values::{parse_duration, parse_lowercase, short_name, to_wire_duration};
+use crate::input::values::{parse_dns_name, parse_duration, short_name, to_wire_duration};
 use crate::output::fields::{format_fields, full_time, or_dash, rfc3339};
 use crate::output::{Row, Table, api_json};
 
@@ -34,7 +34,7 @@ pub(crate) struct CreateArgs {
     #[arg(long, value_name = "NAME")]
     profile: String,
     /// Allow only names under this suffix; repeatable [default: all names of the profile]
-    #[arg(long = "dns-suffix", value_name = "SUFFIX", value_parser = parse_lowercase)]
+    #[arg(long = "dns-suffix", value_name = "SUFFIX", value_parser = parse_dns_name)]
     dns_suffixes: Vec<String>,
     /// How long clients can register with the key; accounts outlive it [default: 7d]
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]

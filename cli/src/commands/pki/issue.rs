@@ -22,7 +22,7 @@ use super::views::CertificateView;
 use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
-use crate::input::values::{parse_duration, parse_lowercase, to_wire_duration};
+use crate::input::values::{parse_dns_name, parse_duration, to_wire_duration};
 use crate::output::fields::table_time;
 use crate::output::{note, printable};
 
@@ -38,7 +38,7 @@ pub(crate) struct IssueArgs {
     /// Certificate profile
     profile: String,
     /// DNS name, or a wildcard if the profile allows them; may be repeated
-    #[arg(long, value_name = "NAME", value_parser = parse_lowercase)]
+    #[arg(long, value_name = "NAME", value_parser = parse_dns_name)]
     dns: Vec<String>,
     /// IP address; may be repeated
     #[arg(long, value_name = "ADDRESS")]

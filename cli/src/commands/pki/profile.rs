@@ -13,7 +13,7 @@ use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
-use crate::input::values::{parse_duration, parse_lowercase, short_name, to_wire_duration};
+use crate::input::values::{parse_dns_name, parse_duration, parse_lowercase, short_name, to_wire_duration};
 
 /// The options of `pki profile update`, of which it needs at least one.
 const UPDATE_FLAGS: [&str; 13] = [
@@ -66,7 +66,7 @@ pub(crate) enum ProfileCommand {
 #[derive(Args, Debug, Default)]
 pub(crate) struct SettingsArgs {
     /// Allow this DNS name and its subdomains, within the namespace's suffixes; may be repeated
-    #[arg(long, value_name = "SUFFIX", value_parser = parse_lowercase)]
+    #[arg(long, value_name = "SUFFIX", value_parser = parse_dns_name)]
     dns_suffix: Vec<String>,
     /// Allow names such as *.example.org
     #[arg(long)]
@@ -102,7 +102,7 @@ pub(crate) struct UpdateArgs {
     #[command(flatten)]
     settings: SettingsArgs,
     /// Stop allowing a DNS suffix; may be repeated
-    #[arg(long, value_name = "SUFFIX", value_parser = parse_lowercase)]
+    #[arg(long, value_name = "SUFFIX", value_parser = parse_dns_name)]
     remove_dns_suffix: Vec<String>,
     /// Stop allowing a range of IP addresses; may be repeated
     #[arg(long, value_name = "CIDR", value_parser = parse_lowercase)]

@@ -63,12 +63,15 @@ pub fn public_key(file: &[u8]) -> Result<Vec<u8>, PkiFileError> {
     })
 }
 
-/// Returns the file's only certificate request as PKCS#10 DER.
+/// Returns the file's only certificate request as PKCS#10 DER. The file may also be base64 without PEM boundaries, as
+/// in EST (RFC 7030) and many web forms.
 ///
 /// # Errors
 /// If there is not exactly one request, or it is malformed.
 pub fn certificate_request(file: &[u8]) -> Result<Vec<u8>, PkiFileError> {
-    Ok(REQUEST.find_one(file)?.1.dangerous_into_vec())
+    let bare = || pem::decode(to_utf8(file).expose()).filter(|der| der::kind(der.expose()) == Some(Kind::Request));
+    let request = REQUEST.find_one(file).map(|(_, der)| der).or_else(|error| bare().ok_or(error))?;
+    Ok(request.dangerous_into_vec())
 }
 
 /// Returns the file's certificates as DER, in file order. Those in PKCS#7 bundles (`.p7b`) are included.

@@ -46,14 +46,18 @@ impl Block<'_> {
 
     /// Decodes the base64 body, ignoring whitespace.
     pub(super) fn decode(&self) -> Option<SecretBytes> {
-        let body = self.body?;
-        let mut encoded = SecretBytes::with_capacity(body.len());
-        body.split(u8::is_ascii_whitespace).for_each(|part| encoded.extend_from_slice(part));
-        let mut decoded = SecretBytes::from_vec(vec![0; encoded.len()]);
-        let length = STANDARD.decode_slice(encoded.expose(), decoded.expose_mut()).ok()?;
-        decoded.truncate(length);
-        Some(decoded)
+        decode(self.body?)
     }
+}
+
+/// Decodes base64, ignoring whitespace.
+pub(super) fn decode(text: &[u8]) -> Option<SecretBytes> {
+    let mut encoded = SecretBytes::with_capacity(text.len());
+    text.split(u8::is_ascii_whitespace).for_each(|part| encoded.extend_from_slice(part));
+    let mut decoded = SecretBytes::from_vec(vec![0; encoded.len()]);
+    let length = STANDARD.decode_slice(encoded.expose(), decoded.expose_mut()).ok()?;
+    decoded.truncate(length);
+    Some(decoded)
 }
 
 /// Splits before the next run of five dashes, or at the end.

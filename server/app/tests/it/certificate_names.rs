@@ -98,7 +98,7 @@ async fn svid_names(agent: &JsonClient, host: &str) -> Vec<&'static str> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_route_issues_the_name_of_another_namespace() {
     let (cluster, admin, _) = set_up().await;
-    let names = "db.pay.example.org PAY.example.org *.example.org {host}.pay.example.org 10.1.0.1 ::ffff:10.1.0.1";
+    let names = "db.pay.example.org PAY.example.org. *.example.org {host}.pay.example.org 10.1.0.1 ::ffff:10.1.0.1";
     check_routes(&admin, names, Ok(())).await;
     create_pay(&admin).await;
     check_routes(&admin, names, Err(Reason::OutsideNamespace)).await;
@@ -133,7 +133,7 @@ async fn policy_on_names_applies_on_every_route() {
         format!("forbid (principal, action, resource) when {{ context has settings && {condition} }};")
     };
     apply(&admin, &forbid(r#"context.settings.names.containsAny(["db.pay.example.org", "10.1.0.1"])"#)).await;
-    let denied = "db.pay.example.org DB.pay.example.org 10.1.0.1 ::ffff:10.1.0.1 *.pay.example.org \
+    let denied = "db.pay.example.org DB.pay.example.org. 10.1.0.1 ::ffff:10.1.0.1 *.pay.example.org \
                   {host}.example.org d{host}.pay.example.org";
     check_routes(&admin, denied, Err(Reason::PermissionDenied)).await;
     check_routes(&admin, "www.pay.example.org *.example.org {host}.hr.example.org 10.1.0.2", Ok(())).await;

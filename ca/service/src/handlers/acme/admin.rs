@@ -161,7 +161,7 @@ impl Query<CaFeature> for wire::ListAcmeAccountsRequest {
 }
 
 fn parse_suffixes(request: &wire::CreateAcmeKeyRequest) -> Result<Vec<DnsName>, Refusal> {
-    request.dns_suffixes.iter().map(|suffix| DnsName::parse(suffix)).collect()
+    request.dns_suffixes.iter().map(|suffix| DnsName::parse_input(suffix)).collect()
 }
 
 /// The ID depends on the caller, so that no other caller can create a key with the same ID and secret.

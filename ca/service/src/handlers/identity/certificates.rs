@@ -135,7 +135,7 @@ fn parse_names(request: &wire::IssueCertificateRequest) -> Result<(Vec<DnsName>,
         Ok(address) => Ok(address.to_canonical()),
         Err(_) => Err(Refusal::new(Reason::InvalidArgument, format!("`{text}` is not a valid IP address"))),
     };
-    let dns_names = request.dns_names.iter().map(|name| DnsName::parse(name)).collect::<Result<_, _>>()?;
+    let dns_names = request.dns_names.iter().map(|name| DnsName::parse_input(name)).collect::<Result<_, _>>()?;
     Ok((dns_names, request.ip_addresses.iter().map(parse_address).collect::<Result<_, _>>()?))
 }
 

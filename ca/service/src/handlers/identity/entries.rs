@@ -21,7 +21,7 @@ use state::{Command, EntryBody, EntryCommand, Reply, State};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use types::limits::{DNS_NAME_BYTES_MAX, DNS_NAMES_MAX};
-use types::{Action, EntryName, NamespaceName, Reason, Refusal, host_name};
+use types::{Action, EntryName, NamespaceName, Reason, Refusal};
 
 use crate::CaFeature;
 use crate::handlers::identity::update_builder::UpdateBuilder;
@@ -47,8 +47,8 @@ fn require_entry(entry: Option<&wire::Entry>) -> Result<&wire::Entry, Refusal> {
 
 fn entry_settings(body: EntryBody) -> Settings {
     // `apply` rejects an entry with more names, or with a template so long that every name from it is too long.
-    let names = body.dns_names.iter().take(DNS_NAMES_MAX).filter(|name| name.len() <= 32 * DNS_NAME_BYTES_MAX);
-    let names = names.map(|name| host_name::normalize(name)).collect();
+    let names =
+        body.dns_names.into_iter().take(DNS_NAMES_MAX).filter(|name| name.len() <= 32 * DNS_NAME_BYTES_MAX).collect();
     Settings { labels: Some(body.labels), ttl: Some(body.svid_ttl), names, ..Settings::default() }
 }
 

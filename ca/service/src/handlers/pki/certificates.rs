@@ -184,8 +184,13 @@ fn create(
 ) -> Result<Command, Refusal> {
     let (namespace, profile) = resource_name::certificate_profile(&request.profile)?;
     let (requested, ttl) = (requested_names(request)?, requested_ttl(request)?);
-    let csr = CertificateRequest::from_csr(&decode_csr(&request.csr)?)?;
-    let names = if requested.is_empty() { &csr.names } else { &requested };
+    let der = decode_csr(&request.csr)?;
+    let csr = if requested.is_empty() {
+        CertificateRequest::from_csr(&der)
+    } else {
+        CertificateRequest::with_names(&der, requested)
+    }?;
+    let names = &csr.names;
     let signing = SigningRequest { namespace: &namespace, profile: &profile, key: &csr.key, names, ttl, now };
     let certificate = if request.validate_only {
         check_certificate(state, &signing)?

@@ -2318,6 +2318,9 @@ pub struct PkiProfile {
     /// If true, ACME clients can order certificates with this profile.
     #[prost(bool, tag = "10")]
     pub acme: bool,
+    /// Attributes of every certificate's subject apart from its common name, such as `OU=Payments,O=Example`.
+    #[prost(string, tag = "12")]
+    pub subject: ::prost::alloc::string::String,
     /// Opaque value that changes with the resource. Send it in a request to detect concurrent changes (AIP-154).
     #[prost(string, tag = "11")]
     pub etag: ::prost::alloc::string::String,

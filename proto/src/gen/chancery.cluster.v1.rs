@@ -732,6 +732,9 @@ pub struct ClusterStatus {
     pub certificate_issuer_warnings: ::prost::alloc::vec::Vec<
         ::prost::alloc::string::String,
     >,
+    /// Human-readable warnings about the names in certificates, and about their requesters.
+    #[prost(string, repeated, tag = "72")]
+    pub certificate_warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// Time when a recovery from a compromise started. Unset unless one is in progress.
     #[prost(message, optional, tag = "40")]
     pub recovery_start_time: ::core::option::Option<::prost_types::Timestamp>,

@@ -5,7 +5,7 @@ use types::limits::{CHAIN_CANDIDATES_MAX, ISSUER_CHAIN_BYTES_MAX};
 use types::{Reason, Refusal, Time};
 
 use super::path::{self, CaCertificate};
-use super::{CertificateName, IssuerKey, Profile, Usage, der, invalid};
+use super::{CertificateName, IssuerKey, Profile, Subject, Usage, der, invalid};
 use crate::CaError;
 
 /// A certificate issuer's CA certificate, followed by the certificates above it up to a self-signed root.
@@ -129,6 +129,7 @@ impl Chain {
     /// Returns `InvalidArgument` with the setting and the certificate that forbids it.
     pub fn check_profile(&self, profile: &Profile) -> Result<(), Refusal> {
         self.check_usages(&profile.usages)?;
+        self.check_subject(profile)?;
         for certificate in self.parse()? {
             let constraints = &certificate.constraints;
             let suffix = profile.dns_suffixes.iter().find(|suffix| !constraints.allows_suffix(suffix));
@@ -137,6 +138,20 @@ impl Chain {
                 return Err(invalid(format!(
                     "the name constraints of {} do not allow `{forbidden}` ({constraints}): remove it from the \
                      profile, or get a CA certificate that permits it",
+                    certificate.label()
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks that the directory name constraints allow the profile's subject, if it has one.
+    pub(super) fn check_subject(&self, profile: &Profile) -> Result<(), Refusal> {
+        let subject = Subject::parse_for_profile(&profile.subject)?;
+        for certificate in self.parse()?.iter().filter(|_| !subject.is_empty()) {
+            if !certificate.constraints.allows_subject(&subject.to_der()) {
+                return Err(invalid(format!(
+                    "the name constraints of {} do not allow the subject `{subject}`: change it in the profile",
                     certificate.label()
                 )));
             }

@@ -73,6 +73,7 @@ pub fn check_issuance(chain: &Chain, request: &LeafRequest<'_>) -> Result<Range<
     profile.check_key(request.key)?;
     chain.check_names(request.names)?;
     chain.check_usages(&profile.usages)?;
+    chain.check_subject(profile)?;
     let ttl = request.ttl.unwrap_or(profile.default_ttl);
     if !(LEAF_TTL_MIN..=profile.max_ttl).contains(&ttl) {
         let max_ttl = profile.max_ttl;
@@ -108,15 +109,15 @@ pub fn check_issuance(chain: &Chain, request: &LeafRequest<'_>) -> Result<Range<
 pub fn issue(key: &IssuerKey, chain: &Chain, request: &LeafRequest<'_>) -> Result<Leaf, IssueError> {
     let validity = check_issuance(chain, request)?;
     let signer = chain.signer(key)?;
-    let subject = choose_subject(&chain.parse()?, request.names);
+    let subject = choose_subject(&chain.parse()?, Subject::parse_for_profile(&request.profile.subject)?, request.names);
     let fields = CertificateFields {
         serial: request.serial,
         algorithm: key.algorithm(),
         issuer: signer.x509.subject().as_raw(),
         validity: validity.clone(),
-        subject: &subject.as_ref().map_or_else(|| der::sequence(&[]), Subject::to_der),
+        subject: &subject.to_der(),
         spki: request.key.spki_der(),
-        extensions: &encode_extensions(request, signer.key_id, subject.is_some())?,
+        extensions: &encode_extensions(request, signer.key_id, !subject.is_empty())?,
     };
     let der = key.sign(&fields.encode())?;
     let leaf = Leaf { der, serial: request.serial, not_before: validity.start, not_after: validity.end };
@@ -125,13 +126,15 @@ pub fn issue(key: &IssuerKey, chain: &Chain, request: &LeafRequest<'_>) -> Resul
     Ok(leaf)
 }
 
-/// Returns the first DNS name as a common name. Returns `None`, for an empty subject, if that name is too long or a
-/// directory name constraint forbids it: such constraints do not apply to an empty subject (RFC 5280 §4.2.1.10).
-fn choose_subject(chain: &[CaCertificate<'_>], names: &[CertificateName]) -> Option<Subject> {
-    let name = names.iter().find(|name| name.dns_name().is_some())?;
-    let subject = Subject::parse(&format!("CN={name}")).ok()?;
-    let encoded = subject.to_der();
-    chain.iter().all(|certificate| certificate.constraints.allows_subject(&encoded)).then_some(subject)
+/// Returns the profile's subject with the first DNS name as its common name, unless that name is too long or a
+/// directory name constraint forbids it. Such constraints do not apply to an empty subject (RFC 5280 §4.2.1.10).
+fn choose_subject(chain: &[CaCertificate<'_>], base: Subject, names: &[CertificateName]) -> Subject {
+    let name = names.iter().find(|name| name.dns_name().is_some());
+    let is_allowed = |subject: &Subject| {
+        let encoded = subject.to_der();
+        chain.iter().all(|certificate| certificate.constraints.allows_subject(&encoded))
+    };
+    name.and_then(|name| base.with_common_name(&name.to_string())).filter(is_allowed).unwrap_or(base)
 }
 
 fn encode_extensions(request: &LeafRequest<'_>, issuer_key_id: &[u8], has_subject: bool) -> Result<Vec<u8>, CaError> {

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use types::limits::{CERTIFICATE_NAMES_MAX, LEAF_TTL_DEFAULT, LEAF_TTL_MAX, LEAF_TTL_MIN, PROFILE_RULES_MAX};
 use types::{Millis, Reason, Refusal};
 
-use super::{CertificateName, IpRange, invalid};
+use super::{CertificateName, IpRange, Subject, invalid};
 use crate::parsed::KeyKind;
 use crate::{DnsName, RequestedKey};
 
@@ -29,6 +29,9 @@ pub struct Profile {
     pub max_ttl: Millis,
     /// Whether ACME clients may use the profile.
     pub acme: bool,
+    /// The attributes of every certificate's subject apart from its common name, such as `OU=Payments,O=Example`.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub subject: String,
 }
 
 /// An extended key usage.
@@ -63,6 +66,7 @@ impl Default for Profile {
             default_ttl: LEAF_TTL_DEFAULT,
             max_ttl: LEAF_TTL_MAX,
             acme: false,
+            subject: String::new(),
         }
     }
 }
@@ -92,9 +96,17 @@ impl Profile {
         } else if !(LEAF_TTL_MIN..=self.max_ttl).contains(&self.default_ttl) {
             format!("the default lifetime must be between {LEAF_TTL_MIN} and the maximum lifetime, {}", self.max_ttl)
         } else {
-            return Ok(());
+            return Subject::parse_for_profile(&self.subject).map(drop);
         };
         Err(invalid(format!("invalid certificate profile: {problem}")))
+    }
+
+    /// Returns the text for [`Self::subject`] in its canonical spelling.
+    ///
+    /// # Errors
+    /// Returns `InvalidArgument` with the attribute that is wrong.
+    pub fn parse_subject(text: &str) -> Result<String, Refusal> {
+        Subject::parse_for_profile(text).map(String::from)
     }
 
     /// Checks that the profile allows a certificate with exactly these names.

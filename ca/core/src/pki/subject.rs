@@ -8,7 +8,7 @@ use super::der::{self, IA5_STRING, PRINTABLE_STRING, UTF8_STRING};
 use super::{excerpt, invalid};
 use crate::parsed::encode_tlv;
 
-/// A distinguished name with a common name. As in RFC 4514, the text lists the most specific attribute first, and the
+/// A distinguished name. As in RFC 4514, the text lists the most specific attribute first, and the
 /// encoding lists it last. A backslash escapes a comma.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
@@ -20,14 +20,43 @@ impl Subject {
     /// # Errors
     /// Returns `InvalidArgument` with the attribute that is wrong.
     pub fn parse(text: &str) -> Result<Self, Refusal> {
-        let refuse = |problem: &str| {
-            invalid(format!("invalid subject: {problem}; use the form `CN=Example Issuing CA,O=Example,C=US`"))
-        };
+        let subject = Self::parse_attributes(text, "CN=Example Issuing CA,O=Example,C=US")?;
+        if !subject.has_common_name() {
+            return Err(invalid("invalid subject: it has no CN; use the form `CN=Example Issuing CA,O=Example,C=US`"));
+        }
+        Ok(subject)
+    }
+
+    /// Parses the attributes that a profile adds to each certificate's common name. The text may be empty.
+    pub(super) fn parse_for_profile(text: &str) -> Result<Self, Refusal> {
+        if text.is_empty() {
+            return Ok(Self(Vec::new()));
+        }
+        let subject = Self::parse_attributes(text, "OU=Payments,O=Example")?;
+        if subject.has_common_name() {
+            return Err(invalid("a profile's subject cannot have a CN, which is each certificate's first DNS name"));
+        }
+        Ok(subject)
+    }
+
+    /// Returns this subject with a common name before its attributes, unless the name is too long for one.
+    pub(super) fn with_common_name(&self, name: &str) -> Option<Self> {
+        let common_name = parse_attribute(&format!("CN={name}")).ok()?;
+        Some(Self(std::iter::once(common_name).chain(self.0.iter().cloned()).collect()))
+    }
+
+    pub(super) const fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    fn has_common_name(&self) -> bool {
+        self.0.iter().any(|(kind, _)| kind.name == "CN")
+    }
+
+    fn parse_attributes(text: &str, example: &str) -> Result<Self, Refusal> {
+        let refuse = |problem: &str| invalid(format!("invalid subject: {problem}; use the form `{example}`"));
         let attributes: Result<Vec<_>, String> = split(text).iter().map(|part| parse_attribute(part)).collect();
         let subject = Self(attributes.map_err(|problem| refuse(&problem))?);
-        if !subject.0.iter().any(|(kind, _)| kind.name == "CN") {
-            return Err(refuse("it has no CN"));
-        }
         if subject.to_string().len() > ISSUER_SUBJECT_BYTES_MAX {
             return Err(refuse(&format!("it is longer than {ISSUER_SUBJECT_BYTES_MAX} bytes")));
         }

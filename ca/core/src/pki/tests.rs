@@ -233,6 +233,25 @@ fn leaf_copies_the_issuers_subject_and_key_identifier() {
 }
 
 #[test]
+fn profile_adds_its_attributes_to_the_subject() {
+    let subject_of = |issuer: &str, subject: &str, wanted: &str| {
+        let profile = &Profile { subject: Profile::parse_subject(subject).ok()?, ..profile() };
+        let (key, names) = (&requested_key("rsa2048"), &names(wanted));
+        let request = LeafRequest { profile, key, names, ttl: None, serial: serial(1), urls: None, now: NOW };
+        Some(inspect(&issue(&issuer_key(), &chain(issuer), &request).ok()?.der).expect("parses").subject)
+    };
+    let (plain, directory) = ("issuer policy root", "directory directory-policy root");
+    for (issuer, subject, name, expected) in [
+        (plain, "ou=Pay, O=Example", "db.example.org", Some("O=Example, OU=Pay, CN=db.example.org")),
+        (plain, "O=Example", "10.0.0.1", Some("O=Example")),
+        (plain, "CN=root,O=Example", "db.example.org", None),
+        (directory, "O=Other", "db.example.org", None),
+    ] {
+        assert_eq!(subject_of(issuer, subject, name).as_deref(), expected, "{subject}");
+    }
+}
+
+#[test]
 fn subject_is_empty_if_no_common_name_is_possible() {
     let long = format!("{}.example.org", "a".repeat(60));
     let (plain, directory) = (chain("issuer policy root"), chain("directory directory-policy root"));

@@ -106,6 +106,7 @@ pub(crate) fn profile(
         default_ttl: Some(duration(row.spec.default_ttl)),
         max_ttl: Some(duration(row.spec.max_ttl)),
         acme: row.spec.acme,
+        subject: row.spec.subject.clone(),
         etag: etag(state, row.revision),
     }
 }
@@ -140,6 +141,7 @@ pub(crate) fn parse_profile(profile: &wire::PkiProfile) -> Result<Profile, Refus
         default_ttl: default_ttl.unwrap_or(defaults.default_ttl.min(max_ttl)),
         max_ttl,
         acme: profile.acme,
+        subject: Profile::parse_subject(&profile.subject)?,
     };
     spec.validate()?;
     Ok(spec)

@@ -16,7 +16,7 @@ use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
 use crate::input::values::{parse_dns_name, parse_duration, parse_lowercase, short_name, to_wire_duration};
 
 /// The options of `pki profile update`, of which it needs at least one.
-const UPDATE_FLAGS: [&str; 13] = [
+const UPDATE_FLAGS: [&str; 14] = [
     "issuer",
     "dns-suffix",
     "allow-wildcards",
@@ -26,6 +26,7 @@ const UPDATE_FLAGS: [&str; 13] = [
     "ttl",
     "max-ttl",
     "acme",
+    "subject",
     "remove-dns-suffix",
     "remove-ip-range",
     "no-wildcards",
@@ -89,6 +90,9 @@ pub(crate) struct SettingsArgs {
     /// Let ACME clients order certificates
     #[arg(long)]
     acme: bool,
+    /// Subject of every certificate apart from its CN, such as "OU=Payments,O=Example"; "" for none
+    #[arg(long, value_name = "NAME")]
+    subject: Option<String>,
 }
 
 /// Arguments of `pki profile update`.
@@ -209,6 +213,7 @@ impl SettingsArgs {
         profile.max_ttl = self.max_ttl.map(to_wire_duration).or(profile.max_ttl);
         profile.allow_wildcards |= self.allow_wildcards;
         profile.acme |= self.acme;
+        profile.subject = self.subject.unwrap_or(profile.subject);
         profile
     }
 }

@@ -171,6 +171,7 @@ impl Show for PkiProfile {
             ("DNS suffixes", or_dash(&self.dns_suffixes.join(", "))),
             ("wildcards", yes_no(self.allow_wildcards)),
             ("IP ranges", or_dash(&self.ip_ranges.join(", "))),
+            ("subject", or_dash(&self.subject)),
             ("usages", usages.collect::<Vec<_>>().join(", ")),
             ("key types", key_types.collect::<Vec<_>>().join(", ")),
             ("default TTL", table_duration(self.default_ttl.as_ref())),

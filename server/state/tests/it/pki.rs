@@ -204,6 +204,17 @@ fn issuer_needs_version_2_and_a_plain_url() {
 }
 
 #[test]
+fn profile_subject_needs_version_3() {
+    for (version, expected) in [(2, Err(Reason::PreconditionFailed)), (3, Ok(Reply::Done))] {
+        let mut command = set_profile("example.org");
+        if let CertificateProfileCommand::Set { spec, .. } = &mut command {
+            "O=Example".clone_into(&mut spec.subject);
+        }
+        assert_eq!(run(&mut cluster_at(version), command), expected);
+    }
+}
+
+#[test]
 fn apply_checks_names_against_the_current_state() {
     let mut cluster = cluster();
     let root = ApiRoot { id: KEY, certificate: vec![1], key_wrapped: vec![1], not_after: day(900) };

@@ -66,7 +66,7 @@ fn profile_table(profiles: &[PkiProfile]) -> Part {
         let keys = profile.key_types().map(|key| enum_name(key.as_str_name(), "CERTIFICATE_KEY_TYPE_"));
         [
             Cell::text(short_name(&profile.name)),
-            Cell::text(short_name(&profile.issuer)),
+            Cell::text(short_name(&profile.issuer)).note(profile.subject.clone()),
             Cell::tags(&names).note(if profile.allow_wildcards { "with wildcards" } else { "" }),
             Cell::tags(&usages.collect::<Vec<_>>()),
             Cell::tags(&keys.collect::<Vec<_>>()),

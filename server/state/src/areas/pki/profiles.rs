@@ -97,7 +97,7 @@ fn set(
 
 /// Whether the old profile may allow a certificate that the new one does not.
 fn narrows(old: &CertificateProfile, new: &CertificateProfile) -> bool {
-    let Profile { dns_suffixes, allow_wildcards, ip_ranges, usages, key_types, default_ttl: _, max_ttl, acme } =
+    let Profile { dns_suffixes, allow_wildcards, ip_ranges, usages, key_types, default_ttl: _, max_ttl, acme, subject } =
         &old.spec;
     old.issuer != new.issuer
         || dns_suffixes.iter().any(|suffix| !new.spec.dns_suffixes.iter().any(|wider| suffix.is_under(wider)))
@@ -107,6 +107,7 @@ fn narrows(old: &CertificateProfile, new: &CertificateProfile) -> bool {
         || key_types.iter().any(|key_type| !new.spec.key_types.contains(key_type))
         || *max_ttl > new.spec.max_ttl
         || (*acme && !new.spec.acme)
+        || *subject != new.spec.subject
 }
 
 fn withdrawal(namespace: &NamespaceName, name: &CertificateProfileName) -> RevokedItem {
@@ -115,7 +116,8 @@ fn withdrawal(namespace: &NamespaceName, name: &CertificateProfileName) -> Revok
 
 /// Returns a profile's settings for its audit records.
 fn values(row: &CertificateProfile) -> Values {
-    let Profile { dns_suffixes, allow_wildcards, ip_ranges, usages, key_types, default_ttl, max_ttl, acme } = &row.spec;
+    let Profile { dns_suffixes, allow_wildcards, ip_ranges, usages, key_types, default_ttl, max_ttl, acme, subject } =
+        &row.spec;
     Values::new()
         .text("certificate_issuer", row.issuer.as_str())
         .list("dns_suffixes", dns_suffixes)
@@ -126,4 +128,5 @@ fn values(row: &CertificateProfile) -> Values {
         .count("default_ttl_ms", default_ttl.0)
         .count("max_ttl_ms", max_ttl.0)
         .flag("acme", *acme)
+        .list("subject", Some(subject).filter(|subject| !subject.is_empty()))
 }

@@ -1468,7 +1468,7 @@ pub struct AcmeOrder {
     /// When it expires.
     #[prost(message, optional, tag = "3")]
     pub expire_time: ::core::option::Option<::prost_types::Timestamp>,
-    /// DNS names, with `*.` for a wildcard. The authorization for each has the same index, starting at zero.
+    /// IP addresses, and DNS names with `*.` for a wildcard. The authorization for each has the same index, from zero.
     #[prost(string, repeated, tag = "4")]
     pub identifiers: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// The serial number in the certificate's URL. Empty unless the order is valid.
@@ -1483,7 +1483,7 @@ pub struct AcmeOrder {
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct AcmeAuthorization {
-    /// The DNS name, without `*.`.
+    /// The IP address, or the DNS name without `*.`.
     #[prost(string, tag = "1")]
     pub identifier: ::prost::alloc::string::String,
     /// True if the order asks for a wildcard below the name.
@@ -1503,7 +1503,7 @@ pub struct AcmeAuthorization {
 #[derive(Clone, PartialEq, Eq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct AcmeChallenge {
-    /// `http-01` or `dns-01`.
+    /// `http-01`, `dns-01` or `tls-alpn-01`.
     #[prost(string, tag = "1")]
     pub kind: ::prost::alloc::string::String,
     /// `pending`, `processing`, `valid` or `invalid`.

@@ -7,6 +7,7 @@ use serde::Deserialize;
 
 const DNS_PORT: u16 = 53;
 const HTTP_PORT_DEFAULT: u16 = 80;
+const TLS_PORT_DEFAULT: u16 = 443;
 
 /// ACME settings from one source.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
@@ -16,7 +17,9 @@ pub struct AcmeSettings {
     pub dns_resolvers: Option<Vec<String>>,
     /// The port that `http-01` validation connects to. Defaults to 80.
     pub http_port: Option<u16>,
-    /// Networks in CIDR notation that `http-01` validation may reach although they are blocked by default.
+    /// The port that `tls-alpn-01` validation connects to. Defaults to 443.
+    pub tls_port: Option<u16>,
+    /// Networks in CIDR notation that validation may reach although they are blocked by default.
     pub allowed_networks: Option<Vec<String>>,
 }
 
@@ -27,6 +30,8 @@ pub struct AcmeConfig {
     pub dns_resolvers: Vec<SocketAddr>,
     /// The port that `http-01` validation connects to.
     pub http_port: u16,
+    /// The port that `tls-alpn-01` validation connects to.
+    pub tls_port: u16,
     /// Exceptions to the blocked addresses, such as loopback.
     pub allowed_networks: Vec<IpNet>,
 }
@@ -36,13 +41,14 @@ impl AcmeSettings {
         Self {
             dns_resolvers: overrides.dns_resolvers.or(self.dns_resolvers),
             http_port: overrides.http_port.or(self.http_port),
+            tls_port: overrides.tls_port.or(self.tls_port),
             allowed_networks: overrides.allowed_networks.or(self.allowed_networks),
         }
     }
 
     pub(crate) fn resolve(self) -> Result<AcmeConfig, String> {
-        if self.http_port == Some(0) {
-            return Err("`http_port` must be from 1 to 65535".to_owned());
+        if self.http_port == Some(0) || self.tls_port == Some(0) {
+            return Err("`http_port` and `tls_port` must be from 1 to 65535".to_owned());
         }
         let resolvers = self.dns_resolvers.iter().flatten().map(|text| {
             let address = text.parse::<IpAddr>().map(|ip| SocketAddr::new(ip, DNS_PORT)).or_else(|_| text.parse());
@@ -54,6 +60,7 @@ impl AcmeSettings {
         Ok(AcmeConfig {
             dns_resolvers: resolvers.collect::<Result<_, _>>()?,
             http_port: self.http_port.unwrap_or(HTTP_PORT_DEFAULT),
+            tls_port: self.tls_port.unwrap_or(TLS_PORT_DEFAULT),
             allowed_networks: networks.collect::<Result<_, _>>()?,
         })
     }
@@ -66,7 +73,10 @@ mod tests {
     #[test]
     fn settings_have_defaults_and_are_checked() {
         let resolve = |text: &str| toml::from_str::<AcmeSettings>(text).expect("valid TOML").resolve();
-        assert_eq!(resolve(""), Ok(AcmeConfig { dns_resolvers: vec![], http_port: 80, allowed_networks: vec![] }));
+        assert_eq!(
+            resolve(""),
+            Ok(AcmeConfig { dns_resolvers: vec![], http_port: 80, tls_port: 443, allowed_networks: vec![] })
+        );
         let config = resolve(r#"dns_resolvers = ["10.0.0.2", "[fd00::2]:5353"]"#).expect("valid");
         let resolvers: Vec<_> = config.dns_resolvers.iter().map(ToString::to_string).collect();
         assert_eq!(resolvers, ["10.0.0.2:53", "[fd00::2]:5353"]);

@@ -80,7 +80,7 @@ class Certbot:
     def issue(self, names, *challenge):
         account = ["--agree-tos", "--email", "ops@example.org", "--no-eff-email"]
         account += [f"--eab-kid={self._binding.key_id}", f"--eab-hmac-key={self._binding.hmac_key}"]
-        self._run("certonly", "--cert-name", "test", "--domains", ",".join(names), *account, *challenge)
+        self._run("certonly", "--cert-name", "test", *(f"--domains={name}" for name in names), *account, *challenge)
 
     def renew(self):
         self._run("renew", "--force-renewal", "--no-random-sleep-on-renew")

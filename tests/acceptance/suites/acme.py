@@ -26,12 +26,13 @@ class AcmeCase(ClusterCase):
         for tool in (tools.certbot, tools.lego, tools.challtestsrv, tools.haproxy):
             tool()
         cluster = cls.cluster
-        cls.dns, cls.http_port = Dns(cluster), free_port()
+        cls.dns, cls.http_port, cls.tls_port = Dns(cluster), free_port(), free_port()
         cluster.config = f"""
             [acme]
             dns_resolvers = ["{cls.dns.address}"]
             http_port = {cls.http_port}
-            allowed_networks = ["127.0.0.1/32"]
+            tls_port = {cls.tls_port}
+            allowed_networks = ["127.0.0.1/32", "127.0.1.0/24"]
         """
         cluster.form()
         cluster.add_history()
@@ -39,7 +40,7 @@ class AcmeCase(ClusterCase):
         cluster.cli("namespace", "create", "shop", "--dns-suffix", SUFFIX)
         cluster.cli("namespace", "create", "pay", "--dns-suffix", FOREIGN_SUFFIX)
         cluster.cli("pki", "issuer", "create", "internal", "--subject", "CN=Internal CA,O=Example", "--self-signed")
-        names = ["--dns-suffix", SUFFIX, "--allow-wildcards"]
+        names = ["--dns-suffix", SUFFIX, "--allow-wildcards", "--ip-range", "127.0.1.0/24", "--subject", "O=Example"]
         cls.pki("profile", "create", "web", "--issuer", "internal", *names, "--acme")
         cls.root = cluster.write("root.pem", cluster.cli("pki", "issuer", "chain", "internal"))
         cls.ca_file = cluster.write("api-ca.pem", cluster.cli("ca", "root"))
@@ -117,6 +118,16 @@ class AcmeClients(AcmeCase):
         lego.issue(names, "--http", "--http.port", f"127.0.0.1:{self.http_port}")
         self.check_renewal_and_revocation(lego, names[1])
 
+    def test_lego_with_tls_alpn_01(self):
+        lego, name = Lego(self.cluster, self.binding()), f"g.{SUFFIX}"
+        lego.issue([name], "--tls", "--tls.port", f"127.0.0.1:{self.tls_port}")
+        self.check_renewal_and_revocation(lego, name)
+
+    def test_certbot_with_an_ip_address(self):
+        certbot, listen = Certbot(self.cluster, self.binding()), ["--http-01-port", self.http_port]
+        certbot.issue([], "--ip-address", "127.0.1.1", "--standalone", "--http-01-address", "127.0.1.1", *listen)
+        run("openssl", "verify", "-CAfile", self.root, "-verify_ip", "127.0.1.1", certbot.chain)
+
     def test_lego_with_dns_01_for_a_wildcard(self):
         lego, dns = Lego(self.cluster, self.binding()), ["--dns.resolvers", self.dns.address, "--dns.disable-cp"]
         lego.issue([f"*.f.{SUFFIX}"], "--dns", "exec", *dns, "--key-type", "ec384", env={"EXEC_PATH": self.dns.hook})
@@ -193,7 +204,8 @@ class AcmeRefusals(AcmeCase):
         for name in [NODE_NAME.upper(), f"{NODE_NAME}.", "spiffe://example.org/chancery/server", "127.0.0.1"]:
             with self.subTest(name):
                 self.assert_problem(account.order(name), "rejectedIdentifier", "malformed")
-        self.assert_problem(account.order("127.0.0.1", kind="ip"), "unsupportedIdentifier")
+        self.assert_problem(account.order("127.0.0.1", kind="ip"), "rejectedIdentifier")
+        self.assert_problem(account.order("ops@example.org", kind="email"), "unsupportedIdentifier")
         narrow = self.account("--dns-suffix", f"team.{SUFFIX}")
         self.assert_problem(narrow.order(f"a.{SUFFIX}"), "rejectedIdentifier")
         self.assertEqual(narrow.order(f"a.team.{SUFFIX}").status, 201)

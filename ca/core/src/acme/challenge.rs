@@ -3,23 +3,37 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde::{Deserialize, Serialize};
+use x509_parser::certificate::X509Certificate;
+use x509_parser::prelude::FromDer;
 
 use super::Thumbprint;
+use crate::parsed::encode_tlv;
+use crate::pki::CertificateName;
 
-/// A way to prove control of a DNS name.
+/// The OID of the extension id-pe-acmeIdentifier, 1.3.6.1.5.5.7.1.31 (RFC 8737 §6.1).
+const ACME_IDENTIFIER: &[u8] = &[0x2b, 6, 1, 5, 5, 7, 1, 31];
+
+/// A way to prove control of a DNS name or an IP address.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub enum ChallengeKind {
     /// A file under `/.well-known/acme-challenge/` (RFC 8555 §8.3). It is not offered for wildcards.
     Http01,
     /// A TXT record at `_acme-challenge` (RFC 8555 §8.4).
     Dns01,
+    /// A certificate that is served for the ALPN protocol `acme-tls/1` (RFC 8737). It needs cluster version 3.
+    TlsAlpn01,
 }
 
 impl ChallengeKind {
     /// Returns the challenge types on offer for a name.
     #[must_use]
-    pub const fn offered(is_wildcard: bool) -> &'static [Self] {
-        if is_wildcard { &[Self::Dns01] } else { &[Self::Http01, Self::Dns01] }
+    pub const fn offered(name: &CertificateName, cluster_version: u32) -> &'static [Self] {
+        match name {
+            CertificateName::Wildcard(_) => &[Self::Dns01],
+            CertificateName::Dns(_) if cluster_version < 3 => &[Self::Http01, Self::Dns01],
+            CertificateName::Dns(_) => &[Self::Http01, Self::Dns01, Self::TlsAlpn01],
+            CertificateName::Ip(_) => &[Self::Http01, Self::TlsAlpn01],
+        }
     }
 
     /// Returns the name that ACME uses.
@@ -28,24 +42,40 @@ impl ChallengeKind {
         match self {
             Self::Http01 => "http-01",
             Self::Dns01 => "dns-01",
+            Self::TlsAlpn01 => "tls-alpn-01",
         }
     }
 
     /// Parses the result of [`ChallengeKind::as_str`].
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
-        [Self::Http01, Self::Dns01].into_iter().find(|kind| kind.as_str() == text)
+        [Self::Http01, Self::Dns01, Self::TlsAlpn01].into_iter().find(|kind| kind.as_str() == text)
     }
 
-    /// Returns what the client must publish: the key authorization as the HTTP body, or its digest as the TXT record.
+    /// Returns what the client must publish: the key authorization, or its digest as the TXT record.
     #[must_use]
     pub fn expected_response(self, token: &str, account_key: Thumbprint) -> String {
         let key_authorization = format!("{token}.{account_key}");
         match self {
-            Self::Http01 => key_authorization,
+            Self::Http01 | Self::TlsAlpn01 => key_authorization,
             Self::Dns01 => URL_SAFE_NO_PAD.encode(crypto::hash::sha256(key_authorization.as_bytes())),
         }
     }
+}
+
+/// Returns whether a certificate answers a `tls-alpn-01` challenge: its only alternative name is `name`, and a critical
+/// extension has the digest of the key authorization (RFC 8737 §3).
+#[must_use]
+pub fn is_challenge_certificate(der: &[u8], name: &CertificateName, key_authorization: &str) -> bool {
+    let Ok((_, certificate)) = X509Certificate::from_der(der) else { return false };
+    let Ok(Some(names)) = certificate.subject_alternative_name() else { return false };
+    let has_name = matches!(
+        names.value.general_names.as_slice(),
+        [only] if CertificateName::from_general_name(only).is_ok_and(|found| found == *name)
+    );
+    let expected = encode_tlv(0x04, &crypto::hash::sha256(key_authorization.as_bytes()));
+    let mut proofs = certificate.extensions().iter().filter(|extension| extension.oid.as_bytes() == ACME_IDENTIFIER);
+    has_name && proofs.next().is_some_and(|proof| proof.critical && proof.value == expected) && proofs.next().is_none()
 }
 
 /// Derives the token of an order's authorization from the order's random seed. It has 256 bits, in base64url.
@@ -57,6 +87,27 @@ pub fn challenge_token(seed: &[u8; 32], index: usize) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn challenge_certificate_needs_one_name_and_a_critical_digest() {
+        let signer = crypto::sign::P256Signer::generate();
+        let is_accepted = |names: &[&str], key_authorization: &str, is_critical: bool| {
+            let names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
+            let mut params = rcgen::CertificateParams::new(names).expect("valid names");
+            let digest = crypto::hash::sha256(key_authorization.as_bytes());
+            let mut proof = rcgen::CustomExtension::new_acme_identifier(&digest);
+            proof.set_criticality(is_critical);
+            params.custom_extensions.push(proof);
+            params.serial_number = Some(1.into());
+            let certificate = params.self_signed(&crate::keys::RcgenKey::new(&signer)).expect("encodes");
+            is_challenge_certificate(certificate.der(), &"a.example".parse().expect("valid name"), "token.key")
+        };
+        assert!(is_accepted(&["A.example"], "token.key", true));
+        assert!(!is_accepted(&["a.example"], "token.key", false));
+        assert!(!is_accepted(&["a.example"], "token.other", true));
+        assert!(!is_accepted(&["b.example"], "token.key", true));
+        assert!(!is_accepted(&["a.example", "b.example"], "token.key", true));
+    }
 
     #[test]
     fn responses_are_the_key_authorization_and_its_digest() {

@@ -11,7 +11,7 @@ mod problem;
 mod tests;
 mod url;
 
-pub use challenge::{ChallengeKind, challenge_token};
+pub use challenge::{ChallengeKind, challenge_token, is_challenge_certificate};
 pub use jws::{Binding, SignedRequest, Signer};
 pub use key::{AccountKey, Thumbprint};
 pub use operation::Operation;

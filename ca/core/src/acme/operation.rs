@@ -34,7 +34,7 @@ pub enum Operation {
         /// The new key.
         new: AccountKey,
     },
-    /// Creates an order for distinct DNS names and wildcards.
+    /// Creates an order for distinct DNS names, wildcards and IP addresses.
     NewOrder(Vec<CertificateName>),
     /// Asks for the validation of a challenge.
     Respond(AcmeOrderId, usize, ChallengeKind),
@@ -176,11 +176,15 @@ fn new_order(payload: &[u8]) -> Result<Operation, Refusal> {
     }
     let mut names = Vec::new();
     for Identifier { kind, value } in order.identifiers {
-        if kind != "dns" {
-            return Err(ProblemType::UnsupportedIdentifier.refusal("only identifiers of type `dns` are supported"));
-        }
-        let name = CertificateName::parse_dns(&value)
-            .map_err(|refusal| ProblemType::RejectedIdentifier.refusal(&refusal.message))?;
+        let name = match kind.as_str() {
+            "dns" => CertificateName::parse_dns(&value).map_err(|refusal| refusal.message),
+            "ip" => match value.parse::<std::net::IpAddr>() {
+                Ok(address) => Ok(CertificateName::Ip(address.to_canonical())),
+                Err(_) => Err("an identifier of type `ip` must be one IPv4 or IPv6 address".to_owned()),
+            },
+            _ => return Err(ProblemType::UnsupportedIdentifier.refusal("use identifiers of type `dns` or `ip`")),
+        };
+        let name = name.map_err(|detail| ProblemType::RejectedIdentifier.refusal(&detail))?;
         if !names.contains(&name) {
             names.push(name);
         }

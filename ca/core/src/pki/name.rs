@@ -89,7 +89,7 @@ impl CertificateName {
     }
 
     /// Converts a subject alternative name, and refuses the types that profiles do not issue.
-    pub(super) fn from_general_name(name: &GeneralName<'_>) -> Result<Self, Refusal> {
+    pub(crate) fn from_general_name(name: &GeneralName<'_>) -> Result<Self, Refusal> {
         let unsupported = |what: &str| invalid(format!("{what} is not allowed: use only DNS names and IP addresses"));
         match name {
             GeneralName::DNSName(text) => Self::parse_dns(text),

@@ -247,6 +247,7 @@ async fn start_responders(key: &P256Signer) -> AcmeSettings {
     let settings = AcmeSettings {
         dns_resolvers: Some(vec![dns.local_addr().expect("bound").to_string()]),
         http_port: Some(web.local_addr().expect("bound").port()),
+        tls_port: None,
         allowed_networks: Some(vec!["127.0.0.1/32".to_owned()]),
     };
     tokio::spawn(async move {

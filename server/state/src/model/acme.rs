@@ -89,6 +89,7 @@ pub enum AcmeCommand {
 impl AcmeCommand {
     pub(super) fn min_version(&self) -> u32 {
         match self {
+            Self::Signed { change: AcmeChange::Respond { kind: ChallengeKind::TlsAlpn01, .. }, .. } => 3,
             Self::CreateKey { .. }
             | Self::DeleteKey { .. }
             | Self::CreateAccount { .. }
@@ -114,7 +115,7 @@ pub enum AcmeChange {
     CreateOrder {
         /// Order ID.
         order: AcmeOrderId,
-        /// DNS names and wildcards.
+        /// DNS names, wildcards and, from cluster version 3, IP addresses.
         names: Vec<CertificateName>,
         /// Random bytes from which the challenge tokens are derived.
         seed: [u8; 32],
@@ -230,7 +231,7 @@ pub struct AcmeOrder {
 /// An account's proof, or attempt to prove, that it controls a name.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct AcmeAuthorization {
-    /// A DNS name or a wildcard.
+    /// A DNS name, a wildcard or an IP address.
     pub name: CertificateName,
     /// The challenge to which the client has responded.
     pub challenge: Option<AcmeChallenge>,
@@ -326,8 +327,8 @@ impl AcmeOrder {
 impl AcmeAuthorization {
     /// Returns the challenge types that can prove control of the name.
     #[must_use]
-    pub const fn offered(&self) -> &'static [ChallengeKind] {
-        ChallengeKind::offered(matches!(self.name, CertificateName::Wildcard(_)))
+    pub const fn offered(&self, cluster_version: u32) -> &'static [ChallengeKind] {
+        ChallengeKind::offered(&self.name, cluster_version)
     }
 
     /// Returns the challenge that the leader has to validate, if there is one.

@@ -297,6 +297,22 @@ fn status_warns_before_policies_govern_orders() {
 }
 
 #[test]
+fn addresses_and_tls_challenges_need_version_3() {
+    for version in [2, 3] {
+        let mut cluster = crate::pki::cluster_at(version);
+        set_profile(&mut cluster, true);
+        let settings = AcmeKeySettings { profile: web(), dns_suffixes: Vec::new(), max_accounts: 1, expires: day(7) };
+        cluster.execute(AcmeCommand::CreateKey { namespace: pay(), id: BINDING, settings }).expect("created");
+        register(&mut cluster, 1, 1).expect("registered");
+        send(&mut cluster, 1, new_order(1, &[NAME])).expect("ordered");
+        assert_eq!(send(&mut cluster, 1, respond(1, ChallengeKind::TlsAlpn01)).is_ok(), version == 3);
+        assert_eq!(send(&mut cluster, 1, new_order(2, &["127.0.0.9"])).is_ok(), version == 3);
+        assert!(send(&mut cluster, 1, respond(2, ChallengeKind::Dns01)).is_err());
+        assert_eq!(send(&mut cluster, 1, new_order(3, &["10.0.0.9"])), Err("rejectedIdentifier"));
+    }
+}
+
+#[test]
 fn leader_prunes_orders_keys_and_accounts() {
     let mut cluster = cluster("example.org");
     send(&mut cluster, 1, new_order(1, &[NAME])).expect("ordered");

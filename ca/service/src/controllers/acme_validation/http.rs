@@ -25,11 +25,12 @@ const LOCATION_BYTES_MAX: usize = 2_048;
 /// A key authorization has less than 100 bytes.
 const BODY_BYTES_MAX: usize = 1_024;
 /// Divided between the addresses of a host.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const ADDRESSES_MAX: usize = 8;
 const USER_AGENT: &str = concat!("chancery-acme/", env!("CARGO_PKG_VERSION"));
 
-/// Checks that `domain` serves `key_authorization` at the challenge's well-known path.
+/// Checks that `domain`, which may be an IP address as a URL has it, serves `key_authorization` at the challenge's
+/// well-known path.
 pub(super) async fn validate(
     config: &AcmeConfig,
     resolver: &Resolver,
@@ -39,7 +40,7 @@ pub(super) async fn validate(
 ) -> Result<(), Failure> {
     let url = Url::parse(&format!("http://{domain}:{}/.well-known/acme-challenge/{token}", config.http_port));
     // The URL parser reads a name such as `0x7f.1` as an address.
-    let url = url.ok().filter(|url| url.domain() == Some(domain));
+    let url = url.ok().filter(|url| url.host_str() == Some(domain));
     let mut url = url.ok_or_else(|| Failure::dns(format!("`{domain}` is not a valid host name")))?;
     for _ in 0..=REDIRECTS_MAX {
         let response = get(config, resolver, &url).await?;
@@ -64,23 +65,34 @@ pub(super) async fn validate(
     Err(Failure::connection(format!("`{domain}` redirected more than {REDIRECTS_MAX} times")))
 }
 
-/// Connects only to addresses that it has checked, so that a second DNS response cannot change them.
-async fn get(config: &AcmeConfig, resolver: &Resolver, url: &Url) -> Result<Response, Failure> {
-    let (host, port) = (url.host_str().unwrap_or_default(), url.port_or_known_default().unwrap_or_default());
-    let addresses = match url.host() {
-        Some(Host::Domain(name)) => resolver.addresses(name).await?,
-        Some(Host::Ipv4(ip)) => vec![IpAddr::V4(ip)],
-        Some(Host::Ipv6(ip)) => vec![IpAddr::V6(ip)],
-        None => Vec::new(),
+/// Returns the addresses of `host` that validation may connect to, of which there is at least one.
+pub(super) async fn allowed_addresses(
+    config: &AcmeConfig,
+    resolver: &Resolver,
+    host: &Host<&str>,
+    port: u16,
+) -> Result<Vec<SocketAddr>, Failure> {
+    let addresses = match *host {
+        Host::Domain(name) => resolver.addresses(name).await?,
+        Host::Ipv4(ip) => vec![IpAddr::V4(ip)],
+        Host::Ipv6(ip) => vec![IpAddr::V6(ip)],
     };
     let allowed = addresses.into_iter().filter(|ip| is_allowed_address(config, *ip));
     let (ipv4, ipv6): (Vec<_>, Vec<_>) = allowed.map(|ip| SocketAddr::new(ip, port)).partition(SocketAddr::is_ipv4);
     let addresses: Vec<_> = ipv6.into_iter().take(ADDRESSES_MAX).chain(ipv4.into_iter().take(ADDRESSES_MAX)).collect();
-    let Some(first) = addresses.first() else {
+    if addresses.is_empty() {
         return Err(Failure::connection(format!(
             "`{host}` has only loopback, link-local or metadata addresses: use dns-01, or set `acme.allowed_networks`"
         )));
-    };
+    }
+    Ok(addresses)
+}
+
+/// Connects only to addresses that it has checked, so that a second DNS response cannot change them.
+async fn get(config: &AcmeConfig, resolver: &Resolver, url: &Url) -> Result<Response, Failure> {
+    let (host, port) = (url.host_str().unwrap_or_default(), url.port_or_known_default().unwrap_or_default());
+    let addresses = allowed_addresses(config, resolver, &url.host().unwrap_or(Host::Domain("")), port).await?;
+    let first = addresses.first().map(ToString::to_string).unwrap_or_default();
     let failed = |error: &dyn std::fmt::Debug| {
         tracing::debug!(?error, host, "a request for an ACME challenge failed");
         Failure::connection(format!("no HTTP response from `{host}` at {first}: check the server and any firewall"))
@@ -147,10 +159,10 @@ fn is_blocked(ip: IpAddr) -> bool {
     }
 }
 
-/// Accepts any server after a redirect to HTTPS. The server may not have a valid certificate yet, and the key
+/// Accepts any TLS server. The server may not have a valid certificate yet, and the key
 /// authorization is the only proof that counts.
 #[derive(Debug)]
-struct AnyCertificate;
+pub(super) struct AnyCertificate;
 
 impl ServerCertVerifier for AnyCertificate {
     fn verify_server_cert(
@@ -199,7 +211,7 @@ mod tests {
 
     fn config(http_port: u16, allowed: &[&str]) -> AcmeConfig {
         let allowed_networks = allowed.iter().map(|network| network.parse().expect("a network")).collect();
-        AcmeConfig { dns_resolvers: Vec::new(), http_port, allowed_networks }
+        AcmeConfig { dns_resolvers: Vec::new(), http_port, tls_port: 443, allowed_networks }
     }
 
     #[test]
@@ -237,7 +249,9 @@ mod tests {
         for token in ["good", "moved"] {
             assert_eq!(validate(&allowed, &resolver, "a.example.org", token, "expected").await, Ok(()));
         }
+        assert_eq!(validate(&allowed, &resolver, "127.0.0.1", "good", "expected").await, Ok(()));
         for (config, domain, token, expected) in [
+            (&allowed, "[::1]", "good", "only loopback"),
             (&allowed, "a.example.org", "wrong", "is not the key authorization"),
             (&allowed, "a.example.org", "long", "is not the key authorization"),
             (&allowed, "a.example.org", "missing", "status 404"),

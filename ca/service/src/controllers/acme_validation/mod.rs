@@ -6,12 +6,15 @@
 mod dns;
 mod http;
 mod schedule;
+mod tls;
 
+use std::net::IpAddr;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use ca::acme::{ChallengeKind, ProblemType};
+use ca::pki::CertificateName;
 use config::AcmeConfig;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
@@ -19,6 +22,7 @@ use kernel::controllers::leader_tick::{TICK_INTERVAL, next_leader_tick};
 use kernel::node::Node;
 use kernel::node::unsealed::UnsealedNode;
 use state::{AcmeCommand, AcmeFailure, AcmeValidation, Command};
+use url::Host;
 
 use self::dns::Resolver;
 use self::schedule::{ChallengeId, Schedule, interleave_accounts};
@@ -68,7 +72,7 @@ async fn attempt(node: &Node, unsealed: &UnsealedNode, challenge: AcmeValidation
     let timed_out = || {
         let detail = format!("the validation of `{}` timed out: check the server and any firewall", challenge.name);
         match kind {
-            ChallengeKind::Http01 => Failure::connection(detail),
+            ChallengeKind::Http01 | ChallengeKind::TlsAlpn01 => Failure::connection(detail),
             ChallengeKind::Dns01 => Failure::dns(detail),
         }
     };
@@ -88,12 +92,16 @@ async fn attempt(node: &Node, unsealed: &UnsealedNode, challenge: AcmeValidation
 }
 
 async fn validate(config: &AcmeConfig, challenge: &AcmeValidation) -> Result<(), Failure> {
-    let (resolver, domain) = (Resolver::new(&config.dns_resolvers)?, challenge.name.as_str());
+    let (resolver, AcmeValidation { name, token, expected, .. }) = (Resolver::new(&config.dns_resolvers)?, challenge);
+    let host = match name {
+        CertificateName::Dns(domain) | CertificateName::Wildcard(domain) => Host::Domain(domain.as_str()),
+        CertificateName::Ip(IpAddr::V4(address)) => Host::Ipv4(*address),
+        CertificateName::Ip(IpAddr::V6(address)) => Host::Ipv6(*address),
+    };
     match challenge.kind {
-        ChallengeKind::Http01 => {
-            self::http::validate(config, &resolver, domain, &challenge.token, &challenge.expected).await
-        }
-        ChallengeKind::Dns01 => resolver.validate(domain, &challenge.expected).await,
+        ChallengeKind::Http01 => self::http::validate(config, &resolver, &host.to_string(), token, expected).await,
+        ChallengeKind::Dns01 => resolver.validate(&host.to_string(), expected).await,
+        ChallengeKind::TlsAlpn01 => tls::validate(config, &resolver, (name, host), expected).await,
     }
 }
 

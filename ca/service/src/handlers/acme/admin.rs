@@ -47,7 +47,9 @@ impl Mutation<CaFeature> for wire::CreateAcmeKeyRequest {
         let suffixes = if own.is_empty() { &spec.dns_suffixes } else { &own };
         let wildcards = suffixes.iter().filter(|_| spec.allow_wildcards).map(|suffix| format!("*.{suffix}"));
         let names = suffixes.iter().flat_map(|suffix| [suffix.to_string(), format!("{{name}}.{suffix}")]);
-        certificate_settings(state, &namespace, &profile, names.chain(wildcards).collect())
+        // Only a key without suffixes can order addresses. This template covers every address, and every name too.
+        let addresses = (own.is_empty() && !spec.ip_ranges.is_empty()).then(|| "{address}".to_owned());
+        certificate_settings(state, &namespace, &profile, names.chain(wildcards).chain(addresses).collect())
     }
 
     fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {

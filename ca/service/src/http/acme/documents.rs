@@ -148,7 +148,8 @@ fn challenge(urls: &Urls, order: AcmeOrderId, index: usize, challenge: &AcmeChal
 }
 
 fn identifier(name: &str) -> Value {
-    json!({ "type": "dns", "value": name })
+    let kind = if name.parse::<std::net::IpAddr>().is_ok() { "ip" } else { "dns" };
+    json!({ "type": kind, "value": name })
 }
 
 fn error(problem: &AcmeProblem) -> Value {

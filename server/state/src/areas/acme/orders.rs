@@ -1,8 +1,8 @@
 //! Creates ACME orders, stores the results of their challenges, finalizes them, and revokes their certificates.
 
+use ca::Serial;
 use ca::acme::{ChallengeKind, ProblemType, challenge_token};
 use ca::pki::{CertificateName, RevocationReason};
-use ca::{DnsName, Serial};
 use types::limits::{
     ACME_AUTHORIZATIONS_MAX, ACME_AUTHORIZATIONS_PER_ACCOUNT_MAX, ACME_AUTHORIZATIONS_PER_NAMESPACE_MAX,
     ACME_FAILURE_CHARS_MAX, ACME_ORDER_TTL,
@@ -32,11 +32,11 @@ pub struct AcmeValidation {
     pub index: usize,
     /// The challenge type.
     pub kind: ChallengeKind,
-    /// The name whose control the client claims, without `*.`.
-    pub name: DnsName,
+    /// The name whose control the client claims.
+    pub name: CertificateName,
     /// The challenge's token.
     pub token: String,
-    /// The HTTP body or TXT record that proves the claim.
+    /// The key authorization or TXT record that proves the claim.
     pub expected: String,
     /// When the client responded.
     pub since: Time,
@@ -109,7 +109,7 @@ pub(super) fn create(
         _ => refusal,
     })?;
     let is_allowed = |name: &&CertificateName| {
-        name.dns_name().is_some()
+        (name.dns_name().is_some() || ctx.state.version() >= 3)
             && (owner.dns_suffixes.is_empty() || owner.dns_suffixes.iter().any(|suffix| name.is_under(suffix)))
     };
     if let Some(name) = names.iter().find(|name| !is_allowed(name)) {
@@ -141,7 +141,7 @@ pub(super) fn respond(
 ) -> HandlerResult {
     let order = ctx.state.acme_order(namespace, account, id)?.clone();
     let mut authorization = order.authorization(index)?.clone();
-    if !authorization.offered().contains(&kind) {
+    if !authorization.offered(ctx.state.version()).contains(&kind) {
         return Err(Refusal::not_found("challenge", &kind.as_str()));
     }
     if authorization.challenge.is_none() {
@@ -336,7 +336,7 @@ fn validations(state: &State, key: &(NamespaceName, AcmeOrderId)) -> Option<Vec<
     let order = state.acme_order_table().get(key).filter(|order| state.time() < order.expires)?;
     let thumbprint = state.acme_account(&key.0, order.account)?.key.thumbprint();
     let validations = order.authorizations.iter().enumerate().filter_map(|(index, authorization)| {
-        let (challenge, name) = (authorization.processing()?, authorization.name.dns_name()?.clone());
+        let (challenge, name) = (authorization.processing()?, authorization.name.clone());
         let (kind, since, token) = (challenge.kind, challenge.since, challenge_token(&order.seed, index));
         let expected = kind.expected_response(&token, thumbprint);
         let (namespace, account) = (key.0.clone(), order.account);

@@ -129,11 +129,6 @@ mod tests {
         headers.insert("x-forwarded-uri", HeaderValue::from_bytes(b"/a/\xc0\xae").expect("valid value"));
         assert_eq!(single_header(&headers, "x-forwarded-uri").ok(), Some(Some("")));
     }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
 
     #[test]
     fn malformed_port_is_not_treated_as_missing() {

@@ -210,7 +210,9 @@ impl DeclaredEntry {
             DeclaredDuration(if duration == Millis::ZERO { SVID_TTL_DEFAULT } else { duration })
         });
         changes.diff_duration("svid_ttl", ttl, duration);
-        changes.diff_list("dns_names", &mut desired.dns_names, self.dns_names.as_ref().map(lowercase));
+        let normalize =
+            |list: &Vec<String>| list.iter().map(|name| types::host_name::normalize(name)).collect::<Vec<_>>();
+        changes.diff_list("dns_names", &mut desired.dns_names, self.dns_names.as_ref().map(normalize));
         changes.diff_text("hint", &mut desired.hint, self.hint.clone());
         let trust_domains =
             self.federates_with.as_ref().map(lowercase).filter(|new| sorted(new) != sorted(&current.federates_with));

@@ -180,7 +180,9 @@ fn advice(path: &str, text: &str) -> Option<String> {
             return Role::parse(text).is_none().then(roles);
         }
         "context.credential" => (CredentialKind::parse(text).is_some(), "use key, x509-svid, jwt-svid, jwt or login"),
-        "context.risk" | "context.user.risk" => (RiskLevel::parse(text).is_some(), "use low, medium or high"),
+        "context.risk" | "context.user.risk" => {
+            (RiskLevel::parse(text).is_some_and(|level| level.as_str() == text), "use low, medium or high")
+        }
         "context.recipient" => (is_fingerprint(text), "write the SHA-256 of a DER public key in lowercase hex"),
         "context.method" => (
             !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_uppercase() || matches!(byte, b'-' | b'_')),

@@ -6,24 +6,19 @@
 use std::ops::RangeInclusive;
 
 use crypto::asymmetric::{SignatureInput, SignatureScheme, rsa_components};
-use crypto::hash::HashFunction;
 use crypto::sign::P256Signer;
 use rcgen::{CertificateParams, DistinguishedName, KeyUsagePurpose, PublicKeyData, SignatureAlgorithm, SigningKey};
 use types::limits::CSR_BYTES_MAX;
 use types::{Reason, Refusal};
 use x509_parser::asn1_rs::Any;
 use x509_parser::certification_request::X509CertificationRequest;
-use x509_parser::oid_registry::{
-    OID_NIST_HASH_SHA256, OID_NIST_HASH_SHA384, OID_NIST_HASH_SHA512, OID_PKCS1_RSASSAPSS,
-};
 use x509_parser::prelude::FromDer;
-use x509_parser::signature_algorithm::RsaSsaPssParams;
 use x509_parser::x509::{AlgorithmIdentifier, SubjectPublicKeyInfo};
 
 use crate::CaError;
 use crate::keys::RcgenKey;
 use crate::parsed::{
-    ECDSA_SHA256, KeyKind, ParsedCertificate, encode_signed, encode_tlv, is_canonical_signed, key_kind,
+    ECDSA_SHA256, KeyKind, ParsedCertificate, encode_signed, encode_tlv, is_canonical_signed, key_kind, pss_hash,
 };
 
 /// Accepted RSA modulus sizes in bits.
@@ -178,20 +173,6 @@ pub fn certificate_request(signer: &P256Signer) -> Result<Vec<u8>, CaError> {
     let mut params = CertificateParams::default();
     params.distinguished_name = DistinguishedName::new();
     Ok(params.serialize_request(&RcgenKey::new(signer))?.der().to_vec())
-}
-
-/// Returns the hash function of an RSASSA-PSS algorithm identifier (RFC 4055 section 3.1), if it is SHA-256, SHA-384 or
-/// SHA-512.
-pub(crate) fn pss_hash(algorithm: &AlgorithmIdentifier<'_>) -> Option<HashFunction> {
-    let parameters = algorithm.parameters.as_ref().filter(|_| algorithm.algorithm == OID_PKCS1_RSASSAPSS)?;
-    let parameters = RsaSsaPssParams::try_from(parameters).ok()?;
-    let hashes = [
-        (OID_NIST_HASH_SHA256, HashFunction::Sha256),
-        (OID_NIST_HASH_SHA384, HashFunction::Sha384),
-        (OID_NIST_HASH_SHA512, HashFunction::Sha512),
-    ];
-    let hash_oid = &parameters.hash_algorithm()?.algorithm;
-    hashes.into_iter().find(|(oid, _)| oid.as_bytes() == hash_oid.as_bytes()).map(|(_, hash)| hash)
 }
 
 fn invalid_csr(reason: &str) -> Refusal {

@@ -3,13 +3,18 @@
 
 use std::net::IpAddr;
 
+use crypto::hash::HashFunction;
 use rustls::pki_types::alg_id;
 use types::Time;
 use x509_parser::der_parser::asn1_rs::Oid;
 use x509_parser::extensions::{ExtendedKeyUsage, GeneralName, ParsedExtension};
-use x509_parser::oid_registry::{OID_SIG_ECDSA_WITH_SHA256, OID_X509_SERIALNUMBER};
+use x509_parser::oid_registry::{
+    OID_NIST_HASH_SHA256, OID_NIST_HASH_SHA384, OID_NIST_HASH_SHA512, OID_PKCS1_RSASSAPSS, OID_SIG_ECDSA_WITH_SHA256,
+    OID_X509_SERIALNUMBER,
+};
 use x509_parser::prelude::{FromDer, X509Certificate, X509Version};
 use x509_parser::public_key::PublicKey;
+use x509_parser::signature_algorithm::RsaSsaPssParams;
 use x509_parser::x509::{AlgorithmIdentifier, SubjectPublicKeyInfo};
 
 /// Key usage bits (RFC 5280 §4.2.1.3), as the parser numbers them.
@@ -276,17 +281,31 @@ fn is_pss_key(spki: &SubjectPublicKeyInfo<'_>) -> bool {
     const OID: &[u8] = &[6, 9, 0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 1, 1, 10];
     /// The parameters are copied into the certificate. Those of SHA-2 have 52 bytes.
     const PARAMETER_BYTES_MAX: usize = 56;
-    if spki.algorithm.algorithm != x509_parser::oid_registry::OID_PKCS1_RSASSAPSS {
+    if spki.algorithm.algorithm != OID_PKCS1_RSASSAPSS {
         return false;
     }
     let parameters = match &spki.algorithm.parameters {
         None => Vec::new(),
-        Some(given) if given.data.len() <= PARAMETER_BYTES_MAX && crate::csr::pss_hash(&spki.algorithm).is_some() => {
+        Some(given) if given.data.len() <= PARAMETER_BYTES_MAX && pss_hash(&spki.algorithm).is_some() => {
             encode_tlv(0x30, given.data)
         }
         Some(_) => return false,
     };
     is_canonical_signed(spki.raw, &[], &encode_tlv(0x30, &[OID, &parameters].concat()), &spki.subject_public_key.data)
+}
+
+/// Returns the hash function of an RSASSA-PSS algorithm identifier (RFC 4055 section 3.1), if it is SHA-256, SHA-384 or
+/// SHA-512.
+pub(crate) fn pss_hash(algorithm: &AlgorithmIdentifier<'_>) -> Option<HashFunction> {
+    let parameters = algorithm.parameters.as_ref().filter(|_| algorithm.algorithm == OID_PKCS1_RSASSAPSS)?;
+    let parameters = RsaSsaPssParams::try_from(parameters).ok()?;
+    let hashes = [
+        (OID_NIST_HASH_SHA256, HashFunction::Sha256),
+        (OID_NIST_HASH_SHA384, HashFunction::Sha384),
+        (OID_NIST_HASH_SHA512, HashFunction::Sha512),
+    ];
+    let hash_oid = &parameters.hash_algorithm()?.algorithm;
+    hashes.into_iter().find(|(oid, _)| oid.as_bytes() == hash_oid.as_bytes()).map(|(_, hash)| hash)
 }
 
 pub(crate) fn time_from_seconds(seconds: i64) -> Time {

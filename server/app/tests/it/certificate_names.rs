@@ -27,7 +27,7 @@ async fn set_up() -> (Cluster, JsonClient, JsonClient) {
         "allowWildcards": true,
     });
     admin.must("PkiService.SetCertificateProfile", &json!({"profile": profile})).await;
-    let agent = admin.enroll_agent("edge", &["default"]).await;
+    let agent = admin.enroll_agent("edge", &[NAMESPACE]).await;
     (cluster, admin, agent)
 }
 
@@ -47,7 +47,7 @@ fn csr() -> String {
 /// Returns a request to create the entry `hosts`, which has the variable `host`.
 fn entry(dns_names: &[&str]) -> Value {
     let entry = json!({
-        "path": "/ns/default/{host}", "parentAgent": "agents/edge", "selectors": ["unix:user:{host}"],
+        "path": "/ns/default/{host}", "parentAgent": "agents/edge", "selectors": ["unix:path:/srv/{host}"],
         "dnsNames": dns_names,
     });
     json!({"parent": NAMESPACE, "entryId": "hosts", "entry": entry})

@@ -248,7 +248,7 @@ fn apply_checks_names_against_the_current_state() {
 /// Returns a command that creates an entry of `pay` with one DNS name, which may use the variable `host`.
 fn create_entry(name: &str, dns_name: &str) -> EntryCommand {
     let body = EntryBody {
-        selectors: vec!["unix:user:{host}".to_owned()],
+        selectors: vec!["unix:path:/srv/{host}".to_owned()],
         dns_names: vec![dns_name.to_owned()],
         ..entry_body("/ns/pay/{host}", ca::Parent::AnyAgent)
     };

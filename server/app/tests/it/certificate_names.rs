@@ -27,6 +27,9 @@ async fn set_up() -> (Cluster, JsonClient, JsonClient) {
         "allowWildcards": true,
     });
     admin.must("PkiService.SetCertificateProfile", &json!({"profile": profile})).await;
+    // This waits until the node has an active authority.
+    let host = json!({"parent": NAMESPACE, "profile": "CERTIFICATE_PROFILE_SERVER", "dnsNames": ["example.org"]});
+    admin.must("SvidService.IssueCertificate", &host).await;
     let agent = admin.enroll_agent("edge", &[NAMESPACE]).await;
     (cluster, admin, agent)
 }

@@ -134,10 +134,14 @@ fn scope_excludes_other_namespaces_and_nodes() {
     let scope = NameScope {
         granted: domains("example.org own.hr.example.org localhost"),
         foreign: domains("hr.example.org org"),
+        granted_ranges: ["10.0.0.0/8", "10.1.1.0/24"].map(|range| range.parse().expect("range")).to_vec(),
+        foreign_ranges: ["10.1.0.0/16", "192.0.2.0/24"].map(|range| range.parse().expect("range")).to_vec(),
         reserved: ["Node.infra.example.org.", "10.0.0.1", "[::1]"].map(str::to_owned).to_vec(),
     };
     assert_eq!(scope.check(&names("example.org *.db.example.org *.own.hr.example.org 10.0.0.2")), Ok(()));
+    assert_eq!(scope.check(&names("10.1.1.1 198.51.100.1")), Ok(()));
     let cases = [
+        ("10.1.0.1 ::ffff:10.1.0.1 192.0.2.1", Reason::OutsideNamespace),
         ("other.org hr.example.org a.hr.example.org *.hr.example.org *.example.org", Reason::OutsideNamespace),
         ("node.infra.example.org *.infra.example.org 10.0.0.1 ::ffff:10.0.0.1 ::1 localhost", Reason::PermissionDenied),
     ];
@@ -150,7 +154,9 @@ fn scope_excludes_other_namespaces_and_nodes() {
 
 #[test]
 fn malformed_names_and_subjects_are_refused() {
-    for name in ["*", "*.org", "*.*.example.org", "a*.example.org", "a.*.org", "example.org.", "spiffe://a/b"] {
+    for name in
+        ["*", "*.org", "*.*.example.org", "a*.example.org", "a.*.org", "example.org..", "*.org.", "spiffe://a/b"]
+    {
         assert!(CertificateName::parse(name).is_err(), "{name}");
     }
     assert!(IpRange::parse("10.0.0.1/8").is_err());
@@ -178,11 +184,37 @@ fn request_yields_only_supported_names() {
         ("address-as-dns", "invalid DNS name"),
         ("ca", "CA certificate"),
         ("cert-sign", "CA certificate"),
+        ("common-name", "common name `a_b.example.org`"),
     ];
     for (name, reason) in cases {
         let refusal = parse(&format!("pki/bad-{name}.csr")).expect_err(name);
         assert!(refusal.message.contains(reason), "{name}: {refusal}");
     }
+}
+
+#[test]
+fn request_may_have_a_final_dot_bare_base64_or_names_that_are_replaced() {
+    let der = |name: &str| pki_file::certificate_request(&fixture(&format!("pki/{name}.csr"))).expect(name);
+    assert_eq!(CertificateRequest::from_csr(&der("final-dot")).expect("valid CSR").names, names("db.example.org"));
+    let pem = String::from_utf8(fixture("pki/names.csr")).expect("text");
+    let lines: Vec<&str> = pem.lines().filter(|line| !line.starts_with('-')).collect();
+    for separator in ["", "\r\n"] {
+        assert_eq!(pki_file::certificate_request(lines.join(separator).as_bytes()), Ok(der("names")));
+    }
+    for (name, is_accepted) in [("bad-email", true), ("bad-uri", true), ("bad-common-name", true), ("bad-ca", false)] {
+        let request = CertificateRequest::with_names(&der(name), names("a.example.org"));
+        assert_eq!(request.ok().map(|request| request.names), is_accepted.then(|| names("a.example.org")), "{name}");
+    }
+}
+
+#[test]
+fn pss_key_is_certified_only_for_signatures() {
+    let (profile, key, names) = (&profile(), &requested_key("pss-key"), &names("db.example.org"));
+    let request = LeafRequest { profile, key, names, ttl: None, serial: serial(1), urls: None, now: NOW };
+    let leaf = issue(&issuer_key(), &chain("issuer policy root"), &request).expect("issues");
+    let parsed = ParsedCertificate::parse(&leaf.der).expect("DER");
+    assert_eq!(parsed.spki, key.spki_der());
+    assert_eq!(parsed.key_usage.map(|usage| usage.bits), Some(crate::parsed::usage::DIGITAL_SIGNATURE));
 }
 
 #[test]
@@ -198,6 +230,25 @@ fn leaf_copies_the_issuers_subject_and_key_identifier() {
     let mut forged = leaf.der;
     *forged.last_mut().expect("not empty") ^= 1;
     assert!(!issuer.has_issued(&forged));
+}
+
+#[test]
+fn profile_adds_its_attributes_to_the_subject() {
+    let subject_of = |issuer: &str, subject: &str, wanted: &str| {
+        let profile = &Profile { subject: Profile::parse_subject(subject).ok()?, ..profile() };
+        let (key, names) = (&requested_key("rsa2048"), &names(wanted));
+        let request = LeafRequest { profile, key, names, ttl: None, serial: serial(1), urls: None, now: NOW };
+        Some(inspect(&issue(&issuer_key(), &chain(issuer), &request).ok()?.der).expect("parses").subject)
+    };
+    let (plain, directory) = ("issuer policy root", "directory directory-policy root");
+    for (issuer, subject, name, expected) in [
+        (plain, "ou=Pay, O=Example", "db.example.org", Some("O=Example, OU=Pay, CN=db.example.org")),
+        (plain, "O=Example", "10.0.0.1", Some("O=Example")),
+        (plain, "CN=root,O=Example", "db.example.org", None),
+        (directory, "O=Other", "db.example.org", None),
+    ] {
+        assert_eq!(subject_of(issuer, subject, name).as_deref(), expected, "{subject}");
+    }
 }
 
 #[test]

@@ -106,6 +106,7 @@ pub(crate) fn profile(
         default_ttl: Some(duration(row.spec.default_ttl)),
         max_ttl: Some(duration(row.spec.max_ttl)),
         acme: row.spec.acme,
+        subject: row.spec.subject.clone(),
         etag: etag(state, row.revision),
     }
 }
@@ -130,7 +131,7 @@ pub(crate) fn parse_profile(profile: &wire::PkiProfile) -> Result<Profile, Refus
     let max_ttl = profile.max_ttl.as_ref().map(|ttl| parse_duration("max_ttl", ttl)).transpose()?;
     let max_ttl = max_ttl.unwrap_or(defaults.max_ttl);
     let default_ttl = profile.default_ttl.as_ref().map(|ttl| parse_duration("default_ttl", ttl)).transpose()?;
-    let suffixes = profile.dns_suffixes.iter().map(|text| DnsName::parse(text));
+    let suffixes = profile.dns_suffixes.iter().map(|text| DnsName::parse_input(text));
     let spec = Profile {
         dns_suffixes: parse_set("dns_suffixes", suffixes, Vec::new())?,
         allow_wildcards: profile.allow_wildcards,
@@ -140,6 +141,7 @@ pub(crate) fn parse_profile(profile: &wire::PkiProfile) -> Result<Profile, Refus
         default_ttl: default_ttl.unwrap_or(defaults.default_ttl.min(max_ttl)),
         max_ttl,
         acme: profile.acme,
+        subject: Profile::parse_subject(&profile.subject)?,
     };
     spec.validate()?;
     Ok(spec)

@@ -35,7 +35,7 @@ pub(crate) struct IssueArgs {
     /// Certificate profile
     profile: Profile,
     /// DNS name under one of the namespace's DNS suffixes; may be repeated
-    #[arg(long, value_name = "NAME", value_parser = crate::input::values::parse_lowercase)]
+    #[arg(long, value_name = "NAME", value_parser = crate::input::values::parse_dns_name)]
     dns: Vec<String>,
     /// IP address (cluster admins only); may be repeated
     #[arg(long, value_name = "ADDRESS")]
@@ -92,7 +92,7 @@ pub(super) async fn run(args: IssueArgs, context: &Context) -> Result<(), Failur
     let issued = client.svids().issue_certificate(request).await.map_err(|error| {
         let hint =
             format!("chancery namespace update {} --dns-suffix SUFFIX (needs the admin role)", context.namespace());
-        Failure::from(error).hint_for(Reason::OutsideNamespace, hint)
+        Failure::from(error).hint_if_mentions(Reason::OutsideNamespace, "DNS name", hint)
     })?;
     let bundle = client.bundles().get(GetBundleRequest {}).await?;
     std::fs::create_dir_all(&args.out)

@@ -13,10 +13,10 @@ use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
-use crate::input::values::{parse_duration, parse_lowercase, short_name, to_wire_duration};
+use crate::input::values::{parse_dns_name, parse_duration, parse_lowercase, short_name, to_wire_duration};
 
 /// The options of `pki profile update`, of which it needs at least one.
-const UPDATE_FLAGS: [&str; 13] = [
+const UPDATE_FLAGS: [&str; 14] = [
     "issuer",
     "dns-suffix",
     "allow-wildcards",
@@ -26,6 +26,7 @@ const UPDATE_FLAGS: [&str; 13] = [
     "ttl",
     "max-ttl",
     "acme",
+    "subject",
     "remove-dns-suffix",
     "remove-ip-range",
     "no-wildcards",
@@ -66,7 +67,7 @@ pub(crate) enum ProfileCommand {
 #[derive(Args, Debug, Default)]
 pub(crate) struct SettingsArgs {
     /// Allow this DNS name and its subdomains, within the namespace's suffixes; may be repeated
-    #[arg(long, value_name = "SUFFIX", value_parser = parse_lowercase)]
+    #[arg(long, value_name = "SUFFIX", value_parser = parse_dns_name)]
     dns_suffix: Vec<String>,
     /// Allow names such as *.example.org
     #[arg(long)]
@@ -89,6 +90,9 @@ pub(crate) struct SettingsArgs {
     /// Let ACME clients order certificates
     #[arg(long)]
     acme: bool,
+    /// Subject of every certificate apart from its CN, such as "OU=Payments,O=Example"; "" for none
+    #[arg(long, value_name = "NAME")]
+    subject: Option<String>,
 }
 
 /// Arguments of `pki profile update`.
@@ -102,7 +106,7 @@ pub(crate) struct UpdateArgs {
     #[command(flatten)]
     settings: SettingsArgs,
     /// Stop allowing a DNS suffix; may be repeated
-    #[arg(long, value_name = "SUFFIX", value_parser = parse_lowercase)]
+    #[arg(long, value_name = "SUFFIX", value_parser = parse_dns_name)]
     remove_dns_suffix: Vec<String>,
     /// Stop allowing a range of IP addresses; may be repeated
     #[arg(long, value_name = "CIDR", value_parser = parse_lowercase)]
@@ -209,6 +213,7 @@ impl SettingsArgs {
         profile.max_ttl = self.max_ttl.map(to_wire_duration).or(profile.max_ttl);
         profile.allow_wildcards |= self.allow_wildcards;
         profile.acme |= self.acme;
+        profile.subject = self.subject.unwrap_or(profile.subject);
         profile
     }
 }

@@ -31,6 +31,10 @@ impl State {
             let owners = others.chain(row.owned_path_prefixes().map(|prefix| (prefix, &name)));
             self.indexes.path_prefixes = owners.map(|(prefix, owner)| (prefix.clone(), owner.clone())).collect();
         }
+        if let Some(old) = self.namespace_table.get(&name) {
+            self.indexes.dns_suffixes.set(&name, old, false);
+        }
+        self.indexes.dns_suffixes.set(&name, &row, true);
         let old = self.namespace_table.put(name.clone(), row);
         self.indexes.update_namespace(&name, old.map(|old| old.lifecycle), lifecycle);
     }
@@ -355,7 +359,7 @@ impl State {
         let index = &mut self.indexes.acme;
         let is_processing = row.authorizations.iter().any(|authorization| authorization.processing().is_some());
         set_item(&mut index.processing, key.clone(), is_processing);
-        index.authorization_count = index.authorization_count.saturating_add(row.authorizations.len());
+        index.count(&key.0, row.authorizations.len(), true);
         self.acme_order_table.put(key, row);
     }
 
@@ -363,7 +367,7 @@ impl State {
         if let Some(old) = self.acme_order_table.remove(key) {
             let index = &mut self.indexes.acme;
             index.processing.remove(key);
-            index.authorization_count = index.authorization_count.saturating_sub(old.authorizations.len());
+            index.count(&key.0, old.authorizations.len(), false);
         }
     }
 }

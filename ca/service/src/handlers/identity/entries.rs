@@ -20,6 +20,7 @@ use proto::ca::v1 as wire;
 use state::{Command, EntryBody, EntryCommand, Reply, State};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
+use types::limits::{DNS_NAME_BYTES_MAX, DNS_NAMES_MAX};
 use types::{Action, EntryName, NamespaceName, Reason, Refusal};
 
 use crate::CaFeature;
@@ -45,7 +46,10 @@ fn require_entry(entry: Option<&wire::Entry>) -> Result<&wire::Entry, Refusal> {
 }
 
 fn entry_settings(body: EntryBody) -> Settings {
-    Settings { labels: Some(body.labels), ttl: Some(body.svid_ttl), ..Settings::default() }
+    // `apply` rejects an entry with more names, or with a template so long that every name from it is too long.
+    let names =
+        body.dns_names.into_iter().take(DNS_NAMES_MAX).filter(|name| name.len() <= 32 * DNS_NAME_BYTES_MAX).collect();
+    Settings { labels: Some(body.labels), ttl: Some(body.svid_ttl), names, ..Settings::default() }
 }
 
 impl Mutation<CaFeature> for wire::CreateEntryRequest {

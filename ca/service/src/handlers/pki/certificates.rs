@@ -77,6 +77,9 @@ impl Mutation<CaFeature> for wire::CreateCertificateRequest {
     }
 
     fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
+        // A certificate that `apply` refuses would still be in the Raft log.
+        let (namespace, _) = resource_name::certificate_profile(&self.profile)?;
+        context.state.check_requester_share(&namespace, &context.caller.principal, 0)?;
         prepared_command(context)
     }
 
@@ -181,8 +184,13 @@ fn create(
 ) -> Result<Command, Refusal> {
     let (namespace, profile) = resource_name::certificate_profile(&request.profile)?;
     let (requested, ttl) = (requested_names(request)?, requested_ttl(request)?);
-    let csr = CertificateRequest::from_csr(&decode_csr(&request.csr)?)?;
-    let names = if requested.is_empty() { &csr.names } else { &requested };
+    let der = decode_csr(&request.csr)?;
+    let csr = if requested.is_empty() {
+        CertificateRequest::from_csr(&der)
+    } else {
+        CertificateRequest::with_names(&der, requested)
+    }?;
+    let names = &csr.names;
     let signing = SigningRequest { namespace: &namespace, profile: &profile, key: &csr.key, names, ttl, now };
     let certificate = if request.validate_only {
         check_certificate(state, &signing)?

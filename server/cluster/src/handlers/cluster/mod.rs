@@ -282,6 +282,8 @@ impl Query<ClusterFeature> for wire::GetStatusRequest {
         let majority = raft.members.voters.len() / 2 + 1;
         let row = context.state.cluster();
         let settings = context.state.settings();
+        let state = context.state.clone();
+        let certificate_warnings = tokio::task::spawn_blocking(move || state.certificate_warnings()).await;
         let response = wire::ClusterStatus {
             cluster_id: context.unsealed.cluster.to_hex(),
             trust_domain: row.map(|row| row.trust_domain.to_string()).unwrap_or_default(),

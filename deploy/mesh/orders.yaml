@@ -59,7 +59,11 @@ static_resources:
                       include_peer_certificate: true
                       failure_mode_allow: false
                       status_on_error: { code: ServiceUnavailable }
-                      allowed_headers: { patterns: [{ exact: authorization }] }
+                      allowed_headers:
+                        patterns:
+                          - exact: authorization
+                          # The agent removes every name that an application could read as one of its own headers.
+                          - contains: chancery
                   - name: envoy.filters.http.router
                     typed_config: { "@type": type.googleapis.com/envoy.extensions.filters.http.router.v3.Router }
 

@@ -18,7 +18,7 @@ use types::{AgentName, NamespaceName, NodeId, Scope};
 const PEER_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long a node's last response stands in for a missing one.
 const PEER_RESPONSE_RETENTION: Duration = Duration::from_secs(15);
-/// Maximum number of removed entries that are remembered for each agent.
+/// Maximum number of removed entries that are remembered for each namespace of an agent.
 const REMOVED_ENTRIES_MAX: usize = 256;
 
 /// A registration entry that has a mesh mode, with its namespace.
@@ -134,8 +134,11 @@ impl MeshAgent {
 
     /// Remembers an entry that the agent no longer delivers, because its last decisions are still to be reported.
     pub(crate) fn add_removed(&mut self, entry: MeshEntry) {
-        if self.removed.len() >= REMOVED_ENTRIES_MAX {
-            self.removed.pop_front();
+        let is_sibling = |(_, (namespace, _)): &(Instant, MeshEntry)| *namespace == entry.0;
+        if self.removed.iter().filter(|item| is_sibling(item)).count() >= REMOVED_ENTRIES_MAX
+            && let Some(oldest) = self.removed.iter().position(is_sibling)
+        {
+            self.removed.remove(oldest);
         }
         self.removed.push_back((Instant::now(), entry));
     }

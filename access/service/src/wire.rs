@@ -43,6 +43,7 @@ pub(crate) fn namespace(state: &State, name: &NamespaceName, row: &rows::Namespa
         destroy_time,
         receipt: None,
         selectors: row.settings.selectors.clone(),
+        trusted_on_shared_agents: row.settings.trusted_on_shared_agents,
         denied_profiles: row.settings.denied_profiles.iter().map(ToString::to_string).collect(),
     }
 }
@@ -71,6 +72,7 @@ pub fn parse_namespace_settings(wire: &wire::Namespace) -> Result<NamespaceSetti
             .map(|(name, value)| Limit::parse(name).map(|limit| (limit, *value)))
             .collect::<Result<_, _>>()?,
         selectors: wire.selectors.clone(),
+        trusted_on_shared_agents: wire.trusted_on_shared_agents,
         denied_profiles: wire.denied_profiles.iter().map(|name| parse_profile(name)).collect::<Result<_, _>>()?,
     })
 }
@@ -109,6 +111,7 @@ pub(crate) fn apply_settings_update(
             "path_prefixes" => updated.path_prefixes.clone_from(&requested.path_prefixes),
             "limits" => updated.limits.clone_from(&requested.limits),
             "selectors" => updated.selectors.clone_from(&requested.selectors),
+            "trusted_on_shared_agents" => updated.trusted_on_shared_agents = requested.trusted_on_shared_agents,
             "denied_profiles" => updated.denied_profiles.clone_from(&requested.denied_profiles),
             other => {
                 return Err(invalid(format!(
@@ -121,7 +124,8 @@ pub(crate) fn apply_settings_update(
 }
 
 const UPDATABLE_FIELDS: &str = "`min_rotation_period`, `dns_suffixes`, `min_waiting_period`, `max_keys`, `max_entries`, \
-                          `max_versions`, `max_subjects`, `limits`, `selectors`, `denied_profiles` and `path_prefixes`";
+                          `max_versions`, `max_subjects`, `limits`, `selectors`, `denied_profiles`, \
+                          `trusted_on_shared_agents` and `path_prefixes`";
 
 /// Parses a role binding.
 ///
@@ -170,6 +174,7 @@ mod tests {
     #[test]
     fn namespace_update_changes_only_masked_fields() {
         let current = NamespaceSettings {
+            trusted_on_shared_agents: false,
             min_rotation_period: Millis::from_hours(2),
             dns_suffixes: vec!["pay.example".to_owned()],
             min_waiting_period: Millis::from_days(7),

@@ -7,7 +7,7 @@ use tokio::sync::Mutex;
 use tokio::time::Instant;
 use tonic::Status;
 use types::limits::{PROXY_ATTESTATION_RETRY, PROXY_ATTESTATION_TTL};
-use types::{MeshMode, SpiffeId, Time, TrustDomain};
+use types::{MeshMode, NamespaceName, SpiffeId, Time, TrustDomain};
 
 use crate::attest::peer::Peer;
 use crate::endpoints::context::WorkloadContext;
@@ -18,6 +18,8 @@ use crate::upstream::Snapshot;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Destination {
     pub(crate) id: SpiffeId,
+    /// The namespace of the entry, which runs the proxy.
+    pub(crate) namespace: NamespaceName,
     pub(crate) mode: MeshMode,
     /// The foreign trust domains whose workloads can be peers.
     pub(crate) federates_with: BTreeSet<TrustDomain>,
@@ -102,6 +104,7 @@ impl Destination {
         Some(Self {
             mode: matched.entry.mesh()?,
             id: matched.identity.spiffe_id.clone(),
+            namespace: NamespaceName::parse(matched.workload.namespace()).ok()?,
             federates_with: matched.entry.spec.federates_with.iter().cloned().collect(),
             expires: matched.identity.expires,
         })
@@ -119,7 +122,8 @@ mod tests {
 
     fn destination(id: &str, mode: MeshMode) -> Destination {
         let id = SpiffeId::parse(id).expect("valid ID");
-        Destination { id, mode, federates_with: BTreeSet::new(), expires: Some(Time(10)) }
+        let namespace = NamespaceName::parse("shop").expect("valid name");
+        Destination { id, namespace, mode, federates_with: BTreeSet::new(), expires: Some(Time(10)) }
     }
 
     #[test]

@@ -1,5 +1,5 @@
 //! The memory behind the JWT-SVID cache. It is bounded in bytes, per workload and in total. When it is full, the
-//! workload that uses the most loses its oldest token, so one workload cannot displace the tokens of smaller ones.
+//! largest workload of the largest namespace loses its oldest token, so neither can displace the tokens of smaller ones.
 
 use std::collections::BTreeMap;
 
@@ -53,7 +53,13 @@ impl JwtStore {
         tokens.bytes += added;
         self.bytes += added;
         while self.bytes > JWT_CACHE_BYTES_MAX {
-            let Some(largest) = self.workloads.values_mut().max_by_key(|tokens| tokens.bytes) else { return };
+            let mut totals = BTreeMap::<&str, usize>::new();
+            for (workload, tokens) in &self.workloads {
+                *totals.entry(workload.namespace()).or_default() += tokens.bytes;
+            }
+            let namespace = totals.into_iter().max_by_key(|(_, bytes)| *bytes).map(|(name, _)| name.to_owned());
+            let own = self.workloads.iter_mut().filter(|(key, _)| Some(key.namespace()) == namespace.as_deref());
+            let Some((_, largest)) = own.max_by_key(|(_, tokens)| tokens.bytes) else { return };
             self.bytes -= largest.remove_oldest();
         }
     }
@@ -93,7 +99,8 @@ mod tests {
     use super::*;
 
     fn workload(number: u64) -> Workload {
-        Workload { entry: number.to_string().into(), values: ca::TemplateValues::default() }
+        let namespace = if number < 100 { "pay" } else { "evil" };
+        Workload { entry: format!("namespaces/{namespace}/entries/{number}").into(), values: Default::default() }
     }
 
     /// Adds `count` tokens of 40 kB. The audience of each is its expiry time.
@@ -124,6 +131,14 @@ mod tests {
         fill(&mut store, 50, 1);
         assert!(store.bytes <= JWT_CACHE_BYTES_MAX, "{}", store.bytes);
         assert!(has(&mut store, 0, 1) && has(&mut store, 50, 1));
+    }
+
+    #[test]
+    fn many_small_workloads_do_not_displace_the_tokens_of_another_namespace() {
+        let mut store = JwtStore::default();
+        fill(&mut store, 0, 10);
+        (100..1_000).for_each(|number| fill(&mut store, number, 1));
+        assert!(store.bytes <= JWT_CACHE_BYTES_MAX && has(&mut store, 0, 1));
     }
 
     #[test]

@@ -12,7 +12,7 @@ use ca::Identity;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
-use types::limits::ISSUANCES_MAX;
+use types::limits::{ISSUANCES_MAX, SHARED_AGENT_SVID_BYTES_MAX};
 use types::{Millis, Time};
 
 use crate::common::clock;
@@ -66,6 +66,8 @@ pub(crate) struct SvidManager<U> {
     is_serving_cache: bool,
     snapshot: Option<Arc<Snapshot>>,
     slots: BTreeMap<Workload, SvidSlot>,
+    /// The memory of each namespace's slots. Empty unless several namespaces share the agent.
+    namespace_bytes: BTreeMap<String, usize>,
     issuances: JoinSet<IssuanceResult>,
 }
 
@@ -88,6 +90,7 @@ impl<U: Upstream> SvidManager<U> {
             is_serving_cache: false,
             snapshot: None,
             slots: BTreeMap::new(),
+            namespace_bytes: BTreeMap::new(),
             issuances: JoinSet::new(),
         }
     }
@@ -173,8 +176,54 @@ impl<U: Upstream> SvidManager<U> {
         for workload in workloads {
             // The entry may have been deleted since it was matched.
             let Some(identity) = snapshot.identity(&workload) else { continue };
+            if snapshot.is_shared() && !self.slots.contains_key(&workload) {
+                let bytes = self.namespace_bytes.entry(workload.namespace().to_owned()).or_default();
+                if *bytes >= SHARED_AGENT_SVID_BYTES_MAX {
+                    continue;
+                }
+                *bytes += SvidSlot::new(&identity).bytes();
+            }
             self.slots.entry(workload).or_insert_with(|| SvidSlot::new(&identity)).request(now);
         }
+    }
+
+    /// Recounts `namespace_bytes`. A namespace that is over its limit, because its entries have grown or the agent has
+    /// become shared, keeps the SVIDs that fit.
+    fn count_bytes(&mut self) {
+        let totals = &mut self.namespace_bytes;
+        totals.clear();
+        if !self.snapshot.as_ref().is_some_and(|snapshot| snapshot.is_shared()) {
+            return;
+        }
+        self.slots.retain(|workload, slot| match totals.get_mut(workload.namespace()) {
+            Some(bytes) if *bytes >= SHARED_AGENT_SVID_BYTES_MAX + slot.bytes() => false,
+            Some(bytes) => {
+                *bytes += slot.bytes();
+                true
+            }
+            None => totals.insert(workload.namespace().to_owned(), slot.bytes()).is_none(),
+        });
+    }
+
+    /// Returns the workloads whose issuance starts now. Namespaces take turns, and on a shared agent each can use only
+    /// half of the concurrent issuances, because its own rate limits can make them slow.
+    fn next_issuances(&self, now: Time) -> Vec<Workload> {
+        let is_shared = self.snapshot.as_ref().is_some_and(|snapshot| snapshot.is_shared());
+        let share = if is_shared { ISSUANCES_MAX / 2 } else { ISSUANCES_MAX };
+        let (mut started, mut due) = (BTreeMap::<&str, usize>::new(), Vec::new());
+        for (workload, _) in self.slots.iter().filter(|(_, slot)| slot.is_in_flight()) {
+            *started.entry(workload.namespace()).or_default() += 1;
+        }
+        for (workload, _) in self.slots.iter().filter(|(_, slot)| slot.is_due(now)) {
+            let turn = started.entry(workload.namespace()).or_default();
+            if *turn < share {
+                due.push((*turn, workload));
+                *turn += 1;
+            }
+        }
+        due.sort();
+        let capacity = ISSUANCES_MAX.saturating_sub(self.issuances.len());
+        due.into_iter().take(capacity).map(|(_, workload)| workload.clone()).collect()
     }
 
     fn finish_issuance(&mut self, outcome: Result<IssuanceResult, tokio::task::JoinError>, now: Time) {
@@ -198,9 +247,10 @@ impl<U: Upstream> SvidManager<U> {
     /// Drops expired and unused SVIDs, starts the issuances that are due, and publishes the result.
     fn reconcile(&mut self, now: Time) {
         self.slots.retain(|_, slot| slot.tick(now));
-        let capacity = ISSUANCES_MAX.saturating_sub(self.issuances.len());
-        for (workload, slot) in self.slots.iter_mut().filter(|(_, slot)| slot.is_due(now)).take(capacity) {
-            let (upstream, workload, identity) = (Arc::clone(&self.upstream), workload.clone(), slot.start_issuance());
+        self.count_bytes();
+        for workload in self.next_issuances(now) {
+            let Some(identity) = self.slots.get_mut(&workload).map(SvidSlot::start_issuance) else { continue };
+            let upstream = Arc::clone(&self.upstream);
             self.issuances.spawn(async move {
                 let result = issue(&*upstream, &workload, identity.clone()).await;
                 IssuanceResult { workload, identity, result }
@@ -222,7 +272,13 @@ impl<U: Upstream> SvidManager<U> {
         }
         let certificates = self.slots.iter().map(|(workload, slot)| (workload.clone(), slot.status())).collect();
         let is_overdue = self.slots.values().any(|slot| slot.is_overdue(now));
-        let next = View { snapshot: self.snapshot.clone(), svids: certificates, is_renewal_overdue: is_overdue };
+        let full = self.namespace_bytes.iter().filter(|(_, bytes)| **bytes >= SHARED_AGENT_SVID_BYTES_MAX);
+        let full_namespaces: BTreeSet<String> = full.map(|(namespace, _)| namespace.clone()).collect();
+        for namespace in full_namespaces.difference(&self.view.borrow().full_namespaces) {
+            tracing::warn!(namespace, "a namespace has used up its memory for X.509-SVIDs, and gets no further ones");
+        }
+        let snapshot = self.snapshot.clone();
+        let next = View { snapshot, svids: certificates, is_renewal_overdue: is_overdue, full_namespaces };
         if !self.view.borrow().is_same(&next) {
             self.view.send_replace(Arc::new(next));
             self.last_published = Instant::now();
@@ -251,8 +307,9 @@ mod tests {
     use types::TrustDomain;
 
     use super::*;
+    use crate::manager::view::SvidStatus;
     use crate::testkit::UnresponsiveUpstream;
-    use crate::upstream::Trust;
+    use crate::upstream::{Registration, Trust};
 
     fn snapshot(sequence: u64) -> Snapshot {
         let bundle = Bundle::from_authorities(TrustDomain::parse("td").expect("valid name"), sequence, []);
@@ -305,5 +362,35 @@ mod tests {
             served_sequences([None, state(), Some(ClusterEvent::Refused)], after_timeout).await,
             [Some(7), Some(8), Some(8)]
         );
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn flood_of_one_namespace_neither_delays_nor_displaces_another() {
+        let name = |namespace: &str| Arc::<str>::from(format!("namespaces/{namespace}/entries/all"));
+        let entry = |namespace: &str| {
+            let (domain, selectors) = (TrustDomain::parse("td").expect("valid name"), ["unix:uid:{n}".to_owned()]);
+            let path = format!("/ns/{namespace}/{{n}}");
+            let spec = ca::EntrySpec::parse(&domain, &path, ca::Parent::AnyAgent, &selectors, &[]).expect("valid");
+            Arc::new(Registration { name: name(namespace), created: Time(0), spec })
+        };
+        let workload = |namespace: &str, number: usize| {
+            let values = ca::TemplateValues::new([("n".to_owned(), number.to_string())].into()).expect("valid");
+            Workload { entry: name(namespace), values }
+        };
+        let (view_tx, view) = watch::channel(Arc::new(View::default()));
+        let upstream = Arc::new(UnresponsiveUpstream { watch_panics: false });
+        let mut manager = SvidManager::new(upstream, mpsc::channel(1).1, mpsc::channel(1).1, view_tx, None);
+        let shared = Snapshot::new(vec![entry("evil"), entry("pay")], Arc::clone(snapshot(1).trust()));
+        manager.apply_snapshot(shared.with_shared(true), Time(0));
+        for (namespace, count) in [("evil", 10_000), ("pay", 1)] {
+            manager.request_svids((0..count).map(|number| workload(namespace, number)).collect(), Time(0));
+            tokio::time::advance(Duration::from_secs(1)).await;
+            manager.reconcile(Time(0));
+        }
+        assert!(manager.slots[&workload("pay", 0)].is_in_flight());
+        assert!(manager.slots.len() <= SHARED_AGENT_SVID_BYTES_MAX / 2_048, "{}", manager.slots.len());
+        let view = view.borrow();
+        assert!(matches!(view.svid_status(&workload("evil", 10_000)), SvidStatus::Failed(_)));
+        assert!(matches!(view.svid_status(&workload("pay", 1)), SvidStatus::Pending));
     }
 }

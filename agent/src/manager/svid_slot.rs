@@ -155,6 +155,17 @@ impl SvidSlot {
         self.requested && !self.in_flight && now >= self.due_at
     }
 
+    pub(crate) const fn is_in_flight(&self) -> bool {
+        self.in_flight
+    }
+
+    /// Estimates the memory for the SVID and its key. The slot, the SVID, its certificate and the cache each hold the
+    /// names.
+    pub(crate) fn bytes(&self) -> usize {
+        let dns_names = self.identity.dns_names.iter().map(|name| name.as_str().len());
+        2_048 + 4 * (self.identity.spiffe_id.path().len() + dns_names.sum::<usize>())
+    }
+
     /// Marks an issuance as in flight and returns the identity to request.
     pub(crate) fn start_issuance(&mut self) -> Identity {
         self.in_flight = true;

@@ -3,14 +3,26 @@
 //!
 //! These are published together, so a stream never sees an SVID that does not verify against the bundle.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, LazyLock};
 
 use tokio::sync::watch;
 use tokio::sync::watch::error::RecvError;
+use types::limits::SHARED_AGENT_SVID_BYTES_MAX;
+use types::{Reason, Refusal};
 
 use crate::manager::svid::Svid;
 use crate::upstream::{Snapshot, UpstreamError, Workload};
+
+/// The status of a workload for whose SVID its namespace has no room.
+static NO_ROOM: LazyLock<SvidStatus> = LazyLock::new(|| {
+    let message = format!(
+        "the X.509-SVIDs of this namespace fill its {} MiB on this shared agent: delete entries that are not needed, or \
+         wait until unused SVIDs expire",
+        SHARED_AGENT_SVID_BYTES_MAX >> 20
+    );
+    SvidStatus::Failed(Arc::new(UpstreamError::RateLimited(Refusal::new(Reason::LimitExceeded, message))))
+});
 
 /// An immutable copy of the agent's state. Each change publishes a new one.
 #[derive(Clone, Default, Debug)]
@@ -21,6 +33,8 @@ pub(crate) struct View {
     pub(crate) svids: BTreeMap<Workload, SvidStatus>,
     /// Whether any renewal is overdue. This is set before the SVID expires, so that an operator can react.
     pub(crate) is_renewal_overdue: bool,
+    /// The namespaces that get no SVIDs beyond those in `svids`.
+    pub(crate) full_namespaces: BTreeSet<String>,
 }
 
 /// The status of a workload's X.509-SVID.
@@ -39,7 +53,11 @@ pub(crate) enum SvidStatus {
 impl View {
     /// Returns the status of the workload's SVID.
     pub(crate) fn svid_status(&self, workload: &Workload) -> &SvidStatus {
-        self.svids.get(workload).unwrap_or(&SvidStatus::Pending)
+        match self.svids.get(workload) {
+            Some(status) => status,
+            None if self.full_namespaces.contains(workload.namespace()) => &NO_ROOM,
+            None => &SvidStatus::Pending,
+        }
     }
 
     /// Returns whether the workload's SVID is valid but must be replaced because its authority is tainted.
@@ -51,6 +69,7 @@ impl View {
     pub(crate) fn is_same(&self, other: &Self) -> bool {
         is_same(self.snapshot.as_ref(), other.snapshot.as_ref())
             && self.is_renewal_overdue == other.is_renewal_overdue
+            && self.full_namespaces == other.full_namespaces
             && self.svids.len() == other.svids.len()
             && self.svids.iter().zip(&other.svids).all(|(a, b)| a.0 == b.0 && a.1.is_same(b.1))
     }

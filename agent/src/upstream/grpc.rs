@@ -134,7 +134,7 @@ impl Upstream for GrpcUpstream {
 
     async fn watch_mesh(&self) -> Result<MeshStream, UpstreamError> {
         // A node without a lease refuses the call, so the client moves on to another node.
-        let stream = self.client().await.mesh().watch(WatchMeshRequest {}).await;
+        let stream = self.client().await.mesh().watch(WatchMeshRequest { supports_isolated: true }).await;
         let stream = stream.map_err(|error| to_upstream_error(&error))?;
         let updates = futures::stream::try_unfold(stream, |mut stream| async move {
             let mut builder = MeshUpdateBuilder::default();

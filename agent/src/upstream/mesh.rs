@@ -7,7 +7,7 @@ use ca::mesh::MeshChange;
 use policy::HttpRequest;
 use proto::access::v1 as wire;
 use types::limits::MESH_UPDATE_BYTES_MAX;
-use types::{Millis, Scope, SpiffeId, TrustDomain, UserId};
+use types::{Millis, NamespaceName, Scope, SpiffeId, TrustDomain, UserId};
 
 use crate::upstream::UpstreamError;
 use crate::upstream::wire::{invalid_response, to_millis};
@@ -43,6 +43,8 @@ pub enum TrafficOutcome {
 pub struct TrafficRecord {
     /// The service that received the traffic.
     pub destination: SpiffeId,
+    /// The namespace of the service.
+    pub namespace: NamespaceName,
     /// The peer's SPIFFE ID, if it presented an SVID.
     pub peer: Option<SpiffeId>,
     /// The peer's address.

@@ -47,6 +47,14 @@ pub struct Snapshot {
     /// Selectors from node attestation, which apply to every process on this host.
     node_selectors: BTreeSet<Selector>,
     attest_options: AttestOptions,
+    is_shared: bool,
+}
+
+impl Workload {
+    /// Returns the name of the entry's namespace.
+    pub(crate) fn namespace(&self) -> &str {
+        self.entry.split('/').nth(1).unwrap_or_default()
+    }
 }
 
 impl Registration {
@@ -76,13 +84,29 @@ impl Snapshot {
             }
         }
         let (trust_policy, node_selectors) = (Arc::default(), BTreeSet::new());
-        Self { registrations, by_name, by_selector, unindexed, trust, trust_policy, node_selectors, attest_options }
+        Self {
+            registrations,
+            by_name,
+            by_selector,
+            unindexed,
+            trust,
+            trust_policy,
+            node_selectors,
+            attest_options,
+            is_shared: false,
+        }
     }
 
     /// Sets the selectors that apply to every process on this host.
     #[must_use]
     pub fn with_node_selectors(self, node_selectors: BTreeSet<Selector>) -> Self {
         Self { node_selectors, ..self }
+    }
+
+    /// Sets whether the agent may serve several namespaces.
+    #[must_use]
+    pub(crate) fn with_shared(self, is_shared: bool) -> Self {
+        Self { is_shared, ..self }
     }
 
     /// Sets the revocations and federated bundles.
@@ -137,6 +161,11 @@ impl Snapshot {
     /// Returns the expensive attestation steps that the entries need.
     pub(crate) fn attest_options(&self) -> AttestOptions {
         self.attest_options
+    }
+
+    /// Returns whether the agent may serve several namespaces.
+    pub(crate) const fn is_shared(&self) -> bool {
+        self.is_shared
     }
 }
 

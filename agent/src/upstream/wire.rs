@@ -97,7 +97,7 @@ impl SnapshotBuilder {
         // Node selectors arrive with the first snapshot and do not change while the agent is enrolled.
         self.node_selectors.extend(message.node_selectors.iter().filter_map(|text| Selector::parse(text).ok()));
         let local_trust = self.local_trust.clone().ok_or_else(|| invalid_response("the snapshot has no bundle"))?;
-        let snapshot = Snapshot::new(self.entries.values().cloned().collect(), local_trust);
+        let snapshot = Snapshot::new(self.entries.values().cloned().collect(), local_trust).with_shared(message.shared);
         Ok(Some(
             snapshot.with_node_selectors(self.node_selectors.clone()).with_trust_policy(Arc::clone(&self.trust_policy)),
         ))

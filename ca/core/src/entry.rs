@@ -144,6 +144,17 @@ impl EntrySpec {
         after_scheme.find('/').and_then(|start| after_scheme.get(start..)).unwrap_or_default()
     }
 
+    /// Estimates the memory in which an agent keeps the entry. Agents do not receive labels. A limit in `apply` depends
+    /// on the result, so changing it needs a new cluster version.
+    #[must_use]
+    pub fn delivered_bytes(&self) -> u64 {
+        let selectors = self.selectors.iter().map(|selector| selector.to_string().len());
+        let names = self.dns_names.iter().chain([&self.spiffe_id]).map(|name| name.as_str().len());
+        let domains = self.federates_with.iter().map(|domain| domain.as_str().len());
+        let texts = selectors.chain(names).chain(domains).chain([self.hint.len()]);
+        texts.map(|length| length as u64 + 64).sum::<u64>() + 768
+    }
+
     /// Returns the identity that results from filling in the variables with `values`.
     ///
     /// # Errors

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 use types::{
     AgentName, GroupName, IssuerName, Member, NamespaceName, PathPrefixes, PolicyName, PostureReport, Principal,
-    Signals, UserId,
+    Signals, SpiffeId, UserId,
 };
 
 use crate::RevocationTarget;
@@ -35,6 +35,9 @@ pub enum MeshChange {
     Posture(AgentName, Option<PostureReport>),
     /// All path prefixes. Never sent by a cluster that has had none.
     PathPrefixes(PathPrefixes),
+    /// The peers that responses isolate at this agent only from the services of one namespace, each with that
+    /// namespace. Sent only to agents that ask for it.
+    Isolated(BTreeSet<(NamespaceName, SpiffeId)>),
 }
 
 /// The policies of the cluster or of one namespace.

@@ -102,6 +102,14 @@ impl Selector {
             _ => Err(invalid_selector(text, "`unix:` must be followed by `uid`, `gid`, `path` or `sha256`")),
         }
     }
+
+    /// Returns the property without its value, such as `unix:uid`, `k8s:label:app` or `node:zone`.
+    #[must_use]
+    pub fn kind(&self) -> String {
+        let text = self.to_string();
+        let segments = if text.starts_with(LABEL_PREFIX) { 3 } else { 2 };
+        text.split(':').take(segments).collect::<Vec<_>>().join(":")
+    }
 }
 
 /// Returns true for a valid systemd service name. Braces are excluded because they mark variables.

@@ -211,7 +211,9 @@ fn next_commands(finding: &Finding) -> Vec<String> {
     }
     // The principal of a traffic record is the agent that reported it.
     let is_traffic = finding.sources.iter().all(|source| source.starts_with("agents/"));
-    let principal = finding.sources.first().filter(|_| is_traffic).unwrap_or(&finding.subject);
+    let source = finding.sources.first().filter(|_| is_traffic);
+    let agent = source.map(|source| source.split('/').take(2).collect::<Vec<_>>().join("/"));
+    let principal = agent.as_ref().unwrap_or(&finding.subject);
     // An attacker may have chosen the subject, and the line is meant to be pasted into a shell.
     let principal = printable(principal).replace('\'', r"'\''");
     let since = rfc3339(finding.first_event_time.as_ref()).map(|time| format!(" --since {time}")).unwrap_or_default();
@@ -260,7 +262,7 @@ mod tests {
 
     #[test]
     fn traffic_is_searched_under_its_agent() {
-        let (subject, sources) = ("spiffe://td/ns/a/web".to_owned(), vec!["agents/edge".to_owned()]);
+        let (subject, sources) = ("spiffe://td/ns/a/web".to_owned(), vec!["agents/edge/namespaces/a".to_owned()]);
         let text = Finding { subject, sources, ..Finding::default() }.text();
         assert!(text.contains("audit search --principal 'agents/edge'"), "{text}");
     }

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{AgentName, RuleName, Time};
+use crate::{AgentName, NamespaceName, RuleName, Time};
 
 /// Declares an enum whose variants each have a name in the API and in audit records.
 macro_rules! named_enum {
@@ -88,10 +88,34 @@ pub struct Evidence {
 pub enum EvidenceSource {
     /// A node authenticated the subject.
     Node,
-    /// An agent reported traffic from the subject to one of its own workloads. The agent may be compromised.
+    /// An agent reported traffic from the subject to one of its own workloads. The agent may be compromised. From
+    /// cluster version 3, [`Self::Proxy`] takes its place.
     Agent(AgentName),
     /// The subject was not authenticated, as with an expired credential. Such evidence never leads to a response.
     Unverified,
+    /// A namespace's proxy told an agent about traffic from the subject. Either may be lying: a proxy needs only the
+    /// subject's public certificate for that.
+    Proxy(AgentName, NamespaceName),
+}
+
+impl EvidenceSource {
+    /// Returns the agent that reported the traffic.
+    #[must_use]
+    pub const fn agent(&self) -> Option<&AgentName> {
+        match self {
+            Self::Agent(agent) | Self::Proxy(agent, _) => Some(agent),
+            Self::Node | Self::Unverified => None,
+        }
+    }
+
+    /// Returns the namespace whose proxy described the traffic.
+    #[must_use]
+    pub const fn namespace(&self) -> Option<&NamespaceName> {
+        match self {
+            Self::Proxy(_, namespace) => Some(namespace),
+            Self::Node | Self::Agent(_) | Self::Unverified => None,
+        }
+    }
 }
 
 impl std::fmt::Display for EvidenceSource {
@@ -100,6 +124,7 @@ impl std::fmt::Display for EvidenceSource {
             Self::Node => f.write_str("nodes"),
             Self::Agent(name) => write!(f, "agents/{name}"),
             Self::Unverified => f.write_str("unverified"),
+            Self::Proxy(agent, namespace) => write!(f, "agents/{agent}/namespaces/{namespace}"),
         }
     }
 }

@@ -613,6 +613,12 @@ pub const PROXY_ATTESTATION_RETRY: Millis = Millis::from_secs(1);
 pub const ISSUANCES_MAX: usize = 16;
 /// A workload's stream is closed if it leaves a pushed message unread for this long.
 pub const PUSH_TIMEOUT: Millis = Millis::from_secs(30);
+/// Maximum size of a namespace's entries with one parent, if an agent that receives them also serves other namespaces.
+pub const SHARED_AGENT_ENTRY_BYTES_MAX: u64 = 4 * 1_024 * 1_024;
+/// Maximum memory for the X.509-SVIDs of one namespace, in an agent that also serves other namespaces.
+pub const SHARED_AGENT_SVID_BYTES_MAX: usize = 8 * 1_024 * 1_024;
+/// Maximum memory for the traffic records of one namespace that an agent has not reported yet.
+pub const AGENT_TRAFFIC_BYTES_MAX: usize = 4 * 1_024 * 1_024;
 /// Maximum number of identities per process. If more registration entries match, the agent uses the oldest, so that the
 /// process keeps the identities it had.
 pub const IDENTITIES_PER_PROCESS_MAX: usize = 128;
@@ -898,7 +904,7 @@ pub const EXCEPTION_DURATION_MAX: Millis = Millis::from_days(365);
 pub const EXCEPTION_RETENTION: Millis = Millis::from_days(30);
 /// Maximum number of findings.
 pub const FINDINGS_MAX: usize = 5_000;
-/// Maximum number of findings about one namespace or one issuer's users, or from one agent alone.
+/// Maximum number of findings about one namespace or one issuer's users, or from one proxy's host alone.
 pub const FINDINGS_PER_OWNER_MAX: usize = 500;
 /// Maximum number of sources of one finding. The nodes can still be added at this limit.
 pub const FINDING_SOURCES_MAX: usize = 100;

@@ -629,7 +629,11 @@ pub struct ReportPostureResponse {}
 #[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, ::prost::Message)]
 #[prost(skip_debug)]
-pub struct WatchMeshRequest {}
+pub struct WatchMeshRequest {
+    /// Whether the agent understands the change `isolated`. If not, it is not sent (docs/spec/mesh.md).
+    #[prost(bool, tag = "1")]
+    pub supports_isolated: bool,
+}
 /// An update, or a part of one. The first update of a stream replaces all of the agent's data. An update without changes
 /// is a heartbeat.
 #[derive(Debug)]

@@ -735,6 +735,10 @@ pub struct WatchResponse {
         ::prost::alloc::string::String,
         ::prost::alloc::string::String,
     >,
+    /// Whether the agent may serve several namespaces, and must therefore limit what each one uses. Set only in the last
+    /// message of an update.
+    #[prost(bool, tag = "12")]
+    pub shared: bool,
 }
 /// The trust bundle of a federated trust domain.
 #[derive(Debug)]

@@ -461,7 +461,8 @@ pub struct Response {
     /// Each is `raise-risk`, `throttle`, `end-logins`, `quarantine` or `isolate`.
     #[prost(string, repeated, tag = "4")]
     pub steps: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// If not empty, only these agents isolate the subject.
+    /// If not empty, only these agents isolate the subject: `agents/{agent}` at all services, or
+    /// `agents/{agent}/namespaces/{ns}` at those of one namespace. A namespace's reader sees other namespaces as `-`.
     #[prost(string, repeated, tag = "5")]
     pub agents: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// `active`, `monitored` (it would have been active in enforce mode), `skipped`, `expired` or `undone`.
@@ -580,7 +581,8 @@ pub struct Finding {
     /// `open` or `resolved`.
     #[prost(string, tag = "9")]
     pub state: ::prost::alloc::string::String,
-    /// The sources of the evidence: `nodes`, `agents/{agent}` or `unverified`.
+    /// The sources of the evidence: `nodes`, `unverified`, or `agents/{agent}/namespaces/{ns}` for the proxies of a
+    /// namespace at one agent (before cluster version 3, `agents/{agent}`). A namespace's reader sees others as `-`.
     #[prost(string, repeated, tag = "10")]
     pub sources: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// A sample of the events, oldest first.

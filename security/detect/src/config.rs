@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 use types::detection::Window;
 use types::limits::LEARNING_PERIOD_DEFAULT;
-use types::{IndicatorListName, Millis, RuleName, Time};
+use types::{IndicatorListName, Millis, PathPrefixes, RuleName, Time};
 
 /// The configuration of a [`crate::Detector`]. The default runs all shipped rules.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -26,6 +26,9 @@ pub struct Config {
     pub learning_period: Millis,
     /// The trust domain whose certificates must have an issuance record. `None` turns that check off.
     pub trust_domain: Option<String>,
+    /// Decides which namespace's share of the detector's memory an ID outside `/ns/` uses.
+    #[serde(default)]
+    pub path_prefixes: PathPrefixes,
 }
 
 impl Default for Config {
@@ -39,6 +42,7 @@ impl Default for Config {
             windows: Vec::new(),
             learning_period: LEARNING_PERIOD_DEFAULT,
             trust_domain: None,
+            path_prefixes: PathPrefixes::default(),
         }
     }
 }

@@ -34,6 +34,7 @@ impl Detector {
     /// it once before [`Self::observe`], also after [`Self::load`].
     pub fn configure(&mut self, config: Config) -> Vec<(RuleName, RuleError)> {
         let errors = self.rules.configure(&config, &self.config);
+        self.activity.set_path_prefixes(config.path_prefixes.clone());
         self.config = config;
         errors
     }

@@ -17,6 +17,7 @@ mod event;
 mod replay;
 mod rule_info;
 pub mod rules;
+mod tenant;
 #[cfg(test)]
 mod testing;
 

@@ -137,9 +137,12 @@ class Cluster:
         self.cli("operator", "key", "join", name, *self._join_flags, identity=name)
 
     def add_agent(self, name, files=(), namespace=None, config=""):
-        """Starts an agent and returns its socket. Each item of `files` is a `[[program]]` table to add to `config`."""
+        """Starts an agent and returns its socket. `namespace` may be several, separated by spaces.
+
+        Each item of `files` is a `[[program]]` table to add to `config`.
+        """
         token, socket = self.directory / f"{name}.token", self.directory / f"{name}.sock"
-        scope = ["--allowed-namespace", namespace] if namespace else []
+        scope = [part for each in (namespace or "").split() for part in ("--allowed-namespace", each)]
         self.cli("cluster", "token", "create", "--for", "agent", "--agent", name, *scope, "--out", token)
         command = ["agent", "run", "--data-dir", self.directory / name, "--socket", socket, "--join", token]
         if files or config:

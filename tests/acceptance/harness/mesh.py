@@ -5,6 +5,7 @@ import http.client
 import http.server
 import json
 import os
+import re
 import socket
 import socketserver
 import ssl
@@ -223,10 +224,12 @@ class CheckClient(contextlib.ExitStack):
 
 
 class HttpBackend(http.server.BaseHTTPRequestHandler):
-    """Responds with the path and the identity headers that it received."""
+    """Responds with the path and the identity headers that it received, in any spelling that a framework accepts."""
 
     def respond(self):
-        identities = {name: self.headers.get_all(f"x-chancery-{name}", []) for name in ("peer", "user")}
+        folded = [(re.sub("[^a-z0-9]", "-", name.lower()), value) for name, value in self.headers.items()]
+        values = lambda name: [value for key, value in folded if key == f"x-chancery-{name}"]
+        identities = {name: values(name) for name in ("peer", "user")}
         body = json.dumps({"path": self.path} | identities).encode()
         self.send_response(200)
         self.send_header("Content-Length", str(len(body)))

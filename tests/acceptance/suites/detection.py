@@ -161,6 +161,7 @@ class DetectionTest(unittest.TestCase):
         findings = wait_for(f"a finding about {subject}", lambda: shop.findings(subject))
         self.assertEqual([each["rule"] for each in findings], [f"rules/{rule}"], findings)
         finding = shop.cluster.json("finding", "describe", findings[0]["name"])
+        sources = [f"{each}/namespaces/{NAMESPACE}" if each.startswith("agents/") else each for each in sources]
         self.assertEqual((finding["technique"], sorted(finding["sources"])), (technique, sorted(sources)))
         self.assertIn(subject, finding["summary"])
         self.assertTrue(any(evidence in item["description"] for item in finding["evidence"]), finding)

@@ -72,6 +72,8 @@ class Services(unittest.TestCase):
 
     def allows_only_what_policy_permits(self):
         forged = {"x-chancery-peer": shop_id("admin"), "x-chancery-user": "users/corp/root"}
+        for spelling in ("X.Chancery.{}", "x-chancery.{}", "X~CHANCERY+{}"):
+            forged |= {spelling.format("Peer"): shop_id("admin"), spelling.format("User"): "users/corp/root"}
         for service in ("orders", "reports"):
             path = f"/{service}/1"
             expected = {"path": path, "peer": [shop_id("gateway")], "user": ["users/corp/alice"]}
@@ -79,6 +81,9 @@ class Services(unittest.TestCase):
             # A service's own API token identifies no user.
             response = self.call("GET", path, to=service, svid=self.gateway, token="opaque", headers=forged)
             self.assertEqual(json.loads(response.body), expected | {"user": []})
+            # Envoy refuses the request, and nginx drops the header.
+            response = self.call("GET", path, to=service, svid=self.gateway, headers={"X_Chancery_User": "root"})
+            self.assertTrue(response.status == 400 or json.loads(response.body) == expected, response)
             self.assertEqual(self.call("DELETE", path).status, 403)
             self.assertEqual(self.call("GET", path, to=service).status, 403, "the frontend bypassed the gateway")
             self.audited(service, "allow", peer=shop_id("gateway"))

@@ -73,7 +73,8 @@ class SpireImport(unittest.TestCase):
             self.assertEqual(cluster.json("entry", "list", *PAY), imported)
 
             step("the printed fixes work, and a change in SPIRE is imported")
-            cluster.cli("namespace", "create", "shop")
+            cluster.cli("namespace", "create", "shop", "--trusted-on-shared-agents", "true")
+            cluster.cli("namespace", "update", "pay", "--trusted-on-shared-agents", "true")
             cluster.cli("role", "grant", "agents/web", "deliverer", "--namespace", "shop")
             for id in ("named", "shop"):
                 fix = report[id]["problems"][0]["fix"].replace("NAMESPACE", "shop").replace("SUFFIX", "pay.example.org")

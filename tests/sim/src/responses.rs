@@ -79,7 +79,10 @@ pub(crate) fn check(command: &Command, before: &State, after: &State) -> CheckRe
         };
         ensure!(may_be_contained, "{} is protected, but was contained", row.subject);
         let sources = &after.finding(id).ok_or("a response has no finding")?.sources;
-        let agents = sources.keys().filter(|source| matches!(source, EvidenceSource::Agent(_))).count();
+        let own = sources.keys().filter(|source| {
+            source.namespace().is_none_or(|namespace| row.subject.to_string().contains(&format!("/ns/{namespace}/")))
+        });
+        let agents = own.filter_map(EvidenceSource::agent).collect::<BTreeSet<_>>().len();
         let is_corroborated = agents >= 2 || sources.contains_key(&EvidenceSource::Node);
         ensure!(is_corroborated || !applies_everywhere(row), "one agent contained {} everywhere", row.subject);
         let is_rejected = [before, after].map(|state| state.is_quarantined_by_response(&row.subject));
@@ -117,7 +120,11 @@ fn alert(rng: &mut Rng, clock: Time) -> Alert {
     let source = match rng.below(10) {
         0 => EvidenceSource::Unverified,
         number @ 1..=3 => {
-            AgentName::parse(&format!("edge-{number}")).map_or(EvidenceSource::Unverified, EvidenceSource::Agent)
+            let namespace = types::NamespaceName::default_namespace();
+            match AgentName::parse(&format!("edge-{number}")) {
+                Ok(agent) if clock.0.is_multiple_of(2) => EvidenceSource::Proxy(agent, namespace),
+                agent => agent.map_or(EvidenceSource::Unverified, EvidenceSource::Agent),
+            }
         }
         _ => EvidenceSource::Node,
     };

@@ -119,6 +119,7 @@ pub(super) fn decide(
     };
     let mut record = TrafficRecord {
         destination: destination.id.clone(),
+        namespace: destination.namespace.clone(),
         peer: peer.as_ref().ok().map(|peer| peer.id.clone()),
         peer_address: check.address.map(|address| address.to_canonical()),
         certificate_sha256: certificate.map(|(hash, _)| hash),
@@ -163,6 +164,7 @@ fn check_peer(
     now: Time,
 ) -> Result<(), &'static str> {
     let rejection = match &peer.local {
+        Some(_) if policy.is_isolated(&peer.id, &destination.namespace) => Some("quarantined"),
         Some(svid) => policy.peer_rejection(&peer.id, svid.serial.as_ref()).or(svid.is_tainted.then_some("tainted")),
         None if destination.federates_with.contains(peer.id.trust_domain()) => None,
         None => Some("foreign_trust_domain"),

@@ -1,5 +1,6 @@
 //! Envoy's `Authorization` gRPC service, for its HTTP and network `ext_authz` filters.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use proto::envoy_auth as wire;
@@ -40,7 +41,7 @@ impl Authorization for AuthorizationService {
             }),
         };
         let answer = self.0.check(&process, &attestation, &check).await?;
-        Ok(Response::new(check_response(answer)))
+        Ok(Response::new(check_response(answer, http.as_ref())))
     }
 }
 
@@ -55,12 +56,13 @@ fn authorization_header(http: &wire::HttpRequest) -> String {
 }
 
 /// Builds the response. The network filter reads only its status.
-fn check_response(answer: Answer) -> wire::CheckResponse {
+fn check_response(answer: Answer, request: Option<&wire::HttpRequest>) -> wire::CheckResponse {
     let status = |code: Code| Some(wire::Status { code: code as i32 });
     match answer {
         Answer::Allow(headers) => {
             let mut changes = wire::OkHttpResponse::default();
             for (name, value) in headers {
+                changes.headers_to_remove.extend(request.into_iter().flat_map(|http| other_spellings(name, http)));
                 match value {
                     Some(value) => changes.headers.push(set_header(name, value)),
                     None => changes.headers_to_remove.push(name.to_owned()),
@@ -84,6 +86,24 @@ fn check_response(answer: Answer) -> wire::CheckResponse {
             }
         }
     }
+}
+
+/// Returns the other names that an application may read as the header `name`. CGI replaces `-` with `_`, PHP does the
+/// same with `.`, and some servers with every character that is not a letter or digit.
+///
+/// The spellings with `_` and `.` are always returned, because Envoy may be set to hide headers from the agent.
+fn other_spellings(name: &str, request: &wire::HttpRequest) -> BTreeSet<String> {
+    let mut words = name.split('-');
+    let mut spellings = BTreeSet::from([words.next().unwrap_or_default().to_owned()]);
+    for word in words {
+        let longer = spellings.iter().flat_map(|start| ['-', '_', '.'].map(|mark| format!("{start}{mark}{word}")));
+        spellings = longer.collect();
+    }
+    let fold = |byte: u8| if byte.is_ascii_alphanumeric() { byte.to_ascii_lowercase() } else { b'-' };
+    let raw = request.header_map.iter().flat_map(|map| &map.headers).map(|header| &header.key);
+    spellings.extend(request.headers.keys().chain(raw).filter(|key| key.bytes().map(fold).eq(name.bytes())).cloned());
+    spellings.remove(name);
+    spellings
 }
 
 fn set_header(name: &str, value: String) -> wire::HeaderValueOption {

@@ -178,7 +178,8 @@ impl World {
 
     fn decide(&self, mode: MeshMode, certificate: &str, http: Option<HttpCheck<'_>>) -> Verdict {
         let federates_with = self.federates_with.clone();
-        let destination = Destination { id: self.ca.id("orders"), mode, federates_with, expires: None };
+        let destination =
+            Destination { id: self.ca.id("orders"), namespace: shop(), mode, federates_with, expires: None };
         let address = Some(Ipv4Addr::LOCALHOST.to_ipv6_mapped().into());
         let check = Check { destination: None, certificate, address, port: Some(8443), http };
         decide(&check, &destination, &self.snapshot, self.policy.clone(), &self.caches, self.now)

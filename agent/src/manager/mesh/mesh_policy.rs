@@ -30,6 +30,7 @@ pub(crate) struct MeshPolicy {
     signals: OrdMap<Principal, Signals>,
     revocations: OrdMap<NamespaceName, Arc<RevocationSet>>,
     closed_namespaces: OrdSet<NamespaceName>,
+    isolated: Arc<BTreeSet<(NamespaceName, SpiffeId)>>,
     banned_agents: Arc<BTreeSet<([u8; 4], u64)>>,
     postures: OrdMap<AgentName, Arc<PostureReport>>,
 }
@@ -60,6 +61,7 @@ impl MeshPolicy {
             signals: OrdMap::new(),
             revocations: OrdMap::new(),
             closed_namespaces: OrdSet::new(),
+            isolated: Arc::default(),
             banned_agents: Arc::default(),
             postures: OrdMap::new(),
         }
@@ -133,6 +135,11 @@ impl MeshPolicy {
         }
     }
 
+    /// Returns whether a response keeps a peer from the services of `namespace` in particular.
+    pub(crate) fn is_isolated(&self, id: &SpiffeId, namespace: &NamespaceName) -> bool {
+        !self.isolated.is_empty() && self.isolated.contains(&(namespace.clone(), id.clone()))
+    }
+
     /// Returns the revision of each set of policies.
     pub(super) fn revisions(&self) -> BTreeMap<Scope, u64> {
         let scope = |namespace: &Option<NamespaceName>| namespace.clone().map_or(Scope::Cluster, Scope::Namespace);
@@ -158,6 +165,7 @@ impl MeshPolicy {
             MeshChange::BannedAgents(agents) => self.banned_agents = Arc::new(agents.into_iter().collect()),
             MeshChange::Posture(agent, report) => set(&mut self.postures, agent, report.map(Arc::new)),
             MeshChange::PathPrefixes(prefixes) => self.set_path_prefixes(prefixes),
+            MeshChange::Isolated(peers) => self.isolated = Arc::new(peers),
         }
     }
 

@@ -1,6 +1,6 @@
 //! The background task that reports decisions, and the revisions and automated responses that this agent enforces.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -85,7 +85,8 @@ async fn send_revisions<U: Upstream>(
     Ok(())
 }
 
-/// Sends the due records in batches. Those that the cluster did not take are counted again.
+/// Sends the due records in batches. Those that the cluster did not take are counted again, as are the remaining ones
+/// of their namespace: one that is over its limits must not make the agent send more reports.
 pub(super) async fn send_records<U: Upstream>(
     upstream: &U,
     mesh: &MeshHandle,
@@ -104,7 +105,12 @@ pub(super) async fn send_records<U: Upstream>(
         match result {
             Ok(deferred) => {
                 let again = report.records.into_iter().enumerate().filter(|(position, _)| deferred.contains(position));
-                again.for_each(|(_, (record, count))| counts.add(record, count));
+                let again: Vec<_> = again.map(|(_, edge)| edge).collect();
+                let limited: BTreeSet<_> = again.iter().map(|(record, _)| record.namespace.clone()).collect();
+                let (held, rest): (Vec<_>, Vec<_>) =
+                    records.partition(|(record, _)| limited.contains(&record.namespace));
+                again.into_iter().chain(held).for_each(|(record, count)| counts.add(record, count));
+                records = rest.into_iter();
             }
             Err(error) => {
                 report.records.into_iter().chain(records).for_each(|(record, count)| counts.add(record, count));

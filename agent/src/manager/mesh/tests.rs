@@ -71,6 +71,7 @@ fn policy_with(changes: Vec<MeshChange>) -> MeshPolicy {
 fn denial(destination: &str, number: u32) -> TrafficRecord {
     TrafficRecord {
         destination: id(destination),
+        namespace: id(destination).namespace_in_path().expect("is in a namespace"),
         peer: Some(id(&format!("web/{number}"))),
         peer_address: Some(std::net::Ipv4Addr::from(number).into()),
         certificate_sha256: None,
@@ -243,10 +244,36 @@ async fn records_are_kept_until_the_cluster_takes_them() {
     (0..200).for_each(|number| mesh.record(denial(&format!("pay/{number}"), 1)));
     mesh.record(TrafficRecord { outcome: TrafficOutcome::Allow, ..denial("pay/api", 1) });
     let outage = Err(UpstreamError::Unavailable("away".to_owned()));
-    let answers = Mutex::new(VecDeque::from([outage, Ok(vec![0, 5]), Ok(Vec::new())]));
+    let answers = Mutex::new(VecDeque::from([outage, Ok(Vec::new()), Ok(vec![0, 5])]));
     let upstream = ScriptedUpstream { answers, ..ScriptedUpstream::default() };
     assert!(send_records(&upstream, &mesh, true).await.is_err());
     assert_eq!(send_records(&upstream, &mesh, false).await, Ok(()));
     assert!(upstream.answers.lock().is_empty(), "200 records need two reports");
     assert_eq!(total(&mesh.take_records()), 3, "two deferred denials, and the allowed traffic that was not due");
+}
+
+#[tokio::test]
+async fn namespace_that_floods_many_services_loses_only_its_own_records() {
+    let mesh = MeshHandle::new(Millis::from_hours(1));
+    (0..20_000).for_each(|number| mesh.record(denial(&format!("evil/{number}"), 1)));
+    (0..10).for_each(|number| mesh.record(denial("pay/api", number)));
+    let records = mesh.take_records();
+    assert!(records.len() < types::limits::AGENT_TRAFFIC_BYTES_MAX / 512, "{}", records.len());
+    let is_complete = |record: &TrafficRecord| record.http.as_ref().is_some_and(|http| !http.path.is_empty());
+    let first = records.iter().take(20).filter(|(record, _)| record.namespace == ns("pay") && is_complete(record));
+    assert_eq!(first.count(), 10);
+
+    // Once the cluster defers the namespace, the rest of its records wait.
+    records.into_iter().for_each(|(record, _)| mesh.record(record));
+    let answers = Mutex::new(VecDeque::from([Ok(vec![0]), Ok(Vec::new())]));
+    let upstream = ScriptedUpstream { answers, ..ScriptedUpstream::default() };
+    assert_eq!(send_records(&upstream, &mesh, true).await, Ok(()));
+    assert_eq!(upstream.answers.lock().len(), 1);
+}
+
+#[test]
+fn isolation_applies_to_one_namespace() {
+    let mesh = policy_with(vec![MeshChange::Isolated([(ns("evil"), id("pay/api"))].into())]);
+    assert_eq!(["evil", "pay"].map(|name| mesh.is_isolated(&id("pay/api"), &ns(name))), [true, false]);
+    assert_eq!(mesh.peer_rejection(&id("pay/api"), None), None);
 }

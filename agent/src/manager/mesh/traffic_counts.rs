@@ -1,12 +1,13 @@
 //! Counts equal decisions in bounded memory.
 //!
 //! Each service has one table for its denials and one for its allowed traffic, so a flood fills only its own table. As
-//! a table fills, new edges are stored with less detail. Their counts stay exact.
+//! a table fills, new edges are stored with less detail. Their counts stay exact, unless the tables of their
+//! namespace together are full.
 
 use std::collections::{BTreeMap, HashMap};
 
-use types::SpiffeId;
-use types::limits::{TRAFFIC_METHOD_BYTES_MAX, TRAFFIC_TEXT_BYTES_MAX};
+use types::limits::{AGENT_TRAFFIC_BYTES_MAX, TRAFFIC_METHOD_BYTES_MAX, TRAFFIC_TEXT_BYTES_MAX};
+use types::{NamespaceName, SpiffeId};
 
 use super::{TrafficOutcome, TrafficRecord};
 
@@ -14,61 +15,82 @@ use super::{TrafficOutcome, TrafficRecord};
 type Level = (usize, fn(&mut TrafficRecord));
 
 const LEVELS: [Level; 3] = [(16, drop_path), (48, drop_address), (112, drop_peer)];
-/// The number of edges in all tables beyond which each table gets only one edge per level.
-const EDGES_MAX: usize = 8_192;
-/// Maximum number of tables. Only attested proxies choose the destinations.
-const TABLES_MAX: usize = 4_096;
+/// The memory that a record is charged in addition to its texts, including its share of a table.
+const RECORD_BYTES: usize = 512;
 
 /// The decisions that have not been reported yet.
 #[derive(Default, Debug)]
 pub(super) struct TrafficCounts {
+    namespaces: BTreeMap<NamespaceName, Tables>,
+    /// The number of decisions for which their namespace had no room.
+    pub(super) dropped: u64,
+}
+
+/// The decisions about the services of one namespace.
+#[derive(Default, Debug)]
+struct Tables {
     /// Keyed by whether the traffic was allowed by policy, and by destination.
     tables: BTreeMap<(bool, SpiffeId), HashMap<TrafficRecord, u64>>,
-    edges: usize,
-    /// The number of decisions for which there was no table.
-    pub(super) dropped: u64,
+    bytes: usize,
 }
 
 impl TrafficCounts {
     pub(super) fn add(&mut self, mut record: TrafficRecord, count: u64) {
-        let key = (record.outcome == TrafficOutcome::Allow, record.destination.clone());
-        if self.tables.len() >= TABLES_MAX && !self.tables.contains_key(&key) {
-            self.dropped = self.dropped.saturating_add(count);
-            return;
-        }
         truncate(&mut record.reason, TRAFFIC_TEXT_BYTES_MAX);
         if let Some(http) = &mut record.http {
             truncate(&mut http.method, TRAFFIC_METHOD_BYTES_MAX);
             truncate(&mut http.path, TRAFFIC_TEXT_BYTES_MAX);
         }
-        let table = self.tables.entry(key).or_default();
+        let Tables { tables, bytes } = self.namespaces.entry(record.namespace.clone()).or_default();
+        let key = (record.outcome == TrafficOutcome::Allow, record.destination.clone());
+        let (table, is_full) = (tables.get(&key), *bytes >= AGENT_TRAFFIC_BYTES_MAX);
+        let is_known = |record: &TrafficRecord| table.is_some_and(|table| table.contains_key(record));
         for (level, (size, reduce)) in LEVELS.into_iter().enumerate() {
-            let size = if self.edges < EDGES_MAX { size } else { level + 1 };
-            if table.len() < size || table.contains_key(&record) {
+            let size = if *bytes < AGENT_TRAFFIC_BYTES_MAX / 2 { size } else { level + 1 };
+            if (!is_full && table.map_or(0, HashMap::len) < size) || is_known(&record) {
                 break;
             }
             reduce(&mut record);
         }
-        let total = table.entry(record).or_insert(0);
-        self.edges += usize::from(*total == 0);
+        if !is_known(&record) {
+            if is_full {
+                self.dropped = self.dropped.saturating_add(count);
+                return;
+            }
+            *bytes += size_of_record(&record);
+        }
+        let total = tables.entry(key).or_default().entry(record).or_insert(0);
         *total = total.saturating_add(count);
     }
 
-    /// Removes and returns the denials, and also the allowed traffic if `with_allowed`. The tables take turns, so the
-    /// first report has something of each.
+    /// Removes and returns the denials, and also the allowed traffic if `with_allowed`. The namespaces take turns, and
+    /// so do the tables of each, so the first report has something of each.
     pub(super) fn take(&mut self, with_allowed: bool) -> Vec<(TrafficRecord, u64)> {
         let mut taken = Vec::new();
-        self.tables.retain(|(is_allowed, _), table| {
-            let is_kept = *is_allowed && !with_allowed;
-            if !is_kept {
-                taken.extend(table.drain().enumerate());
-            }
-            is_kept
+        self.namespaces.retain(|_, Tables { tables, bytes }| {
+            let mut own = Vec::new();
+            tables.retain(|(is_allowed, _), table| {
+                let is_kept = *is_allowed && !with_allowed;
+                if !is_kept {
+                    own.extend(table.drain().enumerate());
+                }
+                is_kept
+            });
+            *bytes = bytes.saturating_sub(own.iter().map(|(_, (record, _))| size_of_record(record)).sum());
+            own.sort_by_key(|(turn, _)| *turn);
+            taken.extend(own.into_iter().map(|(_, edge)| edge).enumerate());
+            !tables.is_empty()
         });
-        self.edges = self.edges.saturating_sub(taken.len());
         taken.sort_by_key(|(turn, _)| *turn);
         taken.into_iter().map(|(_, edge)| edge).collect()
     }
+}
+
+fn size_of_record(record: &TrafficRecord) -> usize {
+    let peer = record.peer.as_ref().map_or(0, |peer| peer.path().len());
+    let user = record.user.as_ref().map_or(0, |user| user.name().len());
+    let path = record.http.as_ref().map_or(0, |http| http.path.len());
+    RECORD_BYTES + 2 * record.destination.path().len() + peer + user + path + record.reason.len()
 }
 
 fn drop_path(record: &mut TrafficRecord) {

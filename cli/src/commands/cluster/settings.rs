@@ -52,6 +52,8 @@ pub(crate) struct SettingsView {
     recovered_operators: Vec<Operator>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     certificate_issuer_warnings: Vec<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    shared_agent_warnings: Vec<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     recovery_start_time: Option<String>,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
@@ -82,6 +84,7 @@ impl SettingsView {
             peer_unseal_enabled: wire.peer_unseal_enabled,
             recovered_operators: wire.recovered_operators.clone(),
             certificate_issuer_warnings: wire.certificate_issuer_warnings.clone(),
+            shared_agent_warnings: wire.shared_agent_warnings.clone(),
             recovery_start_time: rfc3339(wire.recovery_start_time.as_ref()),
         }
     }
@@ -106,6 +109,7 @@ impl SettingsView {
             }))
             .chain(self.recovered_operators.iter().filter_map(recovered_admin_warning))
             .chain(self.certificate_issuer_warnings.iter().map(|text| format!("warning: {}", printable(text))))
+            .chain(self.shared_agent_warnings.iter().map(|text| format!("warning: {}", printable(text))))
             .collect()
     }
 }

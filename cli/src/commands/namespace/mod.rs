@@ -141,6 +141,10 @@ pub(crate) struct CreateArgs {
     /// repeated
     #[arg(long = "selector", value_name = "SELECTOR")]
     selectors: Vec<String>,
+    /// Let the namespace share agents although its entries can match the processes of the other namespaces there, or
+    /// are larger than the limit for shared agents
+    #[arg(long, value_name = "BOOL")]
+    trusted_on_shared_agents: Option<bool>,
     /// Deny issuance of this profile (kind of certificate or JWT) in the namespace; may be repeated
     #[arg(long = "deny-profile", value_name = "PROFILE", value_parser = profile_parser())]
     denied_profiles: Vec<String>,
@@ -199,6 +203,10 @@ pub(crate) struct NamespaceChangeArgs {
     /// Remove this required selector; may be repeated
     #[arg(long = "remove-selector", value_name = "SELECTOR")]
     removed_selectors: Vec<String>,
+    /// Let the namespace share agents although its entries can match the processes of the other namespaces there, or
+    /// are larger than the limit for shared agents
+    #[arg(long, value_name = "BOOL")]
+    trusted_on_shared_agents: Option<bool>,
     /// Deny issuance of this profile (kind of certificate or JWT); credentials already issued stay valid until they
     /// expire; may be repeated
     #[arg(long = "deny-profile", value_name = "PROFILE", value_parser = profile_parser())]
@@ -263,6 +271,7 @@ impl NamespaceChangeArgs {
             ("max_subjects", max_subjects.is_some()),
             ("limits", !self.limits.is_empty()),
             ("selectors", selectors.is_some()),
+            ("trusted_on_shared_agents", self.trusted_on_shared_agents.is_some()),
             ("denied_profiles", denied_profiles.is_some()),
         ];
         let paths = fields.iter().filter(|(_, changes)| *changes).map(|(path, _)| (*path).to_owned()).collect();
@@ -273,6 +282,7 @@ impl NamespaceChangeArgs {
             dns_suffixes: dns_suffixes.unwrap_or_default(),
             path_prefixes: path_prefixes.unwrap_or_default(),
             selectors: selectors.unwrap_or_default(),
+            trusted_on_shared_agents: self.trusted_on_shared_agents.unwrap_or_default(),
             denied_profiles: denied_profiles.unwrap_or_default(),
             min_waiting_period: min_waiting_period.map(to_wire_duration),
             max_keys: max_keys.and_then(|OptionalLimit(limit)| limit),
@@ -310,6 +320,7 @@ async fn create(args: CreateArgs, context: &Context) -> Result<(), Failure> {
         max_keys: args.max_keys.and_then(|OptionalLimit(limit)| limit),
         max_entries: args.max_entries.and_then(|OptionalLimit(limit)| limit),
         selectors: args.selectors,
+        trusted_on_shared_agents: args.trusted_on_shared_agents.unwrap_or_default(),
         denied_profiles: args.denied_profiles,
         ..Namespace::default()
     };

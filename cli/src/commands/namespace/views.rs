@@ -48,6 +48,7 @@ impl Show for cluster::Namespace {
             ("dns suffixes", or_dash(&self.dns_suffixes.join(", "))),
             ("path prefixes", or_dash(&prefixes.join(", "))),
             ("selectors", or_dash(&self.selectors.join(", "))),
+            ("shared agents", if self.trusted_on_shared_agents { "trusted" } else { "restricted" }.to_owned()),
             ("denied profiles", or_dash(&self.denied_profiles.join(", "))),
             ("created", table_time(self.create_time.as_ref())),
             ("restore quarantine", quarantine),

@@ -8,15 +8,15 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 use serde::{Deserialize, Serialize};
-use types::Time;
 use types::detection::EvidenceSource;
+use types::{PathPrefixes, Time};
 
 use super::DAY_HOURS;
-use crate::{Event, EventKind, Outcome};
+use crate::{Event, EventKind, Outcome, tenant};
 
 /// The memory that an edge is charged in addition to its names.
 const EDGE_BYTES: usize = 800;
-/// The budget of one agent's reports, or of one identity's API calls.
+/// The budget of one agent's reports for one namespace, or of one identity's API calls.
 const REPORTER_BYTES_MAX: usize = 1 << 20;
 /// The budget of one namespace. Callers outside any namespace share one.
 const NAMESPACE_BYTES_MAX: usize = 16 << 20;
@@ -61,6 +61,8 @@ pub(super) struct Graph {
     /// By target, then by caller.
     edges: BTreeMap<String, BTreeMap<String, Calls>>,
     usage: Usage,
+    #[serde(skip)]
+    pub(super) path_prefixes: PathPrefixes,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -69,7 +71,7 @@ struct Calls {
     hours: Vec<(u64, u64, u64)>,
     last_seen: Time,
     has_invalid_svid: bool,
-    /// The agent that first reported the edge. `None` for API calls.
+    /// The source that first reported the edge. `None` for API calls.
     agent: Option<String>,
     /// Whether any call got through. Unlike `hours`, this lasts for as long as the edge is in use.
     was_allowed: bool,
@@ -106,8 +108,8 @@ impl Graph {
             calls.add(event, hour);
             return true;
         }
-        let agent = matches!(event.source, EvidenceSource::Agent(_)).then(|| event.source.to_string());
-        if !self.usage.try_charge(caller, target, agent.as_deref()) {
+        let agent = event.source.agent().map(|_| event.source.to_string());
+        if !self.usage.try_charge(caller, target, agent.as_deref(), &self.path_prefixes) {
             return false;
         }
         let mut calls =
@@ -128,7 +130,7 @@ impl Graph {
         self.edges.retain(|target, callers| {
             callers.retain(|caller, calls| {
                 calls.hours.retain(|(hour, ..)| *hour >= first_hour);
-                !calls.hours.is_empty() && usage.try_charge(caller, target, calls.agent.as_deref())
+                !calls.hours.is_empty() && usage.try_charge(caller, target, calls.agent.as_deref(), &self.path_prefixes)
             });
             !callers.is_empty()
         });
@@ -198,11 +200,9 @@ impl Usage {
     ///
     /// Traffic is charged to the agent and the service's namespace. An API call is charged to the caller and its own
     /// namespace, because anyone can name another namespace's keys in calls that are denied.
-    fn try_charge(&mut self, caller: &str, target: &str, agent: Option<&str>) -> bool {
-        let (reporter, namespace) = match agent {
-            Some(agent) => (agent, budget_of(target)),
-            None => (caller, budget_of(caller)),
-        };
+    fn try_charge(&mut self, caller: &str, target: &str, agent: Option<&str>, prefixes: &PathPrefixes) -> bool {
+        let (reporter, charged) = agent.map_or((caller, caller), |agent| (agent, target));
+        let namespace = tenant::of_workload(charged, prefixes).unwrap_or_default();
         let bytes = EDGE_BYTES + caller.len() + target.len() + reporter.len();
         let used = |accounts: &BTreeMap<String, usize>, name: &str| accounts.get(name).copied().unwrap_or(0);
         let fits = used(&self.reporters, reporter) + bytes <= REPORTER_BYTES_MAX
@@ -220,7 +220,7 @@ impl Usage {
 /// Returns the target of the event's edge, or `None` if the event is not part of the graph.
 fn target_of(event: &Event) -> Option<&str> {
     match (event.kind, &event.source) {
-        (EventKind::Traffic, EvidenceSource::Agent(_)) => event.text("destination"),
+        (EventKind::Traffic, EvidenceSource::Agent(_) | EvidenceSource::Proxy(..)) => event.text("destination"),
         (EventKind::Api, EvidenceSource::Node) => {
             let is_key_use = event.is_key_operation()
                 && event.resource.starts_with("namespaces/")
@@ -229,17 +229,6 @@ fn target_of(event: &Event) -> Option<&str> {
         }
         _ => None,
     }
-}
-
-/// Returns whose memory budget is charged for a name: its namespace or, for an ID under a path prefix, the first
-/// segment of its path, such as `/billing`.
-fn budget_of(name: &str) -> &str {
-    let first_segment = || {
-        let rest = name.strip_prefix("spiffe://")?;
-        let path = rest.get(rest.find('/')?..)?;
-        path.get(..path.match_indices('/').nth(1).map_or(path.len(), |(end, _)| end))
-    };
-    Some(namespace_of(name)).filter(|namespace| !namespace.is_empty()).or_else(first_segment).unwrap_or_default()
 }
 
 /// Returns the namespace in a SPIFFE ID or a resource name, or an empty string.

@@ -79,6 +79,10 @@ impl Activity {
         self.graph.was_allowed(event)
     }
 
+    pub(crate) fn set_path_prefixes(&mut self, prefixes: types::PathPrefixes) {
+        self.graph.path_prefixes = prefixes;
+    }
+
     pub(crate) fn observe(&mut self, event: &Event) {
         let hour = hour_of(event.at);
         self.events_since_sweep += 1;

@@ -45,7 +45,8 @@ impl Identities {
         {
             return;
         }
-        let (key, owner, period) = (hash(&[subject]), tenant(subject), context.config.learning_period);
+        let (key, owner) = (hash(&[subject]), tenant(subject, &context.config.path_prefixes));
+        let period = context.config.learning_period;
         let create = || Identity {
             first_seen: event.at,
             is_newcomer: context.now >= period,

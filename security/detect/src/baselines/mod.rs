@@ -95,7 +95,9 @@ impl Baselines {
         self.sources.observe(event, holder, context);
         match (&event.source, event.kind) {
             _ if event.subject.is_empty() => {}
-            (EvidenceSource::Agent(agent), EventKind::Traffic) => self.traffic.observe(agent, event, context),
+            (EvidenceSource::Agent(agent) | EvidenceSource::Proxy(agent, _), EventKind::Traffic) => {
+                self.traffic.observe(agent, event, context)
+            }
             (EvidenceSource::Node, EventKind::Api | EventKind::Authentication) => {
                 let is_away = self.hosts.observe(event, holder, context);
                 self.identities.observe(event, self.gap, is_away, context);

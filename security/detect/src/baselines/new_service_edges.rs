@@ -8,10 +8,10 @@ use types::detection::ResponseStep::{Isolate, RaiseRisk};
 use types::detection::{Evidence, Severity};
 
 use super::report::{Observation, Rule};
-use super::table::Table;
-use super::traffic::{Edge, EdgeKey};
+use super::table::{Table, hash};
+use super::traffic::{Edge, EdgeKey, witness};
 use super::{Context, MINUTE};
-use crate::Event;
+use crate::{Event, tenant};
 
 pub(super) const RULE: Rule = Rule {
     name: "new-service-edges",
@@ -67,16 +67,24 @@ pub(super) fn observe(
         edge.novelty = Some(Box::new(novelty));
     }
     let (mut new, mut known) = (Vec::new(), BTreeSet::new());
-    for (other, edge) in edges.range(of_caller) {
+    // Any namespace can invent edges to its own services. They count toward an alert, but not toward the steps that
+    // another namespace's report justifies.
+    let home = tenant::of_workload(&event.subject, &context.config.path_prefixes).map_or(0, |name| hash(&[name]));
+    let (reporter, mut is_established) = (witness(event), false);
+    for (other, edge, owner) in edges.owned_range(of_caller) {
+        let namespace = owner ^ other.agent;
+        is_established |= is_old(edge) && [0, home, reporter].contains(&namespace);
         match edge.novelty.as_deref().filter(|novelty| event.at.since(novelty.evidence.at) <= WINDOW) {
-            Some(novelty) => new.push((*other, novelty)),
+            Some(novelty) => new.push((*other, novelty, namespace == reporter)),
             None => drop(known.insert(other.service)),
         }
     }
-    let services = new.iter().map(|(other, _)| other.service).collect::<BTreeSet<_>>().len();
-    if services < NEW_SERVICES_MIN || !new.iter().any(|(_, novelty)| novelty.is_unexplained) {
+    let services = new.iter().map(|(other, ..)| other.service).collect::<BTreeSet<_>>().len();
+    if services < NEW_SERVICES_MIN || !new.iter().any(|(_, novelty, _)| novelty.is_unexplained) {
         return;
     }
+    let new: Vec<_> =
+        new.into_iter().filter_map(|(other, novelty, is_own)| is_own.then_some((other, novelty))).collect();
     let own = || new.iter().filter(|(other, _)| other.agent == key.agent).map(|(_, novelty)| *novelty);
     let count = |counts: fn(&Novelty) -> bool| {
         count_trusted(new.iter().filter(|(_, novelty)| counts(novelty)).map(|(other, _)| other), key.agent)
@@ -94,7 +102,7 @@ pub(super) fn observe(
         subject: &event.subject,
         source: &event.source,
         severity,
-        steps,
+        steps: if is_established { steps } else { &[] },
         first_event: own().map(|novelty| novelty.evidence.at).min().unwrap_or(event.at),
         last_event: event.at,
     };

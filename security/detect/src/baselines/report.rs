@@ -67,8 +67,7 @@ impl Rule {
         describe: impl FnOnce() -> (String, Vec<Evidence>),
     ) {
         let Observation { subject, source, severity, steps, first_event, last_event } = observation;
-        let agent = if let EvidenceSource::Agent(name) = source { name.as_str() } else { "" };
-        let (key, recent) = (hash(&[self.name, subject, agent]), &mut context.reporter.recent);
+        let (key, recent) = (hash(&[self.name, subject, &source.to_string()]), &mut context.reporter.recent);
         let is_repeat =
             |(at, count): &(Time, usize)| at.0.abs_diff(last_event.0) < self.interval.0 && steps.len() <= *count;
         if recent.get(&key).is_some_and(is_repeat) {

@@ -63,13 +63,13 @@ impl Certificates {
     /// Evaluates an event. Returns the key of the agent that obtained the subject's SVID, if that is known.
     pub(super) fn observe(&mut self, event: &Event, context: &Context<'_>) -> Option<u64> {
         let name = match (&event.source, event.kind) {
-            (EvidenceSource::Agent(agent), EventKind::Traffic) => {
+            (EvidenceSource::Agent(agent) | EvidenceSource::Proxy(agent, _), EventKind::Traffic) => {
                 let is_backlog = self.is_backlog(agent.as_str(), event.at, context.now);
                 event.text("certificate").filter(|_| !is_backlog)
             }
             (EvidenceSource::Node, EventKind::Api) => {
                 if event.method() == "IssueX509Svid" && event.outcome == Outcome::Allow {
-                    self.note_issuance(event, context.now);
+                    self.note_issuance(event, context);
                 }
                 event.credential.strip_prefix("svid:")
             }
@@ -106,7 +106,7 @@ impl Certificates {
                 let (at, is_node) = (evidence.at, *source == EvidenceSource::Node);
                 if at < self.unknown_until
                     || (!is_node && at < self.hashes_unknown_until)
-                    || self.overflowed.contains_key(&tenant(&subject))
+                    || self.overflowed.contains_key(&tenant(&subject, &context.config.path_prefixes))
                 {
                     // Its connection may outlast the gap, so accept it from this agent for as long as it is in use.
                     if let Some(agent) = reporter(source) {
@@ -139,7 +139,7 @@ impl Certificates {
         self.overflowed.retain(|_, until| now < *until);
     }
 
-    fn note_issuance(&mut self, event: &Event, now: Millis) {
+    fn note_issuance(&mut self, event: &Event, context: &Context<'_>) {
         let remaining = event.number("not_after_ms").map(|not_after| Time(not_after).since(event.at));
         let lifetime = remaining.unwrap_or(SVID_TTL_MAX).min(SVID_TTL_MAX);
         let forgotten = event.at.after(lifetime).after(GRACE);
@@ -151,7 +151,8 @@ impl Certificates {
         if certificate.is_none() {
             self.hashes_unknown_until = self.hashes_unknown_until.max(forgotten);
         }
-        let (owner, row) = (tenant(id), (lifetime.0 / 1_000, event.subject.strip_prefix("agents/").map(agent_key)));
+        let (owner, now) = (tenant(id, &context.config.path_prefixes), context.now);
+        let row = (lifetime.0 / 1_000, event.subject.strip_prefix("agents/").map(agent_key));
         for name in [serial].into_iter().chain(certificate) {
             if self.issued.get_or_add(hash(&[id, name]), owner, ISSUED_LIMITS, now, || row).is_none() {
                 self.overflowed.insert(owner, Millis(now.0.saturating_add(SVID_TTL_MAX.0 + GRACE.0)));
@@ -172,5 +173,5 @@ impl Certificates {
 }
 
 fn reporter(source: &EvidenceSource) -> Option<u64> {
-    if let EvidenceSource::Agent(name) = source { Some(agent_key(name.as_str())) } else { None }
+    source.agent().map(|name| agent_key(name.as_str()))
 }

@@ -100,7 +100,7 @@ impl Sources {
         if let Some((node, _)) = event.id.strip_prefix("node-").and_then(|rest| rest.split_once('/')) {
             self.note("nodes", shorten(node, 20), event, context.now);
         }
-        if let EvidenceSource::Agent(agent) = &event.source {
+        if let Some(agent) = event.source.agent() {
             if let Some(excused_until) = self.note("agents", agent.as_str(), event, context.now) {
                 self.note_traffic(agent_key(agent.as_str()), event, excused_until, context.now);
             }
@@ -220,7 +220,8 @@ impl Sources {
             let id = shorten(id, EVIDENCE_TEXT_BYTES_MAX).to_owned();
             Workload { agent, id, first: at, last: at, longest_pause: Millis::ZERO, alive: at }
         };
-        let workload = self.workloads.get_or_add(agent ^ hash(&[id]), agent, WORKLOAD_LIMITS, now, create)?;
+        let owner = agent ^ super::traffic::witness(event);
+        let workload = self.workloads.get_or_add(agent ^ hash(&[id]), owner, WORKLOAD_LIMITS, now, create)?;
         workload.note_life(at);
         workload.longest_pause = workload.longest_pause.max(at.since(workload.last.max(excused_until)).min(DAY));
         workload.last = later(workload.last, at);

@@ -7,9 +7,10 @@ use std::ops::RangeBounds;
 
 use serde::{Deserialize, Serialize};
 use siphasher::sip::SipHasher13;
-use types::Millis;
+use types::{Millis, PathPrefixes};
 
-/// Rows that each count against an owner, which is a tenant or a reporting agent. Adding a row never evicts one.
+/// Rows that each count against an owner, which is a tenant or its proxies at one agent. Adding a row never evicts
+/// one.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Table<K: Ord, V> {
     rows: BTreeMap<K, Row<V>>,
@@ -76,6 +77,11 @@ impl<K: Ord, V> Table<K, V> {
         self.rows.range(range).map(|(key, row)| (key, &row.value))
     }
 
+    /// Like [`Self::range`], with the owner of each row.
+    pub(super) fn owned_range(&self, range: impl RangeBounds<K>) -> impl Iterator<Item = (&K, &V, u64)> {
+        self.rows.range(range).map(|(key, row)| (key, &row.value, row.owner))
+    }
+
     pub(super) fn values_mut(&mut self) -> impl Iterator<Item = &mut V> {
         self.rows.values_mut().map(|row| &mut row.value)
     }
@@ -122,13 +128,12 @@ pub(super) fn agent_key(name: &str) -> u64 {
 }
 
 /// Returns the owner of an identity's rows: its namespace, its issuer, or else its kind, such as `operators`.
-pub(super) fn tenant(subject: &str) -> u64 {
+pub(super) fn tenant(subject: &str, prefixes: &PathPrefixes) -> u64 {
     let mut parts = subject.split('/');
-    match [parts.next(), parts.next(), parts.next(), parts.next(), parts.next()] {
-        [Some("spiffe:"), _, Some(domain), Some("ns"), Some(namespace)] => hash(&[domain, namespace]),
-        // The detector does not know the path prefixes, so it uses the first segment, which a tenant cannot choose.
-        [Some("spiffe:"), _, Some(domain), Some(segment), _] => hash(&["spiffe:", domain, segment]),
-        [Some("spiffe:"), _, Some(domain), ..] => hash(&["spiffe:", domain]),
+    match [parts.next(), parts.next(), parts.next()] {
+        [Some("spiffe:"), _, Some(domain)] => {
+            hash(&[domain, crate::tenant::of_workload(subject, prefixes).unwrap_or_default()])
+        }
         [Some("users"), Some(issuer), ..] => hash(&["users/", issuer]),
         [Some(kind), Some(_), ..] => hash(&[kind]),
         _ => 0,
@@ -155,6 +160,7 @@ mod tests {
 
     #[test]
     fn tenants_are_namespaces_and_issuers() {
+        let tenant = |subject| tenant(subject, &PathPrefixes::default());
         assert_eq!(tenant("spiffe://td/ns/a/x"), tenant("spiffe://td/ns/a/y/z"));
         assert_ne!(tenant("spiffe://td/ns/a/x"), tenant("spiffe://td/ns/b/x"));
         assert_eq!(tenant("spiffe://td/billing/x"), tenant("spiffe://td/billing/y"));

@@ -69,10 +69,14 @@ fn from(seconds: u64, subject: &str, credential: &str, address: &str) -> Event {
     Event { credential: credential.to_owned(), address: address.parse().ok(), ..call(seconds, subject) }
 }
 
+fn proxy(agent: &str, namespace: &str) -> EvidenceSource {
+    EvidenceSource::Proxy(AgentName::parse(agent).unwrap(), types::NamespaceName::parse(namespace).unwrap())
+}
+
 fn traffic(seconds: u64, agent: &str, service: &str, count: u64) -> Event {
     Event {
         kind: EventKind::Traffic,
-        source: EvidenceSource::Agent(AgentName::parse(agent).unwrap()),
+        source: proxy(agent, "shop"),
         count,
         ..Event::call(time(seconds), WEB, "MeshService.HttpRequest", &format!("namespaces/shop/services/{service}"))
     }
@@ -247,7 +251,7 @@ fn traffic_spike_is_reported_but_a_backlog_is_not() {
     harness.feed([traffic(H + 12, "liar", "api", 1_000_000), traffic(H + 21, "a", "api", 1_000)]);
     assert_eq!(
         Vec::from_iter(harness.alerts.iter().map(|alert| alert.source.to_string())),
-        ["agents/liar", "agents/a"]
+        ["agents/liar/namespaces/shop", "agents/a/namespaces/shop"]
     );
     assert_eq!(harness.take(), ["traffic-spike", "traffic-spike isolate"]);
 }
@@ -316,6 +320,32 @@ fn denials_at_several_agents_add_up_but_one_agent_cannot_cause_steps() {
     assert_eq!(run(&["a", "b", "c"]).unwrap(), "new-service-edges raise-risk");
     assert_eq!(run(&["a", "b", "c", "d", "e", "f"]).unwrap(), "new-service-edges raise-risk isolate");
     assert_eq!(run(&["liar", "liar", "liar", "liar", "liar", "liar", "a"]).unwrap(), "new-service-edges");
+}
+
+/// Returns the event as if the namespace `evil` had reported it about a service of its own.
+fn invented(event: Event) -> Event {
+    let source = proxy(event.source.agent().unwrap().as_str(), "evil");
+    Event { source, resource: event.resource.replace("/shop/", "/evil/"), ..event }
+}
+
+#[test]
+fn edges_that_another_namespace_invents_add_no_steps() {
+    let attempts = || (0..6).map(|n| denied(2 * H + n, &format!("a{n}"), &format!("s{n}")));
+    let mut harness = Harness::new(H);
+    harness.feed([traffic(0, "a", "api", 1)]).feed(attempts().map(invented)).take();
+    assert_eq!(harness.feed([denied(2 * H + M, "a", "new")]).take(), ["new-service-edges"]);
+
+    // An invented history does not make a new workload an established one.
+    let mut harness = Harness::new(H);
+    assert_eq!(harness.feed([invented(traffic(0, "a", "api", 1))]).feed(attempts()).take(), ["new-service-edges"]);
+}
+
+#[test]
+fn namespace_that_fills_its_edges_leaves_room_at_the_same_agent() {
+    let mut harness = Harness::new(M);
+    harness.feed((0..10_001).map(|n| invented(Event { subject: format!("{WEB}{n}"), ..traffic(0, "a", "api", 1) })));
+    harness.feed(every(10, 0..2 * M).map(|at| traffic(at, "a", "api", 20)));
+    assert_eq!(harness.feed([traffic(2 * M, "a", "api", 5_000)]).take().pop().unwrap(), "traffic-spike isolate");
 }
 
 #[test]

@@ -1,4 +1,5 @@
-//! Keeps a baseline for each edge between services. Each agent's reports form separate rows with their own limit.
+//! Keeps a baseline for each edge between services. Each agent's reports form separate rows, with a limit for each
+//! namespace.
 
 use serde::{Deserialize, Serialize};
 use types::{AgentName, Millis, Time};
@@ -18,6 +19,7 @@ const RETENTION: Millis = Millis::from_days(35);
 /// The traffic that agents have reported.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Traffic {
+    /// The owner of a row is the XOR of its agent and its [`witness`].
     edges: Table<EdgeKey, Edge>,
     /// By caller and service.
     totals: Table<u64, TotalRate>,
@@ -53,8 +55,9 @@ impl Traffic {
         }
         let (caller, service, agent) = (event.subject.as_str(), event.resource.as_str(), agent.as_str());
         let key = EdgeKey { caller: hash(&[caller]), service: hash(&[service]), agent: hash(&[agent]) };
+        let owner = key.agent ^ witness(event);
         let (period, now) = (context.config.learning_period, context.now);
-        let served = self.services.get_or_add(key.service ^ key.agent, key.agent, SERVICE_LIMITS, now, || event.at);
+        let served = self.services.get_or_add(key.service ^ key.agent, owner, SERVICE_LIMITS, now, || event.at);
         let is_service_known = served.is_some_and(|since| {
             *since = event.at.min(*since);
             event.at.since(*since) >= period
@@ -64,14 +67,13 @@ impl Traffic {
             is_added = true;
             Edge { first_seen: event.at, novelty: None, rate: None }
         };
-        let Some(edge) = self.edges.get_or_add(key, key.agent, EDGE_LIMITS, now, create) else { return };
+        let Some(edge) = self.edges.get_or_add(key, owner, EDGE_LIMITS, now, create) else { return };
         edge.first_seen = edge.first_seen.min(event.at);
         if !is_denied {
             let rate = edge.rate.get_or_insert_with(|| RequestRate::new(event.at));
             let (added, pair) = (rate.observe(event, context), key.caller ^ key.service.rotate_left(1));
-            if let Some(total) = self.totals.get_or_add(pair, key.agent, EDGE_LIMITS, now, || TotalRate::new(event.at))
-            {
-                let slot = ForestSlot { forests: &mut self.forests, key: pair, owner: key.agent };
+            if let Some(total) = self.totals.get_or_add(pair, owner, EDGE_LIMITS, now, || TotalRate::new(event.at)) {
+                let slot = ForestSlot { forests: &mut self.forests, key: pair, owner };
                 total.observe(event, added, rate, slot, context);
             }
         }
@@ -94,4 +96,9 @@ impl Traffic {
             idle < if is_full && is_short_lived { HOUR } else { RETENTION }
         });
     }
+}
+
+/// Returns the key of the namespace whose proxy described the traffic. It is zero in the rows of earlier builds.
+pub(super) fn witness(event: &Event) -> u64 {
+    event.source.namespace().map_or(0, |namespace| hash(&[namespace.as_str()]))
 }

@@ -7,7 +7,7 @@ use serde_json::Value;
 use siphasher::sip::SipHasher13;
 use types::detection::EvidenceSource;
 use types::limits::MASKING_VALUES_MAX;
-use types::{Action, AgentName, Reason, Time};
+use types::{Action, AgentName, NamespaceName, Reason, Time};
 
 use super::{Event, EventKind, Outcome, parse_hex};
 
@@ -135,7 +135,12 @@ impl Event {
     fn into_traffic(mut self) -> Self {
         let agent = self.subject.strip_prefix("agents/").and_then(|name| AgentName::parse(name).ok());
         self.kind = EventKind::Traffic;
-        self.source = agent.map_or(EvidenceSource::Unverified, EvidenceSource::Agent);
+        // The node has checked that this namespace owns the destination, and so the proxy.
+        let namespace = self.resource.strip_prefix("namespaces/").and_then(|rest| rest.split('/').next());
+        self.source = match (agent, namespace.and_then(|name| NamespaceName::parse(name).ok())) {
+            (Some(agent), Some(namespace)) => EvidenceSource::Proxy(agent, namespace),
+            _ => EvidenceSource::Unverified,
+        };
         self.subject = self.text("peer").unwrap_or_default().to_owned();
         self.address = self.address_in("peer_address");
         self.credential.clear();
@@ -219,7 +224,7 @@ mod tests {
         let details = json!({"peer": WEB, "peer_address": "10.0.0.7", "count": 5, "would_deny": 1});
         let event = record(0, "agents/edge", "MeshService.HttpRequest", "namespaces/pay/services/api", "", details);
         assert_eq!((event.kind, event.outcome, event.count), (EventKind::Traffic, Outcome::Deny, 5));
-        assert_eq!((event.subject.as_str(), event.source.to_string().as_str()), (WEB, "agents/edge"));
+        assert_eq!((event.subject.as_str(), event.source.to_string().as_str()), (WEB, "agents/edge/namespaces/pay"));
         assert_eq!(event.address, "10.0.0.7".parse().ok());
     }
 }

@@ -8,7 +8,7 @@ use ipnet::{IpNet, Ipv4Net};
 use serde::{Deserialize, Serialize};
 use types::detection::{Alert, EvidenceSource, ResponseStep, Severity};
 use types::limits::INDICATORS_PER_LIST_MAX;
-use types::{Action, IndicatorListName, RuleName, Time};
+use types::{Action, IndicatorListName, PathPrefixes, RuleName, Time};
 
 use super::table::Table;
 use super::{RuleError, RuleInfo, subject};
@@ -66,6 +66,8 @@ pub(super) struct Indicators {
     ranges: Vec<(IpNet, IndicatorListName)>,
     #[serde(skip)]
     hashes: Vec<(Sha256, IndicatorListName)>,
+    #[serde(skip)]
+    pub(super) path_prefixes: PathPrefixes,
 }
 
 impl Indicators {
@@ -114,7 +116,7 @@ impl Indicators {
     }
 
     fn note_issuance(&mut self, event: &Event) -> Option<()> {
-        let owner = subject::owner(&EvidenceSource::Node, event.text("spiffe_id")?);
+        let owner = subject::owner(&EvidenceSource::Node, event.text("spiffe_id")?, &self.path_prefixes);
         let (serial, hash) = (event.text("serial")?, Sha256::parse(event.text("certificate")?)?);
         self.svids.insert(owner, serial.to_owned(), hash, 0, Time(event.number("not_after_ms")?));
         Some(())
@@ -128,7 +130,7 @@ impl Indicators {
             Sha256::parse(event.text("certificate")?)?
         } else {
             let serial = event.credential.strip_prefix("svid:")?;
-            *self.svids.get(&subject::owner(&EvidenceSource::Node, &event.subject), serial)?
+            *self.svids.get(&subject::owner(&EvidenceSource::Node, &event.subject, &self.path_prefixes), serial)?
         };
         self.hashes.get(self.hashes.binary_search_by_key(&hash, |(listed, _)| *listed).ok()?)
     }

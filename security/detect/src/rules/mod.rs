@@ -117,6 +117,8 @@ impl Rules {
         files.retain(|name, _| is_enabled(config, name));
         self.correlations.retain_unchanged(files.values().map(Arc::as_ref));
         self.files = files;
+        self.correlations.path_prefixes = config.path_prefixes.clone();
+        self.indicators.path_prefixes = config.path_prefixes.clone();
         if config.indicators != old.indicators {
             self.indicators.set_lists(&config.indicators);
         }
@@ -141,7 +143,7 @@ impl Rules {
         matches.dedup_by(|weaker, first| {
             (&weaker.rule, &weaker.subject) == (&first.rule, &first.subject) && weaker.steps.is_subset(&first.steps)
         });
-        alerts.extend(matches.into_iter().filter_map(|alert| self.rate_limit.admit(alert)));
+        alerts.extend(matches.into_iter().filter_map(|alert| self.rate_limit.admit(alert, &config.path_prefixes)));
     }
 
     pub(crate) fn advance(&mut self, now: Time, alerts: &mut Vec<Alert>) {

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 use types::detection::{Alert, Evidence, ResponseStep, Severity};
 use types::limits::EVIDENCE_MAX;
-use types::{Millis, Time};
+use types::{Millis, PathPrefixes, Time};
 
 use super::subject;
 use super::table::Table;
@@ -29,8 +29,8 @@ struct Sent {
 
 impl RateLimit {
     /// Returns the alert, merged with any delayed ones, if it may be sent now.
-    pub(super) fn admit(&mut self, alert: Alert) -> Option<Alert> {
-        let partition = subject::owner(&alert.source, &alert.subject);
+    pub(super) fn admit(&mut self, alert: Alert, prefixes: &PathPrefixes) -> Option<Alert> {
+        let partition = subject::owner(&alert.source, &alert.subject, prefixes);
         let key = format!("{} {}", alert.rule, alert.subject);
         let now = alert.last_event;
         let mut previous = self.0.remove(&partition, &key);

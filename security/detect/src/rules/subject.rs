@@ -3,10 +3,11 @@
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 
+use types::PathPrefixes;
 use types::detection::{Alert, EvidenceSource};
 
 use super::RuleInfo;
-use crate::Event;
+use crate::{Event, tenant};
 
 /// Returns the event's subject. If it has no identity of its own, returns its address, or `unknown`.
 pub(super) fn name(event: &Event) -> Cow<'_, str> {
@@ -22,22 +23,18 @@ pub(super) fn is_accountable(event: &Event) -> bool {
     has_identity(event) && event.source != EvidenceSource::Unverified
 }
 
-/// Returns the party that can create subjects like this one: the reporting agent, a namespace or an issuer.
-pub(super) fn owner(source: &EvidenceSource, subject: &str) -> String {
-    let segments = match source {
-        EvidenceSource::Agent(_) | EvidenceSource::Unverified => return source.to_string(),
-        // `spiffe://{trust domain}/ns/{namespace}`, or the first segment of a path prefix.
-        EvidenceSource::Node if subject.starts_with("spiffe://") => {
-            if subject.split('/').nth(3) == Some("ns") {
-                5
-            } else {
-                4
-            }
+/// Returns the party that can create subjects like this one: the reporting proxies, a namespace or an issuer.
+pub(super) fn owner(source: &EvidenceSource, subject: &str, prefixes: &PathPrefixes) -> String {
+    match tenant::of_workload(subject, prefixes) {
+        _ if *source != EvidenceSource::Node => source.to_string(),
+        Some(tenant) => {
+            let domain = subject.split('/').nth(2).unwrap_or_default();
+            let separator = if tenant.starts_with('/') { "" } else { "/ns/" };
+            format!("spiffe://{domain}{separator}{tenant}")
         }
-        EvidenceSource::Node if subject.starts_with("users/") => 2,
-        EvidenceSource::Node => return source.to_string(),
-    };
-    subject.split('/').take(segments).collect::<Vec<_>>().join("/")
+        None if subject.starts_with("users/") => subject.split('/').take(2).collect::<Vec<_>>().join("/"),
+        None => source.to_string(),
+    }
 }
 
 /// Creates an alert about one event.

@@ -127,7 +127,10 @@ fn ransomware_ignores_routine_key_management() {
 fn lateral_movement_reports_a_scan() {
     let scan = |changes: Value| run((0..3).map(|n| traffic(n, "agents/a", n, changes.clone()))).remove(0);
     let alert = scan(json!({}));
-    assert_eq!([alert.rule.as_str(), &alert.subject, &alert.source.to_string()], ["lateral-movement", WEB, "agents/a"]);
+    assert_eq!(
+        [alert.rule.as_str(), &alert.subject, &alert.source.to_string()],
+        ["lateral-movement", WEB, "agents/a/namespaces/pay"]
+    );
     assert!(alert.steps.contains(&ResponseStep::Isolate));
     assert!(scan(json!({"would_deny": 1})).steps.is_empty());
     let anonymous = scan(json!({"peer": "", "reason": "no_certificate"}));

@@ -102,7 +102,7 @@ async fn findings_and_counts_survive_the_loss_of_the_leader() {
     wait_for("the canary finding", async || subjects(&admin, "canary-key").await == ["operators/eve"]).await;
 
     // One of the two observed services is covered.
-    let _stream = agent.mesh().watch(access::WatchMeshRequest {}).await.expect("opens");
+    let _stream = agent.mesh().watch(access::WatchMeshRequest::default()).await.expect("opens");
     let outcome = access::TrafficOutcome::Deny.into();
     let peer_address = "192.0.2.7".to_owned();
     let records = vec![access::TrafficRecord { destination, peer_address, outcome, count: 3, ..Default::default() }];

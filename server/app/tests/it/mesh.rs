@@ -54,8 +54,8 @@ async fn agent_receives_policy_and_reports_only_its_own_services() {
     let client = nodes.client().await;
     let (agent, other) =
         (enroll_agent(&nodes, &client, "edge", &[]).await, enroll_agent(&nodes, &client, "other", &[]).await);
-    assert_eq!(reason(client.mesh().watch(access::WatchMeshRequest {}).await), Some(Reason::PermissionDenied));
-    let mut stream = agent.mesh().watch(access::WatchMeshRequest {}).await.expect("opens");
+    assert_eq!(reason(client.mesh().watch(access::WatchMeshRequest::default()).await), Some(Reason::PermissionDenied));
+    let mut stream = agent.mesh().watch(access::WatchMeshRequest::default()).await.expect("opens");
     assert!(stream.next().await.expect("is open").expect("has a heartbeat").changes.is_empty());
     let plain = create_entry(&client, "plain", ca::MeshMode::Unspecified).await;
     let api = create_entry(&client, "api", ca::MeshMode::Enforce).await;
@@ -174,7 +174,7 @@ async fn node_without_lease_sends_no_heartbeats_but_shows_its_status() {
     let (address, _) = nodes.api_endpoint(0);
     let (agent, client) =
         (agent.for_address(&address).expect("is a node"), client.for_address(&address).expect("is a node"));
-    let mut stream = agent.mesh().watch(access::WatchMeshRequest {}).await.expect("opens");
+    let mut stream = agent.mesh().watch(access::WatchMeshRequest::default()).await.expect("opens");
     next_changes(&mut stream).await.expect("is open");
     nodes.stop(1).await;
     let until_silent = async {

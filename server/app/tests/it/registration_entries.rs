@@ -193,8 +193,8 @@ async fn entry_update_honors_mask_and_expiry() {
 async fn entry_batch_is_atomic() {
     let nodes = Cluster::form(1).await;
     let client = nodes.client().await;
+    let agent = enroll_agent(&nodes, &client, "edge", &["default"]).await;
     create_namespace(&client, "pay").await;
-    let agent = enroll_agent(&nodes, &client, "edge", &["default", "pay"]).await;
     let entries = client.entries();
     let create_request = |name: &str, uid: u32| entry("default", name, vec![format!("unix:uid:{uid}")]);
     let old = entries.create(create_request("old", 1)).await.expect("registers");

@@ -54,7 +54,7 @@ async fn workload_that_uses_a_canary_is_contained_everywhere_until_undone() {
     wait_until("an SVID is issued", WAIT_TIMEOUT, async || Workload::issue(&agent).await.is_ok()).await;
     let workload = Workload::issue(&agent).await.expect("issues");
     let identity = Identity::from_chain(workload.key.to_pkcs8().expose(), workload.chain.clone()).expect("matches");
-    let mut mesh = agent.mesh().watch(access::WatchMeshRequest {}).await.expect("opens");
+    let mut mesh = agent.mesh().watch(access::WatchMeshRequest::default()).await.expect("opens");
 
     let attack = kms::EncryptRequest { name: CANARY.to_owned(), plaintext: b"x".to_vec(), ..Default::default() };
     assert!(nodes.client_as(identity.clone()).await.crypto().encrypt(attack).await.is_err(), "it has no role");

@@ -55,7 +55,7 @@ impl Command {
 /// Runs a command's handler, and the steps by which a compromise recovery follows the other areas.
 pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &Command) -> HandlerResult {
     compromise::exposure::check_not_exposed(ctx.state, command)?;
-    let reply = run_handler(ctx, command)?;
+    let reply = identity::shared_agents::guard(ctx, command, |ctx| run_handler(ctx, command))?;
     if matches!(command, Command::RootKey(RootKeyCommand::Activate { .. })) {
         compromise::root_key_activated(ctx);
     }

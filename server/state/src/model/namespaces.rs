@@ -58,6 +58,7 @@ pub enum NamespaceCommand {
 impl NamespaceCommand {
     pub(super) fn min_version(&self) -> u32 {
         match self {
+            Self::Create { settings, .. } | Self::Update { settings, .. } if settings.trusted_on_shared_agents => 3,
             Self::Create { settings, .. } | Self::Update { settings, .. }
                 if settings.subjects_max.is_some() || !settings.path_prefixes.is_empty() =>
             {
@@ -143,6 +144,9 @@ pub struct NamespaceSettings {
     /// SPIFFE ID path prefixes that the namespace's entries may use in addition to `/ns/{ns}/`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub path_prefixes: Vec<String>,
+    /// Whether the namespace is exempt from the rules that protect the other namespaces of its agents.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub trusted_on_shared_agents: bool,
 }
 
 impl Default for NamespaceSettings {
@@ -159,6 +163,7 @@ impl Default for NamespaceSettings {
             limits: BTreeMap::new(),
             subjects_max: None,
             path_prefixes: Vec::new(),
+            trusted_on_shared_agents: false,
         }
     }
 }

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
-use types::detection::ResponseStep;
-use types::{AgentName, Principal, Revision, Time};
+use types::detection::{EvidenceSource, ResponseStep};
+use types::{AgentName, NamespaceName, Principal, Revision, Time};
 
 use super::FindingId;
 
@@ -53,6 +53,10 @@ pub struct Response {
     pub effective: Option<Time>,
     /// The entry that last changed its steps, agents or state.
     pub revision: Revision,
+    /// Where the subject is also isolated, but only from one namespace's services at one agent, because the evidence
+    /// comes from that namespace's proxies. Empty unless `agents` is set.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub proxies: BTreeSet<(AgentName, NamespaceName)>,
 }
 
 /// Whether a response is in effect.
@@ -88,6 +92,12 @@ impl Response {
     #[must_use]
     pub fn is_active(&self) -> bool {
         self.state == ResponseState::Active
+    }
+
+    /// Returns `agents` and `proxies` as the sources on whose evidence they isolate the subject.
+    pub fn local_sources(&self) -> impl Iterator<Item = EvidenceSource> {
+        let agents = self.agents.iter().flatten().cloned().map(EvidenceSource::Agent);
+        agents.chain(self.proxies.iter().cloned().map(|(agent, namespace)| EvidenceSource::Proxy(agent, namespace)))
     }
 }
 

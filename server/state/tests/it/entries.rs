@@ -51,10 +51,12 @@ fn cluster_with_entries(names: &[&str]) -> Cluster {
     cluster
 }
 
-/// Returns a cluster with a second namespace, `pay`.
+/// Returns a cluster with a second namespace, `pay`. Both may share agents.
 fn cluster_with_two_namespaces() -> Cluster {
     let mut cluster = Cluster::initialized();
-    let (settings, kek_wrapped) = (NamespaceSettings::default(), vec![0x77; 81]);
+    let settings = NamespaceSettings { trusted_on_shared_agents: true, ..NamespaceSettings::default() };
+    cluster.execute(NamespaceCommand::Update { name: ns("default"), settings: settings.clone() }).expect("updated");
+    let kek_wrapped = vec![0x77; 81];
     let pay =
         Command::Namespace(NamespaceCommand::Create { name: ns("pay"), id: KeyId([0x70; 16]), settings, kek_wrapped });
     cluster.execute(pay).expect("created");
@@ -619,7 +621,7 @@ fn apply_change(cluster: &mut Cluster, (kind, first, second): (u8, u8, u8)) {
             let selectors = vec![format!("unix:gid:{second}")];
             Command::Namespace(NamespaceCommand::Update {
                 name: namespace,
-                settings: NamespaceSettings { selectors, ..Default::default() },
+                settings: NamespaceSettings { selectors, trusted_on_shared_agents: true, ..Default::default() },
             })
         }
         _ => return cluster.advance_to(cluster.state.time().after(Millis::from_secs(u64::from(second)))),

@@ -35,6 +35,7 @@ mod root_keys;
 mod scale;
 mod scheduled_destruction;
 mod scim;
+mod shared_agents;
 mod signals;
 mod snapshot;
 mod stored_types;

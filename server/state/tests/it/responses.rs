@@ -7,7 +7,7 @@ use state::{
     Proposal, Reply, ResponseCommand, RoleCommand,
 };
 use types::detection::{Alert, EvidenceSource, ResponseMode, ResponseStep, Severity, Verdict};
-use types::limits::ENROLLMENT_TTL_MAX;
+use types::limits::{ENROLLMENT_TTL_MAX, FINDING_SOURCES_MAX, FINDINGS_PER_OWNER_MAX};
 use types::{
     Binding, Millis, NamespaceName, NodeId, OperatorName, Principal, Reason, Role, RuleName, Scope, SpkiHash, TokenId,
 };
@@ -16,7 +16,8 @@ use crate::common::{Cluster, INIT_TIME, agent, proposal, root};
 use crate::signals::{at, cluster_with_issuer};
 
 pub(crate) const API: &str = "spiffe://example.org/ns/default/api";
-/// The source of evidence that a node authenticated. Any other name is that of an agent.
+/// The source of evidence that a node authenticated. Any other name is that of an agent, which may be followed by
+/// `/` and the namespace of the proxy.
 pub(crate) const NODES: &str = "nodes";
 /// The default duration of a response, in seconds.
 pub(crate) const HOUR: u64 = 3_600;
@@ -74,7 +75,10 @@ pub(crate) fn report(
         source: match source {
             NODES => EvidenceSource::Node,
             "unverified" => EvidenceSource::Unverified,
-            name => EvidenceSource::Agent(agent(name)),
+            name => match name.split_once('/') {
+                Some((name, namespace)) => EvidenceSource::Proxy(agent(name), crate::common::ns(namespace)),
+                None => EvidenceSource::Agent(agent(name)),
+            },
         },
         steps: steps.split_whitespace().map(|step| ResponseStep::parse(step).expect("known step")).collect(),
         first_event: at(second),
@@ -117,6 +121,7 @@ fn summary(cluster: &Cluster, id: FindingId) -> String {
     let Some(row) = cluster.state.response(id) else { return "none".to_owned() };
     let steps = row.steps.iter().map(ToString::to_string);
     let agents = row.agents.iter().flatten().map(|agent| format!("@{agent}"));
+    let agents = agents.chain(row.proxies.iter().map(|(agent, namespace)| format!("@{agent}/{namespace}")));
     [row.state.as_str().to_owned()].into_iter().chain(steps).chain(agents).collect::<Vec<_>>().join(" ")
 }
 
@@ -355,4 +360,54 @@ fn audit_record_describes_the_response() {
     undo(&mut cluster, id).expect("undone");
     let state = &cluster.state.response(id).expect("is kept").state;
     assert!(matches!(state, state::rows::ResponseState::Undone { actor, .. } if *actor == root()));
+}
+
+#[test]
+fn proxies_of_other_namespaces_isolate_a_workload_only_from_their_own_services() {
+    let mut cluster = enforcing();
+    for (source, expected) in [
+        ("a/evil", "active isolate @a/evil"),
+        ("b/evil", "active isolate @a/evil @b/evil"),
+        ("c/accomplice", "active isolate @a/evil @b/evil @c/accomplice"),
+        ("a/default", "active isolate @a @a/evil @b/evil @c/accomplice"),
+        ("b/default", "active raise-risk quarantine isolate"),
+    ] {
+        let id = alert(&mut cluster, 0, API, source, "raise-risk quarantine isolate");
+        assert_eq!(summary(&cluster, id), expected);
+        assert_eq!(cluster.state.is_contained(&principal(API)), source.ends_with("/default"));
+    }
+}
+
+#[test]
+fn lying_proxy_fills_only_its_own_cap() {
+    let mut cluster = enforcing();
+    let states: Vec<_> =
+        (0..6).map(|n| state_after(&mut cluster, &workload(&format!("default/{n}")), "a/evil")).collect();
+    assert_eq!(states[4..], ["active", "skipped"]);
+    assert_eq!(state_after(&mut cluster, API, "a/web"), "active");
+    assert_eq!(state_after(&mut cluster, &workload("default/other"), "a/default"), "active");
+}
+
+#[test]
+fn proxies_of_one_namespace_fill_only_its_own_findings_and_sources() {
+    let mut cluster = enforcing();
+    let genuine =
+        [report(&mut cluster, 0, "real", API, "a/default", ""), report(&mut cluster, 0, "real", API, NODES, "")];
+    let single = report(&mut cluster, 0, "single", API, "a/default", "");
+    // After an hour, a new finding replaces an open one of the same owner.
+    for n in 0..=FINDINGS_PER_OWNER_MAX as u64 {
+        for source in ["a/evil", "b/evil"] {
+            report(&mut cluster, 2 * HOUR * (n + 1), "test", &workload(&format!("default/{n}")), source, "");
+        }
+        report(&mut cluster, 2 * HOUR * (n + 1), "other", &workload(&format!("default/{n}")), "a/evil", "");
+    }
+    assert!(genuine.into_iter().chain([single]).all(|id| cluster.state.finding(id).is_some()));
+
+    let mut cluster = enforcing();
+    for n in 0..FINDING_SOURCES_MAX {
+        report(&mut cluster, 0, "test", API, &format!("host-{n}/evil"), "isolate");
+    }
+    report(&mut cluster, 0, "test", API, "a/default", "isolate");
+    let id = alert(&mut cluster, 0, API, "b/default", "isolate");
+    assert_eq!(summary(&cluster, id), "active isolate");
 }

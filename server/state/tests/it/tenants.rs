@@ -35,11 +35,20 @@ fn cluster_with_tenants() -> Cluster {
 
 /// Returns settings that allow keys to be destroyed immediately.
 fn lenient_settings() -> NamespaceSettings {
-    NamespaceSettings { min_waiting_period: Millis::ZERO, ..NamespaceSettings::default() }
+    NamespaceSettings {
+        min_waiting_period: Millis::ZERO,
+        trusted_on_shared_agents: true,
+        ..NamespaceSettings::default()
+    }
 }
 
 fn strict_settings() -> NamespaceSettings {
-    NamespaceSettings { keys_max: Some(2), entries_max: Some(1), ..NamespaceSettings::default() }
+    NamespaceSettings {
+        keys_max: Some(2),
+        entries_max: Some(1),
+        trusted_on_shared_agents: true,
+        ..NamespaceSettings::default()
+    }
 }
 
 fn body(namespace: &NamespaceName, number: u8) -> EntryBody {

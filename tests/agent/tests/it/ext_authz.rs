@@ -27,7 +27,9 @@ async fn fetch_certificate(channel: &Channel) -> String {
 
 /// Checks a GET request for `path`, or a TCP connection.
 async fn check(channel: &Channel, certificate: &str, path: Option<&str>) -> Result<wire::CheckResponse, Code> {
-    let http = path.map(|path| wire::HttpRequest { method: "GET".into(), path: path.into(), ..Default::default() });
+    let headers = ["x~chancery+user", "x-chancery-users"].map(|name| (name.to_owned(), "forged".to_owned())).into();
+    let http =
+        path.map(|path| wire::HttpRequest { method: "GET".into(), path: path.into(), headers, header_map: None });
     let attributes = wire::AttributeContext {
         source: Some(wire::Peer { certificate: certificate.to_owned(), ..Default::default() }),
         request: http.map(|http| wire::Request { http: Some(http) }),
@@ -79,7 +81,9 @@ async fn only_attested_proxy_gets_decisions() {
     let changes = eventually("the request to be allowed", allowed).await;
     let (id, header) = (cluster.id("orders"), changes.headers[0].header.clone().expect("has a header"));
     assert_eq!((header.key.as_str(), header.value), ("x-chancery-peer", id.to_string()));
-    assert_eq!(changes.headers_to_remove, ["x-chancery-user"]);
+    let is_removed = |name: &str| changes.headers_to_remove.iter().any(|removed| removed == name);
+    assert!(["x-chancery-user", "x.chancery.user", "x-chancery_peer", "x~chancery+user"].into_iter().all(is_removed));
+    assert!(!is_removed("x-chancery-peer") && !is_removed("x-chancery-users"));
     // These exceed the burst of the Workload API's rate limit.
     for path in [Some("/b"), None].repeat(20) {
         let response = check(&channel, &svid, path).await.expect("decides");

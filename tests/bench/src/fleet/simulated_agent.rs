@@ -223,7 +223,7 @@ impl Agent {
     }
 
     async fn watch_mesh(&self, channel: &Channel, backoff: &mut Backoff) -> Result<(), BoxError> {
-        let mut stream = call(channel.server_streaming(WatchMeshRequest {})).await?;
+        let mut stream = call(channel.server_streaming(WatchMeshRequest { supports_isolated: true })).await?;
         let (round, mut json) = (self.shared.round.load(SeqCst), Vec::<u8>::new());
         while let Some(message) = timeout(MESH_HEARTBEAT_TIMEOUT.to_std(), stream.message()).await?? {
             json.extend(message.changes);

@@ -44,7 +44,7 @@ impl Query<AccessFeature> for wire::WatchMeshRequest {
 
     async fn execute(self, context: &QueryContext<'_>) -> Result<(Self::Output, Detail), Refusal> {
         let (sender, receiver) = mpsc::channel(1);
-        let (task, mut watch) = (WatchTask::new(context, sender)?, MeshWatch::open(context)?);
+        let (task, mut watch) = (WatchTask::new(context, sender)?, MeshWatch::open(context, self.supports_isolated)?);
         context.unsealed.tasks.spawn(task.run(move |state| watch.next_messages(state).map_err(StreamEnd::from)));
         Ok((Box::pin(ReceiverStream::new(receiver)), Detail::new()))
     }
@@ -66,7 +66,7 @@ struct MeshWatch {
 }
 
 impl MeshWatch {
-    fn open(context: &QueryContext<'_>) -> Result<Self, Refusal> {
+    fn open(context: &QueryContext<'_>, supports_isolated: bool) -> Result<Self, Refusal> {
         let (agent, unsealed) = (calling_agent(context.caller)?, context.node.unsealed()?);
         unsealed.local::<MeshAgents>().with(&context.state, &agent, |row| row.streams += 1);
         context.node.local::<AccessMetrics>().mesh_streams.inc();
@@ -74,7 +74,7 @@ impl MeshWatch {
             node: Arc::clone(context.node),
             unsealed,
             caller: context.caller.clone(),
-            feed: MeshFeed::for_agent(agent.clone()),
+            feed: MeshFeed::for_agent(agent.clone()).with_isolated(supports_isolated),
             agent,
             opened: Instant::now(),
             last_sent: None,

@@ -101,7 +101,7 @@ fn messages(state: &State, agent: &AgentName, sent: Option<&SentState>) -> Resul
             (state.index(), is_incremental, replace_trust);
     }
     if let Some(last) = messages.last_mut() {
-        last.bundle = bundle;
+        (last.bundle, last.shared) = (bundle, state.is_shared_agent(agent));
         if replace_trust {
             let own = state.path_prefixes().iter().filter(|(_, namespace)| state.may_deliver(agent, namespace));
             last.path_prefixes = own.map(|(prefix, namespace)| (prefix.clone(), namespace.to_string())).collect();

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use siphasher::sip::SipHasher13;
 use types::detection::Evidence;
-use types::{Millis, RuleName, Time};
+use types::{Millis, PathPrefixes, RuleName, Time};
 
 use super::fields::Fields;
 use super::{Positions, SigmaFile};
@@ -73,6 +73,8 @@ pub(in crate::rules) struct Correlations {
     groups: Table<Group, { 16 << 20 }>,
     /// The hash of the text from which each rule's state was built.
     texts: BTreeMap<RuleName, u64>,
+    #[serde(skip)]
+    pub(in crate::rules) path_prefixes: PathPrefixes,
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -125,7 +127,7 @@ impl Correlations {
             let Some(item) = correlation.item(if is_temporal { number } else { 0 }, fields) else { continue };
             let subject =
                 if correlation.is_about_subject(fields) { subject::name(fields.event) } else { (&name).into() };
-            let partition = format!("{rule} {}", subject::owner(&fields.event.source, &subject));
+            let partition = format!("{rule} {}", subject::owner(&fields.event.source, &subject, &self.path_prefixes));
             let key = format!("{position} {name}");
             let mut group = self.groups.remove(&partition, &key).unwrap_or_default();
             let window = group.add(correlation, item, fields);

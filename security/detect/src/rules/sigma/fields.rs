@@ -6,7 +6,6 @@ use std::collections::BTreeMap;
 use rsigma_eval::{EventValue, JsonEvent};
 use serde_json::Value;
 use types::Action;
-use types::detection::EvidenceSource;
 
 use crate::rules::{canary, subject};
 use crate::{Event, EventKind, Outcome};
@@ -82,9 +81,9 @@ impl<'a> Fields<'a> {
             "api.service.name" => text(event.operation.split_once('.')?.0),
             "resources.uid" => text(&event.resource),
             "resources.namespace" => text(event.resource.strip_prefix("namespaces/")?.split('/').next()?),
-            "actor.user.uid" | "actor.user.name" => match event.source {
-                EvidenceSource::Agent(_) => text(event.source.to_string()),
-                _ => text(&event.subject),
+            "actor.user.uid" | "actor.user.name" => match event.source.agent() {
+                Some(agent) => text(format!("agents/{agent}")),
+                None => text(&event.subject),
             },
             "actor.session.credential_uid" => text(&event.credential),
             "src_endpoint.ip" if event.kind != EventKind::Traffic => text(event.address?.to_string()),

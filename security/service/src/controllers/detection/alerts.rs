@@ -84,6 +84,7 @@ pub(super) async fn commit_all(unsealed: &UnsealedNode, metrics: &SecurityMetric
             sleep(IDLE_DELAY).await;
             continue;
         };
+        let alert = for_version(alert, unsealed.state().version(), unsealed.state().path_prefixes());
         while unsealed.state().is_new_alert(&alert) {
             while let Err(delay) = limiter.try_acquire(1) {
                 sleep(delay).await;
@@ -95,6 +96,20 @@ pub(super) async fn commit_all(unsealed: &UnsealedNode, metrics: &SecurityMetric
         }
         tokio::task::yield_now().await;
     }
+}
+
+/// Adapts an alert to a cluster version before 3, whose state knows only the agent behind a proxy. That state would
+/// take a namespace's word about another's workload for the agent's, so such an alert loses its steps.
+fn for_version(mut alert: Alert, version: u32, prefixes: &PathPrefixes) -> Alert {
+    if version < 3
+        && let EvidenceSource::Proxy(agent, namespace) = alert.source.clone()
+    {
+        if !SpiffeId::parse(&alert.subject).is_ok_and(|id| prefixes.owns(&namespace, &id)) {
+            alert.steps.clear();
+        }
+        alert.source = EvidenceSource::Agent(agent);
+    }
+    alert
 }
 
 /// Proposes an alert. Returns true if it was committed or finally refused.
@@ -122,7 +137,7 @@ async fn propose(unsealed: &UnsealedNode, metrics: &SecurityMetrics, alert: &Ale
 }
 
 /// Returns the name of the alert's queue. Subjects share a queue if one party controls them: a tenant can create
-/// identities, and an agent or an unauthenticated client can invent them.
+/// identities, and a proxy or an unauthenticated client can invent them.
 fn owner(alert: &Alert, prefixes: &PathPrefixes) -> String {
     if alert.source != EvidenceSource::Node {
         return alert.source.to_string();
@@ -176,5 +191,19 @@ mod tests {
         let current = queue.advance().expect("has an alert");
         assert_eq!(queue.to_vec(), [current]);
         assert_eq!((queue.advance(), queue.to_vec()), (None, Vec::new()));
+    }
+
+    #[test]
+    fn before_version_3_a_proxy_causes_no_response_in_another_namespace() {
+        let agent = types::AgentName::parse("edge").expect("valid name");
+        for (namespace, has_steps) in [("pay", true), ("evil", false)] {
+            let namespace = types::NamespaceName::parse(namespace).expect("valid name");
+            let source = EvidenceSource::Proxy(agent.clone(), namespace);
+            let steps = [types::detection::ResponseStep::Isolate].into();
+            let original = Alert { source, steps, ..alert("spiffe://td/ns/pay/api", Severity::High) };
+            let adapted = for_version(original.clone(), 2, &PathPrefixes::default());
+            assert_eq!((adapted.source, !adapted.steps.is_empty()), (EvidenceSource::Agent(agent.clone()), has_steps));
+            assert_eq!(for_version(original.clone(), 3, &PathPrefixes::default()), original);
+        }
     }
 }

@@ -77,6 +77,7 @@ pub(super) fn from_state(state: &State) -> Config {
         windows: state.windows().map(|(_, row)| row.value.clone()).collect(),
         learning_period: settings.learning_period,
         trust_domain: state.trust_domain().map(|domain| domain.as_str().to_owned()),
+        path_prefixes: state.path_prefixes().clone(),
     }
 }
 

@@ -148,7 +148,9 @@ impl<'a> Term<'a> {
         // The heads and the configuration come from the same state, so a canary is known before any later use of it.
         let state = self.unsealed.state();
         let now = effective_time(&state);
-        if self.revision != Some(state.detection_revision()) {
+        if self.revision != Some(state.detection_revision())
+            || self.configuration.active.path_prefixes != *state.path_prefixes()
+        {
             self.revision = Some(state.detection_revision());
             self.configuration.update(configuration::from_state(&state), now);
             self.configure().await?;

@@ -14,7 +14,7 @@ use kernel::wire::time::timestamp;
 use proto::security::v1 as wire;
 use state::rows::Finding;
 use state::{Command, FindingCommand, FindingId, Page, Reply, State};
-use types::detection::{Evidence, Verdict};
+use types::detection::{Evidence, EvidenceSource, Verdict};
 use types::{Action, NamespaceName, Refusal, Scope};
 
 use super::detection::invalid;
@@ -127,7 +127,7 @@ fn to_wire(state: &State, id: FindingId, row: &Finding, reader: Option<&Namespac
         subject: row.subject.clone(),
         namespace: row.namespace.as_ref().map(|name| format!("namespaces/{name}")).unwrap_or_default(),
         state: if resolution.is_some() { "resolved" } else { "open" }.to_owned(),
-        sources: row.sources.keys().map(ToString::to_string).collect(),
+        sources: row.sources.keys().map(|source| source_name(source, reader)).collect(),
         evidence: Vec::new(),
         alert_count: row.alert_count,
         first_event_time: timestamp(row.first_event),
@@ -138,7 +138,17 @@ fn to_wire(state: &State, id: FindingId, row: &Finding, reader: Option<&Namespac
         comment: resolution.map(|resolution| resolution.comment.clone()).unwrap_or_default(),
         resolved_by: resolution.map(|resolution| resolution.actor.to_string()).unwrap_or_default(),
         resolve_time: resolution.and_then(|resolution| timestamp(resolution.at)),
-        response: state.response(id).map(|response| responses::to_wire(id, response, row)),
+        response: state.response(id).map(|response| responses::to_wire(id, response, row, reader)),
+    }
+}
+
+/// Names a source of evidence, without showing a namespace's reader which other namespaces exist.
+pub(super) fn source_name(source: &EvidenceSource, reader: Option<&NamespaceName>) -> String {
+    match source {
+        EvidenceSource::Proxy(agent, namespace) if reader.is_some_and(|own| own != namespace) => {
+            format!("agents/{agent}/namespaces/-")
+        }
+        _ => source.to_string(),
     }
 }
 

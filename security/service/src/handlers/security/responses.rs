@@ -16,6 +16,7 @@ use state::rows::{Finding, Response, ResponseState};
 use state::{Command, FindingId, Page, Reply, ResponseCommand, State};
 use types::{Action, NamespaceName, Reason, Refusal};
 
+use super::findings::source_name;
 use crate::SecurityFeature;
 
 impl Query<SecurityFeature> for wire::ListResponsesRequest {
@@ -60,12 +61,17 @@ impl Mutation<SecurityFeature> for wire::UndoResponseRequest {
     fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<wire::Response, Refusal> {
         let id = parse_name(&self.name)?;
         let rows = context.state.response(id).zip(context.state.finding(id));
-        rows.map(|(row, finding)| to_wire(id, row, finding)).ok_or_else(|| Refusal::not_found("response", &id))
+        rows.map(|(row, finding)| to_wire(id, row, finding, None)).ok_or_else(|| Refusal::not_found("response", &id))
     }
 }
 
-/// Converts the response to `finding`.
-pub(crate) fn to_wire(id: FindingId, row: &Response, finding: &Finding) -> wire::Response {
+/// Converts the response to `finding`. `reader` is the namespace that the call is limited to.
+pub(crate) fn to_wire(
+    id: FindingId,
+    row: &Response,
+    finding: &Finding,
+    reader: Option<&NamespaceName>,
+) -> wire::Response {
     let (ended, undone_by) = match &row.state {
         ResponseState::Expired { at } => (Some(*at), String::new()),
         ResponseState::Undone { at, actor, .. } => (Some(*at), actor.to_string()),
@@ -77,7 +83,7 @@ pub(crate) fn to_wire(id: FindingId, row: &Response, finding: &Finding) -> wire:
         finding: format!("findings/{id}"),
         subject: row.subject.to_string(),
         steps: row.steps.iter().map(ToString::to_string).collect(),
-        agents: row.agents.iter().flatten().map(|agent| format!("agents/{agent}")).collect(),
+        agents: row.local_sources().map(|source| source_name(&source, reader)).collect(),
         state: row.state.as_str().to_owned(),
         reason: row.state.reason().to_owned(),
         create_time: timestamp(row.created),
@@ -103,7 +109,7 @@ fn newest_first(
         .filter(|(_, _, finding)| namespace.is_none() || finding.namespace.as_ref() == namespace);
     let found: Vec<_> = rows.by_ref().take(size).collect();
     let next = rows.next().and(found.last()).map(|(id, _, _)| *id);
-    Page { items: found.into_iter().map(|(id, row, finding)| to_wire(id, row, finding)).collect(), next }
+    Page { items: found.into_iter().map(|(id, row, finding)| to_wire(id, row, finding, namespace)).collect(), next }
 }
 
 fn parse_name(name: &str) -> Result<FindingId, Refusal> {

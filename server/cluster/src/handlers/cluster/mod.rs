@@ -301,6 +301,7 @@ impl Query<ClusterFeature> for wire::GetStatusRequest {
             unconfirmed_clock_jump: unconfirmed_clock_jump(&context.state),
             recovered_operators: recovered_admins(&context.state),
             certificate_issuer_warnings: context.node.app.renewal_warnings(&context.state),
+            shared_agent_warnings: context.state.shared_agent_warnings(),
             recovery_start_time: context.state.unfinished_recovery().and_then(|row| time::timestamp(row.started)),
             peer_unseal_enabled: context.state.peer_unseal().is_some_and(|row| row.enabled),
         };

@@ -22,6 +22,8 @@ pub struct MeshFeed {
     /// Without a name, the agent gets only the responses that apply everywhere.
     agent: Option<AgentName>,
     has_new_response: bool,
+    /// Whether the agent understands [`MeshChange::Isolated`]. An earlier build would reject the whole update.
+    supports_isolated: bool,
 }
 
 impl MeshFeed {
@@ -29,6 +31,12 @@ impl MeshFeed {
     #[must_use]
     pub fn for_agent(agent: AgentName) -> Self {
         Self { agent: Some(agent), ..Self::default() }
+    }
+
+    /// Sets whether the agent receives [`MeshChange::Isolated`].
+    #[must_use]
+    pub fn with_isolated(self, supports_isolated: bool) -> Self {
+        Self { supports_isolated, ..self }
     }
 
     /// Whether the last [`Self::advance`] covered an automated response that is waiting for this agent to enforce it.
@@ -43,7 +51,7 @@ impl MeshFeed {
         if namespaces.is_empty() && self.parents.is_empty() {
             return Vec::new();
         }
-        let mut next = Self { agent: self.agent.clone(), ..Self::default() };
+        let mut next = Self { agent: self.agent.clone(), supports_isolated: self.supports_isolated, ..Self::default() };
         if !namespaces.is_empty() {
             next.state = state.clone();
             // An agent denies the traffic of a namespace whose policies it lacks.
@@ -55,8 +63,15 @@ impl MeshFeed {
         let (old, new) = (&self.state, &next.state);
         changes.extend(group_changes(old, new));
         add_credential_changes(old, new, self.agent.as_ref(), &mut changes);
+        if let Some(agent) = self.agent.as_ref().filter(|_| self.supports_isolated)
+            && new.response_table().sum() != old.response_table().sum()
+        {
+            let isolated = new.isolated_peers(agent);
+            changes.extend((isolated != old.isolated_peers(agent)).then_some(MeshChange::Isolated(isolated)));
+        }
         next.has_new_response = new.response_table().changes_since(old.response_table()).any(|(_, _, row)| {
-            row.is_some_and(|row| row.effective.is_none() && row.concerns_agent(self.agent.as_ref()))
+            row.filter(|row| self.supports_isolated || !row.is_limited_to_proxies())
+                .is_some_and(|row| row.effective.is_none() && row.concerns_agent(self.agent.as_ref()))
         });
         if self.has_postures || next.has_postures {
             let empty = State::new();

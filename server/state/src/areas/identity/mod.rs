@@ -11,3 +11,4 @@ pub(crate) mod entries;
 pub(crate) mod federation;
 pub(crate) mod reserved_names;
 pub(crate) mod revocations;
+pub(crate) mod shared_agents;

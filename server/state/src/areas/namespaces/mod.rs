@@ -181,6 +181,7 @@ fn values(settings: &NamespaceSettings) -> Values {
         limits,
         subjects_max,
         path_prefixes,
+        trusted_on_shared_agents,
     } = settings;
     Values::new()
         .count("min_rotation_period_ms", min_rotation_period.0)
@@ -193,5 +194,6 @@ fn values(settings: &NamespaceSettings) -> Values {
         .list("dns_suffixes", dns_suffixes)
         .list("path_prefixes", path_prefixes)
         .list("selectors", selectors)
+        .count("trusted", trusted_on_shared_agents.then_some(1_u64))
         .list("denied_profiles", denied_profiles)
 }

@@ -14,10 +14,10 @@ use crate::model::{FindingId, Response};
 use crate::store::State;
 
 impl State {
-    /// Whether a response is in effect for the principal, anywhere.
+    /// Whether a response is in effect for the principal, other than at the services of namespaces that accuse it.
     #[must_use]
     pub fn is_contained(&self, principal: &Principal) -> bool {
-        self.responses_for(principal).next().is_some()
+        self.responses_for(principal).any(|(_, row)| !row.is_limited_to_proxies())
     }
 
     /// Returns the number of identities that have an active response.
@@ -63,6 +63,18 @@ impl State {
         targets.collect()
     }
 
+    /// Returns the workloads that an agent must keep only from one namespace's services, each with that namespace.
+    pub(crate) fn isolated_peers(&self, agent: &AgentName) -> BTreeSet<(NamespaceName, SpiffeId)> {
+        let mut peers = BTreeSet::new();
+        for (_, row) in self.active_responses() {
+            if let Principal::Workload(id) = &row.subject {
+                let here = row.proxies.iter().filter(|(listed, _)| listed == agent);
+                peers.extend(here.map(|(_, namespace)| (namespace.clone(), id.clone())));
+            }
+        }
+        peers
+    }
+
     /// Adds the effects of a principal's responses to its signals.
     pub(crate) fn with_responses(&self, principal: &Principal, mut signals: Signals) -> Signals {
         let is_user = matches!(principal, Principal::User(_));
@@ -103,12 +115,21 @@ impl Response {
     pub fn concerns_agent(&self, agent: Option<&AgentName>) -> bool {
         let has = |step| self.is_active() && self.steps.contains(&step);
         match self.subject {
-            Principal::Workload(_) => has(ResponseStep::RaiseRisk) || self.denies_traffic_at(agent),
+            Principal::Workload(_) => {
+                has(ResponseStep::RaiseRisk)
+                    || self.denies_traffic_at(agent)
+                    || (self.is_active() && self.proxies.iter().any(|(listed, _)| Some(listed) == agent))
+            }
             Principal::User(_) => {
                 has(ResponseStep::RaiseRisk) || has(ResponseStep::EndLogins) || has(ResponseStep::Quarantine)
             }
             _ => false,
         }
+    }
+
+    /// Whether its only effect is the isolation in [`Self::proxies`].
+    pub(crate) fn is_limited_to_proxies(&self) -> bool {
+        self.steps.len() == 1 && self.agents.as_ref().is_some_and(BTreeSet::is_empty)
     }
 
     /// Returns the subject if it is a workload that this response quarantines.

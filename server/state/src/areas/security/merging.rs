@@ -176,7 +176,7 @@ fn merge(old: &Finding, alert: &Alert, now: Time) -> Option<Finding> {
     let previous = old.sources.get(&alert.source);
     let is_node = alert.source == EvidenceSource::Node;
     let steps = match previous {
-        None if !is_node && old.sources.len() >= FINDING_SOURCES_MAX => return None,
+        None if !is_node && !has_room_for(old, &alert.source) => return None,
         None => alert.steps.clone(),
         // Only recent reports lead to a response, so later alerts without steps must not keep old steps fresh.
         Some(report) if alert.last_event.since(report.last_event) >= ALERT_MERGE_INTERVAL => alert.steps.clone(),
@@ -224,6 +224,15 @@ fn merge(old: &Finding, alert: &Alert, now: Time) -> Option<Finding> {
     row.last_event = row.last_event.max(last_event);
     row.sources.insert(alert.source.clone(), SourceReport { steps, last_event });
     Some(row)
+}
+
+/// Whether a finding can take another source. A namespace with proxies on many agents must not keep out the others, so
+/// each can still add the two sources that a response needs.
+fn has_room_for(row: &Finding, source: &EvidenceSource) -> bool {
+    let is_first_or_second = source
+        .namespace()
+        .is_some_and(|namespace| row.sources.keys().filter(|other| other.namespace() == Some(namespace)).count() < 2);
+    row.sources.len() < if is_first_or_second { 2 * FINDING_SOURCES_MAX } else { FINDING_SOURCES_MAX }
 }
 
 /// Adds the latest `share` of the new items. The oldest items stay, because they show how the behavior began.

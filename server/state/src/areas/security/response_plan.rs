@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use types::detection::{EvidenceSource, ResponseMode, ResponseStep};
 use types::limits::RESPONSE_EVIDENCE_AGE_MAX;
-use types::{AgentName, Principal, Revision, Time};
+use types::{AgentName, NamespaceName, Principal, Revision, Time};
 
 use crate::model::{Finding, FindingId, Response, ResponseState, SecuritySettings};
 use crate::store::State;
@@ -26,6 +26,8 @@ struct Plan {
     everywhere: BTreeSet<ResponseStep>,
     /// The agents that isolate the subject on their own evidence.
     agents: BTreeSet<AgentName>,
+    /// The agents that isolate the subject only from the services of the namespace whose proxies gave the evidence.
+    proxies: BTreeSet<(AgentName, NamespaceName)>,
 }
 
 /// The identities that count toward the caps, with users in lowercase.
@@ -35,6 +37,7 @@ struct Occupancy {
     /// How many of those belong to each [`tenant`].
     by_tenant: BTreeMap<String, usize>,
     by_agent: BTreeMap<AgentName, BTreeSet<Principal>>,
+    by_proxy: BTreeMap<(AgentName, NamespaceName), BTreeSet<Principal>>,
 }
 
 impl<'a> Planner<'a> {
@@ -72,20 +75,18 @@ impl<'a> Planner<'a> {
         let (plan, state) = match (allowed, running) {
             (Ok(plan), Some(row)) => {
                 let before = Plan::of(row);
-                let (steps, agents) = before.clone().union(plan).into_fields();
-                return ((steps.clone(), agents.clone()) != before.into_fields()).then(|| Response {
-                    steps,
-                    agents,
-                    ..row.clone()
-                });
+                let widened = before.clone().union(plan).write_to(row.clone());
+                return (widened != before.write_to(row.clone())).then_some(widened);
             }
             (Ok(plan), None) => (plan, state_if_allowed),
             (Err(_), Some(_)) => return None,
             (Err(_), None) if old.is_some_and(|row| matches!(row.state, ResponseState::Skipped { .. })) => return None,
             (Err(reason), None) => (justified, ResponseState::Skipped { reason }),
         };
-        let ((steps, agents), created, revision) = (plan.into_fields(), self.now, Revision::NONE);
-        Some(Response { subject, steps, agents, state, created, expires, effective: None, revision })
+        let (steps, proxies, created, revision) = (BTreeSet::new(), BTreeSet::new(), self.now, Revision::NONE);
+        let row =
+            Response { subject, steps, agents: None, state, created, expires, effective: None, revision, proxies };
+        Some(plan.write_to(row))
     }
 
     /// Returns whether an event is recent enough for a response. A time far in the future is from a wrong clock, and
@@ -94,22 +95,29 @@ impl<'a> Planner<'a> {
         self.now.since(event).max(event.since(self.now)) <= RESPONSE_EVIDENCE_AGE_MAX
     }
 
-    /// Returns what the recent evidence justifies. A step applies everywhere if the nodes or two agents justify it.
+    /// Returns what the recent evidence justifies. A step applies everywhere if the nodes justify it, or two agents
+    /// for proxies of the subject's own namespace. Other namespaces can only keep the subject from their own services.
     fn justified(&self, finding: &Finding, subject: &Principal) -> Plan {
         let is_workload = matches!(subject, Principal::Workload(_));
-        let (mut plan, mut agent_steps) = (Plan::default(), BTreeSet::new());
+        let is_own = |namespace: &NamespaceName| matches!(subject, Principal::Workload(id) if self.state.path_prefixes().owns(namespace, id));
+        let (mut plan, mut first_agents) = (Plan::default(), BTreeMap::new());
         for (source, report) in finding.sources.iter().filter(|(_, report)| self.is_recent(report.last_event)) {
-            match source {
-                EvidenceSource::Node => plan.everywhere.extend(&report.steps),
-                // An agent authenticates only workloads. A banned or evicted agent no longer counts as a source.
-                EvidenceSource::Agent(name) if is_workload && self.is_enrolled(name) => {
-                    plan.everywhere.extend(report.steps.iter().filter(|step| !agent_steps.insert(**step)));
-                    if report.steps.contains(&ResponseStep::Isolate) || report.steps.contains(&ResponseStep::Quarantine)
-                    {
-                        plan.agents.insert(name.clone());
-                    }
+            if *source == EvidenceSource::Node {
+                plan.everywhere.extend(&report.steps);
+            }
+            // An agent authenticates only workloads. A banned or evicted agent no longer counts as a source.
+            let Some(agent) = source.agent().filter(|agent| is_workload && self.is_enrolled(agent)) else { continue };
+            let isolates =
+                report.steps.contains(&ResponseStep::Isolate) || report.steps.contains(&ResponseStep::Quarantine);
+            if let Some(foreign) = source.namespace().filter(|namespace| !is_own(namespace)) {
+                plan.proxies.extend(isolates.then(|| (agent.clone(), foreign.clone())));
+                continue;
+            }
+            plan.agents.extend(isolates.then(|| agent.clone()));
+            for step in &report.steps {
+                if *first_agents.entry(*step).or_insert(agent) != agent {
+                    plan.everywhere.insert(*step);
                 }
-                EvidenceSource::Agent(_) | EvidenceSource::Unverified => {}
             }
         }
         if !is_workload {
@@ -171,13 +179,15 @@ impl<'a> Planner<'a> {
         }
         // Tenants share hosts, so one of them must not use up an agent's cap either.
         let own_tenant = tenant(self.state, &subject);
-        plan.agents.retain(|agent| match occupancy.by_agent.get(agent) {
+        let has_room = |isolated: Option<&BTreeSet<Principal>>| match isolated {
             Some(isolated) => {
                 let own = isolated.iter().filter(|other| tenant(self.state, other) == own_tenant).count();
                 (isolated.len() < max && own < share) || isolated.contains(&subject)
             }
             None => max > 0,
-        });
+        };
+        plan.agents.retain(|agent| has_room(occupancy.by_agent.get(agent)));
+        plan.proxies.retain(|proxy| has_room(occupancy.by_proxy.get(proxy)));
         if plan.is_empty() {
             let at_agent =
                 || format!("The limit of {max} isolated peers per agent, or {share} per namespace, is reached.");
@@ -206,6 +216,9 @@ impl<'a> Planner<'a> {
             for agent in plan.agents {
                 occupancy.by_agent.entry(agent).or_default().insert(row.subject.lowercase());
             }
+            for proxy in plan.proxies {
+                occupancy.by_proxy.entry(proxy).or_default().insert(row.subject.lowercase());
+            }
         }
         occupancy
     }
@@ -217,27 +230,29 @@ impl Plan {
         if row.agents.is_some() {
             everywhere.remove(&ResponseStep::Isolate);
         }
-        Self { everywhere, agents: row.agents.clone().unwrap_or_default() }
+        Self { everywhere, agents: row.agents.clone().unwrap_or_default(), proxies: row.proxies.clone() }
     }
 
     fn is_empty(&self) -> bool {
-        self.everywhere.is_empty() && self.agents.is_empty()
+        self.everywhere.is_empty() && self.agents.is_empty() && self.proxies.is_empty()
     }
 
     fn union(mut self, other: Self) -> Self {
         self.everywhere.extend(other.everywhere);
         self.agents.extend(other.agents);
+        self.proxies.extend(other.proxies);
         self
     }
 
-    /// Returns [`Response::steps`] and [`Response::agents`].
-    fn into_fields(self) -> (BTreeSet<ResponseStep>, Option<BTreeSet<AgentName>>) {
-        let Self { everywhere: mut steps, agents } = self;
-        if agents.is_empty() || steps.contains(&ResponseStep::Isolate) || steps.contains(&ResponseStep::Quarantine) {
-            return (steps, None);
+    /// Returns `row` with the steps, agents and proxies of this plan.
+    fn write_to(self, row: Response) -> Response {
+        let Self { everywhere: mut steps, agents, proxies } = self;
+        let is_isolated = steps.contains(&ResponseStep::Isolate) || steps.contains(&ResponseStep::Quarantine);
+        if is_isolated || (agents.is_empty() && proxies.is_empty()) {
+            return Response { steps, agents: None, proxies: BTreeSet::new(), ..row };
         }
         steps.insert(ResponseStep::Isolate);
-        (steps, Some(agents))
+        Response { steps, agents: Some(agents), proxies, ..row }
     }
 }
 

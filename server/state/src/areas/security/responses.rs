@@ -190,7 +190,8 @@ fn audit_response(ctx: &mut ApplyContext<'_>, id: FindingId, row: &Response) {
     ctx.audit_text("state", row.state.as_str());
     ctx.audit_text("expires", &row.expires.to_rfc3339());
     if let Some(agents) = &row.agents {
-        ctx.audit_text("agents", &agents.iter().map(ToString::to_string).collect::<Vec<_>>().join(" "));
+        let proxies = row.proxies.iter().map(|(agent, namespace)| format!("{agent}/namespaces/{namespace}"));
+        ctx.audit_text("agents", &agents.iter().map(ToString::to_string).chain(proxies).collect::<Vec<_>>().join(" "));
     }
     if !row.state.reason().is_empty() {
         ctx.audit_text("reason", row.state.reason());

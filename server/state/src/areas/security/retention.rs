@@ -1,5 +1,7 @@
 //! Bounds the findings by count and by age, and removes the windows and canaries that are no longer needed.
 
+use std::collections::BTreeMap;
+
 use types::detection::WindowKind;
 use types::limits::{DRILL_RETENTION, FINDING_RETENTION, FINDINGS_MAX, FINDINGS_PER_OWNER_MAX};
 use types::{KeyName, Millis, NamespaceName, Reason, Refusal, WindowName};
@@ -27,7 +29,8 @@ impl State {
 
 /// Returns the finding that must be removed before `new` is added, if any.
 ///
-/// An owner at its quota loses one of its own findings, and in a full table the owner with the most findings does.
+/// An owner at its quota loses one of its own findings, and in a full table the owner with the most findings does. For
+/// that, the proxies of a namespace count together.
 /// Resolved findings go first, then the least severe, then the oldest.
 pub(super) fn make_room(state: &State, new: &Finding) -> Result<Option<FindingId>, Refusal> {
     let owners = &state.indexes().findings.by_owner;
@@ -35,8 +38,18 @@ pub(super) fn make_room(state: &State, new: &Finding) -> Result<Option<FindingId
     if own.is_none() && state.finding_table().len() < FINDINGS_MAX {
         return Ok(None);
     }
-    let mut groups: Vec<_> = own.map_or_else(|| owners.values().collect(), |ids| vec![ids]);
-    groups.sort_by_key(|ids| std::cmp::Reverse(ids.len()));
+    let mut totals = BTreeMap::<&NamespaceName, usize>::new();
+    for (owner, ids) in owners {
+        if let FindingOwner::Proxies(namespace, _) = owner {
+            *totals.entry(namespace).or_default() += ids.len();
+        }
+    }
+    let mut largest_first: Vec<_> = owners.iter().collect();
+    largest_first.sort_by_key(|(owner, ids)| {
+        let total = if let FindingOwner::Proxies(namespace, _) = owner { totals.get(namespace).copied() } else { None };
+        std::cmp::Reverse((total.unwrap_or(ids.len()), ids.len()))
+    });
+    let groups: Vec<_> = own.map_or_else(|| largest_first.into_iter().map(|(_, ids)| ids).collect(), |ids| vec![ids]);
     let is_protected = |row: &Finding| {
         own.is_some()
             && row.resolution.is_none()

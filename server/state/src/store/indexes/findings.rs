@@ -20,6 +20,8 @@ pub(crate) struct FindingIndex {
 pub(crate) enum FindingOwner {
     /// The only agent that reported it.
     Agent(AgentName),
+    /// The only namespace whose proxies reported it, and the agent if there is only one.
+    Proxies(NamespaceName, Option<AgentName>),
     /// Unauthenticated clients.
     Unverified,
     /// The namespace of the workload that it is about.
@@ -45,12 +47,23 @@ impl FindingIndex {
 
 impl FindingOwner {
     /// Returns the owner of a finding. A finding with two authenticated sources belongs to its subject, so that an
-    /// agent cannot move another agent's finding into its own quota and evict it there.
+    /// agent cannot move another agent's finding into its own quota and evict it there. The exception is one that only
+    /// another namespace's proxies report, which could otherwise fill the subject's quota.
     pub(crate) fn of(row: &Finding) -> Self {
         let mut sources = row.sources.keys().filter(|source| **source != EvidenceSource::Unverified);
+        let is_all_from = |namespace: &NamespaceName| {
+            let mut sources = row.sources.keys();
+            sources.all(|source| *source == EvidenceSource::Unverified || source.namespace() == Some(namespace))
+        };
         match (sources.next(), sources.next()) {
             (None, _) => Self::Unverified,
             (Some(EvidenceSource::Agent(name)), None) => Self::Agent(name.clone()),
+            (Some(EvidenceSource::Proxy(agent, name)), None) => Self::Proxies(name.clone(), Some(agent.clone())),
+            (Some(EvidenceSource::Proxy(_, name)), Some(_))
+                if row.namespace.as_ref() != Some(name) && is_all_from(name) =>
+            {
+                Self::Proxies(name.clone(), None)
+            }
             _ => match Principal::parse(&row.subject) {
                 Some(Principal::Workload(id)) => {
                     let namespace = if row.is_about_canary() { id.namespace_in_path() } else { row.namespace.clone() };

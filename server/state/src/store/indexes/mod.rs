@@ -93,6 +93,8 @@ indexes! {
     token_expiries: OrdSet<(Time, TokenId)>,
     /// Registration entries by parent. Each parent has its own map, so that an agent's stream compares only its entries.
     entries_by_parent: OrdMap<Parent, ParentEntries>,
+    /// The sum of [`ca::EntrySpec::delivered_bytes`] for each parent and namespace.
+    entry_bytes: OrdMap<Parent, OrdMap<NamespaceName, u64>>,
     /// The agents that are evicted or banned, with the revision of their row.
     revoked_agents: OrdMap<AgentName, Revision>,
     /// Agents and groups with the `deliverer` role, by scope.
@@ -333,6 +335,7 @@ impl Indexes {
         if let Some(expires) = entry.spec().expires {
             self.entry_expiries.insert((expires, namespace.clone(), name.clone()));
         }
+        self.update_entry_bytes(namespace, entry, u64::saturating_add);
         increment(&mut self.entry_counts, namespace);
         increment(&mut self.svid_ttls, &entry.spec().svid_ttl);
     }
@@ -346,7 +349,19 @@ impl Indexes {
         if let Some(expires) = entry.spec().expires {
             self.entry_expiries.remove(&(expires, namespace.clone(), name.clone()));
         }
+        self.update_entry_bytes(namespace, entry, u64::saturating_sub);
         decrement(&mut self.entry_counts, namespace);
         decrement(&mut self.svid_ttls, &entry.spec().svid_ttl);
+    }
+
+    fn update_entry_bytes(&mut self, namespace: &NamespaceName, entry: &ca::Entry, change: fn(u64, u64) -> u64) {
+        let sizes = self.entry_bytes.entry(entry.parent().clone()).or_default();
+        match change(sizes.get(namespace).copied().unwrap_or_default(), entry.spec().delivered_bytes()) {
+            0 => sizes.remove(namespace),
+            bytes => sizes.insert(namespace.clone(), bytes),
+        };
+        if sizes.is_empty() {
+            self.entry_bytes.remove(entry.parent());
+        }
     }
 }

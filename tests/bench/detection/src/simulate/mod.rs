@@ -162,10 +162,14 @@ impl Leader {
     }
 
     /// Returns whether the cluster would take any of the alert's steps (docs/spec/detection.md §5). One agent can only
-    /// isolate. Its other steps need a second agent within five minutes.
+    /// isolate. Its other steps need a second agent within five minutes, both for the subject's own namespace.
     fn has_effect(&mut self, alert: &Alert, now: u64) -> bool {
         if alert.steps.is_empty() || alert.source == EvidenceSource::Node {
             return !alert.steps.is_empty();
+        }
+        let is_own = |namespace: &types::NamespaceName| alert.subject.contains(&format!("/ns/{namespace}/"));
+        if !alert.source.namespace().is_none_or(is_own) {
+            return alert.steps.contains(&ResponseStep::Isolate);
         }
         let agents = self.requests.entry((alert.rule.to_string(), alert.subject.clone())).or_default();
         agents.insert(alert.source.clone(), now);

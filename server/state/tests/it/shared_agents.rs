@@ -1,0 +1,210 @@
+//! Tests of the rules for namespaces that share an agent. Version 2 has none, and shows what they prevent.
+#![expect(clippy::expect_used, reason = "tests should panic if setup fails")]
+
+use ca::Parent;
+use state::{
+    AttestorCommand, ClusterCommand, Command, EntryBody, EntryCommand, GroupCommand, JoinKind, JoinTokenCommand,
+    NamespaceCommand, NamespaceSettings, NodeReport, RoleCommand,
+};
+use types::limits::SHARED_AGENT_ENTRY_BYTES_MAX;
+use types::{
+    AttestorName, Binding, EntryName, GroupName, KeyId, Member, Millis, NodeId, Principal, Reason, Role, Scope, TokenId,
+};
+
+use crate::common::{Cluster, INIT_TIME, edge, entry_body, node_report, ns, refusal_reason};
+
+const REFUSED: Option<Reason> = Some(Reason::PreconditionFailed);
+
+fn settings(selectors: &str) -> NamespaceSettings {
+    NamespaceSettings { selectors: selectors.split_whitespace().map(str::to_owned).collect(), ..Default::default() }
+}
+
+/// Returns a cluster with the namespaces `pay` and `evil`, in which the agent `edge` serves `pay`.
+fn cluster(version: u32, pay: &str, evil: &str) -> Cluster {
+    let mut cluster = Cluster::at_version(version);
+    for (number, name, selectors) in [(1, "pay", pay), (2, "evil", evil)] {
+        let (id, kek_wrapped, settings) = (KeyId([number; 16]), vec![number; 64], settings(selectors));
+        cluster.execute(NamespaceCommand::Create { name: ns(name), id, settings, kek_wrapped }).expect("created");
+    }
+    cluster.grant_deliverer("edge", &ns("pay"));
+    cluster
+}
+
+fn grant(principal: &str, scope: &str) -> Command {
+    let (principal, scope) = (Principal::parse(principal).expect("valid"), Scope::parse(scope).expect("valid"));
+    RoleCommand::Grant(Binding { principal, role: Role::Deliverer, scope }).into()
+}
+
+fn update(name: &str, settings: NamespaceSettings) -> Command {
+    NamespaceCommand::Update { name: ns(name), settings }.into()
+}
+
+fn fleet() -> GroupName {
+    GroupName::parse("fleet").expect("valid name")
+}
+
+fn create_group(members: &[&str]) -> Command {
+    let members = members.iter().map(|member| Member::parse(member).expect("valid member")).collect();
+    GroupCommand::Create { name: fleet(), members, description: String::new() }.into()
+}
+
+fn join_group(member: &str) -> Command {
+    let add = [Member::parse(member).expect("valid member")].into();
+    GroupCommand::Update { name: fleet(), add, remove: [].into(), description: None }.into()
+}
+
+fn attestor(namespaces: &[&str]) -> Command {
+    let root = ca::self_signed(&crypto::sign::P256Signer::generate(), "root", INIT_TIME, INIT_TIME.after(Millis(1)));
+    let attestor = ca::Attestor {
+        trust_source: ca::TrustSource::Roots(ca::attest::MachineRoots { roots: vec![root.expect("generated")] }),
+        conditions: vec!["cn={host}".to_owned()],
+        agent: ca::Template::parse("{host}").expect("valid template"),
+        allowed_namespaces: namespaces.iter().map(|name| ns(name)).collect(),
+    };
+    AttestorCommand::Set { name: AttestorName::parse("hosts").expect("valid name"), attestor: attestor.into() }.into()
+}
+
+fn entry(namespace: &str, name: &str, body: EntryBody) -> Command {
+    EntryCommand::Create { namespace: ns(namespace), name: EntryName::parse(name).expect("valid name"), body }.into()
+}
+
+fn body(namespace: &str) -> EntryBody {
+    entry_body(&format!("/ns/{namespace}/api"), Parent::Agent(edge()))
+}
+
+#[test]
+fn no_route_shares_an_agent_between_namespaces_that_overlap() {
+    let (id, kind, expires) = (TokenId([1; 16]), JoinKind::Agent(edge()), INIT_TIME.after(Millis::from_hours(1)));
+    let token =
+        JoinTokenCommand::Create { id, secret_hash: [1; 32], kind, expires, allowed_namespaces: vec![ns("evil")] };
+    let (own, other) = (|| grant("agents/edge", "namespaces/evil"), || grant("groups/fleet", "namespaces/evil"));
+    let separate = || vec![update("pay", settings("unix:uid:1")), update("evil", settings("unix:uid:2")), own()];
+    let routes = [
+        (vec![], own()),
+        (vec![], grant("agents/edge", "cluster")),
+        (vec![], token.into()),
+        (vec![], attestor(&["pay", "evil"])),
+        (vec![create_group(&["agents/edge"])], other()),
+        (vec![create_group(&[]), other()], join_group("agents/edge")),
+        (vec![attestor(&["pay"]), create_group(&[]), other()], join_group("attestors/hosts")),
+        (separate(), update("evil", settings(""))),
+        (separate(), update("evil", settings("unix:uid:1"))),
+    ];
+    for (before, last) in routes {
+        for (version, expected) in [(2, None), (3, REFUSED)] {
+            let mut cluster = cluster(version, "", "");
+            before.iter().for_each(|command| drop(cluster.execute(command.clone()).expect("is harmless")));
+            assert_eq!(refusal_reason(cluster.execute(last.clone())), expected, "{last:?}");
+            assert_eq!(cluster.state.shared_agent_warnings().is_empty(), expected.is_some(), "{last:?}");
+            assert_eq!(cluster.state.check(), Ok(()));
+        }
+    }
+}
+
+#[test]
+fn attestation_does_not_add_an_overlapping_namespace_to_an_agent() {
+    let mut cluster = cluster(3, "", "");
+    cluster.execute(attestor(&["evil"])).expect("serves one namespace");
+    let name = AttestorName::parse("hosts").expect("valid name");
+    let revision = cluster.state.attestors().next().expect("exists").1.revision;
+    let (values, spki) = ([("host".to_owned(), "edge".to_owned())].into(), types::SpkiHash([9; 32]));
+    let expires = INIT_TIME.after(Millis::from_hours(1));
+    let admit = AttestorCommand::Admit { name, revision, agent: edge(), values, spki, expires };
+    let refusal =
+        cluster.propose(crate::common::proposal(Principal::JoinToken, admit.into())).reply.expect_err("refused");
+    assert!(refusal.message.contains("could give its identities"), "{}", refusal.message);
+    assert!(cluster.state.agent(&edge()).is_none());
+}
+
+#[test]
+fn selectors_of_one_kind_with_different_values_separate_namespaces() {
+    for (pay, evil, expected) in [
+        ("unix:gid:1", "unix:gid:2", None),
+        ("k8s:ns:pay unix:uid:1", "k8s:ns:evil unix:uid:1", None),
+        ("k8s:label:team:a", "k8s:label:team:b", None),
+        ("k8s:label:team:a", "k8s:label:tier:b", REFUSED),
+        ("k8s:ns:pay", "unix:uid:1", REFUSED),
+        ("unix:gid:1 unix:gid:2", "unix:gid:1", REFUSED),
+        ("unix:uid:1", "", REFUSED),
+        ("", "unix:uid:2", REFUSED),
+    ] {
+        let granted = cluster(3, pay, evil).execute(grant("agents/edge", "namespaces/evil"));
+        assert_eq!(refusal_reason(granted), expected, "{pay} and {evil}");
+    }
+}
+
+#[test]
+fn trust_exempts_only_the_trusted_namespace() {
+    let trusted = NamespaceSettings { trusted_on_shared_agents: true, ..settings("") };
+    assert_eq!(refusal_reason(cluster(2, "", "").execute(update("pay", trusted.clone()))), REFUSED);
+    for (evil, expected) in [("", REFUSED), ("node:zone:a", REFUSED), ("unix:uid:2", None)] {
+        let mut cluster = cluster(3, "", evil);
+        cluster.execute(update("pay", trusted.clone())).expect("trusted");
+        assert_eq!(refusal_reason(cluster.execute(grant("agents/edge", "namespaces/evil"))), expected, "{evil}");
+        assert_eq!(cluster.execute(update("pay", settings(""))).is_ok(), expected.is_some());
+    }
+}
+
+#[test]
+fn upgraded_cluster_keeps_serving_but_freezes_overlapping_entries() {
+    let mut cluster = cluster(2, "", "");
+    cluster.grant_deliverer("edge", &ns("evil"));
+    cluster
+        .execute(entry("evil", "old", EntryBody { selectors: vec!["unix:uid:2".to_owned()], ..body("evil") }))
+        .expect("created");
+    cluster.execute(entry("pay", "api", body("pay"))).expect("created");
+    cluster.send_report(NodeReport { max_version: 3, ..node_report(NodeId(1), INIT_TIME) }).reply.expect("accepted");
+    cluster.execute(ClusterCommand::RaiseVersion { version: 3 }).expect("upgraded");
+    assert_eq!(cluster.state.entries_delivered_by(&edge()).count(), 2);
+    let warnings = cluster.state.shared_agent_warnings();
+    assert!(warnings.len() == 2 && warnings[0].contains("namespace update evil --selector"), "{warnings:?}");
+
+    let change = |namespace: &str, name: &str, body| {
+        Command::from(EntryCommand::Update {
+            namespace: ns(namespace),
+            name: EntryName::parse(name).expect("valid"),
+            body,
+        })
+    };
+    let for_all = EntryBody { parent: Parent::AnyAgent, ..body("evil") };
+    for attack in [change("evil", "old", body("evil")), entry("evil", "new", for_all)] {
+        let refusal = cluster.execute(attack).expect_err("could take over a process");
+        assert!(refusal.reason == Reason::PreconditionFailed && !refusal.message.contains("pay"), "{refusal}");
+    }
+    let longer = EntryBody { svid_ttl: Millis::from_hours(2), ..body("pay") };
+    cluster.execute(change("pay", "api", longer)).expect("lifetimes can change");
+    for name in ["pay", "evil"] {
+        cluster.grant_deliverer("replacement", &ns(name));
+    }
+
+    cluster.execute(update("evil", settings("unix:uid:2"))).expect("confines one");
+    cluster.execute(update("pay", settings("unix:uid:1000"))).expect("confines the other");
+    assert_eq!(cluster.state.shared_agent_warnings(), [""; 0]);
+    cluster.execute(change("evil", "old", body("evil"))).expect("can no longer match the victim");
+}
+
+#[test]
+fn entries_of_one_namespace_are_bounded_on_a_shared_agent() {
+    /// Creates up to 1,000 entries of about 5 KB, and returns the first refusal.
+    fn fill(cluster: &mut Cluster, parent: &Parent) -> Option<Reason> {
+        let selectors = vec![format!("unix:path:/{}", "a".repeat(4_000))];
+        let large = EntryBody { parent: parent.clone(), selectors, ..body("evil") };
+        (0..1_000).find_map(|n| refusal_reason(cluster.execute(entry("evil", &format!("e{n}"), large.clone()))))
+    }
+    for parent in [Parent::Agent(edge()), Parent::AnyAgent] {
+        for (version, expected) in [(2, None), (3, Some(Reason::LimitExceeded))] {
+            let mut shared = cluster(version, "unix:uid:1", "unix:uid:2");
+            shared.grant_deliverer("edge", &ns("evil"));
+            assert_eq!(fill(&mut shared, &parent), expected);
+            let bytes: u64 =
+                shared.state.entries_delivered_by(&edge()).map(|(.., row)| row.spec().delivered_bytes()).sum();
+            assert_eq!(bytes <= SHARED_AGENT_ENTRY_BYTES_MAX, expected.is_some());
+            shared.execute(entry("pay", "api", body("pay"))).expect("the other namespace has its own limit");
+            assert_eq!(shared.state.check(), Ok(()));
+        }
+    }
+    let mut dedicated = cluster(3, "unix:uid:1", "unix:uid:2");
+    dedicated.grant_deliverer("own", &ns("evil"));
+    assert_eq!(fill(&mut dedicated, &Parent::AnyAgent), None);
+    assert_eq!(refusal_reason(dedicated.execute(grant("agents/edge", "namespaces/evil"))), REFUSED);
+}

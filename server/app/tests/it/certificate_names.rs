@@ -118,7 +118,7 @@ async fn svid_omits_names_that_moved_to_another_namespace() {
     assert_eq!(svid_names(&agent, "api.pay").await, [""; 0]);
     assert_eq!(svid_names(&agent, "www").await, ["www.example.org"]);
     let status = admin.must("ClusterService.GetStatus", &json!({})).await;
-    assert!(text(&status["certificateWarnings"][0]).contains("entries/hosts"), "{status}");
+    assert!(text(&status["warnings"][0]).contains("entries/hosts"), "{status}");
     cluster.stop_all().await;
 }
 

@@ -58,6 +58,7 @@ pub enum NamespaceCommand {
 impl NamespaceCommand {
     pub(super) fn min_version(&self) -> u32 {
         match self {
+            Self::Create { settings, .. } | Self::Update { settings, .. } if settings.trusted_on_shared_agents => 3,
             Self::Create { settings, .. } | Self::Update { settings, .. }
                 if settings.memory_max_mib.is_some() || settings.limits.contains_key(&Limit::NamespaceJournalBytes) =>
             {
@@ -152,6 +153,9 @@ pub struct NamespaceSettings {
     /// [`types::limits::MEMORY_QUOTA_DEFAULT_MIB`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub memory_max_mib: Option<u32>,
+    /// Whether the namespace is exempt from the rules that protect the other namespaces of its agents.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub trusted_on_shared_agents: bool,
 }
 
 impl Default for NamespaceSettings {
@@ -169,6 +173,7 @@ impl Default for NamespaceSettings {
             subjects_max: None,
             path_prefixes: Vec::new(),
             memory_max_mib: None,
+            trusted_on_shared_agents: false,
         }
     }
 }

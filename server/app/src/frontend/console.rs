@@ -1,10 +1,11 @@
 //! The console front end: mounts the `console` crate on the API port and on the optional loopback listener, and runs
 //! its calls through the pipeline (docs/adr/0029-console.md).
 
-use std::hash::{BuildHasher as _, RandomState};
+use std::collections::HashMap;
 use std::io;
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use ::console::{Backend, Call, ClusterInfo, Console, IssuerRequest, Listener};
 use access_service::login_options;
@@ -29,6 +30,7 @@ use kernel::pipeline::bearer::Bearer;
 use kernel::pipeline::context::RequestContext;
 use proto::access::v1::LoginOption;
 use tokio::net::TcpListener;
+use tokio::sync::Mutex;
 use tower::ServiceExt as _;
 use types::limits::CONSOLE_FORM_BYTES_MAX;
 use types::{Action, FrontEnd, Reason, Refusal, Time};
@@ -38,11 +40,9 @@ use super::LimitedListener;
 use crate::features as registry;
 
 /// Requests per second, and the burst, that one listener's logins may send to issuers.
-const ISSUER_RATE: (u64, u64) = (10, 50);
-/// The share of [`ISSUER_RATE`] for one client address, so that a single client cannot block all logins.
-const ISSUER_RATE_PER_SOURCE: (u64, u64) = (2, 20);
-/// Client addresses are hashed to this many rate limiters, which bounds their memory.
-const SOURCE_BUCKETS: usize = 256;
+const ISSUER_RATE: (u64, u64) = (20, 50);
+/// How long a login waits for its turn. The console gives a whole request 30 seconds.
+const ISSUER_QUEUE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Adds the console to the HTTP routes of the API port, unless it is disabled.
 pub(super) fn mount(node: &Arc<Node>, json_api: Router, budget: MemoryBudget) -> Router {
@@ -68,7 +68,7 @@ pub(crate) async fn serve_loopback(listener: TcpListener, node: &Arc<Node>) -> i
 }
 
 fn new_console(node: &Arc<Node>, listener: Listener) -> Console {
-    let backend = NodeBackend { node: Arc::clone(node), issuer_requests: IssuerLimiter::new() };
+    let backend = NodeBackend { node: Arc::clone(node), issuer_requests: IssuerQueue::new() };
     Console::new(Arc::new(backend), listener)
 }
 
@@ -107,7 +107,7 @@ async fn divert(State(mounted): State<Arc<Mounted>>, mut request: Request, next:
 
 struct NodeBackend {
     node: Arc<Node>,
-    issuer_requests: IssuerLimiter,
+    issuer_requests: IssuerQueue,
 }
 
 impl Backend for NodeBackend {
@@ -144,7 +144,7 @@ impl Backend for NodeBackend {
     fn call_issuer<'a>(&'a self, request: IssuerRequest<'a>) -> BoxFuture<'a, Result<Vec<u8>, Refusal>> {
         Box::pin(async move {
             let IssuerRequest { issuer, url, form, source } = request;
-            self.issuer_requests.acquire(source)?;
+            self.issuer_requests.wait(source).await?;
             self.send_to_issuer(issuer, url, form).await.map_err(|reason| {
                 // The client is not authenticated, and the reason may describe the internal network.
                 tracing::warn!(issuer = issuer.name.as_str(), ?reason, "a console login failed at the issuer");
@@ -172,41 +172,68 @@ impl NodeBackend {
     }
 }
 
-/// Limits the requests to issuers that unauthenticated clients can cause.
-struct IssuerLimiter {
-    total: RateLimiter,
-    by_source: Vec<RateLimiter>,
-    hasher: RandomState,
+/// Limits the requests to issuers that unauthenticated clients can cause. Only the issuer can tell a real login from a
+/// forged one, so requests wait instead of failing, and client addresses take turns. A flood then delays a login from
+/// another address by one request for each address that it uses.
+struct IssuerQueue {
+    /// The mutex serves its waiters in order.
+    rate: Mutex<RateLimiter>,
+    /// The addresses that have requests waiting, each of which holds a connection. Only the request that holds its
+    /// address's mutex waits for `rate`.
+    sources: Mutex<HashMap<Option<Source>, Weak<Mutex<()>>>>,
 }
 
-impl IssuerLimiter {
+impl IssuerQueue {
     fn new() -> Self {
-        let limiter = |(per_second, burst): (u64, u64)| RateLimiter::new(per_second, burst);
-        let by_source = (0..SOURCE_BUCKETS).map(|_| limiter(ISSUER_RATE_PER_SOURCE)).collect();
-        Self { total: limiter(ISSUER_RATE), by_source, hasher: RandomState::new() }
+        let (per_second, burst) = ISSUER_RATE;
+        Self { rate: Mutex::new(RateLimiter::new(per_second, burst)), sources: Mutex::default() }
     }
 
-    fn acquire(&self, source: Option<SocketAddr>) -> Result<(), Refusal> {
-        let hash = self.hasher.hash_one(source.map(|source| Source::from_ip(source.ip())));
-        let own = self.by_source.get(hash as usize % SOURCE_BUCKETS);
-        let acquired = own.into_iter().chain([&self.total]).try_for_each(|limiter| limiter.try_acquire(1));
-        acquired.map_err(|delay| Refusal::rate_limited("too many logins are in progress on this node", delay))
+    /// Waits until a client may send one request.
+    async fn wait(&self, source: Option<SocketAddr>) -> Result<(), Refusal> {
+        let turn = async {
+            let own = self.mutex_of(source.map(|source| Source::from_ip(source.ip()))).await;
+            let _first_of_source = own.lock().await;
+            let rate = self.rate.lock().await;
+            while let Err(delay) = rate.try_acquire(1) {
+                tokio::time::sleep(delay).await;
+            }
+        };
+        tokio::time::timeout(ISSUER_QUEUE_TIMEOUT, turn)
+            .await
+            .map_err(|_| Refusal::rate_limited("too many logins are in progress on this node", Duration::from_secs(1)))
+    }
+
+    async fn mutex_of(&self, source: Option<Source>) -> Arc<Mutex<()>> {
+        let mut sources = self.sources.lock().await;
+        sources.retain(|_, mutex| mutex.strong_count() > 0);
+        let slot = sources.entry(source).or_default();
+        let mutex = slot.upgrade().unwrap_or_default();
+        *slot = Arc::downgrade(&mutex);
+        mutex
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::sync::atomic::{AtomicU64, Ordering};
+
+    use tokio::time::Instant;
+
     use super::*;
 
-    #[tokio::test]
-    async fn requests_to_issuers_are_limited_per_source_and_in_total() {
-        let limiter = IssuerLimiter::new();
-        let allowed = |hosts: &[u8]| {
-            let sources = hosts.iter().map(|host| SocketAddr::from(([192, 0, 2, *host], 1)));
-            sources.filter(|source| limiter.acquire(Some(*source)).is_ok()).count()
-        };
-        // The buckets refill while the test runs, so the upper bounds have a margin.
-        assert!((20..30).contains(&allowed(&[1; 200])));
-        assert!((20..100).contains(&allowed(&(2..=255).collect::<Vec<u8>>())));
+    #[tokio::test(start_paused = true)]
+    async fn a_flood_is_limited_and_does_not_block_another_address() {
+        let (queue, sent) = (Arc::new(IssuerQueue::new()), Arc::new(AtomicU64::new(0)));
+        let address = |host: u8| Some(SocketAddr::from(([192, 0, 2, host], 1)));
+        for host in (1..=20).cycle().take(2_000) {
+            let (queue, sent) = (Arc::clone(&queue), Arc::clone(&sent));
+            tokio::spawn(async move { queue.wait(address(host)).await.map(|()| sent.fetch_add(1, Ordering::Relaxed)) });
+        }
+        tokio::time::sleep(Duration::from_secs(5)).await;
+        assert!((140..=151).contains(&sent.load(Ordering::Relaxed)), "{sent:?}");
+        let start = Instant::now();
+        assert_eq!(queue.wait(address(99)).await, Ok(()));
+        assert!(start.elapsed() < Duration::from_secs(2), "{:?}", start.elapsed());
     }
 }

@@ -216,3 +216,54 @@ async fn a_flood_of_changes_does_not_starve_an_admin() {
     tokio::join!(join_all(flood), admin);
     cluster.stop_all().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn nothing_else_in_a_request_blocks_a_deactivation_or_a_removal() {
+    let cluster = Cluster::form(1).await;
+    let (client, http) = (cluster.client().await, anonymous(&cluster, 0));
+    let token = Provider::new("corp").register(&client, "").await;
+    let stays = create(http, &token, "Users", json!({ "userName": "taken" })).await;
+    let leaves = create(http, &token, "Users", json!({ "userName": "eve" })).await;
+    create(http, &token, "Groups", json!({ "displayName": "Taken" })).await;
+    let group = format!("Groups/{}", create(http, &token, "Groups", json!({ "displayName": "Eng" })).await);
+    let user = format!("Users/{leaves}");
+    let set = |path: &str, value: Value| json!({ "op": "replace", "path": path, "value": value });
+    let patch = |operations: Value| json!({ "Operations": operations });
+    let send = async |method: &str, path: &str, body| call(http, &token, &format!("{method} {path}"), body).await;
+
+    let deactivate = |other: Value| patch(json!([other, set("active", json!(false))])).to_string();
+    for (method, body, status) in [
+        ("PATCH", deactivate(set("displayName", json!("Eve\tAdams"))), 200),
+        ("PATCH", deactivate(set("displayName", json!("é".repeat(999)))), 200),
+        ("PATCH", deactivate(set("displayName", json!(["Eve"]))), 400),
+        ("PATCH", deactivate(set("displayName", json!("HALF"))).replace("HALF", r"\ud83d"), 400),
+        ("PATCH", deactivate(set("externalId", json!("\n"))), 400),
+        ("PATCH", deactivate(set("userName", json!("taken"))), 409),
+        ("PATCH", deactivate(json!({ "op": "move" })), 400),
+        ("PUT", json!({ "active": false }).to_string(), 400),
+    ] {
+        assert_eq!(send("PATCH", &user, patch(json!([set("active", json!(true))]))).await.1["active"], true);
+        let (path, authorization) = (format!("/scim/v2/corp/{user}"), format!("Bearer {token}"));
+        let headers = [("authorization", authorization.as_str())];
+        assert_eq!(http.send(method, &path, &headers, body.clone().into_bytes()).await.status(), status, "{body}");
+        assert_eq!(send("GET", &user, Value::Null).await.1["active"], false, "{body}");
+    }
+
+    let (both, rest) = (json!([{ "value": stays }, { "value": leaves }]), json!([{ "value": stays }]));
+    let removal = json!({ "op": "remove", "path": "members", "value": [{ "value": leaves }] });
+    let partly_readable = json!({ "op": "remove", "path": "members", "value": [{}, { "value": leaves }] });
+    for (method, body, status, members) in [
+        ("PATCH", patch(json!([set("displayName", json!("E\tng")), removal])), 204, &rest),
+        ("PATCH", patch(json!([set("displayName", json!("Taken")), removal])), 409, &rest),
+        ("PATCH", patch(json!([partly_readable])), 400, &rest),
+        ("PUT", json!({ "displayName": 7, "members": rest }), 400, &rest),
+        ("PUT", json!({ "displayName": "Eng", "members": "unreadable" }), 400, &both),
+    ] {
+        assert_eq!(send("PATCH", &group, patch(json!([set("members", both.clone())]))).await.0, 204);
+        assert_eq!(send(method, &group, body.clone()).await.0, status, "{body}");
+        let actual = send("GET", &group, Value::Null).await.1["members"].take();
+        let [actual, members] = [&actual, members].map(|list| list.as_array().expect("a list"));
+        assert!(actual.len() == members.len() && members.iter().all(|member| actual.contains(member)), "{body}");
+    }
+    cluster.stop_all().await;
+}

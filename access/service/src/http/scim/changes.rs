@@ -11,7 +11,7 @@ use super::{field, normalize};
 use crate::handlers::scim::filter::{Attribute, Kind, ScimFilter};
 
 /// The net effect of a request. `None` keeps an attribute, and empty text removes it.
-#[derive(Default, PartialEq, Eq, Debug)]
+#[derive(Clone, Default, PartialEq, Eq, Debug)]
 pub(super) struct Changes {
     pub(super) user_name: Option<String>,
     pub(super) external_id: Option<String>,
@@ -23,6 +23,9 @@ pub(super) struct Changes {
     pub(super) remove: BTreeSet<String>,
 }
 
+/// The parts of a request that can be read, and the first error in the others.
+pub(super) type Parsed = (Changes, Result<(), ScimError>);
+
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Operation {
     Add,
@@ -32,7 +35,7 @@ enum Operation {
 
 impl Changes {
     /// Reads a whole resource. Attributes that it lacks are removed, except that `active` keeps its value.
-    pub(super) fn from_resource(kind: Kind, resource: &Value) -> Result<Self, ScimError> {
+    pub(super) fn from_resource(kind: Kind, resource: &Value) -> Parsed {
         let mut changes = Self {
             user_name: Some(String::new()),
             external_id: Some(String::new()),
@@ -40,40 +43,51 @@ impl Changes {
             replace_members: true,
             ..Self::default()
         };
-        for (path, value) in resource.as_object().into_iter().flatten().filter(|(_, value)| !value.is_null()) {
-            changes.apply(kind, Operation::Replace, path, value)?;
-        }
-        Ok(changes)
+        let attributes = resource.as_object().into_iter().flatten().filter(|(_, value)| !value.is_null());
+        let result = first_error(attributes.map(|(path, value)| changes.apply(kind, Operation::Replace, path, value)));
+        (changes, result)
     }
 
     /// Reads the operations of a PATCH request (RFC 7644 §3.5.2), in order.
-    pub(super) fn from_patch(kind: Kind, request: &Value) -> Result<Self, ScimError> {
-        let syntax = |detail: &str| ScimError::bad_request("invalidSyntax", detail);
-        let operations = field(request, "Operations").and_then(Value::as_array);
+    pub(super) fn from_patch(kind: Kind, request: &Value) -> Parsed {
         let mut changes = Self::default();
-        for item in operations.ok_or_else(|| syntax("`Operations` must be a list"))? {
-            let operation = match field(item, "op").and_then(Value::as_str).map(str::to_ascii_lowercase).as_deref() {
-                Some("add") => Operation::Add,
-                Some("replace") => Operation::Replace,
-                Some("remove") => Operation::Remove,
-                _ => return Err(syntax("`op` must be `add`, `replace` or `remove`")),
-            };
-            let path = field(item, "path").map_or(Some(""), Value::as_str);
-            let path = path.ok_or_else(|| ScimError::bad_request("invalidPath", "`path` must be a string"))?;
-            let value = field(item, "value").unwrap_or(&Value::Null);
-            if !path.is_empty() {
-                changes.apply(kind, operation, path, value)?;
-            } else if operation == Operation::Remove {
-                return Err(ScimError::bad_request("noTarget", "`remove` needs a `path`"));
-            } else {
-                for (path, value) in
-                    value.as_object().ok_or_else(|| syntax("without `path`, `value` must be an object"))?
-                {
-                    changes.apply(kind, operation, path, value)?;
-                }
-            }
+        let result = match field(request, "Operations").and_then(Value::as_array) {
+            Some(operations) => first_error(operations.iter().map(|item| changes.apply_operation(kind, item))),
+            None => Err(ScimError::bad_request("invalidSyntax", "`Operations` must be a list")),
+        };
+        (changes, result)
+    }
+
+    /// Returns only the deactivation or the removals of members, if there are any. `is_member` tells whether the user
+    /// with an ID is in the group now.
+    pub(super) fn into_revocation(self, kind: Kind, is_member: impl Fn(&str) -> bool) -> Option<Self> {
+        let Self { active, replace_members, mut add, remove, .. } = self;
+        if kind == Kind::User {
+            return (active == Some(false)).then(|| Self { active, ..Self::default() });
         }
-        Ok(changes)
+        add.retain(|id| replace_members && is_member(id));
+        (replace_members || !remove.is_empty()).then(|| Self { replace_members, add, remove, ..Self::default() })
+    }
+
+    fn apply_operation(&mut self, kind: Kind, item: &Value) -> Result<(), ScimError> {
+        let syntax = |detail: &str| ScimError::bad_request("invalidSyntax", detail);
+        let operation = match field(item, "op").and_then(Value::as_str).map(str::to_ascii_lowercase).as_deref() {
+            Some("add") => Operation::Add,
+            Some("replace") => Operation::Replace,
+            Some("remove") => Operation::Remove,
+            _ => return Err(syntax("`op` must be `add`, `replace` or `remove`")),
+        };
+        let path = field(item, "path").map_or(Some(""), Value::as_str);
+        let path = path.ok_or_else(|| ScimError::bad_request("invalidPath", "`path` must be a string"))?;
+        let value = field(item, "value").unwrap_or(&Value::Null);
+        if !path.is_empty() {
+            return self.apply(kind, operation, path, value);
+        }
+        if operation == Operation::Remove {
+            return Err(ScimError::bad_request("noTarget", "`remove` needs a `path`"));
+        }
+        let attributes = value.as_object().ok_or_else(|| syntax("without `path`, `value` must be an object"))?;
+        first_error(attributes.iter().map(|(path, value)| self.apply(kind, operation, path, value)))
     }
 
     fn apply(&mut self, kind: Kind, operation: Operation, path: &str, value: &Value) -> Result<(), ScimError> {
@@ -98,11 +112,20 @@ impl Changes {
                 self.unassign_active = false;
             }
             (Kind::Group, "members") => {
+                let (ids, is_complete) = member_ids(value);
+                if !is_complete {
+                    // A list that cannot be read does not say who else has left.
+                    self.replace_members &= operation != Operation::Replace;
+                    for id in ids {
+                        self.set_member(id, operation != Operation::Remove);
+                    }
+                    return Err(invalid_value("members", "a list of objects with a `value`"));
+                }
                 // Entra ID lists the members to remove in `value`. Without a list, `remove` means all members.
                 if operation == Operation::Replace || (operation == Operation::Remove && value.is_null()) {
                     (self.replace_members, self.add, self.remove) = (true, BTreeSet::new(), BTreeSet::new());
                 }
-                for id in member_ids(value)? {
+                for id in ids {
                     self.set_member(id, operation != Operation::Remove);
                 }
             }
@@ -125,15 +148,25 @@ impl Changes {
     }
 }
 
-/// Returns the IDs in a list of members, or in a single member.
-fn member_ids(value: &Value) -> Result<Vec<String>, ScimError> {
+/// Runs all steps, and returns the first error.
+fn first_error(steps: impl Iterator<Item = Result<(), ScimError>>) -> Result<(), ScimError> {
+    let mut result = Ok(());
+    for step in steps {
+        result = result.and(step);
+    }
+    result
+}
+
+/// Returns the IDs in a list of members, or in a single member, and whether every member has one.
+fn member_ids(value: &Value) -> (Vec<String>, bool) {
     let members: &[Value] = match value {
         Value::Null => &[],
         Value::Array(members) => members.as_slice(),
         member => std::slice::from_ref(member),
     };
-    let ids = members.iter().map(|item| field(item, "value").and_then(Value::as_str).map(str::to_owned));
-    ids.collect::<Option<_>>().ok_or_else(|| invalid_value("members", "a list of objects with a `value`"))
+    let ids: Vec<_> = members.iter().filter_map(|item| field(item, "value")?.as_str().map(str::to_owned)).collect();
+    let is_complete = ids.len() == members.len();
+    (ids, is_complete)
 }
 
 /// Returns the IDs in `members[value eq "a" or value eq "b"]`.
@@ -163,7 +196,8 @@ mod tests {
     use super::*;
 
     fn patch(kind: Kind, operations: Value) -> Result<Changes, Option<&'static str>> {
-        Changes::from_patch(kind, &json!({ "operations": operations })).map_err(|error| error.scim_type)
+        let (changes, result) = Changes::from_patch(kind, &json!({ "operations": operations }));
+        result.map(|()| changes).map_err(|error| error.scim_type)
     }
 
     fn members(replace_members: bool, add: &[&str], remove: &[&str]) -> Changes {
@@ -220,7 +254,8 @@ mod tests {
 
     #[test]
     fn a_resource_without_active_does_not_reactivate() {
-        let changes = Changes::from_resource(Kind::User, &json!({ "userName": "a", "active": null })).expect("valid");
+        let (changes, result) = Changes::from_resource(Kind::User, &json!({ "userName": "a", "active": null }));
+        result.expect("valid");
         assert_eq!((changes.active, changes.display_name.as_deref()), (None, Some("")));
     }
 }

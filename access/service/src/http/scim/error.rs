@@ -36,6 +36,16 @@ impl ScimError {
         Self { header, ..Self::new(StatusCode::METHOD_NOT_ALLOWED, format!("this path supports only {allowed}")) }
     }
 
+    /// Returns whether the request's content caused the error, so that a part of it may still succeed.
+    pub(super) fn is_about_content(&self) -> bool {
+        matches!(self.status, StatusCode::BAD_REQUEST | StatusCode::CONFLICT)
+    }
+
+    /// Adds a clause to the description.
+    pub(super) fn append(self, clause: &str) -> Self {
+        Self { detail: format!("{}; {clause}", self.detail), ..self }
+    }
+
     /// Converts the refusal of a list, whose only argument that can be invalid is the filter.
     pub(super) fn from_list(refusal: Refusal) -> Self {
         match refusal.reason {

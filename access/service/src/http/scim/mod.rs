@@ -15,6 +15,7 @@ use axum::response::{IntoResponse as _, Response};
 use http::header::{CONTENT_TYPE, HOST, LOCATION};
 use http::request::Parts;
 use http::{HeaderValue, Method, StatusCode};
+use kernel::common::resource_name;
 use kernel::http::{ApiConnection, HttpApi};
 use kernel::pipeline;
 use kernel::pipeline::authn::authenticate;
@@ -25,7 +26,7 @@ use serde_json::Value;
 use types::limits::{REQUEST_TIMEOUT, SCIM_USERS_MAX};
 use types::{FrontEnd, IssuerName, Principal, Reason, Refusal};
 
-use self::changes::Changes;
+use self::changes::{Changes, Parsed};
 use self::error::ScimError;
 use self::query::Parameters;
 use crate::handlers::scim::filter::Kind;
@@ -43,7 +44,7 @@ pub(super) async fn serve(State(api): State<Arc<HttpApi>>, request: Request) -> 
 #[must_use]
 pub fn parse_scim_body(body: &[u8]) -> bool {
     let Ok(body) = parse_json(body) else { return false };
-    let is_change = |kind| Changes::from_patch(kind, &body).is_ok() | Changes::from_resource(kind, &body).is_ok();
+    let is_change = |kind| Changes::from_patch(kind, &body).1.is_ok() | Changes::from_resource(kind, &body).1.is_ok();
     is_change(Kind::User) | is_change(Kind::Group) | Parameters::from_search(&body).is_ok()
 }
 
@@ -102,7 +103,8 @@ impl Call<'_> {
             ("GET", []) => self.search(&[kind], &parameters).await,
             ("POST", [".search"]) => self.search(&[kind], &Parameters::from_search(&parse_json(body)?)?).await,
             ("POST", []) => {
-                let changes = Changes::from_resource(kind, &parse_json(body)?)?;
+                let (changes, result) = Changes::from_resource(kind, &parse_json(body)?);
+                result?;
                 let created = self.put(kind, "", changes, parameters.returns("members")).await?;
                 let location = created.pointer("/meta/location").and_then(Value::as_str);
                 let location = location.and_then(|url| HeaderValue::from_str(url).ok());
@@ -118,15 +120,15 @@ impl Call<'_> {
                 Ok(respond(StatusCode::OK, &parameters.project(found)))
             }
             ("PUT", [id]) => {
-                let changes = Changes::from_resource(kind, &parse_json(body)?)?;
-                let replaced = self.put(kind, id, changes, parameters.returns("members")).await?;
+                let parsed = parse_update(body, |body| Changes::from_resource(kind, body))?;
+                let replaced = self.update(kind, id, parsed, parameters.returns("members")).await?;
                 Ok(respond(StatusCode::OK, &parameters.project(replaced)))
             }
             ("PATCH", [id]) => {
-                let changes = Changes::from_patch(kind, &parse_json(body)?)?;
+                let parsed = parse_update(body, |body| Changes::from_patch(kind, body))?;
                 // Adding one member to a large group should not return all the others (RFC 7644 §3.5.2).
                 let has_body = kind == Kind::User || parameters.selects_attributes();
-                let patched = self.put(kind, id, changes, has_body && parameters.returns("members")).await?;
+                let patched = self.update(kind, id, parsed, has_body && parameters.returns("members")).await?;
                 let no_content = StatusCode::NO_CONTENT.into_response();
                 Ok(if has_body { respond(StatusCode::OK, &parameters.project(patched)) } else { no_content })
             }
@@ -180,6 +182,27 @@ impl Call<'_> {
         }
     }
 
+    /// Changes a resource, and returns it. If the request is invalid, its deactivation or its removals of members are
+    /// applied all the same: a provider repeats a failed request unchanged, so the access would never end.
+    async fn update(&self, kind: Kind, id: &str, parsed: Parsed, with_members: bool) -> Result<Value, ScimError> {
+        let (changes, result) = parsed;
+        let error = match result {
+            Ok(()) => match self.put(kind, id, changes.clone(), with_members).await {
+                Err(error) if error.is_about_content() => error,
+                result => return result,
+            },
+            Err(error) => error,
+        };
+        let revocation = {
+            let (issuer, state) = (resource_name::issuer(&self.parent)?, self.api.node.unsealed()?.state());
+            let is_member = |user: &str| state.scim_user(&issuer, user).is_some_and(|row| row.groups.contains(id));
+            changes.into_revocation(kind, is_member)
+        };
+        let Some(revocation) = revocation else { return Err(error) };
+        self.put(kind, id, revocation, false).await?;
+        Err(error.append("only the request's deactivation or removal of members was applied"))
+    }
+
     /// Changes a resource, or creates one if `id` is empty, and returns it.
     async fn put(&self, kind: Kind, id: &str, changes: Changes, with_members: bool) -> Result<Value, ScimError> {
         let (parent, id) = (self.parent.clone(), id.to_owned());
@@ -227,6 +250,18 @@ impl Call<'_> {
         }
         Ok(())
     }
+}
+
+/// Parses the body of a PUT or PATCH. A provider that shortens a name can cut a character in half, which makes the JSON
+/// invalid. The rest is then read too, for [`Call::update`].
+fn parse_update(body: &[u8], read: impl Fn(&Value) -> Parsed) -> Result<Parsed, ScimError> {
+    parse_json(body).map(|body| read(&body)).or_else(|error| {
+        let without_surrogates = String::from_utf8_lossy(body).replace(r"\ud", r"\u0").replace(r"\uD", r"\u0");
+        match parse_json(without_surrogates.replace(char::is_control, " ").as_bytes()) {
+            Ok(body) => Ok((read(&body).0, Err(error))),
+            Err(_) => Err(error),
+        }
+    })
 }
 
 fn parse_json(body: &[u8]) -> Result<Value, ScimError> {

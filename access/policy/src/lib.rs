@@ -26,6 +26,7 @@ mod rule;
 mod schema;
 mod source;
 mod stack;
+mod user_names;
 mod validation;
 
 pub use authorizer::Authorizer;
@@ -36,4 +37,5 @@ pub use recorded::RecordedContext;
 pub use request::{Context, EndUser, HttpRequest, Request, Resource, Settings};
 pub use roles::{role_policy, roles_on};
 pub use schema::{canonical_action, schema};
+pub use user_names::check_user_names;
 pub use validation::{validate, validate_with_prefixes};

@@ -132,7 +132,7 @@ fn attributes_read(words: &[&str]) -> Attributes {
 
 /// Returns the tokens and their offsets. Comments, strings, numbers and identifiers end where they do in Cedar's
 /// grammar, and every other character is a token of its own.
-fn tokenize(text: &str) -> impl Iterator<Item = (usize, &str)> {
+pub(crate) fn tokenize(text: &str) -> impl Iterator<Item = (usize, &str)> {
     let mut rest = text;
     std::iter::from_fn(move || {
         rest = rest.trim_start();

@@ -58,9 +58,10 @@ pub struct MeshDocument {
 /// The members of a group that can be the peer or the end user of a request.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct MeshGroup {
-    /// The workloads, users and issuers' groups that the group lists.
+    /// The workloads, users and issuers' groups that the group lists, and the provisioned users whose names must match
+    /// exactly.
     pub members: BTreeSet<Member>,
-    /// The users that SCIM has put into those issuers' groups, with their names in ASCII lowercase.
+    /// The other users that SCIM has put into those issuers' groups, with their names in ASCII lowercase.
     pub provisioned: BTreeSet<UserId>,
 }
 

@@ -21,7 +21,7 @@ use crate::input::values::{parse_cluster_scoped_name, parse_duration, short_name
 use crate::output::fields::{
     cluster_key_hash, enum_name, fetch_status, format_fields, json_duration, or_dash, rfc3339, table_duration,
 };
-use crate::output::{List, Row, Show, Table};
+use crate::output::{List, Row, Show, Table, note, printable};
 
 const LIST_HINT: &str = "chancery issuer list";
 
@@ -86,6 +86,12 @@ pub(crate) struct SettingsArgs {
     /// Claim that holds the user's name; choose one that users cannot change [default: sub]
     #[arg(long, value_name = "CLAIM")]
     username_claim: Option<String>,
+    /// Convert user names to lowercase [default: true, unless the username claim is sub]
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    ignore_username_case: Option<bool>,
+    /// Accept an email address only if the email_verified claim is true; if false, it may be absent [default: true]
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    require_verified_email: Option<bool>,
     /// Claim that holds the user's groups [default: groups]
     #[arg(long, value_name = "CLAIM")]
     groups_claim: Option<String>,
@@ -126,6 +132,8 @@ pub(crate) struct IssuerView {
     /// Number of CA certificates.
     ca_certificates: usize,
     username_claim: String,
+    ignore_username_case: Option<bool>,
+    require_verified_email: Option<bool>,
     groups_claim: String,
     required_claims: Vec<String>,
     client_id: String,
@@ -137,6 +145,7 @@ pub(crate) struct IssuerView {
     signals_audience: String,
     update_time: Option<String>,
     etag: String,
+    warnings: Vec<String>,
     #[serde(skip)]
     login_lifetime: String,
 }
@@ -164,6 +173,8 @@ impl From<Issuer> for IssuerView {
             use_discovery: wire.use_discovery,
             ca_certificates: wire.ca_certificates.len(),
             username_claim: wire.username_claim,
+            ignore_username_case: wire.ignore_username_case,
+            require_verified_email: wire.require_verified_email,
             groups_claim: wire.groups_claim,
             required_claims: wire.required_claims,
             client_id: wire.client_id,
@@ -175,12 +186,17 @@ impl From<Issuer> for IssuerView {
             signals_audience: wire.signals_audience,
             update_time: rfc3339(wire.update_time.as_ref()),
             etag: wire.etag,
+            warnings: wire.warnings,
             login_lifetime: table_duration(wire.login_ttl.as_ref()),
         }
     }
 }
 
 impl IssuerView {
+    fn print_warnings(&self) {
+        self.warnings.iter().for_each(|text| note(&format!("warning: {}", printable(text))));
+    }
+
     fn uses(&self) -> String {
         let uses = [
             ("login", !self.client_id.is_empty()),
@@ -207,6 +223,9 @@ impl Row for IssuerView {
 impl Show for DescribeView {
     fn text(&self) -> String {
         let issuer = &self.issuer;
+        let choice = |value: Option<bool>, yes: &str, no: &str| {
+            value.map_or("-", |is_on| if is_on { yes } else { no }).to_owned()
+        };
         format_fields(&[
             ("name", issuer.name.clone()),
             ("URL", issuer.url.clone()),
@@ -215,6 +234,8 @@ impl Show for DescribeView {
             ("keys", if issuer.use_discovery { "fetched from the issuer" } else { "fixed" }.to_owned()),
             ("CA certificates", issuer.ca_certificates.to_string()),
             ("username claim", issuer.username_claim.clone()),
+            ("username case", choice(issuer.ignore_username_case, "ignored", "significant")),
+            ("email_verified", choice(issuer.require_verified_email, "required", "may be absent")),
             ("groups claim", issuer.groups_claim.clone()),
             ("required claims", or_dash(&issuer.required_claims.join(" "))),
             ("client ID", or_dash(&issuer.client_id)),
@@ -272,6 +293,10 @@ impl SettingsArgs {
             fetch_error: String::new(),
             update_time: None,
             etag: issuer.etag,
+            // The cluster keeps these if they are unset, or applies the defaults of a new username claim.
+            ignore_username_case: self.ignore_username_case,
+            require_verified_email: self.require_verified_email,
+            warnings: Vec::new(),
         })
     }
 }
@@ -303,7 +328,9 @@ pub(crate) async fn run(command: IssuerCommand, context: &Context) -> Result<(),
             set(&client, settings.apply(current)?, "updated", context).await
         }
         IssuerCommand::List(args) => {
-            context.print(&List(list(&client, &args.filter).await?.into_iter().map(IssuerView::from).collect()))
+            let views: Vec<_> = list(&client, &args.filter).await?.into_iter().map(IssuerView::from).collect();
+            views.iter().for_each(IssuerView::print_warnings);
+            context.print(&List(views))
         }
         IssuerCommand::Describe(target) => context.print(&describe(&client, &target.name).await?),
         IssuerCommand::Delete(NameArgs { name }) => {
@@ -325,6 +352,7 @@ async fn set(client: &Client, issuer: Issuer, verb: &str, context: &Context) -> 
     let request =
         SetIssuerRequest { issuer: Some(issuer), validate_only: context.dry_run(), request_id: String::new() };
     let view = IssuerView::from(client.issuers().set(request).await?);
+    view.print_warnings();
     context.print_as(&view, &format!("{verb} {}", view.name))
 }
 
@@ -344,6 +372,7 @@ async fn get(client: &Client, name: &str) -> Result<Issuer, Failure> {
 
 async fn describe(client: &Client, name: &str) -> Result<DescribeView, Failure> {
     let issuer = IssuerView::from(get(client, name).await?);
+    issuer.print_warnings();
     let trust = client.trust_document();
     // Use the advertised addresses. Those in `--addr` may be reachable only from this machine.
     let addresses: Vec<String> = trust.statement().nodes.iter().map(|node| node.api_address.to_string()).collect();

@@ -36,12 +36,15 @@ pub struct Authentication {
     pub authenticated_at: Option<Time>,
     /// The user's groups at the issuer, from its groups claim.
     pub external_groups: BTreeSet<String>,
-    /// The `sub` and `email` claims, by which security events refer to the user.
+    /// The `sub` and the verified `email` claim, by which security events refer to the user.
     pub subject_ids: Vec<String>,
     /// The user's session at the issuer: the `sid` claim.
     pub session_id: Option<String>,
     /// The agent that delivered the workload's SVID. Its host's posture applies to the workload.
     pub agent: Option<AgentName>,
+    /// The `email` claim if the issuer has not verified it. Security events about it can only restrict the user.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unverified_email: Option<String>,
 }
 
 impl CredentialKind {

@@ -56,11 +56,18 @@ impl Signals {
             is_deactivated: issuer.is_some_and(|row| row.is_deactivated),
             ..Self::default()
         };
-        for row in Self::keys(user, authentication).iter().chain([principal]).filter_map(&get) {
+        // Anyone can claim an unverified address, so it does not give the user its owner's compliant device.
+        let unverified =
+            authentication.unverified_email.as_ref().filter(|email| !email.eq_ignore_ascii_case(user.name()));
+        let unverified = unverified.and_then(|email| Self::key(user.issuer(), email));
+        for key in Self::keys(user, authentication).iter().chain([principal]) {
+            let Some(row) = get(key) else { continue };
+            let is_compliant =
+                row.device_compliant.filter(|is_compliant| !is_compliant || unverified.as_ref() != Some(key));
             if row.risk_revision >= risk_override {
                 worst.risk = worst.risk.max(row.risk);
             }
-            worst.device_compliant = worst.device_compliant.into_iter().chain(row.device_compliant).min();
+            worst.device_compliant = worst.device_compliant.into_iter().chain(is_compliant).min();
             worst.sessions_revoked_at = worst.sessions_revoked_at.max(row.sessions_revoked_at);
             worst.is_deactivated |= row.is_deactivated;
         }
@@ -106,7 +113,8 @@ impl Signals {
     #[must_use]
     pub fn keys(user: &UserId, authentication: &Authentication) -> Vec<Principal> {
         let issuer = user.issuer();
-        let identifiers = || authentication.subject_ids.iter().map(String::as_str).chain([user.name()]);
+        let claimed = || authentication.subject_ids.iter().chain(&authentication.unverified_email);
+        let identifiers = || claimed().map(String::as_str).chain([user.name()]);
         let mut keys: Vec<_> = identifiers().filter_map(|identifier| Self::key(issuer, identifier)).collect();
         match &authentication.session_id {
             Some(session_id) => keys.extend(Self::session_key(issuer, session_id)),
@@ -144,6 +152,18 @@ mod tests {
         let expected = Signals { risk, device_compliant: Some(false), sessions_revoked_at, ..none() };
         assert_eq!(lookup("users/corp/Alice"), expected);
         assert_eq!(lookup("issuers/corp"), none(), "the issuer's own SCIM token is not revoked");
+    }
+
+    #[test]
+    fn an_unverified_address_only_restricts() {
+        let unverified_email = Some("ceo@corp.example".to_owned());
+        let authentication = Authentication { unverified_email, ..Authentication::default() };
+        for (reported, expected) in [(true, None), (false, Some(false))] {
+            let row = Signals { risk: RiskLevel::High, device_compliant: Some(reported), ..Signals::default() };
+            let get = |key: &Principal| (*key == principal("users/corp/ceo@corp.example")).then_some(&row);
+            let signals = Signals::lookup(&principal("users/corp/eve"), &authentication, get);
+            assert_eq!((signals.risk, signals.device_compliant), (RiskLevel::High, expected));
+        }
     }
 
     #[test]

@@ -377,13 +377,14 @@ crate::rpc::method!(
 );
 /// A trusted issuer. Its users are the principals `users/{issuer}/{name}`.
 ///
-/// A nested claim is named by its path, as in `realm_access/roles`. Within one name, write `/` as `~1` and `~` as `~0`.
+/// A claim is named literally, as in `<https://example.org/groups`,> or by its path, as in `realm_access/roles`. Within a
+/// path's segment, write `/` as `~1` and `~` as `~0`.
 #[derive(Clone, PartialEq, Eq, ::prost::Message)]
 pub struct Issuer {
     /// Resource name: `issuers/{name}`.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// Required. Exact value of the `iss` claim. No two issuers can have the same.
+    /// Required. Exact value of the `iss` claim. Issuers with the same URL must have different keys.
     #[prost(string, tag = "2")]
     pub url: ::prost::alloc::string::String,
     /// The issuer's public keys, as a JWK set in JSON. Required unless `use_discovery` is true, in which case it is output
@@ -441,6 +442,17 @@ pub struct Issuer {
     /// are fetched.
     #[prost(string, tag = "19")]
     pub etag: ::prost::alloc::string::String,
+    /// If true, user names are converted to lowercase. If false, names that differ in case are different users. If unset,
+    /// an issuer keeps its setting while `username_claim` stays the same. Otherwise it is true unless that claim is `sub`.
+    #[prost(bool, optional, tag = "20")]
+    pub ignore_username_case: ::core::option::Option<bool>,
+    /// If true, an email address counts only with the claim `email_verified: true`. If false, that claim may be absent. If
+    /// unset, an issuer keeps its setting while `username_claim` stays the same. Otherwise it is true.
+    #[prost(bool, optional, tag = "21")]
+    pub require_verified_email: ::core::option::Option<bool>,
+    /// Output only. What an admin has to decide about an issuer from before cluster version 3.
+    #[prost(string, repeated, tag = "22")]
+    pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// Request for `IssuerService.SetIssuer`.
 #[derive(Debug)]

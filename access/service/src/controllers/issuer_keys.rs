@@ -10,7 +10,7 @@ use std::time::Instant;
 use audit::{Detail, Event, Outcome, Text};
 use ca::TrustSource;
 use ca::attest::TokenIssuer;
-use ca::issuer::keys_missing_from;
+use ca::issuer::{TrustedIssuer, keys_missing_from};
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use kernel::common::clock;
@@ -112,7 +112,11 @@ async fn refresh(
     let state = unsealed.state();
     let Some(source) = owner.source(&state) else { return (owner, false) };
     let (resource, action) = owner.audit_fields();
-    let fetched = fetch_keys(node, &state, &source).await;
+    let fetched = fetch_keys(node, &state, &source).await.and_then(|keys| {
+        let Owner::Issuer(name) = &owner else { return Ok(keys) };
+        let checked = state.check_distinct_issuer(name, &TrustedIssuer::new(source.url, &keys));
+        checked.map(|()| keys).map_err(|refusal| refusal.message)
+    });
     let error = fetched.as_ref().err().map(|reason| fetch_error(reason));
     let is_new_status = error.as_deref() != source.fetch_error;
     if is_new_status {

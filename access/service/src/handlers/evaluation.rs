@@ -136,6 +136,7 @@ fn compile_proposal(
     let set = changes.set.into_iter().map(|(name, text)| parse(&name).map(|name| (name, text)));
     let set = set.collect::<Result<BTreeMap<_, _>, Refusal>>()?;
     state.check_policy_change(parent, &set, &delete)?;
+    super::policies::check_user_names(state, &set)?;
     let mut proposal = stored_documents(state, parent);
     proposal.retain(|document| !set.contains_key(&document.name) && !delete.contains(&document.name));
     proposal.extend(set.into_iter().map(|(name, text)| Document { name, text, forbid_only: false }));
@@ -181,7 +182,7 @@ fn build_request(
 ) -> Result<(Request, Target), Refusal> {
     let (principal, action, resource) =
         hypothetical::parse(&given.principal, &given.action, &given.resource).map_err(invalid)?;
-    let resource = resource.with_owner(state.path_prefixes());
+    let (principal, resource) = (state.canonical_principal(principal), resource.with_owner(state.path_prefixes()));
     if let Some(namespace) = parent
         && resource.namespace().as_ref() != Some(namespace)
     {
@@ -225,6 +226,9 @@ fn build_request(
         }
     }
     if let Some(user) = &mut request.context.user {
+        if let Principal::User(id) = state.canonical_principal(Principal::User(user.id.clone())) {
+            user.id = id;
+        }
         user.groups.extend(state.groups_of(&Principal::User(user.id.clone()), &BTreeSet::new()));
     }
     for group in &given.groups {

@@ -35,10 +35,10 @@ impl Mutation<AccessFeature> for wire::CreateGroupRequest {
         parse_id(&self.group_id).map(|name| target(&name))
     }
 
-    fn command(&self, _context: &MutationContext<'_>) -> Result<Command, Refusal> {
+    fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
         Ok(Command::Group(GroupCommand::Create {
             name: parse_id(&self.group_id)?,
-            members: parse_members(&self.members)?,
+            members: parse_members(context.state, &self.members)?,
             description: self.description.clone(),
         }))
     }
@@ -65,7 +65,8 @@ impl Mutation<AccessFeature> for wire::UpdateGroupRequest {
     fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
         let name = resource_name::group(&self.name)?;
         check_may_change(context, &name)?;
-        let (add, remove) = (parse_members(&self.add_members)?, parse_members(&self.remove_members)?);
+        let add = parse_members(context.state, &self.add_members)?;
+        let remove = parse_members(context.state, &self.remove_members)?;
         let update = GroupCommand::Update { name, add, remove, description: self.description.clone() };
         context.require_etag(&self.etag, Command::Group(update))
     }
@@ -141,7 +142,7 @@ fn parse_id(text: &str) -> Result<GroupName, Refusal> {
     GroupName::parse(text).map_err(resource_name::invalid_name)
 }
 
-fn parse_members(members: &[String]) -> Result<BTreeSet<Member>, Refusal> {
+fn parse_members(state: &State, members: &[String]) -> Result<BTreeSet<Member>, Refusal> {
     // Checked before duplicates are merged, because the list may have been trimmed.
     if members.len() > GROUP_MEMBERS_MAX {
         let text = format!("a request can list at most {GROUP_MEMBERS_MAX} members");
@@ -151,7 +152,11 @@ fn parse_members(members: &[String]) -> Result<BTreeSet<Member>, Refusal> {
         let excerpt: String = member.chars().take(200).collect();
         Refusal::new(Reason::InvalidArgument, format!("`{excerpt}` cannot be a member: use {}", Member::FORMS))
     };
-    members.iter().map(|member| Member::parse(member).ok_or_else(|| invalid(member))).collect()
+    let canonical = |member| match member {
+        Member::Principal(principal) => Member::Principal(state.canonical_principal(principal)),
+        other => other,
+    };
+    members.iter().map(|member| Member::parse(member).map(canonical).ok_or_else(|| invalid(member))).collect()
 }
 
 fn group_response(state: &State, name: &GroupName) -> Result<wire::Group, Refusal> {

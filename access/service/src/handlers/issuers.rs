@@ -30,7 +30,14 @@ impl Mutation<AccessFeature> for wire::SetIssuerRequest {
 
     fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
         let requested = requested(self)?;
-        let (name, issuer) = (resource_name::issuer(&requested.name)?, Box::new(from_wire(requested.clone())?));
+        let (name, mut issuer) = (resource_name::issuer(&requested.name)?, Box::new(from_wire(requested.clone())?));
+        let old = context.state.issuer(&name).map(|row| &row.issuer);
+        if context.state.version() >= 3 {
+            fill_in_name_rules(&mut issuer, old);
+        }
+        if issuer.lowercases_names() && !old.is_some_and(TrustedIssuer::lowercases_names) {
+            super::policies::check_may_ignore_case(context.state, &name)?;
+        }
         context.require_etag(&requested.etag, Command::Issuer(IssuerCommand::Set { name, issuer }))
     }
 
@@ -111,9 +118,41 @@ fn from_wire(issuer: wire::Issuer) -> Result<TrustedIssuer, Refusal> {
         accepts_bearer_jwts: issuer.accept_bearer_jwts,
         mesh_audiences: issuer.mesh_audiences,
         signals_audience: non_empty(issuer.signals_audience),
+        ignores_username_case: issuer.ignore_username_case,
+        requires_verified_email: issuer.require_verified_email,
     };
     trusted.check()?;
     Ok(trusted)
+}
+
+/// Fills in the rules for names that a request leaves unset. An issuer keeps its rules while its username claim stays
+/// the same, so that an unrelated update locks nobody out. Only `sub` is case-sensitive by definition.
+fn fill_in_name_rules(issuer: &mut TrustedIssuer, old: Option<&TrustedIssuer>) {
+    let (ignores_case, requires_verified) = match old.filter(|old| old.username_claim == issuer.username_claim) {
+        Some(old) => (old.ignores_username_case, old.requires_verified_email),
+        None => (Some(issuer.username_claim != "sub"), Some(true)),
+    };
+    issuer.ignores_username_case = issuer.ignores_username_case.or(ignores_case);
+    issuer.requires_verified_email = issuer.requires_verified_email.or(requires_verified);
+}
+
+/// Returns what an admin has to decide about an issuer from before cluster version 3.
+fn warnings(state: &State, name: &IssuerName, issuer: &TrustedIssuer) -> Vec<String> {
+    let mut warnings = Vec::new();
+    let may_vary = issuer.username_claim != "sub" || state.scim_users(name).next().is_some();
+    if issuer.ignores_username_case.is_none() && may_vary {
+        warnings.push(format!(
+            "a user of issuer `{name}` can avoid a policy by changing the case of their name: run `chancery issuer \
+             update {name} --ignore-username-case`, or add `=false` if such names are different users"
+        ));
+    }
+    if issuer.requires_verified_email.is_none() && issuer.email_claims().next().is_some() {
+        warnings.push(format!(
+            "issuer `{name}` accepts email addresses without `email_verified`: run `chancery issuer update {name} \
+             --require-verified-email`, or add `=false` if its users cannot choose their addresses"
+        ));
+    }
+    warnings
 }
 
 fn to_wire(state: &State, name: &IssuerName, row: &rows::Issuer) -> wire::Issuer {
@@ -140,6 +179,9 @@ fn to_wire(state: &State, name: &IssuerName, row: &rows::Issuer) -> wire::Issuer
         fetch_error: row.fetch_error.clone().unwrap_or_default(),
         update_time: time::timestamp(row.updated),
         etag: etag(state, row.set_revision),
+        ignore_username_case: issuer.ignores_username_case,
+        require_verified_email: issuer.requires_verified_email,
+        warnings: warnings(state, name, &row.issuer),
     }
 }
 
@@ -151,5 +193,22 @@ fn status(row: &rows::Issuer) -> wire::IssuerStatus {
         (false, Some(_)) => wire::IssuerStatus::FetchFailed,
         (false, None) if row.issuer.keys.is_empty() => wire::IssuerStatus::Pending,
         (false, None) => wire::IssuerStatus::NoUsableKey,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_issuer_from_before_version_3_keeps_its_behavior_and_warns() {
+        let name = IssuerName::parse("corp").expect("valid name");
+        let old = TrustedIssuer { username_claim: "email".to_owned(), ..TrustedIssuer::new("https://corp", "") };
+        for (old_issuer, expected, warning_count) in [(Some(&old), None, 2), (None, Some(true), 0)] {
+            let mut issuer = old.clone();
+            fill_in_name_rules(&mut issuer, old_issuer);
+            assert_eq!((issuer.ignores_username_case, issuer.requires_verified_email), (expected, expected));
+            assert_eq!(warnings(&State::new(), &name, &issuer).len(), warning_count);
+        }
     }
 }

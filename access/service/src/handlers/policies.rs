@@ -19,7 +19,7 @@ use policy::Document;
 use proto::access::v1 as wire;
 use state::{Command, PolicyCommand, Reply, State, rows};
 use types::limits::POLICY_SET_FILES_MAX;
-use types::{Action, NamespaceName, PolicyName, Reason, Refusal, Revision};
+use types::{Action, IssuerName, NamespaceName, PolicyName, Reason, Refusal, Revision};
 
 use super::policy_queue::POLICY_QUEUE;
 use crate::AccessFeature;
@@ -49,6 +49,7 @@ impl Mutation<AccessFeature> for wire::ApplyPoliciesRequest {
 
     fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
         let Change { namespace, set, delete } = Change::parse(self)?;
+        check_user_names(context.state, &set)?;
         let command =
             context.require_etag(&self.etag, Command::Policy(PolicyCommand::Apply { namespace, set, delete }))?;
         if context.prepared.get() != Some(&context.state.resource_revision(&command)) {
@@ -92,6 +93,35 @@ impl Query<AccessFeature> for wire::ListPoliciesRequest {
         let etag = etag(state, row.map_or(Revision::NONE, |row| row.revision));
         Ok((wire::ListPoliciesResponse { policies, revision: state.policy_revision(namespace), etag }, detail))
     }
+}
+
+/// Checks that new policies name users in the form in which they authenticate.
+pub(super) fn check_user_names(state: &State, set: &BTreeMap<PolicyName, String>) -> Result<(), Refusal> {
+    let documents: Vec<_> = set
+        .iter()
+        .map(|(name, text)| Document { name: name.clone(), text: text.clone(), forbid_only: false })
+        .collect();
+    policy::check_user_names(&documents, &case_rules(state))
+        .map_err(|error| Refusal::new(Reason::InvalidArgument, format!("invalid policy: {error}")))
+}
+
+/// Checks that every stored policy would still match the users that it names if `issuer` ignored case.
+pub(super) fn check_may_ignore_case(state: &State, issuer: &IssuerName) -> Result<(), Refusal> {
+    let mut rules = case_rules(state);
+    rules.insert(issuer.as_str(), true);
+    state.policy_sets().try_for_each(|(scope, set)| {
+        policy::check_user_names(&documents(set), &rules).map_err(|error| {
+            let text = format!(
+                "the issuer cannot ignore the case of user names until a policy of `{scope}` is changed: {error}"
+            );
+            Refusal::new(Reason::PreconditionFailed, text)
+        })
+    })
+}
+
+/// Returns whether each issuer ignores the case of user names.
+fn case_rules(state: &State) -> BTreeMap<&str, bool> {
+    state.issuers().map(|(name, row)| (name.as_str(), row.issuer.lowercases_names())).collect()
 }
 
 /// The parsed form of an `ApplyPoliciesRequest`.

@@ -37,7 +37,7 @@ impl Mutation<AccessFeature> for wire::GrantRoleRequest {
     }
 
     fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
-        let binding = cluster::parse_binding(self.binding.as_ref())?;
+        let binding = canonical_binding(context.state, self.binding.as_ref())?;
         if self.binding.as_ref().is_some_and(|binding| binding.expire_time.is_some()) {
             return Err(Refusal::new(Reason::InvalidArgument, "`expire_time` is output only: set `ttl` instead"));
         }
@@ -49,7 +49,8 @@ impl Mutation<AccessFeature> for wire::GrantRoleRequest {
     }
 
     fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<wire::Binding, Refusal> {
-        cluster::parse_binding(self.binding.as_ref()).map(|binding| principals::binding(context.state, &binding))
+        canonical_binding(context.state, self.binding.as_ref())
+            .map(|binding| principals::binding(context.state, &binding))
     }
 }
 
@@ -67,7 +68,7 @@ impl Mutation<AccessFeature> for wire::RevokeRoleRequest {
     }
 
     fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
-        let binding = cluster::parse_binding(self.binding.as_ref())?;
+        let binding = canonical_binding(context.state, self.binding.as_ref())?;
         check_may_change(context, &binding)?;
         Ok(Command::Role(RoleCommand::Revoke(binding)))
     }
@@ -131,6 +132,11 @@ fn check_may_change(context: &MutationContext<'_>, binding: &Binding) -> Result<
         return Ok(());
     }
     check_may_manage_admin(context, &binding.principal, matches!(binding.principal, Principal::Operator(_)))
+}
+
+fn canonical_binding(state: &State, binding: Option<&wire::Binding>) -> Result<Binding, Refusal> {
+    let binding = cluster::parse_binding(binding)?;
+    Ok(Binding { principal: state.canonical_principal(binding.principal), ..binding })
 }
 
 fn binding_target(binding: &Binding) -> Target {

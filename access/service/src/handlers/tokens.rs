@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use audit::Detail;
-use ca::issuer::{VerifiedUser, unverified_issuer};
+use ca::issuer::VerifiedUser;
 use crypto::hash::sha256;
 use kernel::common::resource_name;
 use kernel::node::Node;
@@ -205,7 +205,7 @@ impl Mutation<AccessFeature> for wire::RevokeAccessTokensRequest {
         Ok(Target::Cluster)
     }
 
-    fn command(&self, _context: &MutationContext<'_>) -> Result<Command, Refusal> {
+    fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
         // The values are not repeated in the errors: one may be the secret token, passed by mistake.
         let command = match (self.name.as_str(), self.principal.as_str()) {
             (name, "") if !name.is_empty() => {
@@ -214,7 +214,9 @@ impl Mutation<AccessFeature> for wire::RevokeAccessTokensRequest {
                     .ok_or("`name` must be accessTokens/ID: `chancery token list` shows the IDs")
             }
             ("", principal) if !principal.is_empty() => Principal::parse(principal)
-                .map(|principal| AccessTokenCommand::RevokeAll { principal })
+                .map(|principal| AccessTokenCommand::RevokeAll {
+                    principal: context.state.canonical_principal(principal),
+                })
                 .ok_or("`principal` must be users/ISSUER/NAME, operators/NAME, issuers/NAME or a SPIFFE ID"),
             _ => Err("set exactly one of `name` and `principal`"),
         };
@@ -253,10 +255,9 @@ pub fn login_options(state: &State) -> Vec<wire::LoginOption> {
 /// content, so a token cannot be used twice. The client gets only a generic error.
 fn verify_id_token(state: &State, token: &str) -> Result<(TokenId, VerifiedUser, Millis), Refusal> {
     let verify = || -> Result<(TokenId, VerifiedUser, Millis), String> {
-        let url = unverified_issuer(token).ok_or("the token is malformed")?;
-        let (name, row) = state.issuer_by_url(&url).ok_or("no issuer has the token's `iss` claim as its URL")?;
-        let ttl = row.issuer.login.as_ref().ok_or("the issuer allows no logins")?.ttl;
-        let user = verify_login(state, name, &row.issuer, token)?;
+        let (name, issuer) = state.issuer_of_token(token).ok_or("no issuer has the token's `iss` claim as its URL")?;
+        let ttl = issuer.login.as_ref().ok_or("the issuer allows no logins")?.ttl;
+        let user = verify_login(state, name, issuer, token)?;
         Ok((hash_to_id(&format!("login {}", hex::encode(user.token_hash))), user, ttl))
     };
     verify().map_err(|reason| {

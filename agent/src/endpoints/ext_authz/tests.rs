@@ -290,6 +290,28 @@ fn foreign_peer_needs_federation_and_has_no_posture() {
 }
 
 #[test]
+fn end_user_belongs_to_the_issuer_whose_key_signed_and_follows_its_rules() {
+    let (mut world, staging) = (World::new(), Ca::new("td"));
+    let svid = world.ca.certificate();
+    let issuer = TrustedIssuer {
+        mesh_audiences: vec!["Shop".to_owned()],
+        username_claim: "aud".to_owned(),
+        ignores_username_case: Some(true),
+        ..TrustedIssuer::new(ISSUER_URL, &staging.bundle().oidc_jwks_json())
+    };
+    let name = IssuerName::parse("staging").expect("valid name");
+    world.set_policy(vec![MeshChange::Issuer(name, Some(Box::new(issuer)))]);
+    let user = |authorization: &str| {
+        let http = HttpCheck { method: "POST", target: "/orders/", authorization };
+        world.decide(MeshMode::Enforce, &svid, Some(http)).record.user.map(|user| user.to_string())
+    };
+    assert_eq!(user(&staging.bearer(ISSUER_URL, "Shop")).as_deref(), Some("staging/shop"));
+    assert_eq!(user(&world.ca.bearer(ISSUER_URL, "shop")), Some(format!("corp/{}", world.ca.id("alice"))));
+    let forged = Ca::new("td").bearer(ISSUER_URL, "shop");
+    assert_eq!(world.check(&svid, "GET /orders/1", &forged), denied_if_enforcing(401, "invalid_token"));
+}
+
+#[test]
 fn only_valid_token_of_mesh_issuer_identifies_a_user() {
     let mut world = World::new();
     let (svid, valid) = (world.ca.certificate(), world.ca.bearer(ISSUER_URL, "shop"));

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use ca::issuer::{VerifiedUser, unverified_issuer};
+use ca::issuer::VerifiedUser;
 use types::Time;
 use types::limits::MESH_CACHED_TOKEN_BYTES_MAX;
 
@@ -31,8 +31,7 @@ pub(super) fn verify_user(
     if let Some(user) = cache.get(policy, &hash).filter(|user| now < user.expires) {
         return Ok(Some(user));
     }
-    let Some(url) = unverified_issuer(token) else { return Ok(None) };
-    let Some((name, issuer)) = policy.issuer_by_url(&url) else { return Ok(None) };
+    let Some((name, issuer)) = policy.issuer_of_token(token) else { return Ok(None) };
     let audiences: Vec<&str> = issuer.mesh_audiences.iter().map(String::as_str).collect();
     if audiences.is_empty() {
         return Ok(None);

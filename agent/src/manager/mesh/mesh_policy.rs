@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use ca::issuer::TrustedIssuer;
+use ca::issuer::{TrustedIssuer, select_issuer, unverified_issuer};
 use ca::mesh::{MeshChange, MeshGroup, MeshPolicies};
 use ca::{Revocation, RevocationSet, Serial};
 use imbl::{OrdMap, OrdSet};
@@ -107,9 +107,11 @@ impl MeshPolicy {
         self.postures.get(agent).map(Arc::as_ref)
     }
 
-    /// Returns the issuer with this `iss` value, if it has mesh audiences.
-    pub(crate) fn issuer_by_url(&self, url: &str) -> Option<(&IssuerName, &TrustedIssuer)> {
-        self.issuers.iter().find(|(_, issuer)| issuer.url == url).map(|(name, issuer)| (name, issuer.as_ref()))
+    /// Returns the issuer with mesh audiences that must verify a token, by its `iss` claim and its signing key.
+    pub(crate) fn issuer_of_token(&self, token: &str) -> Option<(&IssuerName, &TrustedIssuer)> {
+        let url = unverified_issuer(token)?;
+        let issuers = self.issuers.iter().map(|(name, issuer)| (name, issuer.as_ref()));
+        select_issuer(issuers.filter(|(_, issuer)| issuer.url == url), token)
     }
 
     /// Returns why a peer with a valid SVID must be denied: `quarantined`, `revoked` or `namespace_closed`.

@@ -49,6 +49,17 @@ fn token(signer: &P256Signer, claims: &Value) -> String {
 }
 
 #[test]
+fn unverified_email_address_meets_no_condition() {
+    let signer = P256Signer::generate();
+    let attestor = attestor(issuer(&signer), &["email=vm@corp.example"], "vm");
+    for is_verified in [true, false] {
+        let mut claims = claims();
+        (claims["email"], claims["email_verified"]) = (json!("vm@corp.example"), json!(is_verified));
+        assert_eq!(attestor.attest(&Evidence::Token(&token(&signer, &claims)), &CANDIDATE, NOW).is_ok(), is_verified);
+    }
+}
+
+#[test]
 fn platform_token_enrolls_agent_named_after_node() {
     let signer = P256Signer::generate();
     let attestor = attestor(issuer(&signer), KUBERNETES, "k8s-{node}");

@@ -8,6 +8,7 @@ use types::{Reason, Refusal, Time};
 use super::{AgentCandidate, Attributes, Evidence, EvidenceVerifier, check_size};
 use crate::bundle::jwks;
 use crate::federation::{Endpoint, EndpointProfile};
+use crate::issuer::is_email_verified;
 use crate::jwt::{HeaderRules, UnverifiedToken};
 
 /// Maximum nesting depth of claims. Deeper claims are ignored.
@@ -75,7 +76,9 @@ impl EvidenceVerifier for TokenIssuer {
         if claims.get("iss").and_then(Value::as_str) != Some(&self.issuer) {
             return Err("the token is from another issuer".to_owned());
         }
-        Ok(claim_values(&claims))
+        let mut attributes = claim_values(&claims);
+        attributes.retain(|name, _| !name.ends_with("email") || is_email_verified(&claims, name) != Some(false));
+        Ok(attributes)
     }
 
     fn check(&self) -> Result<(), Refusal> {

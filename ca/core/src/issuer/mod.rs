@@ -1,6 +1,8 @@
 //! Trusted issuers: verifies the JWTs of OpenID Connect providers, CI systems and Kubernetes, and maps their claims to
 //! a user (`docs/spec/authentication.md`).
 
+mod claims;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use rustls::pki_types::CertificateDer;
@@ -9,12 +11,13 @@ use serde_json::{Map, Value};
 use types::id::AUDIENCE_PREFIX;
 use types::limits::{
     ID_TOKEN_AGE_MAX, ISSUER_CA_BYTES_MAX, ISSUER_CLOCK_SKEW_MAX, ISSUER_LIST_ITEMS_MAX, ISSUER_SETTING_BYTES_MAX,
-    JWT_LEEWAY, LOGIN_TTL_DEFAULT, LOGIN_TTL_MAX, LOGIN_TTL_MIN, USER_GROUPS_BYTES_MAX, USER_NAME_BYTES_MAX,
+    JWT_LEEWAY, LOGIN_TTL_DEFAULT, LOGIN_TTL_MAX, LOGIN_TTL_MIN, USER_NAME_BYTES_MAX,
 };
 use types::{Authentication, CredentialKind, IssuerName, Millis, Reason, Refusal, Time, UserId};
 
+pub(crate) use self::claims::is_email_verified;
 use crate::JwtKey;
-use crate::attest::{TokenIssuer, claim_values};
+use crate::attest::TokenIssuer;
 use crate::bundle::jwks;
 use crate::federation::{Endpoint, EndpointProfile};
 use crate::jwt::{HeaderRules, UnverifiedToken, decode, parse_numeric_date};
@@ -23,10 +26,13 @@ use crate::jwt::{HeaderRules, UnverifiedToken, decode, parse_numeric_date};
 const FACTORS: [&[&str]; 3] =
     [&["pwd", "pin", "kba"], &["otp", "hwk", "swk", "sms", "tel", "sc"], &["fpt", "face", "iris", "retina", "vbm"]];
 
+/// The cause of a rejection for a claim that is missing or cannot be used.
+const UNUSABLE_CLAIM: &str = "unusable_claim";
+
 /// The claims of a token by name. A single value is a set of one.
 pub type Claims = BTreeMap<String, BTreeSet<String>>;
 
-/// An issuer whose tokens identify users. Nested claims are named by their path, as in `realm_access/roles`.
+/// An issuer whose tokens identify users. A claim is named literally or by its path, as in `realm_access/roles`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct TrustedIssuer {
     /// The exact value of the `iss` claim.
@@ -53,6 +59,14 @@ pub struct TrustedIssuer {
     pub mesh_audiences: Vec<String>,
     /// The audience of the issuer's security events. `None` if none are accepted.
     pub signals_audience: Option<String>,
+    /// Whether user names are converted to lowercase. `None` for an issuer from before cluster version 3, whose names
+    /// are kept as they are, but match provisioned users in any case.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ignores_username_case: Option<bool>,
+    /// Whether an email address counts only if the token says that it is verified. Otherwise it also counts if the
+    /// token does not say. `None`, for an issuer from before cluster version 3, is like false.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub requires_verified_email: Option<bool>,
 }
 
 /// How people log in at an issuer.
@@ -111,6 +125,19 @@ pub struct UnverifiedJwt {
 pub fn unverified_issuer(token: &str) -> Option<String> {
     let claims: Map<String, Value> = decode(token.split('.').nth(1)?.trim_end_matches('='))?;
     claims.get("iss")?.as_str().map(str::to_owned)
+}
+
+/// Selects the issuer of a token among those with its URL, which share no keys. If none of them signed the token,
+/// returns the first, which then rejects it.
+pub fn select_issuer<'a>(
+    mut candidates: impl Iterator<Item = (&'a IssuerName, &'a TrustedIssuer)>,
+    token: &str,
+) -> Option<(&'a IssuerName, &'a TrustedIssuer)> {
+    let first = candidates.next()?;
+    let has_signed = |issuer: &TrustedIssuer| {
+        parse_any(token).is_some_and(|token| token.signing_key(&parse_keys(&issuer.keys)).is_some())
+    };
+    Some(candidates.find(|(_, issuer)| has_signed(issuer)).unwrap_or(first))
 }
 
 impl JwtRejection {
@@ -180,6 +207,8 @@ impl TrustedIssuer {
             accepts_bearer_jwts: false,
             mesh_audiences: Vec::new(),
             signals_audience: None,
+            ignores_username_case: None,
+            requires_verified_email: None,
         }
     }
 
@@ -271,7 +300,7 @@ impl TrustedIssuer {
     pub fn signed_claims(&self, token: &str) -> Option<(Claims, [u8; 32])> {
         let token = parse_any(token)?;
         token.signing_key(&parse_keys(&self.keys))?;
-        Some((claim_values(&token.claims), token.content_hash()))
+        Some((claims::values(&token.claims), token.content_hash()))
     }
 
     /// Returns whether fetching the keys again could make a token with this `kid` header valid. A token without one
@@ -289,6 +318,40 @@ impl TrustedIssuer {
             && self.groups_claim == other.groups_claim
             && self.required_claims == other.required_claims
             && self.mfa_acr_values == other.mfa_acr_values
+            && self.lowercases_names() == other.lowercases_names()
+            && self.requires_verified_email.unwrap_or(false) == other.requires_verified_email.unwrap_or(false)
+    }
+
+    /// Returns whether the names of the issuer's users are converted to lowercase.
+    #[must_use]
+    pub fn lowercases_names(&self) -> bool {
+        self.ignores_username_case == Some(true)
+    }
+
+    /// Returns the form of a user's name that principals have. Returns `None` if the issuer ignores case and the name
+    /// has a capital outside ASCII, whose lowercase form can be another user's name, as with the Kelvin sign.
+    #[must_use]
+    pub fn canonical_name(&self, name: &str) -> Option<String> {
+        if !self.lowercases_names() {
+            return Some(name.to_owned());
+        }
+        Some(name.to_ascii_lowercase()).filter(|name| name.to_lowercase() == *name)
+    }
+
+    /// Returns the claims with an email address that decide who a user is, or whether the user is accepted.
+    pub fn email_claims(&self) -> impl Iterator<Item = &str> {
+        let required = self.required_claims.iter().filter_map(|condition| Some(condition.split_once('=')?.0));
+        required.chain([self.username_claim.as_str()]).filter(|name| name.ends_with("email"))
+    }
+
+    /// Returns whether a token of one issuer could be taken for a token of the other.
+    #[must_use]
+    pub fn overlaps(&self, other: &Self) -> bool {
+        let share_a_key = || {
+            let other = parse_keys(&other.keys);
+            parse_keys(&self.keys).iter().any(|own| other.iter().any(|key| key.key == own.key))
+        };
+        self.url == other.url && ((self.uses_discovery && other.uses_discovery) || share_a_key())
     }
 
     /// Checks everything that does not depend on the time. Returns the token and the ID of the key that signed it.
@@ -328,48 +391,52 @@ impl TrustedIssuer {
         if token.claims.contains_key("events") {
             return Err("the token reports an event and is not a credential".into());
         }
-        let mut claims = claim_values(&token.claims);
-        if let Some(scopes) = claims.get_mut("scope") {
-            *scopes = scopes.iter().flat_map(|scope| scope.split_whitespace()).map(str::to_owned).collect();
-        }
+        let unusable = |reason: String| JwtRejection { cause: UNUSABLE_CLAIM, reason };
+        let mut claims = claims::values(&token.claims);
         if let Some(condition) = self.required_claims.iter().find(|condition| !is_met(condition, &claims)) {
             return Err(JwtRejection::new("claim_mismatch", &format!("the required claim `{condition}` is not met")));
         }
-        let is_email_unverified = has_value(&claims, "email_verified", "false");
-        if self.username_claim == "email" && is_email_unverified {
-            return Err("the user's email address is not verified".into());
+        let user = self.user(name, &claims).map_err(unusable)?;
+        // Policies about traffic can read the name from this claim too.
+        claims.insert(self.username_claim.clone(), [user.name().to_owned()].into());
+        let is_verified =
+            |claim: &str| is_email_verified(&token.claims, claim).unwrap_or(self.requires_verified_email != Some(true));
+        if let Some(claim) = self.email_claims().find(|claim| claims.contains_key(*claim) && !is_verified(claim)) {
+            return Err(unusable(format!("the `{claim}` claim counts only if the `email_verified` claim is true")));
         }
-        let user = single(&claims, &self.username_claim).and_then(|username| UserId::new(name.clone(), username));
-        let user = user.ok_or_else(|| format!("the `{}` claim is missing or not a valid name", self.username_claim))?;
+        let groups = claims::groups(&token.claims, &claims, &self.groups_claim).map_err(unusable)?;
         // A time in the future would be later than every session revocation.
         let authenticated_at = parse_numeric_date(token.claims.get("auth_time").or_else(|| token.claims.get("iat")));
         if authenticated_at.is_some_and(|at| now.after(ISSUER_CLOCK_SKEW_MAX) < at) {
             return Err("the token's `auth_time` or `iat` is in the future".into());
         }
-        let subject_ids = [single(&claims, "sub"), single(&claims, "email").filter(|_| !is_email_unverified)];
+        let (email, is_verified) = (single(&claims, "email"), is_verified("email"));
+        let subject_ids = [single(&claims, "sub"), email.filter(|_| is_verified)];
+        // The field can be stored from cluster version 3, which this setting implies.
+        let unverified_email = email.filter(|_| !is_verified && self.requires_verified_email.is_some());
         let authentication = Authentication {
             kind: CredentialKind::Jwt,
             mfa: self.has_mfa(&claims),
             authenticated_at,
-            external_groups: self.groups(&claims)?,
+            external_groups: groups.unwrap_or_default(),
             subject_ids: subject_ids.into_iter().flatten().map(str::to_owned).collect(),
             session_id: single(&claims, "sid").map(str::to_owned),
+            unverified_email: unverified_email.map(str::to_owned),
             ..Authentication::default()
         };
         Ok(VerifiedUser { user, authentication, claims, expires, key_id, token_hash: token.content_hash() })
     }
 
-    /// Returns the user's groups. An incomplete list is an error, because a policy may forbid something to a group.
-    fn groups(&self, claims: &Claims) -> Result<BTreeSet<String>, String> {
-        // Entra ID replaces a long list by a reference (OpenID Connect Core §5.6.2).
-        if claims.contains_key(&format!("_claim_names/{}", self.groups_claim)) {
-            return Err("the issuer left out the user's groups because there are too many".to_owned());
+    fn user(&self, issuer: &IssuerName, claims: &Claims) -> Result<UserId, String> {
+        let claim = &self.username_claim;
+        if !claims.contains_key(claim) {
+            return Err(format!("the `{claim}` claim is missing"));
         }
-        let groups = claims.get(&self.groups_claim).cloned().unwrap_or_default();
-        if groups.iter().map(String::len).sum::<usize>() > USER_GROUPS_BYTES_MAX {
-            return Err(format!("the names of the user's groups exceed {USER_GROUPS_BYTES_MAX} bytes"));
-        }
-        Ok(groups)
+        let invalid = || format!("the `{claim}` claim is not a valid name");
+        let name = self.canonical_name(single(claims, claim).ok_or_else(invalid)?).ok_or_else(|| {
+            format!("the `{claim}` claim has a capital letter outside ASCII, but the issuer is set to ignore case")
+        })?;
+        UserId::new(issuer.clone(), &name).ok_or_else(invalid)
     }
 
     fn has_mfa(&self, claims: &Claims) -> bool {

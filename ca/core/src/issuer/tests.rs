@@ -4,6 +4,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use crypto::sign::P256Signer;
 use serde_json::json;
+use types::limits::USER_GROUPS_BYTES_MAX;
 
 use super::*;
 use crate::jwt::coordinates;
@@ -140,5 +141,87 @@ fn bearer_jwts_need_a_claim_that_restricts_users() {
     assert_eq!(check(Some("sub=repo:acme/*")), Ok(()));
     for claim in [None, Some("sub=*"), Some("sub=a*b"), Some("sub"), Some("iss=https://corp.example")] {
         assert!(check(claim).is_err(), "{claim:?}");
+    }
+}
+
+#[test]
+fn groups_are_understood_or_rejected() {
+    const NAMESPACED: &str = "https://example.org/groups";
+    let mut fixture = Fixture::new();
+    for (claim, claims, expected) in [
+        ("groups", json!({}), Some("")),
+        ("groups", json!({"groups": null, "hasgroups": false}), Some("")),
+        ("groups", json!({"groups": ["a, b", 7], "hasgroups": true}), Some("7|a, b")),
+        ("groups", json!({"groups": "CN=a,OU=b"}), Some("CN=a,OU=b")),
+        ("scope", json!({"scope": "a b"}), Some("a|b")),
+        (NAMESPACED, json!({NAMESPACED: ["a"]}), Some("a")),
+        ("https:~1~1example.org~1groups", json!({NAMESPACED: ["a"]}), Some("a")),
+        ("realm/roles", json!({"realm/roles": ["a"], "realm": {"roles": ["b"]}}), Some("a")),
+        ("realm/roles", json!({"realm": {}}), Some("")),
+        ("groups", json!({"groups": {"Contractors": {}}}), None),
+        ("groups", json!({"groups": ["a", {"name": "Contractors"}]}), None),
+        ("groups", json!({"groups": [["Contractors"]]}), None),
+        ("groups", json!({"groups": true}), None),
+        ("groups", json!({"groups": "a,Contractors"}), None),
+        ("groups", json!({"groups": "[\"Contractors\"]"}), None),
+        ("groups", json!({"hasgroups": true}), None),
+        ("groups", json!({"hasgroups": "true", "groups": []}), None),
+        ("groups", json!({"Groups": ["Contractors"]}), None),
+        ("roles", json!({"_claim_names": {"groups": "src1"}}), None),
+        (NAMESPACED, json!({"_claim_names": {NAMESPACED: "src1"}}), None),
+        ("realm/roles", json!({"_claim_names": {"realm": "src1"}}), None),
+        ("realm/roles", json!({"realm": [{"roles": ["Contractors"]}]}), None),
+        ("realm.roles", json!({"realm": {"roles": ["Contractors"]}}), None),
+    ] {
+        fixture.issuer.groups_claim = claim.to_owned();
+        let groups = fixture.user(&claims).map(|user| Vec::from_iter(user.authentication.external_groups).join("|"));
+        assert_eq!(groups.ok().as_deref(), expected, "{claim} in {claims}");
+    }
+}
+
+#[test]
+fn names_follow_the_case_rule_of_their_issuer() {
+    let mut fixture = Fixture::new();
+    for (ignores_case, name, expected) in [
+        (Some(true), "Eve@Corp.example", Some("eve@corp.example")),
+        (Some(true), "Zoë", Some("zoë")),
+        (Some(true), "ZOË", None),
+        (Some(true), "\u{212a}evin", None),
+        (Some(false), "Eve", Some("Eve")),
+        (None, "Eve", Some("Eve")),
+    ] {
+        fixture.issuer.ignores_username_case = ignores_case;
+        let verified = fixture.user(&json!({"sub": name})).ok();
+        assert_eq!(verified.as_ref().map(|verified| verified.user.name()), expected, "{name}");
+        assert_eq!(verified.as_ref().and_then(|verified| single(&verified.claims, "sub")), expected, "{name}");
+    }
+}
+
+#[test]
+fn an_email_address_must_be_verified() {
+    let mut fixture = Fixture::new();
+    let base = fixture.issuer.clone();
+    for issuer in [
+        TrustedIssuer { username_claim: "email".to_owned(), ..base.clone() },
+        TrustedIssuer { username_claim: "https://example.org/email".to_owned(), ..base.clone() },
+        TrustedIssuer { required_claims: vec!["email=a@corp".to_owned()], ..base },
+    ] {
+        // If verification is required, and if the issuer has opted out.
+        for (mut claims, expected) in [
+            (json!({"email_verified": true}), [true; 2]),
+            (json!({"email_verified": "true"}), [true; 2]),
+            (json!({}), [false, true]),
+            (json!({"email_verified": null}), [false, true]),
+            (json!({"email_verified": false}), [false; 2]),
+            (json!({"email_verified": "False"}), [false; 2]),
+            (json!({"email_verified": 0}), [false; 2]),
+        ] {
+            (claims["email"], claims["https://example.org/email"]) = (json!("a@corp"), json!("a@corp"));
+            let accepted = [true, false].map(|is_required| {
+                fixture.issuer = TrustedIssuer { requires_verified_email: Some(is_required), ..issuer.clone() };
+                fixture.user(&claims).is_ok()
+            });
+            assert_eq!(accepted, expected, "{claims}");
+        }
     }
 }

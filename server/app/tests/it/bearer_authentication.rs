@@ -13,7 +13,7 @@ use proto::audit::v1::{SearchRequest, TailRequest};
 use proto::ca::v1 as ca;
 use proto::cluster::v1 as cluster;
 use proto::rpc::RpcChannel as _;
-use serde_json::json;
+use serde_json::{Value, json};
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 use types::{Reason, SpkiHash};
@@ -33,8 +33,29 @@ struct Api(Channel);
 
 impl Api {
     async fn set_issuer(&self, issuer: access::Issuer) {
-        let request = access::SetIssuerRequest { issuer: Some(issuer), ..Default::default() };
-        self.0.unary(request).await.expect("sets the issuer");
+        self.try_set_issuer(issuer).await.expect("sets the issuer");
+    }
+
+    /// Returns the principal that a token with these extra claims has as a bearer JWT, which a login must have too.
+    async fn user(&self, issuer: &TestIssuer, extra: &Value) -> Option<String> {
+        let [jwt, id_token] = [self.issuers().await.audience.as_str(), CLIENT_ID].map(|audience| {
+            let mut claims = issuer.claims("alice", audience);
+            claims.as_object_mut().expect("an object").extend(extra.as_object().expect("an object").clone());
+            issuer.sign("JWT", &claims)
+        });
+        let principal = self.principal(&jwt).await;
+        assert_eq!(self.principal(&self.login(&id_token).await.unwrap_or(id_token)).await, principal, "{extra}");
+        principal
+    }
+
+    async fn apply_policy(&self, text: &str) -> Result<(), Reason> {
+        let changes = Some(access::PolicyChanges { set: [("p".to_owned(), text.to_owned())].into(), delete: vec![] });
+        let request = access::ApplyPoliciesRequest { parent: "cluster".to_owned(), changes, ..Default::default() };
+        reply(self.0.unary(request).await).map(drop)
+    }
+
+    async fn try_set_issuer(&self, issuer: access::Issuer) -> Result<access::Issuer, Reason> {
+        reply(self.0.unary(access::SetIssuerRequest { issuer: Some(issuer), ..Default::default() }).await)
     }
 
     async fn issuers(&self) -> access::ListIssuersResponse {
@@ -289,5 +310,67 @@ async fn unknown_key_is_fetched_at_once() {
         follower.issuers().await.issuers.iter().any(|issuer| issuer.fetch_error.contains("link-local"))
     })
     .await;
+    nodes.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn no_spelling_or_unreadable_claim_avoids_a_forbid() {
+    let nodes = Cluster::form(1).await;
+    let (api, corp) = (Api(nodes.channel(0)), TestIssuer::new("https://corp.example", "k1"));
+    let config = access::Issuer { username_claim: "email".to_owned(), ..corp.config("corp") };
+    let forbid = |name: &str| format!(r#"forbid (principal == User::"corp/{name}", action, resource);"#);
+    assert_eq!(api.apply_policy(&forbid("Eve@corp.example")).await, Ok(()));
+    assert_eq!(api.try_set_issuer(config.clone()).await.map(drop), Err(Reason::PreconditionFailed));
+    assert_eq!(api.apply_policy(&forbid("eve@corp.example")).await, Ok(()));
+    api.set_issuer(config.clone()).await;
+    assert_eq!(api.apply_policy(&forbid("Eve@corp.example")).await, Err(Reason::InvalidArgument));
+
+    let audience = api.issuers().await.audience;
+    for (name, expected) in [("Adam", Ok(())), ("Eve", Err(Reason::PermissionDenied))] {
+        let (principal, role, scope) = (format!("users/corp/{name}@corp.example"), "admin".into(), "cluster".into());
+        let binding = Some(cluster::Binding { principal, role, scope, expire_time: None });
+        api.0.unary(cluster::GrantRoleRequest { binding, ..Default::default() }).await.expect("grants");
+        let mut claims = corp.claims("1", &audience);
+        (claims["email"], claims["email_verified"]) = (json!(format!("{name}@CORP.example")), json!(true));
+        let request = with_bearer(&corp.sign("JWT", &claims), access::ListIssuersRequest::default());
+        assert_eq!(reply(api.0.unary(request).await).map(drop), expected, "{name}");
+    }
+
+    let without_flag = json!({"email": "Al@corp"});
+    for (claims, is_accepted) in [
+        (json!({"email": "Al@corp", "email_verified": true}), true),
+        (json!({"email": "Al@corp", "email_verified": true, "groups": {"Contractors": {}}}), false),
+        (json!({"email": "Al@corp", "email_verified": true, "hasgroups": true}), false),
+        (json!({"email": "Al@corp", "email_verified": null}), false),
+        (without_flag.clone(), false),
+    ] {
+        assert_eq!(api.user(&corp, &claims).await.as_deref(), is_accepted.then_some("users/corp/al@corp"), "{claims}");
+    }
+    api.set_issuer(access::Issuer { require_verified_email: Some(false), ..config.clone() }).await;
+    api.set_issuer(config).await;
+    assert!(api.user(&corp, &without_flag).await.is_some(), "an unrelated update should keep the opt-out");
+    nodes.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn issuers_with_one_url_are_told_apart_by_their_keys() {
+    let nodes = Cluster::form(1).await;
+    let api = Api(nodes.channel(0));
+    let [prod, staging, other] = [(); 3].map(|()| TestIssuer::new("https://kubernetes.default.svc", "k1"));
+    api.set_issuer(prod.config("prod")).await;
+    api.set_issuer(staging.config("staging")).await;
+    let same_key = access::Issuer { jwks: prod.jwks().replace("\"k1\"", "\"k2\""), ..prod.config("copy") };
+    assert_eq!(api.try_set_issuer(same_key).await.map(drop), Err(Reason::AlreadyExists));
+    for (issuer, expected) in
+        [(&prod, Some("users/prod/alice")), (&staging, Some("users/staging/alice")), (&other, None)]
+    {
+        assert_eq!(api.user(issuer, &json!({})).await.as_deref(), expected);
+    }
+
+    let jwt = prod.token("alice", &api.issuers().await.audience);
+    let delete = access::DeleteIssuerRequest { name: "issuers/prod".to_owned(), ..Default::default() };
+    assert!(api.principal(&jwt).await.is_some());
+    api.0.unary(delete).await.expect("deletes");
+    assert_eq!(api.principal(&jwt).await, None);
     nodes.stop_all().await;
 }

@@ -50,7 +50,7 @@ pub(crate) async fn refresh_if_unknown(unsealed: &UnsealedNode, token: &str) {
 
 fn issuer_with_unknown_key(state: &State, token: &str) -> Option<IssuerName> {
     let jwt = UnverifiedJwt::parse(token)?;
-    let (name, row) = state.issuer_by_url(jwt.issuer.as_deref()?)?;
+    let (name, row) = state.issuers_with_url(jwt.issuer.as_deref()?).find(|(_, row)| row.issuer.uses_discovery)?;
     let has_expired = jwt.expires.is_some_and(|expires| expires <= effective_time(state));
     (!has_expired && row.issuer.may_discover_key(jwt.key_id.as_deref())).then(|| name.clone())
 }

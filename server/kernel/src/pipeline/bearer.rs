@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 use state::rows::Issuer;
 use state::{AccessTokenKind, State, TokenOrigin};
 use types::limits::BEARER_BYTES_MAX;
-use types::{Authentication, CredentialKind, IssuerName, Millis, Principal, Revision, SpiffeId, Time, TokenId};
+use types::{Authentication, CredentialKind, Millis, Principal, Revision, SpiffeId, Time, TokenId};
 use zeroize::Zeroizing;
 
 /// The start of every login and access token. Secret scanners can search for it.
@@ -60,8 +60,9 @@ enum Form {
 
 /// The cached result of verifying a JWT.
 struct Verification {
-    /// The bundle's sequence and the issuer's revision, which identify the keys and settings that were used.
-    inputs: (u64, Option<Revision>),
+    /// The bundle's sequence, and the number and latest revision of the issuers with the JWT's URL. They identify the
+    /// keys and settings that were used.
+    inputs: (u64, usize, Option<Revision>),
     /// A failure is cached only for this second, because the JWT may not have been valid yet.
     unix_seconds: u64,
     holder: Option<Holder>,
@@ -165,16 +166,18 @@ impl Bearer {
     pub(super) fn is_unknown(&self, state: &State, now: Time) -> bool {
         match &self.form {
             Form::Token { id, .. } => state.access_token(id).is_none(),
-            Form::Jwt(jwt) => bearer_issuer(state, jwt).is_some_and(|(_, row)| {
-                self.verify_cached(state, jwt, now).is_none() && row.issuer.may_discover_key(jwt.key_id.as_deref())
+            Form::Jwt(jwt) => named_issuers(state, jwt).any(|row| {
+                row.issuer.accepts_bearer_jwts
+                    && self.verify_cached(state, jwt, now).is_none()
+                    && row.issuer.may_discover_key(jwt.key_id.as_deref())
             }),
             Form::Malformed => false,
         }
     }
 
     fn verify_cached(&self, state: &State, jwt: &UnverifiedJwt, now: Time) -> Option<Holder> {
-        let issuer = bearer_issuer(state, jwt);
-        let inputs = (state.bundle_sequence(), issuer.map(|(_, row)| row.revision));
+        let revisions = || named_issuers(state, jwt).map(|row| row.revision);
+        let inputs = (state.bundle_sequence(), revisions().count(), revisions().max());
         let unix_seconds = now.as_unix_seconds();
         if let Some(cached) = self.verification.lock().as_ref()
             && cached.inputs == inputs
@@ -182,7 +185,7 @@ impl Bearer {
         {
             return cached.holder.clone();
         }
-        let verified = self.verify(state, jwt, issuer, now);
+        let verified = self.verify(state, jwt, now);
         // Debug level, because unauthenticated clients can trigger this at any rate.
         let holder = verified.inspect_err(|reason| tracing::debug!(%reason, "rejected a bearer JWT")).ok();
         *self.verification.lock() = Some(Verification { inputs, unix_seconds, holder: holder.clone() });
@@ -191,13 +194,7 @@ impl Bearer {
 
     /// Verifies a JWT. An expired one is verified as of its last valid moment, so that the audit log can name its
     /// holder.
-    fn verify(
-        &self,
-        state: &State,
-        jwt: &UnverifiedJwt,
-        issuer: Option<(&IssuerName, &Issuer)>,
-        now: Time,
-    ) -> Result<Holder, String> {
+    fn verify(&self, state: &State, jwt: &UnverifiedJwt, now: Time) -> Result<Holder, String> {
         let cluster = state.cluster().ok_or("the cluster is not initialized")?;
         let audience = cluster.id.audience();
         let time = now.min(jwt.expires.ok_or("the token has no expiry time")?.before(Millis(1)));
@@ -221,8 +218,9 @@ impl Bearer {
                 origin: Some(TokenOrigin::Svid { serial: Some(serial), authority: signer.key }),
             });
         }
-        let (name, row) = issuer.ok_or("no issuer with this URL accepts bearer JWTs")?;
-        let user = row.issuer.verify_user(name, &self.text, &[audience.as_str()], time)?;
+        let issuer = state.issuer_of_token(&self.text).filter(|(_, issuer)| issuer.accepts_bearer_jwts);
+        let (name, issuer) = issuer.ok_or("no issuer with this URL and key accepts bearer JWTs")?;
+        let user = issuer.verify_user(name, &self.text, &[audience.as_str()], time)?;
         Ok(Holder {
             principal: Principal::User(user.user),
             authentication: user.authentication,
@@ -240,9 +238,9 @@ impl std::fmt::Debug for Bearer {
     }
 }
 
-/// Returns the issuer that a JWT names, if it accepts bearer JWTs.
-fn bearer_issuer<'a>(state: &'a State, jwt: &UnverifiedJwt) -> Option<(&'a IssuerName, &'a Issuer)> {
-    state.issuer_by_url(jwt.issuer.as_deref()?).filter(|(_, row)| row.issuer.accepts_bearer_jwts)
+/// Returns the issuers whose URL is a JWT's `iss` claim.
+fn named_issuers<'a>(state: &'a State, jwt: &'a UnverifiedJwt) -> impl Iterator<Item = &'a Issuer> {
+    state.issuers_with_url(jwt.issuer.as_deref().unwrap_or_default()).map(|(_, row)| row)
 }
 
 /// Parses `{id}_{secret}`.

@@ -1,7 +1,7 @@
 //! Verifies ID tokens, and explains to the audit log why a JWT that a trusted issuer signed was rejected.
 
 use audit::{Detail, Event, Text};
-use ca::issuer::{JwtRejection, TrustedIssuer, VerifiedUser, unverified_issuer};
+use ca::issuer::{JwtRejection, TrustedIssuer, VerifiedUser};
 use state::State;
 use types::id::LOGIN_NONCE_PREFIX;
 use types::{Action, IssuerName, Principal};
@@ -36,8 +36,7 @@ pub fn verify_login(
 /// Returns the audit event and the cause for a JWT that did not authenticate `action`, if a trusted issuer signed it.
 /// The event has no principal, because a shared issuer also signs tokens for other organizations.
 pub(super) fn describe_rejected(state: &State, action: Action, token: &str) -> Option<(Event, &'static str)> {
-    let (name, row) = state.issuer_by_url(&unverified_issuer(token)?)?;
-    let issuer = &row.issuer;
+    let (name, issuer) = state.issuer_of_token(token)?;
     let (claims, hash) = issuer.signed_claims(token)?;
     let rejection = match action {
         Action::Login => verify_login(state, name, issuer, token).err()?,

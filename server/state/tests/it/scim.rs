@@ -3,11 +3,16 @@
 
 use std::collections::BTreeSet;
 
-use state::{Command, ScimAttribute, ScimCommand, ScimGroupChange, ScimUserChange, SignalCommand};
+use ca::issuer::TrustedIssuer;
+use ca::mesh::MeshChange;
+use state::{
+    Command, GroupCommand, IssuerCommand, MeshFeed, RoleCommand, ScimAttribute, ScimCommand, ScimGroupChange,
+    ScimUserChange, SignalCommand,
+};
 use types::limits::SIGNAL_RETENTION;
-use types::{Millis, NodeId, Principal, Reason, Refusal, UserId};
+use types::{Binding, GroupName, Member, Millis, NodeId, Principal, Reason, Refusal, Role, Scope, UserId};
 
-use crate::common::{Cluster, INIT_TIME, proposal};
+use crate::common::{Cluster, INIT_TIME, default_ns, proposal, refusal_reason};
 use crate::signals::{at, cluster_with_issuer, corp, jump_to, rejection, send};
 
 pub(crate) fn create(cluster: &mut Cluster, id: &str, name: &str, external_id: &str) -> Result<(), Refusal> {
@@ -37,6 +42,111 @@ pub(crate) fn remove_member(id: &str) -> ScimCommand {
 
 fn is_engineer(cluster: &Cluster, name: &str) -> bool {
     cluster.state.scim_groups_of(&UserId::new(corp(), name).expect("valid name")).contains("Engineering")
+}
+
+fn set_case_rule(cluster: &mut Cluster, ignores_username_case: Option<bool>) -> Option<Reason> {
+    let issuer = TrustedIssuer::new("https://idp.example", "");
+    let issuer = Box::new(TrustedIssuer { uses_discovery: true, ignores_username_case, ..issuer });
+    refusal_reason(cluster.execute(IssuerCommand::Set { name: corp(), issuer }))
+}
+
+fn eng() -> GroupName {
+    GroupName::parse("eng").expect("valid name")
+}
+
+/// Returns a cluster in which the group `eng` lists the provisioned group `Engineering`, whose member is `Alice`.
+fn cluster_with_mapping(version: u32) -> Cluster {
+    let mut cluster = Cluster::at_version(version);
+    assert_eq!(set_case_rule(&mut cluster, None), None);
+    create(&mut cluster, "1", "Alice", "").expect("created");
+    send(&mut cluster, 0, create_group(["1".to_owned()].into())).expect("created");
+    let members = ["Engineering", "Admins"].map(|group| Member::External { issuer: corp(), group: group.to_owned() });
+    let create = GroupCommand::Create { name: eng(), members: members.into(), description: String::new() };
+    cluster.execute(create).expect("created");
+    cluster
+}
+
+fn user(name: &str) -> Principal {
+    Principal::User(UserId::new(corp(), name).expect("valid name"))
+}
+
+fn auditor(name: &str) -> Binding {
+    Binding { principal: user(name), role: Role::Auditor, scope: Scope::Cluster }
+}
+
+fn is_in_eng(cluster: &Cluster, name: &str) -> bool {
+    cluster.state.groups_of(&user(name), &BTreeSet::new()).contains(&eng())
+}
+
+#[test]
+fn a_mapping_stays_with_its_group_from_version_3() {
+    for (version, is_stable) in [(2, false), (3, true)] {
+        let mut cluster = cluster_with_mapping(version);
+        create(&mut cluster, "2", "eve", "").expect("created");
+        let named = |name: &str| ScimGroupChange {
+            display_name: Some(name.to_owned()),
+            add: ["2".to_owned()].into(),
+            ..ScimGroupChange::default()
+        };
+        let create = |id: &str, name| ScimCommand::CreateGroup { issuer: corp(), id: id.into(), change: named(name) };
+        let rename = |id: &str, name| {
+            let change = ScimGroupChange { add: BTreeSet::new(), ..named(name) };
+            ScimCommand::UpdateGroup { issuer: corp(), id: id.into(), change }
+        };
+        send(&mut cluster, 0, create("h", "Book club")).expect("created");
+        assert_eq!(send(&mut cluster, 0, rename("h", "Admins")).is_err(), is_stable, "mapped, but not provisioned");
+        send(&mut cluster, 0, rename("g", "R&D")).expect("renamed");
+        send(&mut cluster, 0, rename("h", "Engineering")).expect("renamed");
+        assert_eq!(["Alice", "eve"].map(|name| is_in_eng(&cluster, name)), [is_stable, !is_stable]);
+
+        send(&mut cluster, 0, ScimCommand::DeleteGroup { issuer: corp(), id: "g".into() }).expect("deleted");
+        send(&mut cluster, 0, create("i", "R&D")).expect("created");
+        assert_eq!(is_in_eng(&cluster, "eve"), !is_stable);
+        cluster.state.check().expect("consistent");
+    }
+}
+
+#[test]
+fn a_new_user_inherits_no_roles_with_a_name_from_version_3() {
+    for (version, expected) in [(2, None), (3, Some(Reason::AlreadyExists))] {
+        let mut cluster = cluster_with_mapping(version);
+        cluster.execute(RoleCommand::Grant(auditor("Alice"))).expect("granted");
+        create(&mut cluster, "2", "eve", "").expect("created");
+        send(&mut cluster, 0, update("1", Some("Alicia"), None)).expect("renamed");
+        assert_eq!(refusal_reason(send(&mut cluster, 0, update("2", Some("Alice"), None))), expected);
+        cluster.execute(RoleCommand::Revoke(auditor("Alice"))).expect("revoked");
+        send(&mut cluster, 0, update("2", Some("Alice"), None)).expect("the name has nothing left");
+    }
+}
+
+#[test]
+fn another_spelling_has_no_provisioned_groups_if_case_matters() {
+    assert!(set_case_rule(&mut cluster_with_mapping(2), Some(false)).is_some(), "the setting needs version 3");
+    let (mut cluster, mut feed, namespaces) = (cluster_with_mapping(3), MeshFeed::default(), [default_ns()].into());
+    feed.advance(&cluster.state, &namespaces);
+    assert!(is_in_eng(&cluster, "alice"));
+    assert_eq!(set_case_rule(&mut cluster, Some(false)), None);
+    assert_eq!(["Alice", "alice"].map(|name| is_in_eng(&cluster, name)), [true, false]);
+    let changes = feed.advance(&cluster.state, &namespaces);
+    let [MeshChange::Group(_, group)] = changes.as_slice() else { panic!("{changes:?}") };
+    assert!(group.provisioned.is_empty() && group.members.contains(&Member::Principal(user("Alice"))), "{group:?}");
+}
+
+#[test]
+fn ignoring_case_converts_existing_grants_and_refuses_other_spellings() {
+    let mut cluster = cluster_with_mapping(3);
+    cluster.execute(RoleCommand::Grant(auditor("Eve"))).expect("granted");
+    cluster.execute(RoleCommand::GrantUntil(auditor("eVe"), at(600))).expect("granted");
+    let add = [Member::Principal(user("Eve"))].into();
+    cluster.execute(GroupCommand::Update { name: eng(), add, remove: [].into(), description: None }).expect("added");
+
+    assert_eq!(set_case_rule(&mut cluster, Some(true)), None);
+    let expiry = |name| cluster.state.role_grant(&auditor(name)).map(|row| row.expires);
+    assert_eq!(["eve", "Eve", "eVe"].map(expiry), [Some(None), None, None]);
+    assert!(is_in_eng(&cluster, "eve") && is_in_eng(&cluster, "alice"));
+    assert_eq!(refusal_reason(cluster.execute(RoleCommand::Grant(auditor("Bob")))), Some(Reason::InvalidArgument));
+    assert_eq!(refusal_reason(create(&mut cluster, "2", "Émile", "")), Some(Reason::InvalidArgument));
+    cluster.state.check().expect("consistent");
 }
 
 #[test]

@@ -14,7 +14,7 @@ use kernel::wire::page;
 use kernel::wire::time::timestamp;
 use proto::access::v1 as wire;
 use state::{Command, Reply, ScimAttribute, ScimCommand, ScimGroupChange, ScimUserChange, State};
-use types::limits::{LIST_PAGE_BYTES, SCIM_USERS_MAX};
+use types::limits::{LIST_PAGE_BYTES, SCIM_USERS_MAX, USER_NAME_BYTES_MAX};
 use types::{Action, IssuerName, Reason, Refusal, RequestId};
 
 use self::filter::{Kind, ScimFilter};
@@ -39,7 +39,7 @@ impl Mutation<AccessFeature> for wire::PutUserRequest {
         let change = ScimUserChange {
             user_name: self.user_name.clone(),
             external_id: self.external_id.clone(),
-            display_name: self.display_name.clone(),
+            display_name: self.display_name.as_deref().map(display_name),
             active: self.active,
             unassign_active: self.unassign_active,
         };
@@ -113,7 +113,7 @@ impl Mutation<AccessFeature> for wire::PutScimGroupRequest {
             return Err(Refusal::new(Reason::InvalidArgument, message));
         }
         let change = ScimGroupChange {
-            display_name: self.display_name.clone(),
+            display_name: self.display_name.as_deref().map(display_name),
             external_id: self.external_id.clone(),
             replace_members: self.replace_members,
             add: self.add_members.iter().cloned().collect(),
@@ -259,12 +259,23 @@ fn parse_id(id: &str) -> Result<String, Refusal> {
     RequestId::parse(id).map(|_| id.to_owned()).ok_or_else(unknown)
 }
 
+/// Makes a display name fit to store. People type these, and a stray tab must not fail the request that carries it.
+fn display_name(text: &str) -> String {
+    let printable = text.chars().map(|c| if c.is_control() { ' ' } else { c });
+    let mut name: String = printable.take(USER_NAME_BYTES_MAX).collect();
+    while name.len() > USER_NAME_BYTES_MAX {
+        name.pop();
+    }
+    name
+}
+
 fn user(state: &State, issuer: &IssuerName, id: &str, omit_groups: bool) -> Option<wire::ScimUser> {
     let row = state.scim_user(issuer, id)?;
     let groups = row.groups.iter().take_while(|_| !omit_groups).filter_map(|id| state.scim_group(issuer, id));
+    let name = state.issuer(issuer)?.issuer.canonical_name(&row.user_name);
     Some(wire::ScimUser {
         name: format!("issuers/{issuer}/users/{id}"),
-        principal: format!("users/{issuer}/{}", row.user_name),
+        principal: format!("users/{issuer}/{}", name.as_ref().unwrap_or(&row.user_name)),
         user_name: row.user_name.clone(),
         external_id: row.external_id.clone(),
         display_name: row.display_name.clone(),

@@ -102,6 +102,13 @@ fn from_wire(attestor: &wire::Attestor) -> Result<Attestor, Refusal> {
             .collect::<Result<_, _>>()?,
     };
     attestor.check()?;
+    let has_condition = |start: &str| attestor.conditions.iter().any(|condition| condition.starts_with(start));
+    let is_for_issuer = matches!(attestor.trust_source, TrustSource::Issuer(_));
+    if is_for_issuer && has_condition("email=") && !has_condition("email_verified=true") {
+        let message = "an email address proves nothing unless the issuer has verified it: add the condition \
+                       `email_verified=true`, or use the `sub` claim instead";
+        return Err(Refusal::new(Reason::InvalidArgument, message));
+    }
     Ok(attestor)
 }
 

@@ -109,6 +109,21 @@ pub(crate) fn remove_member(ctx: &mut ApplyContext<'_>, member: &Member) {
     remove_from(ctx, &groups, |other| other == member);
 }
 
+/// Replaces each member for which `renamed` returns another, in all groups.
+pub(super) fn rename_members(ctx: &mut ApplyContext<'_>, renamed: impl Fn(&Member) -> Option<Member>) {
+    let listed = ctx.state.indexes().memberships.iter().filter(|(member, _)| renamed(member).is_some());
+    let groups: BTreeSet<GroupName> = listed.flat_map(|(_, groups)| groups.iter().cloned()).collect();
+    for name in &groups {
+        let Some(row) = ctx.state.group(name).cloned() else { continue };
+        journal_removals(ctx, name, row.members.iter().filter(|member| renamed(member).is_some()));
+        ctx.add_to_journal(AccessEvent::GroupExtended { group: name.clone() });
+        let members = row.members.iter().map(|member| renamed(member).unwrap_or_else(|| member.clone())).collect();
+        ctx.state.put_group(name.clone(), Group { members, updated: ctx.now, revision: ctx.revision, ..row });
+        ctx.bump_global_revision();
+    }
+    ctx.audit_changes(&Values::new(), &Values::new().list("groups", &groups));
+}
+
 /// Removes the group mappings of a deleted issuer, and the memberships and role bindings of its users.
 pub(crate) fn remove_issuer(ctx: &mut ApplyContext<'_>, name: &IssuerName) {
     let is_user = |principal: &Principal| matches!(principal, Principal::User(user) if user.issuer() == name);

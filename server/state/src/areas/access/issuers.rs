@@ -2,12 +2,12 @@
 
 use audit::AccessEvent;
 use ca::attest::TokenIssuer;
-use ca::issuer::{TrustedIssuer, keys_missing_from};
+use ca::issuer::{TrustedIssuer, keys_missing_from, select_issuer, unverified_issuer};
 use types::approvals::ApprovalKind;
 use types::limits::ISSUERS_MAX;
-use types::{Action, CredentialKind, IssuerName, Principal, Reason, Refusal, Revision};
+use types::{Action, CredentialKind, IssuerName, Member, Principal, Reason, Refusal, Revision};
 
-use super::{access_tokens, groups, scim, signals};
+use super::{access_tokens, groups, roles, scim, signals};
 use crate::areas::checks;
 use crate::areas::context::{ApplyContext, HandlerResult, hex, refuse};
 use crate::areas::description::{Actor, Approval, Description, Impact, Target};
@@ -61,10 +61,59 @@ impl State {
         self.issuer_table().iter()
     }
 
-    /// Returns the trusted issuer whose tokens have this `iss` claim.
+    /// Returns the trusted issuers whose tokens have this `iss` claim.
+    pub fn issuers_with_url<'a, 'u>(
+        &'a self,
+        url: &'u str,
+    ) -> impl Iterator<Item = (&'a IssuerName, &'a Issuer)> + use<'a, 'u> {
+        self.issuers().filter(move |(_, row)| row.issuer.url == url)
+    }
+
+    /// Returns the trusted issuer that must verify a token, by its `iss` claim and its signing key.
     #[must_use]
-    pub fn issuer_by_url(&self, url: &str) -> Option<(&IssuerName, &Issuer)> {
-        self.issuers().find(|(_, row)| row.issuer.url == url)
+    pub fn issuer_of_token(&self, token: &str) -> Option<(&IssuerName, &TrustedIssuer)> {
+        let url = unverified_issuer(token)?;
+        select_issuer(self.issuers_with_url(&url).map(|(name, row)| (name, &row.issuer)), token)
+    }
+
+    /// Checks that no token of another issuer could be taken for one of `issuer`.
+    ///
+    /// # Errors
+    /// Returns `AlreadyExists` if another issuer has the same URL and one of the same keys.
+    pub fn check_distinct_issuer(&self, name: &IssuerName, issuer: &TrustedIssuer) -> Result<(), Refusal> {
+        let Some((other, _)) = self.issuers().find(|(other, row)| *other != name && row.issuer.overlaps(issuer)) else {
+            return Ok(());
+        };
+        let message = format!(
+            "issuer `{other}` has the same URL and key, so their tokens cannot be told apart: give each issuer only its \
+             own keys, with `--jwks`"
+        );
+        refuse(Reason::AlreadyExists, message)
+    }
+
+    /// Returns a principal as it authenticates: a user's name is in lowercase if its issuer ignores case.
+    #[must_use]
+    pub fn canonical_principal(&self, principal: Principal) -> Principal {
+        let Principal::User(user) = &principal else { return principal };
+        let is_lowercased = self.issuer(user.issuer()).is_some_and(|row| row.issuer.lowercases_names());
+        if is_lowercased { principal.lowercase() } else { principal }
+    }
+
+    /// Returns the form that a name has in the principals of an issuer's users.
+    pub(super) fn canonical_user_name(&self, issuer: &IssuerName, name: &str) -> Result<String, Refusal> {
+        self.issuer(issuer).map_or_else(|| Some(name.to_owned()), |row| row.issuer.canonical_name(name)).ok_or_else(
+            || {
+                let message = format!(
+                    "issuer `{issuer}` ignores case, so no user can have a capital outside ASCII as in `{name}`"
+                );
+                Refusal::new(Reason::InvalidArgument, message)
+            },
+        )
+    }
+
+    /// Returns whether names that differ only in case are different users of an issuer.
+    pub(super) fn has_exact_names(&self, issuer: &IssuerName) -> bool {
+        self.issuer(issuer).is_some_and(|row| row.issuer.ignores_username_case == Some(false))
     }
 
     /// Returns a page of trusted issuers after `after`.
@@ -76,8 +125,14 @@ impl State {
 
 fn set(ctx: &mut ApplyContext<'_>, name: &IssuerName, issuer: &TrustedIssuer) -> HandlerResult {
     issuer.check()?;
-    if let Some((other, _)) = ctx.state.issuer_by_url(&issuer.url).filter(|(other, _)| *other != name) {
-        return refuse(Reason::AlreadyExists, format!("issuer `{other}` has the same URL: change that issuer instead"));
+    if ctx.state.version() < 3
+        && let Some((other, _)) = ctx.state.issuers_with_url(&issuer.url).find(|(other, _)| *other != name)
+    {
+        let message = format!(
+            "issuer `{other}` has the same URL: run `chancery cluster upgrade`, after which issuers with one URL are \
+             told apart by their keys"
+        );
+        return refuse(Reason::AlreadyExists, message);
     }
     let old = ctx.state.issuer(name).map(|row| row.issuer.clone());
     if old.is_none() {
@@ -89,6 +144,7 @@ fn set(ctx: &mut ApplyContext<'_>, name: &IssuerName, issuer: &TrustedIssuer) ->
         let same_source = old.as_ref().filter(|old| old.uses_discovery && old.url == issuer.url);
         issuer.keys = same_source.map(|old| old.keys.clone()).unwrap_or_default();
     }
+    ctx.state.check_distinct_issuer(name, &issuer)?;
     ctx.audit_changes(&old.as_ref().map(settings).unwrap_or_default(), &settings(&issuer));
     if let Some(old) = &old {
         revoke_disallowed(ctx, name, old, &issuer);
@@ -96,11 +152,27 @@ fn set(ctx: &mut ApplyContext<'_>, name: &IssuerName, issuer: &TrustedIssuer) ->
             ctx.add_to_journal(AccessEvent::IssuerChanged { issuer: name.clone() });
         }
         signals::release_issuer(ctx, name);
+        if issuer.lowercases_names() && !old.lowercases_names() {
+            lowercase_users(ctx, name);
+        }
     }
     let (revision, updated) = (ctx.revision, ctx.now);
     ctx.state.put_issuer(name.clone(), Issuer { issuer, revision, set_revision: revision, updated, fetch_error: None });
     ctx.bump_global_revision();
     Ok(Reply::Done)
+}
+
+/// Converts the names of an issuer's users in role bindings and groups to the form that its users now have.
+fn lowercase_users(ctx: &mut ApplyContext<'_>, issuer: &IssuerName) {
+    let renamed = |principal: &Principal| match principal {
+        Principal::User(user) if user.issuer() == issuer => Some(principal.lowercase()).filter(|new| new != principal),
+        _ => None,
+    };
+    roles::rename_principals(ctx, renamed);
+    groups::rename_members(ctx, |member| match member {
+        Member::Principal(principal) => renamed(principal).map(Member::Principal),
+        Member::External { .. } | Member::Attestor(_) => None,
+    });
 }
 
 /// Revokes the logins and tokens of the issuer's users that `new` might not have allowed.
@@ -137,6 +209,7 @@ fn update_keys(ctx: &mut ApplyContext<'_>, name: &IssuerName, revision: Revision
         return refuse(Reason::NotDue, "the issuer's keys are static or unchanged");
     }
     let count = TokenIssuer::count_usable_keys(keys)?;
+    ctx.state.check_distinct_issuer(name, &TrustedIssuer::new(&row.issuer.url, keys))?;
     let withdrawn = keys_missing_from(&row.issuer.keys, keys);
     let jwks = |keys: &str| Values::new().digest("jwks_sha256", keys.as_bytes());
     ctx.audit_changes(&jwks(&row.issuer.keys), &jwks(keys));
@@ -185,4 +258,6 @@ fn settings(issuer: &TrustedIssuer) -> Values {
         .flag("bearer_jwts", issuer.accepts_bearer_jwts)
         .list("mesh_audiences", &issuer.mesh_audiences)
         .list("signals_audience", issuer.signals_audience.as_ref())
+        .list("ignore_username_case", issuer.ignores_username_case)
+        .list("require_verified_email", issuer.requires_verified_email)
 }

@@ -130,7 +130,15 @@ impl State {
         for member in self.group_table().get(name).into_iter().flat_map(|row| &row.members) {
             match member {
                 Member::Principal(Principal::User(_) | Principal::Workload(_)) => {}
-                Member::External { issuer, group: name } => group.provisioned.extend(self.scim_members(issuer, name)),
+                Member::External { issuer, group: name } => {
+                    let users = self.scim_members(issuer, name).into_iter();
+                    if self.has_exact_names(issuer) {
+                        group.members.extend(users.map(|user| Member::Principal(Principal::User(user))));
+                    } else {
+                        let lowercase = |user: UserId| UserId::new(issuer.clone(), &user.name().to_ascii_lowercase());
+                        group.provisioned.extend(users.filter_map(lowercase));
+                    }
+                }
                 Member::Principal(_) | Member::Attestor(_) => continue,
             }
             group.members.insert(member.clone());
@@ -138,13 +146,13 @@ impl State {
         group
     }
 
-    /// Returns the users for whom [`State::scim_groups_of`] includes `display_name`, with their names in lowercase.
+    /// Returns the users for whom [`State::scim_groups_of`] includes `display_name`.
     fn scim_members(&self, issuer: &IssuerName, display_name: &str) -> Vec<UserId> {
         let ids = self.scim_ids(issuer, ScimAttribute::GroupDisplayName, display_name);
         ids.filter(|id| self.scim_group(issuer, id).is_some_and(|row| row.display_name == display_name))
             .flat_map(|id| self.scim_ids(issuer, ScimAttribute::UserGroup, id))
             .filter_map(|id| self.scim_user(issuer, id).filter(|user| user.is_active))
-            .filter_map(|user| UserId::new(issuer.clone(), &user.user_name.to_ascii_lowercase()))
+            .filter_map(|user| UserId::new(issuer.clone(), &user.user_name))
             .collect()
     }
 
@@ -190,6 +198,10 @@ fn group_changes(old: &State, new: &State) -> Vec<MeshChange> {
     if !mappings.is_empty() {
         let mapped = new.group_table().iter().filter(|(_, row)| !row.members.is_disjoint(&mappings));
         names.extend(mapped.map(|(name, _)| name));
+    }
+    let mut issuers = new.issuer_table().changes_since(old.issuer_table());
+    if issuers.any(|(name, _, _)| old.has_exact_names(name) != new.has_exact_names(name)) {
+        names.extend(new.group_table().iter().map(|(name, _)| name));
     }
     let change = |name: &GroupName| {
         let group = new.mesh_group(name);

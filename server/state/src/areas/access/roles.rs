@@ -202,6 +202,21 @@ pub(crate) fn remove_principal(ctx: &mut ApplyContext<'_>, principal: &Principal
     bindings.len() as u64
 }
 
+/// Moves the bindings of each principal for which `renamed` returns another. Of two equal bindings, the longer stays.
+pub(super) fn rename_principals(ctx: &mut ApplyContext<'_>, renamed: impl Fn(&Principal) -> Option<Principal>) {
+    let rows = ctx.state.binding_table().iter();
+    let moved: Vec<_> =
+        rows.filter_map(|(old, row)| Some((renamed(&old.principal)?, old.clone(), row.clone()))).collect();
+    ctx.audit_count("roles_renamed", moved.len() as u64);
+    for (principal, old, row) in moved {
+        remove(ctx, &old);
+        let (new, end) = (Binding { principal, ..old }, |row: &RoleGrant| row.expires.unwrap_or(Time::NEVER));
+        if ctx.state.role_grant(&new).is_none_or(|other| end(other) < end(&row)) {
+            ctx.state.put_binding(new, RoleGrant { revision: ctx.revision, ..row });
+        }
+    }
+}
+
 /// Removes the bindings for a key whose name becomes free, so that they do not apply to the next key with that name.
 pub(crate) fn remove_key(ctx: &mut ApplyContext<'_>, namespace: &NamespaceName, key: &KeyName) {
     let scope = Scope::Key(namespace.clone(), key.clone());
@@ -252,6 +267,9 @@ pub(crate) fn check_grantee(state: &State, principal: &Principal) -> Result<(), 
         Principal::Group(name) if state.group(name).is_none() => Err(Refusal::not_found("group", name)),
         Principal::User(user) if !state.issuer_table().contains(user.issuer()) => {
             Err(Refusal::not_found("issuer", user.issuer()))
+        }
+        Principal::User(user) if state.canonical_user_name(user.issuer(), user.name())? != user.name() => {
+            refuse(Reason::InvalidArgument, format!("the issuer of `{principal}` ignores case: write it in lowercase"))
         }
         Principal::Workload(id) if state.trust_domain() != Some(id.trust_domain()) => {
             let own = state.trust_domain().map(ToString::to_string).unwrap_or_default();

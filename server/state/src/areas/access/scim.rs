@@ -1,6 +1,9 @@
 //! Users and groups that issuers provision.
 //!
 //! Deactivation, deletion and renaming are copied to the signals table, which is all that authentication reads.
+//!
+//! Group mappings name a provisioned group by its display name, which its owner at the provider can change. From
+//! cluster version 3 they therefore follow the group when it is renamed, and end when it is deleted.
 
 use std::collections::BTreeSet;
 
@@ -8,7 +11,7 @@ use audit::AccessEvent;
 use types::limits::{
     SCIM_GROUPS_MAX, SCIM_GROUPS_PER_USER_MAX, SCIM_MEMBERSHIPS_MAX, SCIM_USERS_MAX, USER_NAME_BYTES_MAX,
 };
-use types::{Action, IssuerName, Reason, Refusal, UserId};
+use types::{Action, IssuerName, Member, Reason, Refusal, Signals, UserId};
 
 use super::{groups, signals};
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
@@ -81,6 +84,9 @@ pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &ScimCommand) -> Handle
             ctx.state.remove_scim_group(&(issuer.clone(), id.clone()));
             ctx.audit_changes(&group_values(&old), &Values::new());
             ctx.add_to_journal(AccessEvent::ScimGroupWithdrawn { issuer: issuer.clone(), id: id.clone() });
+            if ctx.state.version() >= 3 {
+                groups::remove_member(ctx, &mapping(issuer, &old));
+            }
             Ok(Reply::Done)
         }
     }
@@ -99,12 +105,12 @@ pub(crate) fn remove_issuer(ctx: &mut ApplyContext<'_>, issuer: &IssuerName) {
 }
 
 impl State {
-    /// Returns the display names of the provisioned groups of an active user. The name matches ignoring ASCII case.
+    /// Returns the display names of the provisioned groups of an active user.
     #[must_use]
     pub fn scim_groups_of(&self, user: &UserId) -> BTreeSet<String> {
         let issuer = user.issuer();
         self.scim_users_with(issuer, ScimAttribute::UserName, user.name())
-            .filter(|row| row.is_active)
+            .filter(|row| row.is_active && (row.user_name == user.name() || !self.has_exact_names(issuer)))
             .flat_map(|row| &row.groups)
             .filter_map(|id| self.scim_group(issuer, id))
             .map(|group| group.display_name.clone())
@@ -185,6 +191,9 @@ fn put_user(
     };
     check_name(ctx.state, issuer, id, ("userName", ScimAttribute::UserName), &new.user_name)?;
     let is_renamed = old.is_some_and(|old| !old.user_name.eq_ignore_ascii_case(&new.user_name));
+    if ctx.state.version() >= 3 && (old.is_none() || is_renamed) {
+        check_new_user_name(ctx.state, issuer, &new.user_name)?;
+    }
     let has_new_identifier = is_renamed || !base.external_id.eq_ignore_ascii_case(&new.external_id);
     let is_deactivation = old.is_some_and(|old| old.is_active && !new.is_active);
     // Each identifier needs a row of signals once it is deactivated. A deactivation is never refused, so those rows are
@@ -204,6 +213,10 @@ fn put_user(
             groups::journal_provisioned_additions(ctx, issuer, &name);
         }
     }
+    // If case matters, the old spelling has left the user's groups, and the new one has joined them.
+    if !is_renamed && old.is_some_and(|old| old.user_name != new.user_name) && ctx.state.has_exact_names(issuer) {
+        ctx.bump_global_revision();
+    }
     if let Some(old) = old.filter(|_| is_renamed || (is_deactivation && has_new_identifier)) {
         deactivate(ctx, issuer, old);
     }
@@ -216,6 +229,20 @@ fn put_user(
         deactivate(ctx, issuer, &new);
     }
     Ok(Reply::Done)
+}
+
+/// Checks that a user can authenticate with a name, and would inherit nothing from its previous holder.
+fn check_new_user_name(state: &State, issuer: &IssuerName, name: &str) -> Result<(), Refusal> {
+    state.canonical_user_name(issuer, name)?;
+    let withdrawn = Signals::key(issuer, name).filter(|key| state.stored_signals(key).is_deactivated);
+    if withdrawn.is_some_and(|key| state.granted_users().contains(&key)) {
+        let message = format!(
+            "the userName `{name}` belonged to a deleted or renamed user, and role bindings or groups still name it: \
+             ask an admin to remove them"
+        );
+        return refuse(Reason::AlreadyExists, message);
+    }
+    Ok(())
 }
 
 /// Ends all access under a user's name. Does the same for the external ID, which many issuers also send as `sub`,
@@ -240,6 +267,16 @@ fn put_group(
         updated: ctx.leader_time,
     };
     check_name(ctx.state, issuer, id, ("displayName", ScimAttribute::GroupDisplayName), &new.display_name)?;
+    let is_renamed = new.display_name != old.display_name && !old.display_name.is_empty();
+    let moves_mappings = is_renamed && ctx.state.version() >= 3;
+    if moves_mappings && ctx.state.indexes().memberships.contains_key(&mapping(issuer, &new)) {
+        let message = format!(
+            "the displayName `{}` is mapped to a group, which a rename must not give to other users: choose another, \
+             or ask an admin to remove the mapping",
+            new.display_name
+        );
+        return refuse(Reason::AlreadyExists, message);
+    }
     let (mut added, mut unknown) = (Vec::new(), 0);
     for member in change.add.difference(&change.remove) {
         match ctx.state.scim_user(issuer, member) {
@@ -276,13 +313,16 @@ fn put_group(
         let (issuer, id, users) = (issuer.clone(), id.to_owned(), users.to_vec());
         ctx.add_to_journal(AccessEvent::ScimMembersRemoved { issuer, id, users });
     }
-    let is_renamed = new.display_name != old.display_name && !old.display_name.is_empty();
     if is_renamed {
         ctx.add_to_journal(AccessEvent::ScimGroupWithdrawn { issuer: issuer.clone(), id: id.to_owned() });
         ctx.bump_global_revision();
     }
     if is_renamed || !added.is_empty() {
         groups::journal_provisioned_additions(ctx, issuer, &new.display_name);
+    }
+    if moves_mappings {
+        let (from, to) = (mapping(issuer, old), mapping(issuer, &new));
+        groups::rename_members(ctx, |member| (*member == from).then(|| to.clone()));
     }
     ctx.audit_changes(&group_values(old), &group_values(&new));
     ctx.audit_text("group", &new.display_name);
@@ -310,6 +350,11 @@ fn set_membership(ctx: &mut ApplyContext<'_>, issuer: &IssuerName, group: &str, 
     ctx.audit_text(list, &names.join(" "));
     ctx.audit_count(count, names.len() as u64);
     ctx.bump_global_revision();
+}
+
+/// Returns the member by which groups list a provisioned group.
+fn mapping(issuer: &IssuerName, group: &ScimGroup) -> Member {
+    Member::External { issuer: issuer.clone(), group: group.display_name.clone() }
 }
 
 fn find_user(state: &State, issuer: &IssuerName, id: &str) -> Result<ScimUser, Refusal> {

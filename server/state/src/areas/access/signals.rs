@@ -200,7 +200,7 @@ impl State {
     }
 
     /// Returns the keys of the users that a role binding or a group names.
-    fn granted_users(&self) -> BTreeSet<Principal> {
+    pub(super) fn granted_users(&self) -> BTreeSet<Principal> {
         let members =
             self.group_table().iter().flat_map(|(_, group)| &group.members).filter_map(|member| match member {
                 Member::Principal(principal) => Some(principal),

@@ -95,12 +95,16 @@ pub(crate) struct SettingsArgs {
     /// Claim that holds the user's groups [default: groups]
     #[arg(long, value_name = "CLAIM")]
     groups_claim: Option<String>,
-    /// Claim that every token must have; a trailing * matches any suffix; may be repeated, and all must match
+    /// Claim that every token must have; a trailing * matches any suffix, and 'A=1 || A=2' either value; may be
+    /// repeated, and all must match
     #[arg(long = "require-claim", value_name = "NAME=VALUE")]
     required_claims: Vec<String>,
     /// Allow `chancery login` with this public OAuth 2.0 client
     #[arg(long, value_name = "ID")]
     client_id: Option<String>,
+    /// Client secret, if the issuer requires one even from a public client; the cluster shows it to anyone
+    #[arg(long, value_name = "VALUE")]
+    public_client_secret: Option<String>,
     /// Scope that a login requests in addition to openid; may be repeated
     #[arg(long = "scope", value_name = "SCOPE")]
     scopes: Vec<String>,
@@ -137,6 +141,7 @@ pub(crate) struct IssuerView {
     groups_claim: String,
     required_claims: Vec<String>,
     client_id: String,
+    public_client_secret: String,
     scopes: Vec<String>,
     login_ttl: Option<String>,
     mfa_acr_values: Vec<String>,
@@ -178,6 +183,7 @@ impl From<Issuer> for IssuerView {
             groups_claim: wire.groups_claim,
             required_claims: wire.required_claims,
             client_id: wire.client_id,
+            public_client_secret: wire.public_client_secret,
             scopes: wire.scopes,
             login_ttl: json_duration(wire.login_ttl.as_ref()),
             mfa_acr_values: wire.mfa_acr_values,
@@ -237,8 +243,9 @@ impl Show for DescribeView {
             ("username case", choice(issuer.ignore_username_case, "ignored", "significant")),
             ("email_verified", choice(issuer.require_verified_email, "required", "may be absent")),
             ("groups claim", issuer.groups_claim.clone()),
-            ("required claims", or_dash(&issuer.required_claims.join(" "))),
+            ("required claims", or_dash(&issuer.required_claims.join(", "))),
             ("client ID", or_dash(&issuer.client_id)),
+            ("public secret", or_dash(&issuer.public_client_secret)),
             ("scopes", or_dash(&issuer.scopes.join(" "))),
             ("login TTL", issuer.login_lifetime.clone()),
             ("MFA acr values", or_dash(&issuer.mfa_acr_values.join(" "))),
@@ -268,7 +275,7 @@ impl SettingsArgs {
         }
         let client_id = self.client_id.unwrap_or(issuer.client_id);
         if client_id.is_empty() {
-            (issuer.scopes, issuer.login_ttl) = (Vec::new(), None);
+            (issuer.scopes, issuer.login_ttl, issuer.public_client_secret) = (Vec::new(), None, String::new());
         }
         let list = |given: Vec<String>, current: Vec<String>| {
             if given.is_empty() { current } else { given.into_iter().filter(|item| !item.is_empty()).collect() }
@@ -283,6 +290,7 @@ impl SettingsArgs {
             groups_claim: self.groups_claim.unwrap_or(issuer.groups_claim),
             required_claims: list(self.required_claims, issuer.required_claims),
             client_id,
+            public_client_secret: self.public_client_secret.unwrap_or(issuer.public_client_secret),
             scopes: list(self.scopes, issuer.scopes),
             login_ttl: self.login_ttl.map(to_wire_duration).or(issuer.login_ttl),
             mfa_acr_values: list(self.mfa_acr_values, issuer.mfa_acr_values),

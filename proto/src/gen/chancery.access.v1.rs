@@ -405,7 +405,8 @@ pub struct Issuer {
     #[prost(string, tag = "7")]
     pub groups_claim: ::prost::alloc::string::String,
     /// Conditions that every token of a user must all meet, at most 16. Each is `NAME=VALUE`, and a trailing `*` in the
-    /// value matches any suffix. If the claim is a list, one of its items must match.
+    /// value matches any suffix. If the claim is a list, one of its items must match. `NAME=*` only requires the claim to
+    /// be present. `||` separates alternatives, as in `hd=a.example || hd=b.example`.
     #[prost(string, repeated, tag = "8")]
     pub required_claims: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// The public OAuth 2.0 client with which people log in. If empty, the issuer allows no logins.
@@ -453,6 +454,10 @@ pub struct Issuer {
     /// Output only. What an admin has to decide about an issuer from before cluster version 3.
     #[prost(string, repeated, tag = "22")]
     pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The client secret, for an issuer that requires one even from a public client. `GetLoginOptions` returns it to
+    /// anyone, so it must give no access by itself. Needs `client_id`.
+    #[prost(string, tag = "23")]
+    pub public_client_secret: ::prost::alloc::string::String,
 }
 /// Request for `IssuerService.SetIssuer`.
 #[derive(Debug)]
@@ -1281,6 +1286,9 @@ pub struct LoginOption {
     /// DER-encoded CA certificates that authenticate the issuer's HTTPS server. If empty, use the system's CAs.
     #[prost(bytes = "vec", repeated, tag = "5")]
     pub ca_certificates: ::prost::alloc::vec::Vec<::prost::alloc::vec::Vec<u8>>,
+    /// The `client_secret` to send to the issuer, if it requires one.
+    #[prost(string, tag = "6")]
+    pub public_client_secret: ::prost::alloc::string::String,
 }
 /// Request for `TokenService.Login`.
 #[derive(Clone, PartialEq, Eq, ::prost::Message)]
@@ -1295,6 +1303,10 @@ pub struct LoginRequest {
     /// If true, validates the request but changes nothing (AIP-163).
     #[prost(bool, tag = "3")]
     pub validate_only: bool,
+    /// The access token that came with the ID token. It is used only to read claims that the ID token lacks from the
+    /// issuer's UserInfo endpoint, and is not stored.
+    #[prost(string, tag = "4")]
+    pub access_token: ::prost::alloc::string::String,
 }
 /// Response for `TokenService.Login`.
 #[derive(Clone, PartialEq, Eq, ::prost::Message)]
@@ -1550,6 +1562,7 @@ impl ::core::fmt::Debug for LoginRequest {
             .field("id_token", &::core::format_args!("<{} bytes>", self.id_token.len()))
             .field("request_id", &self.request_id)
             .field("validate_only", &self.validate_only)
+            .field("access_token", &::core::format_args!("<{} bytes>", self.access_token.len()))
             .finish()
     }
 }

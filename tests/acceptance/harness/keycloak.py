@@ -35,7 +35,7 @@ class Keycloak:
     """Stops with the cluster. It trusts the cluster's CA, so that it can push security events."""
 
     def __init__(self, cluster):
-        self.ca_file, certificate, key = _create_certificate(cluster.directory)
+        self.ca_file, certificate, key = create_certificate(cluster.directory, "keycloak")
         port = free_port()
         self.url = f"https://127.0.0.1:{port}"
         script, env = tools.keycloak()
@@ -206,6 +206,7 @@ class Browser:
             if form.action is None:
                 return filled
             answers = {"username": self.user, "password": PASSWORD, "otp": _one_time_password(), "accept": "Yes"}
+            answers["login"] = self.user
             answers = {name: value for name, value in answers.items() if name in form.fields}
             filled += answers
             url = urllib.parse.urljoin(response.url, form.action)
@@ -250,11 +251,11 @@ def _one_time_password():
     return f"{(int.from_bytes(digest[offset : offset + 4], 'big') & 0x7FFFFFFF) % 10**6:06}"
 
 
-def _create_certificate(directory):
+def create_certificate(directory, server):
     """Returns the files of a new CA certificate, and of a certificate and key for 127.0.0.1."""
-    ca, ca_key, certificate, key = (directory / f"keycloak{name}" for name in ("-ca.pem", "-ca.key", ".pem", ".key"))
+    ca, ca_key, certificate, key = (directory / f"{server}{name}" for name in ("-ca.pem", "-ca.key", ".pem", ".key"))
     create = [tools.require("openssl"), "req", "-x509", "-nodes", "-newkey", "ec", "-pkeyopt", "group:P-256"]
-    run(*create, "-subj", "/CN=Keycloak CA", "-addext", "keyUsage=keyCertSign", "-keyout", ca_key, "-out", ca)
+    run(*create, "-subj", f"/CN={server} CA", "-addext", "keyUsage=keyCertSign", "-keyout", ca_key, "-out", ca)
     leaf = ["-addext", "subjectAltName=IP:127.0.0.1", "-addext", "basicConstraints=CA:FALSE"]
-    run(*create, "-subj", "/CN=Keycloak", *leaf, "-CA", ca, "-CAkey", ca_key, "-keyout", key, "-out", certificate)
+    run(*create, "-subj", f"/CN={server}", *leaf, "-CA", ca, "-CAkey", ca_key, "-keyout", key, "-out", certificate)
     return ca, certificate, key

@@ -30,6 +30,7 @@ KEYCLOAK_JDK_VERSION = "25"
 SCIM2_CLI_VERSION = "0.6.0"
 SCIM2_TESTER_VERSION = "0.6.5"
 PLAYWRIGHT_VERSION = "1.66.1"
+OIDC_PROVIDER_VERSION = "9.16.1"
 AXE_CORE_VERSION = "4.14.1"
 PYSIGMA_VERSION = "2.0.1"
 STANDARDWEBHOOKS_VERSION = "1.4.2"
@@ -379,6 +380,16 @@ def axe_core():
         options = ["--prefix", directory, "--no-save", "--ignore-scripts", "--no-audit"]
         run(require("npm"), "install", *options, f"axe-core@{AXE_CORE_VERSION}", timeout=INSTALL_TIMEOUT)
     return script.read_text()
+
+
+@functools.cache
+def oidc_provider():
+    """The directory whose `node_modules` has the npm package oidc-provider."""
+    directory = TARGET / f"oidc-provider-{OIDC_PROVIDER_VERSION}"
+    if not (directory / "node_modules/oidc-provider").exists():
+        options = ["--prefix", directory, "--no-save", "--ignore-scripts", "--no-audit"]
+        run(require("npm"), "install", *options, f"oidc-provider@{OIDC_PROVIDER_VERSION}", timeout=INSTALL_TIMEOUT)
+    return directory
 
 
 @functools.cache

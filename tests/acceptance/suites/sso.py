@@ -7,9 +7,12 @@ import hmac
 import json
 import os
 import re
+import ssl
 import time
 import unittest
+import urllib.request
 from base64 import urlsafe_b64decode
+from types import SimpleNamespace
 
 from harness import tools
 from harness.cluster import Cluster, spiffe_id
@@ -23,6 +26,7 @@ from harness.keycloak import (
     Keycloak,
     base64url,
 )
+from harness.oidc_provider import OidcProvider
 from harness.process import TIMEOUT, CommandFailed, run, step, wait_for
 
 ISSUER_KEYS_REFRESH_SECONDS = 300
@@ -444,6 +448,52 @@ class Login(SsoTest):
         scope = f'principal is User, action, resource == Key::"default/{name}"'
         policy = cluster.write(f"{name}.cedar", f'@id("required")\nforbid ({scope})\nunless {{ {condition} }};\n')
         cluster.cli("policy", "apply", policy, "--cluster-wide")
+
+
+class UserInfo(SsoTest):
+    """Logins at npm's oidc-provider, whose ID tokens have no claim but `sub`, and whose clients need a secret."""
+
+    name = "npm"
+
+    @classmethod
+    def setUpClass(cls):
+        cls.console = f"https://{follower().address}/console"
+        redirects = ["http://localhost/callback", f"{cls.console}/callback/{cls.name}"]
+        client = {"client_id": LOGIN_CLIENT, "client_secret": CLIENT_SECRET, "redirect_uris": redirects}
+        cls.provider = OidcProvider(cluster, [client | {"application_type": "native"}])
+        settings = ["--url", cls.provider.url, "--ca-file", cls.provider.ca_file, "--username-claim", "email"]
+        settings += ["--client-id", LOGIN_CLIENT, "--public-client-secret", CLIENT_SECRET]
+        settings += ["--require-claim", "groups=team-Yara || groups=team-unverified"]
+        cluster.cli("issuer", "create", cls.name, *settings, "--scope", "email", "--scope", "groups")
+        cluster.cli("group", "create", "team", "--member", f"issuers/{cls.name}/groups/team-Yara")
+
+    def test_login_reads_the_name_and_groups_from_userinfo(self):
+        yara = self.user("Yara")
+        yara.login("--localhost")
+        for node in cluster.nodes:
+            caller = yara.whoami(node=node)
+            self.assertEqual((caller["principal"], caller["groups"]), ("users/npm/yara@example.org", ["groups/team"]))
+
+    def test_console_login_reads_them_too(self):
+        cookies = urllib.request.HTTPCookieProcessor()
+        both = cluster.write("both-ca.pem", ca_file.read_text() + self.provider.ca_file.read_text())
+        tls = urllib.request.HTTPSHandler(context=ssl.create_default_context(cafile=both))
+        site = SimpleNamespace(opener=lambda _: urllib.request.build_opener(urllib.request.ProxyHandler({}), tls, cookies))
+        Browser(site, "Yara").visit(f"{self.console}/login/oidc/{self.name}")
+        (session,) = (cookie.value for cookie in cookies.cookiejar if "chancery-session" in cookie.name)
+        self.assert_accepted(session, "users/npm/yara@example.org")
+
+    def test_rejected_user_learns_which_claim_is_wrong(self):
+        self.assert_denied("`email_verified` claim is true", self.user("unverified").login, "--localhost")
+        self.assert_denied("the ID token was rejected", self.user("outsider").login, "--localhost")
+        cluster.cli("issuer", "update", self.name, "--scope", "groups")
+        self.addCleanup(cluster.cli, "issuer", "update", self.name, "--scope", "email", "--scope", "groups")
+        self.assert_denied("the `email` claim is missing", self.user("no-scope").login, "--localhost")
+
+    def user(self, name):
+        user = User(name, SimpleNamespace(name=self.name, add_user=lambda name: name))
+        user.browser = Browser(self.provider, name)
+        return user
 
 
 class Scim(SsoTest):

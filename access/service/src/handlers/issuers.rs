@@ -94,13 +94,17 @@ fn requested(request: &wire::SetIssuerRequest) -> Result<&wire::Issuer, Refusal>
 fn from_wire(issuer: wire::Issuer) -> Result<TrustedIssuer, Refusal> {
     let non_empty = |text: String| Some(text).filter(|text| !text.is_empty());
     let ttl = issuer.login_ttl.as_ref().map(|ttl| time::parse_duration("login_ttl", ttl)).transpose()?;
+    let public_secret = non_empty(issuer.public_client_secret);
     let login = match non_empty(issuer.client_id) {
-        Some(client_id) => {
-            Some(LoginSettings { client_id, scopes: issuer.scopes, ttl: ttl.unwrap_or(limits::LOGIN_TTL_DEFAULT) })
-        }
-        None if ttl.is_none() && issuer.scopes.is_empty() => None,
+        Some(client_id) => Some(LoginSettings {
+            client_id,
+            scopes: issuer.scopes,
+            ttl: ttl.unwrap_or(limits::LOGIN_TTL_DEFAULT),
+            public_secret,
+        }),
+        None if ttl.is_none() && issuer.scopes.is_empty() && public_secret.is_none() => None,
         None => {
-            let text = "`scopes` and `login_ttl` apply only to logins: set `client_id` too";
+            let text = "`scopes`, `login_ttl` and `public_client_secret` apply only to logins: set `client_id` too";
             return Err(Refusal::new(Reason::InvalidArgument, text));
         }
     };
@@ -158,6 +162,7 @@ fn warnings(state: &State, name: &IssuerName, issuer: &TrustedIssuer) -> Vec<Str
 fn to_wire(state: &State, name: &IssuerName, row: &rows::Issuer) -> wire::Issuer {
     let issuer = row.issuer.clone();
     let login_ttl = issuer.login.as_ref().map(|login| time::duration(login.ttl));
+    let public_client_secret = issuer.login.as_ref().and_then(|login| login.public_secret.clone()).unwrap_or_default();
     let (client_id, scopes) = issuer.login.map(|login| (login.client_id, login.scopes)).unwrap_or_default();
     wire::Issuer {
         name: format!("issuers/{name}"),
@@ -169,6 +174,7 @@ fn to_wire(state: &State, name: &IssuerName, row: &rows::Issuer) -> wire::Issuer
         groups_claim: issuer.groups_claim,
         required_claims: issuer.required_claims,
         client_id,
+        public_client_secret,
         scopes,
         login_ttl,
         mfa_acr_values: issuer.mfa_acr_values,

@@ -6,11 +6,12 @@
 use std::sync::Arc;
 
 use audit::Detail;
-use ca::issuer::VerifiedUser;
+use ca::issuer::{JwtRejection, VerifiedUser};
 use crypto::hash::sha256;
 use kernel::common::resource_name;
 use kernel::node::Node;
-use kernel::node::unsealed::{StateView, effective_time};
+use kernel::node::https_fetch::IssuerFetcher;
+use kernel::node::unsealed::{StateView, UnsealedNode, effective_time};
 use kernel::pipeline::authn::{Caller, Credentials};
 use kernel::pipeline::bearer::encode_token;
 use kernel::pipeline::context::{RequestContext, Response};
@@ -23,6 +24,7 @@ use kernel::request_fields;
 use kernel::wire::filter::list_page;
 use kernel::wire::{page, time};
 use proto::access::v1 as wire;
+use serde_json::{Map, Value};
 use state::{AccessTokenCommand, AccessTokenKind, Command, Reply, State, TokenGrant, TokenOrigin, rows};
 use types::{Action, Authentication, Millis, Principal, Reason, Refusal, Time, TokenId, limits};
 
@@ -54,8 +56,35 @@ impl Mutation<AccessFeature> for wire::LoginRequest {
 
     /// Rejects an invalid ID token early, so that an unauthenticated client cannot cause a log entry.
     fn caller(&self, state: &StateView, credentials: &Credentials) -> Result<Caller, Refusal> {
-        let (id, user, _) = verify_id_token(state, &self.id_token)?;
-        Ok(Caller::for_login(id, user, credentials))
+        match verify_id_token(state, &self.id_token, None) {
+            Ok((id, user, _)) => Ok(Caller::for_login(id, user, credentials)),
+            Err(rejection) if rejection.is_missing_claim() && self.access_token.is_empty() => {
+                let advice = "send the issuer's access token too, so that the cluster can ask its UserInfo endpoint";
+                Err(Refusal::new(Reason::TokenRejected, format!("{} from the ID token: {advice}", rejection.reason)))
+            }
+            Err(rejection) if rejection.is_missing_claim() => Ok(Caller::for_incomplete_login(credentials)),
+            Err(rejection) => Err(rejected(rejection)),
+        }
+    }
+
+    /// Asks the issuer for the claims that the ID token lacks. The client could forge them.
+    async fn confirm_caller(&self, node: &Node, unsealed: &UnsealedNode, caller: &mut Caller) -> Result<(), Refusal> {
+        if caller.principal != Principal::Unauthenticated {
+            return Ok(());
+        }
+        let user_info = Box::pin(fetch_user_info(node, unsealed, self)).await.map_err(|reason| {
+            tracing::warn!(?reason, "failed to read a login's claims from the issuer's UserInfo endpoint");
+            let text = "the ID token lacks claims, and the issuer's UserInfo endpoint failed: try again, or ask an admin \
+                        to check the node's log";
+            Refusal::new(Reason::TokenRejected, text)
+        })?;
+        let verified = verify_id_token(&unsealed.state(), &self.id_token, Some(&user_info));
+        // The audit record describes only the ID token.
+        let log =
+            |error: &JwtRejection| tracing::info!(reason = ?error.reason, "rejected a login with UserInfo claims");
+        let (id, user, _) = verified.inspect_err(log).map_err(rejected)?;
+        caller.complete_login(id, user, user_info);
+        Ok(())
     }
 
     fn jwt(&self) -> Option<&str> {
@@ -68,7 +97,8 @@ impl Mutation<AccessFeature> for wire::LoginRequest {
 
     fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
         // The issuer may have changed since the caller was authenticated.
-        let (id, user, ttl) = verify_id_token(context.state, &self.id_token)?;
+        let user_info = context.caller.user_info.as_deref();
+        let (id, user, ttl) = verify_id_token(context.state, &self.id_token, user_info).map_err(rejected)?;
         let expires = effective_time(context.state).after(ttl);
         create_command(context, id, (Principal::User(user.user), user.authentication), TokenOrigin::IdToken, expires)
     }
@@ -246,27 +276,53 @@ pub fn login_options(state: &State) -> Vec<wire::LoginOption> {
             client_id: login.client_id.clone(),
             scopes: std::iter::once(OPENID_SCOPE.to_owned()).chain(other_scopes).collect(),
             ca_certificates: row.issuer.ca_certificates.clone(),
+            public_client_secret: login.public_secret.clone().unwrap_or_default(),
         })
     });
     issuers.collect()
 }
 
 /// Verifies an ID token, and returns the ID, user and lifetime of its login. The ID depends only on the token's
-/// content, so a token cannot be used twice. The client gets only a generic error.
-fn verify_id_token(state: &State, token: &str) -> Result<(TokenId, VerifiedUser, Millis), Refusal> {
-    let verify = || -> Result<(TokenId, VerifiedUser, Millis), String> {
-        let (name, issuer) = state.issuer_of_token(token).ok_or("no issuer has the token's `iss` claim as its URL")?;
-        let ttl = issuer.login.as_ref().ok_or("the issuer allows no logins")?.ttl;
-        let user = verify_login(state, name, issuer, token)?;
-        Ok((hash_to_id(&format!("login {}", hex::encode(user.token_hash))), user, ttl))
+/// content, so a token cannot be used twice.
+fn verify_id_token(
+    state: &State,
+    token: &str,
+    user_info: Option<&Map<String, Value>>,
+) -> Result<(TokenId, VerifiedUser, Millis), JwtRejection> {
+    let (name, issuer) = state.issuer_of_token(token).ok_or("no issuer has the token's `iss` claim as its URL")?;
+    let ttl = issuer.login.as_ref().ok_or("the issuer allows no logins")?.ttl;
+    let user = verify_login(state, name, issuer, token, user_info)?;
+    Ok((hash_to_id(&format!("login {}", hex::encode(user.token_hash))), user, ttl))
+}
+
+async fn fetch_user_info(
+    node: &Node,
+    unsealed: &UnsealedNode,
+    request: &wire::LoginRequest,
+) -> Result<Map<String, Value>, String> {
+    if request.access_token.len() > limits::BEARER_BYTES_MAX {
+        return Err("the access token is too long".to_owned());
+    }
+    let (fetcher, url) = {
+        let state = unsealed.state();
+        let (_, issuer) = state.issuer_of_token(&request.id_token).ok_or("the issuer was deleted")?;
+        (IssuerFetcher::new(node, &state, &issuer.url, &issuer.ca_certificates)?, issuer.url.clone())
     };
-    verify().map_err(|reason| {
-        // Debug level, because unauthenticated clients can trigger this at any rate.
-        tracing::debug!(%reason, "rejected an ID token");
-        let text = "the ID token was rejected: run `chancery login --reauthenticate`, or ask an admin to search the \
-                    audit log for the cause";
-        Refusal::new(Reason::TokenRejected, text)
-    })
+    fetcher.user_info(&url, &request.access_token).await.map_err(|reason| format!("{url}: {reason}"))
+}
+
+/// Returns the error for the client, which is generic unless an authentic token has a missing or unusable claim.
+fn rejected(rejection: JwtRejection) -> Refusal {
+    let is_about_claims = rejection.is_about_claims();
+    let reason = rejection.reason;
+    // Debug level, because unauthenticated clients can trigger this at any rate.
+    tracing::debug!(%reason, "rejected an ID token");
+    let text = if is_about_claims {
+        format!("the login was rejected because {reason}: ask an admin to check the issuer's scopes and claims")
+    } else {
+        "the ID token was rejected: log in again, or ask an admin to search the audit log for the cause".to_owned()
+    };
+    Refusal::new(Reason::TokenRejected, text)
 }
 
 /// Derives a token's ID from the request, so that a retry returns the same token. The ID depends on the caller's

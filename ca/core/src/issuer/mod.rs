@@ -26,8 +26,14 @@ use crate::jwt::{HeaderRules, UnverifiedToken, decode, parse_numeric_date};
 const FACTORS: [&[&str]; 3] =
     [&["pwd", "pin", "kba"], &["otp", "hwk", "swk", "sms", "tel", "sc"], &["fpt", "face", "iris", "retina", "vbm"]];
 
-/// The cause of a rejection for a claim that is missing or cannot be used.
+/// The cause of a rejection for a claim that cannot be used.
 const UNUSABLE_CLAIM: &str = "unusable_claim";
+/// The cause of a rejection for a claim that a login needs and lacks.
+const MISSING_CLAIM: &str = "missing_claim";
+/// Separates the alternatives of a required claim.
+const OR: &str = " || ";
+/// The claims about one authentication, which UserInfo cannot supply: its access token may be from another.
+const SESSION_CLAIMS: [&str; 5] = ["amr", "acr", "auth_time", "sid", "nonce"];
 
 /// The claims of a token by name. A single value is a set of one.
 pub type Claims = BTreeMap<String, BTreeSet<String>>;
@@ -47,7 +53,8 @@ pub struct TrustedIssuer {
     pub username_claim: String,
     /// The claim that holds the user's groups.
     pub groups_claim: String,
-    /// `NAME=VALUE` conditions that a user's token must all meet. A trailing `*` matches any suffix.
+    /// `NAME=VALUE` conditions that a user's token must all meet. A trailing `*` matches any suffix, and ` || `
+    /// separates alternatives.
     pub required_claims: Vec<String>,
     /// The values of the `acr` claim that mean multi-factor authentication.
     pub mfa_acr_values: Vec<String>,
@@ -78,6 +85,9 @@ pub struct LoginSettings {
     pub scopes: Vec<String>,
     /// The lifetime of a login.
     pub ttl: Millis,
+    /// The client secret, for an issuer that requires one even from a public client. Anyone can read it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub public_secret: Option<String>,
 }
 
 /// The user that a verified token identifies.
@@ -97,7 +107,8 @@ pub struct VerifiedUser {
     pub token_hash: [u8; 32],
 }
 
-/// Why a token was rejected. It is meant for logs and must not be sent to the client.
+/// Why a token was rejected. It is meant for logs, and must not be sent to the client unless it
+/// [is about the token's own claims](Self::is_about_claims).
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct JwtRejection {
     /// The `cause` in audit records and metrics, such as `wrong_audience`.
@@ -146,6 +157,18 @@ impl JwtRejection {
     pub fn new(cause: &'static str, reason: &str) -> Self {
         Self { cause, reason: reason.to_owned() }
     }
+
+    /// Returns whether a valid ID token lacks a claim, which the issuer's UserInfo endpoint may have.
+    #[must_use]
+    pub fn is_missing_claim(&self) -> bool {
+        self.cause == MISSING_CLAIM
+    }
+
+    /// Returns whether the reason only names a missing or unusable claim of an authentic token.
+    #[must_use]
+    pub fn is_about_claims(&self) -> bool {
+        [MISSING_CLAIM, UNUSABLE_CLAIM].contains(&self.cause)
+    }
 }
 
 impl From<&str> for JwtRejection {
@@ -185,7 +208,7 @@ impl LoginSettings {
     /// Returns the default settings for a client.
     #[must_use]
     pub fn new(client_id: &str) -> Self {
-        Self { client_id: client_id.to_owned(), scopes: Vec::new(), ttl: LOGIN_TTL_DEFAULT }
+        Self { client_id: client_id.to_owned(), scopes: Vec::new(), ttl: LOGIN_TTL_DEFAULT, public_secret: None }
     }
 }
 
@@ -233,6 +256,7 @@ impl TrustedIssuer {
         let Some(login) = &self.login else { return Ok(()) };
         check_setting("client_id", &login.client_id)?;
         check_list("scopes", &login.scopes)?;
+        check_list("public_client_secret", login.public_secret.as_slice())?;
         if login.scopes.iter().any(|scope| scope.contains(' ')) {
             return invalid("a scope cannot contain a space: give each scope separately");
         }
@@ -259,13 +283,20 @@ impl TrustedIssuer {
     }
 
     /// Verifies the ID token of a login (OpenID Connect Core §3.1.3.7), which must have been issued recently and to the
-    /// login client. The caller must ensure that it is used only once.
+    /// login client. The caller must ensure that it is used only once. `user_info` is the response of the issuer's
+    /// UserInfo endpoint, and is needed only after a rejection that [`JwtRejection::is_missing_claim`].
     ///
     /// # Errors
     /// Fails like [`Self::verify_user`].
-    pub fn verify_id_token(&self, name: &IssuerName, token: &str, now: Time) -> Result<VerifiedUser, JwtRejection> {
+    pub fn verify_id_token(
+        &self,
+        name: &IssuerName,
+        token: &str,
+        user_info: Option<&Map<String, Value>>,
+        now: Time,
+    ) -> Result<VerifiedUser, JwtRejection> {
         let client_id = self.login.as_ref().ok_or("the issuer allows no logins")?.client_id.as_str();
-        let (token, key_id) = self.verify(token, HeaderRules::IdToken, &[client_id])?;
+        let (mut token, key_id) = self.verify(token, HeaderRules::IdToken, &[client_id])?;
         if token.claims.get("azp").is_some_and(|party| party.as_str() != Some(client_id)) {
             return Err(JwtRejection::new("wrong_audience", "the token was issued to another client"));
         }
@@ -279,6 +310,14 @@ impl TrustedIssuer {
                 "expired",
                 &format!("the token was not issued within the last {ID_TOKEN_AGE_MAX}"),
             ));
+        }
+        if let Some(user_info) = user_info {
+            add_user_info(&mut token.claims, user_info)?;
+        }
+        if token.check_time(now).is_ok()
+            && let Some(claim) = self.missing_claim(&token.claims, user_info.is_some())
+        {
+            return Err(JwtRejection::new(MISSING_CLAIM, &format!("the `{claim}` claim is missing")));
         }
         let mut verified = self.identify(name, &token, key_id, now)?;
         verified.authentication.kind = CredentialKind::Login;
@@ -340,8 +379,16 @@ impl TrustedIssuer {
 
     /// Returns the claims with an email address that decide who a user is, or whether the user is accepted.
     pub fn email_claims(&self) -> impl Iterator<Item = &str> {
-        let required = self.required_claims.iter().filter_map(|condition| Some(condition.split_once('=')?.0));
+        let required = self.required_claims.iter().flat_map(|condition| claims_in(condition));
         required.chain([self.username_claim.as_str()]).filter(|name| name.ends_with("email"))
+    }
+
+    /// Returns whether the configuration has anything that a cluster before version 3 would not understand.
+    #[must_use]
+    pub fn needs_version_3(&self) -> bool {
+        self.ignores_username_case.or(self.requires_verified_email).is_some()
+            || self.required_claims.iter().any(|condition| condition.contains(OR) || is_any_value(condition))
+            || self.login.as_ref().is_some_and(|login| login.public_secret.is_some())
     }
 
     /// Returns whether a token of one issuer could be taken for a token of the other.
@@ -427,6 +474,23 @@ impl TrustedIssuer {
         Ok(VerifiedUser { user, authentication, claims, expires, key_id, token_hash: token.content_hash() })
     }
 
+    /// Returns a claim without which a login cannot be accepted.
+    fn missing_claim(&self, token: &Map<String, Value>, has_user_info: bool) -> Option<&str> {
+        let claims = claims::values(token);
+        let unmet = self.required_claims.iter().filter(|condition| !is_met(condition, &claims));
+        // An issuer may return the claims of scopes only at UserInfo (OpenID Connect Core §5.4), so an ID token without
+        // groups does not show that the user has none. An issuer from before cluster version 3 works as it did.
+        let may_have_groups = !has_user_info
+            && self.uses_discovery
+            && self.ignores_username_case.is_some()
+            && self.login.as_ref().is_some_and(|login| !login.scopes.is_empty());
+        let needed = [self.username_claim.as_str()].into_iter().chain(unmet.flat_map(|condition| claims_in(condition)));
+        let mut needed = needed.chain(may_have_groups.then_some(self.groups_claim.as_str()));
+        let lacks_flag = |claim: &str| claims.contains_key(claim) && is_email_verified(token, claim).is_none();
+        let needs_flag = self.requires_verified_email == Some(true) && self.email_claims().any(lacks_flag);
+        needed.find(|claim| !claims.contains_key(*claim)).or(needs_flag.then_some("email_verified"))
+    }
+
     fn user(&self, issuer: &IssuerName, claims: &Claims) -> Result<UserId, String> {
         let claim = &self.username_claim;
         if !claims.contains_key(claim) {
@@ -474,14 +538,19 @@ impl TrustedIssuer {
     fn check_required_claims(&self) -> Result<(), Refusal> {
         let mut restricts_users = false;
         for condition in &self.required_claims {
-            let parts = condition.split_once('=').map(|(name, value)| (name, value.strip_suffix('*').unwrap_or(value)));
-            let valid = parts.filter(|(name, value)| !name.is_empty() && !value.is_empty() && !value.contains('*'));
-            let Some((name, _)) = valid else {
-                return invalid(format!(
-                    "invalid required claim `{condition}`: use NAME=VALUE or NAME=PREFIX*, as in repository_owner=acme"
-                ));
-            };
-            restricts_users |= !matches!(name, "iss" | "aud");
+            let mut restricts = true;
+            for alternative in condition.split(OR) {
+                let parts = alternative.split_once('=').filter(|(name, value)| !name.is_empty() && !value.is_empty());
+                let valid = parts.filter(|(_, value)| !value.strip_suffix('*').unwrap_or(value).contains('*'));
+                let Some((name, value)) = valid else {
+                    return invalid(format!(
+                        "invalid required claim `{condition}`: use NAME=VALUE or NAME=PREFIX*, as in \
+                         repository_owner=acme, or alternatives as in `hd=a.example || hd=b.example`"
+                    ));
+                };
+                restricts &= !matches!(name, "iss" | "aud") && value != "*";
+            }
+            restricts_users |= restricts;
         }
         if self.accepts_bearer_jwts && !restricts_users {
             return invalid(
@@ -510,12 +579,38 @@ fn parse_keys(keys: &str) -> Vec<JwtKey> {
     jwks::read_oidc(keys).unwrap_or_default()
 }
 
-fn is_met(condition: &str, claims: &Claims) -> bool {
-    let Some((name, pattern)) = condition.split_once('=') else { return false };
-    match pattern.strip_suffix('*') {
-        Some(prefix) => claims.get(name).is_some_and(|values| values.iter().any(|value| value.starts_with(prefix))),
-        None => has_value(claims, name, pattern),
+/// Adds the claims of a UserInfo response that an ID token lacks. The response is empty if there is no such endpoint.
+fn add_user_info(token: &mut Map<String, Value>, user_info: &Map<String, Value>) -> Result<(), JwtRejection> {
+    // The client chooses the access token, which may be another user's (OpenID Connect Core §5.3.2).
+    if !user_info.is_empty() && user_info.get("sub").is_none_or(|subject| token.get("sub") != Some(subject)) {
+        return Err("the UserInfo response is about another user".into());
     }
+    for (name, value) in user_info.iter().filter(|(name, _)| !SESSION_CLAIMS.contains(&name.as_str())) {
+        let verified = name.strip_suffix("_verified").and_then(|claim| Some((claim, token.get(claim)?)));
+        if verified.is_none_or(|(claim, own)| user_info.get(claim) == Some(own)) {
+            token.entry(name).or_insert_with(|| value.clone());
+        }
+    }
+    Ok(())
+}
+
+fn is_met(condition: &str, claims: &Claims) -> bool {
+    condition.split(OR).filter_map(|alternative| alternative.split_once('=')).any(|(name, pattern)| {
+        match pattern.strip_suffix('*') {
+            Some("") => claims.contains_key(name),
+            Some(prefix) => claims.get(name).is_some_and(|values| values.iter().any(|value| value.starts_with(prefix))),
+            None => has_value(claims, name, pattern),
+        }
+    })
+}
+
+/// Returns the names of the claims that a condition reads.
+fn claims_in(condition: &str) -> impl Iterator<Item = &str> {
+    condition.split(OR).filter_map(|alternative| Some(alternative.split_once('=')?.0))
+}
+
+fn is_any_value(condition: &str) -> bool {
+    condition.split_once('=').is_some_and(|(_, value)| value == "*")
 }
 
 fn has_value(claims: &Claims, name: &str, value: &str) -> bool {

@@ -81,7 +81,7 @@ fn each_kind_of_token_is_accepted_only_for_its_purpose() {
         let (issuer, token) = (&fixture.issuer, fixture.sign(&header, &claims));
         let accepted = [
             issuer.verify_user(&name(), &token, &["cli"], NOW).is_ok(),
-            issuer.verify_id_token(&name(), &token, NOW).is_ok(),
+            issuer.verify_id_token(&name(), &token, None, NOW).is_ok(),
             issuer.verify_event(&token, "cli").is_ok(),
         ];
         assert_eq!(accepted, expected, "{header} {claims}");
@@ -139,7 +139,9 @@ fn bearer_jwts_need_a_claim_that_restricts_users() {
         TrustedIssuer { required_claims: claim.map(str::to_owned).into_iter().collect(), ..issuer.clone() }.check()
     };
     assert_eq!(check(Some("sub=repo:acme/*")), Ok(()));
-    for claim in [None, Some("sub=*"), Some("sub=a*b"), Some("sub"), Some("iss=https://corp.example")] {
+    for claim in
+        [None, Some("sub=*"), Some("sub=a*b"), Some("sub"), Some("iss=https://corp.example"), Some("org=a || aud=b")]
+    {
         assert!(check(claim).is_err(), "{claim:?}");
     }
 }
@@ -223,5 +225,50 @@ fn an_email_address_must_be_verified() {
             });
             assert_eq!(accepted, expected, "{claims}");
         }
+    }
+}
+
+#[test]
+fn a_required_claim_can_have_alternatives_or_any_value() {
+    let mut fixture = Fixture::new();
+    fixture.issuer.required_claims = vec!["hd=a.example || hd=b.*".to_owned(), "groups=*".to_owned()];
+    assert_eq!((fixture.issuer.check(), fixture.issuer.needs_version_3()), (Ok(()), true));
+    for (claims, expected) in [
+        (json!({"hd": "a.example", "groups": []}), true),
+        (json!({"hd": "b.example", "groups": ["x"]}), true),
+        (json!({"hd": "c.example", "groups": []}), false),
+        (json!({"hd": "a.example"}), false),
+    ] {
+        assert_eq!(fixture.user(&claims).is_ok(), expected, "{claims}");
+    }
+}
+
+#[test]
+fn user_info_supplies_only_missing_claims_of_the_same_user() {
+    let mut fixture = Fixture::new();
+    fixture.issuer = TrustedIssuer {
+        uses_discovery: true,
+        username_claim: "email".to_owned(),
+        ignores_username_case: Some(true),
+        requires_verified_email: Some(true),
+        login: Some(LoginSettings { scopes: vec!["groups".to_owned()], ..LoginSettings::new("cli") }),
+        ..fixture.issuer
+    };
+    let info = json!({"sub": "alice", "email": "a@corp", "email_verified": true, "groups": ["g"], "amr": ["mfa"]});
+    let (verified, none) = (json!({"email": "b@corp", "email_verified": true}), Value::Null);
+    for (claims, user_info, expected) in [
+        (json!({}), &info, Ok("a@corp 1")),
+        (verified.clone(), &info, Ok("b@corp 1")),
+        (verified.clone(), &json!({}), Ok("b@corp 0")),
+        (verified, &none, Err("the `groups` claim is missing")),
+        (json!({}), &none, Err("the `email` claim is missing")),
+        (json!({"email": "admin@corp"}), &info, Err("the `email_verified` claim is missing")),
+        (json!({"sub": "bob"}), &info, Err("the UserInfo response is about another user")),
+    ] {
+        let token = fixture.sign(&json!({}), &claims);
+        let result = fixture.issuer.verify_id_token(&name(), &token, user_info.as_object(), NOW);
+        assert!(!result.as_ref().is_ok_and(|verified| verified.authentication.mfa));
+        let summary = result.map(|it| format!("{} {}", it.user.name(), it.authentication.external_groups.len()));
+        assert_eq!(summary.as_deref().map_err(|rejection| rejection.reason.as_str()), expected, "{claims}");
     }
 }

@@ -50,9 +50,9 @@ impl Callback {
         Ok(Self { port, outcomes })
     }
 
-    /// Returns the URL to which the issuer must redirect the browser.
-    pub(super) fn redirect_url(&self) -> String {
-        format!("http://127.0.0.1:{}{PATH}", self.port)
+    /// Returns the URL to which the issuer must redirect the browser. `host` is a name for 127.0.0.1.
+    pub(super) fn redirect_url(&self, host: &str) -> String {
+        format!("http://{host}:{}{PATH}", self.port)
     }
 
     /// Waits for the authorization code.

@@ -4,7 +4,7 @@ mod callback;
 mod oidc;
 
 use chancery_client::credentials::{CredentialsDir, Profile};
-use chancery_client::proto::access::v1::{GetLoginOptionsRequest, LoginOption, LoginRequest, LogoutRequest};
+use chancery_client::proto::access::v1::{GetLoginOptionsRequest, LoginOption, LogoutRequest};
 use chancery_client::proto::cluster::v1::WhoAmIRequest;
 use chancery_client::tls::Identity;
 use chancery_client::{BearerToken, Client, Config, Error};
@@ -39,6 +39,9 @@ pub(crate) struct LoginArgs {
     /// Port on 127.0.0.1 that receives the browser's redirect [default: any free port]
     #[arg(long, value_name = "PORT", conflicts_with = "device")]
     port: Option<u16>,
+    /// Name localhost instead of 127.0.0.1 in the redirect URI, for an issuer that allows only that
+    #[arg(long, conflicts_with = "device")]
+    localhost: bool,
 }
 
 /// Logs in, and saves the login and the cluster in the credentials directory.
@@ -54,15 +57,14 @@ pub(crate) async fn run(args: LoginArgs, context: &Context) -> Result<(), Failur
     let anonymous = Client::connect(config.clone()).await?;
     let options = anonymous.tokens().login_options(GetLoginOptionsRequest {}).await?;
     let issuer = choose_issuer(options.issuers, args.issuer.as_ref())?;
-    let provider = Provider::discover(&issuer.url, issuer.ca_certificates, issuer.client_id, issuer.scopes).await?;
-    let id_token = if args.device {
+    let provider = Provider::discover(issuer).await?;
+    let request = if args.device {
         provider.device_flow(!args.no_browser).await?
     } else {
-        provider
-            .code_flow(config.cluster_key_hash, args.port.unwrap_or(0), !args.no_browser, args.reauthenticate)
-            .await?
+        let redirect = (if args.localhost { "localhost" } else { "127.0.0.1" }, args.port.unwrap_or(0));
+        provider.code_flow(config.cluster_key_hash, redirect, !args.no_browser, args.reauthenticate).await?
     };
-    let login = anonymous.tokens().login(LoginRequest { id_token, ..LoginRequest::default() }).await;
+    let login = anonymous.tokens().login(request).await;
     let hint = "`chancery login --reauthenticate`, or ask an admin whether your account is deactivated";
     let login = login.map_err(|error| Failure::from(error).hint_for(Reason::TokenRejected, hint))?;
     let token = Zeroizing::new(login.token);

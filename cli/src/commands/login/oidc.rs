@@ -7,17 +7,20 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use chancery_client::https::{self, GetRequest, HttpsError};
+use chancery_client::proto::access::v1::{LoginOption, LoginRequest};
 use oauth2::basic::{
     BasicErrorResponse, BasicRevocationErrorResponse, BasicTokenIntrospectionResponse, BasicTokenType,
 };
 use oauth2::{
-    AuthUrl, AuthorizationCode, ClientId, CsrfToken, DeviceAuthorizationUrl, ErrorResponse, ExtraTokenFields,
-    HttpRequest, HttpResponse, PkceCodeChallenge, PkceCodeVerifier, RedirectUrl, RequestTokenError, Scope,
-    StandardDeviceAuthorizationResponse, StandardRevocableToken, StandardTokenResponse, TokenUrl,
+    AuthType, AuthUrl, AuthorizationCode, ClientId, ClientSecret, CsrfToken, DeviceAuthorizationUrl, ErrorResponse,
+    ExtraTokenFields, HttpRequest, HttpResponse, PkceCodeChallenge, PkceCodeVerifier, RedirectUrl, RequestTokenError,
+    Scope, StandardDeviceAuthorizationResponse, StandardRevocableToken, StandardTokenResponse, TokenResponse as _,
+    TokenUrl,
 };
 use rustls::ClientConfig;
 use rustls::pki_types::CertificateDer;
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 use types::SpkiHash;
 use url::Url;
 
@@ -43,7 +46,7 @@ type OAuthClient = oauth2::Client<
 /// An issuer whose endpoints are known.
 pub(super) struct Provider {
     metadata: Metadata,
-    client_id: ClientId,
+    client: OAuthClient,
     scopes: Vec<Scope>,
     tls: Arc<ClientConfig>,
 }
@@ -58,7 +61,7 @@ struct Metadata {
 }
 
 /// The field that OpenID Connect adds to a token response.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 struct IdTokenField {
     id_token: Option<String>,
 }
@@ -66,13 +69,9 @@ struct IdTokenField {
 impl ExtraTokenFields for IdTokenField {}
 
 impl Provider {
-    /// Fetches the discovery document of the issuer at `url`. Trusts `ca_certificates` (DER) and the system's roots.
-    pub(super) async fn discover(
-        url: &str,
-        ca_certificates: Vec<Vec<u8>>,
-        client_id: String,
-        scopes: Vec<String>,
-    ) -> Result<Self, Failure> {
+    /// Fetches the discovery document of an issuer. Trusts its CA certificates and the system's roots.
+    pub(super) async fn discover(issuer: LoginOption) -> Result<Self, Failure> {
+        let LoginOption { name: _, url, client_id, scopes, ca_certificates, public_client_secret } = issuer;
         let roots = ca_certificates.into_iter().map(CertificateDer::from);
         let tls = https::tls_from_roots(roots.chain(rustls_native_certs::load_native_certs().certs))
             .map_err(|error| Failure::new(Exit::Failed, error.to_string()))?;
@@ -83,25 +82,31 @@ impl Provider {
         if response.status != 200 {
             return Err(failed(Exit::Unavailable, format!("the issuer responded with HTTP {}", response.status)));
         }
-        let metadata = Metadata::parse(&response.body, url).map_err(|reason| failed(Exit::Failed, reason))?;
+        let metadata = Metadata::parse(&response.body, &url).map_err(|reason| failed(Exit::Failed, reason))?;
         let scopes = scopes.into_iter().map(Scope::new).collect();
-        Ok(Self { metadata, client_id: ClientId::new(client_id), scopes, tls })
+        let mut client = OAuthClient::new(ClientId::new(client_id)).set_auth_type(AuthType::RequestBody);
+        if !public_client_secret.is_empty() {
+            client = client.set_client_secret(ClientSecret::new(public_client_secret));
+        }
+        Ok(Self { metadata, client, scopes, tls })
     }
 
-    /// Runs the authorization code flow with a listener on `port`, and returns the ID token.
+    /// Runs the authorization code flow with a listener on `port`, and returns the request for the cluster.
     pub(super) async fn code_flow(
         &self,
         cluster_key: SpkiHash,
-        port: u16,
+        (host, port): (&str, u16),
         use_browser: bool,
         reauthenticate: bool,
-    ) -> Result<String, Failure> {
+    ) -> Result<LoginRequest, Failure> {
         let (state, (challenge, verifier)) = (random_text(), generate_pkce());
         // Name the cluster, so that its nodes cannot use the ID token at another cluster with the same issuer.
         let nonce = format!("{}{:.32}", cluster_key.login_nonce_prefix(), random_text());
         let callback = Callback::listen(port, state.clone(), self.metadata.issuer.clone()).await?;
-        let redirect_url = RedirectUrl::new(callback.redirect_url());
-        let client = OAuthClient::new(self.client_id.clone())
+        let redirect_url = RedirectUrl::new(callback.redirect_url(host));
+        let client = self
+            .client
+            .clone()
             .set_auth_uri(self.metadata.authorization_endpoint.clone())
             .set_token_uri(self.metadata.token_endpoint.clone())
             .set_redirect_uri(redirect_url.map_err(|error| Failure::new(Exit::Failed, error.to_string()))?);
@@ -123,19 +128,21 @@ impl Provider {
         let http = |request: HttpRequest| post(Arc::clone(&self.tls), request);
         let exchange = client.exchange_code(AuthorizationCode::new(code)).set_pkce_verifier(verifier);
         let response = exchange.request_async(&http).await.map_err(to_failure)?;
-        let token = id_token(&response)?;
-        if nonce_of(&token) != Some(nonce) {
+        let login = login_request(&response, &self.scopes)?;
+        if nonce_of(&login.id_token) != Some(nonce) {
             return Err(Failure::new(Exit::Denied, "the login failed: the ID token's nonce is for another login"));
         }
-        Ok(token)
+        Ok(login)
     }
 
-    /// Runs the device flow, and returns the ID token.
-    pub(super) async fn device_flow(&self, use_browser: bool) -> Result<String, Failure> {
+    /// Runs the device flow, and returns the request for the cluster.
+    pub(super) async fn device_flow(&self, use_browser: bool) -> Result<LoginRequest, Failure> {
         let endpoint = self.metadata.device_authorization_endpoint.clone().ok_or_else(|| {
             Failure::new(Exit::Usage, "the issuer does not support the device flow").hint("remove `--device`")
         })?;
-        let client = OAuthClient::new(self.client_id.clone())
+        let client = self
+            .client
+            .clone()
             .set_device_authorization_url(endpoint)
             .set_token_uri(self.metadata.token_endpoint.clone());
         let http = |request: HttpRequest| post(Arc::clone(&self.tls), request);
@@ -159,7 +166,7 @@ impl Provider {
             .request_async(&http, |interval: Duration| tokio::time::sleep(interval.max(Duration::from_secs(1))), None)
             .await
             .map_err(to_failure)?;
-        id_token(&response)
+        login_request(&response, &self.scopes)
     }
 }
 
@@ -196,19 +203,36 @@ async fn post(tls: Arc<ClientConfig>, form: HttpRequest) -> Result<HttpResponse,
     let url = form.uri().to_string();
     let response = https::post_form(request(&url, &tls), form.into_body()).await?;
     let builder = oauth2::http::Response::builder().status(response.status);
-    builder.body(response.body).map_err(|error| HttpsError::Http(error.to_string()))
+    builder.body(with_numeric_durations(response.body)).map_err(|error| HttpsError::Http(error.to_string()))
 }
 
-fn id_token(response: &TokenResponse) -> Result<String, Failure> {
-    response.extra_fields().id_token.clone().ok_or_else(|| {
+/// Converts the durations that some issuers send as strings, such as `"expires_in": "3599"`, to numbers.
+fn with_numeric_durations(body: Vec<u8>) -> Vec<u8> {
+    let Ok(mut response) = serde_json::from_slice::<Value>(&body) else { return body };
+    for name in ["expires_in", "interval"] {
+        if let Some(field) = response.get_mut(name)
+            && let Some(seconds) = field.as_str().and_then(|text| text.parse::<u64>().ok())
+        {
+            *field = seconds.into();
+        }
+    }
+    response.to_string().into_bytes()
+}
+
+fn login_request(response: &TokenResponse, scopes: &[Scope]) -> Result<LoginRequest, Failure> {
+    let id_token = response.extra_fields().id_token.clone().ok_or_else(|| {
         Failure::new(Exit::Failed, "the issuer returned no ID token").hint("allow the `openid` scope for the client")
-    })
+    })?;
+    // The cluster chooses the scopes, and must not obtain a token for an API by asking for one such as `Mail.Read`.
+    let is_for_api = scopes.iter().any(|scope| scope.contains(['/', '.']));
+    let access_token = if is_for_api { String::new() } else { response.access_token().secret().clone() };
+    Ok(LoginRequest { id_token, access_token, ..LoginRequest::default() })
 }
 
 /// Returns the `nonce` claim of an ID token. The cluster verifies the signature, which covers it.
 fn nonce_of(token: &str) -> Option<String> {
     let claims = URL_SAFE_NO_PAD.decode(token.split('.').nth(1)?).ok()?;
-    let claims: serde_json::Value = serde_json::from_slice(&claims).ok()?;
+    let claims: Value = serde_json::from_slice(&claims).ok()?;
     claims.get("nonce")?.as_str().map(str::to_owned)
 }
 
@@ -241,6 +265,17 @@ mod tests {
         let nonce = |claims: &str| nonce_of(&format!("e30.{}.c2ln", URL_SAFE_NO_PAD.encode(claims)));
         assert_eq!(nonce(r#"{"nonce": "n"}"#).as_deref(), Some("n"));
         assert_eq!([nonce("{}"), nonce(r#"{"nonce": 1}"#), nonce_of("opaque")], [None, None, None]);
+    }
+
+    #[test]
+    fn durations_may_be_strings_and_api_tokens_stay_here() {
+        let body = br#"{"access_token": "a", "token_type": "Bearer", "expires_in": "3599", "id_token": "i"}"#;
+        assert!(serde_json::from_slice::<TokenResponse>(body).is_err());
+        let response = serde_json::from_slice(&with_numeric_durations(body.to_vec())).expect("parses");
+        for (scope, expected) in [("email", "a"), ("Mail.Read", ""), ("api://vault/all", "")] {
+            let login = login_request(&response, &[Scope::new(scope.to_owned())]).expect("has an ID token");
+            assert_eq!((login.id_token.as_str(), login.access_token.as_str()), ("i", expected));
+        }
     }
 
     #[test]

@@ -120,6 +120,7 @@ async fn log_in(
         .append_pair("code", &code)
         .append_pair("redirect_uri", &redirect_uri(info, issuer))
         .append_pair("client_id", &issuer.client_id)
+        .extend_pairs(Some(("client_secret", &issuer.public_client_secret)).filter(|(_, secret)| !secret.is_empty()))
         .append_pair("code_verifier", &attempt.verifier())
         .finish();
     let request = IssuerRequest { issuer, url: &url, form: Some(&form), source: info.source };
@@ -132,15 +133,9 @@ async fn log_in(
     if !has_claim("iss", &issuer.url) || !has_claim("nonce", &attempt.nonce(info)) {
         return Err(rejected("the issuer returned an ID token for another login: try again"));
     }
-    let request = LoginRequest { id_token, request_id: String::new(), validate_only: false };
-    let login: Result<LoginResponse, Refusal> =
-        backend::call(&*console.backend, (None, info.source), Action::Login, request).await;
-    login.map_err(|refusal| match refusal.reason {
-        Reason::TokenRejected => {
-            rejected("the cluster rejected the login: ask an admin to search the audit log for the cause")
-        }
-        _ => refusal,
-    })
+    let access_token = json_field(&response, "access_token").unwrap_or_default();
+    let request = LoginRequest { id_token, access_token, request_id: String::new(), validate_only: false };
+    backend::call(&*console.backend, (None, info.source), Action::Login, request).await
 }
 
 fn authorization_code(query: &str, issuer: &LoginOption) -> Result<String, Refusal> {

@@ -9,6 +9,7 @@ use ca::{AcceptedPeers, Bundles, Endpoint, EndpointProfile, SpiffeVerifier};
 use chancery_client::https::{self, GetRequest, HttpResponse};
 use rustls::ClientConfig;
 use rustls::pki_types::CertificateDer;
+use serde_json::{Map, Value};
 use state::{Command, State};
 use types::limits::{BUNDLE_REDIRECTS_MAX, FEDERATED_BUNDLE_BYTES_MAX, FETCH_ERROR_BYTES_MAX};
 use url::{Host, Url};
@@ -41,6 +42,31 @@ impl IssuerFetcher {
     /// Fetches a document like [`fetch`].
     pub async fn fetch(&self, url: &str) -> Result<String, String> {
         follow_redirects(&self.tls, &web_endpoint(url)?, Some(&self.issuer)).await
+    }
+
+    /// Returns the claims that the issuer's UserInfo endpoint has for an access token (OpenID Connect Core §5.3), or
+    /// none if its discovery document names no such endpoint. Redirects are not followed.
+    pub async fn user_info(&self, url: &str, access_token: &str) -> Result<Map<String, Value>, String> {
+        let parse = |json: &[u8]| {
+            let json = json.strip_prefix("\u{feff}".as_bytes()).unwrap_or(json);
+            serde_json::from_slice::<Map<String, Value>>(json).map_err(|_| "the response is not a JSON object")
+        };
+        let location = format!("{}/.well-known/openid-configuration", url.trim_end_matches('/'));
+        let document = parse(self.fetch(&location).await?.as_bytes())?;
+        if document.get("issuer").and_then(Value::as_str) != Some(url) {
+            return Err("the discovery document belongs to another issuer".to_owned());
+        }
+        let Some(url) = document.get("userinfo_endpoint").and_then(Value::as_str) else { return Ok(Map::new()) };
+        web_endpoint(url)?;
+        let (tls, bearer_token) = (Arc::clone(&self.tls), Some(access_token));
+        let request = GetRequest { url, tls, bearer_token, max_bytes: FEDERATED_BUNDLE_BYTES_MAX };
+        let response = send_for_issuer(request, None, &self.issuer).await?;
+        if response.status != 200 {
+            return Err(format!("the server returned HTTP status {}", response.status));
+        }
+        Some(parse(&response.body)?)
+            .filter(|claims| claims.contains_key("sub"))
+            .ok_or_else(|| "the response has no `sub`".to_owned())
     }
 
     /// Posts a form, and returns the response whatever its status. Redirects are not followed.

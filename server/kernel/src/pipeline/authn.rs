@@ -50,6 +50,8 @@ pub struct Caller {
     pub admission: Admission,
     /// What the request was authorized for.
     pub authorization: Authorization,
+    /// The UserInfo response with which a login's ID token was verified, if it needed one.
+    pub user_info: Option<Arc<serde_json::Map<String, serde_json::Value>>>,
     /// The login or JWT that this caller's new access tokens depend on. `None` for all other credentials.
     origin: Option<TokenOrigin>,
     /// Whether a JWT or code in the request authenticated the caller, so that `credentials` do not identify it.
@@ -71,6 +73,7 @@ impl Caller {
             admission: Admission::default(),
             authorization: Authorization::default(),
             credential,
+            user_info: None,
             origin: None,
             is_from_message: false,
             credentials: credentials.clone(),
@@ -101,6 +104,22 @@ impl Caller {
     pub fn for_login(id: TokenId, user: VerifiedUser, credentials: &Credentials) -> Self {
         let caller = Self::new(Principal::User(user.user), Some(token_credential(id, true)), credentials);
         Self { authentication: user.authentication, token: Some(id), is_from_message: true, ..caller }
+    }
+
+    /// Returns the caller of a login whose ID token is valid but lacks claims. It has no access until
+    /// [`Self::complete_login`].
+    pub fn for_incomplete_login(credentials: &Credentials) -> Self {
+        Self { is_from_message: true, ..Self::new(Principal::Unauthenticated, None, credentials) }
+    }
+
+    /// Makes this the caller of a login whose ID token has been verified with the claims in `user_info`.
+    pub fn complete_login(
+        &mut self,
+        id: TokenId,
+        user: VerifiedUser,
+        user_info: serde_json::Map<String, serde_json::Value>,
+    ) {
+        *self = Self { user_info: Some(Arc::new(user_info)), ..Self::for_login(id, user, &self.credentials) };
     }
 
     /// Returns the caller that has presented the code of the login link for the token `id`.

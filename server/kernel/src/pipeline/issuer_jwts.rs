@@ -2,6 +2,7 @@
 
 use audit::{Detail, Event, Text};
 use ca::issuer::{JwtRejection, TrustedIssuer, VerifiedUser};
+use serde_json::{Map, Value};
 use state::State;
 use types::id::LOGIN_NONCE_PREFIX;
 use types::{Action, IssuerName, Principal};
@@ -12,14 +13,15 @@ use crate::node::unsealed::effective_time;
 /// Verifies that an ID token allows a login at this cluster now.
 ///
 /// # Errors
-/// Returns the reason, which the client must not learn.
+/// Returns the reason, which the client may learn only if it is about the claims of its token.
 pub fn verify_login(
     state: &State,
     name: &IssuerName,
     issuer: &TrustedIssuer,
     token: &str,
+    user_info: Option<&Map<String, Value>>,
 ) -> Result<VerifiedUser, JwtRejection> {
-    let user = issuer.verify_id_token(name, token, effective_time(state))?;
+    let user = issuer.verify_id_token(name, token, user_info, effective_time(state))?;
     let cluster = state.cluster().ok_or("the cluster is not initialized")?;
     let own_prefix = ca::spki_hash(&cluster.spki).login_nonce_prefix();
     let is_foreign = |nonce: &String| nonce.starts_with(LOGIN_NONCE_PREFIX) && !nonce.starts_with(own_prefix.as_str());
@@ -39,7 +41,7 @@ pub(super) fn describe_rejected(state: &State, action: Action, token: &str) -> O
     let (name, issuer) = state.issuer_of_token(token)?;
     let (claims, hash) = issuer.signed_claims(token)?;
     let rejection = match action {
-        Action::Login => verify_login(state, name, issuer, token).err()?,
+        Action::Login => verify_login(state, name, issuer, token, None).err()?,
         Action::ReceiveSecurityEvent => match &issuer.signals_audience {
             Some(audience) => issuer.verify_event(token, audience).err()?,
             None => JwtRejection::from("the issuer has no signals audience"),

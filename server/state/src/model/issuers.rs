@@ -42,7 +42,7 @@ pub enum IssuerCommand {
 impl IssuerCommand {
     pub(super) fn min_version(&self) -> u32 {
         match self {
-            Self::Set { issuer, .. } if issuer.ignores_username_case.or(issuer.requires_verified_email).is_some() => 3,
+            Self::Set { issuer, .. } if issuer.needs_version_3() => 3,
             Self::Set { .. } | Self::Delete { .. } | Self::UpdateKeys { .. } | Self::SetFetchError { .. } => 1,
         }
     }

@@ -259,7 +259,7 @@ impl Mutation<CaFeature> for wire::AttestRequest {
     }
 
     /// Has the Kubernetes API server verify the token, if the attestor trusts it.
-    async fn confirm_caller(&self, node: &Node, unsealed: &UnsealedNode, caller: &Caller) -> Result<(), Refusal> {
+    async fn confirm_caller(&self, node: &Node, unsealed: &UnsealedNode, caller: &mut Caller) -> Result<(), Refusal> {
         // Verify again, because the attestor may have changed since `caller` ran.
         let verified = {
             let state = unsealed.state();

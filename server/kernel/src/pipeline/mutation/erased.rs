@@ -38,7 +38,7 @@ pub(in crate::pipeline) trait DynMutation: Send + Sync {
     fn encode_for_approval(&self) -> Vec<u8>;
     fn encode_for_idempotency(&self) -> Vec<u8>;
     fn caller(&self, keyring: &Keyring, state: &StateView, credentials: &Credentials) -> Result<Caller, Refusal>;
-    fn confirm_caller<'a>(&'a self, node: &'a Node, unsealed: &'a UnsealedNode, caller: &'a Caller) -> Check<'a>;
+    fn confirm_caller<'a>(&'a self, node: &'a Node, unsealed: &'a UnsealedNode, caller: &'a mut Caller) -> Check<'a>;
     fn jwt(&self) -> Option<&str>;
     fn request_id(&mut self) -> &mut String;
     fn validate_only(&self) -> bool;
@@ -90,7 +90,7 @@ impl<F: 'static, M: Mutation<F>> DynMutation for Typed<F, M> {
         self.0.caller_with_keyring(keyring, state, credentials)
     }
 
-    fn confirm_caller<'a>(&'a self, node: &'a Node, unsealed: &'a UnsealedNode, caller: &'a Caller) -> Check<'a> {
+    fn confirm_caller<'a>(&'a self, node: &'a Node, unsealed: &'a UnsealedNode, caller: &'a mut Caller) -> Check<'a> {
         Box::pin(self.0.confirm_caller(node, unsealed, caller))
     }
 

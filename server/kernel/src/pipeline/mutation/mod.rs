@@ -92,7 +92,7 @@ pub trait Mutation<F>: prost::Message + Default + Clone + 'static {
         &self,
         _node: &Node,
         _unsealed: &UnsealedNode,
-        _caller: &Caller,
+        _caller: &mut Caller,
     ) -> impl Future<Output = Result<(), Refusal>> + Send {
         ready(Ok(()))
     }

@@ -254,6 +254,7 @@ fn settings(issuer: &TrustedIssuer) -> Values {
         .list("mfa_acr_values", &issuer.mfa_acr_values)
         .list("client_id", login.map(|login| &login.client_id))
         .list("scopes", login.into_iter().flat_map(|login| &login.scopes))
+        .list("public_client_secret", login.and_then(|login| login.public_secret.as_ref()).map(|_| "on"))
         .count("login_ttl_ms", login.map(|login| login.ttl.0))
         .flag("bearer_jwts", issuer.accepts_bearer_jwts)
         .list("mesh_audiences", &issuer.mesh_audiences)

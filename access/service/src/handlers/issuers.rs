@@ -15,8 +15,9 @@ use kernel::wire::filter::list_page;
 use kernel::wire::{page, time};
 use proto::access::v1 as wire;
 use state::{Command, IssuerCommand, Reply, State, rows};
-use types::{Action, IssuerName, Reason, Refusal, limits};
+use types::{Action, IssuerName, Reason, Refusal, Scope, limits};
 
+use super::policies::unmatched_user_name;
 use crate::AccessFeature;
 
 impl Mutation<AccessFeature> for wire::SetIssuerRequest {
@@ -36,7 +37,12 @@ impl Mutation<AccessFeature> for wire::SetIssuerRequest {
             fill_in_name_rules(&mut issuer, old);
         }
         if issuer.lowercases_names() && !old.is_some_and(TrustedIssuer::lowercases_names) {
-            super::policies::check_may_ignore_case(context.state, &name)?;
+            // A working `forbid` must not stop matching. A tenant has none for a new issuer, and must not block it.
+            let scopes = |scope: &Scope| old.is_some() || *scope == Scope::Cluster;
+            if let Some(problem) = unmatched_user_name(context.state, &name, scopes) {
+                let text = format!("before the issuer can ignore the case of user names, {problem}");
+                return Err(Refusal::new(Reason::PreconditionFailed, text));
+            }
         }
         context.require_etag(&requested.etag, Command::Issuer(IssuerCommand::Set { name, issuer }))
     }
@@ -44,7 +50,11 @@ impl Mutation<AccessFeature> for wire::SetIssuerRequest {
     fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<wire::Issuer, Refusal> {
         let name = resource_name::issuer(&requested(self)?.name)?;
         let row = context.state.issuer(&name).ok_or_else(|| Refusal::not_found("issuer", &name))?;
-        Ok(to_wire(context.state, &name, row))
+        let mut issuer = to_wire(context.state, &name, row);
+        if row.issuer.lowercases_names() {
+            issuer.warnings.extend(unmatched_user_name(context.state, &name, |_| true));
+        }
+        Ok(issuer)
     }
 }
 

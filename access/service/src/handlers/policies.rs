@@ -19,7 +19,7 @@ use policy::Document;
 use proto::access::v1 as wire;
 use state::{Command, PolicyCommand, Reply, State, rows};
 use types::limits::POLICY_SET_FILES_MAX;
-use types::{Action, IssuerName, NamespaceName, PolicyName, Reason, Refusal, Revision};
+use types::{Action, IssuerName, NamespaceName, PolicyName, Reason, Refusal, Revision, Scope};
 
 use super::policy_queue::POLICY_QUEUE;
 use crate::AccessFeature;
@@ -105,17 +105,18 @@ pub(super) fn check_user_names(state: &State, set: &BTreeMap<PolicyName, String>
         .map_err(|error| Refusal::new(Reason::InvalidArgument, format!("invalid policy: {error}")))
 }
 
-/// Checks that every stored policy would still match the users that it names if `issuer` ignored case.
-pub(super) fn check_may_ignore_case(state: &State, issuer: &IssuerName) -> Result<(), Refusal> {
+/// Describes the first stored policy in one of the `scopes` that names a user in a form that cannot match if `issuer`
+/// ignores case.
+pub(super) fn unmatched_user_name(
+    state: &State,
+    issuer: &IssuerName,
+    scopes: impl Fn(&Scope) -> bool,
+) -> Option<String> {
     let mut rules = case_rules(state);
     rules.insert(issuer.as_str(), true);
-    state.policy_sets().try_for_each(|(scope, set)| {
-        policy::check_user_names(&documents(set), &rules).map_err(|error| {
-            let text = format!(
-                "the issuer cannot ignore the case of user names until a policy of `{scope}` is changed: {error}"
-            );
-            Refusal::new(Reason::PreconditionFailed, text)
-        })
+    state.policy_sets().filter(|(scope, _)| scopes(scope)).find_map(|(scope, set)| {
+        let error = policy::check_user_names(&documents(set), &rules).err()?;
+        Some(format!("a policy of `{scope}` must be changed: {error}"))
     })
 }
 

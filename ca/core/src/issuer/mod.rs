@@ -1,6 +1,8 @@
 //! Trusted issuers: verifies the JWTs of OpenID Connect providers, CI systems and Kubernetes, and maps their claims to
 //! a user (`docs/spec/authentication.md`).
 
+mod claims;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use rustls::pki_types::CertificateDer;
@@ -9,12 +11,13 @@ use serde_json::{Map, Value};
 use types::id::AUDIENCE_PREFIX;
 use types::limits::{
     ID_TOKEN_AGE_MAX, ISSUER_CA_BYTES_MAX, ISSUER_CLOCK_SKEW_MAX, ISSUER_LIST_ITEMS_MAX, ISSUER_SETTING_BYTES_MAX,
-    JWT_LEEWAY, LOGIN_TTL_DEFAULT, LOGIN_TTL_MAX, LOGIN_TTL_MIN, USER_GROUPS_BYTES_MAX, USER_NAME_BYTES_MAX,
+    JWT_LEEWAY, LOGIN_TTL_DEFAULT, LOGIN_TTL_MAX, LOGIN_TTL_MIN, USER_NAME_BYTES_MAX,
 };
 use types::{Authentication, CredentialKind, IssuerName, Millis, Reason, Refusal, Time, UserId};
 
+pub(crate) use self::claims::is_email_verified;
 use crate::JwtKey;
-use crate::attest::{TokenIssuer, claim_values};
+use crate::attest::TokenIssuer;
 use crate::bundle::jwks;
 use crate::federation::{Endpoint, EndpointProfile};
 use crate::jwt::{HeaderRules, UnverifiedToken, decode, parse_numeric_date};
@@ -23,10 +26,19 @@ use crate::jwt::{HeaderRules, UnverifiedToken, decode, parse_numeric_date};
 const FACTORS: [&[&str]; 3] =
     [&["pwd", "pin", "kba"], &["otp", "hwk", "swk", "sms", "tel", "sc"], &["fpt", "face", "iris", "retina", "vbm"]];
 
+/// The cause of a rejection for a claim that cannot be used.
+const UNUSABLE_CLAIM: &str = "unusable_claim";
+/// The cause of a rejection for a claim that a login needs and lacks.
+const MISSING_CLAIM: &str = "missing_claim";
+/// Separates the alternatives of a required claim.
+const OR: &str = " || ";
+/// The claims about one authentication, which UserInfo cannot supply: its access token may be from another.
+const SESSION_CLAIMS: [&str; 5] = ["amr", "acr", "auth_time", "sid", "nonce"];
+
 /// The claims of a token by name. A single value is a set of one.
 pub type Claims = BTreeMap<String, BTreeSet<String>>;
 
-/// An issuer whose tokens identify users. Nested claims are named by their path, as in `realm_access/roles`.
+/// An issuer whose tokens identify users. A claim is named literally or by its path, as in `realm_access/roles`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct TrustedIssuer {
     /// The exact value of the `iss` claim.
@@ -41,7 +53,8 @@ pub struct TrustedIssuer {
     pub username_claim: String,
     /// The claim that holds the user's groups.
     pub groups_claim: String,
-    /// `NAME=VALUE` conditions that a user's token must all meet. A trailing `*` matches any suffix.
+    /// `NAME=VALUE` conditions that a user's token must all meet. A trailing `*` matches any suffix, and ` || `
+    /// separates alternatives.
     pub required_claims: Vec<String>,
     /// The values of the `acr` claim that mean multi-factor authentication.
     pub mfa_acr_values: Vec<String>,
@@ -53,6 +66,14 @@ pub struct TrustedIssuer {
     pub mesh_audiences: Vec<String>,
     /// The audience of the issuer's security events. `None` if none are accepted.
     pub signals_audience: Option<String>,
+    /// Whether user names are converted to lowercase. `None` for an issuer from before cluster version 3, whose names
+    /// are kept as they are, but match provisioned users in any case.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ignores_username_case: Option<bool>,
+    /// Whether an email address counts only if the token says that it is verified. Otherwise it also counts if the
+    /// token does not say. `None`, for an issuer from before cluster version 3, is like false.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub requires_verified_email: Option<bool>,
 }
 
 /// How people log in at an issuer.
@@ -64,6 +85,9 @@ pub struct LoginSettings {
     pub scopes: Vec<String>,
     /// The lifetime of a login.
     pub ttl: Millis,
+    /// The client secret, for an issuer that requires one even from a public client. Anyone can read it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub public_secret: Option<String>,
 }
 
 /// The user that a verified token identifies.
@@ -83,7 +107,8 @@ pub struct VerifiedUser {
     pub token_hash: [u8; 32],
 }
 
-/// Why a token was rejected. It is meant for logs and must not be sent to the client.
+/// Why a token was rejected. It is meant for logs, and must not be sent to the client unless it
+/// [is about the token's own claims](Self::is_about_claims).
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct JwtRejection {
     /// The `cause` in audit records and metrics, such as `wrong_audience`.
@@ -113,11 +138,36 @@ pub fn unverified_issuer(token: &str) -> Option<String> {
     claims.get("iss")?.as_str().map(str::to_owned)
 }
 
+/// Selects the issuer of a token among those with its URL, which share no keys. If none of them signed the token,
+/// returns the first, which then rejects it.
+pub fn select_issuer<'a>(
+    mut candidates: impl Iterator<Item = (&'a IssuerName, &'a TrustedIssuer)>,
+    token: &str,
+) -> Option<(&'a IssuerName, &'a TrustedIssuer)> {
+    let first = candidates.next()?;
+    let has_signed = |issuer: &TrustedIssuer| {
+        parse_any(token).is_some_and(|token| token.signing_key(&parse_keys(&issuer.keys)).is_some())
+    };
+    Some(candidates.find(|(_, issuer)| has_signed(issuer)).unwrap_or(first))
+}
+
 impl JwtRejection {
     /// Creates a rejection with a specific cause. Converting from text gives the cause `invalid`.
     #[must_use]
     pub fn new(cause: &'static str, reason: &str) -> Self {
         Self { cause, reason: reason.to_owned() }
+    }
+
+    /// Returns whether a valid ID token lacks a claim, which the issuer's UserInfo endpoint may have.
+    #[must_use]
+    pub fn is_missing_claim(&self) -> bool {
+        self.cause == MISSING_CLAIM
+    }
+
+    /// Returns whether the reason only names a missing or unusable claim of an authentic token.
+    #[must_use]
+    pub fn is_about_claims(&self) -> bool {
+        [MISSING_CLAIM, UNUSABLE_CLAIM].contains(&self.cause)
     }
 }
 
@@ -158,7 +208,7 @@ impl LoginSettings {
     /// Returns the default settings for a client.
     #[must_use]
     pub fn new(client_id: &str) -> Self {
-        Self { client_id: client_id.to_owned(), scopes: Vec::new(), ttl: LOGIN_TTL_DEFAULT }
+        Self { client_id: client_id.to_owned(), scopes: Vec::new(), ttl: LOGIN_TTL_DEFAULT, public_secret: None }
     }
 }
 
@@ -180,6 +230,8 @@ impl TrustedIssuer {
             accepts_bearer_jwts: false,
             mesh_audiences: Vec::new(),
             signals_audience: None,
+            ignores_username_case: None,
+            requires_verified_email: None,
         }
     }
 
@@ -204,6 +256,7 @@ impl TrustedIssuer {
         let Some(login) = &self.login else { return Ok(()) };
         check_setting("client_id", &login.client_id)?;
         check_list("scopes", &login.scopes)?;
+        check_list("public_client_secret", login.public_secret.as_slice())?;
         if login.scopes.iter().any(|scope| scope.contains(' ')) {
             return invalid("a scope cannot contain a space: give each scope separately");
         }
@@ -230,13 +283,20 @@ impl TrustedIssuer {
     }
 
     /// Verifies the ID token of a login (OpenID Connect Core §3.1.3.7), which must have been issued recently and to the
-    /// login client. The caller must ensure that it is used only once.
+    /// login client. The caller must ensure that it is used only once. `user_info` is the response of the issuer's
+    /// UserInfo endpoint, and is needed only after a rejection that [`JwtRejection::is_missing_claim`].
     ///
     /// # Errors
     /// Fails like [`Self::verify_user`].
-    pub fn verify_id_token(&self, name: &IssuerName, token: &str, now: Time) -> Result<VerifiedUser, JwtRejection> {
+    pub fn verify_id_token(
+        &self,
+        name: &IssuerName,
+        token: &str,
+        user_info: Option<&Map<String, Value>>,
+        now: Time,
+    ) -> Result<VerifiedUser, JwtRejection> {
         let client_id = self.login.as_ref().ok_or("the issuer allows no logins")?.client_id.as_str();
-        let (token, key_id) = self.verify(token, HeaderRules::IdToken, &[client_id])?;
+        let (mut token, key_id) = self.verify(token, HeaderRules::IdToken, &[client_id])?;
         if token.claims.get("azp").is_some_and(|party| party.as_str() != Some(client_id)) {
             return Err(JwtRejection::new("wrong_audience", "the token was issued to another client"));
         }
@@ -250,6 +310,14 @@ impl TrustedIssuer {
                 "expired",
                 &format!("the token was not issued within the last {ID_TOKEN_AGE_MAX}"),
             ));
+        }
+        if let Some(user_info) = user_info {
+            add_user_info(&mut token.claims, user_info)?;
+        }
+        if token.check_time(now).is_ok()
+            && let Some(claim) = self.missing_claim(&token.claims, user_info.is_some())
+        {
+            return Err(JwtRejection::new(MISSING_CLAIM, &format!("the `{claim}` claim is missing")));
         }
         let mut verified = self.identify(name, &token, key_id, now)?;
         verified.authentication.kind = CredentialKind::Login;
@@ -271,7 +339,7 @@ impl TrustedIssuer {
     pub fn signed_claims(&self, token: &str) -> Option<(Claims, [u8; 32])> {
         let token = parse_any(token)?;
         token.signing_key(&parse_keys(&self.keys))?;
-        Some((claim_values(&token.claims), token.content_hash()))
+        Some((claims::values(&token.claims), token.content_hash()))
     }
 
     /// Returns whether fetching the keys again could make a token with this `kid` header valid. A token without one
@@ -289,6 +357,48 @@ impl TrustedIssuer {
             && self.groups_claim == other.groups_claim
             && self.required_claims == other.required_claims
             && self.mfa_acr_values == other.mfa_acr_values
+            && self.lowercases_names() == other.lowercases_names()
+            && self.requires_verified_email.unwrap_or(false) == other.requires_verified_email.unwrap_or(false)
+    }
+
+    /// Returns whether the names of the issuer's users are converted to lowercase.
+    #[must_use]
+    pub fn lowercases_names(&self) -> bool {
+        self.ignores_username_case == Some(true)
+    }
+
+    /// Returns the form of a user's name that principals have. Returns `None` if the issuer ignores case and the name
+    /// has a capital outside ASCII, whose lowercase form can be another user's name, as with the Kelvin sign.
+    #[must_use]
+    pub fn canonical_name(&self, name: &str) -> Option<String> {
+        if !self.lowercases_names() {
+            return Some(name.to_owned());
+        }
+        Some(name.to_ascii_lowercase()).filter(|name| name.to_lowercase() == *name)
+    }
+
+    /// Returns the claims with an email address that decide who a user is, or whether the user is accepted.
+    pub fn email_claims(&self) -> impl Iterator<Item = &str> {
+        let required = self.required_claims.iter().flat_map(|condition| claims_in(condition));
+        required.chain([self.username_claim.as_str()]).filter(|name| name.ends_with("email"))
+    }
+
+    /// Returns whether the configuration has anything that a cluster before version 3 would not understand.
+    #[must_use]
+    pub fn needs_version_3(&self) -> bool {
+        self.ignores_username_case.or(self.requires_verified_email).is_some()
+            || self.required_claims.iter().any(|condition| condition.contains(OR) || is_any_value(condition))
+            || self.login.as_ref().is_some_and(|login| login.public_secret.is_some())
+    }
+
+    /// Returns whether a token of one issuer could be taken for a token of the other.
+    #[must_use]
+    pub fn overlaps(&self, other: &Self) -> bool {
+        let share_a_key = || {
+            let other = parse_keys(&other.keys);
+            parse_keys(&self.keys).iter().any(|own| other.iter().any(|key| key.key == own.key))
+        };
+        self.url == other.url && ((self.uses_discovery && other.uses_discovery) || share_a_key())
     }
 
     /// Checks everything that does not depend on the time. Returns the token and the ID of the key that signed it.
@@ -328,48 +438,69 @@ impl TrustedIssuer {
         if token.claims.contains_key("events") {
             return Err("the token reports an event and is not a credential".into());
         }
-        let mut claims = claim_values(&token.claims);
-        if let Some(scopes) = claims.get_mut("scope") {
-            *scopes = scopes.iter().flat_map(|scope| scope.split_whitespace()).map(str::to_owned).collect();
-        }
+        let unusable = |reason: String| JwtRejection { cause: UNUSABLE_CLAIM, reason };
+        let mut claims = claims::values(&token.claims);
         if let Some(condition) = self.required_claims.iter().find(|condition| !is_met(condition, &claims)) {
             return Err(JwtRejection::new("claim_mismatch", &format!("the required claim `{condition}` is not met")));
         }
-        let is_email_unverified = has_value(&claims, "email_verified", "false");
-        if self.username_claim == "email" && is_email_unverified {
-            return Err("the user's email address is not verified".into());
+        let user = self.user(name, &claims).map_err(unusable)?;
+        // Policies about traffic can read the name from this claim too.
+        claims.insert(self.username_claim.clone(), [user.name().to_owned()].into());
+        let is_verified =
+            |claim: &str| is_email_verified(&token.claims, claim).unwrap_or(self.requires_verified_email != Some(true));
+        if let Some(claim) = self.email_claims().find(|claim| claims.contains_key(*claim) && !is_verified(claim)) {
+            return Err(unusable(format!("the `{claim}` claim counts only if the `email_verified` claim is true")));
         }
-        let user = single(&claims, &self.username_claim).and_then(|username| UserId::new(name.clone(), username));
-        let user = user.ok_or_else(|| format!("the `{}` claim is missing or not a valid name", self.username_claim))?;
+        let groups = claims::groups(&token.claims, &claims, &self.groups_claim).map_err(unusable)?;
         // A time in the future would be later than every session revocation.
         let authenticated_at = parse_numeric_date(token.claims.get("auth_time").or_else(|| token.claims.get("iat")));
         if authenticated_at.is_some_and(|at| now.after(ISSUER_CLOCK_SKEW_MAX) < at) {
             return Err("the token's `auth_time` or `iat` is in the future".into());
         }
-        let subject_ids = [single(&claims, "sub"), single(&claims, "email").filter(|_| !is_email_unverified)];
+        let (email, is_verified) = (single(&claims, "email"), is_verified("email"));
+        let subject_ids = [single(&claims, "sub"), email.filter(|_| is_verified)];
+        // The field can be stored from cluster version 3, which this setting implies.
+        let unverified_email = email.filter(|_| !is_verified && self.requires_verified_email.is_some());
         let authentication = Authentication {
             kind: CredentialKind::Jwt,
             mfa: self.has_mfa(&claims),
             authenticated_at,
-            external_groups: self.groups(&claims)?,
+            external_groups: groups.unwrap_or_default(),
             subject_ids: subject_ids.into_iter().flatten().map(str::to_owned).collect(),
             session_id: single(&claims, "sid").map(str::to_owned),
+            unverified_email: unverified_email.map(str::to_owned),
             ..Authentication::default()
         };
         Ok(VerifiedUser { user, authentication, claims, expires, key_id, token_hash: token.content_hash() })
     }
 
-    /// Returns the user's groups. An incomplete list is an error, because a policy may forbid something to a group.
-    fn groups(&self, claims: &Claims) -> Result<BTreeSet<String>, String> {
-        // Entra ID replaces a long list by a reference (OpenID Connect Core §5.6.2).
-        if claims.contains_key(&format!("_claim_names/{}", self.groups_claim)) {
-            return Err("the issuer left out the user's groups because there are too many".to_owned());
+    /// Returns a claim without which a login cannot be accepted.
+    fn missing_claim(&self, token: &Map<String, Value>, has_user_info: bool) -> Option<&str> {
+        let claims = claims::values(token);
+        let unmet = self.required_claims.iter().filter(|condition| !is_met(condition, &claims));
+        // An issuer may return the claims of scopes only at UserInfo (OpenID Connect Core §5.4), so an ID token without
+        // groups does not show that the user has none. An issuer from before cluster version 3 works as it did.
+        let may_have_groups = !has_user_info
+            && self.uses_discovery
+            && self.ignores_username_case.is_some()
+            && self.login.as_ref().is_some_and(|login| !login.scopes.is_empty());
+        let needed = [self.username_claim.as_str()].into_iter().chain(unmet.flat_map(|condition| claims_in(condition)));
+        let mut needed = needed.chain(may_have_groups.then_some(self.groups_claim.as_str()));
+        let lacks_flag = |claim: &str| claims.contains_key(claim) && is_email_verified(token, claim).is_none();
+        let needs_flag = self.requires_verified_email == Some(true) && self.email_claims().any(lacks_flag);
+        needed.find(|claim| !claims.contains_key(*claim)).or(needs_flag.then_some("email_verified"))
+    }
+
+    fn user(&self, issuer: &IssuerName, claims: &Claims) -> Result<UserId, String> {
+        let claim = &self.username_claim;
+        if !claims.contains_key(claim) {
+            return Err(format!("the `{claim}` claim is missing"));
         }
-        let groups = claims.get(&self.groups_claim).cloned().unwrap_or_default();
-        if groups.iter().map(String::len).sum::<usize>() > USER_GROUPS_BYTES_MAX {
-            return Err(format!("the names of the user's groups exceed {USER_GROUPS_BYTES_MAX} bytes"));
-        }
-        Ok(groups)
+        let invalid = || format!("the `{claim}` claim is not a valid name");
+        let name = self.canonical_name(single(claims, claim).ok_or_else(invalid)?).ok_or_else(|| {
+            format!("the `{claim}` claim has a capital letter outside ASCII, but the issuer is set to ignore case")
+        })?;
+        UserId::new(issuer.clone(), &name).ok_or_else(invalid)
     }
 
     fn has_mfa(&self, claims: &Claims) -> bool {
@@ -407,14 +538,19 @@ impl TrustedIssuer {
     fn check_required_claims(&self) -> Result<(), Refusal> {
         let mut restricts_users = false;
         for condition in &self.required_claims {
-            let parts = condition.split_once('=').map(|(name, value)| (name, value.strip_suffix('*').unwrap_or(value)));
-            let valid = parts.filter(|(name, value)| !name.is_empty() && !value.is_empty() && !value.contains('*'));
-            let Some((name, _)) = valid else {
-                return invalid(format!(
-                    "invalid required claim `{condition}`: use NAME=VALUE or NAME=PREFIX*, as in repository_owner=acme"
-                ));
-            };
-            restricts_users |= !matches!(name, "iss" | "aud");
+            let mut restricts = true;
+            for alternative in condition.split(OR) {
+                let parts = alternative.split_once('=').filter(|(name, value)| !name.is_empty() && !value.is_empty());
+                let valid = parts.filter(|(_, value)| !value.strip_suffix('*').unwrap_or(value).contains('*'));
+                let Some((name, value)) = valid else {
+                    return invalid(format!(
+                        "invalid required claim `{condition}`: use NAME=VALUE or NAME=PREFIX*, as in \
+                         repository_owner=acme, or alternatives as in `hd=a.example || hd=b.example`"
+                    ));
+                };
+                restricts &= !matches!(name, "iss" | "aud") && value != "*";
+            }
+            restricts_users |= restricts;
         }
         if self.accepts_bearer_jwts && !restricts_users {
             return invalid(
@@ -443,12 +579,38 @@ fn parse_keys(keys: &str) -> Vec<JwtKey> {
     jwks::read_oidc(keys).unwrap_or_default()
 }
 
-fn is_met(condition: &str, claims: &Claims) -> bool {
-    let Some((name, pattern)) = condition.split_once('=') else { return false };
-    match pattern.strip_suffix('*') {
-        Some(prefix) => claims.get(name).is_some_and(|values| values.iter().any(|value| value.starts_with(prefix))),
-        None => has_value(claims, name, pattern),
+/// Adds the claims of a UserInfo response that an ID token lacks. The response is empty if there is no such endpoint.
+fn add_user_info(token: &mut Map<String, Value>, user_info: &Map<String, Value>) -> Result<(), JwtRejection> {
+    // The client chooses the access token, which may be another user's (OpenID Connect Core §5.3.2).
+    if !user_info.is_empty() && user_info.get("sub").is_none_or(|subject| token.get("sub") != Some(subject)) {
+        return Err("the UserInfo response is about another user".into());
     }
+    for (name, value) in user_info.iter().filter(|(name, _)| !SESSION_CLAIMS.contains(&name.as_str())) {
+        let verified = name.strip_suffix("_verified").and_then(|claim| Some((claim, token.get(claim)?)));
+        if verified.is_none_or(|(claim, own)| user_info.get(claim) == Some(own)) {
+            token.entry(name).or_insert_with(|| value.clone());
+        }
+    }
+    Ok(())
+}
+
+fn is_met(condition: &str, claims: &Claims) -> bool {
+    condition.split(OR).filter_map(|alternative| alternative.split_once('=')).any(|(name, pattern)| {
+        match pattern.strip_suffix('*') {
+            Some("") => claims.contains_key(name),
+            Some(prefix) => claims.get(name).is_some_and(|values| values.iter().any(|value| value.starts_with(prefix))),
+            None => has_value(claims, name, pattern),
+        }
+    })
+}
+
+/// Returns the names of the claims that a condition reads.
+fn claims_in(condition: &str) -> impl Iterator<Item = &str> {
+    condition.split(OR).filter_map(|alternative| Some(alternative.split_once('=')?.0))
+}
+
+fn is_any_value(condition: &str) -> bool {
+    condition.split_once('=').is_some_and(|(_, value)| value == "*")
 }
 
 fn has_value(claims: &Claims, name: &str, value: &str) -> bool {

@@ -42,6 +42,7 @@ pub enum IssuerCommand {
 impl IssuerCommand {
     pub(super) fn min_version(&self) -> u32 {
         match self {
+            Self::Set { issuer, .. } if issuer.needs_version_3() => 3,
             Self::Set { .. } | Self::Delete { .. } | Self::UpdateKeys { .. } | Self::SetFetchError { .. } => 1,
         }
     }

@@ -102,6 +102,13 @@ fn from_wire(attestor: &wire::Attestor) -> Result<Attestor, Refusal> {
             .collect::<Result<_, _>>()?,
     };
     attestor.check()?;
+    let has_condition = |start: &str| attestor.conditions.iter().any(|condition| condition.starts_with(start));
+    let is_for_issuer = matches!(attestor.trust_source, TrustSource::Issuer(_));
+    if is_for_issuer && has_condition("email=") && !has_condition("email_verified=true") {
+        let message = "an email address proves nothing unless the issuer has verified it: add the condition \
+                       `email_verified=true`, or use the `sub` claim instead";
+        return Err(Refusal::new(Reason::InvalidArgument, message));
+    }
     Ok(attestor)
 }
 
@@ -252,7 +259,7 @@ impl Mutation<CaFeature> for wire::AttestRequest {
     }
 
     /// Has the Kubernetes API server verify the token, if the attestor trusts it.
-    async fn confirm_caller(&self, node: &Node, unsealed: &UnsealedNode, caller: &Caller) -> Result<(), Refusal> {
+    async fn confirm_caller(&self, node: &Node, unsealed: &UnsealedNode, caller: &mut Caller) -> Result<(), Refusal> {
         // Verify again, because the attestor may have changed since `caller` ran.
         let verified = {
             let state = unsealed.state();

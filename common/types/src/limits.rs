@@ -175,6 +175,10 @@ pub const PREVIOUS_KEY_SETS_MAX: usize = 32;
 pub const KEYS_MARKED_PER_ENTRY: usize = 1_000;
 /// Maximum number of operators.
 pub const OPERATORS_MAX: usize = 10_000;
+/// Maximum number of items of one kind that `RevokeOperator` lists as still giving access.
+pub const REMAINING_ACCESS_PER_KIND_MAX: usize = 200;
+/// The name of an item's creator is cut to this length.
+pub const CREATOR_CHARS_MAX: usize = 128;
 /// The highest setting for the cluster's limits on agents, registration entries and role bindings.
 pub const CLUSTER_LIMIT_MAX: u32 = 10_000_000;
 /// Default limit on role bindings.
@@ -431,11 +435,19 @@ pub const CALL_TIMEOUT: Millis = Millis::from_secs(10);
 /// Maximum number of streams that a client may reset before the node has accepted them (CVE-2023-44487). Exceeding it
 /// closes the connection.
 pub const RAPID_RESETS_MAX: usize = 64;
-/// Memory budget per port for partially received requests. Beyond it, a call whose body is still incomplete is refused.
+/// Memory budget per port for partially received requests, and for large requests and responses until the client has
+/// read the response.
 pub const REQUEST_BUFFER_BYTES_MAX: usize = 1_024 * 1_024 * 1_024;
-/// Memory budget for partially received requests from any caller. Above it, only callers that the node recognizes may
-/// buffer more, up to [`REQUEST_BUFFER_BYTES_MAX`].
+/// The part of [`REQUEST_BUFFER_BYTES_MAX`] that any client may use. The rest is for callers that the node recognizes.
 pub const UNAUTHENTICATED_BUFFER_BYTES_MAX: usize = 128 * 1_024 * 1_024;
+/// How much of that rest one caller may use.
+pub const CALLER_BUFFER_BYTES_MAX: usize = 256 * 1_024 * 1_024;
+/// Maximum number of calls that one tenant has in one of a node's queues.
+pub const QUEUED_CALLS_PER_TENANT_MAX: usize = 4_096;
+/// Maximum number of changes that one tenant has proposed and that are not applied yet.
+pub const PROPOSALS_PER_TENANT_MAX: u32 = 128;
+/// This many bytes of a request count as one more change toward [`PROPOSALS_PER_TENANT_MAX`].
+pub const PROPOSAL_UNIT_BYTES: usize = 16 * 1_024;
 /// Maximum size of a health or reflection request. These need no authentication and contain only one name.
 pub const PUBLIC_REQUEST_BYTES_MAX: usize = 4_096;
 /// Server-side timeout of a call, including its body, regardless of the caller's deadline. For streams it applies until
@@ -499,6 +511,8 @@ pub const AUDIT_BATCH_BYTES: usize = 4 * 1_024 * 1_024;
 pub const AUDIT_BLOCK_RECORDS: u64 = 256;
 /// Maximum number of records that a search call scans. At the limit, it returns a short page with a page token.
 pub const AUDIT_SEARCH_RECORDS_MAX: u64 = 524_288;
+/// Maximum number of audit searches that a node runs at once, each for a different tenant. Others wait.
+pub const AUDIT_SEARCHES_MAX: u32 = 4;
 /// Maximum number of concurrent audit tail streams per node.
 pub const AUDIT_TAILS_MAX: usize = 128;
 /// Maximum number of concurrent audit tail streams per caller on a node.
@@ -655,6 +669,8 @@ pub const POLICY_PATTERN_BYTES_MAX: usize = 4_096;
 pub const POLICY_VALIDATION_WORK_MAX: usize = 10_000_000;
 /// Maximum work to evaluate a namespace's policies for all items of one request, in about the number of tokens.
 pub const POLICY_REQUEST_WORK_MAX: usize = 500_000;
+/// One tenant's calls may spend a node's CPU time divided by this value on the policies of one namespace.
+pub const POLICY_CPU_DIVISOR: u32 = 4;
 /// Maximum number of errors or warnings that one validation reports.
 pub const POLICY_DIAGNOSTICS_MAX: usize = 20;
 /// Approximate size of each of an authorizer's two caches.

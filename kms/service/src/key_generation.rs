@@ -25,7 +25,7 @@ pub(crate) async fn pregenerate_next_version(
         key.map(|key| key.algorithm).filter(|algorithm| algorithm.is_slow_to_generate())
     };
     match algorithm {
-        Some(algorithm) => generate_material(unsealed, algorithm).await.map(Some),
+        Some(algorithm) => generate_material(unsealed, Some(namespace), algorithm).await.map(Some),
         None => Ok(None),
     }
 }

@@ -319,7 +319,7 @@ crate::rpc::method!(
 );
 /// A person or program that authenticates with an enrolled public key.
 #[derive(Debug)]
-#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct Operator {
     /// Resource name: `operators/{name}`.
@@ -347,6 +347,56 @@ pub struct Operator {
     /// Time when the current suspension ends. Unset if the operator is not suspended.
     #[prost(message, optional, tag = "8")]
     pub suspension_end_time: ::core::option::Option<::prost_types::Timestamp>,
+    /// Set only by RevokeOperator, from cluster version 3.
+    #[prost(message, optional, tag = "9")]
+    pub remaining_access: ::core::option::Option<RemainingAccess>,
+}
+/// What still gives access among the things that a revoked operator created or changed, itself or through others.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct RemainingAccess {
+    /// At most 200 items of each kind.
+    #[prost(message, repeated, tag = "1")]
+    pub items: ::prost::alloc::vec::Vec<RemainingItem>,
+    /// Number of further items, by kind.
+    #[prost(btree_map = "string, uint64", tag = "2")]
+    pub omitted_counts: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        u64,
+    >,
+    /// Number of other items that give access and have no known creator, by kind. They predate cluster version 3, and the
+    /// operator may have created them.
+    #[prost(btree_map = "string, uint64", tag = "3")]
+    pub unknown_creator_counts: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        u64,
+    >,
+    /// Number of secrets that `revoke_secrets` revoked. They are not among the items.
+    #[prost(uint64, tag = "4")]
+    pub revoked_secret_count: u64,
+}
+/// Something that gives access, and for which a revoked operator is responsible.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct RemainingItem {
+    /// One of `operator`, `node`, `issuer`, `scim-token`, `acme-key`, `join-token`, `group-member`, `role`, `policy`,
+    /// `attestor`, `agent`, `federation`, `entry`, `certificate-profile`, `acme-account` and `certificate`.
+    #[prost(string, tag = "1")]
+    pub kind: ::prost::alloc::string::String,
+    /// Its resource name, a certificate's serial number, or a description of a group member or role binding.
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    /// The principal, attestor or ACME key that created it. Empty if it predates cluster version 3.
+    #[prost(string, tag = "3")]
+    pub creator: ::prost::alloc::string::String,
+    /// Whether the operator created or changed it itself, or created the join token or ACME key with which it registered.
+    #[prost(bool, tag = "4")]
+    pub direct: bool,
+    /// Whether it is a secret that the operator received, which `revoke_secrets` revokes.
+    #[prost(bool, tag = "5")]
+    pub known_secret: bool,
 }
 /// Describes the break-glass recovery from which an admin's access derives.
 #[derive(Debug)]
@@ -409,6 +459,9 @@ pub struct RevokeOperatorRequest {
     /// If set, the call fails with PRECONDITION_FAILED unless this matches the resource's current etag (AIP-154).
     #[prost(string, tag = "4")]
     pub etag: ::prost::alloc::string::String,
+    /// If true, also revokes the SCIM tokens and deletes the ACME keys that the operator created. Needs cluster version 3.
+    #[prost(bool, tag = "5")]
+    pub revoke_secrets: bool,
 }
 /// Request for `OperatorService.SuspendOperator`.
 #[derive(Debug)]
@@ -1685,7 +1738,7 @@ pub struct RecoverOperatorRequest {
 }
 /// Response for `SealService.RecoverOperator`.
 #[derive(Debug)]
-#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct RecoverOperatorResponse {
     /// The new operator, who has the `admin` role.

@@ -25,6 +25,7 @@ pub mod seal;
 pub mod status;
 mod storage_cipher;
 mod trust_document;
+mod unseal_queue;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

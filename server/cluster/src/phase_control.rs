@@ -10,13 +10,15 @@ use tokio_util::sync::CancellationToken;
 
 use crate::key_transfers::KeyTransfers;
 use crate::seal::ShareCollector;
+use crate::unseal_queue::UnsealQueue;
 
 /// Local state that outlives sealing.
 pub(crate) struct PhaseControl {
     /// Serializes phase changes such as initializing, unsealing and sealing.
     pub(crate) phase_lock: tokio::sync::Mutex<()>,
-    /// Limits remote unseal attempts to one at a time. Attempts on the local socket have their own semaphore.
-    pub(crate) remote_unseal: Arc<Semaphore>,
+    /// Orders the unseal attempts from the network.
+    pub(crate) remote_unseal: UnsealQueue,
+    /// Limits attempts on the local socket to one at a time.
     pub(crate) local_unseal: Arc<Semaphore>,
     /// Failed unseal attempts since the node was last unsealed. Reported in the audit record of the next successful
     /// one.
@@ -40,7 +42,7 @@ impl Default for PhaseControl {
     fn default() -> Self {
         Self {
             phase_lock: tokio::sync::Mutex::default(),
-            remote_unseal: Arc::new(Semaphore::new(1)),
+            remote_unseal: UnsealQueue::default(),
             local_unseal: Arc::new(Semaphore::new(1)),
             failed_unseals: AtomicU64::new(0),
             auto_unseal_error: Mutex::default(),

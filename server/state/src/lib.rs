@@ -32,6 +32,7 @@
 //! | `pki` | Certificate issuers, profiles and the inventory |
 //! | `acme` | ACME keys, accounts and orders |
 //! | `security` | Detection rules, findings, responses and compliance |
+//! | `creators` | Who created each thing that gives access, and what a revoked operator leaves behind |
 //! | `namespaces` | Creating, changing and destroying namespaces |
 //! | `compromise` | Replacing the cluster's secrets after a node was compromised |
 //! | `backup` | Restoring, and the revocation journal |
@@ -60,6 +61,7 @@ pub use areas::backup::access::PendingReview;
 pub use areas::backup::journal::PendingJournalRecord;
 pub use areas::backup::reconcile::ReconciledBackup;
 pub use areas::compromise::exposure::ManualRotation;
+pub use areas::creators::{RemainingAccess, RemainingItem};
 pub use areas::identity::affected_agents::AffectedAgents;
 pub use areas::identity::deliveries::{DeliveryDiff, DeliverySnapshot};
 pub use areas::keys::activity::IdlePeriod;
@@ -89,6 +91,7 @@ pub use store::{State, codec};
 
 /// The rows of the state's tables. They have their own module because many share a name with an API message.
 pub mod rows {
+    pub use crate::model::{AccessItem, Creators};
     pub use crate::model::{
         AccessToken, ActivityCoverage, ActivityCursor, Admission, Agent, Alias, ApiRoot, ApiTls, ApprovalRules,
         Attestor, AuditLog, AuditSink, ClockJump, CloseCause, ClosedLog, Cluster, Destruction, ErasureReport,

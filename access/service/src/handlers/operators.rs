@@ -12,7 +12,7 @@ use kernel::request_fields;
 use kernel::wire::filter::list_page;
 use kernel::wire::{page, principals};
 use proto::cluster::v1 as wire;
-use state::{Command, OperatorCommand, Reply, State};
+use state::{Command, OperatorCommand, RemainingAccess, RemainingItem, Reply, State};
 use types::{Action, OperatorName, Principal, Reason, Refusal};
 
 use super::roles::check_may_manage_admin;
@@ -64,16 +64,39 @@ impl Mutation<AccessFeature> for wire::RevokeOperatorRequest {
     }
 
     fn command(&self, context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
-        context.require_etag(
-            &self.etag,
-            Command::Operator(OperatorCommand::Revoke {
-                name: check_may_change(context, resource_name::operator(&self.name)?)?,
-            }),
-        )
+        let name = check_may_change(context, resource_name::operator(&self.name)?)?;
+        let command = match self.revoke_secrets {
+            false if context.state.version() < 3 => OperatorCommand::Revoke { name },
+            with_secrets => OperatorCommand::EnsureRevoked { name, with_secrets },
+        };
+        context.require_etag(&self.etag, Command::Operator(command))
     }
 
-    fn response(&self, context: &mutation::MutationContext<'_>, _reply: &Reply) -> Result<wire::Operator, Refusal> {
-        operator_response(context.state, &resource_name::operator(&self.name)?)
+    fn response(&self, context: &mutation::MutationContext<'_>, reply: &Reply) -> Result<wire::Operator, Refusal> {
+        let name = resource_name::operator(&self.name)?;
+        let remaining_access = match reply {
+            Reply::Count(revoked) => Some(remaining_access(context.state, &name, *revoked)),
+            _ => None,
+        };
+        Ok(wire::Operator { remaining_access, ..operator_response(context.state, &name)? })
+    }
+}
+
+fn remaining_access(state: &State, name: &OperatorName, revoked_secret_count: u64) -> wire::RemainingAccess {
+    let RemainingAccess { items, omitted, unknown } = state.remaining_access(name);
+    let to_wire = |RemainingItem { item, creator, is_direct }| wire::RemainingItem {
+        kind: item.kind().to_owned(),
+        name: item.to_string(),
+        creator,
+        direct: is_direct,
+        known_secret: is_direct && item.is_secret(),
+    };
+    let named = |(kind, count): (&str, u64)| (kind.to_owned(), count);
+    wire::RemainingAccess {
+        items: items.into_iter().map(to_wire).collect(),
+        omitted_counts: omitted.into_iter().map(named).collect(),
+        unknown_creator_counts: unknown.into_iter().map(named).collect(),
+        revoked_secret_count,
     }
 }
 

@@ -49,9 +49,11 @@ impl Mutation<AccessFeature> for wire::ApplyPoliciesRequest {
 
     fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
         let Change { namespace, set, delete } = Change::parse(self)?;
+        // A deletion is not validated, so a tenant's changes must not keep an admin from deleting its policies.
+        let was_validated = !set.is_empty();
         let command =
             context.require_etag(&self.etag, Command::Policy(PolicyCommand::Apply { namespace, set, delete }))?;
-        if context.prepared.get() != Some(&context.state.resource_revision(&command)) {
+        if was_validated && context.prepared.get() != Some(&context.state.resource_revision(&command)) {
             return Err(Refusal::new(Reason::Conflict, "the policies changed during validation: try again"));
         }
         Ok(command)

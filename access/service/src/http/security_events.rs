@@ -39,7 +39,7 @@ async fn receive(api: &HttpApi, request: Request) -> Result<(), HttpError> {
         let message = "send the token as the body, with the header `Content-Type: application/secevent+jwt`";
         return Err(HttpError::invalid(StatusCode::BAD_REQUEST, message));
     }
-    let body = api.read_body(body, || false).await?;
+    let body = api.read_body(body, ApiConnection::source(&head.extensions), || None).await?;
     let issuer = head.uri.path().split('/').nth(2).unwrap_or_default();
     let token = String::from_utf8_lossy(&body).trim().to_owned();
     let request =

@@ -1,19 +1,23 @@
 //! `AuditService.Search`: searches this node's copies of all logs. `Tail` uses the same filter.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
-use ::audit::{Detail, GapCause, Record};
+use ::audit::{Detail, GapCause, Record, Tenant};
 use audit_store::OutcomeKind;
+use kernel::common::fair_semaphore::FairSemaphore;
 use kernel::common::{clock, resource_name};
 use kernel::node::audit_logs;
-use kernel::node::unsealed::StateView;
+use kernel::node::unsealed::{StateView, UnsealedNode};
 use kernel::pipeline::authn::Caller;
 use kernel::pipeline::authz::authorize;
 use kernel::pipeline::pseudonym::context_pseudonym;
 use kernel::pipeline::query::{Consistency, Query, QueryContext};
+use kernel::pipeline::run_to_completion;
 use kernel::pipeline::target::Target;
 use kernel::wire::{page, time};
 use proto::audit::v1 as wire;
+use types::limits::AUDIT_SEARCHES_MAX;
 use types::{Action, NamespaceName, Principal, Reason, Refusal};
 
 use crate::{AuditFeature, wire as audit};
@@ -50,11 +54,40 @@ impl Query<AuditFeature> for wire::SearchRequest {
             }
             response.gaps = gaps.iter().map(audit::gap).collect();
         }
-        let page = context.unsealed.audit.search(filter.query.clone(), size, token).await?;
+        let page = search(context.node.unsealed()?, context.tenant(), filter.query.clone(), size, token).await?;
         response.records = page.records.iter().map(|record| filter.to_wire(record)).collect();
         response.next_page_token = page.next.unwrap_or_default();
         let detail = Detail::new().count("items", response.records.len() as u64);
         Ok((response, detail))
+    }
+}
+
+/// Searches for one page in the turn of `tenant`.
+///
+/// # Errors
+/// Fails if too many of the tenant's searches are waiting, the token is invalid, or a log cannot be read.
+pub(super) async fn search(
+    unsealed: Arc<UnsealedNode>,
+    tenant: Tenant,
+    query: audit_store::Query,
+    size: usize,
+    token: Option<String>,
+) -> Result<audit_store::Page, Refusal> {
+    let turn = unsealed.local::<Searches>().0.acquire(tenant).await?;
+    // The search continues on its thread if the caller cancels, so it must keep its turn.
+    run_to_completion(async move {
+        let _turn = turn;
+        Ok(unsealed.audit.search(query, size, token).await?)
+    })
+    .await
+}
+
+/// Limits concurrent searches, each of which occupies a thread and reads from the disk.
+struct Searches(FairSemaphore<Tenant>);
+
+impl Default for Searches {
+    fn default() -> Self {
+        Self(FairSemaphore::new("audit searches", Some(AUDIT_SEARCHES_MAX), 1))
     }
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use ::audit::{Detail, Gap, GapCause, LogName, Record};
+use ::audit::{Detail, Gap, GapCause, LogName, Record, Tenant};
 use audit_store::ReadError;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -22,7 +22,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use types::{Action, ClusterId, Generation, Reason, Refusal, Time, limits};
 
-use super::search::{Filter, parse_target};
+use super::search::{Filter, parse_target, search};
 use crate::{AuditFeature, wire as audit};
 
 /// Delay between checks for new records.
@@ -62,7 +62,8 @@ impl Query<AuditFeature> for wire::TailRequest {
         let limit = usize::try_from(self.limit).unwrap_or(usize::MAX).min(limits::PAGE_SIZE_MAX);
         let start = Cursor::start(&context.state)?;
         let cursor = if is_resumed { start.decode(&self.cursor)? } else { start };
-        let permit = context.node.local::<OpenTails>().0.try_acquire(&context.caller.principal)?;
+        let permit =
+            context.node.local::<OpenTails>().0.try_acquire_as(&context.caller.principal, &context.tenant())?;
         let (sender, receiver) = mpsc::channel(limits::PAGE_SIZE_DEFAULT);
         // A slot is reserved for the error, so that a slow client cannot mistake an interrupted stream for a complete
         // one, and cannot block shutdown.
@@ -72,6 +73,7 @@ impl Query<AuditFeature> for wire::TailRequest {
         let mut tail = Tail {
             unsealed: context.node.unsealed()?,
             caller: context.caller.clone(),
+            tenant: context.tenant(),
             filter,
             cursor,
             has_unsent_progress: false,
@@ -141,6 +143,7 @@ impl Cursor {
 struct Tail {
     unsealed: Arc<UnsealedNode>,
     caller: Caller,
+    tenant: Tenant,
     filter: Filter,
     cursor: Cursor,
     /// Whether the cursor has moved since the last message.
@@ -195,7 +198,8 @@ impl Tail {
         self.cursor.next = ends.clone();
         let (mut found, mut token) = (Vec::new(), None);
         while found.len() < limit {
-            let page = self.unsealed.audit.search(self.filter.query.clone(), limit - found.len(), token).await?;
+            let (unsealed, query) = (Arc::clone(&self.unsealed), self.filter.query.clone());
+            let page = search(unsealed, self.tenant.clone(), query, limit - found.len(), token).await?;
             // Results are newest first. Move the cursor back to each record, and keep the position that follows it.
             for record in page.records {
                 let next = self.cursor.next(record.log);

@@ -49,10 +49,16 @@ pub(crate) enum OperatorCommand {
     Recover(RecoverArgs),
     /// List the operators
     List(FilterArgs),
-    /// Revoke an operator, so that its key is no longer accepted
+    /// Revoke an operator, and list the access that it leaves behind
+    ///
+    /// The list has what the operator created or changed, itself or through others, and still gives access: other
+    /// operators, issuers, roles, agents, entries and more. Run the command again to see what is left.
     Revoke {
         /// Short name, or operators/NAME
         operator: String,
+        /// Also revoke the SCIM tokens and ACME keys that the operator created; their clients then need new ones
+        #[arg(long)]
+        revoke_secrets: bool,
     },
     /// Block an operator for 72 hours; the operator keeps its key and roles
     ///
@@ -137,7 +143,7 @@ pub(crate) async fn run(command: OperatorCommand, context: &Context) -> Result<(
         OperatorCommand::Enroll(args) => enroll(args, context).await,
         OperatorCommand::Recover(args) => return recover::run(args, context).await,
         OperatorCommand::List(args) => list(args, context).await,
-        OperatorCommand::Revoke { operator } => revoke(&operator, context).await,
+        OperatorCommand::Revoke { operator, revoke_secrets } => revoke(&operator, revoke_secrets, context).await,
         OperatorCommand::Suspend { operator } => suspend(&operator, context).await,
         OperatorCommand::Resume { operator } => resume(&operator, context).await,
         OperatorCommand::Renew { operator, ttl } => renew(operator.as_deref(), ttl, context).await,
@@ -284,8 +290,9 @@ async fn list(args: FilterArgs, context: &Context) -> Result<(), Failure> {
     context.print_messages(fetch_all_pages(fetch).await?)
 }
 
-async fn revoke(operator: &str, context: &Context) -> Result<(), Failure> {
+async fn revoke(operator: &str, revoke_secrets: bool, context: &Context) -> Result<(), Failure> {
     let request = RevokeOperatorRequest {
+        revoke_secrets,
         name: operator_name(operator)?,
         validate_only: context.dry_run(),
         ..RevokeOperatorRequest::default()
@@ -294,12 +301,13 @@ async fn revoke(operator: &str, context: &Context) -> Result<(), Failure> {
         let hint = format!("chancery operator suspend {operator}, to block the operator in the meantime");
         Failure::from(error).hint_for(Reason::ApprovalRequired, hint)
     })?;
-    context.print_message_as(&operator, &format!("revoked {}", operator.name))?;
-    note(&format!(
-        "note: operators, roles, entries and attestors that it created remain; review them with \
-         `chancery audit search --principal {}`",
-        operator.name
-    ));
+    context.print_message_as(&operator, &views::revocation_text(&operator))?;
+    views::revocation_notes(&operator).iter().for_each(|text| note(text));
+    // A leader of an earlier build ignores the field.
+    if revoke_secrets && operator.remaining_access.is_none() {
+        let message = "the operator's secrets were not revoked, because that needs cluster version 3";
+        return Err(Failure::new(Exit::Failed, message).hint("chancery cluster upgrade"));
+    }
     Ok(())
 }
 

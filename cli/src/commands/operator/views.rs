@@ -1,10 +1,12 @@
 //! Text output of an operator.
 
+use std::collections::BTreeMap;
+
 use chancery_client::proto::cluster::v1 as cluster;
 
 use crate::input::values::short_name;
 use crate::output::fields::{NodeName, full_time, rfc3339, table_date};
-use crate::output::{Row, Table};
+use crate::output::{Row, Table, counted, table_text};
 
 impl Row for cluster::Operator {
     fn table() -> Table {
@@ -30,10 +32,99 @@ impl Row for cluster::Operator {
     }
 }
 
+impl Row for cluster::RemainingItem {
+    fn table() -> Table {
+        Table::new(["KIND", "NAME", "CREATOR", "INVOLVEMENT"])
+    }
+
+    fn add_to(&self, table: &mut Table) {
+        let involvement = match (self.known_secret, self.direct) {
+            (true, _) => "knows the secret",
+            (false, true) => "direct",
+            (false, false) => "indirect",
+        };
+        let creator = if self.creator.is_empty() { "unknown" } else { &self.creator };
+        table.row([self.kind.as_str(), &self.name, creator, involvement].map(str::to_owned));
+    }
+}
+
+/// Returns the result of `operator revoke`.
+pub(super) fn revocation_text(operator: &cluster::Operator) -> String {
+    let revoked = format!("revoked {}", operator.name);
+    let Some(remaining) = &operator.remaining_access else { return revoked };
+    let revoked = match remaining.revoked_secret_count {
+        0 => revoked,
+        count => format!("{revoked} and {}", counted(count, "secret")),
+    };
+    if remaining.items.is_empty() {
+        return format!("{revoked}; nothing that it is known to have created or changed still gives access");
+    }
+    format!("{revoked}; it created or changed these, which still give access:\n{}", table_text(&remaining.items))
+}
+
+/// Returns what the admin should do after `operator revoke`, and what its list does not cover.
+pub(super) fn revocation_notes(operator: &cluster::Operator) -> Vec<String> {
+    let name = &operator.name;
+    let search = format!("`chancery audit search --principal {name}`");
+    let Some(remaining) = &operator.remaining_access else {
+        return vec![format!(
+            "warning: what it created may still give access, and creators are recorded only from cluster version 3; \
+             review its changes with {search}"
+        )];
+    };
+    let by_kind = |counts: &BTreeMap<String, u64>| {
+        counts.iter().map(|(kind, count)| format!("{kind}: {count}")).collect::<Vec<_>>().join(", ")
+    };
+    let mut notes = Vec::new();
+    if !remaining.omitted_counts.is_empty() {
+        let counts = by_kind(&remaining.omitted_counts);
+        notes.push(format!("warning: more items are not shown ({counts}); remove some, and run this command again"));
+    }
+    if !remaining.unknown_creator_counts.is_empty() {
+        let counts = by_kind(&remaining.unknown_creator_counts);
+        notes.push(format!(
+            "warning: this list may be incomplete, because items from before cluster version 3 have no known creator \
+             ({counts})"
+        ));
+    }
+    if remaining.items.iter().any(|item| item.known_secret) {
+        notes.push(format!(
+            "note: to revoke the secrets that it knows, run `chancery operator revoke {name} --revoke-secrets`"
+        ));
+    }
+    notes.push(format!("note: for its other calls, such as key exports, run {search}"));
+    notes
+}
+
 /// Describes which seal authorized a break-glass recovery, and when.
 pub(crate) fn recovery_summary(recovery: &cluster::Recovery) -> String {
     let cluster::Recovery { recover_time, node, slot, unseal_method, granted_by } = recovery;
     let grantor =
         if granted_by.is_empty() { String::new() } else { format!("{granted_by}, an admin recovered through ") };
     format!("{grantor}seal {slot} of {} ({unseal_method}) at {}", NodeName(*node), full_time(recover_time.as_ref()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn revocation_offers_to_revoke_secrets_and_admits_unknown_creators() {
+        let item = cluster::RemainingItem {
+            kind: "scim-token".to_owned(),
+            name: "accessTokens/01".to_owned(),
+            creator: "operators/eve".to_owned(),
+            direct: true,
+            known_secret: true,
+        };
+        let unknown_creator_counts = [("issuer".to_owned(), 2)].into();
+        let remaining = cluster::RemainingAccess { items: vec![item], unknown_creator_counts, ..Default::default() };
+        let name = "operators/eve".to_owned();
+        let operator = cluster::Operator { name, remaining_access: Some(remaining), ..Default::default() };
+        assert!(revocation_text(&operator).ends_with("scim-token  accessTokens/01  operators/eve  knows the secret"));
+        let notes = revocation_notes(&operator).join("\n");
+        assert!(notes.contains("no known creator (issuer: 2)") && notes.contains("eve --revoke-secrets"), "{notes}");
+        let notes = revocation_notes(&cluster::Operator { remaining_access: None, ..operator }).join("\n");
+        assert!(notes.contains("only from cluster version 3"), "{notes}");
+    }
 }

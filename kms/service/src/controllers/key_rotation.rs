@@ -1,5 +1,6 @@
 //! Rotates keys that are due by their rotation period, by usage or after a compromise. Runs on the leader.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures::StreamExt;
@@ -14,6 +15,8 @@ use crate::metrics::KmsMetrics;
 
 /// Maximum number of rotations per tick, so that a burst does not starve the leader's other work.
 const ROTATIONS_PER_TICK: usize = 64;
+/// Maximum number of one namespace's slow rotations per tick, so that its backlog does not delay those of others.
+const SLOW_ROTATIONS_PER_NAMESPACE: usize = 8;
 /// Maximum number of rotation proposals in flight.
 const CONCURRENT_ROTATIONS_MAX: usize = 16;
 
@@ -39,7 +42,8 @@ pub(super) async fn rotate_due(node: &Node, unsealed: &UnsealedNode, state: &Sta
         let key = state.key(due.namespace, due.name);
         key.is_some_and(|key| key.algorithm.is_slow_to_generate()) == (speed == GenerationSpeed::Slow)
     });
-    let due: Vec<_> = due.take(ROTATIONS_PER_TICK).collect();
+    let per_namespace = if speed == GenerationSpeed::Slow { SLOW_ROTATIONS_PER_NAMESPACE } else { ROTATIONS_PER_TICK };
+    let due = select_batch(due, per_namespace, |due| due.namespace);
     let mut rotations = Vec::with_capacity(due.len());
     for due in &due {
         rotations.push(rotate_one(node, unsealed, state, due));
@@ -74,4 +78,26 @@ async fn rotate(unsealed: &UnsealedNode, state: &State, due: &RotationDue<'_>) -
     let material = pregenerate_next_version(unsealed, namespace, name).await?;
     let command = next_version_command(state, &unsealed.keyring, (namespace, name), cause, material.as_deref())?;
     unsealed.propose_as_leader(command).await
+}
+
+/// Returns the first [`ROTATIONS_PER_TICK`] items, skipping those of a namespace that already has `per_namespace`.
+fn select_batch<T, N: Ord>(due: impl Iterator<Item = T>, per_namespace: usize, namespace: impl Fn(&T) -> N) -> Vec<T> {
+    let mut counts = BTreeMap::new();
+    let selected = due.filter(|item| {
+        let count: &mut usize = counts.entry(namespace(item)).or_default();
+        *count = count.saturating_add(1);
+        *count <= per_namespace
+    });
+    selected.take(ROTATIONS_PER_TICK).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn backlog_of_one_namespace_leaves_room_in_a_batch() {
+        let due = std::iter::repeat_n("evil", 1_000).chain(["pay"]);
+        assert_eq!(select_batch(due, 2, |namespace| *namespace), ["evil", "evil", "pay"]);
+    }
 }

@@ -375,7 +375,8 @@ service! {
     /// Enrolls an operator's public key, or enrolls an existing operator again. Use GrantRole to give the operator
     /// permissions.
     mutate enroll(EnrollOperatorRequest) -> Operator;
-    /// Revokes an operator's credential. The key cannot be enrolled again.
+    /// Revokes an operator's credential. The key cannot be enrolled again. From cluster version 3, the response lists what
+    /// the operator leaves behind, and the call can be repeated for an operator that is already revoked.
     mutate revoke(RevokeOperatorRequest) -> Operator;
     /// Suspends an operator for 72 hours, and cancels the operator's unused join tokens and unseal grants. The operator
     /// keeps its key and roles.
@@ -446,7 +447,8 @@ service! {
     /// Unseals the node with a passphrase, or submits one Shamir share. Does not require authentication. `file` and
     /// `pkcs11` seals, like `awskms`, take no input, and can be unsealed only on the admin socket.
     ///
-    /// Fails with UNSEAL_FAILED if the input is wrong, and with LIMIT_EXCEEDED while another attempt is in progress.
+    /// Fails with UNSEAL_FAILED if the input is wrong, and with LIMIT_EXCEEDED while the same connection has another
+    /// attempt in progress. Attempts from different connections take turns.
     local unseal(UnsealRequest) -> SealStatus;
     /// Seals the node, which discards its keys from memory and stops serving. On the admin socket, this requires no
     /// credential, approval or quorum.

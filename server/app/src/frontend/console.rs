@@ -88,16 +88,16 @@ async fn divert(State(mounted): State<Arc<Mounted>>, mut request: Request, next:
     let body_bytes = if request.method().is_safe() { 0 } else { CONSOLE_FORM_BYTES_MAX };
     let reservation = {
         // A valid session gets the priority of a known client, so that anonymous clients cannot crowd it out.
-        let is_known = || {
+        let recognize = || {
             let bearer = mounted.console.session_token(request.headers()).map(|token| Arc::new(Bearer::new(token)));
-            Credentials { bearer, ..Credentials::anonymous(FrontEnd::Console) }.is_known(&mounted.node)
+            Credentials { bearer, ..Credentials::anonymous(FrontEnd::Console) }.recognize(&mounted.node)
         };
-        ApiConnection::protect_if(request.extensions(), is_known);
-        mounted.budget.reserve(CALL_OVERHEAD_BYTES + body_bytes, is_known)
+        ApiConnection::protect_if(request.extensions(), || recognize().is_some());
+        mounted.budget.reserve(CALL_OVERHEAD_BYTES + body_bytes, ApiConnection::source(request.extensions()), recognize)
     };
     let _reservation = match reservation {
         Ok(reservation) => reservation,
-        Err(status) => return (StatusCode::SERVICE_UNAVAILABLE, status.message().to_owned()).into_response(),
+        Err(refusal) => return (StatusCode::SERVICE_UNAVAILABLE, refusal.message).into_response(),
     };
     if let Some(connection) = request.extensions_mut().remove::<ApiConnection>() {
         request.extensions_mut().insert(ConnectInfo(connection.source));

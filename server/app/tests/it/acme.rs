@@ -211,7 +211,7 @@ async fn start_responders(key: &P256Signer) -> AcmeSettings {
 }
 
 /// Creates a namespace, an issuer and a profile, and returns a new ACME key.
-async fn set_up_profile(admin: &JsonClient) -> Value {
+pub(crate) async fn set_up_profile(admin: &JsonClient) -> Value {
     let (issuer, suffixes) = ("certificateIssuers/internal", ["shop.example.org"]);
     let namespace = json!({"namespaceId": "shop", "namespace": {"dnsSuffixes": suffixes}});
     admin.must("NamespaceService.CreateNamespace", &namespace).await;

@@ -154,9 +154,15 @@ async fn node_key_is_rejected_by_api() {
 async fn repeated_conflicts_abort_with_retry_delay() {
     use tonic_types::StatusExt as _;
     let cluster = Cluster::form(1).await;
+    // An admin's last attempt cannot conflict.
+    let (admin, key) = (crate::support::json_client::JsonClient::admin(&cluster), P256Signer::generate());
+    let enroll = wire::EnrollOperatorRequest { operator_id: "ann".into(), spki: key.spki_der(), ..Default::default() };
+    cluster.client().await.operators().enroll(enroll).await.expect("enrolls");
+    admin.grant("operators/ann", "policy-admin", "cluster").await;
+    let identity = Identity::self_signed(&key, "operators/ann", crate::support::now()).expect("build identity");
     let deadline = tokio::time::Instant::now() + Duration::from_secs(60);
     let callers = (0..16).map(|n| {
-        let operators = cluster.channel(0);
+        let operators = cluster.channel_as(0, &identity);
         let binding = wire::Binding {
             principal: format!("spiffe://test.chancery/ns/default/w{n}"),
             role: "key-user".into(),

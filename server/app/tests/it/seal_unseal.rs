@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::support::keys::{create_key, decrypt_request};
 use crate::support::{Cluster, PASSPHRASE, wait_until};
-use chancery_client::tls::unix_channel;
+use chancery_client::tls::{Identity, unix_channel};
 use crypto::sign::P256Signer;
 use proto::cluster::v1 as wire;
 use proto::kms::v1 as kms;
@@ -121,6 +121,39 @@ async fn passphrase_guesses_do_not_block_operator() {
     cluster.unseal_locally(0, PASSPHRASE).await;
     assert!(!is_sealed(&cluster, 0).await);
     cluster.stop_all().await;
+}
+
+/// Regression test: a remote attempt was rejected while any other one was in progress.
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn anonymous_guesses_do_not_make_a_remote_unseal_fail() {
+    for kind in [SealKind::Passphrase, SealKind::Shamir] {
+        let cluster = Cluster::form_with_seal(1, kind).await;
+        seal(&cluster, 0).await;
+        let passphrase = |text: &[u8]| wire::UnsealRequest { passphrase: text.to_vec(), ..Default::default() };
+        let share = |text: &str| wire::UnsealRequest { share: text.to_owned(), ..Default::default() };
+        let (guess, secrets) = match kind {
+            SealKind::Shamir => (share("chs1.AAAA"), cluster.shares.iter().take(3).map(|text| share(text)).collect()),
+            _ => (passphrase(b"a guess that is long enough"), vec![passphrase(PASSPHRASE)]),
+        };
+        // The guesses even come from the operator's own address.
+        let (mut guessers, (failed, mut failures)) = (tokio::task::JoinSet::new(), tokio::sync::watch::channel(0));
+        for _ in 0..3 {
+            let (channel, guess, failed) =
+                (cluster.channel_as(0, &Identity::anonymous()), guess.clone(), failed.clone());
+            guessers.spawn(async move {
+                while channel.unary(guess.clone()).await.is_err() {
+                    failed.send_modify(|count| *count += 1);
+                }
+            });
+        }
+        failures.wait_for(|count| *count >= 5).await.expect("guesses fail");
+        for secret in secrets {
+            cluster.channel(0).unary(secret).await.expect("the operator's attempt gets its turn");
+        }
+        assert!(!is_sealed(&cluster, 0).await);
+        guessers.shutdown().await;
+        cluster.stop_all().await;
+    }
 }
 
 /// Regression test: the first remote caller could choose the passphrase of a node that had just joined.

@@ -51,7 +51,7 @@ async fn advance(unsealed: &UnsealedNode) -> Result<bool, Refusal> {
             let (keyring, state) = (Arc::clone(&unsealed.keyring), state.clone());
             let now = unsealed.clock_monitor.corrected_now();
             let generate = move || key_sets::generate_replacement(&keyring, &state, recovery, now);
-            CompromiseCommand::ReplaceKeys(Box::new(unsealed.keyring.run_blocking(generate).await?))
+            CompromiseCommand::ReplaceKeys(Box::new(unsealed.keyring.run_blocking(None, generate).await?))
         }
         CompromiseStep::MarkingKeys { .. } => CompromiseCommand::MarkKeys,
         CompromiseStep::Marked => {
@@ -98,5 +98,5 @@ async fn renew_issuer(
         let key = Box::new(certificate_issuers::wrap(&keyring, &state, &key, &issuer.subject)?);
         Ok(CompromiseCommand::RenewIssuer { name, key, chain })
     };
-    unsealed.keyring.run_blocking(build).await
+    unsealed.keyring.run_blocking(None, build).await
 }

@@ -1,68 +1,67 @@
-//! Concurrency limits for long-running operations. There is a limit per node, and a limit per caller so that one slow
-//! caller cannot lock out the others.
+//! Concurrency limits for long-running operations. There is a limit per node, and limits per caller and tenant so that
+//! one of them cannot lock out the others.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
-
-use parking_lot::Mutex;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use audit::Tenant;
 use types::{Principal, Reason, Refusal};
 
-/// Limits concurrent operations in total and per caller.
+use super::shares::{Share, Shares};
+
+/// Limits concurrent operations in total, per caller and per tenant.
 #[derive(Debug)]
 pub struct ConcurrencyLimiter {
     /// The plural name of the operations, for error messages.
     label: &'static str,
     /// The total limit and the per-caller limit.
     limits: (usize, usize),
-    total: Arc<Semaphore>,
-    /// The semaphores of callers that hold a permit.
-    per_caller: Mutex<BTreeMap<Principal, Arc<Semaphore>>>,
+    callers: Shares<Principal>,
+    tenants: Shares<Option<Tenant>>,
 }
 
 /// Permission to run one operation. Released on drop.
 #[derive(Debug)]
 pub struct Permit {
-    _total: OwnedSemaphorePermit,
-    _per_caller: OwnedSemaphorePermit,
+    _caller: Share<Principal>,
+    _tenant: Share<Option<Tenant>>,
 }
 
 impl ConcurrencyLimiter {
     /// Creates a limiter. `label` names the limited things in errors, in the plural.
     pub fn new(label: &'static str, total_max: usize, per_caller_max: usize) -> Self {
-        Self {
-            label,
-            limits: (total_max, per_caller_max),
-            total: Arc::new(Semaphore::new(total_max)),
-            per_caller: Mutex::default(),
-        }
+        let (callers, tenants) = (Shares::new(usize::MAX), Shares::new(total_max));
+        Self { label, limits: (total_max, per_caller_max), callers, tenants }
     }
 
-    /// Acquires a permit without waiting.
+    /// Acquires a permit without waiting, for an operation that has no limit per tenant.
     ///
     /// # Errors
     /// Returns `LimitExceeded` if the caller or the node is at its limit.
     pub fn try_acquire(&self, caller: &Principal) -> Result<Permit, Refusal> {
-        let per_caller = {
-            let mut per_caller = self.per_caller.lock();
-            // Drop idle semaphores. Each permit holds a reference to its semaphore.
-            per_caller.retain(|_, semaphore| Arc::strong_count(semaphore) > 1);
-            let semaphore = per_caller.entry(caller.clone());
-            Arc::clone(semaphore.or_insert_with(|| Arc::new(Semaphore::new(self.limits.1))))
-        };
-        let limit_exceeded = |subject: &str, limit: usize| {
-            let text = format!(
-                "{subject} reached the limit of {limit} concurrent {}: finish one, or try another node",
-                self.label
-            );
-            Refusal::new(Reason::LimitExceeded, text)
-        };
-        let per_caller = per_caller.try_acquire_owned().map_err(|_| limit_exceeded("you have", self.limits.1))?;
-        let total = Arc::clone(&self.total).try_acquire_owned();
-        Ok(Permit {
-            _total: total.map_err(|_| limit_exceeded("this node has", self.limits.0))?,
-            _per_caller: per_caller,
-        })
+        let (caller, total) = (self.take_for_caller(caller)?, self.limits.0);
+        let share = self.tenants.take_up_to(None, 1, total);
+        let share = share.ok_or_else(|| self.exceeded(&format!("this node has reached the limit of {total}")))?;
+        Ok(Permit { _caller: caller, _tenant: share })
+    }
+
+    /// Acquires a permit without waiting. `tenant` gets one only while it holds fewer permits than are free.
+    ///
+    /// # Errors
+    /// Returns `LimitExceeded` if the caller or the tenant is at its limit.
+    pub fn try_acquire_as(&self, caller: &Principal, tenant: &Tenant) -> Result<Permit, Refusal> {
+        let (caller, total) = (self.take_for_caller(caller)?, self.limits.0);
+        let share = self.tenants.take_fair(Some(tenant.clone()), 1);
+        let share = share.ok_or_else(|| self.exceeded(&format!("`{tenant}` has its share of this node's {total}")))?;
+        Ok(Permit { _caller: caller, _tenant: share })
+    }
+
+    fn take_for_caller(&self, caller: &Principal) -> Result<Share<Principal>, Refusal> {
+        let max = self.limits.1;
+        let share = self.callers.take_up_to(caller.clone(), 1, max);
+        share.ok_or_else(|| self.exceeded(&format!("you have reached the limit of {max}")))
+    }
+
+    fn exceeded(&self, limit: &str) -> Refusal {
+        let text = format!("{limit} concurrent {}: finish one, or try another node", self.label);
+        Refusal::new(Reason::LimitExceeded, text)
     }
 }
 
@@ -83,6 +82,5 @@ mod tests {
         assert!(limiter.try_acquire(&caller(5)).is_err(), "the node is at its limit");
         drop((first, others));
         take(1, 64).expect("all permits were released");
-        assert_eq!(limiter.per_caller.lock().len(), 1, "callers without a permit are dropped");
     }
 }

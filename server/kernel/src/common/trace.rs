@@ -3,17 +3,19 @@
 //! A sampled request runs inside its server span, which is a task-local value. [`child`] does nothing outside one. Span
 //! names and attributes are static strings, so a span cannot hold anything from a request.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use config::SampleRatio;
-use daemon::rate_limit::RateLimiter;
 use futures::future::BoxFuture;
 use http::{HeaderMap, HeaderName};
 use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use tonic::metadata::{AsciiMetadataValue, MetadataMap};
 use types::limits::{TRACE_QUEUE_SPANS_MAX, TRACES_REQUESTED_PER_SECOND_MAX};
+
+use super::keyed_limiter::SourceLimiter;
 
 const TRACEPARENT: &str = "traceparent";
 static TRACEPARENT_HEADER: HeaderName = HeaderName::from_static(TRACEPARENT);
@@ -28,7 +30,7 @@ tokio::task_local! {
 pub struct Tracer {
     ratio: SampleRatio,
     /// Limits the traces that clients ask for, because the decision is made before they are authenticated.
-    requested: RateLimiter,
+    requested: SourceLimiter,
     queue: Mutex<Vec<SpanData>>,
     dropped: Counter,
 }
@@ -98,7 +100,7 @@ pub(crate) fn forward(metadata: &mut MetadataMap) -> Option<Box<Span>> {
 impl Tracer {
     /// Creates a tracer that counts in `dropped` the spans for which its queue has no room.
     pub fn new(ratio: SampleRatio, dropped: Counter) -> Arc<Self> {
-        let requested = RateLimiter::new(TRACES_REQUESTED_PER_SECOND_MAX, TRACES_REQUESTED_PER_SECOND_MAX);
+        let requested = SourceLimiter::new(TRACES_REQUESTED_PER_SECOND_MAX);
         Arc::new(Self { ratio, requested, queue: Mutex::default(), dropped })
     }
 
@@ -107,11 +109,12 @@ impl Tracer {
         self: &Arc<Self>,
         name: &'static str,
         front_end: &'static str,
+        source: Option<SocketAddr>,
         parent: Option<TraceParent>,
     ) -> Option<Span> {
         let is_sampled = match parent {
             Some(parent) if !parent.is_sampled => false,
-            Some(_) if self.requested.try_acquire(1).is_ok() => true,
+            Some(_) if self.requested.allow(source) => true,
             _ => self.ratio.includes(u32::from_le_bytes(crypto::entropy::array())),
         };
         is_sampled.then(|| self.start(name, SpanKind::Server(front_end), parent))
@@ -233,7 +236,7 @@ mod tests {
     async fn clients_decide_sampling_up_to_a_limit() {
         let count = |ratio, header: &str| {
             let tracer = new_tracer(ratio);
-            (0..1_000).filter(|_| tracer.start_request("A.B", "grpc", parse(header)).is_some()).count() as u64
+            (0..1_000).filter(|_| tracer.start_request("A.B", "grpc", None, parse(header)).is_some()).count() as u64
         };
         assert_eq!((count(0.0, ""), count(1.0, "")), (0, 1_000));
         assert!((300..700).contains(&count(0.5, "")));
@@ -250,7 +253,7 @@ mod tests {
             drop(leader.start_forwarded("A.B", &metadata.into_headers()));
             Err::<(), &'static str>("NO_QUORUM")
         };
-        let span = follower.start_request("A.B", "grpc", parse(SAMPLED)).unwrap();
+        let span = follower.start_request("A.B", "grpc", None, parse(SAMPLED)).unwrap();
         assert!(span.wrap(Box::pin(request), |reason| *reason).await.is_err());
         assert!(child("outside a request").is_none());
 
@@ -267,7 +270,7 @@ mod tests {
     fn full_queue_drops_and_counts() {
         let tracer = new_tracer(1.0);
         for _ in 0..TRACE_QUEUE_SPANS_MAX + 3 {
-            drop(tracer.start_request("A.B", "grpc", None));
+            drop(tracer.start_request("A.B", "grpc", None, None));
         }
         assert_eq!((tracer.take().len(), tracer.dropped.get()), (TRACE_QUEUE_SPANS_MAX, 3));
     }

@@ -34,6 +34,11 @@ impl ApiConnection {
         }
     }
 
+    /// Returns the source address of the connection that is attached to a request's `extensions`.
+    pub fn source(extensions: &http::Extensions) -> Option<SocketAddr> {
+        extensions.get::<Self>().map(|connection| connection.source)
+    }
+
     /// Protects a request's connection from eviction if `is_known` returns true.
     ///
     /// Call it for every request: a client can enroll, and the node can unseal, after the handshake.

@@ -4,6 +4,7 @@ mod connection;
 pub mod error;
 pub mod memory_budget;
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use axum::body::Body;
@@ -16,7 +17,7 @@ use types::{Reason, Refusal};
 
 pub use self::connection::ApiConnection;
 use self::error::HttpError;
-use self::memory_budget::{CALL_OVERHEAD_BYTES, MemoryBudget};
+use self::memory_budget::{CALL_OVERHEAD_BYTES, KnownClient, MemoryBudget};
 use crate::node::Node;
 use crate::pipeline::context::RequestContext;
 use crate::pipeline::mutation::{self, Mutation};
@@ -57,15 +58,19 @@ impl HttpApi {
     ///
     /// # Errors
     /// Fails if the body is incomplete or too large, or the budget is used up.
-    pub async fn read_body(&self, mut body: Body, is_known: impl Fn() -> bool) -> Result<Vec<u8>, HttpError> {
+    pub async fn read_body(
+        &self,
+        mut body: Body,
+        source: Option<SocketAddr>,
+        recognize: impl Fn() -> Option<KnownClient>,
+    ) -> Result<Vec<u8>, HttpError> {
         let mut bytes = Vec::new();
         loop {
             let frame = match body.frame().now_or_never() {
                 Some(frame) => frame,
                 None => {
-                    let reservation = self.budget.reserve(CALL_OVERHEAD_BYTES + bytes.capacity(), &is_known);
                     let _reservation =
-                        reservation.map_err(|status| Refusal::new(Reason::NodeNotReady, status.message()))?;
+                        self.budget.reserve(CALL_OVERHEAD_BYTES + bytes.capacity(), source, &recognize)?;
                     body.frame().await
                 }
             };
@@ -77,7 +82,7 @@ impl HttpApi {
                 return Err(too_large());
             }
         }
-        if bytes.len() > UNAUTHENTICATED_JSON_BYTES_MAX && !is_known() {
+        if bytes.len() > UNAUTHENTICATED_JSON_BYTES_MAX && recognize().is_none() {
             self.node.unsealed()?;
             let message = "a request of this size needs a credential that the node recognizes";
             return Err(Refusal::new(Reason::CredentialRejected, message).into());

@@ -9,8 +9,8 @@ use kms::KeyMaterial;
 use parking_lot::RwLock;
 use types::{KeyId, NamespaceName};
 
-/// Maximum locked memory for cached key versions, enough for 16,384 keys of 32 bytes. Beyond it, the version with the
-/// smallest ID is evicted and unwrapped again on its next use.
+/// Maximum locked memory for cached key versions, enough for 16,384 keys of 32 bytes. Beyond it, the namespace that uses
+/// the most loses a version, which is unwrapped again on its next use.
 const LOCKED_BYTES_MAX: usize = 512 * 1_024;
 
 /// The unwrapped keys on this node. The keyring fills the cache, and the state machine wipes destroyed keys from it.
@@ -19,7 +19,11 @@ pub struct KeyCache(RwLock<CacheContents>);
 
 #[derive(Default)]
 struct CacheContents {
-    versions: BTreeMap<(KeyId, u32), Arc<KeyMaterial>>,
+    versions: BTreeMap<(KeyId, u32), (NamespaceName, Arc<KeyMaterial>)>,
+    /// The locked memory and the cached versions of each namespace that has any.
+    usage: BTreeMap<NamespaceName, (usize, BTreeSet<(KeyId, u32)>)>,
+    /// The namespaces of `usage` by their locked memory, largest last.
+    ranking: BTreeSet<(usize, NamespaceName)>,
     /// The locked memory used by the cached versions.
     locked_bytes: usize,
     /// The unwrapped namespace keys, by key set.
@@ -33,7 +37,7 @@ struct CacheContents {
 impl KeyCache {
     /// Returns a version's material if it is cached.
     pub fn get(&self, version: (KeyId, u32)) -> Option<Arc<KeyMaterial>> {
-        self.0.read().versions.get(&version).cloned()
+        self.0.read().versions.get(&version).map(|(_, material)| Arc::clone(material))
     }
 
     /// Caches a version's material. Returns false if it has been destroyed, in which case the caller must not use it.
@@ -43,14 +47,13 @@ impl KeyCache {
         if contents.destroyed.contains(&version) || contents.destroyed_namespaces.contains(namespace) {
             return false;
         }
-        contents.locked_bytes = contents.locked_bytes.saturating_add(material.locked_bytes());
-        if let Some(replaced) = contents.versions.insert(version, Arc::clone(material)) {
-            contents.locked_bytes = contents.locked_bytes.saturating_sub(replaced.locked_bytes());
-        }
+        contents.remove(version);
+        contents.versions.insert(version, (namespace.clone(), Arc::clone(material)));
+        contents.account(namespace, version, material.locked_bytes(), true);
         while contents.locked_bytes > LOCKED_BYTES_MAX
-            && let Some((_, evicted)) = contents.versions.pop_first()
+            && let Some(evicted) = contents.eviction_candidate()
         {
-            contents.locked_bytes = contents.locked_bytes.saturating_sub(evicted.locked_bytes());
+            contents.remove(evicted);
         }
         true
     }
@@ -82,21 +85,46 @@ impl KeyCache {
         contents.namespaces.retain(|name, _| !names.contains(name));
         contents.destroyed_namespaces.extend(names.iter().cloned());
         let to_wipe: Vec<_> = contents.versions.keys().filter(|(key, _)| in_namespaces(key)).copied().collect();
-        for version in to_wipe {
-            let wiped = contents.versions.remove(&version).map_or(0, |material| material.locked_bytes());
-            contents.locked_bytes = contents.locked_bytes.saturating_sub(wiped);
-        }
+        to_wipe.into_iter().for_each(|version| contents.remove(version));
     }
 
     /// Wipes destroyed versions. Material that a request is still using is wiped when that request finishes.
     pub(crate) fn wipe(&self, key: KeyId, versions: &[u32]) {
         let mut contents = self.0.write();
         for version in versions {
-            if let Some(wiped) = contents.versions.remove(&(key, *version)) {
-                contents.locked_bytes = contents.locked_bytes.saturating_sub(wiped.locked_bytes());
-            }
+            contents.remove((key, *version));
             contents.destroyed.insert((key, *version));
         }
+    }
+}
+
+impl CacheContents {
+    fn remove(&mut self, version: (KeyId, u32)) {
+        if let Some((namespace, material)) = self.versions.remove(&version) {
+            self.account(&namespace, version, material.locked_bytes(), false);
+        }
+    }
+
+    /// Updates the memory use for a version that was added or removed.
+    fn account(&mut self, namespace: &NamespaceName, version: (KeyId, u32), bytes: usize, is_added: bool) {
+        let change = |total: usize| if is_added { total.saturating_add(bytes) } else { total.saturating_sub(bytes) };
+        self.locked_bytes = change(self.locked_bytes);
+        let (used, mut versions) = self.usage.remove(namespace).unwrap_or_default();
+        self.ranking.remove(&(used, namespace.clone()));
+        if is_added {
+            versions.insert(version);
+        } else {
+            versions.remove(&version);
+        }
+        if !versions.is_empty() {
+            self.ranking.insert((change(used), namespace.clone()));
+            self.usage.insert(namespace.clone(), (change(used), versions));
+        }
+    }
+
+    fn eviction_candidate(&self) -> Option<(KeyId, u32)> {
+        let (_, namespace) = self.ranking.last()?;
+        self.usage.get(namespace)?.1.first().copied()
     }
 }
 
@@ -130,6 +158,18 @@ mod tests {
         assert_eq!(kept, capacity as usize);
         cache.wipe(key, &(1..=capacity + 5).collect::<Vec<_>>());
         assert_eq!(cache.0.read().locked_bytes, 0);
+    }
+
+    #[test]
+    fn one_namespace_evicts_only_its_own_keys() {
+        let (small_id, large_id, cache) = (KeyId([1; 16]), KeyId([9; 16]), KeyCache::default());
+        let evil = NamespaceName::parse("evil").expect("valid name");
+        let material = |key, version| {
+            Arc::new(KeyMaterial::new(key, version, kms::Algorithm::RsaPss4096Sha512, &[9; 2_400]).expect("locks"))
+        };
+        assert!(cache.insert(&ns(), (small_id, 1), &material(small_id, 1)));
+        assert!((1..=200).all(|version| cache.insert(&evil, (large_id, version), &material(large_id, version))));
+        assert!(cache.get((small_id, 1)).is_some() && cache.get((large_id, 1)).is_none());
     }
 
     #[test]

@@ -11,16 +11,13 @@ use crypto::{LockedSecret, Secret, SecretBytes};
 use kms::wrapping::{self, MaterialWrapContext, RootWrapContext};
 use kms::{Algorithm, CheckValue, KeyMaterial, KeyUnwrapError, NewMaterial, WrappedMaterial};
 use parking_lot::RwLock;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use types::{ClusterId, NamespaceName, NodeId, Reason, Refusal, RootId, TokenId, limits};
 
+use crate::common::fair_semaphore::{FairSemaphore, Turn};
 use crate::keystore::key_cache::KeyCache;
 use crate::keystore::key_sets;
 use crate::keystore::key_sets::ClusterKeys;
 use crate::keystore::root_key::Root;
-
-/// Maximum number of slow key generations that may be running or queued.
-const SLOW_GENERATIONS_MAX: usize = 8;
 
 /// The keys of an unsealed node.
 pub struct Keyring {
@@ -32,10 +29,10 @@ pub struct Keyring {
     /// Held while generating a key with a slow algorithm, such as RSA. Contains the last generated key if the request
     /// for it was canceled.
     generation_lock: Arc<tokio::sync::Mutex<Option<UnclaimedMaterial>>>,
-    /// Limits the number of running and queued slow key generations.
-    generation_permits: Semaphore,
+    /// Lets each namespace, and the cluster, have one call waiting for `generation_lock`.
+    generation_turns: FairSemaphore<Option<NamespaceName>>,
     /// Limits concurrent key operations that take milliseconds of CPU time.
-    cpu_permits: Arc<Semaphore>,
+    cpu_permits: FairSemaphore<Option<NamespaceName>>,
 }
 
 /// Key material that was generated for a request that was then canceled. The next request for the same algorithm gets
@@ -83,16 +80,17 @@ impl Keyring {
     /// Creates a keyring with the given root keys.
     #[must_use]
     pub fn new(cluster: ClusterId, roots: impl IntoIterator<Item = Root>) -> Self {
+        let cores =
+            std::thread::available_parallelism().map_or(1, |cores| u32::try_from(cores.get()).unwrap_or(u32::MAX));
+        let threads = (cores / 2).max(1);
         let keyring = Self {
             cluster,
             roots: RwLock::default(),
             pseudonym_key: OnceLock::new(),
             key_cache: Arc::default(),
             generation_lock: Arc::default(),
-            generation_permits: Semaphore::new(SLOW_GENERATIONS_MAX),
-            cpu_permits: Arc::new(Semaphore::new(
-                std::thread::available_parallelism().map_or(1, |cores| (cores.get() / 2).max(1)),
-            )),
+            generation_turns: FairSemaphore::new("key generations", None, 1),
+            cpu_permits: FairSemaphore::new("key operations", Some(threads), threads),
         };
         for root in roots {
             keyring.add_root_key(Arc::new(root));
@@ -186,17 +184,16 @@ impl Keyring {
     }
 
     /// Generates material for a slow algorithm on a blocking thread, one key at a time. RSA generation can outlast the
-    /// caller, so the result of a canceled call is kept for the next one.
+    /// caller, so the result of a canceled call is kept for the next one. Namespaces take turns.
     ///
     /// # Errors
-    /// Returns `LimitExceeded` if too many generations are queued, or `Internal` if generation fails.
-    pub(crate) async fn generate_slow_material(&self, algorithm: Algorithm) -> Result<Arc<NewMaterial>, Refusal> {
-        let _permit = self.generation_permits.try_acquire().map_err(|_| {
-            let text = format!(
-                "{SLOW_GENERATIONS_MAX} slow key generations are already in progress: try again in a few seconds"
-            );
-            Refusal::new(Reason::LimitExceeded, text)
-        })?;
+    /// Returns `RateLimited` if too many generations are queued, or `Internal` if generation fails.
+    pub(crate) async fn generate_slow_material(
+        &self,
+        namespace: Option<&NamespaceName>,
+        algorithm: Algorithm,
+    ) -> Result<Arc<NewMaterial>, Refusal> {
+        let _turn = self.generation_turns.acquire(namespace.cloned()).await?;
         let mut slot = Arc::clone(&self.generation_lock).lock_owned().await;
         let task = tokio::task::spawn_blocking(move || {
             if slot.as_ref().is_none_or(|UnclaimedMaterial(kept_algorithm, _)| *kept_algorithm != algorithm) {
@@ -209,13 +206,13 @@ impl Keyring {
         claimed.map(|UnclaimedMaterial(_, material)| material).ok_or_else(failed)
     }
 
-    /// Waits for a permit to run a CPU-intensive key operation. The limit leaves some CPUs for other work. Cancel-safe.
+    /// Waits for a permit to run a CPU-intensive key operation for a namespace or the cluster. They take turns, and the
+    /// limit leaves some CPUs for other work. Cancel-safe.
     ///
     /// # Errors
-    /// Fails only if the semaphore is closed, which never happens.
-    pub async fn acquire_cpu_permit(&self) -> Result<OwnedSemaphorePermit, Refusal> {
-        let permit = Arc::clone(&self.cpu_permits).acquire_owned().await;
-        permit.map_err(|_| Refusal::new(Reason::Internal, "the node no longer accepts key operations"))
+    /// Returns `RateLimited` if too many of the namespace's operations are queued.
+    pub async fn acquire_cpu_permit(&self, namespace: Option<&NamespaceName>) -> Result<Turn, Refusal> {
+        self.cpu_permits.acquire(namespace.cloned()).await
     }
 
     /// Runs CPU-intensive work on a blocking thread, under a permit from [`Self::acquire_cpu_permit`].
@@ -224,9 +221,10 @@ impl Keyring {
     /// Returns the error of `work`, or `Internal` if it panics.
     pub async fn run_blocking<T: Send + 'static>(
         &self,
+        namespace: Option<&NamespaceName>,
         work: impl FnOnce() -> Result<T, Refusal> + Send + 'static,
     ) -> Result<T, Refusal> {
-        let permit = self.acquire_cpu_permit().await?;
+        let permit = self.acquire_cpu_permit(namespace).await?;
         let task = tokio::task::spawn_blocking(move || {
             let _permit = permit;
             work()
@@ -569,7 +567,7 @@ mod tests {
         let ours = keyring(&[1; 32]);
         let (requested, other) = (kms::Algorithm::RsaPss2048Sha256, kms::Algorithm::RsaOaep2048Sha256);
         assert!(
-            ours.generate_slow_material(requested).now_or_never().is_none(),
+            ours.generate_slow_material(None, requested).now_or_never().is_none(),
             "generation does not finish immediately"
         );
         let kept = ours
@@ -579,14 +577,33 @@ mod tests {
             .as_ref()
             .map(|UnclaimedMaterial(_, material)| Arc::clone(material))
             .expect("the result is kept");
-        let next = ours.generate_slow_material(requested).await.expect("returns the kept result");
+        let next = ours.generate_slow_material(None, requested).await.expect("returns the kept result");
         assert!(Arc::ptr_eq(&next, &kept));
-        assert_ne!(ours.generate_slow_material(requested).await.expect("generates").public, kept.public);
-        assert!(ours.generate_slow_material(other).now_or_never().is_none());
+        assert_ne!(ours.generate_slow_material(None, requested).await.expect("generates").public, kept.public);
+        assert!(ours.generate_slow_material(None, other).now_or_never().is_none());
         assert!(
-            !Arc::ptr_eq(&ours.generate_slow_material(requested).await.expect("generates"), &kept),
+            !Arc::ptr_eq(&ours.generate_slow_material(None, requested).await.expect("generates"), &kept),
             "a result for another algorithm is not reused"
         );
+    }
+
+    #[tokio::test]
+    async fn backlog_of_one_namespace_does_not_delay_key_generation_in_another() {
+        let (ours, algorithm) = (keyring(&[1; 32]), kms::Algorithm::RsaPss2048Sha256);
+        let [evil, pay] = ["evil", "pay"].map(|name| NamespaceName::parse(name).expect("valid name"));
+        let running = ours.generation_lock.lock().await;
+        let mut calls: Vec<_> = [&evil; 20]
+            .into_iter()
+            .chain([&pay])
+            .map(|name| Box::pin(ours.generate_slow_material(Some(name), algorithm)))
+            .collect();
+        assert!(calls.iter_mut().all(|call| call.now_or_never().is_none()));
+        drop(running);
+        let (_, first, calls) = futures::future::select_all(calls).await;
+        assert_eq!(first, 0);
+        // `select_all` has moved the last call, that of `pay`, to the place of the first.
+        let (second, index, _) = futures::future::select_all(calls).await;
+        assert_eq!((index, second.is_ok()), (0, true));
     }
 
     #[test]

@@ -19,6 +19,7 @@ pub mod key_generation;
 pub mod lease;
 pub mod peer_auth;
 pub mod policies;
+pub mod proposal_queue;
 pub mod rate_limits;
 pub mod revocation_gate;
 pub mod serving;

@@ -2,20 +2,38 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
+use audit::Tenant;
 use parking_lot::RwLock;
 use policy::{Authorizer, Document, PolicySet};
 use state::{State, rows};
 use types::{NamespaceName, PathPrefixes, Revision, TrustDomain};
 
+use crate::common::fair_semaphore::FairSemaphore;
+use crate::common::keyed_limiter::KeyedLimiter;
+
 /// Maximum number of compiled namespaces. Each has its own decision cache, so this bounds their total memory.
 const COMPILED_NAMESPACES_MAX: usize = 1_024;
+/// After an idle period, a tenant may use its CPU time for this long at once.
+const TIME_BURST: Duration = Duration::from_secs(2);
 
 /// The authorizers of the cluster and of the namespaces that have policies.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct PolicyCache {
     /// `None` is the key for resources to which only the cluster's policies apply.
     authorizers: RwLock<BTreeMap<Option<NamespaceName>, Arc<LazyAuthorizer>>>,
+    /// Gives each namespace one blocking thread, however many of its calls wait for its policies.
+    compilations: FairSemaphore<Option<NamespaceName>>,
+    /// The CPU time that each tenant has spent on each namespace's policies. `pipeline::policy_time` enforces it.
+    pub(crate) time: KeyedLimiter<(NamespaceName, Tenant)>,
+}
+
+impl Default for PolicyCache {
+    fn default() -> Self {
+        let compilations = FairSemaphore::new("calls", None, 1);
+        Self { authorizers: RwLock::default(), compilations, time: KeyedLimiter::new(TIME_BURST) }
+    }
 }
 
 impl PolicyCache {
@@ -28,10 +46,14 @@ impl PolicyCache {
     /// Compiles the policies for `namespace` on a blocking thread if they have changed, so that a following call of
     /// [`Self::authorizer`] does not stall other tenants' requests.
     pub async fn compile(&self, state: &State, namespace: Option<&NamespaceName>) {
+        if self.lookup(state, namespace).authorizer.get().is_some() {
+            return;
+        }
+        // If the queue is full or the task fails, `authorizer` compiles the policies itself.
+        let Ok(turn) = self.compilations.acquire(namespace.cloned()).await else { return };
         let lazy = self.lookup(state, namespace);
         if lazy.authorizer.get().is_none() {
-            // If the task fails, `authorizer` compiles the policies itself.
-            let _ = tokio::task::spawn_blocking(move || drop(Arc::clone(lazy.get()))).await;
+            let _ = tokio::task::spawn_blocking(move || drop((Arc::clone(lazy.get()), turn))).await;
         }
     }
 

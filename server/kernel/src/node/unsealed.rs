@@ -32,6 +32,7 @@ use crate::node::journal::RevocationJournal;
 use crate::node::lease::Lease;
 use crate::node::peer_auth::PeerAuthInterceptor;
 use crate::node::policies::PolicyCache;
+use crate::node::proposal_queue::ProposalQueue;
 use crate::node::revocation_gate::RevocationGate;
 use crate::node::state_machine::{AppliedState, StateMachine, decode_reply};
 
@@ -65,6 +66,8 @@ pub struct UnsealedNode {
     pub(crate) fences: LeaseTracker,
     /// Keeps revocations that need no role from making other changes conflict.
     pub revocation_gate: RevocationGate,
+    /// Gives each tenant a share of the changes in flight.
+    pub proposals: ProposalQueue,
     /// The private keys of this node's authorities.
     pub ca_keys: CaKeyStore,
     /// This node's clock skew relative to the cluster.
@@ -180,6 +183,7 @@ impl UnsealedNode {
             lease: Lease::default(),
             fences: LeaseTracker::default(),
             revocation_gate: RevocationGate::default(),
+            proposals: ProposalQueue::default(),
             ca_keys,
             clock_monitor: ClockMonitor::default(),
             journal: RevocationJournal::new(&node.config, &node.metrics),

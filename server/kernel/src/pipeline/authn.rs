@@ -7,7 +7,7 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use audit::{Event, Text};
+use audit::{Event, Tenant, Text};
 use ca::acme::Thumbprint;
 use ca::issuer::VerifiedUser;
 use ca::{AuthorityState, Bundle, Bundles};
@@ -206,16 +206,20 @@ impl Credentials {
             let state = unsealed.state();
             bearer.is_unknown(&state, effective_time(&state))
         };
-        if is_unknown && node.rate_limits.allow_unknown_caller_read() {
+        if is_unknown && node.rate_limits.allow_unknown_caller_read(self.source) {
             Box::pin(issuer_keys::refresh_if_unknown(unsealed, bearer.expose())).await;
             // Without a quorum, the credential stays unknown and is rejected.
             let _unconfirmed = Box::pin(unsealed.fresh_state()).await;
         }
     }
 
-    /// Returns whether `node` would authenticate the client. Use it only to give known clients priority.
-    pub fn is_known(&self, node: &Node) -> bool {
-        node.unsealed().is_ok_and(|unsealed| authenticate(&unsealed.state(), self).is_ok())
+    /// Returns the client's principal and tenant if `node` would authenticate it. Use it only to give known clients
+    /// priority.
+    pub fn recognize(&self, node: &Node) -> Option<(Principal, Tenant)> {
+        let state = node.unsealed().ok()?.state();
+        let caller = authenticate(&state, self).ok()?;
+        let tenant = caller.tenant(&state, None);
+        Some((caller.principal, tenant))
     }
 
     /// Builds the message that forwards this client's encoded `request` to another node.

@@ -16,6 +16,7 @@ use types::{Action, Authentication, CredentialKind, Principal, Reason, Refusal, 
 use super::access::Access;
 use super::authn::Caller;
 use super::denial;
+use super::policy_time::DecisionTimer;
 use super::target::Target;
 use crate::node::unsealed::{StateView, UnsealedNode, effective_time};
 
@@ -186,6 +187,10 @@ fn check_all(
                         batches, or narrow the scopes of the policies";
             return (Err(Refusal::new(Reason::LimitExceeded, text)), Detail::new());
         }
+        let _timer = match DecisionTimer::start(unsealed, state, caller, access.target.containing_namespace()) {
+            Ok(timer) => timer,
+            Err(refusal) => return (Err(refusal), Detail::new()),
+        };
         let authorizer = unsealed.policies.authorizer(state, access.target.containing_namespace());
         let reads_context = authorizer.reads("encryption_context");
         let encryption_context = if reads_context { access.encryption_context.clone() } else { Default::default() };

@@ -26,11 +26,13 @@ mod macros;
 pub mod mutation;
 pub mod operation;
 pub mod peer_certificates;
+mod policy_time;
 pub mod pseudonym;
 pub mod query;
 pub mod relay;
 pub mod stream;
 pub mod target;
+mod tenant;
 pub mod watch_stream;
 
 use types::{Reason, Refusal};

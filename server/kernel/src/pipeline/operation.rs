@@ -166,7 +166,8 @@ impl Operation {
 
     /// Starts the request's OpenTelemetry span, if it is sampled.
     fn start_trace(&self, node: &Node, context: &RequestContext) -> Option<Span> {
-        node.tracer.as_ref()?.start_request(self.name, context.credentials.front_end.as_str(), context.trace_parent)
+        let (front_end, source) = (context.credentials.front_end.as_str(), context.credentials.source);
+        node.tracer.as_ref()?.start_request(self.name, front_end, source, context.trace_parent)
     }
 
     fn span(&self, context: &RequestContext) -> tracing::Span {

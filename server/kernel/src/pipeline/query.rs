@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use audit::Detail;
+use audit::{Detail, Tenant};
 use futures::future::BoxFuture;
 use policy::roles::ACME_ACCOUNT;
 use prost::Message;
 use types::action::ActionKind;
-use types::{Action, Refusal};
+use types::{Action, Reason, Refusal};
 
 use super::access::Access;
 use super::admission::admit;
@@ -18,6 +18,7 @@ use super::context::{RequestContext, Response, ResponseFuture};
 use super::denied_versions::DeniedVersions;
 use super::freshness;
 use super::freshness::ReadOptions;
+use super::policy_time;
 use super::stream::MessageStream;
 use super::target::Target;
 use crate::common::clock::ClockReading;
@@ -40,6 +41,13 @@ pub struct QueryContext<'a> {
     pub target: &'a Target,
     /// Collects the key versions that the query needed but was not allowed to use.
     pub denied_versions: &'a DeniedVersions,
+}
+
+impl QueryContext<'_> {
+    /// Returns the tenant whose share of the node's resources the query uses.
+    pub fn tenant(&self) -> Tenant {
+        self.caller.tenant(&self.state, self.target.containing_namespace())
+    }
 }
 
 /// The consistency level of the state from which a query is served.
@@ -252,9 +260,9 @@ async fn execute_with_options<T>(
         scope.record_metrics(&Err::<(), _>(refusal.clone()));
     })?;
     let mut target = query.request.target(&state, &caller);
-    if let Ok(target) = &target {
-        unsealed.policies.compile(&state, target.containing_namespace()).await;
-    }
+    policy_time::admit(node, unsealed, &state, &caller, (query.action, target.as_ref().ok()))
+        .await
+        .inspect_err(|refusal| scope.record_metrics(&Err::<(), _>(refusal.clone())))?;
     let mut authorization = authorize_query(unsealed, &state, &mut caller, &query, &target);
     let authorized = target.as_ref().ok().filter(|_| authorization.is_ok());
     admit(node, &state, &mut caller, (query.action, authorized), query.request.cost())
@@ -317,7 +325,7 @@ async fn read_and_authenticate<T>(
             Err(refusal) => Err(refusal),
             Ok(()) if consistency == Consistency::Linearizable && !options.stale => {
                 if let Err(refusal) = query.request.caller(&unsealed.state(), credentials)
-                    && !node.rate_limits.allow_unknown_caller_read()
+                    && !node.rate_limits.allow_unknown_caller_read(credentials.source)
                 {
                     return Err(refusal);
                 }
@@ -339,6 +347,9 @@ fn authorize_query<T>(
 ) -> Result<(), Refusal> {
     let target = target.as_ref().map_err(Clone::clone)?;
     authorize_request(unsealed, state, caller, query.action, query.request.accesses(state, target)).or_else(|refusal| {
+        if refusal.reason == Reason::RateLimited {
+            return Err(refusal);
+        }
         let mut fallbacks = query.request.fallback_actions().iter().map(|action| Access::new(*action, target));
         if fallbacks.any(|access| authorize_fallback(unsealed, state, caller, access)) { Ok(()) } else { Err(refusal) }
     })

@@ -51,7 +51,12 @@ impl<M: Send + 'static> WatchTask<M> {
 
     /// Calls `next_messages` after each change that concerns the caller and periodically, and sends the result. Returns
     /// when it fails, the client disconnects, or the node drains or stops.
-    pub async fn run(self, mut next_messages: impl FnMut(&StateView) -> Result<Vec<M>, StreamEnd<M>> + Send) {
+    ///
+    /// A message is taken from the result only once the client has read the earlier ones.
+    pub async fn run<I: IntoIterator<Item = M, IntoIter: Send> + Send>(
+        self,
+        mut next_messages: impl FnMut(&StateView) -> Result<I, StreamEnd<M>> + Send,
+    ) {
         let mut wakes = self.wakes.clone();
         // Each stream keeps its own schedule, or a change for all agents would make them send their heartbeats at once.
         let mut rechecks = tokio::time::interval_at(Instant::now() + RECHECK_INTERVAL, RECHECK_INTERVAL);
@@ -60,11 +65,12 @@ impl<M: Send + 'static> WatchTask<M> {
         let (mut stopped, mut drained) = (pin!(self.unsealed.stop.cancelled()), pin!(self.draining.cancelled()));
         loop {
             wakes.mark_unchanged();
-            let (messages, refusal) = match next_messages(&self.unsealed.state()) {
-                Ok(messages) => (messages, None),
-                Err(StreamEnd { final_messages: last, refusal }) => (last, Some(refusal)),
+            let (messages, final_messages, refusal) = match next_messages(&self.unsealed.state()) {
+                Ok(messages) => (Some(messages), Vec::new(), None),
+                Err(StreamEnd { final_messages, refusal }) => (None, final_messages, Some(refusal)),
             };
-            for message in messages {
+            let messages = messages.map(IntoIterator::into_iter);
+            for message in messages.into_iter().flatten().chain(final_messages) {
                 if !self.send(Ok(message)).await {
                     return;
                 }

@@ -25,6 +25,7 @@ pub fn operator(state: &State, name: &OperatorName, row: &rows::Operator) -> wir
             unseal_method: recovery.seal_proof.description.clone(),
             granted_by: recovery.marked_by.as_ref().map(|name| format!("operators/{name}")).unwrap_or_default(),
         }),
+        remaining_access: None,
     }
 }
 

@@ -19,6 +19,7 @@ mod checks;
 mod cluster;
 pub(crate) mod compromise;
 pub(crate) mod context;
+pub(crate) mod creators;
 mod data_subjects;
 pub(crate) mod description;
 pub(crate) mod identity;
@@ -31,7 +32,7 @@ mod values;
 
 use self::context::{ApplyContext, HandlerResult};
 use self::description::Description;
-use crate::model::{Command, RootKeyCommand};
+use crate::model::{Command, OperatorCommand, Reply, RootKeyCommand};
 
 impl Command {
     /// Whether the command may revoke access. A node that has not applied such a command could still allow that access,
@@ -52,10 +53,16 @@ impl Command {
     }
 }
 
-/// Runs a command's handler, and the steps by which a compromise recovery follows the other areas.
+/// Runs a command's handler, and the steps by which the table of creators and a compromise recovery follow the other
+/// areas.
 pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &Command) -> HandlerResult {
     compromise::exposure::check_not_exposed(ctx.state, command)?;
-    let reply = run_handler(ctx, command)?;
+    let before = creators::AccessTables::of(ctx.state);
+    let mut reply = run_handler(ctx, command)?;
+    if let Command::Operator(OperatorCommand::EnsureRevoked { name, with_secrets }) = command {
+        reply = Reply::Count(if *with_secrets { creators::revoke_secrets(ctx, name) } else { 0 });
+    }
+    creators::record(ctx, &before, command);
     if matches!(command, Command::RootKey(RootKeyCommand::Activate { .. })) {
         compromise::root_key_activated(ctx);
     }

@@ -53,6 +53,14 @@ pub enum OperatorCommand {
         /// Epoch of the root key that the seal yielded. It must still be active, or the proof is outdated.
         root_epoch: u32,
     },
+    /// Like [`Self::Revoke`], but an operator that is already revoked is not an error. Replies with the number of
+    /// secrets that it revoked.
+    EnsureRevoked {
+        /// Operator name.
+        name: OperatorName,
+        /// Whether to also revoke the SCIM tokens and ACME keys that the operator created.
+        with_secrets: bool,
+    },
 }
 
 impl OperatorCommand {
@@ -64,6 +72,7 @@ impl OperatorCommand {
             | Self::Suspend { .. }
             | Self::Resume { .. }
             | Self::Revoke { .. } => 1,
+            Self::EnsureRevoked { .. } => 3,
         }
     }
 }

@@ -16,6 +16,7 @@ use types::{
 use super::codec::{DecodeError, decode_row};
 use super::indexes::Indexes;
 use super::table::{AnyTable, HotTable, Table};
+use crate::model::{AccessItem, Creators};
 use crate::model::{
     AccessToken, AcmeAccount, AcmeKey, AcmeOrder, ActivityCoverage, ActivityCursor, Agent, Alias, ApiTls,
     ApprovalRules, Attestor, AuditLog, AuditSink, Authored, Certificate, CertificateIssuer, CertificateProfile,
@@ -219,6 +220,8 @@ tables! {
     66 acme_order_table: Table<(NamespaceName, AcmeOrderId), AcmeOrder>, custom(State::put_acme_order);
     /// Empty until the first compromise recovery.
     67 compromise_row: HotTable<(), CompromiseRecovery>, single(put_compromise);
+    /// Empty before cluster version 3.
+    74 creator_table: HotTable<AccessItem, Creators>, plain(put_creators, remove_creators);
 }
 
 const _: () = {

@@ -11,6 +11,7 @@ mod common;
 mod compliance;
 mod compromise;
 mod containment;
+mod creators;
 mod data_subjects;
 mod destroy;
 mod detection;

@@ -17,7 +17,6 @@ use http::request::Parts;
 use http::{HeaderValue, Method, StatusCode};
 use kernel::http::{ApiConnection, HttpApi};
 use kernel::pipeline;
-use kernel::pipeline::authn::authenticate;
 use kernel::pipeline::context::RequestContext;
 use percent_encoding::percent_decode_str;
 use proto::access::v1 as wire;
@@ -67,12 +66,10 @@ async fn call(api: &HttpApi, request: Request) -> Result<Response, ScimError> {
     let issuer = IssuerName::parse(issuer).map_err(|_| ScimError::no_such_path())?;
     let context = RequestContext::new(ApiConnection::credentials(&head.extensions, FrontEnd::Http), &head.headers);
     // Only this issuer may make the node parse a large body.
-    let is_known = || {
-        let caller = api.node.unsealed().and_then(|unsealed| authenticate(&unsealed.state(), &context.credentials));
-        caller.is_ok_and(|caller| caller.principal == Principal::Issuer(issuer.clone()))
-    };
-    ApiConnection::protect_if(&head.extensions, is_known);
-    let body = api.read_body(body, is_known).await?;
+    let recognize =
+        || context.credentials.recognize(&api.node).filter(|(caller, _)| *caller == Principal::Issuer(issuer.clone()));
+    ApiConnection::protect_if(&head.extensions, || recognize().is_some());
+    let body = api.read_body(body, context.credentials.source, recognize).await?;
     let host = head.uri.authority().map(|authority| authority.as_str());
     let host = host.or_else(|| head.headers.get(HOST)?.to_str().ok()).unwrap_or("localhost");
     let base_url = format!("https://{host}/scim/v2/{issuer}");

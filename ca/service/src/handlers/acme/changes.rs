@@ -106,7 +106,9 @@ async fn prepare_finalization(unsealed: &UnsealedNode, url: &str, jws: &[u8]) ->
         return Ok(Prepared::default());
     }
     let now = unsealed.clock_monitor.signing_time().map_err(ExecuteError::Refused)?;
-    prepare_command(unsealed, Box::new(move |keyring, state| finalize(keyring, state, &request, now))).await
+    let namespace = request.namespace().clone();
+    prepare_command(unsealed, Some(&namespace), Box::new(move |keyring, state| finalize(keyring, state, &request, now)))
+        .await
 }
 
 fn build_command(request: &AcmeRequest, context: &MutationContext<'_>) -> Result<Command, Refusal> {

@@ -23,7 +23,6 @@ use tokio_stream::wrappers::ReceiverStream;
 use types::{Action, EntryName, NamespaceName, Reason, Refusal};
 
 use crate::CaFeature;
-use crate::handlers::identity::update_builder::UpdateBuilder;
 use crate::wire::identity as ca;
 
 /// Returns the named entry, or `NotFound`.
@@ -179,9 +178,7 @@ impl Query<CaFeature> for wire::WatchEntriesRequest {
         let mut last_sent: Option<StateView> = None;
         let next_messages = move |state: &StateView| {
             reauthorize(&unsealed, state, &caller)?;
-            let messages = watch_messages(state, &ns, last_sent.as_deref());
-            last_sent = Some(state.clone());
-            Ok(messages)
+            Ok(watch_messages(state.clone(), ns.clone(), last_sent.replace(state.clone())))
         };
         context.unsealed.tasks.spawn(WatchTask::new(context, sender)?.run(next_messages));
         Ok((Box::pin(ReceiverStream::new(receiver)), Detail::new()))
@@ -189,26 +186,50 @@ impl Query<CaFeature> for wire::WatchEntriesRequest {
 }
 
 /// Returns messages with the namespace's entries that changed since `last_sent`, or with all of them if it is `None`.
-fn watch_messages(state: &State, ns: &NamespaceName, last_sent: Option<&State>) -> Vec<wire::WatchEntriesResponse> {
-    let mut parts = UpdateBuilder::default();
-    let mut unchanged = true;
-    let mut add = |name: &EntryName, entry: Option<&::ca::Entry>| {
-        unchanged = false;
-        match entry {
-            Some(entry) => parts.push_entry(ca::entry(state, ns, name, entry)),
-            None => parts.push_removed(format!("namespaces/{ns}/entries/{name}")),
+///
+/// Each message is built when it is needed. Otherwise every stream whose client does not read would hold a copy of all
+/// entries.
+fn watch_messages(
+    state: StateView,
+    ns: NamespaceName,
+    last_sent: Option<StateView>,
+) -> impl Iterator<Item = wire::WatchEntriesResponse> + Send {
+    let (mut after, mut has_more) = (None, true);
+    std::iter::from_fn(move || {
+        if !has_more {
+            return None;
+        }
+        let message;
+        (message, after) = watch_message(&state, &ns, last_sent.as_deref(), after.as_ref());
+        has_more = message.has_more;
+        (after.is_some() || last_sent.is_none()).then_some(message)
+    })
+}
+
+/// Returns one message of [`watch_messages`] with the entries that follow `after`, and the name of the last of them.
+fn watch_message(
+    state: &State,
+    ns: &NamespaceName,
+    last_sent: Option<&State>,
+    after: Option<&EntryName>,
+) -> (wire::WatchEntriesResponse, Option<EntryName>) {
+    let changes: Vec<(&EntryName, Option<&::ca::Entry>)> = match last_sent {
+        Some(last_sent) => state.entry_changes_since(ns, last_sent).filter(|(name, _)| Some(*name) > after).collect(),
+        None => {
+            state.entries(ns, after, usize::MAX).items.into_iter().map(|(name, entry)| (name, Some(entry))).collect()
         }
     };
-    match last_sent {
-        Some(last_sent) => state.entry_changes_since(ns, last_sent).for_each(|(name, entry)| add(name, entry)),
-        None => state.entries(ns, None, usize::MAX).items.into_iter().for_each(|(name, entry)| add(name, Some(entry))),
+    let (mut message, mut bytes, mut last) = (wire::WatchEntriesResponse::default(), 0_usize, None);
+    for (name, entry) in changes {
+        if bytes >= types::limits::WATCH_PART_BYTES {
+            message.has_more = true;
+            break;
+        }
+        let size = match entry {
+            Some(entry) => prost::Message::encoded_len(message.entries.push_mut(ca::entry(state, ns, name, entry))),
+            None => message.removed_entries.push_mut(format!("namespaces/{ns}/entries/{name}")).len(),
+        };
+        (bytes, last) = (bytes.saturating_add(size), Some(name));
     }
-    if last_sent.is_some() && unchanged {
-        return Vec::new();
-    }
-    let message = |part: wire::WatchResponse| {
-        let wire::WatchResponse { entries, removed_entries: removed, has_more: more, .. } = part;
-        wire::WatchEntriesResponse { entries, removed_entries: removed, has_more: more }
-    };
-    parts.finish().into_iter().map(message).collect()
+    (message, last.cloned())
 }

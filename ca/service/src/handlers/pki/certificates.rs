@@ -73,7 +73,13 @@ impl Mutation<CaFeature> for wire::CreateCertificateRequest {
 
     async fn prepare(&self, _node: &Arc<Node>, unsealed: &UnsealedNode) -> Result<Prepared, ExecuteError> {
         let (request, now) = (self.clone(), unsealed.clock_monitor.signing_time().map_err(ExecuteError::Refused)?);
-        prepare_command(unsealed, Box::new(move |keyring, state| create(keyring, state, &request, now))).await
+        let (namespace, _) = resource_name::certificate_profile(&self.profile).map_err(ExecuteError::Refused)?;
+        prepare_command(
+            unsealed,
+            Some(&namespace),
+            Box::new(move |keyring, state| create(keyring, state, &request, now)),
+        )
+        .await
     }
 
     fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
@@ -115,7 +121,8 @@ impl Mutation<CaFeature> for wire::RevokeCertificateRequest {
             return Ok(Prepared::default());
         }
         let request = self.clone();
-        prepare_command(unsealed, Box::new(move |_, state| revoke(state, &request))).await
+        let namespace = resource_name::namespace(&self.parent).map_err(ExecuteError::Refused)?;
+        prepare_command(unsealed, Some(&namespace), Box::new(move |_, state| revoke(state, &request))).await
     }
 
     fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {

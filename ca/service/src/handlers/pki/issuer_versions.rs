@@ -45,7 +45,7 @@ impl Mutation<CaFeature> for wire::CreateCertificateIssuerRequest {
     }
 
     async fn prepare(&self, _node: &Arc<Node>, unsealed: &UnsealedNode) -> Result<Prepared, ExecuteError> {
-        prepare_command(unsealed, create(self, unsealed).await.map_err(ExecuteError::Refused)?).await
+        prepare_command(unsealed, None, create(self, unsealed).await.map_err(ExecuteError::Refused)?).await
     }
 
     fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
@@ -72,7 +72,7 @@ impl Mutation<CaFeature> for wire::RenewCertificateIssuerRequest {
     }
 
     async fn prepare(&self, _node: &Arc<Node>, unsealed: &UnsealedNode) -> Result<Prepared, ExecuteError> {
-        prepare_command(unsealed, renew(self, unsealed).await.map_err(ExecuteError::Refused)?).await
+        prepare_command(unsealed, None, renew(self, unsealed).await.map_err(ExecuteError::Refused)?).await
     }
 
     fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
@@ -99,7 +99,7 @@ impl Mutation<CaFeature> for wire::ImportCertificateChainRequest {
 
     async fn prepare(&self, _node: &Arc<Node>, unsealed: &UnsealedNode) -> Result<Prepared, ExecuteError> {
         let (name, files) = (self.name.clone(), self.files.clone());
-        prepare_command(unsealed, Box::new(move |_, state| import(state, &name, &files, clock::now()))).await
+        prepare_command(unsealed, None, Box::new(move |_, state| import(state, &name, &files, clock::now()))).await
     }
 
     fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
@@ -133,7 +133,7 @@ impl NewVersion {
         // RSA keys share the bounded queue of the key service, which keeps the key of a call that timed out.
         let key = match rsa_algorithm(key_type) {
             Some(algorithm) => {
-                let material = generate_material(unsealed, algorithm).await?;
+                let material = generate_material(unsealed, None, algorithm).await?;
                 IssuerKey::from_pkcs8(key_type, material.secret.expose())
             }
             None => IssuerKey::generate(key_type),

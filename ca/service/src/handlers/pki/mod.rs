@@ -15,17 +15,21 @@ use kernel::keystore::keyring::Keyring;
 use kernel::node::unsealed::UnsealedNode;
 use kernel::pipeline::mutation::{ExecuteError, MutationContext, Prepared};
 use state::{Command, State};
-use types::{Reason, Refusal};
+use types::{NamespaceName, Reason, Refusal};
 
 /// A function that builds a command, and may take milliseconds of CPU time.
 pub(super) type CommandBuilder = Box<dyn FnOnce(&Keyring, &State) -> Result<Command, Refusal> + Send>;
 
-/// Runs `build` on a blocking thread. [`prepared_command`] returns its result.
-pub(super) async fn prepare_command(unsealed: &UnsealedNode, build: CommandBuilder) -> Result<Prepared, ExecuteError> {
+/// Runs `build` on a blocking thread, in the turn of a namespace or of the cluster. [`prepared_command`] returns its result.
+pub(super) async fn prepare_command(
+    unsealed: &UnsealedNode,
+    namespace: Option<&NamespaceName>,
+    build: CommandBuilder,
+) -> Result<Prepared, ExecuteError> {
     // A refusal from here is final, so a new leader must not base it on a stale state.
     let state = unsealed.fresh_state().await.map_err(ExecuteError::Refused)?;
     let keyring = Arc::clone(&unsealed.keyring);
-    let command = unsealed.keyring.run_blocking(move || build(&keyring, &state)).await;
+    let command = unsealed.keyring.run_blocking(namespace, move || build(&keyring, &state)).await;
     Ok(Prepared::new(command.map_err(ExecuteError::Refused)?))
 }
 

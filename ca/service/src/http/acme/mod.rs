@@ -75,7 +75,7 @@ async fn call(api: &HttpApi, head: &Parts, urls: &Urls, body: Body) -> Result<Re
         Reason::CredentialRejected => HttpError::invalid(StatusCode::PAYLOAD_TOO_LARGE, "the request is too large"),
         _ => error,
     };
-    let jws = api.read_body(body, || false).await.map_err(too_large)?;
+    let jws = api.read_body(body, ApiConnection::source(&head.extensions), || None).await.map_err(too_large)?;
     if !has_media_type(&head.headers, "application/jose+json") {
         let message = "the body must be a JWS: send the header `Content-Type: application/jose+json`";
         return Err(HttpError::invalid(StatusCode::UNSUPPORTED_MEDIA_TYPE, message));

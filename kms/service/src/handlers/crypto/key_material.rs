@@ -1,6 +1,5 @@
 //! Checks whether key versions are usable and unwraps their material for cryptographic operations.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use ::kms::wrapping::MaterialWrapContext;
@@ -14,20 +13,20 @@ use types::{KeyId, KeyName, NamespaceName, Reason, Refusal};
 
 use crate::handlers::keys::find_key;
 
-/// A per-call cache of one key's material. Each version is checked and unwrapped once, however many items use it.
+/// A per-call cache of one key's material. A version is checked and unwrapped once for consecutive items.
 pub(crate) struct MaterialCache<'a> {
     context: &'a QueryContext<'a>,
     namespace: &'a NamespaceName,
     key: &'a KeyName,
     /// `None` if the key does not exist.
     id: Option<KeyId>,
-    versions: BTreeMap<u32, Result<Arc<KeyMaterial>, Refusal>>,
+    last: Option<(u32, Result<Arc<KeyMaterial>, Refusal>)>,
 }
 
 impl<'a> MaterialCache<'a> {
     pub(crate) fn new(context: &'a QueryContext<'a>, (namespace, key): (&'a NamespaceName, &'a KeyName)) -> Self {
         let id = context.state.key(namespace, key).map(|key| key.id);
-        Self { context, namespace, key, id, versions: BTreeMap::new() }
+        Self { context, namespace, key, id, last: None }
     }
 
     /// Checks that `id`, taken from a ciphertext, is the ID of this key.
@@ -35,10 +34,17 @@ impl<'a> MaterialCache<'a> {
         if self.id == Some(id) { Ok(()) } else { Err(invalid_ciphertext()) }
     }
 
-    /// Returns the material of a version, if that version is currently usable.
+    /// Returns the material of a version, if that version is currently usable. Only the last version is kept, because
+    /// it is in locked memory, which all tenants share.
     pub(crate) fn get(&mut self, version: u32) -> Result<Arc<KeyMaterial>, Refusal> {
-        let Self { context, namespace, key, versions, .. } = self;
-        versions.entry(version).or_insert_with(|| material(context, namespace, key, version)).clone()
+        let last = self.last.take().filter(|(last, _)| *last == version);
+        let last = last.unwrap_or_else(|| (version, self.get_uncached(version)));
+        self.last.insert(last).1.clone()
+    }
+
+    /// Like [`Self::get`], for a call that must hold no material while it waits for its next turn.
+    pub(crate) fn get_uncached(&self, version: u32) -> Result<Arc<KeyMaterial>, Refusal> {
+        material(self.context, self.namespace, self.key, version)
     }
 
     /// Like [`Self::get`], for the key version that a ciphertext or MAC names. If that version is not usable and

@@ -131,9 +131,7 @@ pub(crate) async fn run_key_operation<I: Send + 'static, T: Send + 'static>(
         let mut results = Vec::with_capacity(items.len());
         for item in items {
             results.push(match item {
-                Ok((version, item)) => {
-                    run_blocking(context, &mut materials, is_decrypt, (version, item), operation).await
-                }
+                Ok((version, item)) => run_blocking(context, &materials, is_decrypt, (version, item), operation).await,
                 Err(refusal) => Err(refusal),
             });
         }
@@ -159,13 +157,13 @@ pub(crate) async fn run_key_operation<I: Send + 'static, T: Send + 'static>(
 /// Waits for a permit, then processes one item on a blocking thread.
 async fn run_blocking<I: Send + 'static, T: Send + 'static>(
     context: &QueryContext<'_>,
-    materials: &mut MaterialCache<'_>,
+    materials: &MaterialCache<'_>,
     is_decrypt: bool,
     (version, item): (u32, I),
     operation: fn(&KeyMaterial, I) -> Result<T, Refusal>,
 ) -> Result<(u32, T), Refusal> {
-    let permit = context.unsealed.keyring.acquire_cpu_permit().await?;
-    let usable = materials.get(version);
+    let permit = context.unsealed.keyring.acquire_cpu_permit(context.target.containing_namespace()).await?;
+    let usable = materials.get_uncached(version);
     // Decrypt even with a denied key version, because only that shows whether the ciphertext belongs to it. Decryption
     // takes the same time whether or not it succeeds. A denied version is never used to sign or export.
     let denied_material =

@@ -351,7 +351,8 @@ impl Query<KmsFeature> for StreamRequest<wire::EncryptStreamRequest> {
         let (ns, key) = context.target.key()?;
         let associated_data = AssociatedData::new(&ns, start.context, start.additional_authenticated_data)?;
         let key_use = KeyUse { action: Self::ACTION, target: context.target, key: (&ns, &key), version: None };
-        let permit = context.node.local::<OpenStreams>().0.try_acquire(&context.caller.principal)?;
+        let permit =
+            context.node.local::<OpenStreams>().0.try_acquire_as(&context.caller.principal, &context.tenant())?;
         let (current, version) = consume_exact(context, key_use, Usage { uses: 1, bytes: 0 }).await?;
         let (material, mut header) = (material(&current, &ns, &key, version)?, Vec::with_capacity(HEADER_BYTES));
         let encryptor =
@@ -417,7 +418,8 @@ impl Query<KmsFeature> for StreamRequest<wire::DecryptStreamRequest> {
             version,
             plaintext_crc32c: None,
         });
-        let permit = context.node.local::<OpenStreams>().0.try_acquire(&context.caller.principal)?;
+        let permit =
+            context.node.local::<OpenStreams>().0.try_acquire_as(&context.caller.principal, &context.tenant())?;
         let session = StreamSession::new(context, permit, (Self::ACTION, version))?;
         let run = session.run(
             decryptor,

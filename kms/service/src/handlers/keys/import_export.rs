@@ -158,7 +158,7 @@ async fn unwrap_imported(
     // A newly elected leader may not have applied the wrapping key yet, so use a linearizable read before refusing.
     check_wrapping_key(&*unsealed.fresh_state().await?, namespace, imported)?;
     let unwrap_task = async {
-        let permit = unsealed.keyring.acquire_cpu_permit().await?;
+        let permit = unsealed.keyring.acquire_cpu_permit(Some(namespace)).await?;
         // Like any key operation, this needs the lease and a version that is still usable once the permit is acquired.
         unsealed.lease.check(ClockReading::now())?;
         let (_, name) = resource_name::key(&imported.wrapping_key)?;

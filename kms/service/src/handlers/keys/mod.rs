@@ -104,7 +104,8 @@ impl Mutation<KmsFeature> for wire::CreateKeyRequest {
         match kms::parse_algorithm(self.algorithm) {
             Ok(algorithm) if algorithm.is_slow_to_generate() && !self.validate_only => {
                 validate_create(&unsealed.state(), self, algorithm).map_err(ExecuteError::Refused)?;
-                into_prepared(generate_material(unsealed, algorithm).await.map(Some))
+                let namespace = resource_name::namespace(&self.parent).map_err(ExecuteError::Refused)?;
+                into_prepared(generate_material(unsealed, Some(&namespace), algorithm).await.map(Some))
             }
             // `command` rejects an unknown algorithm.
             Ok(_) | Err(_) => Ok(Prepared::default()),

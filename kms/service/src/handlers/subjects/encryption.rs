@@ -206,7 +206,14 @@ async fn create_keys(
     State::clone(state).apply(&Entry { index: state.index() + 1, proposal }).reply?;
     // The entry's audit record names this node, but the caller causes it.
     context.caller.admission.charge_audit_bytes(RECORD_OVERHEAD_BYTES as u64);
-    Box::pin(context.unsealed.propose_own(command)).await.map(drop)
+    let bytes = state::codec::encode_command(&command).len();
+    let (turn, unsealed) =
+        (context.unsealed.proposals.wait_for_turn(context.tenant(), bytes).await?, context.node.unsealed()?);
+    kernel::pipeline::run_to_completion(async move {
+        let _turn = turn;
+        unsealed.propose_own(command).await.map(drop)
+    })
+    .await
 }
 
 /// Returns the audit details of a batch.

@@ -206,7 +206,7 @@ impl TestServer {
             methods: methods.collect(),
             fallback: None,
             budget: MemoryBudget::default(),
-            is_known: Box::new(|_| false),
+            recognize: Box::new(|_| None),
         };
         let stop = CancellationToken::new();
         let serving = tokio::spawn(serve(incoming, router, stop.clone()));

@@ -17,6 +17,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use audit::Tenant;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use http::header::CONTENT_TYPE;
@@ -26,7 +27,7 @@ use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
 use kernel::common::grpc_status::status;
 use kernel::http::ApiConnection;
-use kernel::http::memory_budget::MemoryBudget;
+use kernel::http::memory_budget::{KnownClient, MemoryBudget, Reservation};
 use kernel::node::Node;
 use proto::descriptors;
 use tokio_util::task::AbortOnDropHandle;
@@ -34,8 +35,8 @@ use tonic::Status;
 use tonic::body::Body;
 use tonic::server::NamedService;
 use tower::{Service, ServiceExt as _};
-use types::FrontEnd;
 use types::limits::{PUBLIC_REQUEST_BYTES_MAX, REQUEST_TIMEOUT};
+use types::{FrontEnd, Principal};
 
 use self::health::Health;
 use self::inline::InlineHandler;
@@ -49,6 +50,9 @@ const OPEN_STREAM_BYTES: usize = 1_024 * 1_024;
 
 type ResponseFuture = BoxFuture<'static, Result<Response<Body>, Infallible>>;
 
+/// Identifies a request's client, to give it priority and its own share when resources are scarce. It grants no access.
+type Recognizer = Box<dyn Fn(&Parts) -> Option<KnownClient> + Send + Sync>;
+
 /// The gRPC methods of one port.
 pub(super) struct Router {
     /// By path: `/package.Service/Method`.
@@ -56,9 +60,7 @@ pub(super) struct Router {
     /// Serves the requests that are not gRPC.
     fallback: Option<axum::Router>,
     budget: MemoryBudget,
-    /// Decides from a request's credentials whether its client has priority when resources are scarce. It grants no
-    /// access.
-    is_known: Box<dyn Fn(&Parts) -> bool + Send + Sync>,
+    recognize: Recognizer,
 }
 
 struct Method {
@@ -88,7 +90,7 @@ impl Router {
         for operation in operations() {
             let rpc = descriptors::method(operation.name);
             let rpc = rpc.ok_or_else(|| io::Error::other(format!("{} is not an RPC", operation.name)))?;
-            let grpc = GrpcOperation { operation, node: Arc::clone(node), front_end };
+            let grpc = GrpcOperation { operation, node: Arc::clone(node), front_end, budget: budget.clone() };
             let method = Method {
                 kind: if rpc.is_client_streaming() { MethodKind::Stream } else { MethodKind::Unary },
                 inline: operation.is_inline.then(|| Box::new(grpc.clone()) as _),
@@ -97,11 +99,11 @@ impl Router {
             methods.insert(format!("/{}/{}", rpc.parent_service().full_name(), rpc.name()), method);
         }
         let node = Arc::clone(node);
-        let is_known = Box::new(move |head: &Parts| {
-            front_end == FrontEnd::AdminSocket
-                || ApiConnection::credentials(&head.extensions, front_end).with_bearer(&head.headers).is_known(&node)
+        let recognize = Box::new(move |head: &Parts| match front_end {
+            FrontEnd::AdminSocket => Some((Principal::LocalAdmin, Tenant::Principal(Principal::LocalAdmin))),
+            _ => ApiConnection::credentials(&head.extensions, front_end).with_bearer(&head.headers).recognize(&node),
         });
-        Ok(Self { methods, fallback: None, budget, is_known })
+        Ok(Self { methods, fallback: None, budget, recognize })
     }
 
     /// Adds the health service and both versions of reflection. Reflection lists exactly the services of this router,
@@ -180,32 +182,33 @@ impl Router {
     ) -> Result<Response<Body>, Status> {
         let method = self.methods.get(request.uri().path()).ok_or_else(|| Status::unimplemented("unknown method"))?;
         let (head, body) = request.into_parts();
-        let is_known = || (self.is_known)(&head);
-        ApiConnection::protect_if(&head.extensions, is_known);
-        let (body, reservation) = match method.kind {
-            MethodKind::Unary => (BufferedBody::read(body, BufferUntil::End, &self.budget, is_known).await?, None),
-            MethodKind::Stream => {
-                (BufferedBody::read(body, BufferUntil::FirstMessage, &self.budget, is_known).await?, None)
-            }
-            MethodKind::UnauthenticatedStream => {
-                (BufferedBody::unbuffered(body), Some(self.budget.reserve(OPEN_STREAM_BYTES, is_known)?))
-            }
+        let (source, recognize) = (ApiConnection::source(&head.extensions), || (self.recognize)(&head));
+        ApiConnection::protect_if(&head.extensions, || recognize().is_some());
+        let read = |body, until| BufferedBody::read(body, until, &self.budget, source, recognize);
+        let (body, open_bytes) = match method.kind {
+            MethodKind::Unary => (read(body, BufferUntil::End).await?, 0),
+            MethodKind::Stream => (read(body, BufferUntil::FirstMessage).await?, 0),
+            MethodKind::UnauthenticatedStream => (BufferedBody::unbuffered(body), OPEN_STREAM_BYTES),
         };
+        let reservation = self.budget.reserve_message(body.buffered().len().max(open_bytes), source, recognize);
+        let reservation = reservation.map_err(|refusal| status(&refusal))?;
         if let Some(handler) = method.inline.as_ref().filter(|_| may_run_inline())
             && let Some(message) = inline::single_message(&head.headers, body.buffered())
         {
             let pending = handler.call(&head, message);
             drop((head, body));
-            return inline::encode_response(pending.await.map_err(|refusal| status(&refusal))?);
+            let response = inline::encode_response(pending.await.map_err(|refusal| status(&refusal))?)?;
+            return Ok(keep_until_sent(response, reservation));
         }
         let response = spawn((method.handler)(Request::from_parts(head, body))).await?;
-        let Some(reservation) = reservation else { return Ok(response) };
-        let keep_reservation = move |frame| {
-            let _reservation = &reservation;
-            frame
-        };
-        Ok(response.map(|body| Body::new(body.map_frame(keep_reservation))))
+        Ok(keep_until_sent(response, reservation))
     }
+}
+
+/// Keeps `reservation` until the response has ended and the connection has sent all of it.
+fn keep_until_sent(response: Response<Body>, reservation: Option<Arc<Reservation>>) -> Response<Body> {
+    let Some(reservation) = reservation else { return response };
+    response.map(|body| Body::new(body.map_frame(move |frame| frame.map_data(|data| reservation.attach(data)))))
 }
 
 /// Runs a handler in its own task, which is aborted if the returned future is dropped.

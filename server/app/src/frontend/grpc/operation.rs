@@ -9,6 +9,7 @@ use http::request::Parts;
 use http::{Extensions, HeaderMap};
 use kernel::common::grpc_status::status;
 use kernel::http::ApiConnection;
+use kernel::http::memory_budget::{MemoryBudget, Reservation};
 use kernel::node::Node;
 use kernel::pipeline::context::{RequestContext, Response, ResponseFuture};
 use kernel::pipeline::operation::Operation;
@@ -23,6 +24,7 @@ use types::limits::{MESSAGE_BYTES_MAX, REQUEST_BYTES_MAX};
 use types::{FrontEnd, Reason, Refusal};
 
 use super::inline::InlineHandler;
+use super::keep_until_sent;
 use super::request_buffer::BufferedBody;
 
 /// An operation bound to a node and a port.
@@ -31,6 +33,7 @@ pub(super) struct GrpcOperation {
     pub(super) operation: &'static Operation,
     pub(super) node: Arc<Node>,
     pub(super) front_end: FrontEnd,
+    pub(super) budget: MemoryBudget,
 }
 
 impl GrpcOperation {
@@ -41,15 +44,25 @@ impl GrpcOperation {
         if self.operation.is_streaming() {
             grpc.streaming(service_fn(move |request| self.clone().streaming(request)), request).await
         } else {
-            grpc.unary(service_fn(move |request| self.clone().unary(request)), request).await
+            let mut response = grpc.unary(service_fn(move |request| self.clone().unary(request)), request).await;
+            let reservation = response.extensions_mut().remove::<Arc<Reservation>>();
+            keep_until_sent(response, reservation)
         }
     }
 
+    /// A large response carries its reservation as an extension.
     async fn unary(self, request: Request<Bytes>) -> Result<tonic::Response<Bytes>, Status> {
         let context = self.context(request.extensions(), request.metadata().as_ref());
+        let credentials = context.credentials.clone();
         let call = self.operation.call(&self.node, context, request.get_ref());
         drop(request);
-        call.await.map(|response| into_tonic(response.map(Bytes::from))).map_err(|refusal| status(&refusal))
+        let mut response = into_tonic(call.await.map_err(|refusal| status(&refusal))?.map(Bytes::from));
+        let recognize = || credentials.recognize(&self.node);
+        let reservation = self.budget.reserve_message(response.get_ref().len(), credentials.source, recognize);
+        if let Some(reservation) = reservation.map_err(|refusal| status(&refusal))? {
+            response.extensions_mut().insert(reservation);
+        }
+        Ok(response)
     }
 
     async fn streaming(

@@ -5,12 +5,14 @@
 //! a memory budget.
 
 use std::future::poll_fn;
+use std::net::SocketAddr;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use hyper::body::{Body, Frame, Incoming};
-use kernel::http::memory_budget::{CALL_OVERHEAD_BYTES, MemoryBudget, Reservation};
+use kernel::common::grpc_status::status;
+use kernel::http::memory_budget::{CALL_OVERHEAD_BYTES, KnownClient, MemoryBudget, Reservation};
 use tonic::Status;
 use types::limits::REQUEST_BYTES_MAX;
 
@@ -31,8 +33,8 @@ pub(crate) struct BufferedBody {
 }
 
 impl BufferedBody {
-    /// Buffers a request body. A request that is already complete reserves no memory. An oversized one is passed on for
-    /// its service to reject.
+    /// Buffers a request body. It reserves memory only while the request is incomplete. An oversized one is passed on
+    /// for its service to reject.
     ///
     /// # Errors
     /// Fails if [`MemoryBudget::reserve`] fails or the stream returns an error.
@@ -40,7 +42,8 @@ impl BufferedBody {
         mut body: Incoming,
         until: BufferUntil,
         budget: &MemoryBudget,
-        is_known: impl Fn() -> bool,
+        source: Option<SocketAddr>,
+        recognize: impl Fn() -> Option<KnownClient>,
     ) -> Result<Self, Status> {
         let (mut buffered, mut reservation) = (Vec::new(), None);
         while !is_ready_to_dispatch(&buffered, until) {
@@ -51,7 +54,7 @@ impl BufferedBody {
                     && reservation.as_ref().is_none_or(|reservation: &Reservation| reservation.bytes < bytes)
                 {
                     reservation = None;
-                    reservation = Some(budget.reserve(bytes, &is_known)?);
+                    reservation = Some(budget.reserve(bytes, source, &recognize).map_err(|refusal| status(&refusal))?);
                 }
                 frame.map(|frame| frame.transpose().map_err(|error| Status::from_error(error.into())))
             });

@@ -100,10 +100,11 @@ impl JsonApi {
         let (head, body) = request.into_parts();
         let (route, path_fields) = find_route(&self.routes, &head.method, head.uri.path())?;
         let credentials = ApiConnection::credentials(&head.extensions, FrontEnd::Http).with_bearer(&head.headers);
-        let is_known = || credentials.is_known(&self.http.node);
-        ApiConnection::protect_if(&head.extensions, is_known);
+        let (source, recognize) = (credentials.source, || credentials.recognize(&self.http.node));
+        ApiConnection::protect_if(&head.extensions, || recognize().is_some());
 
-        let body = self.http.read_body(body, is_known).await?;
+        let body = self.http.read_body(body, source, recognize).await?;
+        let _reservation = self.http.budget.reserve_message(body.len(), source, recognize)?;
         if !body.is_empty() && !has_media_type(&head.headers, JSON) {
             let message = "the body must be JSON: send the header `Content-Type: application/json`";
             return Err(HttpError::invalid(StatusCode::UNSUPPORTED_MEDIA_TYPE, message));
@@ -113,10 +114,14 @@ impl JsonApi {
         if message.len() > REQUEST_BYTES_MAX {
             return Err(too_large());
         }
-        let call = route.operation.call(&self.http.node, RequestContext::new(credentials, &head.headers), &message);
+        let call =
+            route.operation.call(&self.http.node, RequestContext::new(credentials.clone(), &head.headers), &message);
         drop(message);
         let response = call.await?;
-        let json = json::encode_response(route.rpc.output(), &response.message)?;
+        let mut json = bytes::Bytes::from(json::encode_response(route.rpc.output(), &response.message)?);
+        if let Some(reservation) = self.http.budget.reserve_message(json.len(), source, recognize)? {
+            json = reservation.attach(json);
+        }
         Ok((response.headers, [(CONTENT_TYPE, JSON)], json).into_response())
     }
 }

@@ -73,7 +73,7 @@ impl Query<ClusterFeature> for wire::GetRecoveryRequest {
     async fn execute(self, context: &QueryContext<'_>) -> Result<(Self::Output, Detail), Refusal> {
         let state = context.state.clone();
         // This reads every key.
-        let response = context.unsealed.keyring.run_blocking(move || Ok(progress_with_exposure(&state))).await?;
+        let response = context.unsealed.keyring.run_blocking(None, move || Ok(progress_with_exposure(&state))).await?;
         Ok((response, Detail::new()))
     }
 }

@@ -28,6 +28,7 @@ use types::{Action, Principal, Reason, Refusal};
 use crate::lifecycle::unseal::UnsealInput;
 use crate::lifecycle::{operator_recovery, unseal};
 use crate::phase_control::PhaseControl;
+use crate::unseal_queue::attempt_in_progress;
 use crate::{ClusterFeature, manual_seal, seal};
 
 impl CustomRequest<ClusterFeature> for wire::UnsealRequest {
@@ -35,28 +36,28 @@ impl CustomRequest<ClusterFeature> for wire::UnsealRequest {
     type Output = wire::SealStatus;
 
     async fn handle(self, node: &Arc<Node>, context: RequestContext) -> Result<Response<wire::SealStatus>, Refusal> {
-        let (semaphore, principal) = if context.is_local() {
-            (&node.local::<PhaseControl>().local_unseal, Principal::LocalAdmin)
-        } else {
-            (&node.local::<PhaseControl>().remote_unseal, Principal::Unauthenticated)
-        };
-        // Concurrent attempts are rejected, not queued. An attacker could fill a queue, disconnect, and still delay the
-        // operator.
-        let permit = Arc::clone(semaphore).try_acquire_owned().map_err(|_| {
-            Refusal::new(Reason::LimitExceeded, "another unseal attempt is in progress: try again in a moment")
-        })?;
         let (passphrase, share) =
             (crypto::SecretBytes::from_vec(self.passphrase), crypto::SecretBytes::from_vec(self.share.into_bytes()));
         let secret = if share.is_empty() { UnsealInput::Passphrase(passphrase) } else { UnsealInput::Share(share) };
         let (source, front_end) = (context.credentials.source, Some(context.credentials.front_end));
         let origin = state::RequestOrigin { source, front_end, ..Default::default() };
+        let control = node.local::<PhaseControl>();
+        let (principal, local_permit, remote_turn) = if context.is_local() {
+            let permit = Arc::clone(&control.local_unseal).try_acquire_owned().map_err(|_| attempt_in_progress())?;
+            (Principal::LocalAdmin, Some(permit), None)
+        } else {
+            (Principal::Unauthenticated, None, Some(control.remote_unseal.wait(source).await?))
+        };
         let node = Arc::clone(node);
         // Finish even if the caller disconnects. An interrupted unseal would keep the Raft log open without serving
         // requests.
         run_to_completion(async move {
-            let _permit = permit;
-            unseal::unseal(&node, secret, principal, origin).await?;
-            Ok(Response::new(seal_status(&node)))
+            let _permit = local_permit;
+            let result = unseal::unseal(&node, secret, principal, origin).await;
+            if result.is_err() && remote_turn.is_some() {
+                node.local::<PhaseControl>().remote_unseal.record_failure(source);
+            }
+            result.map(|()| Response::new(seal_status(&node)))
         })
         .await
     }

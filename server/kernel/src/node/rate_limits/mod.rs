@@ -26,6 +26,7 @@ use types::{Action, LimitValues, NamespaceName, Principal, Reason, Refusal};
 use self::account::{Account, Accounts, Excess, StreamPermit};
 use self::rejections::RejectionCounter;
 use self::token_reviews::TokenReviewLimiter;
+use crate::common::keyed_limiter::SourceLimiter;
 
 /// The delay suggested to a tenant whose share of the audit log allows no records at all.
 const NO_SHARE_RETRY_DELAY: Duration = Duration::from_secs(10);
@@ -40,7 +41,7 @@ const AUDIT_FULL_ADVICE: &str = "configure an archive, raise `audit.max_size`, o
 pub struct RateLimits {
     accounts: Accounts,
     restrictions: RwLock<Restrictions>,
-    unknown_caller_reads: RateLimiter,
+    unknown_caller_reads: SourceLimiter,
     /// Limits the TokenReview requests to the Kubernetes API server.
     pub token_reviews: TokenReviewLimiter,
     /// The bucket of each automated response that throttles its subject.
@@ -128,7 +129,7 @@ impl RateLimits {
         Self {
             accounts: Accounts::new(configured),
             restrictions: RwLock::default(),
-            unknown_caller_reads: RateLimiter::new(UNKNOWN_CALLER_READS_PER_SECOND, UNKNOWN_CALLER_READS_PER_SECOND),
+            unknown_caller_reads: SourceLimiter::new(UNKNOWN_CALLER_READS_PER_SECOND),
             token_reviews: TokenReviewLimiter::new(),
             response_throttles: Mutex::default(),
             rejections: RejectionCounter::default(),
@@ -169,8 +170,8 @@ impl RateLimits {
     }
 
     /// Returns whether to ask the leader about a credential that the local state rejects. Such reads are rate limited.
-    pub(crate) fn allow_unknown_caller_read(&self) -> bool {
-        self.unknown_caller_reads.try_acquire(1).is_ok()
+    pub(crate) fn allow_unknown_caller_read(&self, source: Option<SocketAddr>) -> bool {
+        self.unknown_caller_reads.allow(source)
     }
 
     /// Replaces the restrictions that keep the audit logs within their disk budget.

@@ -35,7 +35,7 @@ struct Counter {
 }
 
 impl RejectionCounter {
-    pub(super) fn count(&self, call: &Call<'_>, rejection: &Rejection) {
+    pub(crate) fn count(&self, call: &Call<'_>, rejection: &Rejection) {
         let mut key = (rejection.limit, Some((call.principal.clone(), call.namespace.clone())));
         let mut counters = self.0.lock();
         if counters.len() >= COUNTERS_MAX && !counters.contains_key(&key) {

@@ -12,25 +12,27 @@ use chancery_client::journal_header::{JOURNAL_HEADER, JOURNAL_NONE};
 use http::HeaderValue;
 use policy::roles::ACME_ACCOUNT;
 use state::{Entry as LogEntry, IdempotencyKey, Proposal, State};
+use tokio::sync::{OwnedMutexGuard, OwnedRwLockReadGuard, OwnedRwLockWriteGuard};
 use tonic::Request;
 use types::approvals::change_bytes;
 use types::{Action, Principal, Reason, Refusal, RequestId, limits};
 
 use super::erased::AnyMutation;
 use super::{ExecuteError, MutationContext, Prepared, ensure_request_id};
+use crate::common::fair_semaphore::Turn;
 use crate::common::grpc_status::refusal;
 use crate::common::{clock, trace};
 use crate::node::Node;
 use crate::node::fence::FenceTerm;
 use crate::node::rate_limits::Cost;
-use crate::node::unsealed::{ProposalError, StateView, UnsealedNode, no_leader};
+use crate::node::unsealed::{AppliedEntry, ProposalError, StateView, UnsealedNode, no_leader};
 use crate::pipeline::admission::{RECORD_OVERHEAD_BYTES, admit};
 use crate::pipeline::audit_scope::{AuditScope, count_authn_failure};
 use crate::pipeline::authn::{Caller, Credentials};
 use crate::pipeline::authz::authorize_request;
 use crate::pipeline::context::{RequestContext, Response, ResponseFuture};
 use crate::pipeline::target::Target;
-use crate::pipeline::{approval, freshness};
+use crate::pipeline::{approval, freshness, policy_time};
 
 /// How long to keep retrying while there is no leader. An election normally takes less.
 const LEADER_WAIT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -52,6 +54,18 @@ struct Authorized<'a> {
 
 /// A complete proposal, ready for `apply`.
 struct ReadyProposal(Proposal);
+
+/// A change's places in the leader's queues. They are acquired in the order of the fields, which prevents deadlocks.
+#[derive(Default)]
+struct Turns {
+    tenant: Option<Turn>,
+    /// For a revocation that needs no role. It excludes `pause`.
+    revocation: Option<(OwnedRwLockWriteGuard<()>, OwnedMutexGuard<()>)>,
+    /// Holds back such revocations.
+    pause: Option<OwnedRwLockReadGuard<()>>,
+    /// Holds back all other changes.
+    alone: Option<OwnedRwLockWriteGuard<()>>,
+}
 
 /// Runs a mutation through the request pipeline.
 pub(in crate::pipeline) fn serve(
@@ -167,7 +181,7 @@ pub(in crate::pipeline) async fn authenticate_fresh(
         || message.action() == Action::RedeemLoginLink
         || ACME_ACCOUNT.contains(&message.action());
     let caller = match message.caller(&unsealed.keyring, &unsealed.state(), credentials) {
-        Err(_) if has_credential && node.rate_limits.allow_unknown_caller_read() => {
+        Err(_) if has_credential && node.rate_limits.allow_unknown_caller_read(credentials.source) => {
             if let Some(token) = token {
                 Box::pin(crate::node::issuer_keys::refresh_if_unknown(unsealed, token)).await;
             }
@@ -224,6 +238,12 @@ async fn record_unknown_outcome(
     {
         // The leader may not have applied the rate limits, and this record must not bypass them.
         let state = unsealed.state();
+        if policy_time::admit(scope.node, unsealed, &state, &caller, (message.action(), target.as_ref().ok()))
+            .await
+            .is_err()
+        {
+            return Err(refusal);
+        }
         let authorized = target
             .as_ref()
             .ok()
@@ -260,7 +280,9 @@ pub(in crate::pipeline) async fn execute(
     let target = message.target(&caller);
     {
         let state = unsealed.state();
-        unsealed.policies.compile(&state, target.as_ref().ok().and_then(Target::containing_namespace)).await;
+        policy_time::admit(node, unsealed, &state, &caller, (message.action(), target.as_ref().ok()))
+            .await
+            .map_err(ExecuteError::Refused)?;
         let authorized = target
             .as_ref()
             .ok()
@@ -361,7 +383,7 @@ async fn propose_with_retries(
     let (mut state_is_fresh, mut attempts_left, mut inputs) = (false, limits::MUTATION_ATTEMPTS_MAX, None);
     let needs_no_role =
         request.message.action() == Action::Logout || matches!(request.caller.principal, Principal::Issuer(_));
-    let (mut turn, mut pause) = (None, None);
+    let (mut turns, namespace) = (Turns::default(), target.containing_namespace());
     while attempts_left > 0 {
         let mut authorized = request.authorize(unsealed, target);
         if inputs.is_none() {
@@ -373,8 +395,15 @@ async fn propose_with_retries(
                     Ok(()) => request.message.prepare(node, unsealed).await,
                     Err(refusal) => Err(ExecuteError::Refused(refusal)),
                 };
-                // Preparation can be slow, and an earlier attempt of this request may have been applied in the
-                // meantime.
+                if prepare_result.is_ok() {
+                    let tenant = request.caller.tenant(&unsealed.state(), namespace);
+                    match unsealed.proposals.wait_for_turn(tenant, request.message.encoded_len()).await {
+                        Ok(turn) => turns.tenant = Some(turn),
+                        Err(refusal) => return Outcome::Refused(refusal),
+                    }
+                    unsealed.policies.compile(&unsealed.state(), namespace).await;
+                }
+                // Both steps can be slow, and an earlier attempt of this request may have been applied in the meantime.
                 if let Some(replayed) = request.replay_if_duplicate(unsealed, target).await {
                     return replayed;
                 }
@@ -399,9 +428,13 @@ async fn propose_with_retries(
                 Err(no_quorum) => return Outcome::Refused(no_quorum),
             },
         };
-        if needs_no_role && turn.is_none() && proposal.0.command.requires_fence() && !request.message.validate_only() {
-            drop(pause.take());
-            turn = Some(unsealed.revocation_gate.enter().await);
+        if needs_no_role
+            && turns.revocation.is_none()
+            && proposal.0.command.requires_fence()
+            && !request.message.validate_only()
+        {
+            (turns.pause, turns.alone) = (None, None);
+            turns.revocation = Some(unsealed.revocation_gate.enter().await);
             // The revocations that went first have invalidated this proposal.
             continue;
         }
@@ -412,22 +445,28 @@ async fn propose_with_retries(
                 Err(refusal) => Outcome::Refused(refusal),
             };
         }
-        let applied = match unsealed.propose(&proposal.0).await {
-            Ok(applied) => applied,
+        let requires_fence = proposal.0.command.requires_fence();
+        let applied;
+        (applied, turns) = match proposal.propose(node, turns).await {
+            Ok(proposed) => proposed,
             Err(error) => return error.into(),
         };
         match applied.reply {
             Err(refusal) if refusal.reason == Reason::Conflict => {
-                if turn.is_none() && pause.is_none() {
-                    pause = Some(unsealed.revocation_gate.pause().await);
+                if attempts_left == 1 && request.caller.is_admin(&unsealed.state()) {
+                    turns.pause = None;
+                    turns.alone = Some(unsealed.proposals.run_alone().await);
+                } else if attempts_left > 0 && turns.revocation.is_none() && turns.pause.is_none() {
+                    turns.pause = Some(unsealed.revocation_gate.pause().await);
                 }
+                unsealed.policies.compile(&unsealed.state(), namespace).await;
             }
             Err(refusal) => return Outcome::Applied(Err(refusal), applied.index),
             Ok(reply) => {
                 let state = unsealed.state();
+                drop(turns);
                 let response = request.message.response(&request.context(unsealed, &state), &reply);
-                drop((turn, pause));
-                if proposal.0.command.requires_fence()
+                if requires_fence
                     && let Err(fence_error) =
                         unsealed.complete_revocation(applied.index, FenceTerm::AtLeast(applied.term)).await
                 {
@@ -533,6 +572,21 @@ impl Authorized<'_> {
 }
 
 impl ReadyProposal {
+    /// Proposes the entry, and returns `turns` once it is applied. A caller that cancels does not release them earlier,
+    /// because its entry is still in flight.
+    async fn propose(self, node: &Node, turns: Turns) -> Result<(AppliedEntry, Turns), ProposalError> {
+        let (unsealed, _span) = (node.unsealed().map_err(|_| no_leader())?, trace::child("commit"));
+        let in_flight = match turns.alone {
+            Some(_) => None,
+            None => Some(unsealed.proposals.run_with_others().await),
+        };
+        let task = tokio::spawn(async move {
+            let _in_flight = in_flight;
+            unsealed.propose(&self.0).await.map(|applied| (applied, turns))
+        });
+        task.await.unwrap_or_else(|_| Err(no_leader().into()))
+    }
+
     /// Applies the proposal to a copy of the state, and returns the response that the real request would get.
     fn dry_run(self, unsealed: &UnsealedNode, request: &Authenticated) -> Result<Vec<u8>, Refusal> {
         let mut scratch = State::clone(&unsealed.state());

@@ -42,7 +42,7 @@ pub(crate) fn describe(command: &OperatorCommand) -> Description<'_> {
             let approval = Approval::when(ApprovalKind::Govern, |ctx| ctx.is_actor_suspended());
             Description::new(Action::ResumeOperator, target(name), Actor::Caller, approval, Impact::NONE)
         }
-        OperatorCommand::Revoke { name } => {
+        OperatorCommand::Revoke { name } | OperatorCommand::EnsureRevoked { name, .. } => {
             // Admins may always give up their own access, for example after their key was stolen.
             let approval = Approval::when(ApprovalKind::Govern, move |ctx| {
                 !ctx.is_actor(name) && (ctx.is_approver(name) || ctx.is_actor_suspended())
@@ -63,7 +63,13 @@ pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &OperatorCommand) -> Ha
         OperatorCommand::Renew { name, expires } => renew(ctx, name, *expires),
         OperatorCommand::Suspend { name } => suspend(ctx, name),
         OperatorCommand::Resume { name } => resume(ctx, name),
-        OperatorCommand::Revoke { name } => revoke(ctx, name),
+        // `areas::apply` revokes the secrets.
+        OperatorCommand::EnsureRevoked { name, .. }
+            if ctx.state.operator(name).is_some_and(|row| row.revoked.is_some()) =>
+        {
+            Ok(Reply::Done)
+        }
+        OperatorCommand::Revoke { name } | OperatorCommand::EnsureRevoked { name, .. } => revoke(ctx, name),
         OperatorCommand::Recover { name, spki, expires, seal_proof, root_epoch } => {
             break_glass::recover(ctx, name, *spki, *expires, seal_proof, *root_epoch)
         }

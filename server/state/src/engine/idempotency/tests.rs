@@ -78,6 +78,23 @@ fn busy_principal_evicts_only_its_own_records() {
 }
 
 #[test]
+fn namespace_with_many_workloads_evicts_only_its_own_records() {
+    let workload = |path: String| Principal::parse(&format!("spiffe://td/ns/{path}")).expect("valid principal");
+    let (mut full, quiet) = (State::new(), workload("pay/api".to_owned()));
+    (1..=2).for_each(|number| store_success(&mut full, &quiet, id(7, number), 1));
+    for number in 2..capacity() {
+        store_success(&mut full, &workload(format!("evil/{number}")), id(8, number), 2);
+    }
+    for (number, is_evicted) in [(2, true), (3, false)] {
+        let mut state = full.clone();
+        state.put_version_number(crate::model::Version { number, since: Time(0), revision: types::Revision::NONE });
+        store_success(&mut state, &workload("evil/last".to_owned()), id(9, 0), 3);
+        assert_eq!(state.idempotency_table().len(), REQUEST_IDS_MAX);
+        assert_eq!(is_expired(&state, &quiet, id(7, 1)), is_evicted, "version {number}");
+    }
+}
+
+#[test]
 fn failed_join_is_not_stored() {
     let (mut state, joiner) = (State::new(), Principal::JoinToken);
     let refused = Err(Refusal::new(Reason::PermissionDenied, "no such token"));

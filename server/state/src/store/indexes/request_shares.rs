@@ -1,5 +1,8 @@
-//! Tracks each principal's share of the idempotency table, so that a full table evicts from the principal with the most
-//! records.
+//! Tracks each principal's share of the idempotency table, so that a full table evicts from the tenant and the
+//! principal with the most records.
+
+use std::cmp::Reverse;
+use std::sync::Arc;
 
 use imbl::{OrdMap, OrdSet};
 use types::{Principal, RequestId};
@@ -13,7 +16,17 @@ pub(crate) struct RequestShares {
     counts: OrdMap<Principal, u64>,
     /// Principals ordered by number of records, largest last.
     ranking: OrdSet<(u64, Principal)>,
+    /// Like `ranking`, within each tenant.
+    ranking_in_tenant: OrdSet<(Tenant, Reverse<u64>, Principal)>,
+    /// Number of records per tenant.
+    tenant_counts: OrdMap<Tenant, u64>,
+    /// Tenants ordered by number of records, largest last.
+    tenant_ranking: OrdSet<(u64, Tenant)>,
 }
+
+/// The name of a set of principals that one party can create any number of. It depends only on the principal, because
+/// an index cannot read other tables.
+type Tenant = Arc<str>;
 
 impl RequestShares {
     /// Adds a request, unless it is already present.
@@ -32,7 +45,19 @@ impl RequestShares {
 
     /// Returns the lowest request ID of the principal with the most records. Ties go to the principal that sorts last.
     pub(crate) fn eviction_candidate(&self) -> Option<(RequestId, Principal)> {
-        let (_, principal) = self.ranking.get_max()?;
+        self.lowest_id(&self.ranking.get_max()?.1)
+    }
+
+    /// Like [`Self::eviction_candidate`], within the tenant that has the most records. Ties go to the tenant that sorts
+    /// last, and to its principal that sorts first.
+    pub(crate) fn eviction_candidate_by_tenant(&self) -> Option<(RequestId, Principal)> {
+        let (_, tenant) = self.tenant_ranking.get_max()?;
+        // No principal has this many records, so any principal will do as the rest of the bound.
+        let from = (Arc::clone(tenant), Reverse(u64::MAX), Principal::Unauthenticated);
+        self.lowest_id(&self.ranking_in_tenant.range(from..).next()?.2)
+    }
+
+    fn lowest_id(&self, principal: &Principal) -> Option<(RequestId, Principal)> {
         let from = (principal.clone(), RequestId([0; 16]));
         self.ids.range(from..).next().map(|(principal, id)| (*id, principal.clone()))
     }
@@ -42,12 +67,37 @@ impl RequestShares {
     }
 
     fn set_count(&mut self, principal: &Principal, count: u64) {
-        if let Some(old) = self.counts.remove(principal) {
-            self.ranking.remove(&(old, principal.clone()));
-        }
+        let tenant = tenant_of(principal);
+        let old = self.counts.remove(principal).unwrap_or_default();
+        self.ranking.remove(&(old, principal.clone()));
+        self.ranking_in_tenant.remove(&(Arc::clone(&tenant), Reverse(old), principal.clone()));
         if count > 0 {
             self.counts.insert(principal.clone(), count);
             self.ranking.insert((count, principal.clone()));
+            self.ranking_in_tenant.insert((Arc::clone(&tenant), Reverse(count), principal.clone()));
+        }
+        let old_total = self.tenant_counts.remove(&tenant).unwrap_or_default();
+        self.tenant_ranking.remove(&(old_total, Arc::clone(&tenant)));
+        let total = old_total.saturating_add(count).saturating_sub(old);
+        if total > 0 {
+            self.tenant_counts.insert(Arc::clone(&tenant), total);
+            self.tenant_ranking.insert((total, tenant));
         }
     }
+}
+
+fn tenant_of(principal: &Principal) -> Tenant {
+    match principal {
+        Principal::Workload(id) => match id.namespace_in_path() {
+            Some(namespace) => format!("namespaces/{namespace}"),
+            // All IDs under a path prefix have the same first segment.
+            None => format!("/{}", id.path().split('/').nth(1).unwrap_or_default()),
+        },
+        Principal::AcmeAccount(namespace, _) | Principal::CertificateHolder(namespace) => {
+            format!("namespaces/{namespace}")
+        }
+        Principal::User(user) => format!("users/{}", user.issuer()),
+        other => other.to_string(),
+    }
+    .into()
 }

@@ -1,0 +1,111 @@
+//! Who created the things that give access.
+
+use ca::Serial;
+use serde::{Deserialize, Serialize};
+use types::{
+    AcmeAccountId, AcmeKeyId, AgentName, AttestorName, Binding, CertificateProfileName, EntryName, GroupName,
+    IssuerName, Member, NamespaceName, NodeId, OperatorName, PolicyName, Scope, TokenId, TrustDomain,
+};
+
+/// Something that gives access, and can outlast its creator's own credential.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub enum AccessItem {
+    /// An operator's key.
+    Operator(OperatorName),
+    /// A node.
+    Node(NodeId),
+    /// A trusted issuer.
+    Issuer(IssuerName),
+    /// A SCIM token. Logins and other access tokens end with the credential that obtained them.
+    ScimToken(TokenId),
+    /// An unused join token.
+    JoinToken(TokenId),
+    /// A member that a group lists.
+    GroupMember(GroupName, Member),
+    /// A role binding.
+    Binding(Box<Binding>),
+    /// A policy of the cluster or of a namespace.
+    Policy(Scope, PolicyName),
+    /// An attestor.
+    Attestor(AttestorName),
+    /// An agent's key.
+    Agent(AgentName),
+    /// A federated trust domain.
+    Federation(TrustDomain),
+    /// A registration entry.
+    Entry(NamespaceName, EntryName),
+    /// A certificate profile.
+    CertificateProfile(NamespaceName, CertificateProfileName),
+    /// An ACME key.
+    AcmeKey(NamespaceName, AcmeKeyId),
+    /// An ACME account.
+    AcmeAccount(NamespaceName, AcmeAccountId),
+    /// A certificate in the inventory.
+    Certificate(Serial),
+}
+
+/// The creator of an [`AccessItem`], and the operators that are responsible for it. The lists are sorted, and only grow.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct Creators {
+    /// The name of the principal that created it, which may be cut short. Empty if it predates cluster version 3.
+    pub creator: String,
+    /// The operators that created or changed it, or that created the join token or ACME key with which it registered.
+    pub direct: Vec<OperatorName>,
+    /// The other operators that were then responsible for the credential or a role of a principal that did.
+    pub indirect: Vec<OperatorName>,
+}
+
+impl AccessItem {
+    /// Returns the name that the API uses for this kind of item.
+    #[must_use]
+    pub const fn kind(&self) -> &'static str {
+        match self {
+            Self::Operator(_) => "operator",
+            Self::Node(_) => "node",
+            Self::Issuer(_) => "issuer",
+            Self::ScimToken(_) => "scim-token",
+            Self::JoinToken(_) => "join-token",
+            Self::GroupMember(..) => "group-member",
+            Self::Binding(_) => "role",
+            Self::Policy(..) => "policy",
+            Self::Attestor(_) => "attestor",
+            Self::Agent(_) => "agent",
+            Self::Federation(_) => "federation",
+            Self::Entry(..) => "entry",
+            Self::CertificateProfile(..) => "certificate-profile",
+            Self::AcmeKey(..) => "acme-key",
+            Self::AcmeAccount(..) => "acme-account",
+            Self::Certificate(_) => "certificate",
+        }
+    }
+
+    /// Whether it is a secret that its creator received, and that works without the creator's credential.
+    #[must_use]
+    pub const fn is_secret(&self) -> bool {
+        matches!(self, Self::ScimToken(_) | Self::AcmeKey(..))
+    }
+}
+
+impl std::fmt::Display for AccessItem {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::Operator(name) => write!(f, "operators/{name}"),
+            Self::Node(id) => write!(f, "nodes/{}", id.0),
+            Self::Issuer(name) => write!(f, "issuers/{name}"),
+            Self::ScimToken(id) => write!(f, "accessTokens/{id}"),
+            Self::JoinToken(id) => write!(f, "tokens/{id}"),
+            Self::GroupMember(group, member) => write!(f, "{member} in groups/{group}"),
+            Self::Binding(binding) => write!(f, "{} for {} in {}", binding.role, binding.principal, binding.scope),
+            Self::Policy(Scope::Cluster, name) => write!(f, "policies/{name}"),
+            Self::Policy(scope, name) => write!(f, "{scope}/policies/{name}"),
+            Self::Attestor(name) => write!(f, "attestors/{name}"),
+            Self::Agent(name) => write!(f, "agents/{name}"),
+            Self::Federation(name) => write!(f, "trust-domains/{name}"),
+            Self::Entry(namespace, name) => write!(f, "namespaces/{namespace}/entries/{name}"),
+            Self::CertificateProfile(namespace, name) => write!(f, "namespaces/{namespace}/certificateProfiles/{name}"),
+            Self::AcmeKey(namespace, id) => write!(f, "namespaces/{namespace}/acmeKeys/{id}"),
+            Self::AcmeAccount(namespace, id) => write!(f, "namespaces/{namespace}/acmeAccounts/{id}"),
+            Self::Certificate(serial) => f.write_str(&serial.to_hex()),
+        }
+    }
+}

@@ -1,0 +1,143 @@
+//! Tests of the table of creators, through what a revoked operator leaves behind.
+#![expect(clippy::expect_used, reason = "tests should panic if setup fails")]
+
+use ca::Parent;
+use ca::issuer::{LoginSettings, TrustedIssuer};
+use state::{
+    ClusterCommand, Command, EntryBody, EntryCommand, IssuerCommand, NodeReport, OperatorCommand, RoleCommand,
+};
+use types::limits::REMAINING_ACCESS_PER_KIND_MAX;
+use types::{Binding, EntryName, IssuerName, Millis, NodeId, OperatorName, Principal, Reason, Role, Scope, SpkiHash};
+
+use crate::common::{Cluster, INIT_TIME, default_ns, entry_body, node_report, refusal_reason, snapshot_bytes};
+
+const KEYS: &str = r#"{"keys":[{"kty":"OKP","crv":"Ed25519","x":"11qYAYKxCrfVS_7TyWQHOg7hcvPapiMlrwIaaPcHURo"}]}"#;
+const ROOT: &str = "operators/root";
+const MALLORY: &str = "operators/mallory";
+
+fn run(cluster: &mut Cluster, actor: &str, command: impl Into<Command>) {
+    cluster.execute_as(Principal::parse(actor).expect("valid principal"), command).reply.expect("is accepted");
+}
+
+fn operator(name: &str) -> OperatorName {
+    OperatorName::parse(name).expect("valid name")
+}
+
+fn enroll(name: &str, key: u8) -> OperatorCommand {
+    let expires = INIT_TIME.after(Millis::from_days(1));
+    OperatorCommand::Enroll { name: operator(name), spki: SpkiHash([key; 32]), expires }
+}
+
+fn issuer(name: &str) -> IssuerName {
+    IssuerName::parse(name).expect("valid name")
+}
+
+fn set_issuer(name: &str, client: &str) -> IssuerCommand {
+    let login = Some(LoginSettings::new(client));
+    let config = TrustedIssuer { login, ..TrustedIssuer::new(&format!("https://{name}.example"), KEYS) };
+    IssuerCommand::Set { name: issuer(name), issuer: Box::new(config) }
+}
+
+fn entry(name: &str) -> (EntryName, EntryBody) {
+    (EntryName::parse(name).expect("valid name"), entry_body(&format!("/ns/default/{name}"), Parent::AnyAgent))
+}
+
+fn create_entry(name: &str) -> EntryCommand {
+    let (name, body) = entry(name);
+    EntryCommand::Create { namespace: default_ns(), name, body }
+}
+
+fn left_by_mallory(cluster: &Cluster) -> Vec<String> {
+    let items = cluster.state.remaining_access(&operator("mallory")).items.into_iter();
+    items.map(|row| format!("{}{}", row.item, if row.is_direct { "" } else { " (indirect)" })).collect()
+}
+
+#[test]
+fn deleting_a_link_of_the_chain_hides_nothing() {
+    let mut cluster = Cluster::initialized();
+    run(&mut cluster, MALLORY, enroll("second", 10));
+    run(&mut cluster, "operators/second", set_issuer("own", "cli"));
+    run(&mut cluster, "users/own/anyone", enroll("third", 11));
+    run(&mut cluster, "operators/third", IssuerCommand::Delete { name: issuer("own") });
+    run(&mut cluster, "operators/third", OperatorCommand::Revoke { name: operator("second") });
+    assert_eq!(left_by_mallory(&cluster), ["operators/third (indirect)"]);
+}
+
+#[test]
+fn holder_of_a_role_that_she_granted_acts_for_her() {
+    let mut cluster = Cluster::initialized();
+    run(&mut cluster, ROOT, set_issuer("corp", "cli"));
+    let principal = Principal::parse("users/corp/mallory").expect("valid principal");
+    let binding = Binding { principal, role: Role::Admin, scope: Scope::Cluster };
+    run(&mut cluster, MALLORY, RoleCommand::Grant(binding.clone()));
+    run(&mut cluster, "users/corp/mallory", enroll("spare", 10));
+    run(&mut cluster, "users/corp/bob", enroll("innocent", 11));
+    run(&mut cluster, ROOT, RoleCommand::Revoke(binding));
+    assert_eq!(left_by_mallory(&cluster), ["operators/spare (indirect)"]);
+}
+
+#[test]
+fn her_change_counts_until_the_item_is_deleted() {
+    let mut cluster = Cluster::initialized();
+    for (actor, client) in [(ROOT, "a"), (MALLORY, "b"), (ROOT, "c")] {
+        run(&mut cluster, actor, set_issuer("corp", client));
+    }
+    run(&mut cluster, ROOT, create_entry("api"));
+    let (name, body) = entry("api");
+    let body = EntryBody { selectors: vec!["unix:uid:666".to_owned()], ..body };
+    run(&mut cluster, MALLORY, EntryCommand::Update { namespace: default_ns(), name: name.clone(), body });
+    assert_eq!(left_by_mallory(&cluster), ["issuers/corp", "namespaces/default/entries/api"]);
+
+    run(&mut cluster, ROOT, EntryCommand::Delete { namespace: default_ns(), name });
+    run(&mut cluster, ROOT, create_entry("api"));
+    assert_eq!(left_by_mallory(&cluster), ["issuers/corp"]);
+}
+
+#[test]
+fn rows_from_before_version_3_are_counted_as_unknown() {
+    let mut cluster = Cluster::at_version(2);
+    run(&mut cluster, MALLORY, enroll("second", 10));
+    run(&mut cluster, MALLORY, set_issuer("own", "cli"));
+    let revoke = OperatorCommand::EnsureRevoked { name: operator("second"), with_secrets: true };
+    assert_eq!(refusal_reason(cluster.execute(revoke)), Some(Reason::PreconditionFailed));
+    cluster.send_report(NodeReport { max_version: 3, ..node_report(NodeId(1), INIT_TIME) }).reply.expect("is accepted");
+    run(&mut cluster, ROOT, ClusterCommand::RaiseVersion { version: 3 });
+    // A later change does not make its author the creator.
+    run(&mut cluster, ROOT, set_issuer("own", "other"));
+    run(&mut cluster, MALLORY, enroll("third", 11));
+    assert_eq!(left_by_mallory(&cluster), ["operators/third"]);
+    let unknown = cluster.state.remaining_access(&operator("mallory")).unknown;
+    assert_eq!(unknown, [("issuer", 1), ("node", 1), ("operator", 2), ("role", 1)].into());
+}
+
+/// The table is filled by comparing trees, whose shape differs between a node that loaded a snapshot and one that did not.
+#[test]
+fn table_follows_the_rows_whatever_their_history() {
+    let mut cluster = Cluster::initialized();
+    let (mut loaded, mut live) = (None::<Cluster>, std::collections::BTreeSet::new());
+    for step in 0..6_000_u64 {
+        let name = format!("e{}", step * step % 1_009 + step % 7 * 1_009);
+        let command = if live.insert(name.clone()) {
+            create_entry(&name)
+        } else {
+            live.remove(&name);
+            EntryCommand::Delete { namespace: default_ns(), name: entry(&name).0 }
+        };
+        run(&mut cluster, MALLORY, command.clone());
+        if let Some(loaded) = &mut loaded {
+            run(loaded, MALLORY, command);
+            assert_eq!(loaded.state.hash(), cluster.state.hash(), "step {step}");
+        }
+        if step % 2_000 == 1_000 {
+            let state = state::read_snapshot(&mut snapshot_bytes(&cluster.state).as_slice()).expect("reads");
+            loaded = Some(Cluster { state, index: cluster.index });
+        }
+    }
+    let remaining = cluster.state.remaining_access(&operator("mallory"));
+    let omitted = (live.len() - REMAINING_ACCESS_PER_KIND_MAX) as u64;
+    assert_eq!(
+        (remaining.items.len(), remaining.omitted),
+        (REMAINING_ACCESS_PER_KIND_MAX, [("entry", omitted)].into())
+    );
+    assert!(remaining.unknown.is_empty());
+}

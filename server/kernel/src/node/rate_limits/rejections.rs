@@ -37,7 +37,7 @@ struct Counter {
 }
 
 impl RejectionCounter {
-    pub(super) fn count(&self, call: &Call<'_>, rejection: &Rejection) {
+    pub(crate) fn count(&self, call: &Call<'_>, rejection: &Rejection) {
         let mut key = (rejection.limit, call.namespace.clone(), Some(call.principal.clone()));
         let mut counters = self.0.lock();
         if key.1.is_some() && !counters.contains_key(&key) {

@@ -785,9 +785,6 @@ pub struct ClusterStatus {
     pub certificate_issuer_warnings: ::prost::alloc::vec::Vec<
         ::prost::alloc::string::String,
     >,
-    /// Human-readable warnings about the names in certificates, and about their requesters.
-    #[prost(string, repeated, tag = "72")]
-    pub certificate_warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// Time when a recovery from a compromise started. Unset unless one is in progress.
     #[prost(message, optional, tag = "40")]
     pub recovery_start_time: ::core::option::Option<::prost_types::Timestamp>,
@@ -1997,10 +1994,14 @@ pub struct Namespace {
     /// Output only. Erasure status of the destroyed key-encryption key. Set only by GetNamespace and DestroyNamespace.
     #[prost(message, optional, tag = "14")]
     pub receipt: ::core::option::Option<super::super::kms::v1::DestructionReceipt>,
-    /// Selectors that every workload in the namespace must match, in addition to those of its entry. Use them to separate
-    /// tenants that share hosts.
+    /// Selectors that every workload in the namespace must match, in addition to those of its entry. Namespaces that share
+    /// an agent need selectors of the same kind with different values (docs/spec/identities.md §6).
     #[prost(string, repeated, tag = "15")]
     pub selectors: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// If true, the namespace may share agents without such selectors, and without a limit on the size of its entries. It
+    /// can then give its identities to the processes of the other namespaces there. Needs cluster version 3.
+    #[prost(bool, tag = "35")]
+    pub trusted_on_shared_agents: bool,
     /// Credential types that cannot be issued in the namespace: `x509-svid`, `jwt-svid`, `server` or `client`.
     #[prost(string, repeated, tag = "16")]
     pub denied_profiles: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
@@ -2153,7 +2154,7 @@ pub struct UpdateNamespaceRequest {
     pub validate_only: bool,
     /// Required. Fields to update (AIP-134): one or more of `min_rotation_period`, `dns_suffixes`, `min_waiting_period`,
     /// `max_keys`, `max_entries`, `max_versions`, `max_subjects`, `max_memory_mib`, `limits`, `selectors`,
-    /// `denied_profiles` and `path_prefixes`.
+    /// `denied_profiles`, `trusted_on_shared_agents` and `path_prefixes`.
     #[prost(message, optional, tag = "4")]
     pub update_mask: ::core::option::Option<::prost_types::FieldMask>,
 }

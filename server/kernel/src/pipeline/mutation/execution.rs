@@ -180,7 +180,7 @@ pub(in crate::pipeline) async fn authenticate_fresh(
         || token.is_some()
         || message.action() == Action::RedeemLoginLink
         || ACME_ACCOUNT.contains(&message.action());
-    let caller = match message.caller(&unsealed.keyring, &unsealed.state(), credentials) {
+    let mut caller = match message.caller(&unsealed.keyring, &unsealed.state(), credentials) {
         Err(_) if has_credential && node.rate_limits.allow_unknown_caller_read(credentials.source) => {
             if let Some(token) = token {
                 Box::pin(crate::node::issuer_keys::refresh_if_unknown(unsealed, token)).await;

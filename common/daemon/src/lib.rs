@@ -4,11 +4,12 @@
 //! - [`accept()`] is the accept loop of every listener. [`ConnectionLimiter`] adds a cap on connections, and `eviction`
 //!   picks the one to close when the listener is full.
 //! - [`serve_status`] serves metrics and health checks over plain HTTP.
-//! - [`rate_limit`] is the token bucket that nodes and agents use.
+//! - [`rate_limit`] is the token bucket that nodes and agents use, and [`keyed_limiter`] has one for each key.
 
 mod accept;
 mod eviction;
 pub mod h2_authority_fix;
+pub mod keyed_limiter;
 mod limiter;
 mod open_files;
 pub mod rate_limit;

@@ -8,8 +8,8 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use daemon::Source;
+use daemon::keyed_limiter::KeyedLimiter;
 use kernel::common::fair_semaphore::{FairSemaphore, Turn};
-use kernel::common::keyed_limiter::KeyedLimiter;
 use kernel::common::shares::{Share, Shares};
 use types::{Reason, Refusal};
 

@@ -9,6 +9,7 @@ pub(crate) mod envoy;
 pub(crate) mod forward_auth;
 pub(crate) mod path;
 mod peer;
+mod policy_time;
 #[cfg(test)]
 mod tests;
 mod user;
@@ -23,6 +24,7 @@ use types::Principal;
 use types::limits::{MESH_LOG_BURST, MESH_LOGS_PER_SECOND};
 
 use self::decision::{Caches, Check, Denial, Verdict, decide};
+use self::policy_time::PolicyTime;
 use crate::attest::peer::Peer;
 use crate::common::clock;
 use crate::endpoints::context::{WorkloadContext, require_snapshot};
@@ -45,6 +47,7 @@ const USER_ESCAPES: &AsciiSet = &CONTROLS.add(b' ').add(b',').add(b'%');
 pub(crate) struct Enforcer {
     context: WorkloadContext,
     caches: Caches,
+    policy_time: PolicyTime,
     log_limiter: RateLimiter,
     /// Log lines that were dropped since the last one.
     suppressed_logs: AtomicU64,
@@ -60,7 +63,13 @@ enum Answer {
 impl Enforcer {
     pub(crate) fn new(context: WorkloadContext) -> Self {
         let log_limiter = RateLimiter::new(MESH_LOGS_PER_SECOND, MESH_LOG_BURST);
-        Self { context, caches: Caches::default(), log_limiter, suppressed_logs: AtomicU64::new(0) }
+        Self {
+            context,
+            caches: Caches::default(),
+            policy_time: PolicyTime::new(),
+            log_limiter,
+            suppressed_logs: AtomicU64::new(0),
+        }
     }
 
     /// Decides and records one request or connection. Checks do not count against the Workload API's rate limit.
@@ -93,9 +102,9 @@ impl Enforcer {
         let view = Arc::clone(&self.context.view.borrow());
         let snapshot = require_snapshot(&view)?;
         let destinations = attestation.destinations(&self.context, process, snapshot).await;
-        let now = clock::now();
-        let destination = Destination::select(&destinations, check.destination, now)?;
-        let Verdict { record, denial } = decide(check, destination, snapshot, mesh.current(), &self.caches, now);
+        let destination = Destination::select(&destinations, check.destination, clock::now())?;
+        let decide = || decide(check, destination, snapshot, mesh.current(), &self.caches, clock::now());
+        let Verdict { record, denial } = self.policy_time.run(&destination.namespace, decide).await;
         if let Some(denial) = &denial {
             self.log_denial(&record, denial);
         }

@@ -9,7 +9,6 @@ pub mod etag;
 pub mod fair_semaphore;
 pub mod grpc_status;
 pub mod health_metrics;
-pub mod keyed_limiter;
 pub mod limiter;
 pub mod locals;
 pub mod metrics;

@@ -8,14 +8,13 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use config::SampleRatio;
+use daemon::keyed_limiter::SourceLimiter;
 use futures::future::BoxFuture;
 use http::{HeaderMap, HeaderName};
 use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use tonic::metadata::{AsciiMetadataValue, MetadataMap};
 use types::limits::{TRACE_QUEUE_SPANS_MAX, TRACES_REQUESTED_PER_SECOND_MAX};
-
-use super::keyed_limiter::SourceLimiter;
 
 const TRACEPARENT: &str = "traceparent";
 static TRACEPARENT_HEADER: HeaderName = HeaderName::from_static(TRACEPARENT);

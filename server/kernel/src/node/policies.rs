@@ -5,13 +5,13 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use audit::Tenant;
+use daemon::keyed_limiter::KeyedLimiter;
 use parking_lot::RwLock;
 use policy::{Authorizer, Document, PolicySet};
 use state::{State, rows};
 use types::{NamespaceName, PathPrefixes, Revision, TrustDomain};
 
 use crate::common::fair_semaphore::FairSemaphore;
-use crate::common::keyed_limiter::KeyedLimiter;
 
 /// Maximum number of compiled namespaces. Each has its own decision cache, so this bounds their total memory.
 const COMPILED_NAMESPACES_MAX: usize = 1_024;

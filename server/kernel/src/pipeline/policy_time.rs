@@ -6,7 +6,6 @@
 use std::time::{Duration, Instant};
 
 use audit::Tenant;
-use tokio::runtime::Handle;
 use types::limits::POLICY_CPU_DIVISOR;
 use types::{Action, LimitValues, NamespaceName, Principal, Refusal};
 
@@ -18,10 +17,6 @@ use crate::node::unsealed::{StateView, UnsealedNode};
 
 /// The limit's name in metrics and audit records.
 const LIMIT: &str = "policy_time";
-/// Faster decisions, which include the cached ones, cost no more than the rest of a call and are not charged.
-const FREE_TIME: Duration = Duration::from_micros(5);
-/// The most that one decision is charged, so that a pause of the whole process does not limit a tenant.
-const DECISION_TIME_MAX: Duration = Duration::from_millis(500);
 /// Calls and streams that were already admitted continue until the debt exceeds this.
 const ADMITTED_DEBT_MAX: Duration = Duration::from_secs(5);
 
@@ -78,13 +73,7 @@ impl<'a> DecisionTimer<'a> {
 
 impl Drop for DecisionTimer<'_> {
     fn drop(&mut self) {
-        let elapsed = self.started.elapsed().min(DECISION_TIME_MAX);
-        if elapsed > FREE_TIME {
-            // Decisions run on the threads that serve all calls.
-            let threads = Handle::try_current().map_or(1, |runtime| runtime.metrics().num_workers());
-            let cost = elapsed * POLICY_CPU_DIVISOR / u32::try_from(threads).unwrap_or(u32::MAX).max(1);
-            self.unsealed.policies.time.charge(self.account.clone(), cost);
-        }
+        self.unsealed.policies.time.charge_cpu_time(&self.account, self.started.elapsed(), POLICY_CPU_DIVISOR);
     }
 }
 

@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use audit::Tenant;
+use daemon::keyed_limiter::SourceLimiter;
 use daemon::rate_limit::RateLimiter;
 use parking_lot::{Mutex, RwLock};
 use state::FindingId;
@@ -27,7 +28,6 @@ pub(crate) use self::account::IDLE_SWEEP_INTERVAL;
 use self::account::{Account, Accounts, Excess, StreamPermit};
 use self::rejections::RejectionCounter;
 use self::token_reviews::TokenReviewLimiter;
-use crate::common::keyed_limiter::SourceLimiter;
 
 /// The delay suggested to a tenant whose share of the audit log allows no records at all.
 const NO_SHARE_RETRY_DELAY: Duration = Duration::from_secs(10);

@@ -230,13 +230,16 @@ fn check_capacity(state: &State, namespace: &NamespaceName, count: usize, rows_m
         );
         return refuse(Reason::LimitExceeded, message);
     }
-    if state.subject_table().len().saturating_add(state.destruction_table().len()).saturating_add(count) > rows_max {
+    let free = rows_max.saturating_sub(state.subject_table().len().saturating_add(state.destruction_table().len()));
+    if count > free {
         let message = format!(
             "the cluster has reached its limit of {rows_max} subjects, including erased subjects and erasure receipts: \
              remove old ones with `chancery subject purge`"
         );
         return refuse(Reason::LimitExceeded, message);
     }
+    let used = usize::try_from(active.saturating_add(erased)).unwrap_or(usize::MAX);
+    checks::fair_share(state, "subjects", used, free)?;
     state.check_memory(namespace)
 }
 

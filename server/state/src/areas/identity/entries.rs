@@ -235,6 +235,9 @@ fn create(ctx: &mut ApplyContext<'_>, namespace: &NamespaceName, name: &EntryNam
         }
         checks::cluster_limit("entries", ctx.state.entry_table().len(), ctx.state.limits().entries)?;
         checks::quota(ctx.state, namespace, checks::Quota::Entries)?;
+        let free = (ctx.state.limits().entries as usize).saturating_sub(ctx.state.entry_table().len());
+        let used = usize::try_from(ctx.state.key_and_entry_counts(namespace).1).unwrap_or(usize::MAX);
+        checks::fair_share(ctx.state, "entries", used, free)?;
         check_parent(ctx, namespace, &body.parent)?;
         ctx.state.check_not_reserved(&body.dns_names)?;
         check_federation(ctx.state, body, None)?;

@@ -53,6 +53,8 @@ pub(crate) fn create(
     }
     checks::key_capacity(ctx.state, KEYS_MAX, KEY_RECORDS_MAX)?;
     checks::quota(ctx.state, namespace, checks::Quota::Keys)?;
+    let used = usize::try_from(ctx.state.key_and_entry_counts(namespace).0).unwrap_or(usize::MAX);
+    checks::fair_share(ctx.state, "keys", used, KEY_RECORDS_MAX.saturating_sub(ctx.state.key_table().len()))?;
     checks::material(algorithm, material)?;
     let (key, version) = Key::create(id, algorithm, settings.clone(), min_periods, material.clone(), at(ctx))?;
     let number = key.primary;

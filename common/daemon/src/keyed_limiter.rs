@@ -4,13 +4,19 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use daemon::Source;
-use daemon::rate_limit::RateLimiter;
 use parking_lot::RwLock;
+use tokio::runtime::Handle;
 use tokio::time::Instant;
+
+use crate::eviction::Source;
+use crate::rate_limit::RateLimiter;
 
 /// A key is never limited for longer than this after its last charge, which also bounds how long it is stored.
 const DEBT_MAX: Duration = Duration::from_secs(60);
+/// Shorter work, such as a cached decision, costs no more than the rest of a call and is not charged.
+const FREE_CPU_TIME: Duration = Duration::from_micros(5);
+/// The most that one piece of work is charged, so that a pause of the whole process does not limit a key.
+const CPU_TIME_MAX: Duration = Duration::from_millis(500);
 /// One source address gets the rate of a [`SourceLimiter`] divided by this value.
 const SOURCE_DIVISOR: u32 = 4;
 
@@ -40,6 +46,7 @@ struct Buckets<K> {
 
 impl<K: Ord> KeyedLimiter<K> {
     /// Creates a limiter whose buckets hold `burst`.
+    #[must_use]
     pub fn new(burst: Duration) -> Self {
         Self { burst, buckets: RwLock::new(Buckets { full_at: BTreeMap::new(), prune_at: 0 }) }
     }
@@ -60,10 +67,23 @@ impl<K: Ord> KeyedLimiter<K> {
         let at = buckets.full_at.entry(key).or_insert(now);
         *at = now + at.saturating_duration_since(now).saturating_add(cost).min(self.burst.saturating_add(DEBT_MAX));
     }
+
+    /// Charges work that ran on a thread of the current runtime, so that `key` gets one in `divisor` of all threads' time.
+    pub fn charge_cpu_time(&self, key: &K, elapsed: Duration, divisor: u32)
+    where
+        K: Clone,
+    {
+        if elapsed > FREE_CPU_TIME {
+            let threads = Handle::try_current().map_or(1, |runtime| runtime.metrics().num_workers());
+            let threads = u32::try_from(threads).unwrap_or(u32::MAX).max(1);
+            self.charge(key.clone(), elapsed.min(CPU_TIME_MAX) * divisor / threads);
+        }
+    }
 }
 
 impl SourceLimiter {
     /// Creates a limiter for `per_second` calls from all sources, with a burst of one second.
+    #[must_use]
     pub fn new(per_second: u64) -> Self {
         let second = Duration::from_secs(1);
         let calls = u32::try_from(per_second).unwrap_or(u32::MAX).max(1);

@@ -4,6 +4,8 @@ import contextlib
 import json
 import os
 import ssl
+import tempfile
+from pathlib import Path
 from urllib.parse import quote
 
 from harness import tools
@@ -17,13 +19,21 @@ LISTED_ADDRESS = "203.0.113.7"
 IDENTITIES_MAX = 128
 # How much an attack may add to an agent's memory. The Helm chart gives an agent 256 MiB.
 GROWTH_MAX = 64 << 20
+FORBID = 'forbid (principal, action == Action::"Sign", resource);'
 
 
-class Attacks(ClusterCase):
+class TenantCase(ClusterCase):
+    # The nodes' `[audit]` table.
+    audit = ""
+
     @classmethod
     def prepare(cls):
         tools.require("openssl")
         tools.envoy()
+        cls.journal, cls.backup_key = cls.cluster.directory / "journal", cls.cluster.directory / "backup.key"
+        recipient = cls.cluster.cli("backup", "keygen", "--out", cls.backup_key).split()[0]
+        cls.cluster.config = f'[journal]\nfile = "{cls.journal}"\n[backup]\nrecipients = ["{recipient}"]\n'
+        cls.cluster.config += f"[audit]\n{cls.audit}\n"
         cls.tenants = Tenants(cls.cluster)
         cls.addClassCleanup(cls.tenants.close)
         cls.tenants.start()
@@ -34,6 +44,111 @@ class Attacks(ClusterCase):
         traffic = contextlib.ExitStack()
         traffic.enter_context(self.tenants.victim_traffic())
         self.addCleanup(traffic.close)
+
+    def apply_policies(self, count, comment, *flags):
+        """Makes the attacker's policies `count` files that start with `comment`."""
+        directory = Path(tempfile.mkdtemp(dir=self.cluster.directory))
+        for number in range(count):
+            (directory / f"p{number}.cedar").write_text(f"// {comment}\n{FORBID}")
+        self.evil("policy", "apply", directory, "--prune", *flags)
+
+    def count_until_refused(self, call, error, limit):
+        """Runs `call(number)` until it fails with the pattern `error`, at most `limit` times. Returns the successes."""
+        for number in range(limit):
+            try:
+                call(number)
+            except CommandFailed as failure:
+                self.assertRegex(failure.done.stderr, error)
+                step(f"refused after {number} calls: {failure.done.stderr.strip()}")
+                return number
+        self.fail(f"{limit} calls succeeded")
+
+    def set_limit(self, name, value):
+        update = ["namespace", "update", "evil", "--limit"]
+        self.cluster.cli(*update, f"{name}={value}")
+        self.addCleanup(self.cluster.cli, *update, f"{name}=default")
+
+
+class SmallAuditLog(TenantCase):
+    audit = 'max_size = "16MiB"\nwhen_full = "refuse"'
+
+    def test_revocations_cannot_fill_the_audit_log(self):
+        def flood(number):
+            # Random text does not compress.
+            self.apply_policies(8, os.urandom(30_000).hex(), "--timeout", "10s")
+
+        self.count_until_refused(flood, "reserve|share", 2000)
+        self.tenants.pay("key", "create", "after")
+        self.tenants.pay("key", "disable", "after")
+        self.cluster.cli("role", "revoke", "operators/mallory", "policy-admin", "--namespace", "evil")
+
+
+class Attacks(TenantCase):
+    def test_revocations_count_toward_her_audit_limit(self):
+        self.set_limit("namespace_audit_bytes_per_second", "1KiB")
+        flood = lambda number: self.apply_policies(1, f"{number} {'x' * 14_000}", "--timeout", "5s")
+        self.count_until_refused(flood, "reserve", 10)
+
+    def test_memory_quota_bounds_the_nodes(self):
+        quota_mib, cli = 32, self.cluster.cli
+        # On an agent of her own, only the quota limits her entries.
+        self.cluster.add_agent("own", namespace="evil")
+        cli("namespace", "update", "evil", "--max-memory", f"{quota_mib}MiB")
+        self.addCleanup(cli, "namespace", "update", "evil", "--max-memory", "256MiB")
+        entry = {
+            "parent_agent": "own",
+            "selectors": [f"unix:path:/{number}/{'a' * 300}" for number in range(16)],
+            "hint": "h" * 1000,
+            "labels": {f"k{number:062}": "v" * 63 for number in range(64)},
+        }
+        fill = lambda batch: self.create_entries({f"m{batch}-{n}": entry for n in range(100)}, f"memory-{batch}")
+        before = [node.process.resident_bytes() for node in self.cluster.nodes]
+        self.count_until_refused(fill, f"memory quota of {quota_mib} MiB", 50)
+        growth = [(node.process.resident_bytes() - old) >> 20 for node, old in zip(self.cluster.nodes, before)]
+        step(f"the nodes' memory grew by {growth} MiB")
+        # Besides the rows, it has the requests that the Raft log caches.
+        self.assertLess(max(growth), 4 * quota_mib)
+        self.assertRaisesRegex(CommandFailed, "memory quota", self.evil, "key", "create", "more")
+        self.assertIn("namespace `evil` uses", str(self.cluster.json("cluster", "status")["warnings"]))
+        self.assert_victim_gets_a_new_identity()
+
+    def test_journal_grows_only_by_her_share_and_can_be_compacted(self):
+        entries = lambda hint: {f"j{n}": {"selectors": ["unix:uid:1"], "hint": f"{hint}{n}"} for n in range(200)}
+        self.create_entries(entries("old"))
+        self.apply_policies(100, "unchanged")
+        before = self.journal.stat().st_size
+        self.create_entries(entries("new"))
+        self.apply_policies(100, "unchanged", "--mark-reviewed")
+        self.assertLess(self.journal.stat().st_size - before, 1000, "nothing was withdrawn")
+
+        self.set_limit("namespace_journal_bytes_per_second", 32)
+        flood = lambda number: self.apply_policies(100, number, "--timeout", "5s")
+        self.count_until_refused(flood, "namespace_journal_bytes_per_second", 10)
+        self.assertGreater(self.cluster.leader().metric("journal_written_bytes_total"), 50_000)
+
+        backup = self.cluster.directory / "oldest.chybackup"
+        self.cluster.cli("backup", "create", "--out", backup)
+        step(self.cluster.cli("journal", "compact", self.journal, "--backup", backup).strip())
+        self.assertLess(self.journal.stat().st_size, 5_000)
+        self.tenants.pay("key", "create", "old")
+        self.tenants.pay("key", "disable", "old")
+        self.cluster.cli("journal", "verify", self.journal)
+
+    def test_names_of_the_victim_are_refused_on_every_route(self):
+        cli, name = self.cluster.cli, "db.pay.example.org"
+        cli("namespace", "update", "evil", "--dns-suffix", "example.org")
+        cli("pki", "issuer", "create", "corp", "--subject", "CN=Test", "--self-signed")
+        profile = ["--namespace", "evil", "--issuer", "corp", "--dns-suffix", "example.org"]
+        cli("pki", "profile", "create", "web", *profile)
+        cli("namespace", "update", "pay", "--dns-suffix", "pay.example.org")
+        for number, command in enumerate((["ca", "issue", "server"], ["pki", "certificate", "issue", "web"])):
+            out = ["--out", self.cluster.directory / f"issued-{number}"]
+            for spelling in (name, name.upper(), f"{name}."):
+                self.assertRaises(CommandFailed, self.evil, *command, *out, "--dns", spelling)
+            self.evil(*command, *out, "--dns", "www.example.org")
+        entry = lambda name: {"named": {"selectors": ["unix:uid:1"], "dns_names": [name]}}
+        self.assertRaisesRegex(CommandFailed, name, self.create_entries, entry(name))
+        self.create_entries(entry("www.example.org"))
 
     def test_identity_of_the_victim_stays_the_same(self):
         tenants, namespace = self.tenants, ["namespace", "update", "evil"]
@@ -128,9 +243,7 @@ class Attacks(ClusterCase):
     def test_traffic_records_fill_only_her_share_of_an_agent(self):
         self.create_templates(mesh="enforce")
         # The cluster then defers her records, so that they pile up in the agent.
-        limit = ["namespace", "update", "evil", "--limit"]
-        self.cluster.cli(*limit, "namespace_calls_per_second=1")
-        self.addCleanup(self.cluster.cli, *limit, "namespace_calls_per_second=default")
+        self.set_limit("namespace_calls_per_second", 1)
         request = lambda uid, n: {"X-Chancery-Destination": workload_id(f"evil/t{n}/{uid}"), "X-Forwarded-Uri": "/"}
         flood = {uid: [request(uid, n) for n in range(IDENTITIES_MAX)] for uid in range(EVIL_ID + 1, EVIL_ID + 129)}
         with self.bounded_memory("east"):

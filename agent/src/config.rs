@@ -187,6 +187,9 @@ impl MeshConfig {
         if self.forward_auth_socket.is_some() && !self.enabled {
             return Err("`mesh.forward_auth_socket` needs `mesh.enabled = true`");
         }
+        if self.max_outage != Self::default().max_outage && !self.enabled {
+            return Err("`mesh.max_outage` needs `mesh.enabled = true`");
+        }
         // A shorter limit would expire between two heartbeats.
         if self.max_outage < Millis::from_secs(3) {
             return Err("`mesh.max_outage` must be at least 3s");

@@ -8,7 +8,7 @@ use crate::upstream::wire;
 
 pub use crate::attest::cgroup::parse_pod_uid;
 pub use crate::attest::kubelet::parse_pods;
-pub use crate::endpoints::ext_authz::path::normalize_path;
+pub use crate::endpoints::ext_authz::path::{normalize_extended_path, normalize_path, other_readings};
 pub use daemon::h2_authority_fix::rewrite_connection;
 
 /// Decodes a watch response and returns the number of valid entries.

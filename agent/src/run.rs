@@ -32,7 +32,7 @@ use crate::error::AgentError;
 use crate::manager::cached_state;
 use crate::manager::cluster_sync::{acknowledge_bundles, watch_cluster};
 use crate::manager::jwt_cache::JwtSvidCache;
-use crate::manager::mesh::{MeshHandle, report_traffic, watch_mesh};
+use crate::manager::mesh::{MeshHandle, keep_on_disk, report_traffic, watch_mesh};
 use crate::manager::posture::report_posture;
 use crate::manager::subscribers::Subscribers;
 use crate::manager::svid_manager::SvidManager;
@@ -43,6 +43,8 @@ use crate::upstream::grpc::GrpcUpstream;
 
 /// Time allowed for connections to close after their streams have ended.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
+/// Time allowed for the last writes to the cache.
+const SAVE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Capacity of the SVID manager's request queue. Callers wait when it is full.
 const SVID_REQUEST_QUEUE_LEN: usize = 1_024;
 
@@ -111,15 +113,22 @@ pub async fn serve<U: Upstream>(
         let metrics = Metrics::new(view.clone(), is_connected, upstream.is_pin_replaced(), mesh.clone(), kubelet);
         tasks.spawn(supervisor.supervise("metrics", metrics.serve(listener)));
     }
-    let jwt_upstream = Arc::clone(&upstream);
+    let jwt_svids = JwtSvidCache::new(Arc::clone(&upstream));
     tasks.spawn(
         supervisor
             .supervise("bundle acknowledgment", acknowledge_bundles(upstream, view.clone(), Arc::clone(&subscribers))),
     );
     tasks.spawn(supervisor.supervise("health reporting", report_health(reporter, view.clone(), is_kubelet_available)));
 
+    let (mut writers, stop_writers) = (JoinSet::new(), CancellationToken::new());
     if let Some(cache) = &cache {
         tasks.spawn(supervisor.supervise("cache writer", cached_state::run_writer(Arc::clone(cache), view.clone())));
+        let writer = jwt_svids.keep_on_disk(Arc::clone(cache), stop_writers.clone());
+        writers.spawn(supervisor.supervise("JWT cache writer", writer));
+        if let Some(mesh) = &mesh {
+            let writer = keep_on_disk(Arc::clone(cache), mesh.clone(), stop_writers.clone());
+            writers.spawn(supervisor.supervise("mesh cache writer", writer));
+        }
     }
     let jwt_limiter = Arc::new(UidLimiter::new(TOKEN_CALLS_PER_UID_MAX));
     let context = WorkloadContext {
@@ -145,7 +154,7 @@ pub async fn serve<U: Upstream>(
         let connection = socket.accept(&limiter).await;
         Some((Ok::<_, io::Error>(connection), (socket, limiter)))
     });
-    let router = router(context, JwtSvidCache::new(jwt_upstream), enforcer)?.add_service(health);
+    let router = router(context, jwt_svids, enforcer)?.add_service(health);
     tracing::info!(socket = %socket_path.display(), "listening for workloads");
     let server = router.serve_with_incoming_shutdown(Box::pin(connections), cancel.cancelled());
     tokio::pin!(server, shutdown);
@@ -163,7 +172,11 @@ pub async fn serve<U: Upstream>(
     let _ = tokio::time::timeout(DRAIN_TIMEOUT, &mut server).await;
     if let Some(cache) = &cache {
         let final_view = Arc::clone(&view.borrow());
+        // Nothing may change after the last write.
+        tasks.shutdown().await;
+        stop_writers.cancel();
         cached_state::save_now(cache, final_view).await;
+        let _ = tokio::time::timeout(SAVE_TIMEOUT, writers.join_all()).await;
     }
     Ok(())
 }

@@ -121,7 +121,8 @@ impl Config {
             max_in_snapshot_log_to_keep: u64::MAX,
             enable_pre_vote: Some(true),
             enable_leader_restore: Some(false),
-            allow_log_reversion: Some(false),
+            // A follower whose disk was rolled back must catch up, so that it can notice the rollback and stop.
+            allow_log_reversion: Some(true),
             ..openraft::Config::default()
         };
         Ok(Arc::new(config.validate()?))

@@ -117,7 +117,7 @@ pub struct Settings {
 }
 
 /// An HTTP request between services.
-#[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
+#[derive(Clone, PartialEq, Eq, Hash, Debug, Default, serde::Serialize, serde::Deserialize)]
 pub struct HttpRequest {
     /// The method, such as `GET`.
     pub method: String,

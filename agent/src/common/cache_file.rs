@@ -1,10 +1,11 @@
-//! The encrypted file that preserves the agent's state across restarts. `manager::cached_state` defines its contents.
+//! The encrypted files that preserve the agent's state across restarts.
 //!
-//! The file is encrypted with a key derived from the agent's private key, so an agent that enrolls again with a new
-//! private key cannot read it. The file and the private key are in the same directory, so they are equally well
+//! The files are encrypted with a key derived from the agent's private key, so an agent that enrolls again with a new
+//! private key cannot read them. The files and the private key are in the same directory, so they are equally well
 //! protected.
 
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use chancery_client::private_file;
 use crypto::{Secret, SecretBytes, kdf, wrap};
@@ -13,7 +14,20 @@ use types::limits::AGENT_CACHE_BYTES_MAX;
 
 const PURPOSE: &[u8] = b"chancery agent cache v1";
 
-/// An encrypted file that preserves the agent's state across restarts.
+/// One file of the cache.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum CacheFile {
+    /// Entries, bundles and X.509-SVIDs.
+    State,
+    /// JWT-SVIDs.
+    Tokens,
+    /// The mesh policy.
+    Mesh,
+    /// Decisions about traffic that have not been reported.
+    Traffic,
+}
+
+/// The encrypted files that preserve the agent's state across restarts.
 #[derive(Debug)]
 pub struct Cache {
     path: PathBuf,
@@ -23,7 +37,7 @@ pub struct Cache {
 }
 
 impl Cache {
-    /// Creates a cache at `path`, encrypted with a key derived from the agent's private key.
+    /// Creates a cache at `path` and in files beside it, encrypted with a key derived from the agent's private key.
     #[must_use]
     pub fn new(path: PathBuf, agent_key: &SecretBytes) -> Self {
         Self { path, key: Mutex::new(Self::derive_key(agent_key)), disabled: Mutex::default() }
@@ -39,6 +53,17 @@ impl Cache {
         kdf::extract_sha512(PURPOSE, agent_key.expose()).expand(&[PURPOSE])
     }
 
+    /// Returns a file's path, and the associated data that keeps it from being read as another file.
+    fn locate(&self, file: CacheFile) -> (PathBuf, Vec<u8>) {
+        let name = match file {
+            CacheFile::State => return (self.path.clone(), PURPOSE.to_vec()),
+            CacheFile::Tokens => "tokens.sealed",
+            CacheFile::Mesh => "mesh.sealed",
+            CacheFile::Traffic => "traffic.sealed",
+        };
+        (self.path.with_extension(name), [PURPOSE, name.as_bytes()].concat())
+    }
+
     fn key(&self) -> MutexGuard<'_, Secret<32>> {
         self.key.lock()
     }
@@ -49,8 +74,9 @@ impl Cache {
 
     /// Decrypts the file and parses it with `decode`. Returns `None` if the file is missing, unreadable or was written
     /// with another key.
-    pub(crate) fn load<T>(&self, decode: impl FnOnce(&[u8]) -> Option<T>) -> Option<T> {
-        let ciphertext = match private_file::read_up_to(&self.path, AGENT_CACHE_BYTES_MAX) {
+    pub(crate) fn load<T>(&self, file: CacheFile, decode: impl FnOnce(&[u8]) -> Option<T>) -> Option<T> {
+        let (path, purpose) = self.locate(file);
+        let ciphertext = match private_file::read_up_to(&path, AGENT_CACHE_BYTES_MAX) {
             Ok(ciphertext) => ciphertext,
             Err(error) if error.is_missing() => return None,
             Err(error) => {
@@ -58,22 +84,44 @@ impl Cache {
                 return None;
             }
         };
-        let decrypted = wrap::unwrap(self.key().expose(), PURPOSE, &ciphertext).ok();
+        let decrypted = wrap::unwrap(self.key().expose(), &purpose, &ciphertext).ok();
         let cached = decrypted.and_then(|plaintext| decode(plaintext.expose()));
         if cached.is_none() {
-            tracing::warn!(path = %self.path.display(), "cannot decode the cache file, which another agent or version wrote; starting without cached state");
+            tracing::warn!(path = %path.display(), "cannot decode the cache file, which another agent or version wrote; starting without cached state");
         }
         cached
     }
 
-    /// Deletes the file and disables writes until `enable` is called. Used when the cluster rejects this agent. SVIDs
+    /// Deletes the files and disables writes until `enable` is called. Used when the cluster rejects this agent. SVIDs
     /// in memory are not affected here; they last at most until they expire or the agent stops.
     pub(crate) fn invalidate(&self) {
         let mut disabled = self.disabled();
         *disabled = true;
-        if let Err(error) = private_file::remove(&self.path) {
-            tracing::warn!(%error, "cannot delete the cache file");
+        for file in [CacheFile::State, CacheFile::Tokens, CacheFile::Mesh, CacheFile::Traffic] {
+            if let Err(error) = private_file::remove(&self.locate(file).0) {
+                tracing::warn!(%error, "cannot delete the cache file");
+            }
         }
+    }
+
+    /// Replaces a file with what `encode` returns, or deletes it durably if that is `None`. Runs on a blocking thread.
+    /// Returns whether it succeeded, and logs any failure.
+    pub(crate) async fn update(
+        self: &Arc<Self>,
+        file: CacheFile,
+        encode: impl FnOnce() -> Result<Option<SecretBytes>, String> + Send + 'static,
+    ) -> bool {
+        let cache = Arc::clone(self);
+        let update = move || encode()?.map_or_else(|| cache.delete(file), |plaintext| cache.save(file, &plaintext));
+        let result = tokio::task::spawn_blocking(update).await.unwrap_or_else(|error| Err(error.to_string()));
+        result.inspect_err(|error| tracing::warn!(error, ?file, "cannot write the cache file")).is_ok()
+    }
+
+    fn delete(&self, file: CacheFile) -> Result<(), String> {
+        let (path, _) = self.locate(file);
+        private_file::remove(&path).map_err(|error| error.to_string())?;
+        let synced = path.parent().map_or(Ok(()), |dir| std::fs::File::open(dir)?.sync_all());
+        synced.map_err(|error| error.to_string())
     }
 
     /// Enables writes again, because the cluster has accepted this agent.
@@ -82,12 +130,13 @@ impl Cache {
     }
 
     /// Encrypts `plaintext` and replaces the file. Does nothing if writes are disabled.
-    pub(crate) fn save(&self, plaintext: &SecretBytes) -> Result<(), String> {
+    pub(crate) fn save(&self, file: CacheFile, plaintext: &SecretBytes) -> Result<(), String> {
+        let (path, purpose) = self.locate(file);
         let disabled = self.disabled();
         if *disabled {
             return Ok(());
         }
-        let ciphertext = wrap::wrap(self.key().expose(), crypto::entropy::array(), PURPOSE, plaintext.expose());
+        let ciphertext = wrap::wrap(self.key().expose(), crypto::entropy::array(), &purpose, plaintext.expose());
         let ciphertext = ciphertext.map_err(|error| error.to_string())?;
         if ciphertext.len() as u64 > AGENT_CACHE_BYTES_MAX {
             return Err(format!(
@@ -95,6 +144,6 @@ impl Cache {
                 ciphertext.len()
             ));
         }
-        private_file::write(&self.path, &ciphertext).map_err(|error| error.to_string())
+        private_file::write(&path, &ciphertext).map_err(|error| error.to_string())
     }
 }

@@ -10,7 +10,11 @@ pub(crate) fn now() -> Time {
     Time(u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX))
 }
 
-/// Returns the time since the host booted. Unlike `Instant` it includes suspend, and unlike [`now`] it cannot be set.
+/// The value of [`uptime`] when the host booted. It is not zero, so that an earlier time can be expressed.
+pub(crate) const BOOT: Duration = Duration::from_secs(365 * 24 * 3_600);
+
+/// Returns [`BOOT`] plus the time since the host booted. Unlike `Instant` it includes suspend, and unlike [`now`] it
+/// cannot be set.
 pub(crate) fn uptime() -> Duration {
-    Duration::try_from(rustix::time::clock_gettime(rustix::time::ClockId::Boottime)).unwrap_or_default()
+    BOOT + Duration::try_from(rustix::time::clock_gettime(rustix::time::ClockId::Boottime)).unwrap_or_default()
 }

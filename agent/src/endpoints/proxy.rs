@@ -70,7 +70,7 @@ impl ProxyAttestation {
 
 impl Destination {
     /// Returns the destination with the SPIFFE ID `requested`, or the only one if the proxy named none. If several
-    /// entries have that ID, one that enforces takes precedence.
+    /// entries have that ID, the strictest takes precedence.
     ///
     /// # Errors
     /// Returns `PermissionDenied` if the proxy may not ask about it, and `InvalidArgument` if it must name one.
@@ -93,7 +93,7 @@ impl Destination {
                     "this process is a proxy for several services; name one in `x-chancery-destination`",
                 ));
             }
-            if selected.mode == MeshMode::Monitor {
+            if selected.mode == MeshMode::Monitor || other.mode == MeshMode::Enforce {
                 selected = other;
             }
         }

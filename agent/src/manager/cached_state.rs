@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use types::{Millis, NamespaceName, PathPrefixes, Time, TrustDomain};
 
-use crate::common::cache_file::Cache;
+use crate::common::cache_file::{Cache, CacheFile};
 use crate::manager::svid::Svid;
 use crate::manager::view::{SvidStatus, View};
 use crate::upstream::{IssuedCertificate, Registration, Snapshot, Trust, TrustPolicy, Workload};
@@ -21,7 +21,7 @@ use crate::upstream::{IssuedCertificate, Registration, Snapshot, Trust, TrustPol
 /// Delay before each write, so that a burst of changes is written once.
 const WRITE_DELAY: Duration = Duration::from_secs(1);
 /// After a write, the writer sleeps for this multiple of the time that the write took.
-const WRITE_BACKOFF_FACTOR: u32 = 20;
+pub(super) const WRITE_BACKOFF_FACTOR: u32 = 20;
 
 /// The state loaded from the cache file.
 pub(crate) struct CachedState {
@@ -70,7 +70,7 @@ struct StoredSvid<'a> {
 
 /// Loads the cached state, if there is a usable one.
 pub(crate) fn load(cache: &Cache) -> Option<CachedState> {
-    cache.load(|plaintext| {
+    cache.load(CacheFile::State, |plaintext| {
         // The path prefixes follow the state. Earlier builds neither write nor read them.
         let (stored, rest) = postcard::take_from_bytes::<StoredState<'_>>(plaintext).ok()?;
         stored.into_cached_state(if rest.is_empty() {
@@ -105,10 +105,14 @@ pub(crate) async fn save_now(cache: &Arc<Cache>, view: Arc<View>) {
 fn save(cache: &Cache, view: &View) -> Result<(), String> {
     let Some(snapshot) = &view.snapshot else { return Ok(()) };
     let stored = (StoredState::from_view(snapshot, view), snapshot.trust_policy().revocations.path_prefixes());
-    // Allocate the exact size first: a reallocation would leave private keys in freed memory.
-    let size = postcard::serialize_with_flavor(&stored, Size::default()).map_err(|error| error.to_string())?;
-    let plaintext = postcard::to_extend(&stored, Vec::with_capacity(size)).map_err(|error| error.to_string())?;
-    cache.save(&SecretBytes::from_vec(plaintext))
+    cache.save(CacheFile::State, &encode(&stored)?)
+}
+
+/// Encodes the content of a cache file.
+pub(super) fn encode(stored: &impl Serialize) -> Result<SecretBytes, String> {
+    // Allocate the exact size first: a reallocation would leave secrets in freed memory.
+    let size = postcard::serialize_with_flavor(stored, Size::default()).map_err(|error| error.to_string())?;
+    postcard::to_extend(stored, Vec::with_capacity(size)).map(SecretBytes::from_vec).map_err(|error| error.to_string())
 }
 
 impl<'a> StoredState<'a> {

@@ -2,24 +2,53 @@
 //! tokens.
 
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use ca::{Bundle, RevocationSet};
 use parking_lot::Mutex;
+use tokio::sync::Notify;
+use tokio_util::sync::CancellationToken;
 use types::{Refusal, SpiffeId, Time};
 
+use crate::common::cache_file::{Cache, CacheFile};
 use crate::common::clock;
+use crate::manager::cached_state::WRITE_BACKOFF_FACTOR;
 use crate::manager::jwt_store::JwtStore;
 use crate::upstream::{IssuedJwt, Snapshot, Upstream, UpstreamError, Workload};
+
+/// Minimum time between two writes of the cache file.
+const WRITE_INTERVAL_MIN: Duration = Duration::from_secs(5);
 
 /// A cache of JWT-SVIDs that fetches missing ones from the cluster.
 pub(crate) struct JwtSvidCache<U> {
     upstream: Arc<U>,
-    cached: Mutex<JwtStore>,
+    cached: Arc<Mutex<JwtStore>>,
+    added: Arc<Notify>,
 }
 
 impl<U: Upstream> JwtSvidCache<U> {
     pub(crate) fn new(upstream: Arc<U>) -> Self {
-        Self { upstream, cached: Mutex::default() }
+        Self { upstream, cached: Arc::default(), added: Arc::default() }
+    }
+
+    /// Loads the tokens of an earlier run, and returns a task that saves new ones until `stop`. A loaded token is
+    /// verified on each use like any other.
+    pub(crate) fn keep_on_disk(&self, cache: Arc<Cache>, stop: CancellationToken) -> impl Future<Output = ()> + use<U> {
+        *self.cached.lock() = cache.load(CacheFile::Tokens, JwtStore::decode).unwrap_or_default();
+        let (cached, added) = (Arc::clone(&self.cached), Arc::clone(&self.added));
+        async move {
+            loop {
+                tokio::select! {
+                    biased;
+                    () = added.notified() => {}
+                    () = stop.cancelled() => return,
+                }
+                let (started, cached) = (Instant::now(), Arc::clone(&cached));
+                cache.update(CacheFile::Tokens, move || cached.lock().encode().map(Some)).await;
+                let pause = WRITE_INTERVAL_MIN.max(started.elapsed() * WRITE_BACKOFF_FACTOR);
+                stop.run_until_cancelled(tokio::time::sleep(pause)).await;
+            }
+        }
     }
 
     /// Returns a verified JWT-SVID for `audience`. `admit` is called before a request to the cluster. If the cluster is
@@ -61,6 +90,7 @@ impl<U: Upstream> JwtSvidCache<U> {
         let now = clock::now();
         let renew_at = Time(now.0.saturating_add(issued.expires.since(now).0 / 2));
         self.cached.lock().insert(workload, audience, (issued.clone(), renew_at));
+        self.added.notify_one();
         Ok(issued)
     }
 }

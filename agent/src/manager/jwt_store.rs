@@ -3,9 +3,12 @@
 
 use std::collections::BTreeMap;
 
+use ca::TemplateValues;
+use crypto::SecretBytes;
 use types::limits::{JWT_CACHE_BYTES_MAX, JWT_CACHE_BYTES_PER_WORKLOAD_MAX};
 use types::{Millis, Time};
 
+use crate::manager::cached_state;
 use crate::upstream::{IssuedJwt, Workload};
 
 /// An allowance for the map entry and allocations of one token.
@@ -15,6 +18,9 @@ const SWEEP_INTERVAL: Millis = Millis::from_secs(10);
 
 /// A token and its renewal time.
 pub(super) type CachedJwt = (IssuedJwt, Time);
+
+/// A token in the cache file: its entry, template values, audience, text, expiry time and renewal time.
+type StoredJwt = (String, BTreeMap<String, String>, Vec<String>, String, Time, Time);
 
 /// Cached tokens by workload and audience.
 #[derive(Default)]
@@ -62,6 +68,27 @@ impl JwtStore {
             let Some((_, largest)) = own.max_by_key(|(_, tokens)| tokens.bytes) else { return };
             self.bytes -= largest.remove_oldest();
         }
+    }
+
+    /// Encodes the tokens for the cache file.
+    pub(super) fn encode(&self) -> Result<SecretBytes, String> {
+        let mut stored = Vec::new();
+        for (Workload { entry, values }, tokens) in &self.workloads {
+            for (audience, (IssuedJwt { token, expires }, renew_at)) in &tokens.by_audience {
+                stored.push((&**entry, values.as_map(), audience, token, expires, renew_at));
+            }
+        }
+        cached_state::encode(&stored)
+    }
+
+    /// Decodes the result of [`Self::encode`].
+    pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
+        let mut store = Self::default();
+        for (entry, values, audience, token, expires, renew_at) in postcard::from_bytes::<Vec<StoredJwt>>(bytes).ok()? {
+            let workload = Workload { entry: entry.into(), values: TemplateValues::new(values).ok()? };
+            store.insert(&workload, &audience, (IssuedJwt { token, expires }, renew_at));
+        }
+        Some(store)
     }
 
     fn remove_expired(&mut self, now: Time) {

@@ -33,7 +33,7 @@ const PUBLISH_INTERVAL_PER_WORKLOAD: Duration = Duration::from_micros(10);
 pub(crate) type WorkloadSet = BTreeSet<Workload>;
 
 /// Time to wait for the cluster at startup before serving the cached state.
-const CACHE_FALLBACK_TIMEOUT: Duration = Duration::from_secs(2);
+pub(super) const CACHE_FALLBACK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// An event from the cluster watch.
 pub(crate) enum ClusterEvent {

@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use ca::mesh::MeshChange;
 use policy::HttpRequest;
 use proto::access::v1 as wire;
+use serde::{Deserialize, Serialize};
 use types::limits::MESH_UPDATE_BYTES_MAX;
 use types::{Millis, NamespaceName, Scope, SpiffeId, TrustDomain, UserId};
 
@@ -28,7 +29,7 @@ pub struct MeshUpdate {
 }
 
 /// The result of a decision about traffic.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
 pub enum TrafficOutcome {
     /// The traffic was allowed.
     Allow,
@@ -39,7 +40,7 @@ pub enum TrafficOutcome {
 }
 
 /// One decision about traffic.
-#[derive(Clone, PartialEq, Eq, Hash, Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
 pub struct TrafficRecord {
     /// The service that received the traffic.
     pub destination: SpiffeId,

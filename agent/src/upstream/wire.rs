@@ -185,6 +185,7 @@ fn parse_entry(entry: wire::Entry) -> Result<Registration, Refusal> {
     let mesh = match wire::MeshMode::try_from(entry.mesh) {
         Ok(wire::MeshMode::Unspecified) => None,
         Ok(wire::MeshMode::Monitor) => Some(MeshMode::Monitor),
+        Ok(wire::MeshMode::EnforceExtendedPaths) => Some(MeshMode::EnforceExtendedPaths),
         // A mode from a later Chancery version must not weaken enforcement.
         Ok(wire::MeshMode::Enforce) | Err(_) => Some(MeshMode::Enforce),
     };

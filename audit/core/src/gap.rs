@@ -26,7 +26,8 @@ pub enum GapCause {
     NotRestored,
     /// The node was removed by force, so it may have written records after `start` that it never committed.
     UnknownTail,
-    /// The records were committed, but their node was removed before another node copied them.
+    /// The records were committed, but their node was removed or their file was deleted before another node copied
+    /// them.
     Lost,
     /// The records should be present, but are not.
     Missing,
@@ -70,7 +71,7 @@ impl std::fmt::Display for Gap {
             GapCause::Archived => "were archived and pruned",
             GapCause::Pruned => "were pruned by the retention policy",
             GapCause::NotRestored => "were not in the backup that the cluster was restored from",
-            GapCause::Lost => "were lost when the node was removed",
+            GapCause::Lost => "were lost before another node copied them",
             GapCause::Missing => "are missing",
             GapCause::UnknownTail => {
                 return write!(f, "{log} was removed by force: any records from {start} on are lost");

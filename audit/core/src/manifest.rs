@@ -23,6 +23,20 @@ pub struct Manifest {
     pub heads: Vec<Head>,
     /// The ranges whose records are not available.
     pub gaps: Vec<Gap>,
+    /// The head before each gap in the middle of a log, ordered by size within a log. The log's own head cannot verify
+    /// the records before such a gap.
+    pub before_gaps: Vec<Head>,
+}
+
+/// A part of a log that one head verifies. A log has several if it has gaps in the middle.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Part {
+    /// The log's name for its last part, and otherwise `{log}.before-{size}`.
+    pub name: String,
+    /// The index at which the previous part ended. A gap may start there.
+    pub start: u64,
+    /// The head at the end of the part.
+    pub head: Head,
 }
 
 /// The text is not a valid manifest.
@@ -48,19 +62,34 @@ impl Manifest {
         self.heads.iter().find(|head| head.log == log).copied()
     }
 
+    /// Returns the parts of all logs. Those of one log are in order.
+    #[must_use]
+    pub fn parts(&self) -> Vec<Part> {
+        let mut parts = Vec::new();
+        for last in &self.heads {
+            let mut start = 0;
+            for head in self.before_gaps.iter().filter(|head| head.log == last.log) {
+                parts.push(Part { name: format!("{}.before-{}", head.log, head.size), start, head: *head });
+                start = head.size;
+            }
+            parts.push(Part { name: last.log.to_string(), start, head: *last });
+        }
+        parts
+    }
+
     fn parse_lines(text: &str) -> Option<Self> {
         let mut lines = text.lines().skip(1);
         let cluster = ClusterId::from_hex(lines.next()?.strip_prefix("cluster ")?)?;
         let at = Time(lines.next()?.strip_prefix("time ")?.parse().ok()?);
-        let (mut heads, mut gaps) = (Vec::new(), Vec::new());
+        let (mut heads, mut gaps, mut before_gaps) = (Vec::new(), Vec::new(), Vec::new());
         for line in lines {
             let fields: Vec<&str> = line.split(' ').collect();
             match *fields.as_slice() {
-                ["log", log, size, root] => heads.push(Head {
-                    log: LogName::parse(log)?,
-                    size: size.parse().ok()?,
-                    root: Hash::from_base64(root)?,
-                }),
+                [kind @ ("log" | "before"), log, size, root] => {
+                    let (log, size, root) = (LogName::parse(log)?, size.parse().ok()?, Hash::from_base64(root)?);
+                    let list = if kind == "log" { &mut heads } else { &mut before_gaps };
+                    list.push(Head { log, size, root });
+                }
                 ["gap", log, start, end, cause] => gaps.push(Gap {
                     log: LogName::parse(log)?,
                     start: start.parse().ok()?,
@@ -70,7 +99,7 @@ impl Manifest {
                 _ => return None,
             }
         }
-        Some(Self { cluster, at, heads, gaps })
+        Some(Self { cluster, at, heads, gaps, before_gaps })
     }
 }
 
@@ -82,6 +111,9 @@ impl std::fmt::Display for Manifest {
         }
         for gap in &self.gaps {
             writeln!(f, "gap {} {} {} {}", gap.log, gap.start, gap.end, gap.cause.as_str())?;
+        }
+        for head in &self.before_gaps {
+            writeln!(f, "before {} {} {}", head.log, head.size, head.root.to_base64())?;
         }
         Ok(())
     }
@@ -104,7 +136,10 @@ mod tests {
             at: Time(1_795_358_000_000),
             heads: vec![Head { log: LogName::Cluster, size: 12, ..head }, head],
             gaps: vec![Gap { log, start: 0, end: 40, cause: GapCause::Pruned }],
+            before_gaps: vec![Head { size: 50, ..head }],
         };
+        let parts: Vec<_> = manifest.parts().into_iter().map(|part| (part.name, part.start, part.head.size)).collect();
+        assert_eq!(parts, [("cluster".into(), 0, 12), ("node-1.before-50".into(), 0, 50), ("node-1".into(), 50, 88)]);
         let text = manifest.to_string();
         assert_eq!(Manifest::parse(&text), Ok(manifest));
         assert!(Checkpoint::parse(&text).is_err());

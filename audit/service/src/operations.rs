@@ -1,6 +1,6 @@
 //! The feature's RPCs. One line here gives an RPC its gRPC method, its HTTP route and its forwarding.
 
-use kernel::pipeline::operation::{Operation, query, server_streaming};
+use kernel::pipeline::operation::{Operation, mutation, query, server_streaming};
 use proto::audit::v1 as audit;
 
 #[rustfmt::skip]
@@ -12,5 +12,6 @@ pub(crate) static OPERATIONS: &[Operation] = &[
     query::<_, audit::GetInclusionProofRequest>().http("GET /v1/audit/inclusionProof"),
     query::<_, audit::GetConsistencyProofRequest>().http("GET /v1/audit/consistencyProof"),
     query::<_, audit::ReadLeavesRequest>().http("GET /v1/audit/leaves"),
+    mutation::<_, audit::AcceptGapRequest>().http("POST /v1/audit:acceptGap"),
     server_streaming::<_, audit::TailRequest, _>(),
 ];

@@ -10,8 +10,8 @@ use types::{Reason, Refusal};
 pub enum OpenError {
     /// The log is shorter than the head committed to Raft.
     #[error(
-        "audit log `{log}` in `{}` has {local} records, but {committed} were committed: restore the \
-             directory, or replace this node with `chancery cluster replace`; the other nodes have copies of its records", dir.display()
+        "audit log `{log}` in `{}` has {local} records, but {committed} were committed, so a file was deleted or the disk \
+         was rolled back: restore the directory, or replace this node with `chancery cluster replace`; the other nodes have copies of its records", dir.display()
     )]
     Truncated {
         /// The affected log.

@@ -182,7 +182,7 @@ const RULES: &[(&[&str], &[Flags])] = &[
         ],
         &[CONNECT, OUTPUT, LOCAL_READ],
     ),
-    (&["issuer", "token", "console"], &[CONNECT, OUTPUT, CHANGE]),
+    (&["issuer", "token", "console", "audit accept-gap"], &[CONNECT, OUTPUT, CHANGE]),
     (&["issuer list", "issuer describe", "token list"], &[CONNECT, OUTPUT, READ]),
     (&["bundle"], &[CONNECT, OUTPUT, LOCAL_READ]),
     (&["pki"], &[CONNECT, OUTPUT, NAMESPACE, CHANGE]),

@@ -16,6 +16,10 @@ pub(crate) enum MeshSetting {
     #[value(alias = "MESH_MODE_ENFORCE")]
     #[serde(alias = "MESH_MODE_ENFORCE")]
     Enforce,
+    /// Like enforce, but also accept paths with %2F or ; if policy allows every reading of them
+    #[value(alias = "MESH_MODE_ENFORCE_EXTENDED_PATHS")]
+    #[serde(rename = "enforce-extended-paths", alias = "MESH_MODE_ENFORCE_EXTENDED_PATHS")]
+    EnforceExtendedPaths,
     /// Answer no questions about this service
     #[default]
     #[value(alias = "MESH_MODE_UNSPECIFIED")]
@@ -28,6 +32,7 @@ impl MeshSetting {
         match mode {
             MeshMode::Monitor => Self::Monitor,
             MeshMode::Enforce => Self::Enforce,
+            MeshMode::EnforceExtendedPaths => Self::EnforceExtendedPaths,
             MeshMode::Unspecified => Self::Off,
         }
     }
@@ -36,6 +41,7 @@ impl MeshSetting {
         i32::from(match self {
             Self::Monitor => MeshMode::Monitor,
             Self::Enforce => MeshMode::Enforce,
+            Self::EnforceExtendedPaths => MeshMode::EnforceExtendedPaths,
             Self::Off => MeshMode::Unspecified,
         })
     }
@@ -44,6 +50,7 @@ impl MeshSetting {
         match self {
             Self::Monitor => "monitor",
             Self::Enforce => "enforce",
+            Self::EnforceExtendedPaths => "enforce-extended-paths",
             Self::Off => "off",
         }
     }

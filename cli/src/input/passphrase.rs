@@ -1,8 +1,10 @@
 //! Reads passphrases from a file or a prompt. Arguments and environment variables are not used, because other processes
 //! can read them.
 
+use std::collections::BTreeMap;
 use std::io::IsTerminal as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
 
 use chancery_client::private_file;
 use crypto::SecretBytes;
@@ -36,8 +38,20 @@ pub(crate) fn read_new(file: Option<&Path>, prompt: &str, file_option: &str) -> 
     Ok(passphrase)
 }
 
-/// Reads the first line of a file, which must not be readable by other users.
+/// Reads the first line of a pipe or a file, which must not be readable by other users.
 pub(crate) fn from_file(path: &Path) -> Result<SecretBytes, String> {
+    /// A command may need a passphrase more than once, but can read a pipe only once.
+    static FROM_PIPES: Mutex<BTreeMap<PathBuf, SecretBytes>> = Mutex::new(BTreeMap::new());
+    if private_file::check_not_pipe(path).is_ok() {
+        return read_first_line(path);
+    }
+    let mut known = FROM_PIPES.lock().unwrap_or_else(PoisonError::into_inner);
+    let line = known.remove(path).map_or_else(|| read_first_line(path), Ok)?;
+    known.insert(path.to_owned(), SecretBytes::from_vec(line.expose().to_vec()));
+    Ok(line)
+}
+
+fn read_first_line(path: &Path) -> Result<SecretBytes, String> {
     let content = SecretBytes::from_vec(private_file::read_secret(path).map_err(|error| error.to_string())?);
     let line = content.expose().split(|byte| *byte == b'\n').next().unwrap_or_default();
     let line = line.strip_suffix(b"\r").unwrap_or(line);
@@ -58,6 +72,34 @@ fn from_prompt(prompt: &str, file_option: &str) -> Result<SecretBytes, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn pipe_is_read_once_and_remembered() {
+        use std::io::Write as _;
+        use std::os::fd::AsRawFd as _;
+        let (reader, mut writer) = std::io::pipe().expect("creates");
+        writer.write_all(b"correct horse\n").expect("writes");
+        drop(writer);
+        let path = PathBuf::from(format!("/dev/fd/{}", reader.as_raw_fd()));
+        for _ in 0..2 {
+            assert_eq!(from_file(&path).expect("reads").expose(), b"correct horse");
+        }
+        assert!(private_file::read_secret(&path).expect_err("is drained").to_string().contains("the pipe is empty"));
+    }
+
+    #[test]
+    fn named_pipe_must_be_private() {
+        let dir = tempfile::tempdir().expect("temp dir");
+        let [open, private] = ["644", "600"].map(|mode| {
+            let path = dir.path().join(mode);
+            assert!(std::process::Command::new("mkfifo").args(["-m", mode]).arg(&path).status().expect("runs").success());
+            path
+        });
+        assert!(from_file(&open).expect_err("is refused without waiting").contains("gives other users access"));
+        let path = private.clone();
+        std::thread::spawn(move || std::fs::write(path, "correct horse"));
+        assert_eq!(from_file(&private).expect("waits for the writer").expose(), b"correct horse");
+    }
 
     #[test]
     fn reads_first_line_of_private_file() {

@@ -162,6 +162,8 @@ pub const USAGE_REPORT_LAG_MAX: Millis = Millis::from_secs(10);
 pub const IDLE_PERIOD: Millis = Millis::from_days(7);
 /// Maximum number of audit sinks whose cursors are stored.
 pub const AUDIT_SINKS_MAX: usize = 16;
+/// Maximum number of lost ranges that are recorded for one audit log.
+pub const AUDIT_LOST_RANGES_MAX: usize = 64;
 /// Maximum length of an audit sink's name.
 pub const AUDIT_SINK_NAME_BYTES_MAX: usize = 256;
 /// The cursors of an audit sink are dropped if they were not updated for this long.

@@ -11,6 +11,17 @@ pub enum MeshMode {
     Monitor,
     /// Traffic that policy denies is refused.
     Enforce,
+    /// Like `Enforce`, but a path may have `%2F` and `;` if policy allows every reading of it. Needs cluster version 3.
+    #[serde(rename = "enforce-extended-paths")]
+    EnforceExtendedPaths,
+}
+
+impl MeshMode {
+    /// Returns whether traffic that policy denies is refused.
+    #[must_use]
+    pub const fn enforces(self) -> bool {
+        !matches!(self, Self::Monitor)
+    }
 }
 
 impl std::fmt::Display for MeshMode {
@@ -18,6 +29,7 @@ impl std::fmt::Display for MeshMode {
         f.write_str(match self {
             Self::Monitor => "monitor",
             Self::Enforce => "enforce",
+            Self::EnforceExtendedPaths => "enforce-extended-paths",
         })
     }
 }

@@ -262,7 +262,13 @@ async fn report_pending(unsealed: &UnsealedNode, mut due: bool) -> Result<bool, 
 async fn read_tally(unsealed: &UnsealedNode, from: u64, upto: u64) -> Result<Tally, Refusal> {
     let mut tally = Tally::starting_at(from);
     let upto = upto.min(from.saturating_add(RECORDS_READ_MAX));
-    while tally.upto < upto {
+    let log = unsealed.state().audit_log(unsealed.audit.node_log());
+    loop {
+        // The uses in lost records cannot be counted, and must not keep the later ones from being counted.
+        tally.upto = log.skip_lost(tally.upto).min(upto).max(tally.upto);
+        if tally.upto >= upto {
+            break;
+        }
         let records = unsealed.audit.records(unsealed.audit.node_log(), tally.upto, PAGE_SIZE_MAX).await;
         let records = records.map_err(|error| Refusal::new(Reason::AuditUnavailable, error.to_string()))?;
         for record in &records {

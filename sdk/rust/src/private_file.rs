@@ -2,13 +2,15 @@
 
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, Read, Write};
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt};
+use std::os::unix::fs::{DirBuilderExt, FileTypeExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 use tempfile::NamedTempFile;
 
 /// Default size limit. A larger file is treated as corrupt.
 const MAX_FILE_BYTES: u64 = 1_024 * 1_024;
+/// Size limit of a secret from a pipe. The whole buffer is allocated, because the size is not known.
+const MAX_PIPE_BYTES: u64 = 64 * 1_024;
 const GROUP_READ: u32 = 0o040;
 
 /// An error from accessing a private file or directory.
@@ -42,7 +44,7 @@ pub enum FileError {
         /// The owner's user ID.
         owner: u32,
     },
-    /// The path exists but is not a regular file, so it must not be replaced.
+    /// The path exists but is not a regular file.
     #[error("`{}` is not a regular file", path.display())]
     NotRegularFile {
         /// The affected path.
@@ -165,11 +167,43 @@ pub fn read_up_to(path: &Path, max_bytes: u64) -> Result<Vec<u8>, FileError> {
 /// Accepts what [`read`] accepts, and also a file that root owns and its group may read (mode 0440 or 0640), which is
 /// how Kubernetes and systemd deliver secrets. Symbolic links are followed, and the checks apply to the target.
 ///
+/// Also accepts a pipe, and blocks until its writer closes it. A named pipe has the same checks as a file. An inherited
+/// one, such as `/dev/stdin` or `/dev/fd/63`, has none, because the parent process chose it.
+///
 /// # Errors
-/// If the file is missing, too large, not a regular file, owned by another user, or accessible to other users.
+/// If the file is missing, too large, an empty pipe, owned by another user, or accessible to other users.
 pub fn read_secret(path: &Path) -> Result<Vec<u8>, FileError> {
     let user = rustix::process::geteuid().as_raw();
-    read_checked(path, MAX_FILE_BYTES, |metadata| check_secret(path, metadata.mode(), metadata.uid(), user))
+    let check = |metadata: &fs::Metadata| check_secret(path, metadata.mode(), metadata.uid(), user);
+    let Some(metadata) = pipe_metadata(path) else { return read_checked(path, MAX_FILE_BYTES, check) };
+    let is_inherited = ["/dev/stdin", "/dev/fd", "/proc/self/fd"].iter().any(|prefix| path.starts_with(prefix));
+    // Opening waits for a writer, so check first. Check again in case the path was swapped.
+    if !is_inherited {
+        check(&metadata)?;
+    }
+    let pipe = File::open(path).map_err(FileError::io(path))?;
+    if !is_inherited {
+        check(&pipe.metadata().map_err(FileError::io(path))?)?;
+    }
+    let content = read_limited(path, pipe, MAX_PIPE_BYTES, MAX_PIPE_BYTES)?;
+    if content.is_empty() {
+        let reason = "the pipe is empty: check the command that writes to it, and note that it can be read only once";
+        return Err(FileError::io(path)(io::Error::other(reason)));
+    }
+    Ok(content)
+}
+
+/// Checks that a file which is read more than once is not a pipe.
+///
+/// # Errors
+/// Fails if it is a pipe.
+pub fn check_not_pipe(path: &Path) -> Result<(), FileError> {
+    let reason = "it is a pipe, but it is read more than once: use a file, for example on a tmpfs";
+    pipe_metadata(path).map_or(Ok(()), |_| Err(FileError::io(path)(io::Error::other(reason))))
+}
+
+fn pipe_metadata(path: &Path) -> Option<fs::Metadata> {
+    fs::metadata(path).ok().filter(|metadata| metadata.file_type().is_fifo())
 }
 
 /// Applies the rules of [`read_secret`] for a process that runs as `user` to a file's `mode` and `owner`, without
@@ -201,8 +235,13 @@ fn read_checked(
     check_metadata: impl FnOnce(&fs::Metadata) -> Result<(), FileError>,
 ) -> Result<Vec<u8>, FileError> {
     let file = open_checked(path, check_metadata)?;
-    // Allocate the full size up front: reallocation would leave secrets in freed memory.
     let bytes = file.metadata().map_err(FileError::io(path))?.len().min(max_bytes);
+    read_limited(path, file, bytes, max_bytes)
+}
+
+/// Reads a file that is expected to have at most `bytes`.
+fn read_limited(path: &Path, file: File, bytes: u64, max_bytes: u64) -> Result<Vec<u8>, FileError> {
+    // Allocate the full size up front: reallocation would leave secrets in freed memory.
     let mut content = Vec::with_capacity(usize::try_from(bytes).unwrap_or_default().saturating_add(1));
     file.take(max_bytes + 1).read_to_end(&mut content).map_err(FileError::io(path))?;
     if content.len() as u64 > max_bytes {
@@ -252,7 +291,7 @@ fn open_checked(
     let file = OpenOptions::new().read(true).custom_flags(flags).open(path).map_err(FileError::io(path))?;
     let metadata = file.metadata().map_err(FileError::io(path))?;
     if !metadata.is_file() {
-        return Err(FileError::damaged(path, "it is not a regular file"));
+        return Err(FileError::NotRegularFile { path: path.to_owned() });
     }
     check_metadata(&metadata)?;
     Ok(file)

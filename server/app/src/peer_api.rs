@@ -410,6 +410,14 @@ impl MemberService for PeerService {
         into_response(audit_logs::serve_leaves(&unsealed, request.get_ref()).await)
     }
 
+    async fn list_audit_ranges(
+        &self,
+        request: Request<wire::ListAuditRangesRequest>,
+    ) -> Result<Response<wire::ListAuditRangesResponse>, Status> {
+        let (unsealed, _) = self.authenticate_peer(&request).map_err(|refusal| status(&refusal))?;
+        into_response(audit_logs::stored_ranges(&unsealed, &request.get_ref().log).await)
+    }
+
     async fn commit_audit_head(
         &self,
         request: Request<wire::CommitAuditHeadRequest>,

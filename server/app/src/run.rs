@@ -80,6 +80,7 @@ fn run_boxed(
 async fn run_node(mut config: Config, join_token: Option<String>, stop: CancellationToken) -> Result<(), RunError> {
     crypto::tls::install_provider();
     let limiters = check_host(&config)?;
+    config.check_files().map_err(|error| RunError::Setup(error.to_string()))?;
     let hangups = signal(SignalKind::hangup());
     let hangups = hangups.map_err(|error| RunError::Setup(format!("cannot install the SIGHUP handler: {error}")))?;
     let data_dir = DataDir::open(&config.data_dir)?;

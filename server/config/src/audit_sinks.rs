@@ -38,6 +38,10 @@ pub struct SinkSettings {
     pub keep: Option<u32>,
     /// The syslog receiver, as `host:port`.
     pub address: Option<String>,
+    /// How syslog messages are separated.
+    pub framing: Option<SyslogFraming>,
+    /// The `HOSTNAME` of syslog messages. Defaults to this machine's host name.
+    pub hostname: Option<String>,
     /// The URL of the OTLP or webhook receiver.
     pub endpoint: Option<String>,
     /// A file of HTTP headers for the OTLP receiver, one `Name: value` per line.
@@ -60,12 +64,25 @@ pub struct SinkSettings {
 pub enum SinkKind {
     /// A local file of JSON lines.
     File,
+    /// JSON lines on the node's standard output.
+    Stdout,
     /// Syslog over TLS.
     Syslog,
     /// OTLP over HTTP.
     Otlp,
     /// Signed HTTP requests for findings and responses only.
     Webhook,
+}
+
+/// How syslog messages are separated on a connection (RFC 6587 §3.4).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum SyslogFraming {
+    /// Each message follows its length, as RFC 5425 requires.
+    #[default]
+    OctetCounting,
+    /// Each message ends with a line feed.
+    Newline,
 }
 
 /// The resolved settings of one sink.
@@ -89,10 +106,16 @@ pub enum SinkTarget {
         /// The number of rotated files to keep.
         keep: u32,
     },
+    /// JSON lines on the node's standard output.
+    Stdout,
     /// Syslog over TLS.
     Syslog {
         /// The receiver.
         address: Address,
+        /// How messages are separated.
+        framing: SyslogFraming,
+        /// The `HOSTNAME` of each message.
+        hostname: String,
         /// The TLS files.
         tls: SinkTls,
     },
@@ -154,6 +177,16 @@ pub(super) fn resolve(settings: Vec<SinkSettings>) -> Result<Vec<SinkConfig>, Co
     Ok(sinks)
 }
 
+/// Returns whether `name` fits the `HOSTNAME` field (RFC 5424 §6).
+fn is_syslog_hostname(name: &str) -> bool {
+    (1..=255).contains(&name.len()) && name.bytes().all(|byte| byte.is_ascii_graphic())
+}
+
+fn own_hostname() -> Option<String> {
+    let name = std::fs::read_to_string("/proc/sys/kernel/hostname").ok()?;
+    Some(name.trim_end().to_owned()).filter(|name| is_syslog_hostname(name))
+}
+
 impl SinkSettings {
     fn target(&self) -> Result<SinkTarget, String> {
         self.check_keys_apply()?;
@@ -162,6 +195,9 @@ impl SinkSettings {
                 let path = self.path.clone().ok_or("`path` is required")?;
                 if !path.is_absolute() {
                     return Err("`path` must be an absolute path".to_owned());
+                }
+                if ["/dev/stdout", "/dev/stderr", "/dev/fd", "/proc"].iter().any(|prefix| path.starts_with(prefix)) {
+                    return Err("`path` must be a regular file: for standard output, set `type = \"stdout\"`".to_owned());
                 }
                 let (max_size, keep) = (self.max_size.unwrap_or(FILE_SIZE_DEFAULT), self.keep.unwrap_or(KEEP_DEFAULT));
                 if max_size < FILE_SIZE_MIN {
@@ -172,12 +208,17 @@ impl SinkSettings {
                 }
                 Ok(SinkTarget::File { path, max_bytes: max_size.as_u64(), keep })
             }
+            SinkKind::Stdout => Ok(SinkTarget::Stdout),
             SinkKind::Syslog => {
                 let text = self.address.as_deref().ok_or("`address` is required")?;
                 // Without a port, `Address` would add that of Chancery's API.
                 let address = Address::parse(text).ok().filter(|address| address.as_str().eq_ignore_ascii_case(text));
                 let address = address.ok_or("`address` must be `host:port`, such as `siem.example.org:6514`")?;
-                Ok(SinkTarget::Syslog { address, tls: self.tls()? })
+                if self.hostname.as_ref().is_some_and(|name| !is_syslog_hostname(name)) {
+                    return Err("`hostname` must be 1 to 255 printable ASCII characters, without spaces".to_owned());
+                }
+                let hostname = self.hostname.clone().or_else(own_hostname).unwrap_or_else(|| "-".to_owned());
+                Ok(SinkTarget::Syslog { address, framing: self.framing.unwrap_or_default(), hostname, tls: self.tls()? })
             }
             SinkKind::Otlp => {
                 let (mut url, tls) = self.http_endpoint()?;
@@ -221,18 +262,21 @@ impl SinkSettings {
 
     fn check_keys_apply(&self) -> Result<(), String> {
         let is_file = self.kind == SinkKind::File;
+        let is_remote = !is_file && self.kind != SinkKind::Stdout;
         let keys = [
             ("path", self.path.is_some(), is_file),
             ("max_size", self.max_size.is_some(), is_file),
             ("keep", self.keep.is_some(), is_file),
             ("address", self.address.is_some(), self.kind == SinkKind::Syslog),
+            ("framing", self.framing.is_some(), self.kind == SinkKind::Syslog),
+            ("hostname", self.hostname.is_some(), self.kind == SinkKind::Syslog),
             ("endpoint", self.endpoint.is_some(), matches!(self.kind, SinkKind::Otlp | SinkKind::Webhook)),
             ("headers_file", self.headers_file.is_some(), self.kind == SinkKind::Otlp),
             ("secret_file", self.secret_file.is_some(), self.kind == SinkKind::Webhook),
             ("min_severity", self.min_severity.is_some(), self.kind == SinkKind::Webhook),
-            ("ca_file", self.ca_file.is_some(), !is_file),
-            ("certificate", self.certificate.is_some(), !is_file),
-            ("key", self.key.is_some(), !is_file),
+            ("ca_file", self.ca_file.is_some(), is_remote),
+            ("certificate", self.certificate.is_some(), is_remote),
+            ("key", self.key.is_some(), is_remote),
         ];
         match keys.into_iter().find(|&(_, is_set, applies)| is_set && !applies) {
             Some((key, ..)) => Err(format!("`{key}` does not apply to this `type`: remove it")),

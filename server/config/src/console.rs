@@ -44,6 +44,9 @@ impl ConsoleSettings {
         let enabled = enabled.unwrap_or(true);
         match listen {
             Some(_) if !enabled => Err("`listen` is set, but `enabled` is false: remove one of them".to_owned()),
+            None if !enabled && url.is_some() => {
+                Err("`url` is set, but `enabled` is false: remove one of them".to_owned())
+            }
             Some(address) if !address.ip().is_loopback() => {
                 Err(format!("`listen` has no TLS, so it must be a loopback address such as 127.0.0.1, not {address}"))
             }

@@ -43,9 +43,13 @@ impl KubernetesSettings {
         if let Some(url) = self.api_server.as_ref().filter(|url| !url.starts_with("https://")) {
             return Err(format!("`api_server`: `{url}` must look like https://kubernetes.example.org:6443"));
         }
+        let api_server = self.api_server.map(|url| url.trim_end_matches('/').to_owned()).or_else(in_cluster_url);
+        if api_server.is_none() && (self.ca_file.is_some() || self.token_file.is_some()) {
+            return Err("`ca_file` and `token_file` need `api_server`, because this node is not in a pod".to_owned());
+        }
         let dir = Path::new(SERVICE_ACCOUNT_DIR);
         Ok(KubernetesConfig {
-            api_server: self.api_server.map(|url| url.trim_end_matches('/').to_owned()).or_else(in_cluster_url),
+            api_server,
             ca_file: self.ca_file.unwrap_or_else(|| dir.join("ca.crt")),
             token_file: self.token_file.unwrap_or_else(|| dir.join("token")),
         })

@@ -12,6 +12,7 @@ mod aws_kms;
 mod compliance;
 mod connections;
 mod console;
+mod files;
 mod journal;
 mod kubernetes;
 mod limits;
@@ -29,7 +30,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 pub use audit_archive::{ArchiveConfig, ArchiveLocation, ArchiveSettings};
-pub use audit_sinks::{SinkConfig, SinkKind, SinkSettings, SinkTarget, SinkTls};
+pub use audit_sinks::{SinkConfig, SinkKind, SinkSettings, SinkTarget, SinkTls, SyslogFraming};
 pub use aws_kms::{AwsKmsConfig, AwsKmsSettings};
 use crypto::recipients::{RECIPIENTS_MAX, Recipient};
 pub use journal::JournalSettings;
@@ -313,6 +314,17 @@ pub enum ConfigError {
         /// The value that was given.
         text: String,
     },
+    /// The health port has an advertised address, which nothing uses.
+    #[error("`health.advertise` has no effect, because the health port is not advertised: remove it")]
+    HealthAdvertise,
+    /// A file that a setting names cannot be used.
+    #[error("cannot use the file of {setting}: {reason}")]
+    File {
+        /// The setting, or the section that has it.
+        setting: String,
+        /// What is wrong with the file, including its path.
+        reason: String,
+    },
     /// A connection limit is too low.
     #[error("invalid `[connections]` settings: {0}")]
     Connections(String),
@@ -571,6 +583,10 @@ impl BackupSettings {
                 "`every` requires `recipients`, and `dir` or `url`: generate a recipient with `chancery backup keygen`";
             return Err(ConfigError::Backup(text.to_owned()));
         }
+        if every.is_none() && (self.dir.is_some() || bucket.is_some() || self.keep.is_some()) {
+            let text = "`dir`, `url` and `keep` apply only to scheduled backups: set `every`, or remove them";
+            return Err(ConfigError::Backup(text.to_owned()));
+        }
         let keep = self.keep.unwrap_or(BACKUP_KEEP_DEFAULT);
         if keep == 0 {
             return Err(ConfigError::Backup("`keep` must be at least 1".to_owned()));
@@ -660,6 +676,9 @@ impl Config {
         };
         api.check_advertise("api")?;
         peer.check_advertise("peer")?;
+        if health.advertise.is_some() {
+            return Err(ConfigError::HealthAdvertise);
+        }
         let hsm = seal.pkcs11.resolve().map_err(ConfigError::Hsm)?;
         if kind == Some(SealKind::Pkcs11) && hsm.is_none() {
             return Err(ConfigError::Hsm("the seal type is `pkcs11`, but no HSM is configured".to_owned()));
@@ -731,6 +750,28 @@ mod tests {
         assert_eq!(config.data_dir, PathBuf::from("/flag"));
         assert_eq!(config.log_level, "debug");
         assert_eq!(config.seal, Some(SealKind::Passphrase));
+    }
+
+    #[test]
+    fn settings_without_effect_are_refused() {
+        let recipients = "backup.recipients = ['age1ql3z7hjy54pw3hyww5ayyfg7zqgvc7w3j2elw8zmrj2kg5sfn9aqmcac8p']";
+        for (settings, expected) in [
+            ("web.issuer = 'https://id.example'", "set `listen`"),
+            ("web = { certificate = '/c', key = '/k' }", "set `listen`"),
+            ("health.advertise = 'a.example:1'", "has no effect"),
+            ("console = { enabled = false, url = 'https://a.example' }", "`enabled` is false"),
+            (&format!("{recipients}\nbackup.dir = '/b'"), "set `every`"),
+            ("backup.url = 's3://bucket/b'", "set `every`"),
+            ("backup.keep = 3", "set `every`"),
+            ("signals.poll = [{ issuer = 'a', url = 'http://localhost', token_file = '/t', ca_file = '/c' }]", "https"),
+            ("audit.sinks = [{ name = 'a', type = 'file', path = '/dev/stdout' }]", "type = \"stdout\""),
+            ("audit.sinks = [{ name = 'a', type = 'file', path = '/proc/1/fd/1' }]", "type = \"stdout\""),
+            ("audit.sinks = [{ name = 'a', type = 'stdout', ca_file = '/c' }]", "does not apply"),
+        ] {
+            let parsed = Settings::from_toml(&format!("data_dir = '/d'\n{settings}")).expect("valid");
+            let error = Config::resolve(parsed).expect_err(settings).to_string();
+            assert!(error.contains(expected), "{settings}: {error}");
+        }
     }
 
     #[test]

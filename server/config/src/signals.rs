@@ -117,7 +117,12 @@ impl PollSettings {
                 return Err(advice.to_owned());
             }
         };
-        Ok(PollConfig { issuer, url: parse_url("url", &url)?, interval: interval.to_std(), ca_file, credentials })
+        let url = parse_url("url", &url)?;
+        let token_uses_tls = matches!(&credentials, PollCredentials::Client { token_url, .. } if token_url.scheme() == "https");
+        if ca_file.is_some() && url.scheme() != "https" && !token_uses_tls {
+            return Err("`ca_file` needs an https URL".to_owned());
+        }
+        Ok(PollConfig { issuer, url, interval: interval.to_std(), ca_file, credentials })
     }
 }
 

@@ -69,6 +69,9 @@ impl WebSettings {
                 "`issuer`: `{issuer}` must have the form https://host/path, without a query or a trailing slash"
             ));
         }
+        if listen.is_none() && (issuer.is_some() || certificate.is_some()) {
+            return Err("`issuer` and `certificate` need the web port: set `listen` (--web-listen), or remove them".into());
+        }
         Ok(WebConfig { listen, issuer, certificate, authorities })
     }
 }

@@ -9,7 +9,7 @@ use tonic::codegen::http::StatusCode;
 use types::limits::TRAFFIC_METHOD_BYTES_MAX;
 use types::{Action, Authentication, CredentialKind, MeshMode, Principal, Time};
 
-use super::path::normalize_path;
+use super::path::{normalize_extended_path, normalize_path, other_readings};
 use super::peer::{PeerCache, VerifiedPeer, decode_certificate, verify_certificate};
 use super::user::{UserCache, verify_user};
 use crate::endpoints::proxy::Destination;
@@ -76,7 +76,7 @@ impl Denial {
     /// Returns whether the traffic is refused. Monitor mode never admits a peer without a valid SVID, because a
     /// quarantined peer could then omit its certificate. It also needs a current policy, which lists the quarantines.
     pub(super) fn is_enforced(&self, mode: MeshMode) -> bool {
-        mode == MeshMode::Enforce || matches!(self, Self::Stale(_) | Self::Peer(_) | Self::User(_))
+        mode.enforces() || matches!(self, Self::Stale(_) | Self::Peer(_) | Self::User(_))
     }
 
     /// Returns the status and body for the client. They reveal nothing about the policies.
@@ -124,7 +124,7 @@ pub(super) fn decide(
         peer_address: check.address.map(|address| address.to_canonical()),
         certificate_sha256: certificate.map(|(hash, _)| hash),
         user: None,
-        http: check.http.map(normalize_request),
+        http: check.http.map(|http| normalize_request(http, destination.mode)),
         port: check.port,
         outcome: TrafficOutcome::Allow,
         reason: String::new(),
@@ -148,12 +148,13 @@ pub(super) fn decide(
 }
 
 /// Returns the request as policies and audit records see it. A method or path that is refused becomes empty.
-fn normalize_request(http: HttpCheck<'_>) -> HttpRequest {
+fn normalize_request(http: HttpCheck<'_>, mode: MeshMode) -> HttpRequest {
     // Some servers treat `delete` as `DELETE`, which a policy would not.
     let is_method = http.method.len() <= TRAFFIC_METHOD_BYTES_MAX
         && http.method.bytes().all(|byte| byte.is_ascii_uppercase() || matches!(byte, b'-' | b'_'));
     let method = if is_method { http.method.to_owned() } else { String::new() };
-    HttpRequest { method, path: normalize_path(http.target).unwrap_or_default() }
+    let normalize = if mode == MeshMode::EnforceExtendedPaths { normalize_extended_path } else { normalize_path };
+    HttpRequest { method, path: normalize(http.target).unwrap_or_default() }
 }
 
 /// Checks what can change while a connection stays open.
@@ -232,7 +233,7 @@ fn authorize(
         user,
         ..Context::default()
     };
-    let request = Request {
+    let mut request = Request {
         groups: policy.groups_of(&principal, &authentication.external_groups),
         principal,
         roles: BTreeSet::new(),
@@ -240,6 +241,16 @@ fn authorize(
         resource: Resource::Service(record.destination.clone(), Some(namespace.clone())),
         context,
     };
-    let decision = policy.authorizer(&namespace).decide(&request);
-    if decision.is_allowed() { Ok(decision) } else { Err(Denial::Policy(decision)) }
+    let decide = |request: &Request| {
+        let decision = policy.authorizer(&namespace).decide(request);
+        if decision.is_allowed() { Ok(decision) } else { Err(Denial::Policy(decision)) }
+    };
+    let permit = decide(&request)?;
+    if let Some(http) = &record.http {
+        for path in other_readings(&http.path) {
+            request.context.http = Some(HttpRequest { method: http.method.clone(), path });
+            decide(&request)?;
+        }
+    }
+    Ok(permit)
 }

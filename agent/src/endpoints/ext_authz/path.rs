@@ -1,6 +1,9 @@
 //! Normalizes a request's path, so that a policy sees one spelling of each resource (RFC 3986 §6.2.2).
 //!
-//! Servers disagree about some constructs, such as whether `%2F` separates segments. A path that has one is refused.
+//! Servers disagree about some constructs, such as whether `%2F` separates segments. A path that has one is refused,
+//! unless its service accepts `%2F` and `;`. Policy must then allow every reading of the path.
+
+use std::collections::BTreeSet;
 
 use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_encode};
 use types::limits::MESH_PATH_BYTES_MAX;
@@ -50,6 +53,52 @@ pub fn normalize_path(target: &str) -> Option<String> {
     Some(format!("/{}", segments.join("/"))).filter(|path| path.len() <= MESH_PATH_BYTES_MAX)
 }
 
+/// Like [`normalize_path`], but keeps `%2F` and `;`. A path that has one of them must have no dot segment in any of its
+/// [`other_readings`].
+#[must_use]
+pub fn normalize_extended_path(target: &str) -> Option<String> {
+    normalize_path(target).or_else(|| {
+        let path = target.split_once('?').map_or(target, |(path, _query)| path);
+        if !path.starts_with('/') || path.len() > MESH_PATH_BYTES_MAX {
+            return None;
+        }
+        let piece = |raw: &str| normalize_segment(raw).filter(|piece| piece != "." && piece != "..");
+        let parameter = |raw: &str| map_parts(raw, "%2F", piece);
+        let path = map_parts(&path.replace("%2f", "%2F"), "/", |segment| map_parts(segment, ";", parameter))?;
+        Some(merge_slashes(&path)).filter(|path| path.len() <= MESH_PATH_BYTES_MAX)
+    })
+}
+
+/// Returns the other paths that a server could take a normalized path for. Servers decode `%2F`, drop each segment's
+/// parameters before or after that, or treat the first `;` as the start of the query.
+#[must_use]
+pub fn other_readings(path: &str) -> BTreeSet<String> {
+    if !path.contains(';') && !path.contains("%2F") {
+        return BTreeSet::new();
+    }
+    let decode: fn(&str) -> String = |path| path.replace("%2F", "/");
+    let truncate: fn(&str) -> String = |path| path.split(';').next().unwrap_or_default().to_owned();
+    let drop_parameters: fn(&str) -> String =
+        |path| path.split('/').filter_map(|segment| segment.split(';').next()).collect::<Vec<_>>().join("/");
+    let mut readings = BTreeSet::from([path.to_owned()]);
+    for step in [truncate, drop_parameters, decode, drop_parameters] {
+        let next: Vec<String> = readings.iter().map(|reading| merge_slashes(&step(reading))).collect();
+        readings.extend(next);
+    }
+    readings.remove(path);
+    readings
+}
+
+fn map_parts(text: &str, separator: &str, map: impl Fn(&str) -> Option<String>) -> Option<String> {
+    Some(text.split(separator).map(map).collect::<Option<Vec<_>>>()?.join(separator))
+}
+
+fn merge_slashes(path: &str) -> String {
+    let mut characters: Vec<char> = path.chars().collect();
+    characters.dedup_by(|next, kept| (*next, *kept) == ('/', '/'));
+    characters.into_iter().collect()
+}
+
 fn normalize_segment(raw: &str) -> Option<String> {
     if !raw.split('%').skip(1).all(starts_with_hex_byte) {
         return None;
@@ -88,6 +137,26 @@ mod tests {
             ("/.../..a", "/.../..a"),
         ] {
             assert_eq!(normalize_path(target).as_deref(), Some(expected), "{target}");
+        }
+    }
+
+    #[test]
+    fn extended_path_has_every_reading() {
+        for (target, expected) in [
+            ("/a/../%62?c;d", "/b"),
+            ("//p/a%2f%62?x", "/p/a%2Fb /p/a/b"),
+            ("/%2Fadmin", "/%2Fadmin /admin"),
+            ("/admin;v=1/x.css", "/admin;v=1/x.css /admin /admin/x.css"),
+            ("/;x/admin", "/;x/admin / /admin"),
+            ("/a;x%2Fb/c", "/a;x%2Fb/c /a /a/b/c /a/c /a;x/b/c"),
+        ] {
+            let path = normalize_extended_path(target).expect(target);
+            let readings: Vec<String> = std::iter::once(path.clone()).chain(other_readings(&path)).collect();
+            assert_eq!(readings.join(" "), expected);
+        }
+        let refused = "a%2Fb /a/..;/b /a%2F..%2Fb /a%2F%2e%2E/b /a%2Fb/../c /a;x/./b /a%252Fb;x /a%3Bx /a%5Cb;x /a%%2F";
+        for target in refused.split(' ') {
+            assert_eq!(normalize_extended_path(target), None, "{target}");
         }
     }
 

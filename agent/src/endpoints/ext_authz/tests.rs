@@ -208,6 +208,34 @@ fn snapshot(ca: &Ca, is_tainted: bool, foreign: Option<&Ca>) -> Arc<Snapshot> {
 }
 
 #[test]
+fn extended_path_needs_the_opt_in_and_cannot_avoid_a_forbid() {
+    let policies = r#"
+        @id("read") permit (principal, action == Action::"HttpRequest", resource)
+        when { context.path like "/projects/*" || context.path like "*.css" };
+        @id("secret") forbid (principal, action == Action::"HttpRequest", resource)
+        when { context.path like "/projects/secret/*" };
+    "#;
+    let mut world = World::new();
+    world.policy = Ok(Arc::new(MeshPolicy::for_test("td", "", ("shop", policies), Vec::new())));
+    let svid = world.ca.certificate();
+    for (target, is_allowed, reason) in [
+        ("/projects/team%2Fapp/issues;state=open", true, "read"),
+        ("/projects/secret%2Fkeys", false, "secret"),
+        ("/projects/secret;v=1/keys", false, "secret"),
+        ("/projects/%2Fsecret;v=1%2Fkeys", false, "secret"),
+        ("/admin;.css", false, "no_permit"),
+        ("/projects/..;/admin", false, "ambiguous_request"),
+        ("/projects/..%2Fadmin", false, "ambiguous_request"),
+    ] {
+        let decide = |mode| world.decide(mode, &svid, Some(HttpCheck { method: "GET", target, authorization: "" })).record;
+        assert_eq!(decide(MeshMode::Enforce).reason, "ambiguous_request", "{target}");
+        let record = decide(MeshMode::EnforceExtendedPaths);
+        assert_eq!(record.outcome, if is_allowed { TrafficOutcome::Allow } else { TrafficOutcome::Deny }, "{target}");
+        assert!(record.reason.ends_with(reason), "{target}: {}", record.reason);
+    }
+}
+
+#[test]
 fn policy_sees_method_normalized_path_and_posture() {
     let mut world = World::new();
     let svid = world.ca.certificate();

@@ -73,7 +73,7 @@ impl FileWriter {
     /// Validates the configuration and creates the output directory.
     ///
     /// # Errors
-    /// Fails if the directory, the user or the reload action is invalid.
+    /// Fails if the directory, the user, the password file or the reload action is invalid.
     pub(crate) fn new(delivery: FileDelivery) -> Result<Self, AgentError> {
         let delivery_error = |reason: String| AgentError::Delivery { dir: delivery.directory.clone(), reason };
         if !delivery.directory.is_absolute() {
@@ -81,6 +81,10 @@ impl FileWriter {
         }
         let account = Account::lookup(&delivery.user).map_err(delivery_error)?;
         let reload = ReloadAction::from_delivery(&delivery).map_err(delivery_error)?;
+        if let Some(path) = &delivery.pkcs12_password_file {
+            private_file::check_not_pipe(path).map_err(|error| delivery_error(error.to_string()))?;
+            read_password(path).map_err(delivery_error)?;
+        }
         safe_fs::ensure_dir_strict(&delivery.directory).map_err(|error| delivery_error(error.to_string()))?;
         Ok(Self { delivery, account, reload })
     }

@@ -142,6 +142,46 @@ impl MeshPolicy {
         !self.isolated.is_empty() && self.isolated.contains(&(namespace.clone(), id.clone()))
     }
 
+    /// Returns the trust domain, and the changes that turn an empty policy into this one.
+    pub(super) fn to_changes(&self) -> (TrustDomain, Vec<MeshChange>) {
+        let Self {
+            trust_domain,
+            path_prefixes,
+            policies,
+            authorizers: _,
+            deny_all: _,
+            groups,
+            memberships: _,
+            issuers,
+            signals,
+            revocations,
+            closed_namespaces,
+            isolated,
+            banned_agents,
+            postures,
+        } = self.clone();
+        let mut changes = vec![
+            MeshChange::PathPrefixes(path_prefixes),
+            MeshChange::Isolated(Arc::unwrap_or_clone(isolated)),
+            MeshChange::BannedAgents(banned_agents.iter().copied().collect()),
+        ];
+        changes.extend(policies.into_iter().map(|(key, set)| MeshChange::Policies(key, Some(set.source.clone()))));
+        changes.extend(groups.into_iter().map(|(name, group)| MeshChange::Group(name, Arc::unwrap_or_clone(group))));
+        for (name, issuer) in issuers {
+            changes.push(MeshChange::Issuer(name, Some(Box::new(Arc::unwrap_or_clone(issuer)))));
+        }
+        changes.extend(signals.into_iter().map(|(principal, signals)| MeshChange::Signals(principal, Some(signals))));
+        for (namespace, set) in revocations {
+            let items = set.iter().map(|revocation| (revocation.target.clone(), revocation.max_sequence)).collect();
+            changes.push(MeshChange::Revocations(namespace, items));
+        }
+        changes.extend(closed_namespaces.into_iter().map(|namespace| MeshChange::Closed(namespace, true)));
+        for (agent, report) in postures {
+            changes.push(MeshChange::Posture(agent, Some(Arc::unwrap_or_clone(report))));
+        }
+        (trust_domain, changes)
+    }
+
     /// Returns the revision of each set of policies.
     pub(super) fn revisions(&self) -> BTreeMap<Scope, u64> {
         let scope = |namespace: &Option<NamespaceName>| namespace.clone().map_or(Scope::Cluster, Scope::Namespace);

@@ -1,10 +1,12 @@
 //! The agent's side of authorization between services (docs/spec/mesh.md).
 //!
 //! `watch` keeps a [`MeshPolicy`] current. The endpoints read it and record their decisions through a [`MeshHandle`].
-//! `traffic_counts` aggregates the decisions, and `report` sends them to the cluster.
+//! `traffic_counts` aggregates the decisions, and `report` sends them to the cluster. `saved` keeps the policy and the
+//! counts across a restart.
 
 mod mesh_policy;
 mod report;
+mod saved;
 #[cfg(test)]
 mod tests;
 mod traffic_counts;
@@ -19,10 +21,13 @@ use types::Millis;
 
 pub(crate) use self::mesh_policy::MeshPolicy;
 pub(crate) use self::report::report_traffic;
+pub(crate) use self::saved::keep_on_disk;
 use self::traffic_counts::TrafficCounts;
 pub(crate) use self::watch::watch_mesh;
 use crate::common::clock;
 pub(crate) use crate::upstream::{TrafficOutcome, TrafficRecord};
+
+const NO_POLICY: &str = "no_policy";
 
 /// Shared access to the current policy and to the counts of decisions.
 #[derive(Clone, Debug)]
@@ -33,6 +38,8 @@ struct Shared {
     max_outage: Duration,
     /// The policy with the uptime at which it was last known to be current, or the reason why there is none.
     policy: RwLock<Result<(Arc<MeshPolicy>, Duration), &'static str>>,
+    /// Notified after each update, so that an outdated copy on disk is deleted.
+    published: tokio::sync::Notify,
     /// Set when a stream starts, because its node may not know which revisions this agent enforces.
     is_new_stream: AtomicBool,
     /// The sequence of the last enforced update for which the cluster asked for an acknowledgment.
@@ -45,7 +52,8 @@ impl MeshHandle {
     pub(crate) fn new(max_outage: Millis) -> Self {
         Self(Arc::new(Shared {
             max_outage: max_outage.to_std(),
-            policy: RwLock::new(Err("no_policy")),
+            policy: RwLock::new(Err(NO_POLICY)),
+            published: tokio::sync::Notify::new(),
             is_new_stream: AtomicBool::new(false),
             to_acknowledge: tokio::sync::watch::Sender::new(0),
             traffic: Mutex::default(),
@@ -70,6 +78,7 @@ impl MeshHandle {
     fn publish(&self, policy: Result<(Arc<MeshPolicy>, Duration), &'static str>) {
         // The previous policy is freed after the lock is released.
         let _previous = std::mem::replace(&mut *self.0.policy.write(), policy);
+        self.0.published.notify_one();
     }
 }
 

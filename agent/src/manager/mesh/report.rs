@@ -94,7 +94,8 @@ pub(super) async fn send_records<U: Upstream>(
 ) -> Result<(), UpstreamError> {
     let (mut records, mut dropped) = {
         let mut counts = mesh.0.traffic.lock();
-        (counts.take(with_allowed).into_iter(), std::mem::take(&mut counts.dropped))
+        counts.in_flight = counts.take(with_allowed);
+        (counts.in_flight.clone().into_iter(), std::mem::take(&mut counts.dropped))
     };
     while records.len() > 0 || dropped > 0 {
         let batch = records.by_ref().take(TRAFFIC_RECORDS_MAX).collect();
@@ -115,9 +116,11 @@ pub(super) async fn send_records<U: Upstream>(
             Err(error) => {
                 report.records.into_iter().chain(records).for_each(|(record, count)| counts.add(record, count));
                 counts.dropped = counts.dropped.saturating_add(report.dropped);
+                counts.in_flight = Vec::new();
                 return Err(error);
             }
         }
     }
+    mesh.0.traffic.lock().in_flight = Vec::new();
     Ok(())
 }

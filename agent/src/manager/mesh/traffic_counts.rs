@@ -24,6 +24,8 @@ pub(super) struct TrafficCounts {
     namespaces: BTreeMap<NamespaceName, Tables>,
     /// The number of decisions for which their namespace had no room.
     pub(super) dropped: u64,
+    /// A copy of the decisions that are being reported.
+    pub(super) in_flight: Vec<(TrafficRecord, u64)>,
 }
 
 /// The decisions about the services of one namespace.
@@ -61,6 +63,12 @@ impl TrafficCounts {
         }
         let total = tables.entry(key).or_default().entry(record).or_insert(0);
         *total = total.saturating_add(count);
+    }
+
+    /// Returns a copy of all decisions that the cluster may not have.
+    pub(super) fn unreported(&self) -> Vec<(TrafficRecord, u64)> {
+        let records = self.namespaces.values().flat_map(|own| own.tables.values()).flatten();
+        records.map(|(record, count)| (record.clone(), *count)).chain(self.in_flight.iter().cloned()).collect()
     }
 
     /// Removes and returns the denials, and also the allowed traffic if `with_allowed`. The namespaces take turns, and

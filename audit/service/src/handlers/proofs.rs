@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use ::audit::manifest::Manifest;
+use ::audit::manifest::{Manifest, Part};
 use ::audit::{Chunk, Detail, Hash, Record};
 use audit_store::{InclusionProof, ReadError};
 use kernel::node::unsealed::{StateView, effective_time};
@@ -36,11 +36,11 @@ impl Query<AuditFeature> for wire::GetHeadsRequest {
         let signer = audit_signer::signer(unsealed)?;
         let cluster = unsealed.cluster;
         // The manifest describes the cluster, so it omits records that only this node lacks.
-        let manifest =
-            Manifest { cluster, at: effective_time(&state), heads: state.audit_heads(), gaps: state.audit_gaps() };
+        let (heads, gaps, before_gaps) = (state.audit_heads(), state.audit_gaps(), state.audit_heads_before_lost());
+        let manifest = Manifest { cluster, at: effective_time(&state), heads, gaps, before_gaps };
         let (mut checkpoints, mut archived_sizes) = (BTreeMap::new(), BTreeMap::new());
-        for head in &manifest.heads {
-            checkpoints.insert(head.log.to_string(), signer.sign(&head.checkpoint(cluster).to_string()));
+        for Part { name, head, .. } in manifest.parts() {
+            checkpoints.insert(name, signer.sign(&head.checkpoint(cluster).to_string()));
             archived_sizes.insert(head.log.to_string(), state.audit_log(head.log).archive_end);
         }
         let local = unsealed.audit.logs().into_iter().filter_map(|log| unsealed.audit.head(log));

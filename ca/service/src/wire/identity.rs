@@ -40,6 +40,7 @@ const fn mesh_mode(mode: Option<MeshMode>) -> wire::MeshMode {
         None => wire::MeshMode::Unspecified,
         Some(MeshMode::Monitor) => wire::MeshMode::Monitor,
         Some(MeshMode::Enforce) => wire::MeshMode::Enforce,
+        Some(MeshMode::EnforceExtendedPaths) => wire::MeshMode::EnforceExtendedPaths,
     }
 }
 
@@ -48,6 +49,7 @@ fn parse_mesh_mode(mode: i32) -> Result<Option<MeshMode>, Refusal> {
         Ok(wire::MeshMode::Unspecified) => Ok(None),
         Ok(wire::MeshMode::Monitor) => Ok(Some(MeshMode::Monitor)),
         Ok(wire::MeshMode::Enforce) => Ok(Some(MeshMode::Enforce)),
+        Ok(wire::MeshMode::EnforceExtendedPaths) => Ok(Some(MeshMode::EnforceExtendedPaths)),
         Err(_) => {
             Err(Refusal::new(Reason::InvalidArgument, "`mesh` must be MESH_MODE_MONITOR, MESH_MODE_ENFORCE or unset"))
         }

@@ -1,5 +1,6 @@
 //! The settings of `chancery agent run`, from flags and the configuration file.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
@@ -135,6 +136,9 @@ impl Settings {
         };
         let kubelet = match (self.kubelet, self.kubelet_ca, self.kubelet_token) {
             (None, None, None) => None,
+            (Some(url), ..) if !url.starts_with("https://") => {
+                return Err(usage("`--kubelet` must look like https://NODE:10250"));
+            }
             (Some(url), Some(ca_file), token) => {
                 let token_file = token.unwrap_or_else(|| KUBELET_TOKEN_DEFAULT.into());
                 Some(agent::KubeletConfig { url, ca_file, token_file })
@@ -142,9 +146,17 @@ impl Settings {
             _ => return Err(usage("querying the kubelet needs both `--kubelet` and `--kubelet-ca`")),
         };
         self.mesh.check().and(self.posture.check()).map_err(usage)?;
+        let socket_path = self.socket.unwrap_or_else(|| agent::SOCKET_PATH_DEFAULT.into());
+        if self.mesh.forward_auth_socket.as_ref() == Some(&socket_path) {
+            return Err(usage("`mesh.forward_auth_socket` must differ from `socket`"));
+        }
+        let directories: BTreeSet<_> = self.program.iter().map(|program| &program.directory).collect();
+        if directories.len() < self.program.len() {
+            return Err(usage("two `[[program]]` tables have the same `directory`, so one would overwrite the other"));
+        }
         Ok(agent::Config {
             data_dir: self.data_dir.unwrap_or_else(|| DATA_DIR_DEFAULT.into()),
-            socket_path: self.socket.unwrap_or_else(|| agent::SOCKET_PATH_DEFAULT.into()),
+            socket_path,
             endpoints: self.addr,
             join_token: None,
             attestation,
@@ -204,6 +216,10 @@ mod tests {
             ("[mesh] enabled=true forward_auth_socket='/s' max_outage='10m'".to_owned(), true),
             ("[mesh] forward_auth_socket='/s'".to_owned(), false),
             ("[mesh] enabled=true max_outage='1s'".to_owned(), false),
+            ("[mesh] max_outage='10m'".to_owned(), false),
+            ("socket='/s' [mesh] enabled=true forward_auth_socket='/s'".to_owned(), false),
+            ("kubelet='node:10250' kubelet_ca='c'".to_owned(), false),
+            ("[[program]] directory='/a' user='a' [[program]] directory='/a/' user='b'".to_owned(), false),
             ("[posture] root='/dev/null'".to_owned(), false),
             ("[posture] interval='2h'".to_owned(), false),
         ] {

@@ -6,8 +6,9 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use audit::archive::MANIFEST_NAME;
+use audit::manifest::Part;
 use audit::tiles::{self, TileBuilder};
-use audit::{Chunk, Frontier, Gap, GapCause, Head, LogName};
+use audit::{Chunk, Frontier, Gap, GapCause, LogName};
 use chancery_client::Client;
 use serde::Serialize;
 
@@ -65,9 +66,9 @@ pub(super) async fn run(out: &Path, client: &Client, context: &Context) -> Resul
     for writer in writers.into_values() {
         writer.finish()?;
     }
-    for head in &heads.manifest.heads {
-        let (_, note) = heads.checkpoint(head.log)?;
-        write(&staging.path().join(head.log.to_string()).join(tiles::CHECKPOINT_NAME), note.as_bytes())?;
+    for part in heads.manifest.parts() {
+        let note = heads.signed_checkpoint(&part)?;
+        write(&staging.path().join(&part.name).join(tiles::CHECKPOINT_NAME), note.as_bytes())?;
     }
     write(&staging.path().join(MANIFEST_NAME), heads.response.manifest.as_bytes())?;
 
@@ -176,22 +177,23 @@ async fn download(
     client: &Client,
     nodes: &mut [Client],
     dir: &Path,
-) -> Result<(Heads, BTreeMap<LogName, LogWriter>), Failure> {
-    let mut writers: BTreeMap<LogName, LogWriter> = BTreeMap::new();
+) -> Result<(Heads, BTreeMap<String, LogWriter>), Failure> {
+    let mut writers: BTreeMap<String, LogWriter> = BTreeMap::new();
     let mut attempts = 0;
     loop {
         let heads = Heads::fetch(client).await?;
-        let first = |log: LogName| skip_gaps(&heads.manifest.gaps, log, 0);
-        for (log, writer) in std::mem::take(&mut writers) {
-            if heads.manifest.head(log).is_some_and(|head| writer.can_cover(first(log), head.size)) {
-                writers.insert(log, writer);
+        let parts = heads.manifest.parts();
+        let first = |part: &Part| skip_gaps(&heads.manifest.gaps, part.head.log, part.start);
+        for (name, writer) in std::mem::take(&mut writers) {
+            if parts.iter().any(|part| part.name == name && writer.can_cover(first(part), part.head.size)) {
+                writers.insert(name, writer);
             } else {
                 writer.discard()?;
             }
         }
         let mut missing = Vec::new();
-        for head in &heads.manifest.heads {
-            missing.extend(download_log(nodes, dir, *head, first(head.log), &mut writers).await?);
+        for part in &parts {
+            missing.extend(download_part(nodes, dir, part, first(part), &mut writers).await?);
         }
         attempts += 1;
         if missing.is_empty() {
@@ -200,7 +202,8 @@ async fn download(
         if attempts == ATTEMPTS_MAX {
             let ranges: Vec<String> = missing.iter().map(Gap::to_string).collect();
             let message = format!("cannot export: on every reachable node, {}", ranges.join(", and "));
-            let hint = "start the node that has the records; if it is permanently lost, remove it from the cluster";
+            let hint = "start the node that has the records, or remove it if it is permanently lost; if their file was \
+                        deleted, see `chancery audit accept-gap --help`";
             return Err(Failure::new(Exit::Unavailable, message).hint(hint));
         }
         tokio::time::sleep(CATCH_UP_POLL_INTERVAL).await;
@@ -209,27 +212,27 @@ async fn download(
 
 /// Downloads records `first..head.size`, except those already written. Stops at a range that no node has, and returns
 /// it.
-async fn download_log(
+async fn download_part(
     nodes: &mut [Client],
     dir: &Path,
-    head: Head,
+    Part { name, head, .. }: &Part,
     first: u64,
-    writers: &mut BTreeMap<LogName, LogWriter>,
+    writers: &mut BTreeMap<String, LogWriter>,
 ) -> Result<Option<Gap>, Failure> {
     let log = head.log;
-    let mut next = writers.get(&log).map_or(first, |writer| writer.builder.size());
+    let mut next = writers.get(name).map_or(first, |writer| writer.builder.size());
     while next < head.size {
         let chunk = match read_from_any(nodes, log, next, head.size).await? {
             Ok(chunk) => chunk,
             Err(gap) => return Ok(Some(gap)),
         };
         next = chunk.end();
-        let mut writer = match writers.remove(&log) {
+        let mut writer = match writers.remove(name) {
             Some(writer) => writer,
-            None => LogWriter::create(dir.join(log.to_string()), &chunk.start)?,
+            None => LogWriter::create(dir.join(name), &chunk.start)?,
         };
         writer.append(chunk.leaves)?;
-        writers.insert(log, writer);
+        writers.insert(name.clone(), writer);
     }
     Ok(None)
 }

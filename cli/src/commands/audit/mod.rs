@@ -1,5 +1,6 @@
 //! `chancery audit`: reads the audit logs and verifies them without trusting the nodes that store them.
 
+mod accept_gap;
 mod checkpoint;
 pub(crate) mod export;
 mod log_check;
@@ -48,6 +49,15 @@ pub(crate) enum AuditCommand {
     Verify(verify::VerifyArgs),
     /// Show the size of each log, what was pruned and archived, and the disk use
     Status,
+    /// Record that no node has some records of a node's log, so that copying and archiving continue after them
+    ///
+    /// Use this if a file of the log was deleted before the other nodes copied it. Every node must respond. It cannot
+    /// be undone, and `audit verify` reports the gap from then on.
+    AcceptGap {
+        /// The node that wrote the log, such as node-2
+        #[arg(value_parser = crate::input::values::parse_node_id)]
+        node: types::NodeId,
+    },
     /// Print the public key that verifies checkpoints, exports and archives
     PublicKey,
     /// Print a signed statement of all logs, to keep outside the cluster for `audit verify --checkpoint`
@@ -68,6 +78,7 @@ pub(crate) async fn run(command: AuditCommand, context: &Context) -> Result<(), 
         AuditCommand::Prove(args) => prove::run(args, &context.client().await?, context).await,
         AuditCommand::Verify(args) => verify::run(args, context).await,
         AuditCommand::Status => status::run(&context.client().await?, context).await,
+        AuditCommand::AcceptGap { node } => accept_gap::run(node, &context.client().await?, context).await,
         AuditCommand::PublicKey => checkpoint::public_key(&context.client().await?, context).await,
         AuditCommand::Checkpoint(args) => checkpoint::run(args, &context.client().await?, context).await,
         AuditCommand::Export { out } => export::run(&out, &context.client().await?, context).await,

@@ -81,7 +81,7 @@ pub(super) async fn run(args: ProveArgs, client: &Client, context: &Context) -> 
 async fn prove_inclusion(record_id: RecordId, client: &Client, context: &Context) -> Result<(), Failure> {
     let RecordId { log, index } = record_id;
     let heads = Heads::fetch(client).await?;
-    let (head, checkpoint) = heads.checkpoint(log)?;
+    let (head, checkpoint) = heads.checkpoint_covering(log, index)?;
     if let Some(gap) = heads.manifest.gaps.iter().find(|gap| gap.log == log && (gap.start..gap.end).contains(&index)) {
         return Err(Failure::new(Exit::NotFound, format!("cannot prove record {index}: {gap}")).hint(ARCHIVE_HINT));
     }

@@ -4,7 +4,7 @@ use std::fs::File;
 use std::io::{self, Read as _};
 use std::path::Path;
 
-use audit::manifest::Manifest;
+use audit::manifest::{Manifest, Part};
 use audit::note::NoteVerifier;
 use audit::{Checkpoint, Chunk, Frontier, Gap, Head, LogName};
 use chancery_client::proto::audit::v1::{GetHeadsRequest, GetHeadsResponse, ReadLeavesRequest};
@@ -50,13 +50,24 @@ impl Heads {
 
     /// Returns the committed head of `log` and its signed checkpoint.
     pub(super) fn checkpoint(&self, log: LogName) -> Result<(Head, String), Failure> {
-        let Some(head) = self.manifest.head(log) else {
+        self.checkpoint_covering(log, u64::MAX)
+    }
+
+    /// Like [`Heads::checkpoint`], but returns the head before the next gap if one follows record `index`.
+    pub(super) fn checkpoint_covering(&self, log: LogName, index: u64) -> Result<(Head, String), Failure> {
+        let Some(part) = self.manifest.parts().into_iter().rfind(|part| part.head.log == log && part.start <= index)
+        else {
             let message = format!("the cluster has no audit log `{log}`");
             return Err(Failure::new(Exit::NotFound, message).hint("chancery audit status"));
         };
-        match self.response.checkpoints.get(&log.to_string()) {
-            Some(note) if open_checkpoint(note, &self.key) == Ok(head) => Ok((head, note.clone())),
-            _ => Err(Failure::new(Exit::Unverified, format!("the node sent no valid checkpoint of log `{log}`"))),
+        Ok((part.head, self.signed_checkpoint(&part)?))
+    }
+
+    /// Returns the signed checkpoint of a part of the manifest.
+    pub(super) fn signed_checkpoint(&self, Part { name, head, .. }: &Part) -> Result<String, Failure> {
+        match self.response.checkpoints.get(name) {
+            Some(note) if open_checkpoint(note, &self.key) == Ok(*head) => Ok(note.clone()),
+            _ => Err(Failure::new(Exit::Unverified, format!("the node sent no valid checkpoint of log `{name}`"))),
         }
     }
 }

@@ -30,7 +30,7 @@ pub(crate) struct VerifyArgs {
     /// Also check that the logs extend this earlier output of `audit checkpoint`; can be repeated
     #[arg(long, value_name = "FILE")]
     checkpoint: Vec<PathBuf>,
-    /// Do not fail because records of this log were lost when its node was removed; can be repeated
+    /// Do not fail because records of this log were lost with its node or with a deleted file; can be repeated
     #[arg(long, value_name = "LOG", value_parser = parse_log)]
     accept_lost: Vec<LogName>,
 }
@@ -81,7 +81,7 @@ async fn verify_cluster(
     let key = key.unwrap_or_else(|| first.key.clone());
     let saved = args.saved_heads(&key, earlier)?;
     // Check every copy against the heads reported by all nodes, so that a single lying node is detected.
-    let committed: Vec<Head> = nodes.iter().flat_map(|(_, heads)| heads.manifest.heads.iter().copied()).collect();
+    let committed: Vec<Head> = nodes.iter().flat_map(|(_, heads)| heads.manifest.parts()).map(|part| part.head).collect();
     let (mut logs, mut gaps, mut findings) = (Vec::new(), Vec::new(), Vec::new());
     for (node, heads) in nodes {
         let has_key = heads.key == key;

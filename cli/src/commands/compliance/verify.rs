@@ -180,7 +180,7 @@ mod tests {
     fn only_a_report_manifest_signed_by_the_key_is_accepted() {
         let text = manifest().to_string();
         let audit_manifest =
-            ::audit::manifest::Manifest { cluster: CLUSTER, at: Time(1), heads: Vec::new(), gaps: Vec::new() };
+            ::audit::manifest::Manifest { cluster: CLUSTER, at: Time(1), heads: Vec::new(), gaps: Vec::new(), before_gaps: Vec::new() };
         for (expected, note) in [
             ("not a signed note", text.clone()),
             ("not signed by this key", signer(2).sign(&text)),

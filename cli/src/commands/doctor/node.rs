@@ -47,6 +47,9 @@ pub(super) fn check_backups(config: &Config, metrics: Option<&Metrics>, now: Tim
     let fix = "look for `backup` in the node's log";
     let age_of = |name| metrics.value(name).filter(|at| *at > 0.0).map(|at| now.since(from_unix_seconds(at as u64)));
     match age_of("backup_last_success_timestamp_seconds") {
+        Some(age) if metrics.is_set("backup_failing") => {
+            report.fail("backups", format!("the latest attempt failed; the newest in {destination} is {age} old"), fix);
+        }
         Some(age) if age > Millis::from_secs(2 * interval.as_secs()) => {
             report.fail("backups", format!("the newest in {destination} is {age} old"), fix);
         }
@@ -168,6 +171,20 @@ mod tests {
                            fix: renew it as docs/runbooks/expiry.md describes
             FAIL  expiry   certificate_issuer corp expired 1h ago
                            fix: renew it as docs/runbooks/expiry.md describes"#]],
+        );
+    }
+
+    #[test]
+    fn failed_backup_fails_although_an_earlier_one_is_recent() {
+        check(
+            "ready 1\nbackup_last_success_timestamp_seconds 996340\nbackup_failing 1",
+            &expect_test::expect![[r#"
+            ok    node     ready
+            skip  clock    no other voter to compare with
+            FAIL  backups  the latest attempt failed; the newest in /backups is 1h1m old
+                           fix: look for `backup` in the node's log
+            ok    journal  no write is failing
+            ok    expiry   no certificate or credential expires soon"#]],
         );
     }
 

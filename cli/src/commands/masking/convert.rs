@@ -22,6 +22,9 @@ const CALL_BYTES_MAX: usize = BATCH_BYTES_MAX - 2 * VALUE_BYTES_MAX;
 /// How many times to repeat a call that was still rate limited at its timeout. The SDK retries until then.
 const RATE_LIMIT_RETRIES: u32 = 30;
 const RATE_LIMIT_DELAY: Duration = Duration::from_secs(1);
+const UNMASKABLE_HINT: &str = "if the value stands for NULL, pass it as --null; or else pass --redact-unmaskable";
+/// What replaces a redacted value.
+const REDACTED: &str = "****";
 
 /// What to do with the values of one column.
 #[derive(PartialEq, Eq, Debug)]
@@ -39,6 +42,8 @@ pub(super) struct Converter {
     pub(super) syntax: Syntax,
     /// The name and conversion of each column, in the order of [`Rules::columns`].
     pub(super) columns: Vec<(String, Conversion)>,
+    /// Whether a value that its key cannot mask becomes [`REDACTED`], which unmasking and remasking then keep.
+    pub(super) redact_unmaskable: bool,
 }
 
 /// A converted chunk.
@@ -50,10 +55,18 @@ pub(super) struct Converted {
     pub(super) values: u64,
     /// The columns that were not unmasked in clear, each with its view.
     pub(super) views: BTreeSet<(String, &'static str)>,
+    /// The columns that have values which their key could not mask, each with their number.
+    pub(super) unmaskable: Vec<(String, u64)>,
 }
 
 /// A value to replace, with the number of its row.
 type Slot<'a> = (u64, &'a mut String);
+
+impl Conversion {
+    const fn is_remote(&self) -> bool {
+        !matches!(self, Self::Keep | Self::Redact { .. })
+    }
+}
 
 impl Converter {
     /// Converts every cell, or fails. The calls for one chunk are sequential, which bounds the calls in flight.
@@ -69,8 +82,12 @@ impl Converter {
                 converted.values += 1;
             }
         }
-        for ((name, conversion), slots) in self.columns.iter().zip(slots) {
-            let views = self.convert_column(name, conversion, slots).await?;
+        for ((name, conversion), mut slots) in self.columns.iter().zip(slots) {
+            let views = self.convert_column(name, conversion, slots.iter_mut().collect()).await?;
+            let redacted = slots.iter().filter(|(_, value)| value.as_str() == REDACTED).count() as u64;
+            if self.redact_unmaskable && conversion.is_remote() && redacted > 0 {
+                converted.unmaskable.push((name.clone(), redacted));
+            }
             converted.views.extend(views.into_iter().map(|view| (name.clone(), view)));
         }
         for row in &rows {
@@ -85,16 +102,23 @@ impl Converter {
         &self,
         name: &str,
         conversion: &Conversion,
-        mut slots: Vec<Slot<'_>>,
+        mut slots: Vec<&mut Slot<'_>>,
     ) -> Result<Vec<&'static str>, Failure> {
         let column = (self.syntax != Syntax::Lines).then(|| format!("column `{}`", printable(name)));
         let at_row = |row: u64, failure: Failure| match &column {
             Some(column) => failure.with_prefix(&format!("row {row}, {column}")),
             None => failure.with_prefix(&format!("row {row}")),
         };
-        let is_remote = !matches!(conversion, Conversion::Keep | Conversion::Redact { .. });
+        let is_remote = conversion.is_remote();
+        let may_redact = self.redact_unmaskable && matches!(conversion, Conversion::Mask(_));
+        if self.redact_unmaskable && is_remote {
+            for (_, value) in slots.iter_mut().filter(|(_, value)| may_redact && value.len() > VALUE_BYTES_MAX) {
+                REDACTED.clone_into(value);
+            }
+            slots.retain(|(_, value)| value.as_str() != REDACTED);
+        }
         if let Some((row, _)) = slots.iter().find(|(_, value)| is_remote && value.len() > VALUE_BYTES_MAX) {
-            return Err(at_row(*row, Failure::new(Exit::Invalid, "the value is too long to mask: use `redact`")));
+            return Err(at_row(*row, Failure::new(Exit::Invalid, "the value is too long to mask: use `redact` or --redact-unmaskable")));
         }
         let (mut views, mut remaining) = (Vec::new(), slots.as_mut_slice());
         while !remaining.is_empty() {
@@ -110,7 +134,19 @@ impl Converter {
                 return Err(internal("the node returned the wrong number of results"));
             }
             for ((row, value), result) in batch.iter_mut().zip(results) {
-                **value = masking_value(result).map_err(|refusal| at_row(*row, Failure::from_item_refusal(refusal)))?;
+                **value = match masking_value(result) {
+                    Ok(converted) => converted,
+                    Err(refusal) => {
+                        let is_unmaskable = matches!(conversion, Conversion::Mask(_))
+                            && matches!(refusal.reason, Reason::InvalidArgument | Reason::LimitExceeded);
+                        let failure = at_row(*row, Failure::from_item_refusal(refusal));
+                        match (is_unmaskable, may_redact) {
+                            (true, true) => REDACTED.to_owned(),
+                            (true, false) => return Err(failure.hint(UNMASKABLE_HINT)),
+                            (false, _) => return Err(failure),
+                        }
+                    }
+                };
             }
             views.extend(view);
         }
@@ -200,7 +236,7 @@ pub(super) fn redact(value: &str, keep_last: usize) -> String {
     let length = value.chars().count();
     let hidden = length.saturating_sub(keep_last);
     let skipped = if hidden * 3 >= length { hidden } else { length };
-    "****".chars().chain(value.chars().skip(skipped)).collect()
+    REDACTED.chars().chain(value.chars().skip(skipped)).collect()
 }
 
 /// Returns how many of the leading values, given by their sizes, fit in one call. It is at least one.

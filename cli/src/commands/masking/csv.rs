@@ -91,11 +91,11 @@ impl<'a> CsvParser<'a> {
     }
 }
 
-/// Appends a field, in quotes if it needs them or if the field that it replaces had them.
-pub(super) fn write_field(value: &str, delimiter: u8, was_quoted: bool, output: &mut Vec<u8>) {
+/// Appends a field, in quotes if it needs them or if `quote` is set.
+pub(super) fn write_field(value: &str, delimiter: u8, quote: bool, output: &mut Vec<u8>) {
     // PostgreSQL reads an unquoted `\.` as the end of the data, and an unquoted empty field as NULL.
     let is_special = |byte: u8| byte == delimiter || matches!(byte, b'"' | b'\r' | b'\n');
-    if was_quoted || matches!(value, "" | "\\.") || value.bytes().any(is_special) {
+    if quote || matches!(value, "" | "\\.") || value.bytes().any(is_special) {
         output.push(b'"');
         output.extend_from_slice(value.replace('"', "\"\"").as_bytes());
         output.push(b'"');

@@ -93,6 +93,13 @@ struct DataArgs {
     /// Field delimiter of CSV: a punctuation character, or `tab` [default: ,]
     #[arg(long, value_name = "CHAR", value_parser = parse_delimiter)]
     delimiter: Option<u8>,
+    /// Leave unquoted values that equal this text as they are, such as `\N` or NULL; not for JSON
+    #[arg(long = "null", value_name = "TEXT")]
+    null_marker: Option<String>,
+    /// When masking, write `****` for a value that the key cannot mask, instead of failing; otherwise, leave `****` as
+    /// it is
+    #[arg(long)]
+    redact_unmaskable: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
@@ -116,6 +123,8 @@ struct Summary {
     unchanged_columns: Vec<String>,
     /// Columns for which policy allowed only the view `partial` or `redacted`.
     views: BTreeMap<String, BTreeSet<&'static str>>,
+    /// The number of values in each column that are `****` because its key could not mask them.
+    unmaskable: BTreeMap<String, u64>,
 }
 
 /// Masks a data set.
@@ -179,6 +188,9 @@ impl DataArgs {
         let is_jsonl = extension.is_some_and(|extension| extension == "jsonl" || extension == "ndjson");
         match (self.data_format.unwrap_or(if is_jsonl { DataFormat::Jsonl } else { DataFormat::Csv }), self.delimiter) {
             (DataFormat::Csv, delimiter) => Ok(Syntax::Csv { delimiter: delimiter.unwrap_or(b',') }),
+            (DataFormat::Jsonl, None) if self.null_marker.is_some() => {
+                Err(Failure::new(Exit::Usage, "--null does not apply to JSON, whose nulls are kept anyway: remove it"))
+            }
             (DataFormat::Jsonl, None) => Ok(Syntax::JsonLines),
             (DataFormat::Jsonl, Some(_)) => {
                 Err(Failure::new(Exit::Usage, "--delimiter applies only to CSV: remove it"))
@@ -199,6 +211,10 @@ impl Show for Summary {
         for (column, views) in &self.views {
             let views = Vec::from_iter(views.iter().copied()).join(" or ");
             lines.push(format!("policy allowed only the {views} view of `{}`", printable(column)));
+        }
+        for (column, count) in &self.unmaskable {
+            let (values, column) = (counted(*count, "unmaskable value"), printable(column));
+            lines.push(format!("`{column}` has **** in place of {values}"));
         }
         lines.join("\n")
     }
@@ -231,8 +247,9 @@ async fn convert_all(
     context: &Context,
 ) -> Result<(), Failure> {
     let (input, total) = data.files.open_input().await?;
-    let reader = Reader::new(input, syntax, rules)?;
-    let converter = Converter { client, syntax, columns: rules.columns.keys().cloned().zip(conversions).collect() };
+    let reader = Reader::new(input, syntax, rules)?.with_null_marker(data.null_marker.as_deref());
+    let columns = rules.columns.keys().cloned().zip(conversions).collect();
+    let converter = Converter { client, syntax, columns, redact_unmaskable: data.redact_unmaskable };
     let (mut output, progress) = (Output::create(data.files.output.as_deref())?, Progress::new(total));
     let kept = converter.columns.iter().filter(|(_, conversion)| *conversion == Conversion::Keep);
     let unchanged_columns = kept.map(|(column, _)| column.clone()).collect();
@@ -250,6 +267,10 @@ async fn convert_all(
         progress.set(bytes_read);
         summary.rows += chunk.rows;
         summary.values += chunk.values;
+        for (column, count) in chunk.unmaskable {
+            summary.values -= count;
+            *summary.unmaskable.entry(column).or_default() += count;
+        }
         for (column, view) in chunk.views {
             summary.views.entry(column).or_default().insert(view);
         }

@@ -1,6 +1,7 @@
 //! Reads a data set row by row, and locates the values to convert. No error contains any of a row's data.
 
 use std::ops::Range;
+use std::sync::Arc;
 
 use tokio::io::{AsyncBufReadExt as _, AsyncRead, AsyncReadExt as _, BufReader};
 use types::limits::MASKING_VALUES_MAX;
@@ -35,6 +36,7 @@ pub(crate) struct Row {
     pub(super) bytes: Vec<u8>,
     /// The values to convert, in the order of their spans.
     pub(crate) cells: Vec<Cell>,
+    null_marker: Option<Arc<str>>,
 }
 
 /// A value in a column that the rules convert. Nulls and empty values have no cell.
@@ -50,6 +52,8 @@ pub(crate) struct Cell {
 pub(crate) struct Reader<'a, R> {
     input: BufReader<R>,
     parser: Parser<'a>,
+    /// The unquoted text that stands for NULL.
+    null_marker: Option<Arc<str>>,
     rows: u64,
     /// A terminal can return more input after the end, so it must not be read again.
     is_at_end: bool,
@@ -69,7 +73,12 @@ impl<'a, R: AsyncRead + Unpin> Reader<'a, R> {
             Syntax::JsonLines => Parser::JsonLines(JsonParser::new(rules).map_err(invalid)?),
             Syntax::Lines => Parser::Lines,
         };
-        Ok(Self { input: BufReader::with_capacity(256 * 1_024, input), parser, rows: 0, is_at_end: false })
+        Ok(Self { input: BufReader::with_capacity(256 * 1_024, input), parser, null_marker: None, rows: 0, is_at_end: false })
+    }
+
+    /// Sets the unquoted text that stands for NULL.
+    pub(super) fn with_null_marker(self, marker: Option<&str>) -> Self {
+        Self { null_marker: marker.map(Arc::from), ..self }
     }
 
     /// Returns the next rows, or none at the end of the input. The last call checks that every rule was used.
@@ -124,11 +133,13 @@ impl<'a, R: AsyncRead + Unpin> Reader<'a, R> {
                 .map_err(|_| "the line is not UTF-8: convert the input".to_owned()),
         };
         let mut cells = cells.map_err(|problem| invalid(format!("row {number}: {problem}")))?;
-        cells.retain(|cell| !cell.value.is_empty());
+        // A span includes any quotes, so a quoted marker is a value, as in PostgreSQL.
+        let is_null = |cell: &Cell| content.get(cell.span.clone()) == self.null_marker.as_deref().map(str::as_bytes);
+        cells.retain(|cell| !cell.value.is_empty() && !is_null(cell));
         for cell in &mut cells {
             cell.span = cell.span.start + offset..cell.span.end + offset;
         }
-        Ok(Row { number, bytes, cells })
+        Ok(Row { number, bytes, cells, null_marker: self.null_marker.clone() })
     }
 }
 
@@ -148,17 +159,18 @@ impl Row {
         let mut copied = 0;
         for Cell { span, value, .. } in &self.cells {
             output.extend_from_slice(self.bytes.get(copied..span.start).unwrap_or_default());
+            let looks_null = self.null_marker.as_deref() == Some(value.as_str());
             match syntax {
                 Syntax::Csv { delimiter } => {
-                    csv::write_field(value, delimiter, self.bytes.get(span.start) == Some(&b'"'), output);
+                    csv::write_field(value, delimiter, looks_null || self.bytes.get(span.start) == Some(&b'"'), output);
                 }
                 Syntax::JsonLines => {
                     serde_json::to_writer(&mut *output, value).map_err(|error| invalid(error.to_string()))?;
                 }
-                Syntax::Lines if value.contains('\n') => {
+                Syntax::Lines if looks_null || value.contains('\n') => {
                     let row = self.number;
                     return Err(invalid(format!(
-                        "row {row}: the result has a line break: use --rules with CSV or JSON"
+                        "row {row}: the result has a line break or equals --null: use --rules with CSV or JSON"
                     )));
                 }
                 Syntax::Lines => output.extend_from_slice(value.as_bytes()),

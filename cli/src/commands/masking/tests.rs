@@ -2,7 +2,7 @@
 
 use super::convert::{Conversion, batch_length, plan_remask, redact};
 use super::output::Output;
-use super::reader::{ROW_BYTES_MAX, Syntax};
+use super::reader::{ROW_BYTES_MAX, Reader, Syntax};
 use super::rules::Rules;
 use crate::commands::fuzzing::rewrite;
 use crate::failure::Failure;
@@ -49,6 +49,19 @@ fn only_selected_values_change() {
     ] {
         assert_eq!(mark(syntax, rules, input.as_bytes()), Ok(expected.to_owned()), "{input}");
     }
+}
+
+#[tokio::test]
+async fn null_marker_is_kept_and_a_result_never_looks_like_it() {
+    let (rules, mut output) = (rules(CARD).expect("valid rules"), Vec::new());
+    let reader = Reader::new(&b"card\n\\N\n\"\\N\"\n1\n"[..], CSV, &rules).expect("valid rules");
+    for mut row in reader.with_null_marker(Some("\\N")).next_chunk().await.expect("parses") {
+        for cell in &mut row.cells {
+            cell.value = if cell.value == "1" { "\\N" } else { "x" }.to_owned();
+        }
+        row.write(CSV, &mut output).expect("writes");
+    }
+    assert_eq!(String::from_utf8_lossy(&output), "card\n\\N\n\"x\"\n\"\\N\"\n");
 }
 
 #[test]

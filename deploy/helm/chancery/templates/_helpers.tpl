@@ -83,7 +83,7 @@ type = "awskms"
 
 [console]
 enabled = {{ .Values.console.enabled }}
-{{- include "chancery.settings" (pick .Values.console "url") }}
+{{- if .Values.console.enabled }}{{ include "chancery.settings" (pick .Values.console "url") }}{{ end }}
 
 [log]
 format = "json"

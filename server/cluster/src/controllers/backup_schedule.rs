@@ -70,6 +70,8 @@ impl BackupScheduler {
     /// Creates one backup and reports the outcome in the metrics, the log and the audit log.
     async fn back_up(&self, destination: &str) -> Result<(), ()> {
         let result = self.create_backup().await;
+        let is_failing = !result.as_ref().is_ok_and(|backup| backup.removed.is_ok());
+        self.node.local::<BackupMetrics>().failing.set(i64::from(is_failing));
         let mut event = Event::allowed(clock::now(), Principal::Node(self.unsealed.node), Action::CreateBackup);
         event.resource = Text::sanitize(&format!("nodes/{}", self.unsealed.node.0));
         let outcome = match result {

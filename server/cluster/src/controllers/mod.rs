@@ -7,6 +7,7 @@ mod node_loop;
 mod node_report;
 mod peer_allowlist;
 mod removal;
+mod rollback;
 mod root_key_rotation;
 
 use std::sync::Arc;

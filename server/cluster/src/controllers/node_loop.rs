@@ -16,6 +16,7 @@ use tokio::sync::watch;
 
 use super::node_report::NodeReporter;
 use super::removal::RemovalCheck;
+use super::rollback::{OwnLog, RollbackCheck};
 use crate::phase_control::PhaseControl;
 
 /// Interval between reconciliations when the membership does not change.
@@ -26,6 +27,7 @@ const TICK_INTERVAL: Duration = Duration::from_millis(250);
 struct Steps {
     removal: RemovalCheck,
     lease: LeaseRenewal,
+    rollback: RollbackCheck,
     report: NodeReporter,
     clock_skew: ClockSkewCheck,
     authn_failures: AuthnFailureFlush,
@@ -67,7 +69,12 @@ async fn reconcile_loop(node: &Arc<Node>, unsealed: &UnsealedNode, mut members: 
         if !state.is_initialized() {
             continue;
         }
-        steps.report.reconcile(node, unsealed).await;
+        match steps.rollback.reconcile(unsealed).await {
+            OwnLog::Intact => steps.report.reconcile(node, unsealed).await,
+            OwnLog::Unverified => {}
+            // The supervisor stops the node with an error.
+            OwnLog::RolledBack => return,
+        }
         steps.clock_skew.reconcile(node, unsealed, &state);
         steps.authn_failures.reconcile(node, unsealed).await;
     }

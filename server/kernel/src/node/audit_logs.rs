@@ -12,7 +12,9 @@ use audit::proof::verify_consistency;
 use audit::{Chunk, Frontier, Gap, GapCause, Hash, Head, LogName};
 use futures::future::join_all;
 use parking_lot::Mutex;
-use proto::member::v1::{CommitAuditHeadRequest, FetchAuditLeavesRequest, FetchAuditLeavesResponse};
+use proto::member::v1::{
+    AuditRange, CommitAuditHeadRequest, FetchAuditLeavesRequest, FetchAuditLeavesResponse, ListAuditRangesResponse,
+};
 use state::State;
 use tokio::sync::Notify;
 use tokio::time::timeout;
@@ -96,10 +98,10 @@ pub fn gaps(unsealed: &UnsealedNode, state: &State) -> Vec<Gap> {
         if unsealed.local::<AuditLogs>().behind.lock().contains(&log) {
             missing.push(local_head(unsealed, log).size..size);
         }
-        let pruned = state.audit_log(log).pruned.size();
-        let missing = missing.into_iter().map(|range| (range.start.max(pruned), range.end.min(size)));
-        let missing = missing.filter(|(start, end)| start < end);
-        gaps.extend(missing.map(|(start, end)| Gap { log, start, end, cause: GapCause::Missing }));
+        let row = state.audit_log(log);
+        let missing = missing.into_iter().map(|range| range.start.max(row.pruned.size())..range.end.min(size));
+        let missing = missing.flat_map(|range| row.without_lost(range));
+        gaps.extend(missing.map(|Range { start, end }| Gap { log, start, end, cause: GapCause::Missing }));
     }
     gaps.sort_by_key(|gap| (gap.log, gap.start));
     gaps
@@ -167,13 +169,15 @@ pub async fn extend_copy(unsealed: &UnsealedNode, head: &Head, accept: Accept) {
     if log == unsealed.audit.node_log() {
         return;
     }
-    let pruned = unsealed.state().audit_log(log).pruned;
-    if unsealed.audit.head(log).is_none_or(|local| local.size < pruned.size()) {
-        store(unsealed, log, Chunk { start: pruned, leaves: Vec::new() }).await;
+    let row = unsealed.state().audit_log(log);
+    if unsealed.audit.head(log).is_none_or(|local| local.size < row.pruned.size()) {
+        store(unsealed, log, Chunk { start: row.pruned.clone(), leaves: Vec::new() }).await;
     }
-    let (size, mut peers) = (|| local_head(unsealed, log).size, sources(unsealed, log));
+    let (size, mut peers) = (|| row.skip_lost(local_head(unsealed, log).size), sources(unsealed, log));
     while size() < head.size {
-        let progressed = fetch_and_store(unsealed, &mut peers, head, size()..head.size, accept).await;
+        let start = size();
+        let target = row.proving_head(start, head);
+        let progressed = fetch_and_store(unsealed, &mut peers, &target, start..target.size, accept).await;
         if size() < head.size {
             mark_behind(unsealed, log);
             if !progressed {
@@ -196,10 +200,12 @@ pub(crate) fn mark_caught_up(unsealed: &UnsealedNode, log: LogName) {
 
 /// Fetches committed records that are missing before the end of a local log, for example because a file was deleted.
 pub async fn repair(unsealed: &UnsealedNode, head: &Head) {
-    let pruned = unsealed.state().audit_log(head.log).pruned.size();
+    let row = unsealed.state().audit_log(head.log);
     let mut peers = sources(unsealed, head.log);
-    for gap in unsealed.audit.missing(head.log) {
-        let (start, end) = (gap.start.max(pruned), gap.end.min(head.size));
+    let wanted = |gap: Range<u64>| row.without_lost(gap.start.max(row.pruned.size())..gap.end.min(head.size));
+    let gaps: Vec<Range<u64>> = unsealed.audit.missing(head.log).into_iter().flat_map(wanted).collect();
+    for Range { start, end } in gaps {
+        let head = &row.proving_head(start, head);
         // Each chunk that is stored shortens the gap from its start.
         let remaining = || {
             let gap = unsealed.audit.missing(head.log).into_iter().find(|gap| gap.start < end && start < gap.end)?;
@@ -231,6 +237,37 @@ pub async fn serve_leaves(
         unproven: proof.is_none(),
         proof: proof.unwrap_or_default().iter().flat_map(|hash| hash.0).collect(),
     })
+}
+
+/// Returns the ranges of `log` that this node stores, without the pruned records.
+///
+/// # Errors
+/// Fails if the end of a range cannot be read, for example because its file was deleted a moment ago.
+pub async fn stored_ranges(unsealed: &UnsealedNode, log: &str) -> Result<ListAuditRangesResponse, Refusal> {
+    let log = LogName::parse(log).ok_or_else(|| Refusal::not_found("audit log", &log))?;
+    let (size, mut start) = (local_head(unsealed, log).size, unsealed.state().audit_log(log).pruned.size());
+    let mut ranges = Vec::new();
+    for gap in unsealed.audit.missing(log).into_iter().chain(std::iter::once(size..size)) {
+        if start < gap.start {
+            let end = unsealed.audit.read(log, gap.start, gap.start, 0).await?.start;
+            ranges.push(AuditRange { start_index: start, end_index: end.size(), end_root: end.root().0.to_vec() });
+        }
+        start = start.max(gap.end);
+    }
+    Ok(ListAuditRangesResponse { ranges })
+}
+
+/// Returns whether this node's own log contains the head that the node has committed. If not, its disk was rolled back.
+pub async fn contains_committed_head(unsealed: &UnsealedNode) -> bool {
+    // Read the state first: a head is durable before it is committed.
+    let Some(committed) = unsealed.state().audit_head(unsealed.audit.node_log()) else { return true };
+    let local = unsealed.audit_head();
+    if local.size <= committed.size {
+        return local == committed;
+    }
+    // Records that cannot be read are reported as missing or damaged instead.
+    let chunk = unsealed.audit.read(local.log, committed.size, committed.size, 0).await;
+    chunk.ok().is_none_or(|chunk| chunk.start.root() == committed.root)
 }
 
 fn local_head(unsealed: &UnsealedNode, log: LogName) -> Head {

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 
 use audit::{Frontier, Gap, GapCause, Head, LogName};
-use types::limits::{AUDIT_SINK_IDLE_MAX, AUDIT_SINK_NAME_BYTES_MAX, AUDIT_SINKS_MAX};
+use types::limits::{AUDIT_LOST_RANGES_MAX, AUDIT_SINK_IDLE_MAX, AUDIT_SINK_NAME_BYTES_MAX, AUDIT_SINKS_MAX};
 use types::{Action, NodeId, Reason, Refusal};
 
 use crate::areas::context::{ApplyContext, HandlerResult, hex, refuse};
 use crate::areas::description::{Actor, Approval, Description, Impact, Target};
-use crate::model::{AuditCommand, AuditLog, AuditSink, CloseCause, ClosedLog, PruneCause, Reply};
+use crate::model::{AuditCommand, AuditLog, AuditSink, CloseCause, ClosedLog, LostRange, PruneCause, Reply};
 use crate::store::State;
 
 /// These commands are how a nearly full disk is freed, so none of them counts as growing the state.
@@ -17,6 +17,10 @@ pub(crate) fn describe(command: &AuditCommand) -> Description<'_> {
         AuditCommand::Prune { .. } => Action::PruneAuditLog,
         AuditCommand::Archived { .. } => Action::ReportArchived,
         AuditCommand::Delivered { .. } => Action::ReportDelivered,
+        AuditCommand::Lost { node, .. } => {
+            let target = Target::node(*node);
+            return Description::new(Action::AcceptGap, target, Actor::Caller, Approval::Never, Impact::NONE);
+        }
     };
     Description::new(action, Target::cluster(), Actor::AnyNode, Approval::Never, Impact::NONE)
 }
@@ -27,6 +31,7 @@ pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &AuditCommand) -> Handl
         AuditCommand::Prune { log, start, cause } => prune(ctx, *log, start, *cause),
         AuditCommand::Archived { log, start, end } => record_archived(ctx, *log, *start, *end),
         AuditCommand::Delivered { sink, cursors } => record_delivered(ctx, sink, cursors),
+        AuditCommand::Lost { node, ranges } => record_lost(ctx, LogName::Node(*node), ranges),
     }
 }
 
@@ -59,6 +64,18 @@ impl State {
         let live = self.reports().filter_map(|(node, _)| self.audit_head(LogName::Node(node)));
         let closed = self.audit_log_table().iter().filter_map(|(_, row)| row.closed.map(|closed| closed.head));
         std::iter::once(self.cluster_audit_head()).chain(live).chain(closed).collect()
+    }
+
+    /// Returns the head before each lost range that follows retained records, ordered by log and size.
+    #[must_use]
+    pub fn audit_heads_before_lost(&self) -> Vec<Head> {
+        let mut heads = Vec::new();
+        for (log, row) in self.audit_log_table().iter() {
+            let size = self.audit_head(*log).map_or(0, |head| head.size);
+            let ranges = row.lost.iter().filter(|lost| row.pruned.size() < lost.before.size && lost.end <= size);
+            heads.extend(ranges.map(|lost| lost.before));
+        }
+        heads
     }
 
     /// Returns a log's pruned and archived ranges, and whether it is closed.
@@ -173,7 +190,7 @@ fn record_archived(ctx: &mut ApplyContext<'_>, log: LogName, start: u64, end: u6
         return refuse(Reason::InvalidArgument, message);
     }
     let row = ctx.state.audit_log(log);
-    let archive_start = if start <= row.archive_end { row.archive_start } else { start };
+    let archive_start = if start <= row.skip_lost(row.archive_end) { row.archive_start } else { start };
     let archive_end = row.archive_end.max(end);
     ctx.state.put_audit_log(log, AuditLog { archive_start, archive_end, ..row });
     Ok(Reply::Done)
@@ -206,6 +223,36 @@ fn record_delivered(ctx: &mut ApplyContext<'_>, sink: &str, delivered: &BTreeMap
     Ok(Reply::Done)
 }
 
+fn record_lost(ctx: &mut ApplyContext<'_>, log: LogName, ranges: &[LostRange]) -> HandlerResult {
+    let committed = find_head(ctx.state, log)?.size;
+    if ranges.is_empty() {
+        let message = format!("{log} has no new gap: a node has each of its records, so wait for them to be copied");
+        return refuse(Reason::PreconditionFailed, message);
+    }
+    if ranges.iter().any(|range| range.before.log != log || range.before.size >= range.end || range.end > committed) {
+        return refuse(Reason::InvalidArgument, format!("a lost range is not within the {committed} records of {log}"));
+    }
+    let row = ctx.state.audit_log(log);
+    let mut lost: Vec<LostRange> = row.lost.iter().chain(ranges).copied().collect();
+    lost.sort_by_key(|range| range.before.size);
+    lost.dedup_by(|next, kept| {
+        let touches = next.before.size <= kept.end;
+        if touches {
+            kept.end = kept.end.max(next.end);
+        }
+        touches
+    });
+    if lost.len() > AUDIT_LOST_RANGES_MAX {
+        let message = format!("{log} would have more than {AUDIT_LOST_RANGES_MAX} gaps: replace its node");
+        return refuse(Reason::LimitExceeded, message);
+    }
+    let listed: Vec<String> = ranges.iter().map(|range| format!("{}..{}", range.before.size, range.end)).collect();
+    ctx.audit_text("log", &log.to_string());
+    ctx.audit_text("lost", &listed.join(" "));
+    ctx.state.put_audit_log(log, AuditLog { lost, ..row });
+    Ok(Reply::Done)
+}
+
 fn find_head(state: &State, log: LogName) -> Result<Head, Refusal> {
     state.audit_head(log).ok_or_else(|| Refusal::not_found("audit log", &log))
 }
@@ -219,6 +266,7 @@ fn gaps(log: LogName, row: &AuditLog) -> Vec<Gap> {
         gap(archive_start, archive_end, GapCause::Archived),
         gap(archive_end, pruned, GapCause::Pruned),
     ];
+    gaps.extend(row.lost.iter().map(|lost| gap(lost.before.size, lost.end, GapCause::Lost)));
     if let Some(ClosedLog { head, committed_size, cause, .. }) = row.closed {
         let missing = if cause == CloseCause::Restored { GapCause::NotRestored } else { GapCause::Lost };
         gaps.push(gap(head.size, committed_size, missing));

@@ -1,12 +1,14 @@
 //! What has been pruned, archived and delivered of each audit log, and the logs of removed nodes.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use audit::{Frontier, Head, LogName};
 use serde::{Deserialize, Serialize};
-use types::Time;
+use types::{NodeId, Time};
 
-/// A step of audit log retention, archiving or delivery. Any node may propose one, and repeating one has no effect.
+/// A step of audit log retention, archiving or delivery. Any node may propose one other than `Lost`, and repeating
+/// one has no effect.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum AuditCommand {
     /// Removes the oldest records of a log from all nodes.
@@ -34,12 +36,20 @@ pub enum AuditCommand {
         /// The index of the next record to deliver, per log. The cursors of other logs are unchanged.
         cursors: BTreeMap<LogName, u64>,
     },
+    /// Records that no node has these records of a node's log, so that copying and archiving continue after them.
+    Lost {
+        /// The node that wrote the log.
+        node: NodeId,
+        /// The ranges that the leader found on no node.
+        ranges: Vec<LostRange>,
+    },
 }
 
 impl AuditCommand {
     pub(super) fn min_version(&self) -> u32 {
         match self {
             Self::Prune { .. } | Self::Archived { .. } | Self::Delivered { .. } => 1,
+            Self::Lost { .. } => 3,
         }
     }
 }
@@ -75,6 +85,43 @@ pub struct AuditLog {
     pub archive_end: u64,
     /// Set once the log's node is no longer in the cluster.
     pub closed: Option<ClosedLog>,
+    /// The ranges that an admin has accepted as lost, in order and apart from each other.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub lost: Vec<LostRange>,
+}
+
+/// Committed records that no node has.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct LostRange {
+    /// The head of the records before the range. A proof against a later head would need the lost records, so this
+    /// head takes its place.
+    pub before: Head,
+    /// Index after the last lost record.
+    pub end: u64,
+}
+
+impl AuditLog {
+    /// Returns the first index from `index` on that is not in a lost range.
+    #[must_use]
+    pub fn skip_lost(&self, index: u64) -> u64 {
+        self.lost.iter().find(|lost| (lost.before.size..lost.end).contains(&index)).map_or(index, |lost| lost.end)
+    }
+
+    /// Returns the parts of `range` that are not lost.
+    #[must_use]
+    pub fn without_lost(&self, range: Range<u64>) -> Vec<Range<u64>> {
+        let starts = std::iter::once(0).chain(self.lost.iter().map(|lost| lost.end));
+        let ends = self.lost.iter().map(|lost| lost.before.size).chain([u64::MAX]);
+        let parts = starts.zip(ends).map(|(start, end)| start.max(range.start)..end.min(range.end));
+        parts.filter(|part| !part.is_empty()).collect()
+    }
+
+    /// Returns the head against which record `index` can be proven: that before the next lost range, or `committed`.
+    #[must_use]
+    pub fn proving_head(&self, index: u64, committed: &Head) -> Head {
+        let mut heads = self.lost.iter().map(|lost| lost.before);
+        heads.find(|head| index < head.size && head.size < committed.size).unwrap_or(*committed)
+    }
 }
 
 /// The end of the audit log of a node that is no longer in the cluster.

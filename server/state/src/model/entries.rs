@@ -47,12 +47,16 @@ pub enum EntryCommand {
 
 impl EntryCommand {
     pub(super) fn min_version(&self) -> u32 {
+        let min_version = |body: &EntryBody| match body.mesh {
+            None | Some(MeshMode::Monitor | MeshMode::Enforce) => 1,
+            Some(MeshMode::EnforceExtendedPaths) => 3,
+        };
         match self {
-            Self::Create { .. }
-            | Self::Update { .. }
-            | Self::Delete { .. }
-            | Self::WriteBatch(..)
-            | Self::Prune { .. } => 1,
+            Self::Create { body, .. } | Self::Update { body, .. } => min_version(body),
+            Self::WriteBatch(batch) => {
+                batch.updates.iter().chain(&batch.creates).map(|(_, body)| min_version(body)).max().unwrap_or(1)
+            }
+            Self::Delete { .. } | Self::Prune { .. } => 1,
         }
     }
 }

@@ -238,3 +238,25 @@ fn audit_rows_and_commands_survive_encoding() {
     assert_eq!(loaded.sink_cursors("siem").get(&LOG), Some(&6));
     assert_eq!(state::codec::decode::<Command>(&state::codec::encode(&command)), Ok(command));
 }
+
+#[test]
+fn lost_ranges_are_merged_and_archiving_continues_after_them() {
+    let mut cluster = cluster();
+    let lose = |start, end| {
+        let ranges = vec![state::LostRange { before: tree(start).head(LOG), end }];
+        Command::Audit(AuditCommand::Lost { node: TWO, ranges })
+    };
+    assert!(propose(&mut cluster, TWO, lose(2, 4)).reply.is_err(), "a node must not write off records");
+    assert!(cluster.execute_as(crate::common::root(), lose(2, 11)).reply.is_err());
+    for (start, end) in [(2, 4), (4, 6)] {
+        cluster.execute_as(crate::common::root(), lose(start, end)).reply.expect("records the gap");
+    }
+    assert_eq!(cluster.state.audit_gaps(), [audit::Gap { log: LOG, start: 2, end: 6, cause: Lost }]);
+    assert_eq!(cluster.state.audit_heads_before_lost(), [tree(2).head(LOG)]);
+    for (start, end) in [(0, 2), (6, 10)] {
+        archive(&mut cluster, LOG, start, end).reply.expect("archives");
+    }
+    let row = cluster.state.audit_log(LOG);
+    assert_eq!((row.archive_start, row.archive_end), (0, 10));
+    assert_eq!(row.without_lost(1..8), [1..2, 6..8]);
+}

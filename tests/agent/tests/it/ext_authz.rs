@@ -2,17 +2,20 @@
 
 use std::num::NonZeroU32;
 use std::path::Path;
+use std::sync::Arc;
 
-use agent_tests::{Cluster, RunningAgent, eventually, own_uid};
+use agent::{Cache, ServeConfig, UpstreamError};
+use agent_tests::{Cluster, RunningAgent, UnreachableUpstream, eventually, own_uid};
 use ca::mesh::{MeshChange, MeshDocument, MeshPolicies};
+use crypto::SecretBytes;
 use proto::envoy_auth as wire;
 use proto::rpc::RpcChannel as _;
-use proto::workload::X509svidRequest;
+use proto::workload::{JwtsvidRequest, X509svidRequest};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 use tonic::Code;
 use tonic::transport::Channel;
-use types::{MeshMode, NamespaceName, PolicyName};
+use types::{MeshMode, Millis, NamespaceName, PolicyName};
 
 const POLICY: &str = r#"permit (principal, action == Action::"HttpRequest", resource) when { context.path == "/a" };"#;
 
@@ -109,4 +112,62 @@ async fn only_attested_proxy_gets_decisions() {
     cluster.register("orders", &[own_uid()], 1, "");
     eventually("the open connection to lose its attestation", is_refused).await;
     agent.stop().await;
+}
+
+#[tokio::test]
+async fn restart_during_an_outage_keeps_the_policy_tokens_and_decisions() {
+    let (cluster, dir) = (Cluster::new(), tempfile::tempdir().expect("creates a directory"));
+    let configure = |max_outage: Millis| {
+        let cache = Cache::new(dir.path().join("cache"), &SecretBytes::from_vec(vec![1; 32]));
+        move |mut config: ServeConfig| {
+            (config.mesh.enabled, config.mesh.max_outage) = (true, max_outage);
+            ServeConfig { cache: Some(Arc::new(cache)), ..config }
+        }
+    };
+    let hour = Millis::from_hours(1);
+    cluster.register_mesh("orders", own_uid(), MeshMode::Enforce);
+    let document = MeshDocument { text: POLICY.to_owned(), forbid_only: false };
+    let documents = [(PolicyName::parse("traffic").expect("valid name"), document)].into();
+    cluster.change_mesh([
+        MeshChange::Policies(None, Some(MeshPolicies::default())),
+        MeshChange::Policies(NamespaceName::parse("default").ok(), Some(MeshPolicies { revision: 1, documents })),
+    ]);
+    let agent = RunningAgent::start_with(cluster.clone(), configure(hour)).await;
+    let channel = crate::channel(&agent.socket()).await;
+    let token = eventually("a JWT-SVID", || fetch_token(&channel)).await;
+    let svid = fetch_certificate(&channel).await;
+    eventually("the policy", || async { check(&channel, &svid, Some("/a")).await.ok()?.ok_response }).await;
+    agent.stop().await;
+
+    let agent = RunningAgent::start_with(UnreachableUpstream, configure(hour)).await;
+    let channel = crate::channel(&agent.socket()).await;
+    eventually("the saved policy", || async { check(&channel, &svid, Some("/a")).await.ok()?.ok_response }).await;
+    assert_eq!(http_status(&channel, &svid, "/during-the-outage").await, Some(403));
+    assert_eq!(fetch_token(&channel).await, Some(token));
+    agent.stop().await;
+
+    // Each start waits two seconds for the cluster, so the policy is now older than this limit.
+    let agent = RunningAgent::start_with(UnreachableUpstream, configure(Millis::from_secs(3))).await;
+    let channel = crate::channel(&agent.socket()).await;
+    eventually("the cached entries", || fetch_token(&channel)).await;
+    assert_eq!(http_status(&channel, &svid, "/a").await, Some(503), "a restart must not extend `mesh.max_outage`");
+    agent.stop().await;
+
+    let agent = RunningAgent::start_with(cluster.clone(), configure(hour)).await;
+    let paths = || cluster.traffic().into_iter().filter_map(|(record, _)| Some(record.http?.path));
+    eventually("the saved denial", || async { paths().find(|path| path == "/during-the-outage") }).await;
+    cluster.refuse(Some(UpstreamError::Refused("banned".to_owned())));
+    let is_empty = || async { std::fs::read_dir(dir.path()).expect("lists").next().is_none().then_some(()) };
+    eventually("a banned agent to delete its files", is_empty).await;
+    agent.stop().await;
+}
+
+async fn http_status(channel: &Channel, certificate: &str, path: &str) -> Option<i32> {
+    Some(check(channel, certificate, Some(path)).await.ok()?.denied_response?.status?.code)
+}
+
+async fn fetch_token(channel: &Channel) -> Option<String> {
+    let mut request = tonic::Request::new(JwtsvidRequest { audience: vec!["db".to_owned()], ..Default::default() });
+    request.metadata_mut().insert("workload.spiffe.io", "true".parse().expect("valid value"));
+    Some(channel.unary(request).await.ok()?.into_inner().svids.pop()?.svid)
 }

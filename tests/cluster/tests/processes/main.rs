@@ -28,6 +28,7 @@ mod membership;
 mod memory_protection;
 mod named_contexts;
 mod node_join;
+mod operations;
 mod pkcs11_seal;
 mod policy_commands;
 mod random_operations;

@@ -170,6 +170,13 @@ fn selector_matches(selector: &str, pod: &Value, container: &Value) -> bool {
 }
 
 fn path(input: &[u8]) {
+    if let Some(path) = super::text(input).and_then(::agent::fuzzing::normalize_extended_path) {
+        assert_eq!(::agent::fuzzing::normalize_extended_path(&path).as_ref(), Some(&path));
+        for reading in ::agent::fuzzing::other_readings(&path) {
+            let is_normal = ::agent::fuzzing::normalize_extended_path(&reading).as_ref() == Some(&reading);
+            assert!(is_normal, "{path} can be read as {reading}");
+        }
+    }
     let Some(path) = super::text(input).and_then(::agent::fuzzing::normalize_path) else { return };
     assert_eq!(::agent::fuzzing::normalize_path(&path).as_ref(), Some(&path), "normalizing again changed the path");
     assert!(path.starts_with('/') && path.bytes().all(|byte| byte.is_ascii_graphic()), "{path}");

@@ -228,7 +228,7 @@ impl Archiver {
         for Head { log, .. } in state.audit_heads() {
             let row = state.audit_log(log);
             let (start, head) = match uploads.iter().find(|upload| upload.end.log == log) {
-                Some(upload) if upload.start == row.archive_end => (row.archive_start, upload.end),
+                Some(upload) if upload.start == row.skip_lost(row.archive_end) => (row.archive_start, upload.end),
                 Some(upload) => (upload.start, upload.end),
                 None if row.pruned.size() > row.archive_end => (row.pruned.size(), row.pruned.head(log)),
                 None if row.pruned.size() == row.archive_end => (row.archive_start, row.pruned.head(log)),
@@ -243,7 +243,9 @@ impl Archiver {
                 gaps.push(Gap { log, start: 0, end: start, cause: GapCause::Pruned });
             }
         }
-        Manifest { cluster: self.unsealed.cluster, at: clock::now(), heads, gaps }
+        let mut before_gaps = state.audit_heads_before_lost();
+        before_gaps.retain(|before| heads.iter().any(|head| head.log == before.log && before.size < head.size));
+        Manifest { cluster: self.unsealed.cluster, at: clock::now(), heads, gaps, before_gaps }
     }
 
     /// Returns the head of the first `size` records, if this node has the last of them.
@@ -304,10 +306,10 @@ fn lag_records(state: &State) -> u64 {
     state.audit_heads().iter().map(|head| head.size.saturating_sub(next_index(state, head.log))).sum()
 }
 
-/// Returns the index of a log's first record that is neither archived nor pruned.
+/// Returns the index of a log's first record that is not archived, pruned or lost.
 fn next_index(state: &State, log: LogName) -> u64 {
     let row = state.audit_log(log);
-    row.archive_end.max(row.pruned.size())
+    row.skip_lost(row.archive_end.max(row.pruned.size()))
 }
 
 /// Reads at least one record from this node's copy of a log.

@@ -45,7 +45,7 @@ pub(super) fn initial_cursors(state: &State, name: &str) -> Cursors {
 pub(super) fn heads_for(state: &State, target: &SinkTarget) -> Vec<Head> {
     match target {
         SinkTarget::Webhook { .. } => vec![state.cluster_audit_head()],
-        SinkTarget::File { .. } | SinkTarget::Syslog { .. } | SinkTarget::Otlp { .. } => state.audit_heads(),
+        SinkTarget::File { .. } | SinkTarget::Stdout | SinkTarget::Syslog { .. } | SinkTarget::Otlp { .. } => state.audit_heads(),
     }
 }
 

@@ -1,13 +1,14 @@
-//! The interface of the four types of sink, and the timeouts and TLS setup that they share.
+//! The interface of the types of sink, and the timeouts and TLS setup that they share.
 
 use std::collections::BTreeSet;
+use std::io::Write as _;
 use std::sync::Arc;
 use std::time::Duration;
 
 use audit::Gap;
 use audit::ocsf::{OcsfError, OcsfEvent};
 use chancery_client::{https, pki_file};
-use config::{SinkTarget, SinkTls};
+use config::{SinkTarget, SinkTls, SyslogFraming};
 use rustls::ClientConfig;
 use rustls::sign::SingleCertAndKey;
 use tokio::sync::Semaphore;
@@ -20,27 +21,31 @@ use super::{file, otlp, syslog, webhook};
 pub(super) const IO_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Turns records into a sink's messages.
-#[derive(Clone, Copy)]
+#[derive(Clone)]
 pub(super) enum Encoder {
     /// Every record becomes an OCSF event, which the function frames.
     Ocsf(fn(OcsfEvent) -> Vec<u8>),
+    /// Every record becomes an OCSF event in a syslog message with this host name.
+    Syslog(SyslogFraming, String),
     /// Only findings of at least this severity, and responses, become messages.
     Webhook(Severity),
 }
 
 impl Encoder {
     /// Returns the message for a record, or `None` if the sink does not want it.
-    pub(super) fn record(self, cluster: ClusterId, leaf: &[u8]) -> Result<Option<Vec<u8>>, OcsfError> {
+    pub(super) fn record(&self, cluster: ClusterId, leaf: &[u8]) -> Result<Option<Vec<u8>>, OcsfError> {
         match self {
             Self::Ocsf(frame) => OcsfEvent::from_leaf(cluster, leaf).map(frame).map(Some),
-            Self::Webhook(min_severity) => Ok(webhook::encode(cluster, leaf, min_severity)?),
+            Self::Syslog(framing, host) => Ok(Some(syslog::encode(OcsfEvent::from_leaf(cluster, leaf)?, *framing, host))),
+            Self::Webhook(min_severity) => Ok(webhook::encode(cluster, leaf, *min_severity)?),
         }
     }
 
     /// Returns the message that stands for records which cannot be delivered.
-    pub(super) fn gap(self, cluster: ClusterId, gap: Gap, at: Time) -> Result<Vec<u8>, OcsfError> {
+    pub(super) fn gap(&self, cluster: ClusterId, gap: Gap, at: Time) -> Result<Vec<u8>, OcsfError> {
         match self {
             Self::Ocsf(frame) => OcsfEvent::from_gap(cluster, gap, at).map(frame),
+            Self::Syslog(framing, host) => Ok(syslog::encode(OcsfEvent::from_gap(cluster, gap, at)?, *framing, host)),
             Self::Webhook(_) => Ok(webhook::encode_gap(cluster, gap, at)),
         }
     }
@@ -83,8 +88,8 @@ impl Sink {
 
     pub(super) fn encoder(&self) -> Encoder {
         match self.target {
-            SinkTarget::File { .. } => Encoder::Ocsf(file::encode),
-            SinkTarget::Syslog { .. } => Encoder::Ocsf(syslog::encode),
+            SinkTarget::File { .. } | SinkTarget::Stdout => Encoder::Ocsf(file::encode),
+            SinkTarget::Syslog { framing, ref hostname, .. } => Encoder::Syslog(framing, hostname.clone()),
             SinkTarget::Otlp { .. } => Encoder::Ocsf(otlp::encode),
             SinkTarget::Webhook { min_severity, .. } => Encoder::Webhook(min_severity),
         }
@@ -111,7 +116,15 @@ impl Sink {
                 };
                 self.files.run(append).await.map(|()| 0)
             }
-            SinkTarget::Syslog { address, tls } => {
+            SinkTarget::Stdout => {
+                // Standard output is line-buffered, so each line is written at once.
+                let write = move || {
+                    let written = messages.iter().try_for_each(|line| std::io::stdout().write_all(line));
+                    written.map_err(|error| SinkError::new(format!("cannot write to standard output: {error}")))
+                };
+                self.files.run(write).await.map(|()| 0)
+            }
+            SinkTarget::Syslog { address, tls, .. } => {
                 let mut connection = match self.syslog.take() {
                     Some(connection) => connection,
                     None => {

@@ -1,4 +1,4 @@
-//! The syslog sink: RFC 5424 messages over TLS, framed by octet counting (RFC 5425).
+//! The syslog sink: RFC 5424 messages over TLS, framed by octet counting (RFC 5425) or by line feeds.
 //!
 //! Syslog has no acknowledgment, and a write succeeds even if the receiver never reads it. Messages therefore count as
 //! delivered only once the receiver has kept the connection open for [`LINGER`] after the last one, and has then closed
@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use audit::ocsf::{OcsfEvent, Severity};
 use chancery_client::Address;
+use config::SyslogFraming;
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 use tokio::io::AsyncWriteExt as _;
@@ -23,7 +24,8 @@ const FACILITY: u8 = 13;
 /// The time that the receiver gets to store the messages that it has read.
 const LINGER: Duration = Duration::from_secs(1);
 
-pub(super) fn encode(event: OcsfEvent) -> Vec<u8> {
+/// `hostname` names the sender. The log in `MSGID` names the node that wrote the record.
+pub(super) fn encode(event: OcsfEvent, framing: SyslogFraming, hostname: &str) -> Vec<u8> {
     let OcsfEvent { log, at, severity, json } = event;
     let severity: u8 = match severity {
         Severity::Informational => 6,
@@ -36,9 +38,12 @@ pub(super) fn encode(event: OcsfEvent) -> Vec<u8> {
         Some(seconds) => format!("{seconds}.{:03}Z", at.0 % 1_000),
         None => "-".to_owned(),
     };
-    // The host name is left out, because the sender is not the node that wrote the record.
-    let header = format!("<{}>1 {time} - chancery - {log} - ", FACILITY * 8 + severity);
-    format!("{} {header}{json}", header.len() + json.len()).into_bytes()
+    let header = format!("<{}>1 {time} {hostname} chancery - {log} - ", FACILITY * 8 + severity);
+    match framing {
+        SyslogFraming::OctetCounting => format!("{} {header}{json}", header.len() + json.len()).into_bytes(),
+        // JSON escapes line feeds, so an event cannot end its message early.
+        SyslogFraming::Newline => format!("{header}{json}\n").into_bytes(),
+    }
 }
 
 /// A connection to a receiver. The caller applies timeouts.
@@ -83,10 +88,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn message_has_length_and_header() {
-        let json = "{}".to_owned();
-        let event = OcsfEvent { log: LogName::Cluster, at: Time(1_007), severity: Severity::Medium, json };
-        let expected = "57 <108>1 1970-01-01T00:00:01.007Z - chancery - cluster - {}";
-        assert_eq!(String::from_utf8(encode(event)).unwrap(), expected);
+    fn message_has_a_header_and_is_framed() {
+        let message = |framing| {
+            let json = "{}".to_owned();
+            let event = OcsfEvent { log: LogName::Cluster, at: Time(1_007), severity: Severity::Medium, json };
+            String::from_utf8(encode(event, framing, "kms-1")).unwrap()
+        };
+        let expected = "<108>1 1970-01-01T00:00:01.007Z kms-1 chancery - cluster - {}";
+        assert_eq!(message(SyslogFraming::OctetCounting), format!("61 {expected}"));
+        assert_eq!(message(SyslogFraming::Newline), format!("{expected}\n"));
     }
 }

@@ -32,8 +32,8 @@ pub(super) fn verify_dir(
     let dir = find_cluster_dir(dir, key)?;
     let path = dir.join(MANIFEST_NAME);
     let manifest = read_note(&path).map_err(|error| error.to_string()).and_then(|note| open_manifest(&note, key));
-    let Manifest { heads, mut gaps, .. } = match manifest {
-        Ok(manifest) => manifest,
+    let (parts, Manifest { heads, mut gaps, .. }) = match manifest {
+        Ok(manifest) => (manifest.parts(), manifest),
         Err(reason) => {
             let finding = format!("cannot verify `{}`: {reason}", path.display());
             return Ok(Report::new(Vec::new(), Vec::new(), vec![finding], Vec::new()));
@@ -51,17 +51,20 @@ pub(super) fn verify_dir(
     if source == Source::Export && gaps.iter().any(|gap| gap.cause == GapCause::Archived) {
         notes.push("this directory is an export, not an archive: the archived records were not checked".to_owned());
     }
+    let all_heads: Vec<Head> = parts.iter().map(|part| part.head).collect();
     for log in logs {
-        let mut check = LogCheck::new(log, &heads, saved);
+        let mut check = LogCheck::new(log, &all_heads, saved);
         let log_dir = dir.join(log.to_string());
         match (source, heads.iter().find(|head| head.log == log), log_dir.is_dir()) {
             (Source::Archive, head, true) => {
                 let head = head.copied().unwrap_or_else(|| Head::empty(log));
                 notes.extend(verify_archived_log(&log_dir, head, key, earlier, &mut check)?);
             }
-            (Source::Export, Some(head), true) => {
-                let mut exported = ExportedLog { dir: &log_dir, check: &mut check, files_read: 0 };
-                exported.verify(*head, key, skip_gaps(&gaps, log, 0));
+            (Source::Export, Some(_), true) => {
+                for part in parts.iter().filter(|part| part.head.log == log) {
+                    let mut exported = ExportedLog { dir: &dir.join(&part.name), check: &mut check, files_read: 0 };
+                    exported.verify(part.head, key, skip_gaps(&gaps, log, part.start));
+                }
             }
             (Source::Export, Some(_), false) => check.fail("the log's directory was deleted".to_owned()),
             (Source::Export, None, true) => check.fail("the log is not in the manifest".to_owned()),

@@ -56,7 +56,7 @@ fn write(path: PathBuf, bytes: impl AsRef<[u8]>) {
 fn manifest(leaves: &[Vec<u8>], gap_end: usize, cause: GapCause) -> String {
     let heads = vec![Head::empty(LogName::Cluster), frontier(leaves).head(LOG)];
     let gaps = (gap_end > 0).then_some(Gap { log: LOG, start: 0, end: gap_end as u64, cause }).into_iter().collect();
-    signer(1).sign(&Manifest { cluster: CLUSTER, at: Time(1), heads, gaps }.to_string())
+    signer(1).sign(&Manifest { cluster: CLUSTER, at: Time(1), heads, gaps, before_gaps: Vec::new() }.to_string())
 }
 
 fn export(leaves: &[Vec<u8>], pruned: usize) -> TempDir {
@@ -267,7 +267,7 @@ fn accepted_loss_is_not_a_rollback() {
     let dir = export(&leaves(30), 0);
     let heads = vec![Head::empty(LogName::Cluster), frontier(&leaves(30)).head(LOG)];
     let gaps = vec![Gap { log: LOG, start: 30, end: 35, cause: GapCause::Lost }];
-    let manifest = Manifest { cluster: CLUSTER, at: Time(1), heads, gaps };
+    let manifest = Manifest { cluster: CLUSTER, at: Time(1), heads, gaps, before_gaps: Vec::new() };
     write(dir.path().join("manifest"), signer(1).sign(&manifest.to_string()));
     for (saved_size, is_ok) in [(35, true), (36, false)] {
         let mut report = verify(dir.path(), Some(checkpoint(frontier(&leaves(saved_size)).head(LOG))));

@@ -141,7 +141,7 @@ fn missing_enforcement(entries: &[(Option<MeshMode>, AgentEnforcement)]) -> Opti
         Some("has no registration entry")
     } else if proxies.is_empty() {
         Some("its entry has no mesh mode")
-    } else if proxies.iter().any(|(mode, _)| *mode != Some(MeshMode::Enforce)) {
+    } else if proxies.iter().any(|(mode, _)| !mode.is_some_and(MeshMode::enforces)) {
         Some("its entry is in mesh monitor mode")
     } else if proxies.iter().any(|(_, agent)| !agent.connected) {
         Some("its agent is not connected")

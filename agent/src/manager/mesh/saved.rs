@@ -1,0 +1,211 @@
+//! Keeps the mesh policy and the unreported decisions in the [`Cache`], so that a restart during an outage changes
+//! nothing (docs/spec/mesh.md §2).
+//!
+//! A restart must not extend `mesh.max_outage`, so the file says when its policy was last confirmed. Nor may it undo a
+//! revocation, so the file is deleted as soon as the policy changes, and written again later.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use ca::mesh::MeshChange;
+use crypto::SecretBytes;
+use serde::{Deserialize, Serialize};
+use tokio_util::sync::CancellationToken;
+use types::{Millis, Time, TrustDomain};
+
+use super::{MeshHandle, MeshPolicy, NO_POLICY, TrafficRecord};
+use crate::common::cache_file::{Cache, CacheFile};
+use crate::common::clock;
+use crate::manager::cached_state::WRITE_BACKOFF_FACTOR;
+use crate::manager::svid_manager::CACHE_FALLBACK_TIMEOUT;
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// Minimum time between two writes of a file.
+const WRITE_INTERVAL_MIN: Duration = Duration::from_secs(5);
+/// The cluster counts as unreachable once the policy has not been confirmed for this long.
+const OUTAGE_MIN: Duration = Duration::from_secs(5);
+/// An unchanged policy is written this many times per `mesh.max_outage`, with its new confirmation time.
+const REFRESHES_PER_OUTAGE: u32 = 10;
+
+/// A policy, and the uptime at which it was last known to be current.
+type Confirmed = (Arc<MeshPolicy>, Duration);
+
+#[derive(Serialize, Deserialize)]
+struct StoredPolicy {
+    confirmed: Moment,
+    trust_domain: TrustDomain,
+    changes: Vec<MeshChange>,
+}
+
+/// A time on both of the host's clocks.
+#[derive(Clone, Serialize, Deserialize)]
+struct Moment {
+    boot_id: Option<String>,
+    uptime: Duration,
+    wall: Time,
+}
+
+/// Restores what an earlier run saved, and keeps the files current. Writes them a last time at `stop`.
+pub(crate) async fn keep_on_disk(cache: Arc<Cache>, mesh: MeshHandle, stop: CancellationToken) {
+    tokio::join!(keep_policy(&cache, &mesh, &stop), keep_traffic(&cache, &mesh, &stop));
+}
+
+async fn keep_policy(cache: &Arc<Cache>, mesh: &MeshHandle, stop: &CancellationToken) {
+    let mut saved = restore_policy(cache, mesh, stop).await;
+    let (mut has_file, mut write_at) = (true, Instant::now());
+    loop {
+        let is_last = stop.is_cancelled();
+        let current = mesh.0.policy.read().clone().ok();
+        saved = saved.filter(|(saved, _)| current.as_ref().is_some_and(|(policy, _)| Arc::ptr_eq(policy, saved)));
+        if saved.is_none() && has_file {
+            has_file = !cache.update(CacheFile::Mesh, || Ok(None)).await;
+        }
+        let is_due = |(_, confirmed): &Confirmed| {
+            let Some((_, saved)) = &saved else { return true };
+            let newer_by = confirmed.saturating_sub(*saved);
+            newer_by > mesh.0.max_outage / REFRESHES_PER_OUTAGE || (!newer_by.is_zero() && (is_last || is_outage(mesh)))
+        };
+        if let Some(current) = current.filter(is_due).filter(|_| is_last || Instant::now() >= write_at) {
+            let (started, (policy, confirmed)) = (Instant::now(), current.clone());
+            has_file = true;
+            if cache.update(CacheFile::Mesh, move || encode_policy(&policy, confirmed).map(Some)).await {
+                saved = Some(current);
+            }
+            write_at = Instant::now() + WRITE_INTERVAL_MIN.max(started.elapsed() * WRITE_BACKOFF_FACTOR);
+        }
+        if is_last {
+            return;
+        }
+        stop.run_until_cancelled(tokio::time::timeout(CHECK_INTERVAL, mesh.0.published.notified())).await;
+    }
+}
+
+/// Publishes and returns the saved policy, unless the cluster responds first.
+async fn restore_policy(cache: &Arc<Cache>, mesh: &MeshHandle, stop: &CancellationToken) -> Option<Confirmed> {
+    let (cache, deadline) = (Arc::clone(cache), tokio::time::Instant::now() + CACHE_FALLBACK_TIMEOUT);
+    let load = move || {
+        let StoredPolicy { confirmed, trust_domain, changes } =
+            cache.load(CacheFile::Mesh, |bytes| serde_json::from_slice(bytes).ok())?;
+        let now = Moment::now();
+        let confirmed = now.uptime.checked_sub(confirmed.age_at(&now)?)?;
+        Some((Arc::new(MeshPolicy::new(trust_domain).updated(changes, None)), confirmed))
+    };
+    let restored = tokio::task::spawn_blocking(load).await.ok()??;
+    stop.run_until_cancelled(tokio::time::timeout_at(deadline, mesh.0.published.notified())).await;
+    let mut policy = mesh.0.policy.write();
+    if !matches!(*policy, Err(NO_POLICY)) {
+        return None;
+    }
+    let age_seconds = clock::uptime().saturating_sub(restored.1).as_secs();
+    tracing::warn!(age_seconds, "the cluster is not responding; using the saved policy until `mesh.max_outage`");
+    *policy = Ok(restored.clone());
+    Some(restored)
+}
+
+fn encode_policy(policy: &MeshPolicy, confirmed: Duration) -> Result<SecretBytes, String> {
+    let ((trust_domain, changes), now) = (policy.to_changes(), Moment::now());
+    let age = Millis(u64::try_from(now.uptime.saturating_sub(confirmed).as_millis()).unwrap_or(u64::MAX));
+    let confirmed = Moment { uptime: confirmed, wall: now.wall.before(age), ..now };
+    encode(&StoredPolicy { confirmed, trust_domain, changes })
+}
+
+/// Saves the unreported decisions during an outage and at `stop`. At other times they are reported within seconds.
+async fn keep_traffic(cache: &Arc<Cache>, mesh: &MeshHandle, stop: &CancellationToken) {
+    let loaded = cache.load(CacheFile::Traffic, |bytes| serde_json::from_slice(bytes).ok());
+    let (records, dropped): (Vec<(TrafficRecord, u64)>, u64) = loaded.unwrap_or_default();
+    let mut saved_count = count(&records, dropped);
+    {
+        let mut counts = mesh.0.traffic.lock();
+        records.into_iter().for_each(|(record, count)| counts.add(record, count));
+        counts.dropped = counts.dropped.saturating_add(dropped);
+    }
+    let mut pause = WRITE_INTERVAL_MIN;
+    loop {
+        let is_last = stop.run_until_cancelled(tokio::time::sleep(pause)).await.is_none();
+        let (started, mut unreported) = (Instant::now(), (Vec::new(), 0));
+        if is_last || is_outage(mesh) {
+            let counts = mesh.0.traffic.lock();
+            unreported = (counts.unreported(), counts.dropped);
+        }
+        let count = count(&unreported.0, unreported.1);
+        let content = move || (count > 0).then(|| encode(&unreported)).transpose();
+        if (count != saved_count || (is_last && count > 0)) && cache.update(CacheFile::Traffic, content).await {
+            saved_count = count;
+        }
+        if is_last {
+            return;
+        }
+        pause = WRITE_INTERVAL_MIN.max(started.elapsed() * WRITE_BACKOFF_FACTOR);
+    }
+}
+
+fn count(records: &[(TrafficRecord, u64)], dropped: u64) -> u64 {
+    records.iter().fold(dropped, |sum, (_, count)| sum.saturating_add(*count))
+}
+
+fn is_outage(mesh: &MeshHandle) -> bool {
+    let confirmed = mesh.0.policy.read().as_ref().ok().map(|(_, confirmed)| *confirmed);
+    confirmed.is_none_or(|confirmed| clock::uptime().saturating_sub(confirmed) > OUTAGE_MIN)
+}
+
+fn encode(content: &impl Serialize) -> Result<SecretBytes, String> {
+    serde_json::to_vec(content).map(SecretBytes::from_vec).map_err(|error| error.to_string())
+}
+
+impl Moment {
+    fn now() -> Self {
+        let boot_id = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").ok();
+        Self { boot_id, uptime: clock::uptime(), wall: clock::now() }
+    }
+
+    /// Returns how long before `now` this moment was, or `None` if a clock has gone backward. Only the wall clock spans
+    /// a reboot.
+    fn age_at(&self, now: &Self) -> Option<Duration> {
+        if self.boot_id.is_some() && self.boot_id == now.boot_id {
+            return now.uptime.checked_sub(self.uptime);
+        }
+        let age = (self.wall <= now.wall).then(|| now.wall.since(self.wall).to_std())?;
+        Some(age.max(now.uptime.saturating_sub(clock::BOOT)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn age_follows_the_uptime_and_after_a_reboot_the_wall_clock() {
+        let moment = |boot: &str, uptime: u64, wall: u64| Moment {
+            boot_id: Some(boot.to_owned()),
+            uptime: clock::BOOT + Duration::from_secs(uptime),
+            wall: Time(wall * 1_000),
+        };
+        let age = |now| moment("a", 100, 5_000).age_at(&now).map(|age| age.as_secs());
+        assert_eq!(age(moment("a", 130, 1)), Some(30), "setting the wall clock changes nothing");
+        assert_eq!(age(moment("b", 130, 5_600)), Some(600));
+        assert_eq!(age(moment("b", 130, 5_001)), Some(130), "the policy is older than the boot");
+        assert_eq!(age(moment("b", 130, 4_999)), None);
+    }
+
+    #[tokio::test]
+    async fn withdrawn_policy_leaves_the_disk_and_the_last_one_is_saved() {
+        let dir = tempfile::tempdir().expect("creates");
+        let cache = Arc::new(Cache::new(dir.path().join("cache"), &SecretBytes::from_vec(vec![1; 32])));
+        let policy = |changes| MeshPolicy::for_test("td", "", ("shop", ""), changes);
+        let closed = MeshChange::Closed(types::NamespaceName::parse("evil").expect("valid name"), true);
+        let (mesh, stop) = (MeshHandle::with_policy(policy(Vec::new())), CancellationToken::new());
+        let task = tokio::spawn(keep_on_disk(Arc::clone(&cache), mesh.clone(), stop.clone()));
+        let saved = || cache.load(CacheFile::Mesh, |bytes| serde_json::from_slice::<StoredPolicy>(bytes).ok());
+        while saved().is_none() {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+        mesh.publish(Err("agent_rejected"));
+        while saved().is_some() {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+        mesh.publish(Ok((Arc::new(policy(vec![closed.clone()])), clock::uptime())));
+        stop.cancel();
+        task.await.expect("ends");
+        assert!(saved().expect("is written at the end").changes.contains(&closed));
+    }
+}

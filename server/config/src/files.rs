@@ -1,0 +1,137 @@
+//! Checks at startup the files that the settings name. Most are read only when they are needed, some only by the
+//! leader, so a mistake could otherwise stay unnoticed until a failover.
+
+use std::fs::{self, File};
+use std::io;
+use std::path::{Path, PathBuf};
+
+use chancery_client::{pki_file, private_file};
+use crypto::SecretBytes;
+
+use crate::journal::PATH_CHECK_TIMEOUT;
+use crate::{ArchiveLocation, Config, ConfigError, PollCredentials, SinkTarget, SinkTls};
+
+impl Config {
+    /// Checks that the files which the node reads or appends to while it runs are usable. Gives up after a few seconds,
+    /// so that an unresponsive network mount does not block startup.
+    ///
+    /// # Errors
+    /// Names the first setting whose file is missing, unreadable or of the wrong type.
+    pub fn check_files(&self) -> Result<(), ConfigError> {
+        let (config, (sender, receiver)) = (self.clone(), std::sync::mpsc::channel());
+        std::thread::spawn(move || sender.send(check_all(&config)).is_ok());
+        receiver.recv_timeout(PATH_CHECK_TIMEOUT).unwrap_or(Ok(()))
+    }
+}
+
+fn check_all(config: &Config) -> Result<(), ConfigError> {
+    let check = |setting: &str, result: Result<(), String>| {
+        result.map_err(|reason| ConfigError::File { setting: setting.to_owned(), reason })
+    };
+    for sink in &config.audit.sinks {
+        check(&format!("the audit sink `{}`", sink.name), check_sink(&sink.target))?;
+    }
+    for poll in &config.signal_polls {
+        let (PollCredentials::TokenFile(secret_file) | PollCredentials::Client { secret_file, .. }) = &poll.credentials;
+        check("`[[signals.poll]]`", check_secret(secret_file).and(check_roots(poll.ca_file.as_ref())))?;
+    }
+    if let Some(tracing) = &config.tracing {
+        check("`[tracing]`", check_receiver(tracing.headers_file.as_ref(), tracing.tls.as_ref()))?;
+    }
+    if let Some(ArchiveLocation::S3(bucket)) = config.audit.archive.as_ref().map(|archive| &archive.location) {
+        check("`audit.archive.ca_file`", check_roots(bucket.ca_file.as_ref()))?;
+    }
+    for (setting, bucket) in [("`backup.ca_file`", &config.backup.bucket), ("`journal.ca_file`", &config.journal_bucket)] {
+        check(setting, check_roots(bucket.as_ref().and_then(|bucket| bucket.ca_file.as_ref())))?;
+    }
+    check("`web.authorities`", check_roots(config.web.authorities.as_ref()))?;
+    // Other steps of startup report any other problem with these files.
+    for (setting, path) in [
+        ("`tls.key`", config.api_certificate.as_ref().map(|(_, key)| key)),
+        ("`web.key`", config.web.certificate.as_ref().map(|(_, key)| key)),
+        ("`seal.pkcs11.pin_file`", config.hsm.as_ref().map(|hsm| &hsm.pin_file)),
+    ] {
+        check(setting, path.map_or(Ok(()), |path| check_rereadable(path)))?;
+    }
+    Ok(())
+}
+
+fn check_sink(target: &SinkTarget) -> Result<(), String> {
+    match target {
+        SinkTarget::File { path, .. } => check_appendable(path).map_err(|error| format!("`{}`: {error}", path.display())),
+        SinkTarget::Stdout if fs::read_link("/proc/self/fd/1").is_ok_and(|file| file == Path::new("/dev/null")) => {
+            Err("standard output is closed or goes to /dev/null".to_owned())
+        }
+        SinkTarget::Stdout => Ok(()),
+        SinkTarget::Syslog { tls, .. } => check_receiver(None, Some(tls)),
+        SinkTarget::Otlp { headers_file, tls, .. } => check_receiver(headers_file.as_ref(), tls.as_ref()),
+        SinkTarget::Webhook { secret_file, tls, .. } => check_receiver(Some(secret_file), tls.as_ref()),
+    }
+}
+
+/// Checks the file of a sink without creating it. A full or read-only disk may recover, so it does not stop the node.
+fn check_appendable(path: &Path) -> io::Result<()> {
+    match fs::metadata(path) {
+        Ok(metadata) if metadata.is_file() => Ok(()),
+        Ok(_) => Err(io::Error::other("it is not a regular file")),
+        Err(_) => File::open(path.parent().unwrap_or(path))
+            .map(drop)
+            .map_err(|error| io::Error::other(format!("cannot open its directory: {error}"))),
+    }
+}
+
+fn check_receiver(secret_file: Option<&PathBuf>, tls: Option<&SinkTls>) -> Result<(), String> {
+    secret_file.map_or(Ok(()), |path| check_secret(path))?;
+    let Some(SinkTls { ca_file, identity }) = tls else { return Ok(()) };
+    check_roots(ca_file.as_ref())?;
+    let Some((certificate, key)) = identity else { return Ok(()) };
+    check_rereadable(certificate).and(check_rereadable(key))?;
+    pki_file::certified_key(certificate, key).map(drop).map_err(|error| error.to_string())
+}
+
+fn check_roots(path: Option<&PathBuf>) -> Result<(), String> {
+    let Some(path) = path else { return Ok(()) };
+    check_rereadable(path)?;
+    pki_file::certificates(path).map(drop).map_err(|error| error.to_string())
+}
+
+fn check_secret(path: &Path) -> Result<(), String> {
+    check_rereadable(path)?;
+    private_file::read_secret(path).map(SecretBytes::from_vec).map(drop).map_err(|error| error.to_string())
+}
+
+fn check_rereadable(path: &Path) -> Result<(), String> {
+    private_file::check_not_pipe(path).map_err(|error| error.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::{Config, Settings};
+
+    #[test]
+    fn unusable_files_are_refused_at_startup() {
+        let dir = tempfile::tempdir().expect("creates");
+        let made = std::process::Command::new("mkfifo").arg(dir.path().join("pipe")).status();
+        assert!(made.expect("runs").success());
+        let check = |settings: &str| {
+            let text = format!("data_dir = '/d'\n{}", settings.replace("DIR", &dir.path().display().to_string()));
+            let config = Config::resolve(Settings::from_toml(&text).expect("parses")).expect("resolves");
+            super::check_all(&config).map_err(|error| error.to_string())
+        };
+        let sink = |settings: &str| format!("audit.sinks = [{{ name = 'a', {settings} }}]");
+        assert_eq!(check(&sink("type = 'file', path = 'DIR/audit.jsonl'")), Ok(()));
+        for (settings, expected) in [
+            (sink("type = 'file', path = 'DIR/pipe'"), "not a regular file"),
+            (sink("type = 'file', path = 'DIR/typo/audit.jsonl'"), "cannot open its directory"),
+            (sink("type = 'syslog', address = 'a.example:1', ca_file = 'DIR/typo'"), "typo"),
+            (sink("type = 'webhook', endpoint = 'https://a.example', secret_file = 'DIR/pipe'"), "is a pipe"),
+            ("tracing = { url = 'https://a.example', headers_file = 'DIR/typo' }".to_owned(), "`[tracing]`"),
+            ("signals.poll = [{ issuer = 'a', url = 'https://a.example', token_file = 'DIR/typo' }]".to_owned(), "typo"),
+            ("web.authorities = 'DIR/typo'".to_owned(), "`web.authorities`"),
+            ("tls = { certificate = 'DIR/c', key = 'DIR/pipe' }".to_owned(), "is a pipe"),
+        ] {
+            let error = check(&settings).expect_err(&settings);
+            assert!(error.contains(expected), "{settings}: {error}");
+        }
+    }
+}

@@ -18,7 +18,8 @@ from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM, ChaCha20Poly1305
 
 HEADER, SEGMENT, TAG, WRAPPED = 90, 65_536, 16, 138
-UNARY, STREAM, ENVELOPE = 0, 1, 3
+UNARY, STREAM, LEGACY, ENVELOPE, CONVERTED = 0, 1, 3, 7, 15
+ENVELOPES = LEGACY, ENVELOPE, CONVERTED
 SUITES = {1: AESGCM, 2: ChaCha20Poly1305}
 
 
@@ -54,10 +55,11 @@ def expand32(prk, info):
 
 def derive(material, header, d):
     prk = hmac.new(header[26:58], material, hashlib.sha512).digest()
-    enc, commit = b"enc" + header[:26] + d, b"commit" + header[:26] + d
+    prefix, d = (header[:6], b"") if header[5] in (ENVELOPE, CONVERTED) else (header[:26], d)
+    enc, commit = b"enc" + prefix + d, b"commit" + prefix + d
     return {
         "d": d, "prk": prk, "info_enc": enc, "info_commit": commit,
-        "key": expand32(prk, enc), "commitment": expand32(prk, commit),
+        "key": material if header[5] == CONVERTED else expand32(prk, enc), "commitment": expand32(prk, commit),
     }
 
 
@@ -65,7 +67,7 @@ def parse(data):
     """Validates the header and returns (header, kind, body)."""
     require(len(data) >= HEADER)
     header, kind = data[:HEADER], data[5]
-    require(header[:4] == b"CHCY" and header[4] in SUITES and kind in (UNARY, STREAM, ENVELOPE))
+    require(header[:4] == b"CHCY" and header[4] in SUITES and kind in (UNARY, STREAM, *ENVELOPES))
     require(struct.unpack(">I", header[22:26])[0] >= 1)
     return header, kind, data[HEADER:]
 
@@ -74,7 +76,8 @@ def split_wrapped_key(header, body):
     require(len(body) >= 4 + WRAPPED and body[:4] == struct.pack(">I", WRAPPED))
     wrapped = body[4:4 + WRAPPED]
     inner, kind, _ = parse(wrapped)
-    require(kind == UNARY and inner[4] == header[4] and inner[6:26] == header[6:26])
+    require(kind == UNARY and inner[6:26] == header[6:26])
+    require(header[5] != LEGACY or inner[4] == header[4])
     return wrapped, body[4 + WRAPPED:]
 
 
@@ -102,7 +105,7 @@ def decrypt(data, material, namespace, context, aad, trace=None):
     """Returns the plaintext. `material` belongs to the key version; in an envelope file it unwraps the data key."""
     header, kind, body = parse(data)
     wrapped = None
-    if kind == ENVELOPE:
+    if kind in ENVELOPES:
         wrapped, body = split_wrapped_key(header, body)
         material = decrypt(wrapped, material, namespace, context, aad)
         require(len(material) == 32)
@@ -143,7 +146,7 @@ def is_refused(data, *args):
 
 def tampered(data):
     """Yields (description, modified ciphertext) for each modification that must be detected."""
-    fixed = 232 if data[5] == ENVELOPE else HEADER
+    fixed = 232 if data[5] in ENVELOPES else HEADER
     for offset in range(fixed):
         yield f"byte {offset} flipped", data[:offset] + bytes([data[offset] ^ 1]) + data[offset + 1:]
     for offset in {0, 1, 4, 26, 89, fixed, fixed + 15, len(data) - 1, len(data) - 16, len(data) - 17}:

@@ -31,8 +31,8 @@ impl<'a> Binding<'a> {
         self.hash().finish()
     }
 
-    /// Returns the digest D for an envelope file, whose segments are also bound to the wrapped data key.
-    pub(crate) fn envelope_digest(&self, wrapped_data_key: &[u8]) -> [u8; 64] {
+    /// Returns the digest D for a legacy envelope file, whose segments are also bound to the wrapped data key.
+    pub(crate) fn legacy_envelope_digest(&self, wrapped_data_key: &[u8]) -> [u8; 64] {
         let mut hash = self.hash();
         update_length_prefixed(&mut hash, wrapped_data_key);
         hash.finish()

@@ -5,8 +5,9 @@ use crypto::{Secret, aead};
 use types::Refusal;
 
 use crate::{
-    Binding, Ciphertext, StreamDecryptor, StreamEncryptor, derive,
-    header::{CiphertextKind, HEADER_BYTES, Header, HeaderPrefix, SALT_BYTES},
+    Binding, Ciphertext, StreamDecryptor, StreamEncryptor,
+    derive::MessageKeys,
+    header::{CiphertextKind, EnvelopeFormat, HEADER_BYTES, Header, HeaderPrefix, SALT_BYTES},
     refusals,
 };
 
@@ -33,14 +34,19 @@ impl EnvelopeHeader {
     ///
     /// # Errors
     /// Returns `InvalidCiphertext` if the bytes are not a canonically encoded envelope header, or if the wrapped data
-    /// key has a different suite, key or version than the file.
+    /// key has a different key or version than the file.
     pub fn parse(bytes: &[u8]) -> Result<Self, Refusal> {
         let Ciphertext { header, body } = Ciphertext::parse(bytes)?;
         let wrapped = body.strip_prefix(&WRAPPED_PREFIX).ok_or_else(refusals::invalid_ciphertext)?;
-        if header.kind != CiphertextKind::EnvelopeFile {
+        let inner = parse_wrapped(wrapped)?;
+        let is_consistent = match header.kind {
+            CiphertextKind::EnvelopeFile(EnvelopeFormat::Legacy) => inner.suite == header.suite,
+            CiphertextKind::EnvelopeFile(EnvelopeFormat::Standard | EnvelopeFormat::Converted) => true,
+            CiphertextKind::Unary | CiphertextKind::Stream => false,
+        };
+        if !is_consistent || (inner.key_id, inner.version) != (header.key_id, header.version) {
             return Err(refusals::invalid_ciphertext());
         }
-        check_wrapped(wrapped, &header)?;
         Ok(Self { header, wrapped_data_key: wrapped.to_vec() })
     }
 
@@ -56,50 +62,117 @@ impl EnvelopeHeader {
         &self.wrapped_data_key
     }
 
+    /// Returns whether the file needs [`Self::convert`] instead of [`Self::rewrap`].
+    #[must_use]
+    pub fn is_legacy(&self) -> bool {
+        self.header.kind == CiphertextKind::EnvelopeFile(EnvelopeFormat::Legacy)
+    }
+
+    /// Returns the [`ENVELOPE_HEADER_BYTES`] bytes of the header.
+    #[must_use]
+    pub fn to_bytes(&self) -> Vec<u8> {
+        let mut out = Vec::with_capacity(ENVELOPE_HEADER_BYTES);
+        self.header.write(&mut out);
+        out.extend_from_slice(&WRAPPED_PREFIX);
+        out.extend_from_slice(&self.wrapped_data_key);
+        out
+    }
+
     /// Returns a decryptor for the file's segments.
     ///
     /// # Errors
-    /// Returns `InvalidCiphertext` if the data key or the binding does not match.
+    /// Fails in the same cases as [`Self::segment_key`].
     pub fn decryptor(
         &self,
         data_key: &Secret<DATA_KEY_BYTES>,
         binding: &Binding<'_>,
     ) -> Result<StreamDecryptor, Refusal> {
-        let binding_digest = binding.envelope_digest(&self.wrapped_data_key);
-        Ok(StreamDecryptor::with_key(derive::for_decryption(data_key.expose(), &self.header, &binding_digest)?))
+        let key = self.segment_key(data_key, binding)?;
+        Ok(StreamDecryptor::with_key(aead::Key::with_cipher(self.header.suite.cipher(), key.expose())))
+    }
+
+    /// Returns the key of the file's segments. `data_key` must have been unwrapped with `binding`, because only a
+    /// legacy file checks the binding again.
+    ///
+    /// # Errors
+    /// Returns `InvalidCiphertext` if the header does not commit to the data key.
+    pub fn segment_key(
+        &self,
+        data_key: &Secret<DATA_KEY_BYTES>,
+        binding: &Binding<'_>,
+    ) -> Result<Secret<DATA_KEY_BYTES>, Refusal> {
+        let (prefix, salt) = (self.header.prefix(), &self.header.salt);
+        let keys = if self.is_legacy() {
+            let digest = binding.legacy_envelope_digest(&self.wrapped_data_key);
+            MessageKeys::derive(data_key.expose(), salt, &prefix.to_bytes(), &digest)
+        } else {
+            derive(data_key, prefix, salt)
+        };
+        keys.verify(&self.header)
+    }
+
+    /// Returns a header for the same segments. `wrapped_data_key` is the service's re-encryption of
+    /// [`Self::wrapped_data_key`].
+    ///
+    /// # Errors
+    /// Returns `InvalidCiphertext` for a legacy file, or if `wrapped_data_key` is not a wrapped 32-byte data key.
+    pub fn rewrap(&self, wrapped_data_key: &[u8]) -> Result<Self, Refusal> {
+        if self.is_legacy() {
+            return Err(refusals::invalid_ciphertext());
+        }
+        let Header { key_id, version, .. } = parse_wrapped(wrapped_data_key)?;
+        let header = Header { key_id, version, ..self.header.clone() };
+        Ok(Self { header, wrapped_data_key: wrapped_data_key.to_vec() })
+    }
+
+    /// Returns a header for the same segments that can be rewrapped. Its data key is `segment_key`, from
+    /// [`Self::segment_key`], and `wrapped_segment_key` is the service's encryption of that.
+    ///
+    /// # Errors
+    /// Returns `InvalidCiphertext` if `wrapped_segment_key` is not a wrapped 32-byte data key.
+    pub fn convert(&self, segment_key: &Secret<DATA_KEY_BYTES>, wrapped_segment_key: &[u8]) -> Result<Self, Refusal> {
+        let mut converted = self.clone();
+        converted.header.kind = CiphertextKind::EnvelopeFile(EnvelopeFormat::Converted);
+        converted.header.commitment = derive(segment_key, converted.header.prefix(), &self.header.salt).commitment;
+        converted.rewrap(wrapped_segment_key)
     }
 }
 
 /// Appends an envelope header to `out` and returns an encryptor for the file's segments.
 ///
-/// `wrapped_data_key` is the ciphertext that the service returned with the data key, for the same namespace, context
-/// and AAD. `salt` must be 32 fresh random bytes.
+/// `wrapped_data_key` is the ciphertext that the service returned with the data key. It binds the file to a namespace,
+/// context and AAD. `salt` must be 32 fresh random bytes.
 ///
 /// # Errors
 /// Returns `InvalidCiphertext` if `wrapped_data_key` is not a wrapped 32-byte data key.
 pub fn encrypt_file(
     data_key: &Secret<DATA_KEY_BYTES>,
     wrapped_data_key: &[u8],
-    binding: &Binding<'_>,
     salt: [u8; SALT_BYTES],
     out: &mut Vec<u8>,
 ) -> Result<StreamEncryptor, Refusal> {
-    let wrapped_header = Ciphertext::parse(wrapped_data_key)?.header;
-    check_wrapped(wrapped_data_key, &wrapped_header)?;
-    let binding_digest = binding.envelope_digest(wrapped_data_key);
     // The segments use the same suite as the wrapped data key.
-    let prefix = HeaderPrefix { kind: CiphertextKind::EnvelopeFile, ..wrapped_header.prefix() };
-    let (header, key) = derive::for_encryption(data_key.expose(), prefix, salt, &binding_digest);
-    header.write(out);
-    out.extend_from_slice(&WRAPPED_PREFIX);
-    out.extend_from_slice(wrapped_data_key);
+    let kind = CiphertextKind::EnvelopeFile(EnvelopeFormat::Standard);
+    let mut header = Header { kind, salt, ..parse_wrapped(wrapped_data_key)? };
+    let MessageKeys { key, commitment } = derive(data_key, header.prefix(), &salt);
+    header.commitment = commitment;
+    let key = aead::Key::with_cipher(header.suite.cipher(), key.expose());
+    out.extend(EnvelopeHeader { header, wrapped_data_key: wrapped_data_key.to_vec() }.to_bytes());
     Ok(StreamEncryptor::with_key(key))
 }
 
-/// Checks that `wrapped` is a unary ciphertext of a 32-byte key, with the same suite, key and version as `outer`.
-fn check_wrapped(wrapped: &[u8], outer: &Header) -> Result<(), Refusal> {
-    let inner = Ciphertext::parse(wrapped)?.header;
-    let same_key = HeaderPrefix { kind: outer.kind, ..inner.prefix() } == outer.prefix();
-    let is_valid = inner.kind == CiphertextKind::Unary && same_key && wrapped.len() == WRAPPED_BYTES;
-    is_valid.then_some(()).ok_or_else(refusals::invalid_ciphertext)
+/// Derives the keys of a standard or converted file. They depend on nothing that rewrapping changes.
+fn derive(data_key: &Secret<DATA_KEY_BYTES>, prefix: HeaderPrefix, salt: &[u8; SALT_BYTES]) -> MessageKeys {
+    let mut keys = MessageKeys::derive(data_key.expose(), salt, &prefix.format_bytes(), &[]);
+    if prefix.kind == CiphertextKind::EnvelopeFile(EnvelopeFormat::Converted) {
+        keys.key = Secret::from_bytes(*data_key.expose());
+    }
+    keys
+}
+
+/// Returns the header of `wrapped`, which must be a unary ciphertext of a 32-byte key.
+fn parse_wrapped(wrapped: &[u8]) -> Result<Header, Refusal> {
+    let header = Ciphertext::parse(wrapped)?.header;
+    let is_valid = header.kind == CiphertextKind::Unary && wrapped.len() == WRAPPED_BYTES;
+    is_valid.then_some(header).ok_or_else(refusals::invalid_ciphertext)
 }

@@ -34,7 +34,18 @@ pub enum CiphertextKind {
     /// A sequence of segments encrypted under a key version.
     Stream,
     /// A wrapped data key, followed by segments encrypted under that data key.
-    EnvelopeFile,
+    EnvelopeFile(EnvelopeFormat),
+}
+
+/// How the key of an envelope file's segments follows from its data key.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum EnvelopeFormat {
+    /// The key is derived from the data key, however that is wrapped. New files have this format.
+    Standard,
+    /// The key also depends on the wrapped data key, so the file must be converted to be rewrapped.
+    Legacy,
+    /// The key is the data key itself. Converting a legacy file gives this format.
+    Converted,
 }
 
 /// A parsed ciphertext header. Its fields are not authenticated until the body has been decrypted.
@@ -125,6 +136,12 @@ impl HeaderPrefix {
         out[22..].copy_from_slice(&version.to_be_bytes());
         out
     }
+
+    /// Encodes the magic, suite and flags, which stay the same when an envelope file is rewrapped.
+    pub(crate) fn format_bytes(self) -> [u8; 6] {
+        let [a, b, c, d, suite, flags, ..] = self.to_bytes();
+        [a, b, c, d, suite, flags]
+    }
 }
 
 impl Suite {
@@ -150,16 +167,26 @@ impl Suite {
 }
 
 impl CiphertextKind {
+    const ALL: [Self; 5] = [
+        Self::Unary,
+        Self::Stream,
+        Self::EnvelopeFile(EnvelopeFormat::Standard),
+        Self::EnvelopeFile(EnvelopeFormat::Legacy),
+        Self::EnvelopeFile(EnvelopeFormat::Converted),
+    ];
+
     const fn flags(self) -> u8 {
         match self {
             Self::Unary => 0b00,
             Self::Stream => 0b01,
-            Self::EnvelopeFile => 0b11,
+            Self::EnvelopeFile(EnvelopeFormat::Legacy) => 0b11,
+            Self::EnvelopeFile(EnvelopeFormat::Standard) => 0b111,
+            Self::EnvelopeFile(EnvelopeFormat::Converted) => 0b1111,
         }
     }
 
     fn from_flags(flags: u8) -> Option<Self> {
-        [Self::Unary, Self::Stream, Self::EnvelopeFile].into_iter().find(|kind| kind.flags() == flags)
+        Self::ALL.into_iter().find(|kind| kind.flags() == flags)
     }
 }
 
@@ -182,9 +209,9 @@ mod tests {
 
     #[test]
     fn header_layout_matches_spec() {
-        let bytes = encode_header(CiphertextKind::EnvelopeFile);
+        let bytes = encode_header(CiphertextKind::EnvelopeFile(EnvelopeFormat::Standard));
         assert_eq!(bytes.len(), HEADER_BYTES);
-        assert_eq!(&bytes[..6], b"CHCY\x01\x03");
+        assert_eq!(&bytes[..6], b"CHCY\x01\x07");
         assert_eq!(&bytes[6..22], &[7; 16]);
         assert_eq!(&bytes[22..26], &[1, 2, 3, 4]);
         assert_eq!((&bytes[26..58], &bytes[58..]), (&[8; 32][..], &[9; 32][..]));
@@ -195,7 +222,7 @@ mod tests {
 
     #[test]
     fn only_canonical_headers_parse() {
-        for kind in [CiphertextKind::Unary, CiphertextKind::Stream, CiphertextKind::EnvelopeFile] {
+        for kind in CiphertextKind::ALL {
             let valid = encode_header(kind);
             assert_eq!(Ciphertext::parse(&valid).expect("parses").header, header(kind));
             for len in 0..HEADER_BYTES {

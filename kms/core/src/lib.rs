@@ -59,7 +59,7 @@ pub use destruction::ScheduledDestruction;
 pub use encryption_context::EncryptionContext;
 pub use envelope::EnvelopeHeader;
 pub use generate::{KeyGenerationError, NewMaterial};
-pub use header::{Ciphertext, CiphertextKind, HEADER_BYTES, Header, SALT_BYTES, Suite};
+pub use header::{Ciphertext, CiphertextKind, EnvelopeFormat, HEADER_BYTES, Header, SALT_BYTES, Suite};
 pub use import_export::{KeyFormat, Recipient, unwrap_import, wrap_export};
 pub use key::Key;
 pub use mac::{generate_mac, verify_mac};

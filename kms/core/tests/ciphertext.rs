@@ -230,8 +230,7 @@ fn envelope_file(plaintext: &[u8]) -> EnvelopeFile {
     let data_key = crypto::Secret::from_bytes([5; 32]);
     let wrapped = with_default_binding(|b| encrypt(&material(1, 1, 9), b, SALT, data_key.expose())).expect("wraps");
     let mut bytes = Vec::new();
-    let mut encryptor = with_default_binding(|b| envelope::encrypt_file(&data_key, &wrapped, b, [6; 32], &mut bytes))
-        .expect("with_default_binding should succeed");
+    let mut encryptor = envelope::encrypt_file(&data_key, &wrapped, [6; 32], &mut bytes).expect("valid wrapped key");
     encryptor.update(plaintext, &mut bytes).expect("update should succeed");
     encryptor.finish(&mut bytes).expect("finish should succeed");
     EnvelopeFile { wrapped, bytes }
@@ -266,15 +265,18 @@ fn envelope_file_round_trips_and_authenticates_header() {
     assert_invalid_ciphertext(decrypt_file(&[&bytes[..], b"x"].concat()), "trailing byte");
 }
 
-/// The wrapped data key is part of the binding digest, so another valid wrapping of the same data key must not decrypt
-/// the file.
 #[test]
-fn rewrapped_data_key_is_refused() {
-    let EnvelopeFile { wrapped, mut bytes } = envelope_file(b"plaintext");
-    let rewrapped = with_default_binding(|b| encrypt(&material(1, 1, 9), b, [8; 32], &[5; 32])).expect("wraps");
-    assert_eq!(rewrapped.len(), wrapped.len());
-    bytes[94..232].copy_from_slice(&rewrapped);
-    assert_invalid_ciphertext(decrypt_file(&bytes), "different wrapping");
+fn rewrapped_file_decrypts_only_with_the_same_data_key() {
+    let EnvelopeFile { bytes, .. } = envelope_file(b"plaintext");
+    let (head, body) = bytes.split_at(envelope::ENVELOPE_HEADER_BYTES);
+    let rewrap = |data_key: [u8; 32]| {
+        let wrapped = with_default_binding(|b| encrypt(&material(1, 1, 9), b, [8; 32], &data_key)).expect("wraps");
+        let header = EnvelopeHeader::parse(head).expect("parses").rewrap(&wrapped).expect("rewraps").to_bytes();
+        assert_ne!(header, head);
+        decrypt_file(&[&header[..], body].concat())
+    };
+    assert_eq!(rewrap([5; 32]).expect("decrypts"), b"plaintext");
+    assert_invalid_ciphertext(rewrap([6; 32]), "another data key");
 }
 
 #[test]
@@ -283,7 +285,7 @@ fn encrypt_file_requires_wrapped_32_byte_key() {
     let long = with_default_binding(|b| encrypt(&material(1, 1, 9), b, SALT, &[5; 64])).expect("wraps");
     for wrapped in [&long[..], b"", &encrypt_stream(&[5; 32], 32)] {
         let mut out = Vec::new();
-        let result = with_default_binding(|b| envelope::encrypt_file(&data_key, wrapped, b, SALT, &mut out));
+        let result = envelope::encrypt_file(&data_key, wrapped, SALT, &mut out);
         assert_invalid_ciphertext(result, "not a wrapped data key");
         assert!(out.is_empty());
     }

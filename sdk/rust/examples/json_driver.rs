@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use chancery_client::envelope::{AssociatedData, KmsKeyProvider, decrypt, decrypt_value, encrypt, encrypt_value};
+use chancery_client::envelope::{AssociatedData, KmsKeyProvider, decrypt, decrypt_value, encrypt, encrypt_value, rewrap_value};
 use chancery_client::tls::Identity;
 use chancery_client::workload::socket_path;
 use chancery_client::{Address, Client, Config, SpkiHash};
@@ -46,7 +46,8 @@ async fn main() -> Result<(), BoxError> {
 }
 
 async fn execute(client: &Client, namespace: &str, request: Request) -> Result<Vec<u8>, BoxError> {
-    let keys = KmsKeyProvider::new(client.clone(), format!("namespaces/{namespace}/keys/{}", request.key));
+    let key = format!("namespaces/{namespace}/keys/{}", request.key);
+    let keys = KmsKeyProvider::new(client.clone(), key.clone());
     let mut associated_data = AssociatedData::new(namespace, request.context)?;
     associated_data.aad = STANDARD.decode(&request.aad)?;
     let input = STANDARD.decode(&request.data)?;
@@ -54,6 +55,11 @@ async fn execute(client: &Client, namespace: &str, request: Request) -> Result<V
     match request.op.as_str() {
         "encrypt_value" => output = encrypt_value(&keys, &associated_data, &input).await?,
         "decrypt_value" => output = decrypt_value(&keys, &associated_data, &input).await?.expose().to_vec(),
+        "rewrap" => {
+            let to = (!request.key.is_empty()).then_some(key.as_str());
+            output = input;
+            rewrap_value(client, &associated_data, to, &mut output).await?;
+        }
         "encrypt_stream" => {
             encrypt(&keys, &associated_data, input.as_slice(), &mut output, |_| {}).await?;
         }

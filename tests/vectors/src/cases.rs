@@ -1,6 +1,6 @@
 //! The inputs of the test vectors, and the deterministic generator of the vector files.
 
-use kms::{Algorithm, Binding, EncryptionContext, KeyMaterial, StreamEncryptor, encrypt, envelope};
+use kms::{Algorithm, Binding, EncryptionContext, EnvelopeHeader, KeyMaterial, StreamEncryptor, encrypt, envelope};
 use types::{KeyId, NamespaceName};
 
 use crate::{
@@ -30,7 +30,12 @@ struct Case {
 enum Kind {
     Unary,
     Stream,
-    EnvelopeFile,
+    LegacyFile,
+    StandardFile,
+    /// A standard file, rewrapped under the next version of a ChaCha20-Poly1305 key.
+    RewrappedFile,
+    /// A legacy file, converted under the next version of its key.
+    ConvertedFile,
 }
 
 enum Plaintext {
@@ -38,8 +43,8 @@ enum Plaintext {
     Counting(usize),
 }
 
-/// Generates all vector files. Valid ciphertexts come from `kms`; intermediate values and invalid ciphertexts come from
-/// the reference implementation.
+/// Generates all vector files. Valid ciphertexts come from `kms`; intermediate values, legacy files and invalid
+/// ciphertexts come from the reference implementation.
 #[must_use]
 pub fn generate() -> VectorFiles {
     let mut files = VectorFiles::new();
@@ -53,7 +58,7 @@ pub fn generate() -> VectorFiles {
 }
 
 fn cases() -> Vec<Case> {
-    use Kind::{EnvelopeFile, Stream, Unary};
+    use Kind::{ConvertedFile, LegacyFile, RewrappedFile, StandardFile, Stream, Unary};
     use Plaintext::{Counting, Inline};
     let case = |name, kind, context, aad: &[u8], plaintext| Case {
         name,
@@ -73,6 +78,7 @@ fn cases() -> Vec<Case> {
         ..case("unary", Unary, &[("tenant", "acme"), ("purpose", "card")], b"row 7", Inline(b"attack at dawn".to_vec()))
     };
     let chacha = |case| Case { algorithm: Algorithm::ChaCha20Poly1305, ..case };
+    let file = |name, kind| case(name, kind, &[("path", "/etc/motd")], b"aad", Inline(b"a small file\n".to_vec()));
     vec![
         unary,
         case("unary-empty", Unary, &[], b"", Inline(Vec::new())),
@@ -89,18 +95,24 @@ fn cases() -> Vec<Case> {
         case("stream-short", Stream, &[("file", "a")], b"", Inline(b"one short segment".to_vec())),
         case("stream-one-full-segment", Stream, &[], b"aad", Counting(SEGMENT_BYTES)),
         case("stream-two-segments", Stream, &[], b"aad", Counting(SEGMENT_BYTES + 1)),
-        case("envelope-file-empty", EnvelopeFile, &[("path", "/etc/motd")], b"", Inline(Vec::new())),
-        case("envelope-file", EnvelopeFile, &[("path", "/etc/motd")], b"aad", Inline(b"a small file\n".to_vec())),
-        case("envelope-file-two-segments", EnvelopeFile, &[], b"", Counting(SEGMENT_BYTES + 100)),
+        case("envelope-file-empty", LegacyFile, &[("path", "/etc/motd")], b"", Inline(Vec::new())),
+        case("envelope-file", LegacyFile, &[("path", "/etc/motd")], b"aad", Inline(b"a small file\n".to_vec())),
+        case("envelope-file-two-segments", LegacyFile, &[], b"", Counting(SEGMENT_BYTES + 100)),
         chacha(case("unary-chacha20", Unary, &[("tenant", "acme")], b"row 7", Inline(b"attack at dawn".to_vec()))),
         chacha(case("stream-chacha20", Stream, &[("file", "a")], b"", Inline(b"one short segment".to_vec()))),
         chacha(case(
             "envelope-file-chacha20",
-            EnvelopeFile,
+            LegacyFile,
             &[("path", "/a")],
             b"",
             Inline(b"a small file\n".to_vec()),
         )),
+        file("envelope-standard", StandardFile),
+        case("envelope-standard-empty", StandardFile, &[], b"", Inline(Vec::new())),
+        case("envelope-standard-two-segments", StandardFile, &[], b"", Counting(SEGMENT_BYTES + 100)),
+        chacha(file("envelope-standard-chacha20", StandardFile)),
+        file("envelope-rewrapped", RewrappedFile),
+        file("envelope-converted", ConvertedFile),
     ]
 }
 
@@ -112,19 +124,23 @@ fn vector(case: &Case, files: &mut VectorFiles) -> Vector {
         Plaintext::Inline(bytes) => bytes.clone(),
         Plaintext::Counting(len) => counting_plaintext(*len),
     };
-    let (encrypted, wrapped) = encrypt_with_kms(case, &plaintext_bytes, salt);
+    let (encrypted, data_key) = encrypt_case(case, &plaintext_bytes, salt);
 
     let mut sorted = pairs.clone();
     sorted.sort();
-    let d = reference::digest(namespace, &sorted, aad, wrapped.as_deref());
+    let wrapped = encrypted.get(90 + 4..232).filter(|_| *kind == Kind::LegacyFile);
+    let d = reference::digest(namespace, &sorted, aad, wrapped);
     let flags = match kind {
         Kind::Unary => 0,
         Kind::Stream => 1,
-        Kind::EnvelopeFile => 3,
+        Kind::LegacyFile => 3,
+        Kind::StandardFile | Kind::RewrappedFile => 7,
+        Kind::ConvertedFile => 15,
     };
-    let input_key = if *kind == Kind::EnvelopeFile { data_key() } else { material };
+    let input_key = data_key.unwrap_or(material);
+    let version = if matches!(kind, Kind::RewrappedFile | Kind::ConvertedFile) { version + 1 } else { *version };
     let suite = if *algorithm == Algorithm::ChaCha20Poly1305 { 2 } else { 1 };
-    let values = HeaderPrefix::new(flags, *key_id, *version, salt).with_suite(suite).derive(&input_key, &d);
+    let values = HeaderPrefix::new(flags, *key_id, version, salt).with_suite(suite).derive(&input_key, &d);
     let (ciphertext, ciphertext_file) = store_ciphertext(name, encrypted, files);
     Vector {
         name: (*name).to_owned(),
@@ -133,12 +149,12 @@ fn vector(case: &Case, files: &mut VectorFiles) -> Vector {
         aad: hex::encode(aad),
         material: hex::encode(material),
         key_id: hex::encode(key_id),
-        version: *version,
+        version,
         salt: hex::encode(salt),
-        data_key: wrapped.map(|_| hex::encode(data_key())),
+        data_key: data_key.map(hex::encode),
         plaintext: matches!(plaintext, Plaintext::Inline(_)).then(|| hex::encode(&plaintext_bytes)),
         plaintext_counting: matches!(plaintext, Plaintext::Counting(_)).then_some(plaintext_bytes.len()),
-        d: hex::encode(d),
+        d: if flags < 7 { hex::encode(d) } else { String::new() },
         prk: hex::encode(values.prk),
         info_enc: hex::encode(values.info_enc),
         info_commit: hex::encode(values.info_commit),
@@ -149,27 +165,58 @@ fn vector(case: &Case, files: &mut VectorFiles) -> Vector {
     }
 }
 
-/// Encrypts a case with `kms`. Returns the ciphertext and, for an envelope file, the wrapped data key.
-fn encrypt_with_kms(case: &Case, plaintext_bytes: &[u8], salt: [u8; 32]) -> (Vec<u8>, Option<Vec<u8>>) {
-    let material = KeyMaterial::new(KeyId(case.key_id), case.version, case.algorithm, &material());
-    let material = material.expect("locks");
+/// Encrypts a case. Returns the ciphertext and, for an envelope file, its data key.
+fn encrypt_case(case: &Case, plaintext_bytes: &[u8], salt: [u8; 32]) -> (Vec<u8>, Option<[u8; 32]>) {
+    let key = |version, algorithm| KeyMaterial::new(KeyId(case.key_id), version, algorithm, &material()).expect("locks");
+    let material = key(case.version, case.algorithm);
     let namespace = NamespaceName::parse(case.namespace).expect("invalid namespace name");
     let context = EncryptionContext::new(case.context.iter().copied()).expect("invalid encryption context");
     let binding = Binding::new(&namespace, &context, &case.aad).expect("invalid binding");
+    let wrap = |material: &KeyMaterial, key: &[u8; 32]| encrypt(material, &binding, wrapping_salt(), key).expect("short");
+    let finish = |mut encryptor: StreamEncryptor, mut out: Vec<u8>| {
+        encryptor.update(plaintext_bytes, &mut out).expect("update should succeed");
+        encryptor.finish(&mut out).expect("finish should succeed");
+        out
+    };
+    let (secret, wrapped) = (crypto::Secret::from_bytes(data_key()), wrap(&material, &data_key()));
     let mut out = Vec::new();
-    let (mut encryptor, wrapped) = match case.kind {
+    let file = match case.kind {
         Kind::Unary => return (encrypt(&material, &binding, salt, plaintext_bytes).expect("short"), None),
-        Kind::Stream => (StreamEncryptor::new(&material, &binding, salt, &mut out).expect("encrypts"), None),
-        Kind::EnvelopeFile => {
-            let data_key = crypto::Secret::from_bytes(data_key());
-            let wrapped = encrypt(&material, &binding, wrapping_salt(), data_key.expose()).expect("short");
-            let encryptor = envelope::encrypt_file(&data_key, &wrapped, &binding, salt, &mut out).expect("wrapped");
-            (encryptor, Some(wrapped))
+        Kind::Stream => {
+            let encryptor = StreamEncryptor::new(&material, &binding, salt, &mut out).expect("encrypts");
+            return (finish(encryptor, out), None);
+        }
+        Kind::LegacyFile | Kind::ConvertedFile => legacy_file(case, &wrapped, plaintext_bytes, salt),
+        Kind::StandardFile | Kind::RewrappedFile => {
+            let encryptor = envelope::encrypt_file(&secret, &wrapped, salt, &mut out).expect("wrapped");
+            finish(encryptor, out)
         }
     };
-    encryptor.update(plaintext_bytes, &mut out).expect("update should succeed");
-    encryptor.finish(&mut out).expect("finish should succeed");
-    (out, wrapped)
+    let (header, segments) = file.split_at(envelope::ENVELOPE_HEADER_BYTES);
+    let header = EnvelopeHeader::parse(header).expect("parses");
+    let (header, data_key) = match case.kind {
+        Kind::RewrappedFile => {
+            let wrapped = wrap(&key(case.version + 1, Algorithm::ChaCha20Poly1305), &data_key());
+            (header.rewrap(&wrapped).expect("rewraps"), data_key())
+        }
+        Kind::ConvertedFile => {
+            let segment_key = header.segment_key(&secret, &binding).expect("verifies");
+            let wrapped = wrap(&key(case.version + 1, case.algorithm), segment_key.expose());
+            (header.convert(&segment_key, &wrapped).expect("converts"), *segment_key.expose())
+        }
+        _ => (header, data_key()),
+    };
+    ([&header.to_bytes()[..], segments].concat(), Some(data_key))
+}
+
+/// Builds a legacy envelope file, which `kms` no longer writes. The case's context must be sorted.
+fn legacy_file(case: &Case, wrapped: &[u8], plaintext: &[u8], salt: [u8; 32]) -> Vec<u8> {
+    let pairs: Vec<_> = case.context.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())).collect();
+    let suite = if case.algorithm == Algorithm::ChaCha20Poly1305 { 2 } else { 1 };
+    let header = HeaderPrefix::new(3, case.key_id, case.version, salt).with_suite(suite);
+    let values = header.derive(&data_key(), &reference::digest(case.namespace, &pairs, &case.aad, Some(wrapped)));
+    let segments = reference::seal_segments(suite, &values.key, &reference::segments(plaintext));
+    header.with_body(&values.commitment, &[reference::length_prefixed(wrapped), segments].concat())
 }
 
 /// Builds ciphertexts that a conforming writer never produces. Their commitments and tags verify unless `why` says
@@ -249,6 +296,18 @@ fn add_invalid_envelopes(add: &mut impl FnMut(&str, &str, &[(&str, &str)], Vec<u
     let body = reference::seal_segments(1, &values.key, &[&data_key()]);
     let as_stream = inner(1, VERSION).with_body(&values.commitment, &body);
     add("envelope-stream", "the wrapped data key is a stream, though of 138 bytes", &[], file(&as_stream));
+
+    let file = |flags, committed_flags, wrapped: &[u8]| {
+        let header = |flags| HeaderPrefix::new(flags, KEY_ID, VERSION, salt("bad"));
+        let segments = reference::seal_segments(1, &header(flags).derive(&data_key(), &d).key, &[b"x"]);
+        let commitment = header(committed_flags).derive(&data_key(), &d).commitment;
+        header(flags).with_body(&commitment, &[reference::length_prefixed(wrapped), segments].concat())
+    };
+    let wrapped = unary(&inner(0, VERSION), &[], &data_key());
+    add("envelope-standard-version", "the wrapped data key names another version", &[], file(7, 7, &other_version));
+    add("envelope-standard-key", "the wrapped data key names another key", &[], file(7, 7, &other_key));
+    add("commitment-standard", "the commitment is for other flags; the tag is right", &[], file(7, 15, &wrapped));
+    add("commitment-converted", "the commitment is for other flags; the tag is right", &[], file(15, 7, &wrapped));
 }
 
 /// Builds a unary ciphertext from any header and context pairs, valid or not.

@@ -55,7 +55,7 @@ pub struct Vector {
     /// Length of a generated plaintext whose byte i is i mod 251. Absent if `plaintext` is set.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub plaintext_counting: Option<usize>,
-    /// SHA-512 digest of the data that the ciphertext is bound to.
+    /// SHA-512 digest of the data that the ciphertext is bound to. Empty if only the wrapped data key is bound to it.
     pub d: String,
     /// Output of HKDF-Extract.
     pub prk: String,

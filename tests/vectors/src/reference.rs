@@ -28,9 +28,9 @@ pub struct HeaderPrefix {
 pub struct DerivedValues {
     /// Output of HKDF-Extract.
     pub prk: [u8; 64],
-    /// "enc" ‖ header[0..26] ‖ D.
+    /// The HKDF `info` of the key.
     pub info_enc: Vec<u8>,
-    /// "commit" ‖ header[0..26] ‖ D.
+    /// The HKDF `info` of the commitment.
     pub info_commit: Vec<u8>,
     /// The AEAD key of the message.
     pub key: [u8; 32],
@@ -55,19 +55,19 @@ impl HeaderPrefix {
         [&self.magic[..], &[self.suite, self.flags], &self.key_id, &self.version.to_be_bytes()].concat()
     }
 
-    /// Derives the message key and the commitment from the key material and the digest D.
+    /// Derives the message key and the commitment from the key material and the digest D. Standard and converted
+    /// envelope files do not use D.
     #[must_use]
     pub fn derive(&self, material: &[u8], d: &[u8; 64]) -> DerivedValues {
         let prk = mac::hmac_sha512(&self.salt, &[material]);
-        let info_enc = [b"enc", &self.identity()[..], d].concat();
-        let info_commit = [b"commit", &self.identity()[..], d].concat();
-        DerivedValues {
-            prk,
-            key: expand(&prk, &info_enc),
-            commitment: expand(&prk, &info_commit),
-            info_enc,
-            info_commit,
-        }
+        let info = match self.flags {
+            0x07 | 0x0f => [&self.magic[..], &[self.suite, self.flags]].concat(),
+            _ => [&self.identity()[..], d].concat(),
+        };
+        let info_enc = [b"enc", &info[..]].concat();
+        let info_commit = [b"commit", &info[..]].concat();
+        let key = if self.flags == 0x0f { material.try_into().expect("32 bytes") } else { expand(&prk, &info_enc) };
+        DerivedValues { prk, key, commitment: expand(&prk, &info_commit), info_enc, info_commit }
     }
 
     /// Concatenates the header prefix, the commitment and the body into a ciphertext.

@@ -66,7 +66,7 @@ impl<W: Write> EncryptingWriter<W> {
         let mut ciphertext = Vec::with_capacity(ENVELOPE_HEADER_BYTES + BUFFER_BYTES);
         let salt = crypto::entropy::array();
         let cipher =
-            encrypt_file(&data_key.plaintext, &data_key.wrapped, &associated_data.binding()?, salt, &mut ciphertext)?;
+            encrypt_file(&data_key.plaintext, &data_key.wrapped, salt, &mut ciphertext)?;
         let summary = EncryptSummary { version: data_key.version, bytes: 0 };
         Ok(Self { cipher: Some(cipher), ciphertext, output, meter: data_key.meter, summary })
     }
@@ -123,7 +123,7 @@ impl<R: Read> DecryptingReader<R> {
                 (ReaderState::Finished, plaintext, decrypted.key, decrypted.version)
             }
             CiphertextKind::Unary => return Err(invalid_ciphertext()), // Too long for a unary ciphertext.
-            CiphertextKind::EnvelopeFile => {
+            CiphertextKind::EnvelopeFile(_) => {
                 let (header, segments) =
                     prefix.split_first_chunk::<ENVELOPE_HEADER_BYTES>().ok_or_else(invalid_ciphertext)?;
                 let (mut cipher, key, version) = decryptor_from_header(keys, associated_data, header).await?;

@@ -54,7 +54,7 @@ pub async fn decrypt<K: KeyProvider>(
             DecryptSummary { key: decrypted.key, version: decrypted.version, bytes }
         }
         CiphertextKind::Unary => return Err(invalid_ciphertext()), // Too long for a unary ciphertext.
-        CiphertextKind::EnvelopeFile => {
+        CiphertextKind::EnvelopeFile(_) => {
             decrypt_envelope(keys, associated_data, &prefix, &mut input, &mut output, &mut progress).await?
         }
         CiphertextKind::Stream => return Err(server_stream_error()),

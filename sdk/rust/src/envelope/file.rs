@@ -1,4 +1,4 @@
-//! Encrypts and decrypts to files atomically.
+//! Encrypts, decrypts and rewraps to files atomically.
 //!
 //! The output gets its final name only after all of it is written, authenticated and synced. Until then it is a
 //! temporary file with mode 0600 in the same directory, which is removed on failure.
@@ -9,10 +9,11 @@ use tempfile::NamedTempFile;
 use tokio::fs::File;
 use tokio::io::{AsyncRead, AsyncWriteExt};
 
+use crate::Client;
 use crate::private_file::{self, parent_dir};
 
 use super::{
-    AssociatedData, BUFFER_BYTES, DecryptSummary, EncryptSummary, EnvelopeError, KeyProvider, decrypt, encrypt,
+    AssociatedData, BUFFER_BYTES, DecryptSummary, EncryptSummary, EnvelopeError, KeyProvider, RewrapSummary, decrypt, encrypt, rewrap,
 };
 
 /// Like [`encrypt`], but writes atomically to the file `output`. An existing regular file is replaced; any other file
@@ -47,6 +48,25 @@ pub async fn decrypt_to_file<K: KeyProvider>(
 ) -> Result<DecryptSummary, EnvelopeError> {
     let (temp_file, mut file) = create_temp_file(output)?;
     let summary = decrypt(keys, associated_data, input, &mut file, progress).await?;
+    persist(temp_file, file, output).await?;
+    Ok(summary)
+}
+
+/// Like [`rewrap()`], but writes atomically to the file `output`. An existing regular file is replaced; any other file
+/// type is rejected.
+///
+/// # Errors
+/// Fails in the same cases as [`rewrap()`]. No partial file is left, and an existing file is unchanged.
+pub async fn rewrap_to_file(
+    client: &Client,
+    associated_data: &AssociatedData,
+    to: Option<&str>,
+    input: impl AsyncRead + Unpin,
+    output: &Path,
+    progress: impl FnMut(u64),
+) -> Result<RewrapSummary, EnvelopeError> {
+    let (temp_file, mut file) = create_temp_file(output)?;
+    let summary = rewrap(client, associated_data, to, input, &mut file, progress).await?;
     persist(temp_file, file, output).await?;
     Ok(summary)
 }

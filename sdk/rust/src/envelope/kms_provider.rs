@@ -130,7 +130,7 @@ fn check_namespace(key: &str, associated_data: &AssociatedData) -> Result<(), Re
     }
 }
 
-fn context_map(associated_data: &AssociatedData) -> BTreeMap<String, String> {
+pub(super) fn context_map(associated_data: &AssociatedData) -> BTreeMap<String, String> {
     associated_data.context.iter().map(|(key, value)| (key.to_owned(), value.to_owned())).collect()
 }
 

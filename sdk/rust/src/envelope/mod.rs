@@ -10,6 +10,8 @@
 //! - [`EncryptingWriter`] and [`DecryptingReader`] work with blocking I/O.
 //!
 //! Each takes a [`KeyProvider`]: either a [`KmsKeyProvider`], or a [`CachingKeyProvider`] around one for high volumes.
+//!
+//! [`rewrap_value`], [`rewrap()`] and [`rewrap_to_file`] move a ciphertext to the primary version of a key.
 //! [`Header`] shows which key and version a ciphertext uses, without decrypting it.
 
 mod blocking;
@@ -18,6 +20,7 @@ mod decrypt;
 mod encrypt;
 mod file;
 mod kms_provider;
+mod rewrap;
 mod value;
 
 use std::future::Future;
@@ -28,14 +31,16 @@ use kms::Binding;
 use parking_lot::Mutex;
 use types::{NamespaceName, Reason, Refusal};
 
-pub use kms::{CiphertextKind, EncryptionContext, HEADER_BYTES, Header, Suite};
+pub use kms::envelope::ENVELOPE_HEADER_BYTES;
+pub use kms::{CiphertextKind, EncryptionContext, EnvelopeFormat, HEADER_BYTES, Header, Suite};
 
 pub use blocking::{DecryptingReader, EncryptingWriter};
 pub use cache::{CacheLimits, CachingKeyProvider};
 pub use decrypt::{DecryptSummary, decrypt, verify_then_decrypt};
 pub use encrypt::{EncryptSummary, encrypt};
-pub use file::{decrypt_to_file, encrypt_to_file};
+pub use file::{decrypt_to_file, encrypt_to_file, rewrap_to_file};
 pub use kms_provider::KmsKeyProvider;
+pub use rewrap::{RewrapSummary, rewrap, rewrap_value};
 pub use value::{decrypt_value, encrypt_value};
 
 pub(crate) use encrypt::{read_up_to, write_error};

@@ -23,7 +23,7 @@ pub async fn encrypt_value<K: KeyProvider>(
     }
     let data_key = keys.generate_data_key(associated_data).await?;
     data_key.meter.add(plaintext.len());
-    encrypt_in_memory(&data_key, associated_data, plaintext)
+    encrypt_in_memory(&data_key, plaintext)
 }
 
 /// Decrypts a value of any length. Plaintext is returned only after all of it is authenticated.
@@ -36,7 +36,7 @@ pub async fn decrypt_value<K: KeyProvider>(
     ciphertext: &[u8],
 ) -> Result<SecretBytes, EnvelopeError> {
     let decrypted = match Ciphertext::parse(ciphertext)?.header.kind {
-        CiphertextKind::EnvelopeFile => decrypt_in_memory(keys, associated_data, ciphertext).await,
+        CiphertextKind::EnvelopeFile(_) => decrypt_in_memory(keys, associated_data, ciphertext).await,
         CiphertextKind::Unary => keys.decrypt(ciphertext, associated_data).await,
         CiphertextKind::Stream => Err(super::server_stream_error()),
     };
@@ -46,14 +46,13 @@ pub async fn decrypt_value<K: KeyProvider>(
 /// Encrypts a value into an envelope file in memory.
 pub(super) fn encrypt_in_memory(
     data_key: &DataKey,
-    associated_data: &AssociatedData,
     plaintext: &[u8],
 ) -> Result<Vec<u8>, EnvelopeError> {
     let tag_bytes = 16 * (1 + plaintext.len() / SEGMENT_BYTES);
     let mut file = Vec::with_capacity(ENVELOPE_HEADER_BYTES + plaintext.len() + tag_bytes);
     let salt = crypto::entropy::array();
     let mut stream =
-        encrypt_file(&data_key.plaintext, &data_key.wrapped, &associated_data.binding()?, salt, &mut file)?;
+        encrypt_file(&data_key.plaintext, &data_key.wrapped, salt, &mut file)?;
     stream.update(plaintext, &mut file)?;
     stream.finish(&mut file)?;
     Ok(file)

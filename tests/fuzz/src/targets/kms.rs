@@ -226,11 +226,9 @@ fn envelope_file(material: &KeyMaterial, plain: &[u8]) -> Vec<u8> {
 
 fn encrypt_envelope(wrapped: &[u8], plain: &[u8], salt: [u8; 32]) -> Vec<u8> {
     let mut out = Vec::new();
-    with_binding(|binding| {
-        let mut encryptor = encrypt_file(&Secret::from_bytes([7; 32]), wrapped, binding, salt, &mut out).unwrap();
-        encryptor.update(plain, &mut out).unwrap();
-        encryptor.finish(&mut out).unwrap();
-    });
+    let mut encryptor = encrypt_file(&Secret::from_bytes([7; 32]), wrapped, salt, &mut out).unwrap();
+    encryptor.update(plain, &mut out).unwrap();
+    encryptor.finish(&mut out).unwrap();
     out
 }
 
@@ -238,14 +236,16 @@ fn envelope(input: &[u8]) {
     let Some((offset, input)) = input.split_first() else { return };
     let Some((head, body)) = input.split_at_checked(ENVELOPE_HEADER_BYTES) else { return };
     let Ok(header) = EnvelopeHeader::parse(head) else { return };
-    assert_eq!(header.header().kind, CiphertextKind::EnvelopeFile);
-    let result = with_binding(|binding| header.decryptor(&Secret::from_bytes([7; 32]), binding));
-    if let Some(plain) = result.ok().and_then(|decryptor| decrypt_in_two_chunks(decryptor, *offset, body)) {
-        assert_eq!(
-            encrypt_envelope(header.wrapped_data_key(), &plain, salt(input)),
-            input,
-            "accepted a forged or non-canonical envelope file"
-        );
+    assert_eq!(header.to_bytes(), head, "accepted a non-canonical envelope header");
+    let data_key = Secret::from_bytes([7; 32]);
+    let result = with_binding(|binding| header.decryptor(&data_key, binding));
+    let Some(plain) = result.ok().and_then(|decryptor| decrypt_in_two_chunks(decryptor, *offset, body)) else { return };
+    // Only the standard format can be written again. The suite of its segments need not be that of its wrapped key.
+    if header.header().kind == CiphertextKind::EnvelopeFile(::kms::EnvelopeFormat::Standard) {
+        let mut wrapped = header.wrapped_data_key().to_vec();
+        wrapped.splice(..5, head.iter().copied().take(5));
+        let expected = encrypt_envelope(&wrapped, &plain, salt(input));
+        assert_eq!(expected.get(ENVELOPE_HEADER_BYTES..), Some(body), "accepted a forged envelope file");
     }
 }
 

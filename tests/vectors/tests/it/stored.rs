@@ -69,7 +69,7 @@ fn kms_decrypts_all_valid_vectors() {
             .map_or_else(|| counting_plaintext(vector.plaintext_counting.unwrap_or(0)), decode_hex);
         assert!(decrypted.expect(&vector.name) == plaintext, "{}", vector.name);
     }
-    assert_eq!(set.vectors.len(), 14);
+    assert_eq!(set.vectors.len(), 20);
 }
 
 #[test]
@@ -81,7 +81,7 @@ fn kms_rejects_all_invalid_vectors() {
     };
     let decrypted: Vec<_> = set.refused.iter().filter(decrypts).map(|invalid| (&invalid.name, &invalid.why)).collect();
     assert_eq!(decrypted, []);
-    assert_eq!(set.refused.len(), 21);
+    assert_eq!(set.refused.len(), 25);
 }
 
 /// A client must reject invalid envelope headers before it asks the service to decrypt the data key.
@@ -89,7 +89,7 @@ fn kms_rejects_all_invalid_vectors() {
 fn header_parsing_rejects_invalid_envelopes() {
     let set = load_vectors();
     let envelopes: Vec<_> = set.refused.iter().filter(|invalid| invalid.name.starts_with("envelope-")).collect();
-    assert_eq!(envelopes.len(), 6);
+    assert_eq!(envelopes.len(), 8);
     for invalid in envelopes {
         let encrypted = ciphertext(invalid.ciphertext.as_ref(), invalid.ciphertext_file.as_ref());
         let head = &encrypted[..encrypted.len().min(kms::envelope::ENVELOPE_HEADER_BYTES)];
@@ -134,7 +134,9 @@ fn decrypt_vector(
     let parsed = Ciphertext::parse(encrypted)?;
     let (id, version) = (parsed.header.key_id, parsed.header.version);
     let material: [u8; 32] = decode_hex(material).try_into().expect("32 bytes");
-    let algorithm = match parsed.header.suite {
+    // In an envelope file, the key's algorithm is the suite of the wrapped data key.
+    let wrapped = encrypted.get(94..232).filter(|_| matches!(parsed.header.kind, CiphertextKind::EnvelopeFile(_)));
+    let algorithm = match wrapped.map_or(Ok(parsed.clone()), Ciphertext::parse)?.header.suite {
         Suite::Aes256Gcm => Algorithm::Aes256Gcm,
         Suite::ChaCha20Poly1305 => Algorithm::ChaCha20Poly1305,
     };
@@ -144,7 +146,7 @@ fn decrypt_vector(
         CiphertextKind::Stream => {
             decrypt_segments(StreamDecryptor::new(&material, &binding, &parsed.header)?, parsed.body)
         }
-        CiphertextKind::EnvelopeFile => {
+        CiphertextKind::EnvelopeFile(_) => {
             let (head, segments) = encrypted.split_at(encrypted.len().min(kms::envelope::ENVELOPE_HEADER_BYTES));
             let envelope = EnvelopeHeader::parse(head)?;
             let data_key = decrypt(&material, &binding, &Ciphertext::parse(envelope.wrapped_data_key())?)?;

@@ -324,8 +324,8 @@ fn parse_ciphertext(ciphertext: &[u8], kind: CiphertextKind) -> Result<Ciphertex
         actual if actual == kind => return Ok(parsed),
         CiphertextKind::Unary => "the ciphertext is a single message, not a stream: use Decrypt",
         CiphertextKind::Stream => "the ciphertext is a stream: use DecryptStream",
-        CiphertextKind::EnvelopeFile => {
-            "the ciphertext is an envelope file: decrypt it with the client, which sends only the data key to the server"
+        CiphertextKind::EnvelopeFile(_) => {
+            "the ciphertext is an envelope file: use the CLI or an SDK, which sends only the data key to the server"
         }
     };
     Err(Refusal::new(Reason::InvalidArgument, text))

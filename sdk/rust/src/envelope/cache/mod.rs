@@ -134,7 +134,7 @@ impl<K: KeyProvider + Send + Sync + 'static> KeyProvider for CachingKeyProvider<
         associated_data: &AssociatedData,
     ) -> Result<(Vec<u8>, u32), EnvelopeError> {
         let data_key = self.data_key_for(associated_data, plaintext.len() as u64).await?;
-        Ok((encrypt_in_memory(&data_key, associated_data, plaintext)?, data_key.version))
+        Ok((encrypt_in_memory(&data_key, plaintext)?, data_key.version))
     }
 
     async fn generate_data_key(&self, associated_data: &AssociatedData) -> Result<DataKey, EnvelopeError> {
@@ -147,7 +147,7 @@ impl<K: KeyProvider + Send + Sync + 'static> KeyProvider for CachingKeyProvider<
         associated_data: &AssociatedData,
     ) -> Result<DecryptOutput, EnvelopeError> {
         match Ciphertext::parse(ciphertext)?.header.kind {
-            CiphertextKind::EnvelopeFile => decrypt_in_memory(self, associated_data, ciphertext).await,
+            CiphertextKind::EnvelopeFile(_) => decrypt_in_memory(self, associated_data, ciphertext).await,
             CiphertextKind::Unary | CiphertextKind::Stream => self.0.keys.decrypt(ciphertext, associated_data).await,
         }
     }

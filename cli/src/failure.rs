@@ -124,6 +124,11 @@ impl Failure {
         &self.message
     }
 
+    /// Returns the reason, if this failure is a refusal.
+    pub(crate) fn reason(&self) -> Option<Reason> {
+        self.reason
+    }
+
     /// Returns the exit code.
     #[must_use]
     pub(crate) fn exit(&self) -> Exit {

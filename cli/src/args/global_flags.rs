@@ -74,9 +74,10 @@ const RULES: &[(&[&str], &[Flags])] = &[
         &[CONNECT, OUTPUT, NAMESPACE, READ],
     ),
     (
-        &["encrypt", "decrypt", "rewrap", "data-key", "random", "sign", "verify", "mac", "key export", "audit search"],
+        &["encrypt", "decrypt", "data-key", "random", "sign", "verify", "mac", "key export", "audit search"],
         &[CONNECT, OUTPUT, NAMESPACE, LOCAL_READ],
     ),
+    (&["rewrap"], &[CONNECT, OUTPUT, NAMESPACE, LOCAL_READ, &["dry-run"]]),
     (&["mask", "unmask", "remask"], &[CONNECT, OUTPUT, NAMESPACE, LOCAL_READ]),
     (&["entry watch", "ca issue", "audit tail"], &[CONNECT, OUTPUT, NAMESPACE]),
     (&["role", "operator enroll --role", "attestor set"], &[CONNECT, OUTPUT, NAMESPACE, CHANGE]),

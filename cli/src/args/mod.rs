@@ -74,7 +74,7 @@ pub(crate) enum Command {
     Decrypt(decrypt::DecryptArgs),
     /// Decrypt a plaintext or data key that was returned encrypted to a recipient; works offline
     DecryptResponse(recipient::DecryptResponseArgs),
-    /// Re-encrypt a ciphertext under the primary version of a key
+    /// Move ciphertexts, files or whole directories to the primary version of a key
     Rewrap(rewrap::RewrapArgs),
     /// Generate a data key
     DataKey(data_key::DataKeyArgs),

@@ -6,7 +6,7 @@ use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 
 use crate::output::note;
 
-/// A progress bar for the bytes that a command has processed.
+/// A progress bar for the bytes or files that a command has processed.
 #[derive(Debug)]
 pub(crate) struct Progress(ProgressBar);
 
@@ -29,6 +29,20 @@ impl Progress {
         // Fall back to the default style if the template does not parse.
         bar.set_style(ProgressStyle::with_template(template).unwrap_or_else(|_| ProgressStyle::default_bar()));
         Self(bar)
+    }
+
+    /// Creates a bar for `total` files. Hidden if stderr is not a terminal.
+    #[must_use]
+    pub(crate) fn files(total: u64) -> Self {
+        let progress = Self::new(Some(total));
+        let style = ProgressStyle::with_template("{human_pos}/{human_len} files  {bar:16.green}  {eta} left");
+        progress.0.set_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()));
+        progress
+    }
+
+    /// Counts one more file.
+    pub(crate) fn advance(&self) {
+        self.0.inc(1);
     }
 
     /// Sets the number of bytes processed.

@@ -32,7 +32,8 @@ pub(crate) fn for_decryption(
     header: &Header,
     binding_digest: &[u8; 64],
 ) -> Result<aead::Key, Refusal> {
-    let key = MessageKeys::derive(material, &header.salt, &header.prefix().to_bytes(), binding_digest).verify(header)?;
+    let key =
+        MessageKeys::derive(material, &header.salt, &header.prefix().to_bytes(), binding_digest).verify(header)?;
     Ok(aead::Key::with_cipher(header.suite.cipher(), key.expose()))
 }
 

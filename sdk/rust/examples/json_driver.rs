@@ -6,7 +6,9 @@ use std::collections::BTreeMap;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use chancery_client::envelope::{AssociatedData, KmsKeyProvider, decrypt, decrypt_value, encrypt, encrypt_value, rewrap_value};
+use chancery_client::envelope::{
+    AssociatedData, KmsKeyProvider, decrypt, decrypt_value, encrypt, encrypt_value, rewrap_value,
+};
 use chancery_client::tls::Identity;
 use chancery_client::workload::socket_path;
 use chancery_client::{Address, Client, Config, SpkiHash};

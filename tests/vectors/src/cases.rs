@@ -100,13 +100,7 @@ fn cases() -> Vec<Case> {
         case("envelope-file-two-segments", LegacyFile, &[], b"", Counting(SEGMENT_BYTES + 100)),
         chacha(case("unary-chacha20", Unary, &[("tenant", "acme")], b"row 7", Inline(b"attack at dawn".to_vec()))),
         chacha(case("stream-chacha20", Stream, &[("file", "a")], b"", Inline(b"one short segment".to_vec()))),
-        chacha(case(
-            "envelope-file-chacha20",
-            LegacyFile,
-            &[("path", "/a")],
-            b"",
-            Inline(b"a small file\n".to_vec()),
-        )),
+        chacha(case("envelope-file-chacha20", LegacyFile, &[("path", "/a")], b"", Inline(b"a small file\n".to_vec()))),
         file("envelope-standard", StandardFile),
         case("envelope-standard-empty", StandardFile, &[], b"", Inline(Vec::new())),
         case("envelope-standard-two-segments", StandardFile, &[], b"", Counting(SEGMENT_BYTES + 100)),
@@ -167,12 +161,14 @@ fn vector(case: &Case, files: &mut VectorFiles) -> Vector {
 
 /// Encrypts a case. Returns the ciphertext and, for an envelope file, its data key.
 fn encrypt_case(case: &Case, plaintext_bytes: &[u8], salt: [u8; 32]) -> (Vec<u8>, Option<[u8; 32]>) {
-    let key = |version, algorithm| KeyMaterial::new(KeyId(case.key_id), version, algorithm, &material()).expect("locks");
+    let key =
+        |version, algorithm| KeyMaterial::new(KeyId(case.key_id), version, algorithm, &material()).expect("locks");
     let material = key(case.version, case.algorithm);
     let namespace = NamespaceName::parse(case.namespace).expect("invalid namespace name");
     let context = EncryptionContext::new(case.context.iter().copied()).expect("invalid encryption context");
     let binding = Binding::new(&namespace, &context, &case.aad).expect("invalid binding");
-    let wrap = |material: &KeyMaterial, key: &[u8; 32]| encrypt(material, &binding, wrapping_salt(), key).expect("short");
+    let wrap =
+        |material: &KeyMaterial, key: &[u8; 32]| encrypt(material, &binding, wrapping_salt(), key).expect("short");
     let finish = |mut encryptor: StreamEncryptor, mut out: Vec<u8>| {
         encryptor.update(plaintext_bytes, &mut out).expect("update should succeed");
         encryptor.finish(&mut out).expect("finish should succeed");

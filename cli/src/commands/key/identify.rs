@@ -118,7 +118,8 @@ async fn find_key(client: &Client, current_namespace: String, id: &str) -> Resul
     Ok(None)
 }
 
-async fn find_key_in_namespace(client: &Client, parent: &str, id: &str) -> Result<Option<Key>, Failure> {
+/// Finds a key by its ID in hexadecimal. `parent` is `namespaces/{ns}`.
+pub(crate) async fn find_key_in_namespace(client: &Client, parent: &str, id: &str) -> Result<Option<Key>, Failure> {
     let keys = client.keys();
     let fetch = async |page_token| {
         let (parent, filter) = (parent.to_owned(), format!("key_id = {id}"));

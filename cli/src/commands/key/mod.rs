@@ -5,7 +5,7 @@
 
 pub(crate) mod apply;
 mod forecast;
-mod identify;
+pub(crate) mod identify;
 mod import_export;
 mod public_key;
 pub(crate) mod receipt;

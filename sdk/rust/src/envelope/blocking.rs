@@ -65,8 +65,7 @@ impl<W: Write> EncryptingWriter<W> {
         let data_key = keys.generate_data_key(associated_data).await?;
         let mut ciphertext = Vec::with_capacity(ENVELOPE_HEADER_BYTES + BUFFER_BYTES);
         let salt = crypto::entropy::array();
-        let cipher =
-            encrypt_file(&data_key.plaintext, &data_key.wrapped, salt, &mut ciphertext)?;
+        let cipher = encrypt_file(&data_key.plaintext, &data_key.wrapped, salt, &mut ciphertext)?;
         let summary = EncryptSummary { version: data_key.version, bytes: 0 };
         Ok(Self { cipher: Some(cipher), ciphertext, output, meter: data_key.meter, summary })
     }

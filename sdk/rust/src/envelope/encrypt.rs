@@ -42,8 +42,7 @@ pub async fn encrypt<K: KeyProvider>(
     let data_key = keys.generate_data_key(associated_data).await?;
     let mut encrypted = Vec::with_capacity(ENVELOPE_HEADER_BYTES + BUFFER_BYTES + BUFFER_BYTES / 64);
     let salt = crypto::entropy::array();
-    let mut encryptor =
-        encrypt_file(&data_key.plaintext, &data_key.wrapped, salt, &mut encrypted)?;
+    let mut encryptor = encrypt_file(&data_key.plaintext, &data_key.wrapped, salt, &mut encrypted)?;
     let (mut bytes, mut bytes_read) = (0_u64, filled);
     while bytes_read > 0 {
         data_key.meter.add(bytes_read);

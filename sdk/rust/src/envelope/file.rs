@@ -13,7 +13,8 @@ use crate::Client;
 use crate::private_file::{self, parent_dir};
 
 use super::{
-    AssociatedData, BUFFER_BYTES, DecryptSummary, EncryptSummary, EnvelopeError, KeyProvider, RewrapSummary, decrypt, encrypt, rewrap,
+    AssociatedData, BUFFER_BYTES, DecryptSummary, EncryptSummary, EnvelopeError, KeyProvider, RewrapSummary, decrypt,
+    encrypt, rewrap,
 };
 
 /// Like [`encrypt`], but writes atomically to the file `output`. An existing regular file is replaced; any other file

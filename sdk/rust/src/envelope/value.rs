@@ -44,15 +44,11 @@ pub async fn decrypt_value<K: KeyProvider>(
 }
 
 /// Encrypts a value into an envelope file in memory.
-pub(super) fn encrypt_in_memory(
-    data_key: &DataKey,
-    plaintext: &[u8],
-) -> Result<Vec<u8>, EnvelopeError> {
+pub(super) fn encrypt_in_memory(data_key: &DataKey, plaintext: &[u8]) -> Result<Vec<u8>, EnvelopeError> {
     let tag_bytes = 16 * (1 + plaintext.len() / SEGMENT_BYTES);
     let mut file = Vec::with_capacity(ENVELOPE_HEADER_BYTES + plaintext.len() + tag_bytes);
     let salt = crypto::entropy::array();
-    let mut stream =
-        encrypt_file(&data_key.plaintext, &data_key.wrapped, salt, &mut file)?;
+    let mut stream = encrypt_file(&data_key.plaintext, &data_key.wrapped, salt, &mut file)?;
     stream.update(plaintext, &mut file)?;
     stream.finish(&mut file)?;
     Ok(file)

@@ -16,6 +16,7 @@ mod bearer_cli;
 mod crash_under_load;
 mod disaster_recovery;
 mod error_messages;
+mod file_rewrap;
 mod health_status;
 mod host_environment;
 mod identity_commands;

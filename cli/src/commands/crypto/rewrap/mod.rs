@@ -1,0 +1,101 @@
+//! `chancery rewrap`: moves one ciphertext, or files and directories in place, to the primary version of a key.
+
+mod in_place;
+mod locked_file;
+mod report;
+mod tree;
+
+use std::path::PathBuf;
+
+use chancery_client::envelope::{
+    AssociatedData, CiphertextKind, ENVELOPE_HEADER_BYTES, HEADER_BYTES, RewrapSummary, rewrap, rewrap_to_file,
+};
+use clap::Args;
+use types::Reason;
+use types::limits::SEGMENT_BYTES;
+
+use super::encrypt::{CipherResultView, InlineData, IoArgs, stdout_or_buffer};
+use crate::context::Context;
+use crate::exit::Exit;
+use crate::failure::Failure;
+use crate::input::encryption_context::{DECRYPT_HINT, EncryptionContextArgs};
+use crate::input::values::{parse_key_or_alias, short_name};
+use crate::output::progress::Progress;
+
+/// Length of the tag of a unary ciphertext or a segment (docs/spec/ciphertext.md).
+const TAG_BYTES: u64 = 16;
+
+/// Arguments of `rewrap`.
+#[derive(Args, Debug)]
+pub(crate) struct RewrapArgs {
+    /// Files and directories to rewrap in place; safe to interrupt and to run again
+    #[arg(value_name = "PATH", conflicts_with_all = ["in", "out"])]
+    paths: Vec<PathBuf>,
+    /// Re-encrypt with this key (or alias/NAME) instead of the ciphertext's own key; also needs permission to decrypt
+    #[arg(long, value_name = "KEY")]
+    to: Option<String>,
+    #[command(flatten)]
+    binding: EncryptionContextArgs,
+    #[command(flatten)]
+    files: IoArgs,
+}
+
+/// Rewraps the paths in place, or else copies the input to the output. No plaintext is read or written.
+pub(crate) async fn run(args: RewrapArgs, context: &Context) -> Result<(), Failure> {
+    let binding = args.binding.to_binding(context.namespace().clone())?;
+    // `--namespace` refers to the source ciphertext, so the destination key may be in a different namespace.
+    let to = args.to.as_deref().map(|key| parse_key_or_alias(key, context.namespace()));
+    let to = to.transpose().map_err(|reason| Failure::new(Exit::Invalid, reason))?;
+    if !args.paths.is_empty() {
+        return in_place::run(&args.paths, &binding, to.as_deref(), context).await;
+    }
+    if context.dry_run() {
+        let failure = Failure::new(Exit::Usage, "`--dry-run` applies only to files that are rewrapped in place");
+        return Err(failure.hint("chancery rewrap --dry-run PATH"));
+    }
+    if let Some(directory) = args.files.input.as_deref().filter(|path| path.is_dir()).map(|path| path.display()) {
+        let failure = Failure::new(Exit::Usage, format!("`--in` takes a file, and `{directory}` is a directory"));
+        return Err(failure.hint(format!("chancery rewrap {directory}")));
+    }
+    copy(&args.files, &binding, to.as_deref(), context).await
+}
+
+async fn copy(files: &IoArgs, binding: &AssociatedData, to: Option<&str>, context: &Context) -> Result<(), Failure> {
+    let (input, total) = files.open_input().await?;
+    let client = context.client().await?;
+    let (progress, mut written, mut buffer) = (Progress::new(total), 0, Vec::new());
+    let advance = |bytes: u64| {
+        written = bytes;
+        progress.set(bytes);
+    };
+    let rewrapped = match &files.output {
+        Some(path) => rewrap_to_file(&client, binding, to, input, path, advance).await,
+        None => rewrap(&client, binding, to, input, stdout_or_buffer(context, &mut buffer), advance).await,
+    };
+    progress.clear();
+    let RewrapSummary { source_kind, source_key, source_version, key, version } = rewrapped.map_err(|error| {
+        files
+            .to_failure(error)
+            .append_for(Reason::InvalidCiphertext, "nothing was written")
+            .hint_for(Reason::InvalidCiphertext, DECRYPT_HINT)
+            .hint_for(Reason::NotFound, "chancery key list")
+    })?;
+    let (source, destination) = (short_name(&source_key), short_name(&key));
+    let transition = match source == destination {
+        true => format!("{source} v{source_version} → v{version}"),
+        false => format!("{source} v{source_version} → {destination} v{version}"),
+    };
+    let (summary, plaintext_bytes) = match source_kind {
+        CiphertextKind::EnvelopeFile(_) => {
+            let segments = written.saturating_sub(ENVELOPE_HEADER_BYTES as u64);
+            let tags = segments.div_ceil(SEGMENT_BYTES as u64 + TAG_BYTES) * TAG_BYTES;
+            (format!("{transition}; only the header changed"), segments.saturating_sub(tags))
+        }
+        CiphertextKind::Unary | CiphertextKind::Stream => (
+            format!("{transition}; the plaintext did not leave the node"),
+            written.saturating_sub(HEADER_BYTES as u64 + TAG_BYTES),
+        ),
+    };
+    let data = files.inline_base64(context, &buffer).map(InlineData::Ciphertext);
+    files.print_result(context, CipherResultView { key, version, plaintext_bytes, data, summary })
+}

@@ -2,6 +2,8 @@
 
 use std::fmt::Display;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD_NO_PAD;
 use prost_types::{Duration, Timestamp};
 use types::{AgentName, AliasName, ClusterId, KeyName, Millis, NameError, NamespaceName, NodeId, SpkiHash, Time};
 
@@ -11,6 +13,12 @@ use types::{AgentName, AliasName, ClusterId, KeyName, Millis, NameError, Namespa
 /// Fails with a message for the user if the text is not a duration.
 pub(crate) fn parse_duration(text: &str) -> Result<Millis, String> {
     text.parse::<Millis>().map_err(|error| error.to_string())
+}
+
+/// Decodes base64 as common tools print it: in either alphabet, with or without padding, and with any line breaks.
+pub(crate) fn decode_base64(text: &str) -> Option<Vec<u8>> {
+    let text = text.split_ascii_whitespace().collect::<String>().replace('-', "+").replace('_', "/");
+    STANDARD_NO_PAD.decode(text.trim_end_matches('=')).ok()
 }
 
 /// Parses a node ID: `2`, `node-2` or `nodes/2`.
@@ -238,6 +246,16 @@ pub(crate) fn parse_version(text: &str) -> Result<u32, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn decodes_base64_as_common_tools_print_it() {
+        for text in ["+/+/aGk=", "+/+/aGk=\n", "+/+/\naGk=\n", "+/+/\r\naGk=\r\n", "+/+/ aGk=", "+/+/aGk", "-_-_aGk"] {
+            assert_eq!(decode_base64(text).as_deref(), Some(&b"\xfb\xff\xbfhi"[..]), "{text:?}");
+        }
+        for text in ["a", "aGk=aGk=", "aG!k"] {
+            assert_eq!(decode_base64(text), None, "{text:?}");
+        }
+    }
 
     #[test]
     fn wire_durations_and_times_round_trip() {

@@ -67,7 +67,7 @@ struct MacInputArgs {
     #[arg(long = "mac", value_name = "FILE")]
     file: Option<PathBuf>,
     /// The MAC in base64
-    #[arg(long = "mac-base64", value_name = "BASE64")]
+    #[arg(long = "mac-base64", value_name = "BASE64", allow_hyphen_values = true)]
     base64: Option<String>,
 }
 

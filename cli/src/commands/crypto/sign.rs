@@ -17,7 +17,7 @@ use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::input::algorithms::algorithm_name;
-use crate::input::values::{is_alias, key_display_name, short_name};
+use crate::input::values::{decode_base64, is_alias, key_display_name, short_name};
 use crate::output::{Show, note};
 
 /// Options that supply the message or digest to sign or verify.
@@ -92,7 +92,7 @@ pub(crate) struct SignatureArgs {
     #[arg(long = "signature", value_name = "FILE")]
     file: Option<PathBuf>,
     /// The signature in base64
-    #[arg(long = "signature-base64", value_name = "BASE64")]
+    #[arg(long = "signature-base64", value_name = "BASE64", allow_hyphen_values = true)]
     base64: Option<String>,
 }
 
@@ -215,9 +215,8 @@ impl SignatureArgs {
 pub(crate) fn read_file_or_base64(file: Option<&Path>, base64: Option<&str>, option: &str) -> Result<Vec<u8>, Failure> {
     match (file, base64) {
         (Some(path), _) => std::fs::read(path).map_err(|error| Failure::from_file_error("read", path, &error)),
-        (None, text) => STANDARD
-            .decode(text.unwrap_or_default().trim())
-            .map_err(|_| Failure::new(Exit::Invalid, format!("`{option}` is not valid base64"))),
+        (None, text) => decode_base64(text.unwrap_or_default())
+            .ok_or_else(|| Failure::new(Exit::Invalid, format!("`{option}` is not valid base64"))),
     }
 }
 

@@ -28,7 +28,7 @@ use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
 use crate::input::values::{
-    from_wire_time, now, parse_cluster_id, parse_cluster_scoped_name, parse_duration, to_wire_duration,
+    decode_base64, from_wire_time, now, parse_cluster_id, parse_cluster_scoped_name, parse_duration, to_wire_duration,
 };
 use crate::output::fields::{cluster_key_hash, full_time, table_date};
 use crate::output::{Format, Show, note};
@@ -360,7 +360,7 @@ fn public_key(file: Option<&PathBuf>) -> Result<Vec<u8>, Failure> {
     let der = if crypto::pki_file::is_pem_or_der(file.bytes()) {
         Some(file.parse(crypto::pki_file::public_key)?)
     } else {
-        file.text().ok().and_then(|text| STANDARD.decode(text.split_whitespace().collect::<String>()).ok())
+        file.text().ok().and_then(|text| decode_base64(&text))
     };
     let der = der.filter(|der| crypto::sign::point_from_spki(der).is_some());
     der.ok_or_else(|| {

@@ -171,8 +171,10 @@ fn body(cluster: ClusterId, origin: &[u8], kind: &str, at: Time, data: Map<Strin
 }
 
 fn parse_secret(content: &[u8]) -> Option<Zeroizing<Vec<u8>>> {
-    let content = content.trim_ascii();
-    let secret = Zeroizing::new(STANDARD.decode(content.strip_prefix(b"whsec_").unwrap_or(content)).ok()?);
+    // `base64` and `openssl rand -base64` break a long secret into lines.
+    let mut text = Zeroizing::new(content.to_vec());
+    text.retain(|byte| !byte.is_ascii_whitespace());
+    let secret = Zeroizing::new(STANDARD.decode(text.strip_prefix(b"whsec_").unwrap_or(&text)).ok()?);
     (secret.len() >= SECRET_BYTES_MIN).then_some(secret)
 }
 
@@ -199,7 +201,7 @@ mod tests {
     /// The vector is the one that the reference libraries of Standard Webhooks test.
     #[test]
     fn signature_matches_the_reference_vector() {
-        let secret = parse_secret(b"whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw\n").unwrap();
+        let secret = parse_secret(b"whsec_MfKQ9r8GKYqrTwjU\nPD8ILPZIo2LaLaSw\n").unwrap();
         let signature = sign(&secret, "msg_p5jXN8AQM9LWM0D4loKWxJek", "1614265330", br#"{"test": 2432232314}"#);
         assert_eq!(signature, "v1,g0hM9SsE+OTPJTGt/tmIKtSyZlE3uFJELVlNIOLJ1OE=");
     }

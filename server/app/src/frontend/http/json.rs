@@ -1,4 +1,5 @@
-//! Converts between JSON and protobuf messages, using the canonical proto3 JSON mapping.
+//! Converts between JSON and protobuf messages, using the canonical proto3 JSON mapping. Requests may also use
+//! the spellings that [`normalize`] lists.
 
 use prost::Message as _;
 use prost_reflect::{DynamicMessage, FieldDescriptor, Kind, MessageDescriptor, SerializeOptions, Value};
@@ -63,15 +64,71 @@ fn parse_body(descriptor: MessageDescriptor, body: &[u8]) -> Result<DynamicMessa
         return Err(invalid(format!("the JSON body has more than {JSON_VALUES_MAX} values: split the request")));
     }
     let mut json = serde_json::Deserializer::from_slice(body);
-    let message = deserialize(descriptor, &mut json)?;
-    json.end().map_err(|error| invalid(format!("invalid JSON body: {error}")))?;
-    Ok(message)
+    let refusal = match deserialize(descriptor.clone(), &mut json) {
+        Ok(message) => {
+            return json.end().map(|()| message).map_err(|error| invalid(format!("invalid JSON body: {error}")));
+        }
+        Err(refusal) => refusal,
+    };
+    // Only a body that is not canonical is parsed a second time. Nesting needs no commas, so it has its own limit.
+    if body.iter().filter(|byte| matches!(byte, b'[' | b'{')).count() > JSON_VALUES_MAX {
+        return Err(refusal);
+    }
+    let Ok(mut json) = serde_json::from_slice::<serde_json::Value>(body) else { return Err(refusal) };
+    if normalize(&Kind::Message(descriptor.clone()), &mut json) { deserialize(descriptor, json) } else { Err(refusal) }
+}
+
+/// Rewrites two common spellings in a value of type `kind` to the canonical ones: base64 with line breaks, and field
+/// masks with the field names of the .proto files. Returns whether anything changed.
+fn normalize(kind: &Kind, json: &mut serde_json::Value) -> bool {
+    use serde_json::Value::{Array, Object, String as Text};
+    let mut is_changed = false;
+    match (kind, json) {
+        (_, Array(items)) => items.iter_mut().for_each(|item| is_changed |= normalize(kind, item)),
+        (Kind::Bytes, Text(text)) => {
+            is_changed = text.contains(|c: char| c.is_ascii_whitespace());
+            text.retain(|c| !c.is_ascii_whitespace());
+        }
+        (Kind::Message(message), Text(mask)) if message.full_name() == "google.protobuf.FieldMask" => {
+            is_changed = mask.contains('_');
+            *mask = to_camel_case(mask);
+        }
+        (Kind::Message(message), Object(fields)) => {
+            for (name, value) in fields {
+                let field = match message.is_map_entry() {
+                    true => Some(message.map_entry_value_field()),
+                    false => find_field(message, name),
+                };
+                is_changed |= field.is_some_and(|field| normalize(&field.kind(), value));
+            }
+        }
+        _ => {}
+    }
+    is_changed
+}
+
+/// Replaces each underscore and the lowercase letter after it with the uppercase letter.
+fn to_camel_case(text: &str) -> String {
+    let mut camel = String::with_capacity(text.len());
+    for c in text.chars() {
+        if c.is_ascii_lowercase() && camel.ends_with('_') {
+            camel.pop();
+            camel.push(c.to_ascii_uppercase());
+        } else {
+            camel.push(c);
+        }
+    }
+    camel
+}
+
+fn find_field(message: &MessageDescriptor, name: &str) -> Option<FieldDescriptor> {
+    message.get_field_by_json_name(name).or_else(|| message.get_field_by_name(name))
 }
 
 fn deserialize<'de>(descriptor: MessageDescriptor, json: impl Deserializer<'de>) -> Result<DynamicMessage, Refusal> {
     let mut track = serde_path_to_error::Track::new();
     let result = DynamicMessage::deserialize(descriptor, serde_path_to_error::Deserializer::new(json, &mut track));
-    let result = result.map_err(|error| without_value(error.to_string()));
+    let result = result.map_err(|error| with_advice(without_value(error.to_string())));
     result.map_err(|error| match track.path().to_string().trim_end_matches(['.', '?']) {
         "" => invalid(format!("invalid JSON body: {error}")),
         field => invalid(format!("invalid field `{field}`: {error}")),
@@ -86,11 +143,19 @@ fn without_value(error: String) -> String {
     }
 }
 
+/// Explains the error for output of `base64` that a shell has pasted into a JSON string.
+fn with_advice(error: String) -> String {
+    match error.starts_with("control character") {
+        true => format!("{error}: write a line break as `\\n`, or leave it out with `base64 -w0`"),
+        false => error,
+    }
+}
+
 /// Sets the field at the dotted `path` from its text form, or appends to it if it is repeated.
 fn set_field(message: &mut DynamicMessage, path: &str, text: &str) -> Result<(), Refusal> {
     let descriptor = prost_reflect::ReflectMessage::descriptor(message);
     let (name, rest) = path.split_once('.').map_or((path, None), |(name, rest)| (name, Some(rest)));
-    let field = descriptor.get_field_by_json_name(name).or_else(|| descriptor.get_field_by_name(name));
+    let field = find_field(&descriptor, name);
     let field =
         field.ok_or_else(|| invalid(format!("unknown parameter `{name}`: {} has no such field", descriptor.name())))?;
     if let Some(rest) = rest {
@@ -108,6 +173,10 @@ fn set_field(message: &mut DynamicMessage, path: &str, text: &str) -> Result<(),
             };
             if field.is_list() {
                 json = vec![json].into();
+            }
+            // Not for bytes, where a space is a `+` that should have been percent-encoded.
+            if field.kind() != Kind::Bytes {
+                normalize(&field.kind(), &mut json);
             }
             deserialize(descriptor, serde_json::json!({ name: json }))?.get_field(&field).into_owned()
         }

@@ -129,9 +129,13 @@ impl Schemas {
             Kind::Bool => json!({ "type": "boolean" }),
             Kind::String => json!({ "type": "string" }),
             Kind::Bytes => json!({ "type": "string", "format": "byte" }),
-            Kind::Double | Kind::Float => json!({ "type": "number" }),
+            // Without a format, generators choose a 32-bit type for every number.
+            Kind::Double | Kind::Float => json!({ "type": "number", "format": "double" }),
             Kind::Int32 | Kind::Sint32 | Kind::Sfixed32 => json!({ "type": "integer", "format": "int32" }),
-            Kind::Uint32 | Kind::Fixed32 => json!({ "type": "integer", "minimum": 0, "maximum": u32::MAX }),
+            // OpenAPI has no unsigned formats, and `int32` is too small.
+            Kind::Uint32 | Kind::Fixed32 => {
+                json!({ "type": "integer", "format": "int64", "minimum": 0, "maximum": u32::MAX })
+            }
             // The JSON mapping writes 64-bit integers as strings, because JavaScript numbers cannot hold them.
             Kind::Int64 | Kind::Sint64 | Kind::Sfixed64 => json!({ "type": "string", "pattern": "^-?[0-9]+$" }),
             Kind::Uint64 | Kind::Fixed64 => json!({ "type": "string", "pattern": "^[0-9]+$" }),
@@ -151,7 +155,7 @@ fn error_schema() -> Value {
         "type": "object",
         "required": ["code", "status", "message", "details"],
         "properties": {
-            "code": { "type": "integer" },
+            "code": { "type": "integer", "format": "int32" },
             "status": string,
             "message": string,
             "details": { "type": "array", "items": detail },

@@ -52,9 +52,52 @@ fn path_query_and_body_become_one_request() {
 }
 
 #[test]
+fn field_masks_have_two_spellings() {
+    for (request, mask) in [
+        (r#"PATCH /v1/namespaces/a/keys/b {"updateMask":"MASK"}"#, "rotation_period,usage_limit.uses,minVersion"),
+        (r#"PATCH /v1/namespaces/a/keys/b {"update_mask":"MASK"}"#, "rotation_period,usageLimit.uses,min_version"),
+        ("PATCH /v1/namespaces/a?updateMask=MASK {}", "rotation_period,usage_limit.uses,min_version"),
+    ] {
+        let translated = translate(&request.replace("MASK", mask));
+        assert!(translated.contains(r#""updateMask":"rotationPeriod,usageLimit.uses,minVersion""#), "{translated}");
+    }
+}
+
+#[test]
+fn base64_may_have_line_breaks() {
+    let request =
+        r#"POST /v1/namespaces/a/keys/b:batchEncrypt {"items":[{"plaintext":"TEXT","context":{"a_b":"c\nd"}}]}"#;
+    let canonical = translate(&request.replace("TEXT", "+/+/aGk="));
+    assert!(canonical.contains(r#""plaintext":"+/+/aGk=""#), "{canonical}");
+    for text in [r"+/+/aGk=\n", r"+/+/\naGk=\n", r"+/+/\r\naGk=\r\n", "+/+/ aGk=", r"-_-_\naGk"] {
+        assert_eq!(translate(&request.replace("TEXT", text)), canonical, "{text}");
+    }
+}
+
+#[test]
+fn every_number_in_openapi_has_a_format_that_holds_it() {
+    fn check(value: &serde_json::Value) -> usize {
+        match value["type"].as_str() {
+            Some("integer") if value["maximum"] == u32::MAX => assert_eq!(value["format"], "int64", "{value}"),
+            Some("integer") => assert_eq!(value["format"], "int32", "{value}"),
+            Some("number") => assert_eq!(value["format"], "double", "{value}"),
+            _ => {
+                let fields = value.as_object().into_iter().flat_map(|fields| fields.values());
+                return fields.chain(value.as_array().into_iter().flatten()).map(check).sum();
+            }
+        }
+        1
+    }
+    assert!(check(&openapi::document(&routes().expect("valid routes"))) > 100);
+}
+
+#[test]
 fn errors_name_the_field_or_the_correct_route() {
     for (request, expected) in [
         (r#"POST /v1/namespaces/a/keys/b:encrypt {"plaintext":"not base64!"}"#, "field `plaintext`"),
+        (r#"POST /v1/namespaces/a/keys/b:encrypt {"plaintext":"aG\nk!"}"#, "field `plaintext`"),
+        (r#"POST /v1/namespaces/a/keys/b:encrypt {"plaintext":"aGk=\n","plaintxt":""}"#, "plaintxt"),
+        ("POST /v1/namespaces/a/keys/b:encrypt {\"plaintext\":\"aG\nk=\"}", "`base64 -w0`"),
         (r#"POST /v1/namespaces/a/keys/b:encrypt {"plaintxt":""}"#, "plaintxt"),
         (r#"POST /v1/namespaces/a/keys/b:encrypt {"plaintext":"aGk=" x"#, "line 1 column"),
         (r#"POST /v1/namespaces/a/keys/b:encrypt {} {}"#, "trailing characters"),

@@ -49,7 +49,7 @@ func (c *Client) Encrypt(ctx context.Context, key string, plaintext []byte, data
 		return nil, err
 	}
 	var output bytes.Buffer
-	writer, err := codec.NewWriter(&output, dataKey, op.binding)
+	writer, err := codec.NewWriter(&output, dataKey)
 	if err != nil {
 		return nil, err
 	}
@@ -91,7 +91,7 @@ func (c *Client) EncryptStream(
 		return nil, err
 	}
 	defer clear(dataKey.Plaintext)
-	return codec.NewWriter(dst, dataKey, op.binding)
+	return codec.NewWriter(dst, dataKey)
 }
 
 // DecryptStream returns a reader that decrypts src in constant memory. It accepts the same input as [Client.Decrypt].
@@ -114,6 +114,45 @@ func (c *Client) DecryptStream(ctx context.Context, src io.Reader, data Associat
 		return nil, formatError(err)
 	}
 	return plaintextReader{reader}, nil
+}
+
+// Rewrap returns the ciphertext under the primary version of key, or of its own key if key is empty.
+//
+// Of an envelope file, only the first 232 bytes are used and changed, so the rest may be left out. A legacy envelope
+// file is converted, which needs permission to decrypt and encrypt.
+func (c *Client) Rewrap(ctx context.Context, key string, encrypted []byte, data AssociatedData) ([]byte, error) {
+	op, err := c.newOperation(data)
+	if key != "" {
+		op, err = c.newEncryption(key, data)
+	}
+	if err != nil {
+		return nil, err
+	}
+	parent := "namespaces/" + op.Namespace
+	rewrapped, err := ciphertext.Rewrap(encrypted, op.binding, ciphertext.Rewrapper{
+		ReEncrypt: func(encrypted []byte) ([]byte, error) {
+			response, err := op.crypto.ReEncrypt(ctx, &kmsv1.ReEncryptRequest{
+				Parent: parent, Ciphertext: encrypted, DestinationName: op.key,
+				SourceContext: op.Context, SourceAdditionalAuthenticatedData: op.AAD,
+				DestinationContext: op.Context, DestinationAdditionalAuthenticatedData: op.AAD,
+			})
+			return response.GetCiphertext(), err
+		},
+		Unwrap: func(wrapped []byte) ([]byte, error) {
+			response, err := op.crypto.Decrypt(ctx, &kmsv1.DecryptRequest{
+				Parent: parent, Ciphertext: wrapped, Context: op.Context, AdditionalAuthenticatedData: op.AAD,
+			})
+			op.key = cmp.Or(op.key, response.GetKey())
+			return response.GetPlaintext(), err
+		},
+		Wrap: func(dataKey []byte) ([]byte, error) {
+			response, err := op.crypto.Encrypt(ctx, &kmsv1.EncryptRequest{
+				Name: op.key, Plaintext: dataKey, Context: op.Context, AdditionalAuthenticatedData: op.AAD,
+			})
+			return response.GetCiphertext(), err
+		},
+	})
+	return rewrapped, formatError(err)
 }
 
 // operation holds the validated arguments of one encryption or decryption.

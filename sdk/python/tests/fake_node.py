@@ -31,6 +31,13 @@ class FakeNode:
 
     def call(self, method, request, response_type):
         self.calls.append(method)
+        if method == "ReEncrypt":
+            namespace = request.parent.split("/")[1]
+            old = namespace, list(request.source_context.items()), request.source_additional_authenticated_data
+            aad = request.destination_additional_authenticated_data
+            plaintext = reference.decrypt(request.ciphertext, self.material, *old)
+            ciphertext = self._encrypt(plaintext, (namespace, list(request.destination_context.items()), aad))
+            return messages.ReEncryptResponse(ciphertext=ciphertext)
         namespace = (request.parent if method == "Decrypt" else request.name).split("/")[1]
         binding = namespace, list(request.context.items()), request.additional_authenticated_data
         if method == "Encrypt":
@@ -40,7 +47,8 @@ class FakeNode:
             return messages.GenerateDataKeyResponse(plaintext=key, ciphertext=self._encrypt(key, binding))
         assert request.ciphertext[5] == reference.UNARY, "a node decrypts only unary ciphertexts"
         try:
-            return messages.DecryptResponse(plaintext=reference.decrypt(request.ciphertext, self.material, *binding))
+            plaintext = reference.decrypt(request.ciphertext, self.material, *binding)
+            return messages.DecryptResponse(plaintext=plaintext, key=f"namespaces/{namespace}/keys/k")
         except reference.Refused:
             raise chancery.Error("does not verify", "INVALID_CIPHERTEXT") from None
 

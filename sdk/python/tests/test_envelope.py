@@ -43,7 +43,7 @@ class Vectors(unittest.TestCase):
                 self.assertEqual(decrypt(vector), reference.expected_plaintext(vector))
 
     def test_encryption_reproduces_the_vectors(self):
-        for vector in vectors("envelope"):
+        for vector in vectors("envelope-standard"):
             with self.subTest(vector["name"]):
                 expected = reference.load_bytes(DIRECTORY, vector, "ciphertext")
                 _, namespace, context, aad = reference.arguments(vector)
@@ -53,6 +53,14 @@ class Vectors(unittest.TestCase):
                 self.assertEqual(
                     b"".join(_format.encrypt_envelope(key, expected[94:232], binding, salt, read)), expected
                 )
+
+    def test_rewrap_changes_only_the_header(self):
+        for vector in vectors("envelope"):
+            material, namespace, context, aad = arguments = reference.arguments(vector)
+            old = reference.load_bytes(DIRECTORY, vector, "ciphertext")
+            new = FakeNode(material).client(namespace).rewrap(old, context=dict(context), aad=aad)
+            self.assertEqual((new[22:26], new[232:]), (b"\0\0\0\1", old[232:]))
+            self.assertEqual(reference.decrypt(new, *arguments), reference.expected_plaintext(vector))
 
     def test_server_side_streams_are_unimplemented(self):
         for vector in vectors("stream"):

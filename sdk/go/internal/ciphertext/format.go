@@ -9,6 +9,7 @@ import (
 	"crypto/cipher"
 	"crypto/hkdf"
 	"crypto/sha512"
+	"crypto/subtle"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -39,9 +40,11 @@ const (
 	suiteAES    = 1
 	suiteChaCha = 2
 
-	kindUnary    = 0
-	kindStream   = 1
-	kindEnvelope = 3
+	kindUnary     = 0
+	kindStream    = 1
+	kindLegacy    = 3
+	kindEnvelope  = 7
+	kindConverted = 15
 
 	maxContextPairs = 32
 	maxContextText  = 1024
@@ -103,7 +106,7 @@ func appendPrefixed(to, data []byte) []byte {
 func isHeader(data []byte) bool {
 	return len(data) >= headerSize && string(data[:suiteOffset]) == magic &&
 		slices.Contains([]byte{suiteAES, suiteChaCha}, data[suiteOffset]) &&
-		slices.Contains([]byte{kindUnary, kindStream, kindEnvelope}, data[flagsOffset]) &&
+		slices.Contains([]byte{kindUnary, kindStream, kindLegacy, kindEnvelope, kindConverted}, data[flagsOffset]) &&
 		binary.BigEndian.Uint32(data[versionOffset:]) != 0
 }
 
@@ -112,36 +115,59 @@ func isWrappedKey(data []byte) bool {
 	return len(data) == wrappedKeySize && isHeader(data) && data[flagsOffset] == kindUnary
 }
 
-// namesSameKey reports whether two headers have the same suite, key ID and version.
-func namesSameKey(a, b []byte) bool {
-	return a[suiteOffset] == b[suiteOffset] && bytes.Equal(a[keyIDOffset:saltOffset], b[keyIDOffset:saltOffset])
+// wrappedKey validates the header of an envelope file, and returns its wrapped data key.
+func wrappedKey(header []byte) ([]byte, error) {
+	if len(header) != envelopeHeaderSize || binary.BigEndian.Uint32(header[headerSize:]) != wrappedKeySize {
+		return nil, ErrInvalid
+	}
+	wrapped := header[headerSize+4:]
+	if !isWrappedKey(wrapped) || !bytes.Equal(header[keyIDOffset:saltOffset], wrapped[keyIDOffset:saltOffset]) ||
+		(header[flagsOffset] == kindLegacy && header[suiteOffset] != wrapped[suiteOffset]) {
+		return nil, ErrInvalid
+	}
+	return wrapped, nil
 }
 
-// derive returns the cipher and the commitment of one message. The header must include the salt, and bound is the input
-// of the binding digest.
-func (c Codec) derive(material, header, bound []byte) (cipher.AEAD, []byte, error) {
-	digest := sha512.Sum512(bound)
-	info := string(header[:saltOffset]) + string(digest[:])
+// segmentKey returns the key of an envelope file's segments, if its header commits to dataKey.
+func segmentKey(dataKey, header []byte, binding Binding) ([]byte, error) {
+	key, commitment, err := derive(dataKey, header, appendPrefixed([]byte(binding), header[headerSize+4:]))
+	if err != nil {
+		return nil, err
+	}
+	if len(dataKey) != DataKeySize || subtle.ConstantTimeCompare(commitment, header[commitmentOffset:headerSize]) != 1 {
+		return nil, ErrInvalid
+	}
+	return key, nil
+}
+
+// derive returns the key and the commitment of one message. The header must include the salt. bound is the input of the
+// binding digest, which standard and converted envelope files do not use.
+func derive(material, header, bound []byte) (key, commitment []byte, err error) {
+	kind, info := header[flagsOffset], string(header[:keyIDOffset])
+	if kind != kindEnvelope && kind != kindConverted {
+		digest := sha512.Sum512(bound)
+		info = string(header[:saltOffset]) + string(digest[:])
+	}
 	prk, err := hkdf.Extract(sha512.New, material, header[saltOffset:commitmentOffset])
 	if err != nil {
 		return nil, nil, err
 	}
 	defer clear(prk)
-	commitment, err := hkdf.Expand(sha512.New, prk, "commit"+info, headerSize-commitmentOffset)
-	if err != nil {
-		return nil, nil, err
+	commitment, err = hkdf.Expand(sha512.New, prk, "commit"+info, headerSize-commitmentOffset)
+	if err != nil || kind == kindConverted {
+		return bytes.Clone(material), commitment, err
 	}
-	key, err := hkdf.Expand(sha512.New, prk, "enc"+info, 32)
-	if err != nil {
-		return nil, nil, err
-	}
+	key, err = hkdf.Expand(sha512.New, prk, "enc"+info, 32)
+	return key, commitment, err
+}
+
+// newCipher returns the cipher of the header's suite, and erases key.
+func (c Codec) newCipher(header, key []byte) (cipher.AEAD, error) {
 	defer clear(key)
-	newCipher := newAESGCM
 	if header[suiteOffset] == suiteChaCha {
-		newCipher = c.NewChaCha20Poly1305
+		return c.NewChaCha20Poly1305(key)
 	}
-	aead, err := newCipher(key)
-	return aead, commitment, err
+	return newAESGCM(key)
 }
 
 func newAESGCM(key []byte) (cipher.AEAD, error) {

@@ -5,8 +5,6 @@ package ciphertext
 import (
 	"bytes"
 	"crypto/cipher"
-	"crypto/subtle"
-	"encoding/binary"
 	"io"
 	"math"
 )
@@ -32,7 +30,7 @@ func (c Codec) NewReader(src io.Reader, binding Binding, node Node) (io.Reader, 
 	switch start.Bytes()[flagsOffset] {
 	case kindUnary:
 		return readUnary(&start, src, node)
-	case kindEnvelope:
+	case kindLegacy, kindEnvelope, kindConverted:
 		return c.readEnvelope(start.Bytes(), src, binding, node)
 	default:
 		return nil, ErrServerStream
@@ -55,23 +53,21 @@ func readUnary(start *bytes.Buffer, src io.Reader, node Node) (io.Reader, error)
 }
 
 func (c Codec) readEnvelope(header []byte, src io.Reader, binding Binding, node Node) (io.Reader, error) {
-	if len(header) != envelopeHeaderSize || binary.BigEndian.Uint32(header[headerSize:]) != wrappedKeySize {
-		return nil, ErrInvalid
-	}
-	wrapped := header[headerSize+4:]
-	if !isWrappedKey(wrapped) || !namesSameKey(header, wrapped) {
-		return nil, ErrInvalid
-	}
-	key, err := node.Unwrap(wrapped)
+	wrapped, err := wrappedKey(header)
 	if err != nil {
 		return nil, err
 	}
-	aead, commitment, err := c.derive(key, header, appendPrefixed([]byte(binding), wrapped))
+	dataKey, err := node.Unwrap(wrapped)
 	if err != nil {
 		return nil, err
 	}
-	if len(key) != DataKeySize || subtle.ConstantTimeCompare(commitment, header[commitmentOffset:headerSize]) != 1 {
-		return nil, ErrInvalid
+	key, err := segmentKey(dataKey, header, binding)
+	if err != nil {
+		return nil, err
+	}
+	aead, err := c.newCipher(header, key)
+	if err != nil {
+		return nil, err
 	}
 	return &reader{src: src, aead: aead}, nil
 }

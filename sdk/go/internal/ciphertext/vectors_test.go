@@ -49,8 +49,29 @@ func TestDecryptsVectors(t *testing.T) {
 
 func TestWritesEnvelopeVectorsByteForByte(t *testing.T) {
 	for _, v := range envelopes(t) {
-		if !bytes.Equal(v.encrypt(t, v.Plaintext), v.Ciphertext) {
+		if v.Ciphertext[flagsOffset] == kindEnvelope && !bytes.Equal(v.encrypt(t, v.Plaintext), v.Ciphertext) {
 			t.Errorf("%s: wrong ciphertext", v.Name)
+		}
+	}
+}
+
+func TestRewrappedFilesDecrypt(t *testing.T) {
+	for _, v := range envelopes(t) {
+		binding, _ := v.binding()
+		wrap := func(dataKey []byte) ([]byte, error) {
+			header := slices.Concat([]byte("CHCY\x01\x00"), bytes.Repeat([]byte{9}, commitmentOffset-keyIDOffset))
+			key, commitment, _ := derive(v.Material, header, []byte(binding))
+			aead, _ := newAESGCM(key)
+			return aead.Seal(slices.Concat(header, commitment), make([]byte, 12), dataKey, nil), nil
+		}
+		reEncrypt := func([]byte) ([]byte, error) { return wrap(v.DataKey) }
+		header, err := Rewrap(v.Ciphertext[:envelopeHeaderSize], binding, Rewrapper{reEncrypt, v.decrypt, wrap})
+		if err != nil || header[versionOffset] != 9 {
+			t.Fatal(v.Name, err)
+		}
+		plaintext, err := v.decrypt(slices.Concat(header, v.Ciphertext[envelopeHeaderSize:]))
+		if err != nil || !bytes.Equal(plaintext, v.Plaintext) {
+			t.Errorf("%s: wrong plaintext, error %v", v.Name, err)
 		}
 	}
 }
@@ -130,9 +151,8 @@ func (v vector) binding() (Binding, error) {
 }
 
 func (v vector) newWriter(t *testing.T, dst io.Writer) io.WriteCloser {
-	binding, _ := v.binding()
 	key := DataKey{v.DataKey, v.Ciphertext[headerSize+4 : envelopeHeaderSize]}
-	w, err := Codec{}.newWriter(dst, key, binding, v.Salt)
+	w, err := Codec{}.newWriter(dst, key, v.Salt)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -159,7 +179,8 @@ func (v vector) decrypt(data []byte) ([]byte, error) {
 	}
 	codec := Codec{NewChaCha20Poly1305: newAESGCM}
 	unary := func(data []byte) ([]byte, error) {
-		aead, commitment, _ := codec.derive(v.Material, data, []byte(binding))
+		key, commitment, _ := derive(v.Material, data, []byte(binding))
+		aead, _ := newAESGCM(key)
 		plaintext, err := aead.Open(nil, make([]byte, 12), data[headerSize:], nil)
 		if err != nil || !bytes.Equal(commitment, data[commitmentOffset:headerSize]) {
 			return nil, ErrInvalid
@@ -196,7 +217,9 @@ func load(t *testing.T) (valid, refused []vector) {
 			}
 		}
 	}
-	isOtherSuite := func(v vector) bool { return v.Ciphertext[suiteOffset] != suiteAES }
+	isOtherSuite := func(v vector) bool {
+		return v.Ciphertext[suiteOffset] != suiteAES || (v.DataKey != nil && v.Ciphertext[headerSize+4+suiteOffset] != suiteAES)
+	}
 	return slices.DeleteFunc(file.Vectors, isOtherSuite), file.Refused
 }
 

@@ -18,10 +18,10 @@ var (
 
 // NewWriter writes the header of an envelope file to dst, and returns a writer for its plaintext. The file is complete
 // only after Close, which does not close dst.
-func (c Codec) NewWriter(dst io.Writer, key DataKey, binding Binding) (io.WriteCloser, error) {
+func (c Codec) NewWriter(dst io.Writer, key DataKey) (io.WriteCloser, error) {
 	salt := make([]byte, commitmentOffset-saltOffset)
 	rand.Read(salt) // Never fails.
-	return c.newWriter(dst, key, binding, salt)
+	return c.newWriter(dst, key, salt)
 }
 
 type writer struct {
@@ -33,13 +33,17 @@ type writer struct {
 	err     error
 }
 
-func (c Codec) newWriter(dst io.Writer, key DataKey, binding Binding, salt []byte) (io.WriteCloser, error) {
+func (c Codec) newWriter(dst io.Writer, key DataKey, salt []byte) (io.WriteCloser, error) {
 	if len(key.Plaintext) != DataKeySize || !isWrappedKey(key.Wrapped) {
 		return nil, errors.New("the node returned a malformed data key")
 	}
 	header := slices.Concat(key.Wrapped[:saltOffset], salt)
 	header[flagsOffset] = kindEnvelope
-	aead, commitment, err := c.derive(key.Plaintext, header, appendPrefixed([]byte(binding), key.Wrapped))
+	derived, commitment, err := derive(key.Plaintext, header, nil)
+	if err != nil {
+		return nil, err
+	}
+	aead, err := c.newCipher(header, derived)
 	if err != nil {
 		return nil, err
 	}

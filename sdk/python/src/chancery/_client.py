@@ -101,6 +101,16 @@ class Client:
         """
         return io.BufferedReader(ChunkReader(self._envelope.decrypt(Input(ciphertext), self._binding(context, aad))))
 
+    def rewrap(
+        self, ciphertext: bytes, *, key: str | None = None, context: Mapping[str, str] | None = None, aad: bytes = b""
+    ) -> bytes:
+        """Returns the ciphertext under the primary version of `key`, or by default of its own key.
+
+        Of an envelope file, only the first 232 bytes are used and changed, so the rest may be left out. A legacy
+        envelope file is converted, which needs permission to decrypt and encrypt.
+        """
+        return self._envelope.rewrap(key, _from_bytes(ciphertext), self._binding(context, aad), len(ciphertext))
+
     def clear_cache(self) -> None:
         """Drops all cached data keys, so that the cluster authorizes the next use of each."""
         self._envelope.clear_cache()

@@ -53,16 +53,36 @@ class Envelope:
             ciphertext = source.read(_format.UNARY_BYTES_MAX + 1)
             if len(ciphertext) > _format.UNARY_BYTES_MAX:
                 raise invalid_ciphertext()
-            return iter([self._decrypt_on_node(ciphertext, binding)])
+            return iter([self._decrypt_on_node(ciphertext, binding).plaintext])
         header = source.read(_format.ENVELOPE_HEADER_BYTES)
         wrapped = _format.parse_wrapped_key(header)
 
         def unwrap() -> DataKey:
-            return _checked(self._decrypt_on_node(wrapped, binding), wrapped)
+            return _checked(self._decrypt_on_node(wrapped, binding).plaintext, wrapped)
 
         cache = self._decryption_keys
         data_key = cache.get((wrapped, binding.encoded), unwrap).key.result() if cache else unwrap()
         return _format.decrypt_envelope(data_key.plaintext, header, binding, source.read)
+
+    def rewrap(self, key: str | None, source: Input, binding: Binding, size: int) -> bytes:
+        """Returns the `size` bytes of the input, under the primary version of `key` or of their own key."""
+        name = "" if key is None else self._key_name(key)
+        kind = _format.parse_kind(source.peek(_format.HEADER_BYTES))
+        if kind == _format.STREAM:
+            raise Error("this ciphertext was produced by EncryptStream and has no data key to rewrap", "UNIMPLEMENTED")
+        if kind == _format.UNARY:
+            return self._re_encrypt(name, source.read(size), binding)
+        header = source.read(_format.ENVELOPE_HEADER_BYTES)
+        wrapped = _format.parse_wrapped_key(header)
+        if kind != _format.LEGACY:
+            return _format.rewrap_header(header, self._re_encrypt(name, wrapped, binding)) + source.read(size)
+        old = self._decrypt_on_node(wrapped, binding)
+        new = _format.segment_key(old.plaintext, header, binding)
+        request = messages.EncryptRequest(
+            name=name or old.key, plaintext=new, context=binding.context, additional_authenticated_data=binding.aad
+        )
+        wrapped = self._crypto.encrypt(request).ciphertext
+        return _format.convert_header(header, new, wrapped, binding) + source.read(size)
 
     def clear_cache(self) -> None:
         """Drops every cached data key."""
@@ -91,14 +111,26 @@ class Envelope:
         response = self._crypto.generate_data_key(request)
         return _checked(response.plaintext, response.ciphertext)
 
-    def _decrypt_on_node(self, ciphertext: bytes, binding: Binding) -> bytes:
+    def _re_encrypt(self, name: str, ciphertext: bytes, binding: Binding) -> bytes:
+        request = messages.ReEncryptRequest(
+            parent=self._parent,
+            ciphertext=ciphertext,
+            source_context=binding.context,
+            source_additional_authenticated_data=binding.aad,
+            destination_name=name,
+            destination_context=binding.context,
+            destination_additional_authenticated_data=binding.aad,
+        )
+        return self._crypto.re_encrypt(request).ciphertext
+
+    def _decrypt_on_node(self, ciphertext: bytes, binding: Binding) -> messages.DecryptResponse:
         request = messages.DecryptRequest(
             parent=self._parent,
             ciphertext=ciphertext,
             context=binding.context,
             additional_authenticated_data=binding.aad,
         )
-        return self._crypto.decrypt(request).plaintext
+        return self._crypto.decrypt(request)
 
 
 def _encrypt_locally(key: DataKey, binding: Binding, read: _format.Read) -> Iterator[bytes]:

@@ -11,7 +11,7 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM, ChaCha20Poly1305
 
 from ._error import Error, invalid_ciphertext
 
-UNARY, STREAM, ENVELOPE = 0, 1, 3
+UNARY, STREAM, LEGACY, ENVELOPE, CONVERTED = 0, 1, 3, 7, 15
 HEADER_BYTES, TAG_BYTES, SALT_BYTES, DATA_KEY_BYTES = 90, 16, 32, 32
 SEGMENT_BYTES = 65_536
 UNARY_BYTES_MAX = HEADER_BYTES + SEGMENT_BYTES + TAG_BYTES
@@ -46,12 +46,12 @@ class Binding:
 
 
 def parse_kind(ciphertext: bytes) -> int:
-    """Validates the header at the start of `ciphertext`, and returns UNARY, STREAM or ENVELOPE."""
+    """Validates the header at the start of `ciphertext`, and returns its flags."""
     if (
         len(ciphertext) < HEADER_BYTES
         or ciphertext[:4] != _MAGIC
         or ciphertext[4] not in _CIPHERS
-        or ciphertext[5] not in (UNARY, STREAM, ENVELOPE)
+        or ciphertext[5] not in (UNARY, STREAM, LEGACY, ENVELOPE, CONVERTED)
         or ciphertext[22:26] == bytes(4)
     ):
         raise invalid_ciphertext()
@@ -65,7 +65,8 @@ def parse_wrapped_key(header: bytes) -> bytes:
         len(wrapped) != WRAPPED_KEY_BYTES
         or header[HEADER_BYTES:] != _prefixed(wrapped)
         or parse_kind(wrapped) != UNARY
-        or header[:26] != _envelope_prefix(wrapped)
+        or header[6:26] != wrapped[6:26]
+        or (header[5] == LEGACY and header[4] != wrapped[4])
     ):
         raise invalid_ciphertext()
     return wrapped
@@ -74,7 +75,8 @@ def parse_wrapped_key(header: bytes) -> bytes:
 def encrypt_envelope(data_key: bytes, wrapped: bytes, binding: Binding, salt: bytes, read: Read) -> Iterator[bytes]:
     """Yields the header of an envelope file and then each segment. `salt` must be random and used only once."""
     prefix = _envelope_prefix(wrapped)
-    cipher, commitment = _derive(data_key, prefix, salt, binding, wrapped)
+    key, commitment = _derive(data_key, prefix, salt, binding, wrapped)
+    cipher = _CIPHERS[prefix[4]](key)
     yield prefix + salt + commitment + _prefixed(wrapped)
     for nonce, segment in _segments(read, SEGMENT_BYTES):
         yield cipher.encrypt(nonce, segment, None)
@@ -82,9 +84,7 @@ def encrypt_envelope(data_key: bytes, wrapped: bytes, binding: Binding, salt: by
 
 def decrypt_envelope(data_key: bytes, header: bytes, binding: Binding, read: Read) -> Iterator[bytes]:
     """Yields the plaintext of each segment once it is verified. `read` returns the data that follows the header."""
-    cipher, commitment = _derive(data_key, header[:26], header[26:58], binding, parse_wrapped_key(header))
-    if not hmac.compare_digest(commitment, header[58:HEADER_BYTES]):
-        raise invalid_ciphertext()
+    cipher = _CIPHERS[header[4]](segment_key(data_key, header, binding))
     for index, (nonce, segment) in enumerate(_segments(read, SEGMENT_BYTES + TAG_BYTES)):
         # Only the first segment may have an empty plaintext.
         if len(segment) < TAG_BYTES + min(index, 1):
@@ -94,6 +94,27 @@ def decrypt_envelope(data_key: bytes, header: bytes, binding: Binding, read: Rea
         except InvalidTag:
             raise invalid_ciphertext() from None
         yield plaintext
+
+
+def segment_key(data_key: bytes, header: bytes, binding: Binding) -> bytes:
+    """Returns the key of an envelope file's segments, if its header commits to `data_key`."""
+    key, commitment = _derive(data_key, header[:26], header[26:58], binding, parse_wrapped_key(header))
+    if not hmac.compare_digest(commitment, header[58:HEADER_BYTES]):
+        raise invalid_ciphertext()
+    return key
+
+
+def rewrap_header(header: bytes, wrapped: bytes) -> bytes:
+    """Returns the header with another wrapping of the same data key."""
+    header = header[:6] + wrapped[6:26] + header[26:HEADER_BYTES] + _prefixed(wrapped)
+    parse_wrapped_key(header)
+    return header
+
+
+def convert_header(header: bytes, key: bytes, wrapped: bytes, binding: Binding) -> bytes:
+    """Returns the header that makes a legacy file's segment key its data key. `wrapped` is the encryption of `key`."""
+    start = header[:5] + bytes([CONVERTED]) + header[6:58]
+    return rewrap_header(start + _derive(key, start[:26], start[26:], binding, wrapped)[1], wrapped)
 
 
 def _segments(read: Read, size: int) -> Iterator[tuple[bytes, bytes]]:
@@ -108,16 +129,12 @@ def _segments(read: Read, size: int) -> Iterator[tuple[bytes, bytes]]:
     raise Error("the stream is longer than 256 TiB: split it", "LIMIT_EXCEEDED")
 
 
-def _derive(
-    data_key: bytes, prefix: bytes, salt: bytes, binding: Binding, wrapped: bytes
-) -> tuple[AESGCM | ChaCha20Poly1305, bytes]:
-    """Returns the cipher and the commitment of one file. Each is the first block of HKDF-SHA-512 (RFC 5869)."""
-    digest = hashlib.sha512(binding.encoded + _prefixed(wrapped)).digest()
+def _derive(data_key: bytes, prefix: bytes, salt: bytes, binding: Binding, wrapped: bytes) -> tuple[bytes, bytes]:
+    """Returns the key and the commitment of one file. Each is the first block of HKDF-SHA-512 (RFC 5869)."""
+    info = prefix + hashlib.sha512(binding.encoded + _prefixed(wrapped)).digest() if prefix[5] == LEGACY else prefix[:6]
     prk = hmac.digest(salt, data_key, "sha512")
-    key, commitment = (
-        hmac.digest(prk, label + prefix + digest + b"\1", "sha512")[:32] for label in (b"enc", b"commit")
-    )
-    return _CIPHERS[prefix[4]](key), commitment
+    key, commitment = (hmac.digest(prk, label + info + b"\1", "sha512")[:32] for label in (b"enc", b"commit"))
+    return data_key if prefix[5] == CONVERTED else key, commitment
 
 
 def _envelope_prefix(wrapped: bytes) -> bytes:

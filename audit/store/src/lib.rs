@@ -35,6 +35,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use audit::{Chunk, Event, Hash, Head, LogName, Record};
+use daemon::DiskWrites;
 pub use error::{AuditUnavailable, OpenError, ReadError};
 use index::Index;
 use log::Log;
@@ -204,6 +205,12 @@ impl AuditStore {
     #[must_use]
     pub fn has_failed(&self) -> bool {
         self.shared.own.has_failed() || self.shared.cluster.has_failed()
+    }
+
+    /// Returns the writes to this node's log and those to the cluster log, so that the caller can detect a hung disk.
+    #[must_use]
+    pub fn disk_writes(&self) -> [DiskWrites; 2] {
+        [self.shared.own.writes.clone(), self.shared.cluster.writes.clone()]
     }
 
     /// Returns the durable head of a log stored on this node. Only a durable head may be committed to Raft.

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::thread::Thread;
 
 use audit::{Chunk, Event, Frontier, Head, LogName, Record};
-use daemon::wake_batch;
+use daemon::{DiskWrites, wake_batch};
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot, watch};
 use types::limits::AUDIT_QUEUE_MAX;
@@ -24,6 +24,7 @@ pub(super) struct Log {
     head: watch::Receiver<Head>,
     pending_issuances: Arc<AtomicU32>,
     failed: Arc<AtomicBool>,
+    pub(super) writes: DiskWrites,
     /// `None` once the log is closed.
     jobs: Mutex<Option<mpsc::Sender<Job>>>,
     thread: Mutex<Option<std::thread::JoinHandle<()>>>,
@@ -78,13 +79,23 @@ impl Log {
         let (files, pending_issuances, failed) = (writer.files(), writer.pending_issuances(), writer.failed());
         let (head_tx, head) = watch::channel(writer.head());
         let (jobs, job_rx) = mpsc::channel(AUDIT_QUEUE_MAX);
-        let name = committed.log;
+        let (name, writes) = (committed.log, writer.writes.clone());
         let thread = std::thread::Builder::new()
             .name(format!("audit-{name}"))
             .spawn(move || writer.run(job_rx, &head_tx, observer.as_ref()))
             .map_err(OpenError::io(dir))?;
         let (jobs, writer) = (Mutex::new(Some(jobs)), thread.thread().clone());
-        Ok(Self { name, files, head, pending_issuances, failed, jobs, thread: Mutex::new(Some(thread)), writer })
+        Ok(Self {
+            name,
+            files,
+            head,
+            pending_issuances,
+            failed,
+            writes,
+            jobs,
+            thread: Mutex::new(Some(thread)),
+            writer,
+        })
     }
 
     /// Returns the durable head.

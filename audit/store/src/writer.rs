@@ -11,7 +11,7 @@ use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
 use audit::{Event, Frontier, Head, LogName};
-use daemon::wake_batch;
+use daemon::{DiskWrites, wake_batch};
 use tokio::sync::{mpsc, oneshot, watch};
 use types::limits::{AUDIT_BATCH_BYTES, AUDIT_BATCH_MAX, AUDIT_LEAF_BYTES_MAX};
 
@@ -85,6 +85,7 @@ pub(super) struct Writer {
     failure: Option<String>,
     /// Set together with `failure`, for other threads.
     failed: Arc<AtomicBool>,
+    pub(super) writes: DiskWrites,
 }
 
 /// Records that are written and synced together.
@@ -119,7 +120,18 @@ impl Writer {
         let RecoveredLog { files, tail, active, truncated_bytes: _ } = recovered;
         let (log, files) = (files.log, Arc::new(files));
         let (pending_issuances, failed) = (Arc::default(), Arc::default());
-        Self { log, options, files, active, tail, reserve, pending_issuances, failure: None, failed }
+        Self {
+            log,
+            options,
+            files,
+            active,
+            tail,
+            reserve,
+            pending_issuances,
+            failure: None,
+            failed,
+            writes: DiskWrites::default(),
+        }
     }
 
     pub(super) fn files(&self) -> Arc<LogFiles> {
@@ -260,6 +272,7 @@ impl Writer {
         if bytes.is_empty() {
             return Ok(());
         }
+        let _write = self.writes.start();
         self.write(bytes)?;
         self.tail = tail;
         self.active.segment.extend(layout);
@@ -293,6 +306,7 @@ impl Writer {
         if is_empty && !skips_ahead && previous.path.exists() {
             return Ok(());
         }
+        let _write = self.writes.start();
         match create_segment(&*self.options.disk, &self.files, &tail) {
             Ok(active) => {
                 self.trim_preallocation();

@@ -5,8 +5,10 @@
 //!   picks the one to close when the listener is full.
 //! - [`serve_status`] serves metrics and health checks over plain HTTP.
 //! - [`rate_limit`] is the token bucket that nodes and agents use.
+//! - [`DiskWrites`] lets a node notice that a disk hangs.
 
 mod accept;
+mod disk_writes;
 mod eviction;
 pub mod h2_authority_fix;
 mod limiter;
@@ -18,6 +20,7 @@ mod supervisor;
 pub mod wake_batch;
 
 pub use accept::accept;
+pub use disk_writes::{DiskWrites, PendingWrite};
 pub use eviction::{ConnectionSlot, Source};
 pub use limiter::ConnectionLimiter;
 pub use open_files::{OpenFilesError, raise_open_files_limit};

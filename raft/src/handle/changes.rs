@@ -149,8 +149,11 @@ impl<M: Machine> RaftHandle<M> {
             // itself, and reject log entries in the meantime.
             return Ok(());
         }
-        self.inner.raft.trigger().transfer_leader(to.0).await.map_err(|error| ChangeError::Fatal(error.to_string()))?;
-        self.wait_for_status(Instant::now() + timeout, |status| status.leader == Some(to)).await?;
+        let (expires_at, trigger) = (Instant::now() + timeout, self.inner.raft.trigger());
+        // openraft takes no commands while it waits for a hung disk.
+        let sent = tokio::time::timeout_at(expires_at, trigger.transfer_leader(to.0)).await;
+        sent.map_err(|_| ChangeError::NoQuorum)?.map_err(|error| ChangeError::Fatal(error.to_string()))?;
+        self.wait_for_status(expires_at, |status| status.leader == Some(to)).await?;
         Ok(())
     }
 

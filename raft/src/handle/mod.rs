@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use daemon::Supervisor;
+use daemon::{DiskWrites, Supervisor};
 use openraft::errors::{ClientWriteError, ForwardReason, LinearizableReadError, RaftError};
 use openraft::{Raft, ReadPolicy};
 use proto::raft::v1 as wire;
@@ -77,6 +77,7 @@ struct Inner<M: Machine> {
     pool: ConnectionPool,
     disk_monitor: DiskMonitor,
     log: WeakLogStore,
+    disk_writes: [DiskWrites; 2],
     erasure: Arc<ErasureTracker>,
     snapshots: SnapshotStore,
     stop: CancellationToken,
@@ -147,7 +148,7 @@ impl<M: Machine> RaftHandle<M> {
             .await
             .map_err(|error| OpenError::Fatal(error.to_string()))?;
 
-        let (stop, weak_log) = (CancellationToken::new(), log.downgrade());
+        let (stop, weak_log, disk_writes) = (CancellationToken::new(), log.downgrade(), log.disk_writes());
         let (status, status_receiver) = watch::channel(Arc::new(Status::initial(config.node, Members::default())));
         // If either the peer server or the maintenance task fails, both stop. That closes the status channel, which the
         // owner of this handle watches.
@@ -181,6 +182,7 @@ impl<M: Machine> RaftHandle<M> {
             pool,
             disk_monitor,
             log: weak_log,
+            disk_writes,
             erasure,
             snapshots,
             stop,
@@ -293,6 +295,17 @@ impl<M: Machine> RaftHandle<M> {
         let (term, index) = (**read.committed_leader_id(), read.index());
         self.await_applied(index, expires_at.saturating_duration_since(Instant::now())).await?;
         Ok(term)
+    }
+
+    /// Returns whether a quorum confirms, within `timeout`, the leader that this node knows.
+    pub async fn is_leader_confirmed(&self, timeout: Duration) -> bool {
+        matches!(tokio::time::timeout(timeout, Box::pin(self.request_read_index())).await, Ok(Ok(_)))
+    }
+
+    /// Returns the writes to the log and those to the watermark file, so that the caller can detect a hung disk.
+    #[must_use]
+    pub fn disk_writes(&self) -> [DiskWrites; 2] {
+        self.inner.disk_writes.clone()
     }
 
     /// Waits until this node has applied the entry at `index`.

@@ -84,16 +84,13 @@ impl LogGrowth {
 impl<M: Machine> Maintenance<M> {
     /// Runs until the task is cancelled or Raft stops.
     pub(crate) async fn run(self) {
+        // The status has its own loop, so that it stays current while the other loop waits for a hung disk.
+        tokio::join!(self.publish_changes(), self.maintain_files());
+        self.finish().await;
+    }
+
+    async fn publish_changes(&self) {
         let (mut server, mut metrics) = (self.raft.server_metrics(), self.raft.metrics());
-        let mut tick = tokio::time::interval(self.watermark_interval);
-        tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        let mut disk_tick = tokio::time::interval(self.disk_check_interval);
-        disk_tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        let mut transfer_task = None;
-        // Count the log that was on disk at startup as growth, since this process has not taken a snapshot of it.
-        let mut growth = LogGrowth { baseline_bytes: 0, ..self.growth_baseline().await };
-        let startup_index = self.log.last_index();
-        let mut snapshot = metrics.borrow_watched().snapshot;
         loop {
             self.publish();
             let next = Instant::now() + STATUS_INTERVAL;
@@ -102,11 +99,36 @@ impl<M: Machine> Maintenance<M> {
                 metrics.changed().await
             };
             tokio::select! {
-                () = self.stop.cancelled() => return self.finish().await,
+                () = self.stop.cancelled() => return,
                 // During shutdown, these channels may close before this task is canceled.
-                changed = server.changed() => if changed.is_err() { return self.finish().await },
-                changed = metrics_changed => if changed.is_err() { return self.finish().await },
-                _ = disk_tick.tick() => self.check_disk(&mut transfer_task).await,
+                changed = server.changed() => if changed.is_err() { return },
+                changed = metrics_changed => if changed.is_err() { return },
+            }
+        }
+    }
+
+    async fn maintain_files(&self) {
+        let mut status = self.status.subscribe();
+        let mut server = self.raft.server_metrics();
+        let mut tick = tokio::time::interval(self.watermark_interval);
+        tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let mut disk_tick = tokio::time::interval(self.disk_check_interval);
+        disk_tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let mut transfer_task = None;
+        // Count the log that was on disk at startup as growth, since this process has not taken a snapshot of it.
+        let mut growth = LogGrowth { baseline_bytes: 0, ..self.growth_baseline().await };
+        let startup_index = self.log.last_index();
+        let metrics = self.raft.metrics();
+        let mut snapshot = metrics.borrow_watched().snapshot;
+        loop {
+            tokio::select! {
+                () = self.stop.cancelled() => return,
+                changed = server.changed() => if changed.is_err() { return },
+                _ = status.changed() => {}
+                _ = disk_tick.tick() => {
+                    self.check_disk(&mut transfer_task).await;
+                    self.publish();
+                }
                 _ = tick.tick() => {
                     self.advance_watermark().await;
                     self.snapshot_if_due(&mut growth, startup_index).await;

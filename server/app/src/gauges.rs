@@ -11,6 +11,7 @@ use kernel::common::health_metrics::Expiry;
 use kernel::common::metrics::Metrics;
 use kernel::node::Node;
 use kernel::node::authority::active_authority;
+use kernel::node::disks::Disk;
 use kernel::node::unsealed::{StateView, UnsealedNode, effective_time};
 use state::{AccessTokenKind, State};
 use types::{NodeId, Principal, Time};
@@ -41,6 +42,10 @@ pub(crate) fn scrape(node: &Node) -> Result<String, std::fmt::Error> {
     for (setting, at) in health.supplied_certificates.lock().iter() {
         expiries.push(Expiry { kind: "supplied_certificate", name: (*setting).to_owned(), at: *at });
     }
+    for disk in Disk::ALL {
+        let is_hung = unsealed.as_ref().is_some_and(|unsealed| unsealed.hung_disks.contains(disk));
+        health.disk_hung.get_or_create(&[("disk", disk.label())]).set(i64::from(is_hung));
+    }
     health.failing_fetches.clear();
     if let Some(unsealed) = unsealed {
         let state = unsealed.state();
@@ -59,7 +64,8 @@ pub(crate) fn scrape(node: &Node) -> Result<String, std::fmt::Error> {
 
 fn sample_cluster(metrics: &Metrics, unsealed: &UnsealedNode, state: &StateView) {
     let (health, status) = (&metrics.health, unsealed.raft.status());
-    metrics.leader.set(i64::from(unsealed.is_leader()));
+    let leader = unsealed.active_leader();
+    metrics.leader.set(i64::from(unsealed.is_leader() && leader.is_some()));
     metrics.applied.set(to_i64(status.applied.unwrap_or(0)));
     metrics.lease.set(i64::from(unsealed.lease.check(ClockReading::now()).is_ok()));
     metrics.audit_records.set(to_i64(unsealed.audit_head().size));
@@ -67,7 +73,7 @@ fn sample_cluster(metrics: &Metrics, unsealed: &UnsealedNode, state: &StateView)
     let matching = comparisons.values().filter(|result| **result == state::Comparison::Equal).count();
     metrics.state_hash_matching.set(to_i64(matching as u64));
     metrics.state_hash_mismatched.set(to_i64((comparisons.len() - matching) as u64));
-    health.has_leader.set(i64::from(status.leader.is_some()));
+    health.has_leader.set(i64::from(leader.is_some()));
     health.term.set(to_i64(status.term));
     health.voters.set(to_i64(status.members.voters.len() as u64));
     health.replication_lag.set(to_i64(status.lag.values().flatten().copied().max().unwrap_or(0)));

@@ -19,7 +19,10 @@ pub fn hello_response(node: &Node) -> wire::HelloResponse {
     match node.phase() {
         Phase::Unsealed(unsealed) => {
             let status = unsealed.raft.status();
+            let leader = unsealed.active_leader();
             let role = match status.role {
+                // Raft's leader does not step down when it loses its quorum.
+                Role::Leader if leader.is_none() => wire::NodeRole::Candidate,
                 Role::Leader => wire::NodeRole::Leader,
                 Role::Follower => wire::NodeRole::Follower,
                 Role::Learner => wire::NodeRole::Learner,
@@ -32,7 +35,7 @@ pub fn hello_response(node: &Node) -> wire::HelloResponse {
                 sealed: false,
                 applied_index: status.applied.unwrap_or(0),
                 role: role.into(),
-                leader: status.leader.map_or(0, |leader| leader.0),
+                leader: leader.map_or(0, |leader| leader.0),
                 term: status.term,
                 draining: node.is_draining(),
                 journal: Some(journal_status_to_proto(&unsealed.journal.status())),

@@ -18,6 +18,7 @@ mod limits;
 mod loopback;
 mod pkcs11;
 mod pki;
+mod raft;
 mod s3;
 mod signals;
 mod tls;
@@ -51,6 +52,7 @@ pub use self::connections::ConnectionSettings;
 pub use self::console::{ConsoleConfig, ConsoleSettings};
 pub use self::kubernetes::{KubernetesConfig, KubernetesSettings};
 pub use self::pki::PkiSettings;
+pub use self::raft::{RaftConfig, RaftSettings};
 
 /// Logs Chancery at `info`, and dependencies only for warnings or errors.
 const LOG_LEVEL_DEFAULT: &str = "info,openraft=error,chunked_wal=warn,raft_log=warn,sled=warn";
@@ -75,6 +77,8 @@ pub struct Settings {
     pub tls: TlsSettings,
     /// The port for traffic between nodes.
     pub peer: Listener,
+    /// The timeouts for peers and disks.
+    pub raft: RaftSettings,
     /// Health and metrics, plain HTTP.
     pub health: Listener,
     /// The web port, which publishes the trust domain's public keys.
@@ -190,6 +194,8 @@ pub struct Config {
     pub api_certificate: Option<(PathBuf, PathBuf)>,
     /// The port for traffic between nodes.
     pub peer: Port,
+    /// The timeouts for peers and disks.
+    pub raft: RaftConfig,
     /// Health and metrics.
     pub health: Port,
     /// The web port, and the CAs trusted when fetching foreign bundles.
@@ -316,6 +322,9 @@ pub enum ConfigError {
     /// A connection limit is too low.
     #[error("invalid `[connections]` settings: {0}")]
     Connections(String),
+    /// A timeout is invalid.
+    #[error("invalid `[raft]` settings: {0}")]
+    Raft(String),
     /// The PKCS#11 settings are incomplete or inconsistent.
     #[error("invalid `[seal.pkcs11]` settings: {0}")]
     Hsm(String),
@@ -415,6 +424,7 @@ impl Settings {
                 listen: parse_variable("CHANCERY_PEER_LISTEN", lookup("CHANCERY_PEER_LISTEN"))?,
                 advertise: lookup("CHANCERY_PEER_ADVERTISE"),
             },
+            raft: RaftSettings::default(),
             health: Listener {
                 listen: parse_variable("CHANCERY_HEALTH_LISTEN", lookup("CHANCERY_HEALTH_LISTEN"))?,
                 advertise: None,
@@ -478,6 +488,7 @@ impl Settings {
             connections,
             tls,
             peer,
+            raft,
             health,
             web,
             console,
@@ -500,6 +511,7 @@ impl Settings {
             connections: connections.overridden_by(overrides.connections),
             tls: tls.overridden_by(overrides.tls),
             peer: peer.overridden_by(overrides.peer),
+            raft: raft.overridden_by(overrides.raft),
             health: health.overridden_by(overrides.health),
             web: web.overridden_by(overrides.web),
             console: console.overridden_by(overrides.console),
@@ -637,6 +649,7 @@ impl Config {
             connections,
             tls,
             peer,
+            raft,
             health,
             web,
             console,
@@ -678,6 +691,7 @@ impl Config {
             connections: connections.resolve()?,
             api_certificate: tls.resolve()?,
             peer: peer.resolve(([0, 0, 0, 0], 7444)),
+            raft: raft.resolve().map_err(ConfigError::Raft)?,
             health: health.resolve(([127, 0, 0, 1], 7445)),
             web: web.resolve().map_err(ConfigError::Web)?,
             console: console.resolve().map_err(ConfigError::Console)?,
@@ -750,6 +764,7 @@ mod tests {
             connections,
             tls,
             peer,
+            raft,
             health,
             web,
             console,
@@ -771,6 +786,8 @@ mod tests {
         assert!(console.enabled.is_some() && console.url.is_some() && console.listen.is_some());
         assert!(console.resolve().is_ok());
         assert!(pki.listen.is_some());
+        assert!(raft.heartbeat_interval.is_some() && raft.election_timeout.is_some() && raft.disk_timeout.is_some());
+        assert_eq!(raft.resolve(), RaftSettings::default().resolve());
         assert!(tracing.sample_ratio.is_some() && tracing.headers_file.is_some() && tracing.ca_file.is_some());
         assert!(tracing.key.is_some() && tracing.resolve().is_ok());
         assert!(connections.max.is_some() && connections.per_address.is_some());

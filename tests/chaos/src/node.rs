@@ -162,6 +162,11 @@ impl Node {
         Ok(self.child.is_some())
     }
 
+    /// Returns whether the node's log contains `text`.
+    pub(crate) fn has_logged(&self, text: &str) -> bool {
+        String::from_utf8_lossy(&std::fs::read(&self.log_path).unwrap_or_default()).contains(text)
+    }
+
     /// Returns the last error or panic line in the node's log.
     pub(crate) fn last_error_line(&self) -> String {
         let text = String::from_utf8_lossy(&std::fs::read(&self.log_path).unwrap_or_default()).into_owned();

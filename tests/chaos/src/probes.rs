@@ -181,7 +181,8 @@ impl Probes {
         succeeded.len() == count
     }
 
-    fn last_error(&self, node: usize) -> Option<String> {
+    /// Returns the error of the newest failed probe of `node`.
+    pub(crate) fn last_error(&self, node: usize) -> Option<String> {
         self.results.lock().iter().rev().find(|result| result.node == node && result.error.is_some())?.error.clone()
     }
 }

@@ -14,27 +14,22 @@ use crate::scenario::Scenario;
 use crate::tools::OTHER_BUILD_ENV;
 
 /// Scenarios of the short run, in execution order.
-const SHORT_SCENARIOS: [Scenario; 9] = [
+const SHORT_SCENARIOS: [Scenario; 11] = [
     Scenario::Kill,
     Scenario::OneWay,
     Scenario::Ring,
     Scenario::Pause,
     Scenario::DiskFull,
+    Scenario::DiskHung,
+    Scenario::Stall,
     Scenario::Eio,
     Scenario::Clocks,
     Scenario::Transfer,
     Scenario::Rolling,
 ];
 /// Additional scenarios of the long run.
-const LONG_SCENARIOS: [Scenario; 7] = [
-    Scenario::Renewals,
-    Scenario::Stall,
-    Scenario::Flap,
-    Scenario::Alone,
-    Scenario::Damage,
-    Scenario::Away,
-    Scenario::Upgrade,
-];
+const LONG_SCENARIOS: [Scenario; 6] =
+    [Scenario::Renewals, Scenario::Flap, Scenario::Alone, Scenario::Damage, Scenario::Away, Scenario::Upgrade];
 /// Time allowed for each round. A scenario is killed after `BOOTSTRAP_TIMEOUT` plus this much for each round.
 const ROUND_TIMEOUT: Duration = Duration::from_secs(90);
 const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(240);
@@ -229,6 +224,9 @@ fn unmount_under(dir: &Path) {
         .filter_map(|line| line.split(' ').nth(1))
         .filter(|mount_point| Path::new(mount_point).starts_with(dir));
     for mount_point in below {
+        // A process cannot exit while it writes to a frozen file system. fsfreeze acts on the file system that contains
+        // the path, which is ours here.
+        let _ = crate::tools::run_command("fsfreeze", ["--unfreeze", mount_point]);
         let _ = crate::tools::run_command("umount", ["-l", mount_point]);
     }
 }

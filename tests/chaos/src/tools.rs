@@ -21,7 +21,7 @@ const FAKETIME_PATHS: [&str; 3] = [
 pub(crate) enum Prerequisite {
     /// Root, with permission to mount file systems.
     Mounts,
-    /// Loop devices, mkfs.ext4, and python3 for one ioctl.
+    /// Loop devices, mkfs.ext4, fsfreeze, and python3 for one ioctl.
     LoopMounts,
     /// `ip netns` and iptables.
     Namespaces,
@@ -45,7 +45,7 @@ impl Prerequisite {
                 not_root.or_else(|| missing_programs(&["mount", "umount"])).or_else(|| probe_tmpfs(scratch))
             }
             Self::LoopMounts => not_root
-                .or_else(|| missing_programs(&["mount", "umount", "mkfs.ext4", "losetup", "python3"]))
+                .or_else(|| missing_programs(&["mount", "umount", "mkfs.ext4", "losetup", "fsfreeze", "python3"]))
                 .or_else(|| probe_loop_mount(scratch)),
             Self::Namespaces => not_root.or_else(|| missing_programs(&["ip", "iptables"])).or_else(probe_netns),
             Self::AnotherBuild => (!env.iter().any(|(name, _)| *name == OTHER_BUILD_ENV))

@@ -9,12 +9,20 @@ use super::{CheckResult, Report};
 const NEEDS_UNSEALED_NODE: &str = "needs an unsealed node";
 
 pub(super) fn check_node(metrics: &Metrics, belongs_to_a_cluster: bool, report: &mut Report) {
-    if metrics.is_set("ready") {
+    if metrics.is_set("ready") && metrics.value("raft_has_leader") == Some(0.0) {
+        report.fail("node", "has no leader, and serves only until its lease expires", "chancery cluster status");
+    } else if metrics.is_set("ready") {
         report.ok("node", "ready");
     } else if !belongs_to_a_cluster {
         report.warn("node", "belongs to no cluster", "run `chancery init`, or start it with a join token");
     } else {
-        let fix = if metrics.is_set("sealed") { "chancery seal unseal" } else { "chancery cluster status" };
+        let fix = if metrics.is_set("sealed") {
+            "chancery seal unseal"
+        } else if metrics.text.lines().any(|line| line.starts_with("chancery_disk_hung{") && line.ends_with(" 1")) {
+            "repair the disk, whose path is in the node's log; the node then recovers by itself"
+        } else {
+            "chancery cluster status"
+        };
         report.fail("node", format!("not ready: {}", metrics.readiness), fix);
     }
 }

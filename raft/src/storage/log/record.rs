@@ -5,6 +5,7 @@
 use std::cmp::Ordering;
 use std::io::{self, Read, Write};
 
+use daemon::PendingWrite;
 use openraft::storage::IOFlushed;
 use raft_log::codeq::{Decode, Encode};
 use tokio::sync::oneshot;
@@ -35,9 +36,9 @@ pub(crate) struct EncryptedPayload(pub(crate) bytes::Bytes);
 /// Callback invoked when a flush completes.
 pub(crate) enum FlushCallback {
     /// Notifies openraft that the entries up to this position were flushed.
-    Entries(LogPosition, SyncTracker, IOFlushed<TypeConfig>),
+    Entries(LogPosition, SyncTracker, IOFlushed<TypeConfig>, PendingWrite),
     /// Wakes the caller that is waiting for any other kind of write.
-    Other(SyncTracker, oneshot::Sender<io::Result<()>>),
+    Other(SyncTracker, oneshot::Sender<io::Result<()>>, PendingWrite),
 }
 
 impl raft_log::Types for LogTypes {
@@ -59,11 +60,11 @@ impl raft_log::Types for LogTypes {
 impl raft_log::Callback for FlushCallback {
     fn send(self, result: Result<(), io::Error>) {
         match self {
-            Self::Entries(position, sync_tracker, notifier) => {
+            Self::Entries(position, sync_tracker, notifier, _write) => {
                 sync_tracker.record(Some(position), &result);
                 notifier.io_completed(result);
             }
-            Self::Other(sync_tracker, notifier) => {
+            Self::Other(sync_tracker, notifier, _write) => {
                 sync_tracker.record(None, &result);
                 // The caller may have stopped waiting.
                 let _ = notifier.send(result);

@@ -7,7 +7,9 @@ use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, RangeBounds};
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
+use daemon::DiskWrites;
 use futures::Stream;
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use parking_lot::{Mutex, MutexGuard};
@@ -23,6 +25,11 @@ use crate::config::{APPLY_BATCH, BATCH_BYTES};
 use crate::system::blocking;
 use crate::type_config::{Entry, LogId, TypeConfig, Vote};
 
+/// Appends wait while this many flushes are pending. raft-log queues 1,024 and then blocks the calling thread, which
+/// would stop the peer port too.
+const PENDING_FLUSHES_MAX: u64 = 512;
+const PENDING_FLUSHES_POLL_INTERVAL: Duration = Duration::from_millis(1);
+
 /// This node's log. Clones share the same log.
 #[derive(Clone)]
 pub(crate) struct LogStore {
@@ -33,6 +40,8 @@ struct Shared {
     log: Mutex<Wal>,
     watermark: Mutex<(WatermarkFile, Watermark)>,
     sync_tracker: SyncTracker,
+    log_writes: DiskWrites,
+    watermark_writes: DiskWrites,
     local_node: LocalNode,
     cipher: Arc<dyn RecordCipher>,
     /// Must be declared after `log`. Fields are dropped in order, so the log has released its directory lock by the
@@ -102,6 +111,8 @@ impl LogStore {
             log: Mutex::new(log),
             watermark: Mutex::new((watermark_file, watermark)),
             sync_tracker,
+            log_writes: DiskWrites::default(),
+            watermark_writes: DiskWrites::default(),
             local_node,
             cipher,
             open_token: Arc::default(),
@@ -112,6 +123,11 @@ impl LogStore {
     /// Returns the size of the log at startup plus the bytes appended since then.
     pub(crate) fn appended_bytes(&self) -> u64 {
         self.shared.sync_tracker.0.lock().appended_bytes
+    }
+
+    /// Returns the writes to the log and those to the watermark file.
+    pub(crate) fn disk_writes(&self) -> [DiskWrites; 2] {
+        [self.shared.log_writes.clone(), self.shared.watermark_writes.clone()]
     }
 
     /// Returns the ID of the last purged entry.
@@ -201,6 +217,7 @@ impl LogStore {
         if next == *watermark {
             return Ok(());
         }
+        let _write = self.shared.watermark_writes.start();
         if let Err(error) = watermark_file.write(&next) {
             self.mark_failed(&error);
             return Err(error);
@@ -273,9 +290,10 @@ impl LogStore {
     async fn sync(&self, write: impl FnOnce(&mut Wal) -> io::Result<()>) -> io::Result<()> {
         let (sender, receiver) = oneshot::channel();
         {
+            let pending = self.shared.log_writes.start();
             let mut log = self.lock_for_write()?;
             write(&mut log)?;
-            log.flush(true, Some(FlushCallback::Other(self.shared.sync_tracker.clone(), sender)))?;
+            log.flush(true, Some(FlushCallback::Other(self.shared.sync_tracker.clone(), sender, pending)))?;
         }
         receiver.await.map_err(|_| io::Error::other("the log's flush thread has stopped"))?
     }
@@ -380,10 +398,14 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         };
         let last = *last;
         let bytes: usize = encrypted.iter().map(|(_, payload)| payload.0.len() + 48).sum();
+        while self.shared.log_writes.pending() >= PENDING_FLUSHES_MAX && self.failure().is_none() {
+            tokio::time::sleep(PENDING_FLUSHES_POLL_INTERVAL).await;
+        }
+        let pending = self.shared.log_writes.start();
         let mut log = self.lock_for_write()?;
         log.append(encrypted)?;
         self.shared.sync_tracker.0.lock().appended_bytes += u64::try_from(bytes).unwrap_or(0);
-        log.flush(true, Some(FlushCallback::Entries(last, self.shared.sync_tracker.clone(), callback)))
+        log.flush(true, Some(FlushCallback::Entries(last, self.shared.sync_tracker.clone(), callback, pending)))
     }
 
     async fn truncate_after(&mut self, last_log_id: Option<LogId>) -> io::Result<()> {

@@ -2,6 +2,7 @@
 
 mod backup_schedule;
 mod compromise_recovery;
+mod disk_failover;
 mod membership;
 mod node_loop;
 mod node_report;
@@ -35,6 +36,7 @@ pub(crate) fn spawn(node: &Arc<Node>, tasks: &Arc<UnsealedNode>, resources: Raft
     tasks.spawn("node controller", node_loop::run(node(), unsealed(), members));
     tasks
         .spawn("root key rotation", RootKeyRotator { node: node(), unsealed: unsealed(), seals, storage_cipher }.run());
+    tasks.spawn("disk failover", disk_failover::run(node(), unsealed()));
     tasks.spawn_finite("scheduled backups", BackupScheduler { node: node(), unsealed: unsealed() }.run());
 
     // These are idle unless this node is the leader.

@@ -97,7 +97,12 @@ pub(crate) async fn start_raft(
     let (machine, channels) = StateMachine::new(Some(id), node.config.state_version, keyring.key_cache());
     let seed_members = read_members(&node.data_dir)?;
     node.pins.replace(seed_members.all.values().map(|member| member.spki));
-    let config = Config::new(cluster, id, node.data_dir.path());
+    let config = Config {
+        heartbeat_interval: node.config.raft.heartbeat_interval,
+        election_timeout_min: node.config.raft.election_timeout / 2,
+        election_timeout_max: node.config.raft.election_timeout,
+        ..Config::new(cluster, id, node.data_dir.path())
+    };
     let authenticator = Arc::new(RootKeyAuthenticator { node_id: id, keyring: Arc::clone(&keyring) });
     let discovered_peers = Arc::new(DiscoveredPeers::new(seed_members.clone()));
     let peering = peering(node, seed_members.clone(), Arc::clone(&discovered_peers), authenticator)?;

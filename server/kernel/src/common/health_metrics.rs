@@ -32,6 +32,7 @@ pub struct HealthMetrics {
     pub spans_exported: Counter,
     pub spans_dropped: Counter,
     pub failing_fetches: Family<[(&'static str, &'static str); 1], Gauge>,
+    pub disk_hung: Family<[(&'static str, &'static str); 1], Gauge>,
     expiries: Family<[(&'static str, String); 2], Gauge>,
     /// The expiry of each operator-supplied certificate that is in use, by setting.
     pub supplied_certificates: Mutex<BTreeMap<&'static str, Time>>,
@@ -65,7 +66,7 @@ impl HealthMetrics {
             ("backup_last_success_timestamp_seconds", "When the newest backup was written", &metrics.last_backup),
             ("journal_enabled", "1 if this node is unsealed and has a revocation journal", &metrics.journal_enabled),
             ("recovery_unfinished", "1 until a compromise recovery is finished", &metrics.recovery_unfinished),
-            ("raft_has_leader", "1 while this node knows a leader", &metrics.has_leader),
+            ("raft_has_leader", "1 while this node has a leader with a quorum", &metrics.has_leader),
             ("raft_term", "The Raft term, which increases with each election", &metrics.term),
             ("raft_voters", "Voters in the cluster", &metrics.voters),
             ("raft_replication_lag_entries", "On the leader, the lag of the slowest node", &metrics.replication_lag),
@@ -79,6 +80,7 @@ impl HealthMetrics {
         registry.register("trace_spans_dropped", "Spans that were not delivered", metrics.spans_dropped.clone());
         let help = "Federated bundles and JWK sets whose last fetch failed, by kind";
         registry.register("failing_fetches", help, metrics.failing_fetches.clone());
+        registry.register("disk_hung", "1 while writes to a disk do not finish", metrics.disk_hung.clone());
         let help = "When a certificate or credential expires, by kind and name";
         registry.register("expiry_timestamp_seconds", help, metrics.expiries.clone());
         metrics

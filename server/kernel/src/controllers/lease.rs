@@ -27,8 +27,8 @@ impl LeaseRenewal {
     /// Renews the lease when renewal is due. The leader grants its own lease.
     pub async fn reconcile(&mut self, unsealed: &UnsealedNode) {
         let now = ClockReading::now();
-        // No response may be sent without an audit record, so let a node with free disk space serve instead.
-        if unsealed.audit.is_out_of_space() {
+        // No response may be sent without an audit record, so let a node with a working disk serve instead.
+        if unsealed.audit.is_out_of_space() || unsealed.hung_disks.check().is_err() {
             unsealed.lease.clear();
             return;
         }

@@ -4,6 +4,8 @@ pub mod audit_recorder;
 pub(crate) mod audit_threads;
 pub mod authn_failures;
 pub mod clock_skew;
+mod health_log;
+mod hung_disks;
 pub mod leader_tick;
 pub mod lease;
 pub mod rate_limits;
@@ -20,6 +22,8 @@ pub fn spawn(node: &Arc<Node>, unsealed: &Arc<UnsealedNode>, recorder: AuditReco
     unsealed.spawn("rate limits", rate_limits::run(Arc::clone(node), Arc::clone(unsealed)));
     unsealed.spawn("stream wakers", stream_wakers::run(Arc::clone(unsealed)));
     unsealed.spawn("lease settlement", lease::settle(Arc::clone(unsealed)));
+    unsealed.spawn("hung disks", hung_disks::run(Arc::clone(node), Arc::clone(unsealed)));
+    unsealed.spawn("health log", health_log::run(Arc::clone(node), Arc::clone(unsealed)));
     unsealed.spawn_finite("revocation journal", Arc::clone(unsealed).run_journal_sync());
 
     // Each of these tasks watches a component that has its own threads. If the component fails, the task ends, which

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use config::Config;
 use crypto::sign::P256Signer;
+use daemon::DiskWrites;
 use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
@@ -18,6 +19,7 @@ use types::{Reason, Refusal, Time};
 
 use crate::common::clock;
 use crate::common::metrics::Metrics;
+use crate::node::disks::Disk;
 use crate::node::unsealed::UnsealedNode;
 pub use crate::revocation_journal::MarkPolicy;
 use crate::revocation_journal::{JournalFile, JournalWriteError};
@@ -38,6 +40,7 @@ struct ActiveJournal {
     path: PathBuf,
     /// The writing thread holds the lock until it finishes, so at most one thread hangs on an unresponsive mount.
     file: Arc<tokio::sync::Mutex<JournalFile>>,
+    writes: DiskWrites,
     failure: Mutex<Option<JournalFailure>>,
     /// Log index of the last line.
     index: AtomicU64,
@@ -75,6 +78,7 @@ impl RevocationJournal {
         let file = file.or_else(|| config.journal_bucket.clone().map(JournalFile::in_bucket));
         let active = file.map(|file| ActiveJournal {
             path: file.path().to_owned(),
+            writes: file.writes.clone(),
             file: Arc::new(tokio::sync::Mutex::new(file)),
             failure: Mutex::default(),
             index: AtomicU64::new(0),
@@ -91,6 +95,18 @@ impl RevocationJournal {
         self.active.is_some()
     }
 
+    /// Returns the writes to the journal's file.
+    pub(crate) fn disk_writes(&self) -> Option<DiskWrites> {
+        self.active.as_ref().map(|active| active.writes.clone())
+    }
+
+    /// Reports the journal as failing, although no revocation may be waiting for it yet.
+    pub(crate) fn record_hung_disk(&self) {
+        if let Some(active) = &self.active {
+            active.record_failure(&JournalWriteError::Hung { path: active.path.clone() });
+        }
+    }
+
     /// Returns the status that `cluster status` shows.
     pub fn status(&self) -> JournalStatus {
         self.active.as_ref().map_or_else(JournalStatus::default, |active| JournalStatus {
@@ -103,12 +119,14 @@ impl RevocationJournal {
 
 impl ActiveJournal {
     fn record_failure(&self, fault: &JournalWriteError) {
-        tracing::error!(error = %fault, "cannot write the revocation journal: revocations will not be acknowledged");
         self.failures.inc();
         self.is_behind.set(1);
-        let mut failure = self.failure.lock();
+        let (mut failure, reason) = (self.failure.lock(), fault.to_string());
+        if failure.as_ref().is_none_or(|failure| failure.reason != reason) {
+            tracing::error!(error = %fault, "cannot write the revocation journal: revocations will not be acknowledged");
+        }
         let since = failure.as_ref().map_or_else(clock::now, |failure| failure.since);
-        *failure = Some(JournalFailure { since, reason: fault.to_string() });
+        *failure = Some(JournalFailure { since, reason });
     }
 
     fn record_success(&self, index: u64) {
@@ -129,6 +147,9 @@ impl UnsealedNode {
     /// the request succeeds once the journal has it.
     pub async fn sync_journal(&self, mark: MarkPolicy) -> Result<(), Refusal> {
         let Some(journal) = &self.journal.active else { return Ok(()) };
+        if self.hung_disks.contains(Disk::Journal) {
+            return Err(pending_error(journal, &JournalWriteError::Hung { path: journal.path.clone() }));
+        }
         match tokio::time::timeout(WRITE_TIMEOUT, self.write_journal(journal, mark)).await {
             Ok(Ok(index)) => {
                 journal.record_success(index);

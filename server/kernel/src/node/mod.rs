@@ -11,6 +11,7 @@ pub mod authn_failures;
 pub mod authority;
 pub mod clock_skew;
 pub mod connection_limits;
+pub mod disks;
 pub mod fence;
 pub mod https_fetch;
 pub mod issuer_keys;
@@ -278,6 +279,7 @@ impl Node {
         // Check the audit log before the lease. A node that cannot write audit records also drops its lease, and the
         // audit error is the more useful one to report.
         unsealed.check_audit_writable()?;
+        unsealed.hung_disks.check_journal()?;
         unsealed.lease.check(ClockReading::now())?;
         // Use the later of the estimated cluster clock and the system clock. The estimate lags for a few seconds when
         // all clocks jump forward.

@@ -9,7 +9,8 @@ use std::time::Duration;
 use audit::{Event, Head};
 use audit_store::AuditStore;
 use daemon::Supervisor;
-use futures::TryFutureExt as _;
+use futures::{FutureExt as _, TryFutureExt as _};
+use parking_lot::Mutex;
 use proto::member::v1::member_service_client::MemberServiceClient;
 use proto::member::v1::{ProposeRequest, RenewLeaseRequest};
 use raft::{PeerHeaders, ProposeError, RaftHandle, Role};
@@ -27,6 +28,7 @@ use crate::keystore::ca_keys::CaKeyStore;
 use crate::keystore::keyring::Keyring;
 use crate::node::Node;
 use crate::node::clock_skew::ClockMonitor;
+use crate::node::disks::{Disk, HungDisks};
 use crate::node::fence::{GrantId, LeaseTracker};
 use crate::node::journal::RevocationJournal;
 use crate::node::lease::Lease;
@@ -78,6 +80,10 @@ pub struct UnsealedNode {
     pub policies: PolicyCache,
     /// The audit logs on this node's disk.
     pub audit: AuditStore,
+    /// The disks whose writes do not finish.
+    pub hung_disks: HungDisks,
+    /// While this node has no leader, its commit index when it noticed that.
+    pub(crate) leader_lost_at: Mutex<Option<Option<u64>>>,
     /// The state of the features; see [`UnsealedNode::local`].
     pub locals: Locals,
     /// Canceled when the node is sealed or stopped.
@@ -189,6 +195,8 @@ impl UnsealedNode {
             journal: RevocationJournal::new(&node.config, &node.metrics),
             policies: PolicyCache::default(),
             audit,
+            hung_disks: HungDisks::default(),
+            leader_lost_at: Mutex::default(),
             locals,
             supervisor: node.supervisor.scoped(stop.clone()),
             stop,
@@ -236,15 +244,16 @@ impl UnsealedNode {
         let _span = trace::child("read index");
         // Rarely awaited futures are boxed. Otherwise they would enlarge the future of every request and make it
         // costlier to move.
-        let read = Box::pin(self.raft.read_index(limits::CALL_TIMEOUT.to_std())).await;
+        let read = self.raft.read_index(limits::CALL_TIMEOUT.to_std());
+        let read = Box::pin(self.unless_hung(Disk::Raft, read)).await?;
         read.map_err(|error| {
             Refusal::new(Reason::NoQuorum, format!("cannot confirm the read with a quorum: {error}"))
         })?;
         Ok(self.state())
     }
 
-    /// Checks that the node is not shutting down and that Raft is still running. A node whose disk has failed serves no
-    /// more requests.
+    /// Checks that the node is not shutting down and that Raft is still running. A node whose disk has failed or is hung
+    /// serves no requests.
     ///
     /// # Errors
     /// Returns [`Reason::NodeNotReady`] with the cause.
@@ -258,7 +267,16 @@ impl UnsealedNode {
                 Reason::NodeNotReady,
                 "this node's Raft log has stopped after a failed write: try another node",
             )),
-            _ => Ok(()),
+            _ => self.hung_disks.check(),
+        }
+    }
+
+    /// Runs `work`, but stops waiting for it once `disk` is hung. It is always started.
+    pub(crate) async fn unless_hung<T>(&self, disk: Disk, work: impl Future<Output = T>) -> Result<T, Refusal> {
+        tokio::select! {
+            biased;
+            output = work => Ok(output),
+            refusal = self.hung_disks.wait_for(disk) => Err(refusal),
         }
     }
 
@@ -296,6 +314,16 @@ impl UnsealedNode {
         self.raft.status().role == Role::Leader
     }
 
+    /// Returns the leader, unless this node has lost contact with it or it has no quorum. It takes a few seconds to
+    /// notice either.
+    #[must_use]
+    pub fn active_leader(&self) -> Option<NodeId> {
+        let status = self.raft.status();
+        // Raft's status stops changing while a vote waits for the disk.
+        let is_lost = *self.leader_lost_at.lock() == Some(status.committed) || self.hung_disks.contains(Disk::Raft);
+        status.leader.filter(|_| !is_lost)
+    }
+
     /// Returns the durable head of this node's own audit log.
     #[must_use]
     pub fn audit_head(&self) -> Head {
@@ -306,15 +334,17 @@ impl UnsealedNode {
     /// Writes an audit record. The response may be sent only after this succeeds (invariant 6).
     ///
     /// # Errors
-    /// Returns [`Reason::AuditUnavailable`] if the write fails. The response must then be withheld.
+    /// Returns [`Reason::AuditUnavailable`] if the write fails, and [`Reason::NodeNotReady`] if it hangs. The response
+    /// must then be withheld.
     pub fn record_audit(&self, event: Event) -> impl Future<Output = Result<(), Refusal>> {
-        self.audit.append(event).map_ok(drop).map_err(|error| {
+        let append = self.audit.append(event).map_ok(drop).map_err(|error| {
             tracing::error!(%error, "response withheld because its audit record could not be written");
             Refusal::new(
                 Reason::AuditUnavailable,
                 "the response was withheld because its audit record could not be written",
             )
-        })
+        });
+        self.unless_hung(Disk::Audit, append).map(|recorded| recorded.and_then(|result| result))
     }
 
     /// Proposes an entry on this node, which must be the leader.
@@ -327,12 +357,14 @@ impl UnsealedNode {
         check_decodable(&payload)?;
         let _span = trace::child("commit");
         let deadline = limits::CALL_TIMEOUT.to_std();
-        let proposed = if proposal.command.grows_state() {
-            self.raft.propose(payload, deadline).await
-        } else {
-            self.raft.propose_critical(payload, deadline).await
+        let proposed = async {
+            if proposal.command.grows_state() {
+                self.raft.propose(payload, deadline).await
+            } else {
+                self.raft.propose_critical(payload, deadline).await
+            }
         };
-        match proposed {
+        match Box::pin(self.unless_hung(Disk::Raft, proposed)).await? {
             Ok(raft::CommittedEntry { index, term, reply }) => {
                 Ok(AppliedEntry { reply: decode_reply(&reply), index, term })
             }

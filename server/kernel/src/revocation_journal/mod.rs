@@ -14,6 +14,7 @@ use std::path::{Path, PathBuf};
 use audit::{JournalError, JournalEvent, JournalLine, JournalPosition, JournalReader};
 use config::S3Location;
 use crypto::sign::P256Signer;
+use daemon::DiskWrites;
 use state::{PendingJournalRecord, State};
 use types::{Generation, Millis, SpkiHash, Time};
 
@@ -61,6 +62,8 @@ pub(crate) enum JournalWriteError {
     UnknownKey { path: PathBuf, line: u64 },
     #[error("timed out writing `{}`", path.display())]
     Timeout { path: PathBuf },
+    #[error("the disk of `{}` is hung", path.display())]
+    Hung { path: PathBuf },
     #[error("cannot load the cluster key")]
     ClusterKey,
 }
@@ -81,6 +84,8 @@ pub(crate) struct JournalFile {
     incomplete_through: u64,
     /// Bytes that this node has appended since [`Self::take_written_bytes`].
     written_bytes: u64,
+    /// The writes to the file.
+    pub(crate) writes: DiskWrites,
 }
 
 /// The end of the verified part of the file. Later appends check that its last line is still present.
@@ -105,8 +110,16 @@ impl JournalWriteError {
 }
 
 impl JournalFile {
-    pub(crate) const fn new(path: PathBuf) -> Self {
-        Self { path, objects: None, verified: None, unsynced: true, incomplete_through: 0, written_bytes: 0 }
+    pub(crate) fn new(path: PathBuf) -> Self {
+        Self {
+            path,
+            objects: None,
+            verified: None,
+            unsynced: true,
+            incomplete_through: 0,
+            written_bytes: 0,
+            writes: DiskWrites::default(),
+        }
     }
 
     /// Creates a journal that is stored in S3.
@@ -254,6 +267,7 @@ impl JournalFile {
     /// Durably appends `text`, whose first line has the number `first_line`.
     fn write(&mut self, file: Option<File>, first_line: u64, text: &str) -> io::Result<()> {
         if let Some(mut file) = file {
+            let _write = self.writes.start();
             file.seek(SeekFrom::End(0))?;
             file.write_all(text.as_bytes())?;
             file.sync_all()?;

@@ -1,4 +1,4 @@
-//! Disk fault scenarios: one node at a time has a full disk, failing syncs or slow syncs.
+//! Disk fault scenarios: one node at a time has a full disk, a hung disk, failing syncs or slow syncs.
 //!
 //! Only durable writes may be acknowledged, the other nodes must keep working, and the node must recover once its disk
 //! does.
@@ -9,19 +9,22 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use crate::BoxError;
-use crate::cluster::sleep_for;
+use crate::cluster::{sleep_for, status, wait_until};
 use crate::node::NodeConfig;
 use crate::report::ScenarioReport;
 use crate::tools::run_command;
 
 use super::ScenarioConfig;
 use super::harness::{Harness, loopback_configs, node_dir};
+use super::power::LoopDisk;
 
 /// Size of each disk: large enough to run a node, and small enough to fill quickly.
 const DISK_BYTES: usize = 192 << 20;
 const FAULT_DURATION: Duration = Duration::from_secs(5);
 /// Time allowed for a node to recover on its own after the fault ends. After that, it is restarted.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(10);
+/// Part of what a node logs and reports about a hung disk.
+const HUNG: &str = "is hung";
 
 /// Fills a node's disk completely, alternating between a follower and the leader.
 pub(super) async fn full(config: &ScenarioConfig, report: &mut ScenarioReport) -> Result<(), BoxError> {
@@ -79,7 +82,46 @@ pub(super) async fn eio(config: &ScenarioConfig, report: &mut ScenarioReport) ->
     Ok(())
 }
 
-/// Delays every sync by 300 ms, alternating between a follower and the leader. A slow disk must not cause any errors.
+/// Blocks every write to a node's disk, alternating between the leader and a follower. The node must say so, refuse
+/// calls, give up leadership, and recover without a restart.
+pub(super) async fn hung(config: &ScenarioConfig, report: &mut ScenarioReport) -> Result<(), BoxError> {
+    let disks =
+        (1..=config.nodes).map(|number| LoopDisk::create(&config.dir, number)).collect::<Result<Vec<_>, _>>()?;
+    let node_config = |disk: &LoopDisk| NodeConfig::on_loopback(disk.mount_point.join("data"));
+    let mut harness = Harness::start(config, disks.iter().map(node_config).collect::<Result<Vec<_>, _>>()?).await?;
+    let mut handovers = Vec::new();
+    for round in 0..config.rounds {
+        let victim = victim(&harness, round + 1).await?;
+        let clients = harness.cluster.clients.clone();
+        let (victim_id, other) = (u64::try_from(victim)? + 1, clients.node_client((victim + 1) % config.nodes)?);
+        let from = Instant::now();
+        let freeze = Freeze::start(&disks.get(victim).ok_or("node index out of range")?.mount_point)?;
+        wait_until("another leader to report the node as unhealthy", async || {
+            status(other).await.is_some_and(|status| {
+                let is_unhealthy = status.nodes.iter().any(|node| node.node == victim_id && !node.healthy);
+                is_unhealthy && status.leader != 0 && status.leader != victim_id
+            })
+        })
+        .await?;
+        handovers.push(from.elapsed());
+        wait_until("the node to refuse calls", async || {
+            harness.probes.last_error(victim).is_some_and(|error| error.contains(HUNG))
+        })
+        .await?;
+        if !harness.cluster.node(victim)?.has_logged(HUNG) {
+            report.fail(format!("node {victim_id} did not log that its disk is hung"));
+        }
+        harness.measure_write_gap(Instant::now()).await?;
+        drop(freeze);
+        harness.wait_recovered(victim, from).await?;
+    }
+    report.record("time until unhealthy and not the leader", crate::stats::format_percentiles(&handovers));
+    harness.finish(report).await?;
+    Ok(())
+}
+
+/// Delays every sync by 300 ms, alternating between a follower and the leader. A slow disk must not cause any errors,
+/// nor count as hung.
 pub(super) async fn stall(config: &ScenarioConfig, report: &mut ScenarioReport) -> Result<(), BoxError> {
     let mut harness = Harness::start(config, loopback_configs(config)?).await?;
     for round in 0..config.rounds {
@@ -88,9 +130,14 @@ pub(super) async fn stall(config: &ScenarioConfig, report: &mut ScenarioReport) 
         let injector = SyncFaultInjector::attach(harness.cluster.node(victim)?.pid()?, "delay_enter=300000")?;
         harness.measure_write_gap(from).await?;
         sleep_for(FAULT_DURATION.saturating_sub(from.elapsed())).await;
+        // Outlast the time after which a node considers its disk hung.
+        sleep_for(Duration::from_secs(1)).await;
         harness.wait_for_writes(20).await?;
         drop(injector);
         harness.wait_for_writes(20).await?;
+        if harness.cluster.node(victim)?.has_logged(HUNG) {
+            report.fail(format!("node {} considered its slow disk hung", victim + 1));
+        }
     }
     harness.finish(report).await?;
     Ok(())
@@ -164,6 +211,22 @@ impl Drop for TmpfsDisk {
     fn drop(&mut self) {
         // Unmount lazily, because a node that is still running would keep the mount busy.
         let _ = run_command("umount", ["-l".as_ref(), self.mount_point.as_os_str()]);
+    }
+}
+
+/// A frozen file system, on which every write blocks. It is thawed on drop.
+struct Freeze<'a>(&'a Path);
+
+impl<'a> Freeze<'a> {
+    fn start(mount_point: &'a Path) -> Result<Self, BoxError> {
+        run_command("fsfreeze", ["--freeze".as_ref(), mount_point.as_os_str()])?;
+        Ok(Self(mount_point))
+    }
+}
+
+impl Drop for Freeze<'_> {
+    fn drop(&mut self) {
+        let _ = run_command("fsfreeze", ["--unfreeze".as_ref(), self.0.as_os_str()]);
     }
 }
 

@@ -49,6 +49,8 @@ pub(crate) enum Scenario {
     Eio,
     /// Delay one node's syncs by 300 ms
     Stall,
+    /// Block every write to one node's disk
+    DiskHung,
     /// Skew the clocks of nodes and clients, then make clocks jump on running nodes
     Clocks,
     /// Restart the nodes, an agent and an admin after 30 days offline
@@ -103,7 +105,7 @@ impl Scenario {
             Self::Eio | Self::Stall => &[Prerequisite::Strace],
             Self::Clocks | Self::Away => &[Prerequisite::Faketime],
             Self::Upgrade => &[Prerequisite::AnotherBuild],
-            Self::PowerCut => &[Prerequisite::LoopMounts],
+            Self::DiskHung | Self::PowerCut => &[Prerequisite::LoopMounts],
         }
     }
 
@@ -118,7 +120,14 @@ impl Scenario {
     /// Returns the reason for skipping if the scenario needs at least three nodes and fewer were requested.
     pub(crate) fn voter_count(self, requested: usize) -> Result<usize, String> {
         match self {
-            Self::OneWay | Self::Ring | Self::Flap | Self::Alone | Self::Transfer | Self::Rolling | Self::Upgrade
+            Self::OneWay
+            | Self::Ring
+            | Self::Flap
+            | Self::Alone
+            | Self::DiskHung
+            | Self::Transfer
+            | Self::Rolling
+            | Self::Upgrade
                 if requested < 3 =>
             {
                 Err(format!("needs at least 3 nodes, but {requested} was requested"))
@@ -133,7 +142,8 @@ impl Scenario {
         match self {
             Self::Kill | Self::Transfer => 20,
             Self::OneWay => 4,
-            Self::Ring | Self::Pause | Self::DiskFull | Self::Eio | Self::Stall | Self::Clocks | Self::Upgrade => 2,
+            Self::Ring | Self::Pause | Self::Clocks | Self::Upgrade => 2,
+            Self::DiskFull | Self::DiskHung | Self::Eio | Self::Stall => 2,
             Self::Flap | Self::Alone | Self::Away | Self::Rolling => 1,
             Self::Damage => 13,
             Self::Renewals | Self::PowerCut => 6,
@@ -163,6 +173,7 @@ pub(crate) async fn run(scenario: Scenario, config: ScenarioConfig) -> Result<Sc
         Scenario::DiskFull => disk::full(&config, &mut report).await,
         Scenario::Eio => disk::eio(&config, &mut report).await,
         Scenario::Stall => disk::stall(&config, &mut report).await,
+        Scenario::DiskHung => disk::hung(&config, &mut report).await,
         Scenario::Clocks => clocks::run(&config, &mut report).await,
         Scenario::Away => away::run(&config, &mut report).await,
         Scenario::Transfer => maintenance::transfer(&config, &mut report).await,

@@ -140,13 +140,13 @@ async fn wait_for_writes(writers: &Writers, target_count: usize) -> Result<(), B
 }
 
 /// A loop-mounted ext4 image.
-struct LoopDisk {
+pub(super) struct LoopDisk {
     image: PathBuf,
-    mount_point: PathBuf,
+    pub(super) mount_point: PathBuf,
 }
 
 impl LoopDisk {
-    fn create(parent_dir: &Path, number: usize) -> Result<Self, BoxError> {
+    pub(super) fn create(parent_dir: &Path, number: usize) -> Result<Self, BoxError> {
         let (image, mount_point) = (parent_dir.join(format!("disk-{number}.img")), node_dir(parent_dir, number));
         std::fs::create_dir_all(&mount_point)?;
         File::create(&image)?.set_len(IMAGE_BYTES)?;

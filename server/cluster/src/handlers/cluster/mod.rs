@@ -291,7 +291,7 @@ impl Query<ClusterFeature> for wire::GetStatusRequest {
             cluster_id: context.unsealed.cluster.to_hex(),
             trust_domain: row.map(|row| row.trust_domain.to_string()).unwrap_or_default(),
             nodes,
-            leader: raft.leader.map_or(0, |leader| leader.0),
+            leader: context.unsealed.active_leader().map_or(0, |leader| leader.0),
             term: raft.term,
             responding_node: context.unsealed.node.0,
             failures_tolerated: u32::try_from(healthy.saturating_sub(majority)).unwrap_or(0),

@@ -23,6 +23,7 @@ use crate::common::fair_semaphore::Turn;
 use crate::common::grpc_status::refusal;
 use crate::common::{clock, trace};
 use crate::node::Node;
+use crate::node::disks::Disk;
 use crate::node::fence::FenceTerm;
 use crate::node::rate_limits::{Cost, Rejection};
 use crate::node::unsealed::{AppliedEntry, ProposalError, StateView, UnsealedNode, no_leader};
@@ -213,7 +214,8 @@ async fn forward(
     let unjournaled = response.metadata().contains_key(JOURNAL_HEADER);
     let response = response.into_inner();
     // Let the caller read its own write on this node. If this wait times out, the next read waits instead.
-    let _ = unsealed.raft.await_applied(response.index, limits::CALL_TIMEOUT.to_std()).await;
+    let applied = unsealed.raft.await_applied(response.index, limits::CALL_TIMEOUT.to_std());
+    let _ = unsealed.unless_hung(Disk::Raft, applied).await;
     Ok((response.response, response.index, unjournaled))
 }
 

@@ -1,16 +1,18 @@
 # Prometheus alerting rules for Chancery (docs/operate/monitoring.md). `groups` is also a valid PrometheusRule `spec`.
 #
 # The rules assume that the nodes of one cluster share a `job` label that contains "chancery". Each `runbook_url` is
-# relative to the root of the source tree.
+# relative to the root of the source tree. `make acceptance SUITE=incidents` causes the fault behind each alert.
 groups:
   - name: chancery-nodes
     rules:
       - alert: ChanceryTargetDown
-        expr: up{job=~".*chancery.*"} == 0
+        expr: |
+          up{job=~".*chancery.*"} == 0
+          or count by (job) (chancery_sealed) < max by (job) (chancery_raft_voters)
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "Prometheus cannot scrape {{ $labels.instance }}."
+          summary: "Prometheus cannot scrape {{ or $labels.instance \"a voter\" }} of {{ $labels.job }}."
           runbook_url: docs/runbooks/nodes.md#chancerytargetdown
       - alert: ChanceryNoNodeReady
         expr: max by (job) (chancery_ready) == 0 or absent(chancery_ready)
@@ -28,7 +30,7 @@ groups:
           runbook_url: docs/runbooks/nodes.md#chancerynodesealed
       - alert: ChanceryNodeNotReady
         expr: chancery_ready == 0 and chancery_sealed == 0
-        for: 10m
+        for: 5m
         labels: {severity: warning}
         annotations:
           summary: "Node {{ $labels.instance }} is unsealed but cannot serve requests."
@@ -40,13 +42,6 @@ groups:
         annotations:
           summary: "Cluster {{ $labels.job }} has no leader."
           runbook_url: docs/runbooks/nodes.md#chancerynoleader
-      - alert: ChanceryVoterMissing
-        expr: count by (job) (chancery_sealed == 0) < max by (job) (chancery_raft_voters)
-        for: 15m
-        labels: {severity: warning}
-        annotations:
-          summary: "Cluster {{ $labels.job }} has fewer unsealed nodes than voters."
-          runbook_url: docs/runbooks/nodes.md#chanceryvotermissing
       - alert: ChanceryFrequentElections
         expr: max by (job) (changes(chancery_raft_term[30m])) > 5
         for: 5m
@@ -54,13 +49,6 @@ groups:
         annotations:
           summary: "Cluster {{ $labels.job }} keeps electing leaders."
           runbook_url: docs/runbooks/nodes.md#chanceryfrequentelections
-      - alert: ChanceryReplicationLag
-        expr: chancery_raft_replication_lag_entries > 1000
-        for: 10m
-        labels: {severity: warning}
-        annotations:
-          summary: "A node is far behind the leader {{ $labels.instance }}."
-          runbook_url: docs/runbooks/nodes.md#chanceryreplicationlag
       - alert: ChanceryStateMismatch
         expr: chancery_state_hash_mismatched_nodes > 0
         for: 5m
@@ -78,36 +66,25 @@ groups:
   - name: chancery-storage
     rules:
       - alert: ChanceryDiskLow
-        expr: chancery_disk_available_bytes / chancery_disk_size_bytes < 0.15
-        for: 10m
-        labels: {severity: warning}
-        annotations:
-          summary: "Node {{ $labels.instance }} has less than 15% of its disk free."
-          runbook_url: docs/runbooks/storage.md#chancerydisklow
-      - alert: ChanceryDiskAlmostFull
-        expr: chancery_disk_available_bytes < 256 * 1024 * 1024
-        for: 1m
+        expr: |
+          chancery_disk_available_bytes < 256 * 1024 * 1024
+          or chancery_disk_available_bytes < 0.1 * chancery_disk_size_bytes
+        for: 2m
         labels: {severity: critical}
         annotations:
-          summary: "Node {{ $labels.instance }} has less than 256 MiB of disk free."
-          runbook_url: docs/runbooks/storage.md#chancerydiskalmostfull
+          summary: "Node {{ $labels.instance }} has only {{ $value | humanize1024 }}B of disk free."
+          runbook_url: docs/runbooks/storage.md#chancerydisklow
       - alert: ChanceryBackupOld
         expr: |
           time() - chancery_backup_last_success_timestamp_seconds > 2 * chancery_backup_interval_seconds
           and chancery_backup_interval_seconds > 0
           and chancery_sealed == 0
+          or max by (job) (chancery_backup_interval_seconds) == 0
         for: 15m
         labels: {severity: critical}
         annotations:
-          summary: "Node {{ $labels.instance }} has written no backup for two intervals."
+          summary: "{{ or $labels.instance $labels.job }} has no recent scheduled backup."
           runbook_url: docs/runbooks/storage.md#chancerybackupold
-      - alert: ChanceryBackupsNotScheduled
-        expr: max by (job) (chancery_backup_interval_seconds) == 0
-        for: 1h
-        labels: {severity: warning}
-        annotations:
-          summary: "No node of cluster {{ $labels.job }} schedules backups."
-          runbook_url: docs/runbooks/storage.md#chancerybackupsnotscheduled
       - alert: ChanceryJournalBehind
         expr: chancery_journal_behind == 1 and chancery_sealed == 0
         for: 2m
@@ -115,13 +92,6 @@ groups:
         annotations:
           summary: "Node {{ $labels.instance }} cannot write the revocation journal."
           runbook_url: docs/runbooks/storage.md#chanceryjournalbehind
-      - alert: ChanceryJournalNotConfigured
-        expr: chancery_journal_enabled == 0 and chancery_sealed == 0
-        for: 1h
-        labels: {severity: warning}
-        annotations:
-          summary: "Node {{ $labels.instance }} has no revocation journal."
-          runbook_url: docs/runbooks/storage.md#chanceryjournalnotconfigured
       - alert: ChanceryAuditBudgetAlmostFull
         expr: chancery_audit_used_bytes / chancery_audit_budget_bytes > 0.85
         for: 15m
@@ -133,17 +103,12 @@ groups:
         expr: |
           increase(chancery_audit_archive_failures_total[10m]) > 0
           or increase(chancery_audit_sink_failures_total[10m]) > 0
+          or increase(chancery_audit_sink_skipped_records_total[30m]) > 0
         for: 15m
         labels: {severity: warning}
         annotations:
           summary: "Node {{ $labels.instance }} cannot deliver audit records to the archive or a sink."
           runbook_url: docs/runbooks/storage.md#chanceryauditexportfailing
-      - alert: ChanceryAuditRecordsSkipped
-        expr: increase(chancery_audit_sink_skipped_records_total[1h]) > 0
-        labels: {severity: warning}
-        annotations:
-          summary: "Sink {{ $labels.sink }} has missed audit records."
-          runbook_url: docs/runbooks/storage.md#chanceryauditrecordsskipped
       - alert: ChanceryAuditRecordsMissing
         expr: chancery_audit_missing_records > 0 and chancery_sealed == 0
         for: 30m
@@ -158,7 +123,7 @@ groups:
         expr: |
           min by (job, kind, name) (chancery_expiry_timestamp_seconds{kind!~"ca|node_.*|federated_bundle"})
           - time() < 21 * 86400
-        for: 1h
+        for: 15m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.kind }} {{ $labels.name }} expires in {{ $value | humanizeDuration }}."
@@ -168,35 +133,12 @@ groups:
           min by (job, kind, name) (
             chancery_expiry_timestamp_seconds{kind!~"ca|node_.*|federated_bundle|operator|agent"}
           ) - time() < 3 * 86400
+          or min by (job, kind, name) (chancery_expiry_timestamp_seconds{kind="federated_bundle"}) - time() < 3 * 3600
         for: 5m
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.kind }} {{ $labels.name }} expires in {{ $value | humanizeDuration }}."
           runbook_url: docs/runbooks/expiry.md#chanceryexpiryimminent
-      - alert: ChanceryRenewalStuck
-        expr: |
-          chancery_expiry_timestamp_seconds{kind="ca"} - time() < 36 * 3600
-          or chancery_expiry_timestamp_seconds{kind="node_certificate"} - time() < 6 * 3600
-          or chancery_expiry_timestamp_seconds{kind="node_svid"} - time() < 15 * 60
-        for: 5m
-        labels: {severity: critical}
-        annotations:
-          summary: "Node {{ $labels.instance }} has not renewed its {{ $labels.kind }}."
-          runbook_url: docs/runbooks/expiry.md#chanceryrenewalstuck
-      - alert: ChanceryIssuerRenewalDue
-        expr: min by (job, issuer) (chancery_certificate_issuer_renewal_timestamp_seconds) < time()
-        for: 1h
-        labels: {severity: warning}
-        annotations:
-          summary: "Certificate issuer {{ $labels.issuer }} is due for renewal."
-          runbook_url: docs/runbooks/expiry.md#chanceryissuerrenewaldue
-      - alert: ChanceryFederatedBundleExpiring
-        expr: min by (job, name) (chancery_expiry_timestamp_seconds{kind="federated_bundle"}) - time() < 3 * 3600
-        for: 5m
-        labels: {severity: critical}
-        annotations:
-          summary: "The bundle of trust domain {{ $labels.name }} is about to expire."
-          runbook_url: docs/runbooks/expiry.md#chanceryfederatedbundleexpiring
       - alert: ChanceryFetchFailing
         expr: max by (job, kind) (chancery_failing_fetches) > 0
         for: 30m
@@ -233,13 +175,6 @@ groups:
         annotations:
           summary: "A key is at or near its usage limit ({{ $labels.level }})."
           runbook_url: docs/runbooks/service.md#chancerykeyusagelimit
-      - alert: ChanceryKeyRotationOverdue
-        expr: max by (job) (chancery_rotations_due and chancery_sealed == 0) > 0
-        for: 1h
-        labels: {severity: warning}
-        annotations:
-          summary: "Keys of cluster {{ $labels.job }} are overdue for rotation."
-          runbook_url: docs/runbooks/service.md#chancerykeyrotationoverdue
       - alert: ChanceryOpenFindings
         expr: max by (job) (chancery_security_open_findings) > 0
         for: 5m
@@ -257,11 +192,13 @@ groups:
           summary: "The threat detector on {{ $labels.instance }} is not working fully."
           runbook_url: docs/runbooks/service.md#chancerydetectorunhealthy
       - alert: ChanceryRecoveryUnfinished
-        expr: max by (job) (chancery_recovery_unfinished and chancery_sealed == 0) == 1
-        for: 1h
+        expr: |
+          max by (job) (chancery_recovery_unfinished and chancery_sealed == 0) == 1
+          or chancery_agent_pin_replaced == 1
+        for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "Cluster {{ $labels.job }} has not finished recovering from a compromised node."
+          summary: "{{ or $labels.instance $labels.job }} still trusts the keys of a compromised node."
           runbook_url: docs/runbooks/service.md#chanceryrecoveryunfinished
   - name: chancery-agents
     rules:
@@ -272,59 +209,20 @@ groups:
         annotations:
           summary: "Agent {{ $labels.instance }} is not connected to the cluster."
           runbook_url: docs/runbooks/agents.md#chanceryagentdisconnected
-      - alert: ChanceryAgentRenewalOverdue
-        expr: chancery_agent_renewal_overdue == 1
-        for: 1m
-        labels: {severity: critical}
-        annotations:
-          summary: "Agent {{ $labels.instance }} cannot renew an SVID that expires soon."
-          runbook_url: docs/runbooks/agents.md#chanceryagentrenewaloverdue
-      - alert: ChanceryAgentIssuanceFailing
-        expr: chancery_agent_svids{state="failed"} > 0
-        for: 10m
-        labels: {severity: warning}
-        annotations:
-          summary: "Agent {{ $labels.instance }} cannot get an SVID for a workload."
-          runbook_url: docs/runbooks/agents.md#chanceryagentissuancefailing
-      - alert: ChanceryAgentMeshPolicyMissing
-        expr: chancery_agent_mesh_policy_current == 0
+      - alert: ChanceryAgentNotServing
+        expr: |
+          chancery_agent_renewal_overdue == 1
+          or chancery_agent_mesh_policy_current == 0
+          or chancery_agent_kubelet_available == 0
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: "Agent {{ $labels.instance }} has no policies and denies all traffic."
-          runbook_url: docs/runbooks/agents.md#chanceryagentmeshpolicymissing
-      - alert: ChanceryAgentKubeletUnavailable
-        expr: chancery_agent_kubelet_available == 0
-        for: 5m
-        labels: {severity: critical}
-        annotations:
-          summary: "Agent {{ $labels.instance }} cannot list pods, so new pods get no identity."
-          runbook_url: docs/runbooks/agents.md#chanceryagentkubeletunavailable
-      - alert: ChanceryAgentPinReplaced
-        expr: chancery_agent_pin_replaced == 1
-        for: 1m
-        labels: {severity: critical}
-        annotations:
-          summary: "Agent {{ $labels.instance }} still trusts a compromised cluster key."
-          runbook_url: docs/runbooks/agents.md#chanceryagentpinreplaced
-      - alert: ChanceryKmsPluginNotReady
-        expr: chancery_kms_plugin_ready == 0
+          summary: "Agent {{ $labels.instance }} cannot renew SVIDs, decide traffic or identify pods."
+          runbook_url: docs/runbooks/agents.md#chanceryagentnotserving
+      - alert: ChanceryPluginNotReady
+        expr: chancery_kms_plugin_ready == 0 or chancery_csi_driver_ready == 0
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: "The Kubernetes KMS plugin {{ $labels.instance }} cannot use its key."
-          runbook_url: docs/runbooks/agents.md#chancerykmspluginnotready
-      - alert: ChanceryKmsPluginCredentialExpiring
-        expr: (chancery_kms_plugin_credential_expiry_timestamp_seconds > 0) - time() < 21 * 86400
-        for: 1h
-        labels: {severity: warning}
-        annotations:
-          summary: "The credential of KMS plugin {{ $labels.instance }} expires in {{ $value | humanizeDuration }}."
-          runbook_url: docs/runbooks/agents.md#chancerykmsplugincredentialexpiring
-      - alert: ChanceryCsiDriverNotReady
-        expr: chancery_csi_driver_ready == 0
-        for: 10m
-        labels: {severity: warning}
-        annotations:
-          summary: "The kubelet has not registered the CSI driver {{ $labels.instance }}."
-          runbook_url: docs/runbooks/agents.md#chancerycsidrivernotready
+          summary: "The Kubernetes KMS plugin or CSI driver {{ $labels.instance }} is not ready."
+          runbook_url: docs/runbooks/agents.md#chancerypluginnotready

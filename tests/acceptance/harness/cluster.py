@@ -206,11 +206,16 @@ class Cluster:
         self._cleanup.callback(process.stop)
         return process
 
-    def _mount_disk(self, name):
+    def on_exit(self, function, *arguments):
+        """Calls a function when the cluster is stopped, after stopping the processes that are started later."""
+        self._cleanup.callback(function, *arguments)
+
+    def mount_disk(self, name, size):
+        """Mounts a new ext4 file system of `size` bytes, and returns its mount point. Needs root."""
         image, mount_point = self.directory / f"{name}.img", self.directory / name
         mount_point.mkdir()
         with open(image, "wb") as file:
-            file.truncate(self.disk_size)
+            file.truncate(size)
         # With -m 0, root can use no more space than other users.
         run(tools.require("mke2fs"), "-t", "ext4", "-q", "-m", "0", image)
         run("mount", "-o", "loop", image, mount_point)
@@ -219,7 +224,7 @@ class Cluster:
 
     def _new_node(self):
         self._started_nodes += 1
-        parent = self._mount_disk(f"disk-{self._started_nodes}") if self.disk_size else self.directory
+        parent = self.mount_disk(f"disk-{self._started_nodes}", self.disk_size) if self.disk_size else self.directory
         self.nodes.append(Node(self, self._started_nodes, parent))
         return self.nodes[-1]
 
@@ -230,10 +235,12 @@ class Node:
     def __init__(self, cluster, id, parent):
         self.id = id
         self.data = parent / str(self)
-        self.address, self._peer, self.health = (f"127.0.0.1:{free_port()}" for _ in range(3))
+        self.address, self.peer, self.health = (f"127.0.0.1:{free_port()}" for _ in range(3))
         self.process = None
         # Tables (TOML) that follow the cluster's configuration from this node's next start.
         self.config = ""
+        # Additional environment variables from this node's next start.
+        self.env = {}
         self._cluster = cluster
 
     def __str__(self):
@@ -241,7 +248,7 @@ class Node:
 
     def flags(self):
         """The node's settings, as flags of `server` and `backup restore`."""
-        listen = ["--api-listen", self.address, "--peer-listen", self._peer, "--health-listen", self.health]
+        listen = ["--api-listen", self.address, "--peer-listen", self.peer, "--health-listen", self.health]
         settings = self._cluster.config + self.config
         config = ["--config", self._cluster.write(f"{self}.toml", settings)] if settings else []
         return ["--data-dir", self.data, "--seal", self._cluster.seal, *listen, *config]
@@ -249,7 +256,7 @@ class Node:
     def start(self, *flags):
         command = [self._cluster.server_program, "server", *self.flags(), *flags]
         env = self._cluster.env | ({} if self._cluster.disk_size else {"CHANCERY_AUDIT_RESERVE_BYTES": 1 << 20})
-        self.process = self._cluster.spawn(str(self), command, env=env)
+        self.process = self._cluster.spawn(str(self), command, env=env | self.env)
 
     def restart(self):
         self.process.stop()
@@ -259,6 +266,10 @@ class Node:
     def is_ready(self):
         self.process.assert_running()
         return self._get("/readyz")[0] == 200
+
+    def readiness(self):
+        """The body of `/readyz`."""
+        return self._get("/readyz")[1].strip()
 
     def metric(self, name):
         """The value of the metric `chancery_NAME`, where NAME includes any labels, or None if it is absent."""

@@ -9,6 +9,13 @@ from . import tools
 from .process import free_port, wait_for
 
 MONITORING = tools.REPOSITORY / "deploy/monitoring"
+# How many times shorter the alerts' `for` durations and range windows are in tests.
+SPEEDUP = 30
+
+
+def runbook_urls():
+    """The runbook of each shipped alert, by the alert's name."""
+    return dict(re.findall(r"(?s)- alert: (\w+).*?runbook_url: (\S+)", (MONITORING / "alerts.yaml").read_text()))
 
 
 def fetch(address, path):
@@ -19,21 +26,30 @@ def fetch(address, path):
 
 
 class Prometheus:
-    """Scrapes the addresses of each job every second. The alerts keep their expressions, but fire after 3 seconds."""
+    """Scrapes the addresses of each job every second. The alerts are the shipped ones, `SPEEDUP` times faster."""
 
     def __init__(self, cluster, jobs):
         self._address = f"127.0.0.1:{free_port()}"
-        rules = re.sub(r"(?m)^( +for:) .*", r"\1 3s", (MONITORING / "alerts.yaml").read_text())
+        self._cluster = cluster
+        shipped = (MONITORING / "alerts.yaml").read_text()
+        rules = re.sub(r"(for: |\[)(\d+)m\b", lambda match: f"{match[1]}{int(match[2]) * 60 // SPEEDUP}s", shipped)
+        self.set_targets(jobs)
+        discovery = {"files": [str(cluster.directory / "targets.json")], "refresh_interval": "1s"}
         config = {
             "global": {"scrape_interval": "1s", "evaluation_interval": "1s"},
             "rule_files": [str(cluster.write("alerts.yaml", rules))],
-            "scrape_configs": [{"job_name": job, "static_configs": [{"targets": jobs[job]}]} for job in jobs],
+            "scrape_configs": [{"job_name": "unused", "file_sd_configs": [discovery]}],
         }
         flags = ["--config.file", cluster.write("prometheus.yaml", json.dumps(config))]
         flags += ["--storage.tsdb.path", cluster.directory / "prometheus", "--web.listen-address", self._address]
         process = cluster.spawn("prometheus", [tools.prometheus("prometheus"), *flags])
         targets = sum(map(len, jobs.values()))
         wait_for("every target", lambda: process.assert_running() or len(self.query("up == 1")) == targets)
+
+    def set_targets(self, jobs):
+        """Replaces the addresses of each job, as service discovery does."""
+        groups = [{"labels": {"job": job}, "targets": targets} for job, targets in jobs.items()]
+        self._cluster.write("targets.new", json.dumps(groups)).rename(self._cluster.directory / "targets.json")
 
     def query(self, expression):
         """The series that an instant query returns. An invalid query raises an error."""

@@ -92,7 +92,9 @@ mod tests {
         let dir = tempfile::tempdir().expect("temp dir");
         let [open, private] = ["644", "600"].map(|mode| {
             let path = dir.path().join(mode);
-            assert!(std::process::Command::new("mkfifo").args(["-m", mode]).arg(&path).status().expect("runs").success());
+            assert!(
+                std::process::Command::new("mkfifo").args(["-m", mode]).arg(&path).status().expect("runs").success()
+            );
             path
         });
         assert!(from_file(&open).expect_err("is refused without waiting").contains("gives other users access"));

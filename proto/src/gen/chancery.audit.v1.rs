@@ -69,6 +69,30 @@ pub struct Gap {
     #[prost(string, tag = "4")]
     pub cause: ::prost::alloc::string::String,
 }
+/// Request for `AuditService.AcceptGap`.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct AcceptGapRequest {
+    /// ID of the node that wrote the log.
+    #[prost(uint64, tag = "1")]
+    pub node: u64,
+    /// Optional idempotency key, a UUIDv7 (AIP-155). A retry with the same ID does not repeat the change.
+    #[prost(string, tag = "2")]
+    pub request_id: ::prost::alloc::string::String,
+    /// If true, validates the request but changes nothing (AIP-163).
+    #[prost(bool, tag = "3")]
+    pub validate_only: bool,
+}
+/// Response for `AuditService.AcceptGap`.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct AcceptGapResponse {
+    /// All lost records of the log, including those that were accepted earlier.
+    #[prost(message, repeated, tag = "1")]
+    pub gaps: ::prost::alloc::vec::Vec<Gap>,
+}
 /// Request for `AuditService.ListRecords`.
 #[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, ::prost::Message)]
@@ -334,7 +358,8 @@ pub struct GetHeadsResponse {
     /// Tree heads committed through Raft, for the `cluster` log and the nodes' logs.
     #[prost(message, repeated, tag = "2")]
     pub committed: ::prost::alloc::vec::Vec<TreeHead>,
-    /// Signed checkpoint of each committed head, by log name (docs/spec/audit-export.md).
+    /// Signed checkpoint of each committed head, by log name (docs/spec/audit-export.md). The head before a gap in the
+    /// middle of a log is under `{log}.before-{size}`.
     #[prost(btree_map = "string, string", tag = "3")]
     pub checkpoints: ::prost::alloc::collections::BTreeMap<
         ::prost::alloc::string::String,
@@ -395,4 +420,8 @@ crate::rpc::method!(
 crate::rpc::method!(
     Unary, "/chancery.audit.v1.AuditService/ReadLeaves", ReadLeavesRequest,
     ReadLeavesResponse
+);
+crate::rpc::method!(
+    Unary, "/chancery.audit.v1.AuditService/AcceptGap", AcceptGapRequest,
+    AcceptGapResponse
 );

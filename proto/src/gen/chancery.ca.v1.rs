@@ -1091,6 +1091,9 @@ pub enum MeshMode {
     Monitor = 1,
     /// Traffic that policy denies is refused.
     Enforce = 2,
+    /// Like `MESH_MODE_ENFORCE`, but a path may have `%2F` and `;`. Policy must allow every way in which a server could
+    /// read such a path (docs/operate/mesh.md). Needs cluster version 3. Older agents still refuse these paths.
+    EnforceExtendedPaths = 3,
 }
 impl MeshMode {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -1102,6 +1105,7 @@ impl MeshMode {
             Self::Unspecified => "MESH_MODE_UNSPECIFIED",
             Self::Monitor => "MESH_MODE_MONITOR",
             Self::Enforce => "MESH_MODE_ENFORCE",
+            Self::EnforceExtendedPaths => "MESH_MODE_ENFORCE_EXTENDED_PATHS",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -1110,6 +1114,7 @@ impl MeshMode {
             "MESH_MODE_UNSPECIFIED" => Some(Self::Unspecified),
             "MESH_MODE_MONITOR" => Some(Self::Monitor),
             "MESH_MODE_ENFORCE" => Some(Self::Enforce),
+            "MESH_MODE_ENFORCE_EXTENDED_PATHS" => Some(Self::EnforceExtendedPaths),
             _ => None,
         }
     }

@@ -445,6 +445,39 @@ pub struct FetchAuditLeavesResponse {
     #[prost(bool, tag = "4")]
     pub unproven: bool,
 }
+/// Request for `MemberService.ListAuditRanges`.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct ListAuditRangesRequest {
+    /// Name of the log.
+    #[prost(string, tag = "1")]
+    pub log: ::prost::alloc::string::String,
+}
+/// Response for `MemberService.ListAuditRanges`.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct ListAuditRangesResponse {
+    /// The stored ranges in order, without pruned records.
+    #[prost(message, repeated, tag = "1")]
+    pub ranges: ::prost::alloc::vec::Vec<AuditRange>,
+}
+/// Consecutive records of an audit log.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct AuditRange {
+    /// Index of the first record.
+    #[prost(uint64, tag = "1")]
+    pub start_index: u64,
+    /// Index after the last record.
+    #[prost(uint64, tag = "2")]
+    pub end_index: u64,
+    /// Root of the tree of the first `end_index` records.
+    #[prost(bytes = "vec", tag = "3")]
+    pub end_root: ::prost::alloc::vec::Vec<u8>,
+}
 /// Request for `MemberService.CommitAuditHead`.
 #[derive(Debug)]
 #[derive(Clone, Copy, PartialEq, Eq, ::prost::Message)]
@@ -958,6 +991,36 @@ pub mod member_service_client {
                 );
             self.inner.unary(req, path, codec).await
         }
+        /// Returns the ranges of an audit log that the node stores.
+        pub async fn list_audit_ranges(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListAuditRangesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListAuditRangesResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/chancery.member.v1.MemberService/ListAuditRanges",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new(
+                        "chancery.member.v1.MemberService",
+                        "ListAuditRanges",
+                    ),
+                );
+            self.inner.unary(req, path, codec).await
+        }
         /// Commits the current head of the node's audit log, and returns when it is committed.
         pub async fn commit_audit_head(
             &mut self,
@@ -1230,6 +1293,14 @@ pub mod member_service_server {
             request: tonic::Request<super::FetchAuditLeavesRequest>,
         ) -> std::result::Result<
             tonic::Response<super::FetchAuditLeavesResponse>,
+            tonic::Status,
+        >;
+        /// Returns the ranges of an audit log that the node stores.
+        async fn list_audit_ranges(
+            &self,
+            request: tonic::Request<super::ListAuditRangesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListAuditRangesResponse>,
             tonic::Status,
         >;
         /// Commits the current head of the node's audit log, and returns when it is committed.
@@ -1889,6 +1960,52 @@ pub mod member_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = FetchAuditLeavesSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/chancery.member.v1.MemberService/ListAuditRanges" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListAuditRangesSvc<T: MemberService>(pub Arc<T>);
+                    impl<
+                        T: MemberService,
+                    > tonic::server::UnaryService<super::ListAuditRangesRequest>
+                    for ListAuditRangesSvc<T> {
+                        type Response = super::ListAuditRangesResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ListAuditRangesRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as MemberService>::list_audit_ranges(&inner, request)
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListAuditRangesSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -197,7 +197,9 @@ impl SinkSettings {
                     return Err("`path` must be an absolute path".to_owned());
                 }
                 if ["/dev/stdout", "/dev/stderr", "/dev/fd", "/proc"].iter().any(|prefix| path.starts_with(prefix)) {
-                    return Err("`path` must be a regular file: for standard output, set `type = \"stdout\"`".to_owned());
+                    return Err(
+                        "`path` must be a regular file: for standard output, set `type = \"stdout\"`".to_owned()
+                    );
                 }
                 let (max_size, keep) = (self.max_size.unwrap_or(FILE_SIZE_DEFAULT), self.keep.unwrap_or(KEEP_DEFAULT));
                 if max_size < FILE_SIZE_MIN {
@@ -218,7 +220,12 @@ impl SinkSettings {
                     return Err("`hostname` must be 1 to 255 printable ASCII characters, without spaces".to_owned());
                 }
                 let hostname = self.hostname.clone().or_else(own_hostname).unwrap_or_else(|| "-".to_owned());
-                Ok(SinkTarget::Syslog { address, framing: self.framing.unwrap_or_default(), hostname, tls: self.tls()? })
+                Ok(SinkTarget::Syslog {
+                    address,
+                    framing: self.framing.unwrap_or_default(),
+                    hostname,
+                    tls: self.tls()?,
+                })
             }
             SinkKind::Otlp => {
                 let (mut url, tls) = self.http_endpoint()?;

@@ -41,7 +41,9 @@ fn check_all(config: &Config) -> Result<(), ConfigError> {
     if let Some(ArchiveLocation::S3(bucket)) = config.audit.archive.as_ref().map(|archive| &archive.location) {
         check("`audit.archive.ca_file`", check_roots(bucket.ca_file.as_ref()))?;
     }
-    for (setting, bucket) in [("`backup.ca_file`", &config.backup.bucket), ("`journal.ca_file`", &config.journal_bucket)] {
+    for (setting, bucket) in
+        [("`backup.ca_file`", &config.backup.bucket), ("`journal.ca_file`", &config.journal_bucket)]
+    {
         check(setting, check_roots(bucket.as_ref().and_then(|bucket| bucket.ca_file.as_ref())))?;
     }
     check("`web.authorities`", check_roots(config.web.authorities.as_ref()))?;
@@ -58,7 +60,9 @@ fn check_all(config: &Config) -> Result<(), ConfigError> {
 
 fn check_sink(target: &SinkTarget) -> Result<(), String> {
     match target {
-        SinkTarget::File { path, .. } => check_appendable(path).map_err(|error| format!("`{}`: {error}", path.display())),
+        SinkTarget::File { path, .. } => {
+            check_appendable(path).map_err(|error| format!("`{}`: {error}", path.display()))
+        }
         SinkTarget::Stdout if fs::read_link("/proc/self/fd/1").is_ok_and(|file| file == Path::new("/dev/null")) => {
             Err("standard output is closed or goes to /dev/null".to_owned())
         }
@@ -126,7 +130,10 @@ mod tests {
             (sink("type = 'syslog', address = 'a.example:1', ca_file = 'DIR/typo'"), "typo"),
             (sink("type = 'webhook', endpoint = 'https://a.example', secret_file = 'DIR/pipe'"), "is a pipe"),
             ("tracing = { url = 'https://a.example', headers_file = 'DIR/typo' }".to_owned(), "`[tracing]`"),
-            ("signals.poll = [{ issuer = 'a', url = 'https://a.example', token_file = 'DIR/typo' }]".to_owned(), "typo"),
+            (
+                "signals.poll = [{ issuer = 'a', url = 'https://a.example', token_file = 'DIR/typo' }]".to_owned(),
+                "typo",
+            ),
             ("web.authorities = 'DIR/typo'".to_owned(), "`web.authorities`"),
             ("tls = { certificate = 'DIR/c', key = 'DIR/pipe' }".to_owned(), "is a pipe"),
         ] {

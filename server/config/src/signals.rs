@@ -118,7 +118,8 @@ impl PollSettings {
             }
         };
         let url = parse_url("url", &url)?;
-        let token_uses_tls = matches!(&credentials, PollCredentials::Client { token_url, .. } if token_url.scheme() == "https");
+        let token_uses_tls =
+            matches!(&credentials, PollCredentials::Client { token_url, .. } if token_url.scheme() == "https");
         if ca_file.is_some() && url.scheme() != "https" && !token_uses_tls {
             return Err("`ca_file` needs an https URL".to_owned());
         }

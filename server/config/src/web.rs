@@ -70,7 +70,9 @@ impl WebSettings {
             ));
         }
         if listen.is_none() && (issuer.is_some() || certificate.is_some()) {
-            return Err("`issuer` and `certificate` need the web port: set `listen` (--web-listen), or remove them".into());
+            return Err(
+                "`issuer` and `certificate` need the web port: set `listen` (--web-listen), or remove them".into()
+            );
         }
         Ok(WebConfig { listen, issuer, certificate, authorities })
     }

@@ -227,7 +227,8 @@ fn extended_path_needs_the_opt_in_and_cannot_avoid_a_forbid() {
         ("/projects/..;/admin", false, "ambiguous_request"),
         ("/projects/..%2Fadmin", false, "ambiguous_request"),
     ] {
-        let decide = |mode| world.decide(mode, &svid, Some(HttpCheck { method: "GET", target, authorization: "" })).record;
+        let decide =
+            |mode| world.decide(mode, &svid, Some(HttpCheck { method: "GET", target, authorization: "" })).record;
         assert_eq!(decide(MeshMode::Enforce).reason, "ambiguous_request", "{target}");
         let record = decide(MeshMode::EnforceExtendedPaths);
         assert_eq!(record.outcome, if is_allowed { TrafficOutcome::Allow } else { TrafficOutcome::Deny }, "{target}");

@@ -81,7 +81,8 @@ async fn verify_cluster(
     let key = key.unwrap_or_else(|| first.key.clone());
     let saved = args.saved_heads(&key, earlier)?;
     // Check every copy against the heads reported by all nodes, so that a single lying node is detected.
-    let committed: Vec<Head> = nodes.iter().flat_map(|(_, heads)| heads.manifest.parts()).map(|part| part.head).collect();
+    let committed: Vec<Head> =
+        nodes.iter().flat_map(|(_, heads)| heads.manifest.parts()).map(|part| part.head).collect();
     let (mut logs, mut gaps, mut findings) = (Vec::new(), Vec::new(), Vec::new());
     for (node, heads) in nodes {
         let has_key = heads.key == key;

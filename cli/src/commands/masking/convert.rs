@@ -118,7 +118,10 @@ impl Converter {
             slots.retain(|(_, value)| value.as_str() != REDACTED);
         }
         if let Some((row, _)) = slots.iter().find(|(_, value)| is_remote && value.len() > VALUE_BYTES_MAX) {
-            return Err(at_row(*row, Failure::new(Exit::Invalid, "the value is too long to mask: use `redact` or --redact-unmaskable")));
+            return Err(at_row(
+                *row,
+                Failure::new(Exit::Invalid, "the value is too long to mask: use `redact` or --redact-unmaskable"),
+            ));
         }
         let (mut views, mut remaining) = (Vec::new(), slots.as_mut_slice());
         while !remaining.is_empty() {

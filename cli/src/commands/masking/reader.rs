@@ -73,7 +73,13 @@ impl<'a, R: AsyncRead + Unpin> Reader<'a, R> {
             Syntax::JsonLines => Parser::JsonLines(JsonParser::new(rules).map_err(invalid)?),
             Syntax::Lines => Parser::Lines,
         };
-        Ok(Self { input: BufReader::with_capacity(256 * 1_024, input), parser, null_marker: None, rows: 0, is_at_end: false })
+        Ok(Self {
+            input: BufReader::with_capacity(256 * 1_024, input),
+            parser,
+            null_marker: None,
+            rows: 0,
+            is_at_end: false,
+        })
     }
 
     /// Sets the unquoted text that stands for NULL.

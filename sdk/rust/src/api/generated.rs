@@ -259,6 +259,9 @@ service! {
     /// Returns about 2 MiB of consecutive leaves of one log, undecoded, for export and verification. Skips records at the
     /// start of the range that were pruned or that this node lacks.
     local read_leaves(ReadLeavesRequest) -> ReadLeavesResponse;
+    /// Records as lost the committed records of a node's log that no node has, so that copying, archiving and delivery
+    /// continue after them. Fails with PRECONDITION_FAILED if there are none, or if a node does not respond.
+    mutate accept_gap(AcceptGapRequest) -> AcceptGapResponse;
 }
 
 service! {

@@ -17,7 +17,8 @@ async fn accepted_gap_resumes_copying_archiving_and_exports() {
     let (archive, config) = (cluster.scratch_dir().join("archive"), cluster.scratch_dir().join("audit.toml"));
     std::fs::create_dir(&archive).expect("creates");
     // A small budget makes segments small.
-    let settings = format!("audit.max_size = '4MiB'\naudit.archive = {{ url = '{}', interval = '1s' }}", archive.display());
+    let settings =
+        format!("audit.max_size = '4MiB'\naudit.archive = {{ url = '{}', interval = '1s' }}", archive.display());
     std::fs::write(&config, settings).expect("writes");
     let (client, flags) = (cluster.client().await, ["--config", path_str(&config)]);
     let key = create_key(&client, "orders").await;
@@ -58,7 +59,8 @@ async fn accepted_gap_resumes_copying_archiving_and_exports() {
     assert!(!cluster.cli(&cluster.root, &["audit", "verify"]).status.success(), "the loss must stay visible");
     run_ok(&cluster, &["audit", "verify", "--accept-lost", "node-3"]);
     run_ok(&cluster, &["audit", "prove", "node-3/0"]);
-    let size = |heads: &wire::GetHeadsResponse| heads.committed.iter().find(|head| head.log == "node-3").map(|h| h.size);
+    let size =
+        |heads: &wire::GetHeadsResponse| heads.committed.iter().find(|head| head.log == "node-3").map(|h| h.size);
     let wanted = size(&first.audit().get_heads(wire::GetHeadsRequest::default()).await.expect("responds"));
     wait_until("the archive", async || {
         let heads = first.audit().get_heads(wire::GetHeadsRequest::default()).await.expect("responds");
@@ -116,7 +118,8 @@ async fn node_reads_its_passphrase_from_a_pipe_and_writes_events_to_stdout() {
     let mut server = server.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn().expect("starts");
     writeln!(server.stdin.take().expect("is piped"), "{PASSPHRASE}").expect("writes");
     let mut lines = BufReader::new(server.stdout.take().expect("is piped")).lines();
-    let line = tokio::time::timeout(crate::support::WAIT_TIMEOUT, tokio::task::spawn_blocking(move || lines.next())).await;
+    let line =
+        tokio::time::timeout(crate::support::WAIT_TIMEOUT, tokio::task::spawn_blocking(move || lines.next())).await;
     server.kill().and_then(|()| server.wait()).expect("stops");
     let line = line.expect("arrives in time").expect("joins").expect("the node writes a line").expect("is text");
     let event: serde_json::Value = serde_json::from_str(&line).expect("is JSON");

@@ -36,7 +36,9 @@ impl Encoder {
     pub(super) fn record(&self, cluster: ClusterId, leaf: &[u8]) -> Result<Option<Vec<u8>>, OcsfError> {
         match self {
             Self::Ocsf(frame) => OcsfEvent::from_leaf(cluster, leaf).map(frame).map(Some),
-            Self::Syslog(framing, host) => Ok(Some(syslog::encode(OcsfEvent::from_leaf(cluster, leaf)?, *framing, host))),
+            Self::Syslog(framing, host) => {
+                Ok(Some(syslog::encode(OcsfEvent::from_leaf(cluster, leaf)?, *framing, host)))
+            }
             Self::Webhook(min_severity) => Ok(webhook::encode(cluster, leaf, *min_severity)?),
         }
     }

@@ -38,13 +38,19 @@ pub(super) struct DecryptionRates {
     distinct: Sketch,
 }
 
-/// Returns whether the event reveals plaintext, or moves it to a key that the caller chose.
+/// Returns whether the event reveals plaintext, or moves it to a key or context that the caller chose.
 pub(super) fn is_decryption(event: &Event) -> bool {
     let method = event.method();
-    let is_decrypting = matches!(
-        method.strip_prefix("Batch").unwrap_or(method),
-        "Decrypt" | "DecryptStream" | "AsymmetricDecrypt" | "ReEncrypt" | "DecryptForSubject"
-    ) || (method == "Unmask" && event.text("view") != Some("redacted"));
+    let is_decrypting = match method.strip_prefix("Batch").unwrap_or(method) {
+        "Decrypt" | "DecryptStream" | "AsymmetricDecrypt" | "DecryptForSubject" => true,
+        // After a rewrap to a newer version of the same key, reading the data takes the same calls as before.
+        "ReEncrypt" => {
+            event.text("to") != Some(event.resource.as_str())
+                || ["source_context", "source_contexts"].iter().any(|name| event.details.contains_key(*name))
+        }
+        "Unmask" => event.text("view") != Some("redacted"),
+        _ => false,
+    };
     // A stream has a second record for its end.
     is_decrypting && event.outcome == Outcome::Allow && event.text("stream").is_none_or(|stage| stage == "started")
 }

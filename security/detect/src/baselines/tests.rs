@@ -110,6 +110,23 @@ fn bulk_decryption_is_reported_but_a_deployment_is_not() {
 }
 
 #[test]
+fn re_encryption_counts_only_if_the_key_or_context_changes() {
+    let (same, other) = ("namespaces/shop/keys/cards", "namespaces/shop/keys/mine");
+    for (method, details, is_reported) in [
+        ("ReEncrypt", json!({"to": same}), false),
+        ("BatchReEncrypt", json!({"to": same}), false),
+        ("ReEncrypt", json!({"to": other}), true),
+        ("ReEncrypt", json!({"to": same, "source_context": "0000000001"}), true),
+        ("BatchReEncrypt", json!({"to": same, "source_contexts": "0000000001"}), true),
+    ] {
+        let burst = Event { operation: format!("CryptoService.{method}"), ..decrypt(3 * M, 0..900) };
+        let mut harness = Harness::new(M);
+        harness.feed(every(5, 0..2 * M).map(|at| decrypt(at, 0..5))).feed([with(burst, details.clone())]);
+        assert_eq!(!harness.take().is_empty(), is_reported, "{method} {details}");
+    }
+}
+
+#[test]
 fn nightly_job_is_normal_only_at_night() {
     let mut harness = Harness::new(2 * D);
     let job = |at| decrypt(at, 0..if at % D == 2 * H { 1_000 } else { 5 });

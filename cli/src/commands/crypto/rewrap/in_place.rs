@@ -173,8 +173,8 @@ impl Run<'_> {
             return Ok(Status::Current);
         }
         if header.kind == CiphertextKind::Stream {
-            let failure = Failure::new(Exit::Invalid, "the file is from EncryptStream, and has no data key to rewrap");
-            return Err(failure.hint("decrypt it with DecryptStream, and encrypt it again with `chancery encrypt`"));
+            let failure = Failure::new(Exit::Invalid, "the file is from the EncryptStream RPC, and has no data key");
+            return Err(failure.hint("decrypt it with the DecryptStream RPC, and then run `chancery encrypt`"));
         }
         Ok(Status::Outdated { kind: header.kind, primary_version: destination.map_or(0, |(_, primary)| primary) })
     }
@@ -217,7 +217,7 @@ async fn blocking<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send
         let failure = Failure::new(Exit::Failed, error.to_string());
         match error.kind() {
             io::ErrorKind::PermissionDenied => {
-                failure.hint("run as the file's owner, with write permission on the file and its directory")
+                failure.hint("run as the file's owner, with write permission on its directory")
             }
             _ => failure,
         }

@@ -4,9 +4,9 @@
 //! ciphertext could be torn that way, so it is written to a temporary file that is then renamed.
 
 use std::collections::BTreeMap;
-use std::fs::{File, TryLockError};
+use std::fs::{File, Permissions, TryLockError};
 use std::io::{self, Read as _, Seek as _, Write as _};
-use std::os::unix::fs::{FileExt as _, MetadataExt as _, fchown};
+use std::os::unix::fs::{FileExt as _, MetadataExt as _, PermissionsExt as _, fchown};
 use std::time::{Duration, Instant};
 
 use chancery_client::envelope::{CiphertextKind, ENVELOPE_HEADER_BYTES, HEADER_BYTES, Header};
@@ -48,7 +48,7 @@ impl LockedFile {
     pub(super) fn open(link: Link, timeout: Duration) -> io::Result<Self> {
         let started = Instant::now();
         loop {
-            let file = link.open(OFlags::RDWR)?;
+            let file = open_for_writing(&link)?;
             match file.try_lock() {
                 // The previous holder of the lock may have renamed another file over this one.
                 Ok(()) if is_name_of(&link, &file)? => return Ok(Self { start: read_start(&file)?, link, file }),
@@ -105,6 +105,23 @@ impl LockedFile {
         }
         Err(io::Error::other("another program changed it meanwhile"))
     }
+}
+
+/// Opens the file for writing. Archives are often read-only, so a file that we own is made writable for that moment.
+fn open_for_writing(link: &Link) -> io::Result<File> {
+    const OWNER_WRITE: u32 = 0o200;
+    let denied = match link.open(OFlags::RDWR) {
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => error,
+        result => return result,
+    };
+    let file = link.open(OFlags::RDONLY)?;
+    let mode = file.metadata()?.mode();
+    if mode & OWNER_WRITE != 0 || file.set_permissions(Permissions::from_mode(mode | OWNER_WRITE)).is_err() {
+        return Err(denied);
+    }
+    let writable = link.open(OFlags::RDWR);
+    file.set_permissions(Permissions::from_mode(mode))?;
+    writable
 }
 
 fn read_start(mut file: &File) -> io::Result<Vec<u8>> {

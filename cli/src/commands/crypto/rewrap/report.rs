@@ -11,6 +11,8 @@ use crate::output::{Show, counted, printable};
 
 /// How many skipped paths, and how many failed ones, the table format lists.
 const LISTED_MAX: usize = 10;
+/// The fewest decryptions in a minute that the rule `bulk-decryption` reports for one encryption context.
+const BULK_DECRYPTIONS_MIN: u64 = 1_000;
 
 /// What happened to each path. A file with several names counts once for each.
 #[derive(Serialize, Default, Debug)]
@@ -84,6 +86,11 @@ impl Show for Report {
         lines.extend(
             (!self.primary_versions.is_empty()).then(|| format!("primary: {}", Vec::from_iter(keys).join(", "))),
         );
+        if self.converted >= BULK_DECRYPTIONS_MIN && (self.dry_run || self.remaining > 0) {
+            let advice = "converting this many files can get you throttled for `bulk-decryption`: announce it with \
+                          `chancery detect window create`";
+            lines.push(advice.to_owned());
+        }
         lines.join("\n")
     }
 }

@@ -111,10 +111,9 @@ impl<M: Machine> RaftHandle<M> {
     ) -> Result<Self, OpenError> {
         let fatal_error = |error: std::io::Error| OpenError::Fatal(error.to_string());
         let runtime = DedicatedRuntime::start("raft").map_err(fatal_error)?;
-        let inner = runtime
-            .run(Self::start(config, machine, cipher, peer_config, Handle::current()))
-            .await
-            .map_err(fatal_error)??;
+        // The future is large, and an unoptimized build has copies of it in the stack frame of every caller.
+        let start = Box::pin(Self::start(config, machine, cipher, peer_config, Handle::current()));
+        let inner = runtime.run(start).await.map_err(fatal_error)??;
         Ok(Self { inner: Arc::new(inner), runtime: Arc::new(runtime) })
     }
 

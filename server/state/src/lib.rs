@@ -69,6 +69,7 @@ pub use areas::keys::destruction::DestructionDue;
 pub use areas::keys::erasure::{ErasureReceipt, ErasureStatus};
 pub use areas::keys::rotation::{RotationDue, RotationForecast};
 pub use engine::divergence::{Comparison, HashMonitor};
+pub use model::LostRange;
 pub use model::{
     AccessTokenCommand, AccessTokenKind, AgentCommand, AliasCommand, ApiTlsCommand, ApprovalCommand, AttestorCommand,
     AuditCommand, AuditLeaf, AuthorityCommand, AuthorityStep, ClusterCommand, Command, Effect, Entry, EntryBatch,

@@ -13,7 +13,8 @@ use kernel::pipeline::target::Target;
 use kernel::request_fields;
 use proto::audit::v1 as wire;
 use proto::member::v1::{AuditRange, ListAuditRangesRequest};
-use state::{AuditCommand, AuditLog, Command, LostRange, Reply};
+use state::rows::AuditLog;
+use state::{AuditCommand, Command, LostRange, Reply};
 use types::{Action, NodeId, Reason, Refusal};
 
 use crate::{AuditFeature, wire as audit};

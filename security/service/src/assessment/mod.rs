@@ -125,7 +125,7 @@ async fn local_node(node: &Node, unsealed: &UnsealedNode, state: &State) -> Loca
 async fn history_start(store: &AuditStore, state: &State, now: Time) -> Time {
     let mut start = Time::EPOCH;
     for (head, first) in retained_logs(state) {
-        let state::AuditLog { closed, lost, .. } = state.audit_log(head.log);
+        let state::rows::AuditLog { closed, lost, .. } = state.audit_log(head.log);
         let first = lost.last().map_or(first, |lost| lost.end.max(first));
         if first > 0 {
             let end = closed.map_or(now, |log| log.last_seen);

@@ -117,7 +117,7 @@ async fn complete_unseal(
     source: UnsealSource,
 ) -> Result<(), Refusal> {
     sealed_peer_port::stop(node).await;
-    match start_unsealed(node, membership, roots, source).await {
+    match Box::pin(start_unsealed(node, membership, roots, source)).await {
         Ok(unsealed) => {
             node.local::<PhaseControl>().disable_peer_unseal();
             *node.local::<PhaseControl>().auto_unseal_error.lock() = None;

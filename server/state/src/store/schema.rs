@@ -221,7 +221,7 @@ tables! {
     /// Empty until the first compromise recovery.
     67 compromise_row: HotTable<(), CompromiseRecovery>, single(put_compromise);
     /// Empty before cluster version 3.
-    74 creator_table: HotTable<AccessItem, Creators>, plain(put_creators, remove_creators);
+    68 creator_table: HotTable<AccessItem, Creators>, plain(put_creators, remove_creators);
 }
 
 const _: () = {

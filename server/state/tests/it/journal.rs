@@ -262,7 +262,7 @@ fn journal_replays_restrictions_but_not_grants() {
     disable(&mut cluster, "bills", None);
     disable(&mut cluster, "mails", Some(1));
     cluster.execute(set_dns_suffixes(&["b.example"])).expect("updated");
-    let body = web_entry(Millis::from_hours(2));
+    let body = web_entry(Millis::from_secs(600));
     cluster.execute(EntryCommand::Update { namespace: ns(), name: web(), body }).expect("updated");
     enroll(&mut cluster, bob(), BOB, INIT_TIME.after(Millis::from_hours(1)));
     // The journal replays revocations and never grants, so an admin must enable the key again after a restore.
@@ -299,9 +299,9 @@ fn unchanged_entry_update_is_not_journaled() {
         cluster.execute(EntryCommand::Update { namespace: ns(), name: web(), body }).expect("updated");
         cluster.state.pending_journal_records((Generation::FIRST, cluster.index - 1)).len()
     };
-    assert_eq!(records_after_update(Millis::from_hours(2)), 1);
-    assert_eq!(records_after_update(Millis::from_hours(2)), 0);
-    assert_eq!(records_after_update(Millis::from_hours(1)), 1);
+    assert_eq!(records_after_update(Millis::from_secs(900)), 1);
+    assert_eq!(records_after_update(Millis::from_secs(900)), 0);
+    assert_eq!(records_after_update(Millis::from_secs(600)), 1);
 }
 
 #[test]

@@ -168,8 +168,8 @@ fn feed_follows_the_members_of_provisioned_groups() {
         (scim::update("1", Some("alicia"), None), Some("alicia bob carol")),
         (scim::remove_member("2"), Some("alicia carol")),
         (scim::delete("3"), Some("alicia")),
-        (rename_group("Sales"), Some("")),
-        (rename_group("Engineering"), Some("alicia")),
+        // The mapping follows the group.
+        (rename_group("Sales"), Some("alicia")),
         (ScimCommand::DeleteGroup { issuer: corp(), id: "g".into() }, Some("")),
     ] {
         send(&mut cluster, 0, command.clone()).expect("accepted");

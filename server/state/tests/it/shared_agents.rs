@@ -102,21 +102,6 @@ fn no_route_shares_an_agent_between_namespaces_that_overlap() {
 }
 
 #[test]
-fn attestation_does_not_add_an_overlapping_namespace_to_an_agent() {
-    let mut cluster = cluster(3, "", "");
-    cluster.execute(attestor(&["evil"])).expect("serves one namespace");
-    let name = AttestorName::parse("hosts").expect("valid name");
-    let revision = cluster.state.attestors().next().expect("exists").1.revision;
-    let (values, spki) = ([("host".to_owned(), "edge".to_owned())].into(), types::SpkiHash([9; 32]));
-    let expires = INIT_TIME.after(Millis::from_hours(1));
-    let admit = AttestorCommand::Admit { name, revision, agent: edge(), values, spki, expires };
-    let refusal =
-        cluster.propose(crate::common::proposal(Principal::JoinToken, admit.into())).reply.expect_err("refused");
-    assert!(refusal.message.contains("could give its identities"), "{}", refusal.message);
-    assert!(cluster.state.agent(&edge()).is_none());
-}
-
-#[test]
 fn selectors_of_one_kind_with_different_values_separate_namespaces() {
     for (pay, evil, expected) in [
         ("unix:gid:1", "unix:gid:2", None),

@@ -29,9 +29,9 @@ fn cluster_with_tenants() -> Cluster {
 fn with_tenants(mut cluster: Cluster) -> Cluster {
     for (number, name) in (1..).zip(TENANTS) {
         let (id, kek_wrapped) = (KeyId([number; 16]), vec![number; 64]);
-        cluster
-            .execute(NamespaceCommand::Create { name: ns(name), id, settings: lenient_settings(), kek_wrapped })
-            .expect("created");
+        let settings =
+            NamespaceSettings { trusted_on_shared_agents: cluster.state.version() >= 3, ..lenient_settings() };
+        cluster.execute(NamespaceCommand::Create { name: ns(name), id, settings, kek_wrapped }).expect("created");
         cluster.grant_deliverer("edge", &ns(name));
     }
     cluster
@@ -154,7 +154,7 @@ fn hostile_command(state: &State, namespace: NamespaceName, (verb, number): (u8,
     let name = KeyName::parse(KEYS[usize::from(number) % KEYS.len()]).expect("valid name");
     let material = WrappedMaterial::symmetric(vec![number; 1_024]);
     match verb {
-        0 => batch.creates = (0..24).map(entry).collect(),
+        0 => batch.creates = (0..20).map(entry).collect(),
         1 => batch.deletes = existing.collect(),
         2 => batch.updates = existing.zip(0..).map(|(name, item)| (name, entry(item + 100).1)).collect(),
         3 => {

@@ -4,7 +4,8 @@ use std::num::NonZeroU32;
 use std::path::Path;
 use std::sync::Arc;
 
-use agent::{Cache, ServeConfig, UpstreamError};
+use agent::upstream::UpstreamError;
+use agent::{Cache, ServeConfig};
 use agent_tests::{Cluster, RunningAgent, UnreachableUpstream, eventually, own_uid};
 use ca::mesh::{MeshChange, MeshDocument, MeshPolicies};
 use crypto::SecretBytes;

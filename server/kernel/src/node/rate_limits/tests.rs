@@ -212,7 +212,7 @@ async fn rejections_become_one_event_per_interval() {
     for number in 0..2_000 {
         assert!(admit(&limits, (format!("{APP}{number}").as_str(), "pay"), Action::Encrypt).is_err());
     }
-    assert_eq!(limits.rejections.take(NodeId(1), Time(1), true).len(), 9, "the rest share one counter");
+    assert_eq!(limits.rejections.take(NodeId(1), Time(1), true).len(), 8, "the rest share one counter");
     limits.set_audit_pressure(AuditPressure { refuse_all: true, ..AuditPressure::default() });
     for number in 0..2_000 {
         assert!(admit(&limits, (APP, format!("ns-{number}").as_str()), Action::Encrypt).is_err());

@@ -18,11 +18,11 @@ timedatectl() { date; }
 class Runbook:
     """The runbook of `alert`, followed on the host of `node`. `values` replace the words in capitals, and examples.
 
-    `process` is what the host's journal shows, by default the node.
+    `process` is what the host's journal shows, by default the node. With `page`, `alert` is a heading on that page.
     """
 
-    def __init__(self, cluster, alert, node, process=None, values=None):
-        path = runbook_urls()[alert].split("#")[0]
+    def __init__(self, cluster, alert, node, process=None, values=None, page=None):
+        path = page or runbook_urls()[alert].split("#")[0]
         text = (tools.REPOSITORY / path).read_text().split(f"\n## {alert}\n")[1].split("\n## ")[0]
         self._diagnosis = re.search(r"(?s)\*\*Diagnosis.*?```sh\n(.*?)```", text)[1].splitlines()
         self._fix = " ".join(text.split("**Fix.**")[1].split())

@@ -63,12 +63,14 @@ class OtlpReceiver(NetworkSink):
 
 
 class Rsyslog(NetworkSink):
-    """rsyslog, accepting only RFC 5424 messages over TLS."""
+    """rsyslog, accepting only RFC 5424 messages over TLS. The file `hosts` gets the host name of each."""
 
     name = "syslog"
 
-    def __init__(self, cluster):
+    def __init__(self, cluster, **settings):
         super().__init__(cluster)
+        self.hosts, self._extra_settings = cluster.directory / "syslog-hosts", settings
+        counts_octets = "off" if settings.get("framing") == "newline" else "on"
         self._directory = cluster.directory / "rsyslog"
         self._directory.mkdir()
         request = [tools.require("openssl"), "req", "-x509", "-nodes", "-newkey", "ec", "-pkeyopt", "group:P-256"]
@@ -86,10 +88,13 @@ class Rsyslog(NetworkSink):
             )
             module(load="imtcp" streamDriver.name="ossl" streamDriver.mode="1" streamDriver.authMode="anon")
             template(name="message" type="string" string="%msg%\\n")
+            template(name="host" type="string" string="%hostname%\\n")
             ruleset(name="audit" parser="rsyslog.rfc5424") {{
                 action(type="omfile" file="{self.output}" template="message")
+                action(type="omfile" file="{self.hosts}" template="host")
             }}
-            input(type="imtcp" address="127.0.0.1" port="{self._port}" ruleset="audit")
+            input(type="imtcp" address="127.0.0.1" port="{self._port}" ruleset="audit"
+                  supportOctetCountedFraming="{counts_octets}")
             *.* action(type="omfile" file="{self._directory}/own.log")
             """
         )
@@ -101,7 +106,7 @@ class Rsyslog(NetworkSink):
         self._start([root / "usr/sbin/rsyslogd", "-n", *files], env={"LD_LIBRARY_PATH": modules.parent})
 
     def _settings(self):
-        return {"address": f"127.0.0.1:{self._port}", "ca_file": self._directory / "ca.pem"}
+        return {"address": f"127.0.0.1:{self._port}", "ca_file": self._directory / "ca.pem"} | self._extra_settings
 
 
 class WebhookReceiver(NetworkSink):

@@ -71,6 +71,16 @@ class Sinks(AuditTest):
             self.kill_leader(cluster)
             self.assert_delivered(cluster, sinks)
 
+    def test_rsyslog_gets_lines_with_a_host_name(self):
+        for settings, host in (({}, os.uname().nodename), ({"hostname": "kms-1.example.org"}, "kms-1.example.org")):
+            with self.subTest(host), Cluster() as cluster:
+                sink = Rsyslog(cluster, framing="newline", **settings)
+                sink.start()
+                cluster.config = sink.config()
+                cluster.init()
+                self.assert_delivered(cluster, [sink])
+                self.assertEqual(set(wait_for("the host names", sink.hosts.read_text).split()), {host})
+
     def test_events_pass_the_ocsf_schema(self):
         with Cluster() as cluster:
             sink = Sink(cluster)

@@ -39,6 +39,7 @@ class Services(unittest.TestCase):
             for check in (
                 self.allows_only_what_policy_permits,
                 self.normalizes_paths,
+                self.extended_paths_need_an_opt_in,
                 self.refuses_bad_user_tokens,
                 self.refuses_plaintext_and_foreign_peers,
                 self.answers_only_attested_proxies,
@@ -104,6 +105,18 @@ class Services(unittest.TestCase):
             self.assertEqual(json.loads(response.body)["path"], f"/{service}/1?a=b")
             for rest in ("../admin", "%2e%2e/admin", "..%2Fadmin", "..;/admin", "..\\admin", "%252e%252e/admin"):
                 self.assertIn(self.call("GET", f"/{service}/{rest}", **direct).status, (400, 403), rest)
+
+    def extended_paths_need_an_opt_in(self):
+        # The example's Envoy rejects %2F before it asks the agent.
+        for service, rest in (("orders", "1;v=2"), ("reports", "a%2Fb;v=2")):
+            direct = {"to": service, "svid": self.gateway}
+            self.assertEqual(self.call("GET", f"/{service}/{rest}", **direct).status, 403)
+            self.set_mode(service, "enforce-extended-paths")
+            self.wait_for_status(200, "GET", f"/{service}/{rest}", **direct)
+            for attack in ("..%2Fadmin", "..;/admin", "a%2F%2e%2e%2F..%2Fadmin"):
+                self.assertIn(self.call("GET", f"/{service}/{attack}", **direct).status, (400, 403), attack)
+            self.assertEqual(self.call("DELETE", f"/{service}/{rest}", **direct).status, 403)
+            self.set_mode(service, "enforce")
 
     def refuses_bad_user_tokens(self):
         hour_ago = int(time.time()) - 3600

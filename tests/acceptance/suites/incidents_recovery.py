@@ -20,7 +20,7 @@ from harness.process import TIMEOUT, CommandFailed, environment, run, step, wait
 from harness.runbook import Runbook
 from harness.sinks import Sink
 
-ROLLBACK = "Node rolled back to a snapshot"
+PAGE, ROLLBACK = "docs/runbooks/storage.md", "Node rolled back to a snapshot"
 POLICY = f"""
 permit (principal, action == Action::"HttpRequest", resource == Service::"{spiffe_id("orders")}")
 when {{ context.path like "/orders/*" }};
@@ -224,7 +224,7 @@ class RolledBackNodes(unittest.TestCase):
 
             wait_for("the node to stop", lambda: node.process.child.poll() is not None, timeout=60)
             self.assertEqual(node.process.child.returncode, 1)
-            runbook = Runbook(cluster, ROLLBACK, node, values={"node-2": node}, page="docs/runbooks/storage.md")
+            runbook = Runbook(cluster, ROLLBACK, node, values={"node-2": node}, page=PAGE)
             self.assertRegex(runbook.diagnose(), "(?s)was rolled back.*2 of 3")
             runbook.says("`systemctl stop chancery`")
             cluster.nodes.remove(node)
@@ -252,7 +252,9 @@ class RolledBackNodes(unittest.TestCase):
             wait_for("the revocation to be undone", lambda: encrypt("leaked"))
 
             node = cluster.nodes[0]
-            runbook = Runbook(cluster, ROLLBACK, node, values={"FILE": journal}, page="docs/runbooks/storage.md")
+            settings = f"--data-dir {node.data} --config {cluster.write('recover.toml', cluster.config)}"
+            values = {"FILE": journal, "--config /etc/chancery/chancery.toml": settings}
+            runbook = Runbook(cluster, ROLLBACK, node, values=values, page=PAGE)
             runbook.says("Stop all nodes at once")
             for each in cluster.nodes:
                 each.process.stop()

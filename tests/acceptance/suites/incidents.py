@@ -23,6 +23,7 @@ from harness.process import CommandFailed, free_port, run, step, wait_for
 from harness.prometheus import Prometheus, runbook_urls
 from harness.runbook import Runbook
 from harness.sinks import Sink
+from suites.incidents_recovery import *  # noqa: F403 (unittest runs imported classes)
 
 MIB = 1024 * 1024
 KEYS = "/v1/namespaces/default/keys"

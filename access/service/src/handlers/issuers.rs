@@ -33,6 +33,9 @@ impl Mutation<AccessFeature> for wire::SetIssuerRequest {
         let requested = requested(self)?;
         let (name, mut issuer) = (resource_name::issuer(&requested.name)?, Box::new(from_wire(requested.clone())?));
         let old = context.state.issuer(&name).map(|row| &row.issuer);
+        if issuer.has_extended_claims() {
+            context.state.check_version(3)?;
+        }
         if context.state.version() >= 3 {
             fill_in_name_rules(&mut issuer, old);
         }

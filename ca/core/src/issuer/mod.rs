@@ -240,6 +240,15 @@ impl TrustedIssuer {
     /// # Errors
     /// Returns `InvalidArgument` or `LimitExceeded` with a description of the problem.
     pub fn check(&self) -> Result<(), Refusal> {
+        self.check_at_version(3)
+    }
+
+    /// Validates the configuration as `apply` does at a cluster version. Before version 3, a required claim has neither
+    /// alternatives nor the value `*`, and ` || ` is part of its name or value.
+    ///
+    /// # Errors
+    /// Fails like [`Self::check`].
+    pub fn check_at_version(&self, cluster_version: u32) -> Result<(), Refusal> {
         check_setting("url", &self.url)?;
         check_setting("username_claim", &self.username_claim)?;
         check_setting("groups_claim", &self.groups_claim)?;
@@ -248,7 +257,7 @@ impl TrustedIssuer {
         check_list("mesh_audiences", &self.mesh_audiences)?;
         check_list("signals_audience", self.signals_audience.as_slice())?;
         self.check_keys()?;
-        self.check_required_claims()?;
+        self.check_required_claims(cluster_version >= 3)?;
         let mut other_audiences = self.mesh_audiences.iter().chain(self.login.iter().map(|login| &login.client_id));
         if other_audiences.any(|audience| audience.starts_with(AUDIENCE_PREFIX)) {
             return invalid("a cluster's audience is reserved for bearer JWTs: use another client ID or mesh audience");
@@ -383,12 +392,10 @@ impl TrustedIssuer {
         required.chain([self.username_claim.as_str()]).filter(|name| name.ends_with("email"))
     }
 
-    /// Returns whether the configuration has anything that a cluster before version 3 would not understand.
+    /// Returns whether a required claim has alternatives or the value `*`, which need cluster version 3.
     #[must_use]
-    pub fn needs_version_3(&self) -> bool {
-        self.ignores_username_case.or(self.requires_verified_email).is_some()
-            || self.required_claims.iter().any(|condition| condition.contains(OR) || is_any_value(condition))
-            || self.login.as_ref().is_some_and(|login| login.public_secret.is_some())
+    pub fn has_extended_claims(&self) -> bool {
+        self.required_claims.iter().any(|condition| condition.contains(OR) || is_any_value(condition))
     }
 
     /// Returns whether a token of one issuer could be taken for a token of the other.
@@ -535,14 +542,15 @@ impl TrustedIssuer {
         Ok(())
     }
 
-    fn check_required_claims(&self) -> Result<(), Refusal> {
+    fn check_required_claims(&self, allows_extended: bool) -> Result<(), Refusal> {
+        let alternatives_max = if allows_extended { usize::MAX } else { 1 };
         let mut restricts_users = false;
         for condition in &self.required_claims {
             let mut restricts = true;
-            for alternative in condition.split(OR) {
+            for alternative in condition.splitn(alternatives_max, OR) {
                 let parts = alternative.split_once('=').filter(|(name, value)| !name.is_empty() && !value.is_empty());
                 let valid = parts.filter(|(_, value)| !value.strip_suffix('*').unwrap_or(value).contains('*'));
-                let Some((name, value)) = valid else {
+                let Some((name, value)) = valid.filter(|(_, value)| allows_extended || *value != "*") else {
                     return invalid(format!(
                         "invalid required claim `{condition}`: use NAME=VALUE or NAME=PREFIX*, as in \
                          repository_owner=acme, or alternatives as in `hd=a.example || hd=b.example`"

@@ -144,6 +144,22 @@ fn one_user_cannot_use_up_the_logins() {
 }
 
 #[test]
+fn required_claims_of_earlier_builds_apply_as_before_until_version_3() {
+    for (condition, expected) in [
+        ("hd=a || hd=b", [true, true]),
+        ("hd=a || b", [true, false]),
+        ("hd=a* || hd=b", [false, true]),
+        ("hd=*", [false, true]),
+    ] {
+        let accepted = [2, 3].map(|version| {
+            let issuer = Box::new(TrustedIssuer { required_claims: vec![condition.to_owned()], ..issuer() });
+            Cluster::at_version(version).execute(IssuerCommand::Set { name: corp(), issuer }).is_ok()
+        });
+        assert_eq!(accepted, expected, "{condition}");
+    }
+}
+
+#[test]
 fn issuer_changes_end_the_logins_that_they_affect() {
     let login = |client_id, ttl| Some(LoginSettings { ttl, ..LoginSettings::new(client_id) });
     for (changed, expected) in [

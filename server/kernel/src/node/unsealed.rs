@@ -364,7 +364,13 @@ impl UnsealedNode {
                 self.raft.propose_critical(payload, deadline).await
             }
         };
-        match Box::pin(self.unless_hung(Disk::Raft, proposed)).await? {
+        // The other nodes can commit the entry without this node's disk.
+        let may_be_applied = |hung: Refusal| {
+            let text =
+                format!("{}: the change may still be applied, so try again with the same request ID", hung.message);
+            Refusal::new(hung.reason, text)
+        };
+        match Box::pin(self.unless_hung(Disk::Raft, proposed)).await.map_err(may_be_applied)? {
             Ok(raft::CommittedEntry { index, term, reply }) => {
                 Ok(AppliedEntry { reply: decode_reply(&reply), index, term })
             }

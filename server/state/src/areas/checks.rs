@@ -13,9 +13,6 @@ use crate::store::State;
 /// deadline by one node report interval, and clocks are slightly skewed.
 pub(crate) const CLOCK_SLACK: Millis = Millis::from_secs(300);
 
-/// The cluster version from which namespaces have memory quotas and fair shares.
-pub(crate) const ISOLATION_VERSION: u32 = 3;
-
 /// Maximum length of `host:port`: a DNS name, a colon and five digits.
 const ADDRESS_BYTES_MAX: usize = types::limits::DNS_NAME_BYTES_MAX + 6;
 
@@ -145,7 +142,7 @@ pub(crate) fn cluster_limit(what: &str, count: usize, max: u32) -> Result<(), Re
 
 /// Checks that a tenant that has `used` of a cluster-wide limit, of which `free` is left, leaves enough to the others.
 pub(crate) fn fair_share(state: &State, what: &str, used: usize, free: usize) -> Result<(), Refusal> {
-    if state.version() < ISOLATION_VERSION || (used as u64) < (free as u64).saturating_mul(SHARE_TO_FREE_RATIO) {
+    if state.version() < 3 || (used as u64) < (free as u64).saturating_mul(SHARE_TO_FREE_RATIO) {
         return Ok(());
     }
     let message =

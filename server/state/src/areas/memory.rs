@@ -4,7 +4,6 @@
 use types::limits::{MEMORY_QUOTA_DEFAULT_MIB, SHARE_TO_FREE_RATIO};
 use types::{NamespaceName, Reason, Refusal};
 
-use super::checks::ISOLATION_VERSION;
 use super::context::{ApplyContext, refuse};
 use crate::model::Settings;
 use crate::store::State;
@@ -26,7 +25,7 @@ impl State {
     /// Returns warnings about the cluster, and about up to ten namespaces, that use 80% of their memory quota.
     #[must_use]
     pub fn memory_warnings(&self) -> Vec<String> {
-        if self.version() < ISOLATION_VERSION {
+        if self.version() < 3 {
             return Vec::new();
         }
         let is_nearly_full = |used: u64, max: u32| used.saturating_mul(5) >= bytes(max).saturating_mul(4);
@@ -65,11 +64,12 @@ impl State {
     }
 
     fn check_memory_use(&self, namespace: &NamespaceName, used: u64) -> Result<(), Refusal> {
+        if self.version() < 3 {
+            return Ok(());
+        }
         let quota = self.memory_quota_mib(namespace);
         let free = bytes(self.limits().memory_mib).saturating_sub(self.total_memory());
-        let (limit, command) = if self.version() < ISOLATION_VERSION {
-            return Ok(());
-        } else if used >= bytes(quota) {
+        let (limit, command) = if used >= bytes(quota) {
             (format!("its memory quota of {quota} MiB"), format!("namespace update {namespace}"))
         } else if used >= free.saturating_mul(SHARE_TO_FREE_RATIO) {
             ("its share of the cluster's memory limit".to_owned(), "cluster limits set".to_owned())
@@ -145,7 +145,7 @@ mod tests {
             effects: Vec::new(),
             detail: audit::Detail::new(),
         };
-        let version = ISOLATION_VERSION;
+        let version = 3;
         crate::areas::cluster::apply(&mut ctx, &crate::ClusterCommand::RaiseVersion { version }).expect("upgraded");
         assert_eq!((state.version(), state.check_memory(&name)), (version, Ok(())));
     }

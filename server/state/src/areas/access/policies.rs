@@ -11,7 +11,7 @@ use types::limits::{
 };
 use types::{Action, NamespaceName, PolicyName, Reason, Refusal, Scope};
 
-use crate::areas::checks::{self, ISOLATION_VERSION};
+use crate::areas::checks;
 use crate::areas::context::{ApplyContext, HandlerResult, hex, refuse};
 use crate::areas::description::{Actor, Approval, Description, Impact, Target};
 use crate::model::{PolicyCommand, PolicyDocument, PolicySet, Reply};
@@ -61,7 +61,7 @@ pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &PolicyCommand) -> Hand
     let mut written = Vec::new();
     for (name, text) in set {
         let is_unchanged = documents.get(name).is_some_and(|old| old.text == *text && !old.is_outdated);
-        if is_unchanged && ctx.state.version() >= ISOLATION_VERSION {
+        if is_unchanged && ctx.state.version() >= 3 {
             continue;
         }
         let row = PolicyDocument {

@@ -2,7 +2,6 @@
 
 use types::{NodeId, Reason};
 
-use crate::areas::checks::ISOLATION_VERSION;
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
 use crate::areas::memory;
 use crate::model::{Reply, Version};
@@ -23,7 +22,7 @@ pub(crate) fn raise_version(ctx: &mut ApplyContext<'_>, version: u32) -> Handler
     }
     let row = Version { number: version, since: ctx.now, revision: ctx.revision };
     ctx.state.put_version_number(row);
-    if current < ISOLATION_VERSION && version >= ISOLATION_VERSION {
+    if current < 3 && version >= 3 {
         memory::fit_quotas_to_use(ctx);
     }
     ctx.bump_global_revision();

@@ -1,10 +1,9 @@
 //! The console front end: mounts the `console` crate on the API port and on the optional loopback listener, and runs
 //! its calls through the pipeline (docs/adr/0029-console.md).
 
-use std::collections::HashMap;
 use std::io;
 use std::net::SocketAddr;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
 use ::console::{Backend, Call, ClusterInfo, Console, IssuerRequest, Listener};
@@ -21,6 +20,7 @@ use http::header::AUTHORIZATION;
 use http::{HeaderMap, HeaderValue, StatusCode};
 use kernel::common::clock;
 use kernel::common::clock::ClockReading;
+use kernel::common::fair_semaphore::FairSemaphore;
 use kernel::http::ApiConnection;
 use kernel::http::memory_budget::{CALL_OVERHEAD_BYTES, MemoryBudget};
 use kernel::node::Node;
@@ -30,7 +30,6 @@ use kernel::pipeline::bearer::Bearer;
 use kernel::pipeline::context::RequestContext;
 use proto::access::v1::LoginOption;
 use tokio::net::TcpListener;
-use tokio::sync::Mutex;
 use tower::ServiceExt as _;
 use types::limits::CONSOLE_FORM_BYTES_MAX;
 use types::{Action, FrontEnd, Reason, Refusal, Time};
@@ -176,41 +175,29 @@ impl NodeBackend {
 /// forged one, so requests wait instead of failing, and client addresses take turns. A flood then delays a login from
 /// another address by one request for each address that it uses.
 struct IssuerQueue {
-    /// The mutex serves its waiters in order.
-    rate: Mutex<RateLimiter>,
-    /// The addresses that have requests waiting, each of which holds a connection. Only the request that holds its
-    /// address's mutex waits for `rate`.
-    sources: Mutex<HashMap<Option<Source>, Weak<Mutex<()>>>>,
+    /// Only the request that has the turn waits for `rate`.
+    turns: FairSemaphore<Option<Source>>,
+    rate: RateLimiter,
 }
 
 impl IssuerQueue {
     fn new() -> Self {
         let (per_second, burst) = ISSUER_RATE;
-        Self { rate: Mutex::new(RateLimiter::new(per_second, burst)), sources: Mutex::default() }
+        Self { turns: FairSemaphore::new("logins", Some(1), 1), rate: RateLimiter::new(per_second, burst) }
     }
 
     /// Waits until a client may send one request.
     async fn wait(&self, source: Option<SocketAddr>) -> Result<(), Refusal> {
         let turn = async {
-            let own = self.mutex_of(source.map(|source| Source::from_ip(source.ip()))).await;
-            let _first_of_source = own.lock().await;
-            let rate = self.rate.lock().await;
-            while let Err(delay) = rate.try_acquire(1) {
+            let _turn = self.turns.acquire(source.map(|source| Source::from_ip(source.ip()))).await?;
+            while let Err(delay) = self.rate.try_acquire(1) {
                 tokio::time::sleep(delay).await;
             }
+            Ok::<(), Refusal>(())
         };
-        tokio::time::timeout(ISSUER_QUEUE_TIMEOUT, turn)
-            .await
-            .map_err(|_| Refusal::rate_limited("too many logins are in progress on this node", Duration::from_secs(1)))
-    }
-
-    async fn mutex_of(&self, source: Option<Source>) -> Arc<Mutex<()>> {
-        let mut sources = self.sources.lock().await;
-        sources.retain(|_, mutex| mutex.strong_count() > 0);
-        let slot = sources.entry(source).or_default();
-        let mutex = slot.upgrade().unwrap_or_default();
-        *slot = Arc::downgrade(&mutex);
-        mutex
+        tokio::time::timeout(ISSUER_QUEUE_TIMEOUT, turn).await.map_err(|_| {
+            Refusal::rate_limited("too many logins are in progress on this node", Duration::from_secs(1))
+        })?
     }
 }
 

@@ -72,6 +72,9 @@ impl Mutation<AccessFeature> for wire::LoginRequest {
         if caller.principal != Principal::Unauthenticated {
             return Ok(());
         }
+        if !node.rate_limits.user_info_reads.allow(caller.source) {
+            return Err(Refusal::rate_limited("too many logins: try again shortly", std::time::Duration::from_secs(1)));
+        }
         let user_info = Box::pin(fetch_user_info(node, unsealed, self)).await.map_err(|reason| {
             tracing::warn!(?reason, "failed to read a login's claims from the issuer's UserInfo endpoint");
             let text = "the ID token lacks claims, and the issuer's UserInfo endpoint failed: try again, or ask an admin \

@@ -33,6 +33,7 @@ use self::token_reviews::TokenReviewLimiter;
 const NO_SHARE_RETRY_DELAY: Duration = Duration::from_secs(10);
 /// What a call takes from the reserve before it runs, so that concurrent calls cannot overdraw it.
 const RESERVE_DEPOSIT_BYTES: u64 = 128;
+const USER_INFO_READS_PER_SECOND: u64 = 40;
 const DISK_RESERVED: &str = "the node's disk is nearly full, and the remaining space is reserved for cluster admins: free \
                              space in its data directory";
 const AUDIT_FULL_ADVICE: &str = "configure an archive, raise `audit.max_size`, or wait until old records are pruned";
@@ -43,6 +44,8 @@ pub struct RateLimits {
     accounts: Accounts,
     restrictions: RwLock<Restrictions>,
     unknown_caller_reads: SourceLimiter,
+    /// Limits the requests to issuers' UserInfo endpoints.
+    pub user_info_reads: SourceLimiter,
     /// Limits the TokenReview requests to the Kubernetes API server.
     pub token_reviews: TokenReviewLimiter,
     /// The bucket of each automated response that throttles its subject.
@@ -144,6 +147,7 @@ impl RateLimits {
             accounts: Accounts::new(configured),
             restrictions: RwLock::default(),
             unknown_caller_reads: SourceLimiter::new(UNKNOWN_CALLER_READS_PER_SECOND),
+            user_info_reads: SourceLimiter::new(USER_INFO_READS_PER_SECOND),
             token_reviews: TokenReviewLimiter::new(),
             response_throttles: Mutex::default(),
             rejections: RejectionCounter::default(),

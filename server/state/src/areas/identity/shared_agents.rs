@@ -122,8 +122,8 @@ fn affected_hosts(before: &State, after: &State, command: &Command) -> Hosts {
         state.namespace(name).map(|row| (row.settings.selectors.clone(), row.settings.trusted_on_shared_agents))
     };
     match command {
-        Command::JoinToken(JoinTokenCommand::Create { kind: JoinKind::Agent(agent), .. })
-        | Command::Attestor(AttestorCommand::Admit { agent, .. }) => [agent_host(agent)].into(),
+        Command::JoinToken(JoinTokenCommand::Create { kind: JoinKind::Agent(agent), .. }) => [agent_host(agent)].into(),
+        // This covers the agents that it admits, because a name that has other roles or groups is not admitted.
         Command::Attestor(AttestorCommand::Set { name, .. }) => [Member::Attestor(name.clone())].into(),
         Command::Role(RoleCommand::Grant(binding)) if binding.role == Role::Deliverer => {
             hosts_of(after, [&binding.principal])
@@ -166,6 +166,9 @@ fn check_entries(before: &State, after: &State) -> Result<(), Refusal> {
     for ((namespace, parent), is_redirected) in parents {
         let bytes = entry_bytes(after, parent, namespace);
         let is_too_large = bytes > SHARED_AGENT_ENTRY_BYTES_MAX && bytes > entry_bytes(before, parent, namespace);
+        if !is_redirected && !is_too_large {
+            continue;
+        }
         let hosts = match parent {
             Parent::Agent(agent) => [agent_host(agent)].into(),
             Parent::AnyAgent => deliverers_of(after, namespace),

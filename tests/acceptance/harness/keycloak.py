@@ -193,8 +193,8 @@ class Realm:
 class Browser:
     """One user's browser. Its cookies keep the user's session at Keycloak from one login to the next."""
 
-    def __init__(self, keycloak, user):
-        self.user = user
+    def __init__(self, keycloak, user, name_field="username"):
+        self.user, self._name_field = user, name_field
         self._opener = keycloak.opener(urllib.request.HTTPCookieProcessor())
 
     def visit(self, url):
@@ -203,10 +203,9 @@ class Browser:
         for _ in range(6):
             with _open(self._opener, urllib.request.Request(url, data)) as response:
                 form = _Form(response.read().decode())
-            if form.action is None:
+            if form.action in (None, "/console/logout"):
                 return filled
-            answers = {"username": self.user, "password": PASSWORD, "otp": _one_time_password(), "accept": "Yes"}
-            answers["login"] = self.user
+            answers = {self._name_field: self.user, "password": PASSWORD, "otp": _one_time_password(), "accept": "Yes"}
             answers = {name: value for name, value in answers.items() if name in form.fields}
             filled += answers
             url = urllib.parse.urljoin(response.url, form.action)

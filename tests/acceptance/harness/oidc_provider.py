@@ -22,6 +22,11 @@ const provider = new Provider(url, {
     claims: () => ({ sub, email: `${sub}@Example.org`, email_verified: sub != "unverified", groups: [`team-${sub}`] }),
   }),
 });
+// Some large providers send this number as a string.
+provider.use(async (context, next) => {
+  await next();
+  if (context.body?.expires_in) context.body.expires_in = String(context.body.expires_in);
+});
 const tls = { cert: readFileSync(certificate), key: readFileSync(key) };
 createServer(tls, provider.callback()).listen(new URL(url).port, "127.0.0.1");
 """

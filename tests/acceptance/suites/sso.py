@@ -27,7 +27,7 @@ from harness.keycloak import (
     base64url,
 )
 from harness.oidc_provider import OidcProvider
-from harness.process import TIMEOUT, CommandFailed, run, step, wait_for
+from harness.process import TIMEOUT, CommandFailed, free_port, run, step, wait_for
 
 ISSUER_KEYS_REFRESH_SECONDS = 300
 # The CLI's exit code if the caller is not authenticated or not authorized.
@@ -46,6 +46,7 @@ def setUpModule():
     tools.require("curl")
     tools.keycloak()
     tools.scim2()
+    tools.oidc_provider()
 
     step("start Keycloak")
     cluster = Cluster().__enter__()
@@ -139,14 +140,20 @@ def with_claims(token, **changes):
     return f"{header}.{base64url(json.dumps(decode(token)[1] | changes).encode())}.{signature}"
 
 
-def sign_with_own_key(header, claims):
-    """A JWT that is signed by a key that no issuer has. If the header has the field `jwk`, it gets that key."""
-    key, signature = cluster.directory / "attacker.key", cluster.directory / "attacker.sig"
+def own_key(name):
+    """The file and the public JWK of an RSA key that Keycloak does not have."""
+    key = cluster.directory / f"{name}.key"
     if not key.exists():
         run("openssl", "genrsa", "-out", key, "2048")
+    modulus = bytes.fromhex(run("openssl", "rsa", "-in", key, "-noout", "-modulus").partition("=")[2])
+    return key, {"kty": "RSA", "e": "AQAB", "n": base64url(modulus)}
+
+
+def sign_with_own_key(header, claims, name="attacker"):
+    """A JWT that is signed by `own_key(name)`. If the header has the field `jwk`, it gets that key."""
+    (key, jwk), signature = own_key(name), cluster.directory / f"{name}.sig"
     if "jwk" in header:
-        modulus = bytes.fromhex(run("openssl", "rsa", "-in", key, "-noout", "-modulus").partition("=")[2])
-        header = header | {"jwk": {"kty": "RSA", "e": "AQAB", "n": base64url(modulus)}}
+        header = header | {"jwk": jwk}
     run("openssl", "dgst", "-sha256", "-sign", key, "-out", signature, input=encode(header, claims))
     return f"{encode(header, claims)}.{base64url(signature.read_bytes())}"
 
@@ -342,6 +349,74 @@ class BearerTokens(SsoTest):
         self.assert_rejected(token)
 
 
+class Claims(SsoTest):
+    """Issuers whose tokens the tests sign themselves. They all have one URL, as Kubernetes clusters do by default."""
+
+    url = "https://kubernetes.default.svc"
+
+    def test_forbid_on_a_group_cannot_be_avoided(self):
+        claim = "https://example.org/groups"
+        self.add_issuer("plain")
+        self.add_issuer("namespaced", "--groups-claim", claim)
+        grant("users/plain/eve")
+        grant("users/namespaced/eve")
+        members = [f"--member=issuers/{name}/groups/Contractors" for name in ("plain", "namespaced")]
+        cluster.cli("group", "create", "contractors", *members)
+        self.forbid("contractors", 'principal in Group::"contractors"')
+        for issuer, claims, status in [
+            ("plain", {"groups": ["Staff"]}, 200),
+            ("plain", {"groups": ["Contractors"]}, 403),
+            ("plain", {"groups": {"Contractors": {}}}, 401),
+            ("plain", {"hasgroups": True}, 401),
+            ("namespaced", {claim: ["Staff"]}, 200),
+            ("namespaced", {claim: ["Contractors"]}, 403),
+        ]:
+            with self.subTest(claims):
+                self.assertEqual(encrypt(self.token(issuer, **claims)), status)
+
+    def test_forbid_on_a_user_ignores_case(self):
+        self.add_issuer("cased", "--username-claim", "email")
+        self.forbid("eve", 'principal == User::"cased/eve@corp.example"')
+        for email, status in (("Adam@corp.example", 200), ("Eve@corp.example", 403)):
+            grant(f"users/cased/{email}")
+            self.assertEqual(encrypt(self.token("cased", email=email, email_verified=True)), status, email)
+
+    def test_email_must_be_verified_unless_the_issuer_opts_out(self):
+        self.add_issuer("mail", "--username-claim", "email")
+        absent, null, false, true = (
+            self.token("mail", email="root@corp.example", **claims)
+            for claims in ({}, *({"email_verified": value} for value in (None, False, True)))
+        )
+        self.assert_accepted(true, "users/mail/root@corp.example")
+        for token in (absent, null, false):
+            self.assert_rejected(token)
+        cluster.cli("issuer", "update", "mail", "--require-verified-email=false")
+        self.assert_accepted(absent, "users/mail/root@corp.example")
+        self.assert_rejected(false)
+
+    def test_issuers_with_one_url_have_their_own_roles(self):
+        self.add_issuer("production")
+        self.add_issuer("staging")
+        grant("users/production/eve")
+        self.assert_accepted(self.token("staging"), "users/staging/eve")
+        self.assertEqual([encrypt(self.token(name)) for name in ("production", "staging", "other")], [200, 404, 401])
+
+    def add_issuer(self, name, *flags):
+        jwks = cluster.write(f"{name}.jwks", json.dumps({"keys": [own_key(name)[1] | {"kid": "1"}]}))
+        settings = ["--url", self.url, "--jwks", jwks, "--accept-bearer-jwts", "--require-claim", "sub=eve"]
+        cluster.cli("issuer", "create", name, *settings, *flags)
+        self.addCleanup(cluster.cli, "issuer", "delete", name)
+
+    def token(self, issuer, **claims):
+        now = int(time.time())
+        claims |= {"iss": self.url, "aud": audience, "sub": "eve", "iat": now, "exp": now + 600}
+        return sign_with_own_key({"alg": "RS256", "kid": "1"}, claims, issuer)
+
+    def forbid(self, name, principal):
+        policy = cluster.write(f"{name}.cedar", f'forbid ({principal}, action == Action::"Encrypt", resource);\n')
+        cluster.cli("policy", "apply", policy, "--cluster-wide")
+
+
 class Login(SsoTest):
     def test_code_flow_with_pkce(self):
         alice = User("alice")
@@ -458,9 +533,11 @@ class UserInfo(SsoTest):
     @classmethod
     def setUpClass(cls):
         cls.console = f"https://{follower().address}/console"
-        redirects = ["http://localhost/callback", f"{cls.console}/callback/{cls.name}"]
+        port = str(free_port())
+        cls.flags = ["--localhost", "--port", port]
+        redirects = [f"http://localhost:{port}/callback", f"{cls.console}/callback/{cls.name}"]
         client = {"client_id": LOGIN_CLIENT, "client_secret": CLIENT_SECRET, "redirect_uris": redirects}
-        cls.provider = OidcProvider(cluster, [client | {"application_type": "native"}])
+        cls.provider = OidcProvider(cluster, [client])
         settings = ["--url", cls.provider.url, "--ca-file", cls.provider.ca_file, "--username-claim", "email"]
         settings += ["--client-id", LOGIN_CLIENT, "--public-client-secret", CLIENT_SECRET]
         settings += ["--require-claim", "groups=team-Yara || groups=team-unverified"]
@@ -469,7 +546,7 @@ class UserInfo(SsoTest):
 
     def test_login_reads_the_name_and_groups_from_userinfo(self):
         yara = self.user("Yara")
-        yara.login("--localhost")
+        yara.login(*self.flags)
         for node in cluster.nodes:
             caller = yara.whoami(node=node)
             self.assertEqual((caller["principal"], caller["groups"]), ("users/npm/yara@example.org", ["groups/team"]))
@@ -478,21 +555,22 @@ class UserInfo(SsoTest):
         cookies = urllib.request.HTTPCookieProcessor()
         both = cluster.write("both-ca.pem", ca_file.read_text() + self.provider.ca_file.read_text())
         tls = urllib.request.HTTPSHandler(context=ssl.create_default_context(cafile=both))
-        site = SimpleNamespace(opener=lambda _: urllib.request.build_opener(urllib.request.ProxyHandler({}), tls, cookies))
-        Browser(site, "Yara").visit(f"{self.console}/login/oidc/{self.name}")
+        opener = urllib.request.build_opener(urllib.request.ProxyHandler({}), tls, cookies)
+        site = SimpleNamespace(opener=lambda _: opener)
+        Browser(site, "Yara", "login").visit(f"{self.console}/login/oidc/{self.name}")
         (session,) = (cookie.value for cookie in cookies.cookiejar if "chancery-session" in cookie.name)
         self.assert_accepted(session, "users/npm/yara@example.org")
 
     def test_rejected_user_learns_which_claim_is_wrong(self):
-        self.assert_denied("`email_verified` claim is true", self.user("unverified").login, "--localhost")
-        self.assert_denied("the ID token was rejected", self.user("outsider").login, "--localhost")
+        self.assert_denied("`email_verified` claim is true", self.user("unverified").login, *self.flags)
+        self.assert_denied("the ID token was rejected", self.user("outsider").login, *self.flags)
         cluster.cli("issuer", "update", self.name, "--scope", "groups")
         self.addCleanup(cluster.cli, "issuer", "update", self.name, "--scope", "email", "--scope", "groups")
-        self.assert_denied("the `email` claim is missing", self.user("no-scope").login, "--localhost")
+        self.assert_denied("the `email` claim is missing", self.user("no-scope").login, *self.flags)
 
     def user(self, name):
         user = User(name, SimpleNamespace(name=self.name, add_user=lambda name: name))
-        user.browser = Browser(self.provider, name)
+        user.browser = Browser(self.provider, name, "login")
         return user
 
 
@@ -545,6 +623,27 @@ class Scim(SsoTest):
         olga.encrypt()
         self.patch(f"/Groups/{group['id']}", {"op": "remove", "path": f'members[value eq "{user["id"]}"]'})
         self.assert_has_no_access(olga)
+
+    def test_role_stays_with_a_renamed_group(self):
+        users, groups = (User("xena"), User("yuri")), []
+        for user, name in zip(users, ("Eng", "Book club")):
+            user.login()
+            member = self.scim("/Users", {"schemas": [f"{SCIM}:schemas:core:2.0:User"], "userName": user.name})
+            group = {"schemas": [f"{SCIM}:schemas:core:2.0:Group"], "displayName": name}
+            groups.append(self.scim("/Groups", group | {"members": [{"value": member["id"]}]}))
+        cluster.cli("group", "create", "eng", "--member", "issuers/corp/groups/Eng")
+        grant("groups/eng")
+        for group, name in zip(groups, ("Engineering", "Eng")):
+            self.patch(f"/Groups/{group['id']}", {"op": "replace", "path": "displayName", "value": name})
+        users[0].encrypt()
+        self.assert_has_no_access(users[1])
+
+    def test_display_name_does_not_block_a_deactivation(self):
+        zoe = User("zoe")
+        resource = self.scim("/Users", {"schemas": [f"{SCIM}:schemas:core:2.0:User"], "userName": zoe.name})
+        zoe.login()
+        self.patch(f"/Users/{resource['id']}", {"op": "replace", "value": {"active": False, "displayName": "Zoe\tL"}})
+        self.assert_login_ended(zoe)
 
     def test_scim2_tester_passes(self):
         env = {"SCIM_CLI_HEADERS": f"Authorization: Bearer {self.token}", "SSL_CERT_FILE": ca_file, "NO_PROXY": "*"}

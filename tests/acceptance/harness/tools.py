@@ -18,6 +18,7 @@ WORKLOADS = REPOSITORY / "tests/acceptance/workloads"
 
 GRPCURL_VERSION = "v1.9.3"
 SCHEMATHESIS_VERSION = "4.32.5"
+OPENAPI_GENERATOR_VERSION = "7.27.0"
 BUF_VERSION = "1.66.0"
 ACTIONLINT_VERSION = "1.7"
 SEAWEEDFS_VERSION = "4.18"
@@ -144,6 +145,29 @@ def schemathesis():
         run(sys.executable, "-m", "venv", directory)
         run(directory / "bin/pip", "install", f"schemathesis=={SCHEMATHESIS_VERSION}", timeout=INSTALL_TIMEOUT)
     return directory / "bin/schemathesis"
+
+
+@functools.cache
+def openapi_generator():
+    """The command that runs openapi-generator."""
+    jar = TARGET / f"openapi-generator-cli-{OPENAPI_GENERATOR_VERSION}.jar"
+    if not jar.exists():
+        _download_maven(f"org.openapitools:openapi-generator-cli:{OPENAPI_GENERATOR_VERSION}", TARGET)
+    return [require("java"), "-XX:TieredStopAtLevel=1", "-jar", jar]
+
+
+def generated_go_client(document):
+    """Generates a Go client from an OpenAPI document, and returns the program in workloads/http that uses it."""
+    directory = TARGET / "go/generated"
+    shutil.rmtree(directory, ignore_errors=True)
+    options = ["--input-spec", document, "--generator-name", "go", "--output", directory / "client"]
+    options += ["--additional-properties", "packageName=client,withGoMod=false"]
+    options += ["--global-property", "apiTests=false,apiDocs=false,modelDocs=false"]
+    run(*openapi_generator(), "generate", *options, timeout=INSTALL_TIMEOUT)
+    shutil.copy(WORKLOADS / "http/main.go", directory)
+    _go("mod", "init", "generated", module=directory)
+    _go("build", "-o", "program", ".", module=directory)
+    return directory / "program"
 
 
 @functools.cache

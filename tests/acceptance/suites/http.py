@@ -1,12 +1,13 @@
-"""The JSON API with curl and schemathesis on a cluster with a history, and `buf lint` on the .proto files.
+"""The JSON API with curl, a generated client and schemathesis on a cluster with a history, and `buf lint`.
 
 docs/reference/http-api.md describes the same setup for users.
 """
 
 import json
 import subprocess
+import textwrap
 import unittest
-from base64 import b64encode
+from base64 import b64decode, b64encode
 
 from harness import tools
 from harness.cluster import Cluster
@@ -32,6 +33,7 @@ def setUpModule():
     tools.require("curl")
     tools.require("openssl")
     tools.schemathesis()
+    tools.openapi_generator()
     tools.buf()
 
 
@@ -56,6 +58,34 @@ class JsonApi(unittest.TestCase):
         records = self.cluster.cli("audit", "search", "--resource", key["name"])
         self.assertRegex(records, "curl.*CreateKey")
         self.assertRegex(records, "curl.*Encrypt")
+
+    def test_generated_go_client_encrypts_and_decrypts(self):
+        document = self.cluster.write("openapi.json", json.dumps(self.curl("/v1/openapi.json")[1]))
+        program = tools.generated_go_client(document)
+        self.curl(KEYS, {"keyId": "generated"})
+        token = self.curl("/v1/accessTokens", {})[1]["token"]
+        # Half of all checksums are too large for a signed 32-bit integer.
+        self.assertEqual(run(program, self.curl.url, self.curl.ca_file, token, "generated"), "100 succeeded\n")
+
+    def test_update_mask_has_two_spellings(self):
+        self.curl(KEYS, {"keyId": "rotating"})
+        for mask, period in (("rotation_period", "2592000s"), ("rotationPeriod", "5184000s")):
+            status, key = self.curl(f"{KEYS}/rotating", {"updateMask": mask, "rotationPeriod": period}, "-X", "PATCH")
+            self.assertEqual((status, key.get("rotationPeriod")), (200, period), key)
+
+    def test_base64_may_have_line_breaks(self):
+        self.curl(KEYS, {"keyId": "wrapped"})
+        text = "order 42 " * 20
+        lines = run("base64", input=text)
+        status, encrypted = self.curl(f"{KEYS}/wrapped:encrypt", {"plaintext": lines})
+        self.assertEqual(status, 200, encrypted)
+        ciphertext = "\r\n".join(textwrap.wrap(encrypted["ciphertext"], 64))
+        _, decrypted = self.curl("/v1/namespaces/default:decrypt", {"ciphertext": ciphertext})
+        self.assertEqual(b64decode(decrypted["plaintext"]).decode(), text)
+        # A shell script that pastes the lines into a string does not escape them.
+        status, body = self.curl(f"{KEYS}/wrapped:encrypt", f'{{"plaintext": "{lines.strip()}"}}')
+        self.assertEqual(status, 400)
+        self.assertIn("base64 -w0", body["error"]["message"])
 
     def test_errors(self):
         encrypt = f"{KEYS}/retired:encrypt"

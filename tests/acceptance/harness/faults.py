@@ -30,6 +30,18 @@ def frozen(*mount_points):
 
 
 @contextlib.contextmanager
+def unusable(directory):
+    """Puts a file in the place of a directory, so that even root can create nothing in it."""
+    moved = directory.rename(directory.with_suffix(".moved"))
+    directory.touch()
+    try:
+        yield
+    finally:
+        directory.unlink()
+        moved.rename(directory)
+
+
+@contextlib.contextmanager
 def slow_syncs(cluster, node, seconds):
     """Delays each of a node's syncs."""
     inject = f"inject=fdatasync,fsync:delay_enter={int(seconds * 1e6)}"

@@ -9,8 +9,6 @@ from . import tools
 from .process import free_port, wait_for
 
 MONITORING = tools.REPOSITORY / "deploy/monitoring"
-# How many times shorter the alerts' `for` durations and range windows are in tests.
-SPEEDUP = 30
 
 
 def runbook_urls():
@@ -26,13 +24,15 @@ def fetch(address, path):
 
 
 class Prometheus:
-    """Scrapes the addresses of each job every second. The alerts are the shipped ones, `SPEEDUP` times faster."""
+    """Scrapes the addresses of each job every second. The alerts are the shipped ones, with shorter durations."""
 
     def __init__(self, cluster, jobs):
         self._address = f"127.0.0.1:{free_port()}"
         self._cluster = cluster
         shipped = (MONITORING / "alerts.yaml").read_text()
-        rules = re.sub(r"(for: |\[)(\d+)m\b", lambda match: f"{match[1]}{int(match[2]) * 60 // SPEEDUP}s", shipped)
+        # A minute becomes a second. In a range it becomes two, so that the range covers the pause between two retries.
+        rules = re.sub(r"for: (\d+)m\b", r"for: \1s", shipped)
+        rules = re.sub(r"\[(\d+)m\]", lambda match: f"[{2 * int(match[1])}s]", rules)
         self.set_targets(jobs)
         discovery = {"files": [str(cluster.directory / "targets.json")], "refresh_interval": "1s"}
         config = {

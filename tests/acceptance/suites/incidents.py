@@ -1,24 +1,21 @@
 """Causes the real fault behind every shipped alert, sees Prometheus fire it, and follows its runbook until it ends."""
 
 import base64
-import contextlib
 import functools
-import http.server
 import json
 import os
 import re
 import secrets
 import shutil
 import signal
-import ssl
-import threading
 import time
 import unittest
 
-from harness import tools
-from harness.cluster import Cluster, ClusterCase
+from harness import audit, tools
+from harness.cluster import ClusterCase
 from harness.curl import Curl
-from harness.faults import Load, SlowLink, corrupt_memory, frozen, slow_syncs
+from harness.faults import Load, SlowLink, corrupt_memory, frozen, slow_syncs, unusable
+from harness.file_server import FileServer
 from harness.process import CommandFailed, free_port, run, step, wait_for
 from harness.prometheus import Prometheus, runbook_urls
 from harness.runbook import Runbook
@@ -67,18 +64,20 @@ class IncidentCase(ClusterCase):
         cls.cluster.form()
         cls.cluster.cli("key", "create", "orders")
         cls.curl = Curl(cls.cluster, cls.cluster.nodes[0])
-        cls.others = []
         cls.prometheus = Prometheus(cls.cluster, {"chancery": [node.health for node in cls.cluster.nodes]})
 
     def setUp(self):
         wait_for("a healthy cluster", self.cluster.members)
+        self._targets = []
         self._log_starts = {node: node.process.log.stat().st_size for node in self.cluster.nodes}
 
-    def alert(self, name, instance, shows, node=None, **options):
+    def alert(self, name, instance, shows, node=None, labels=None, **options):
         """Waits for an alert about a node, an address or (with None) the cluster. Runs the diagnosis of its runbook,
         whose output must match `shows`, and returns the runbook."""
         name, address = f"Chancery{name}", getattr(instance, "health", instance)
-        wait_for(f"{name} for {instance}", lambda: (name, address) in self.prometheus.firing(), ALERT_TIMEOUT)
+        labels = {"alertname": name, "alertstate": "firing", "instance": address} | (labels or {})
+        selector = ",".join(f'{label}="{value or ""}"' for label, value in labels.items())
+        wait_for(selector, lambda: self.prometheus.query(f"ALERTS{{{selector}}}"), ALERT_TIMEOUT)
         step(f"{name} fires for {instance or 'the cluster'}")
         self.fired.add(name)
         node = node or (instance if instance in self.cluster.nodes else self.cluster.nodes[0])
@@ -87,14 +86,24 @@ class IncidentCase(ClusterCase):
         self.assertRegex(runbook.diagnose(), shows)
         return runbook
 
+    def together(self, *incidents):
+        """Runs generators in turn, so that their alerts wait at the same time. Each yields before a long wait."""
+        while incidents:
+            unfinished = []
+            for incident in incidents:
+                with self.subTest(incident.__name__):
+                    if next(incident, "finished") is None:
+                        unfinished.append(incident)
+            incidents = unfinished
+
     def wait_until_silent(self, names):
         is_silent = lambda: names.isdisjoint(name for name, _ in self.prometheus.firing())
         wait_for(f"{sorted(names)} to be silent", is_silent, ALERT_TIMEOUT)
 
-    def scrape(self, nodes=None, others=()):
+    def scrape(self, nodes=None):
         """Sets the targets of Prometheus until the end of the test."""
         nodes = [node.health for node in nodes or self.cluster.nodes]
-        self.prometheus.set_targets({"chancery": nodes, "chancery-agents": list(others)})
+        self.prometheus.set_targets({"chancery": nodes, "chancery-agents": self._targets})
         self.addCleanup(lambda: self.prometheus.set_targets({"chancery": [n.health for n in self.cluster.nodes]}))
 
     def log(self, node):
@@ -126,6 +135,19 @@ class IncidentCase(ClusterCase):
 
     def doctor(self, node):
         return self.output("doctor", *node.flags())
+
+    def add_agent(self, name, config="", files=()):
+        """Starts an agent that Prometheus scrapes, and returns its address and the options of `alert` for it."""
+        address = self.add_target()
+        socket = self.cluster.add_agent(name, files, config=f'metrics_listen = "{address}"\n{config}')
+        values = {"chancery agent health": f"chancery agent health --socket {socket}"}
+        return address, {"process": self.cluster.agents[name], "values": values}
+
+    def add_target(self):
+        """Returns a free address that Prometheus scrapes until the end of the test."""
+        self._targets.append(f"127.0.0.1:{free_port()}")
+        self.scrape()
+        return self._targets[-1]
 
     def restart_all(self):
         for node in self.cluster.nodes:
@@ -263,9 +285,10 @@ class Nodes(IncidentCase):
         lost.process.kill()
         self.scrape([leader, other])
         self.alert("TargetDown", None, "2 of 3", node=lost).says("start it")
+        self.assert_logged(leader, f"has not responded to this leader[^\n]*{lost}")
         lost.start()
         self.scrape()
-        self.assert_logged(leader, f"has not responded to this leader.*{lost}", f"responds to this leader again.*{lost}")
+        self.assert_logged(leader, f"responds to this leader again[^\n]*{lost}")
 
     @proves("NodeSealed")
     def test_sealed_node(self):
@@ -273,7 +296,7 @@ class Nodes(IncidentCase):
         self.cluster.cli("seal", "seal", "--socket", node.data / "admin.sock")
         runbook = self.alert("NodeSealed", node, f"{node} .*sealed")
         self.assertEqual((node.metric("raft_leader"), node.metric("node_lease")), (0, 0))
-        runbook.fix("chancery seal unseal")
+        runbook.fix("chancery seal unseal --socket /var/lib/chancery/admin.sock")
 
     @proves("NodeNotReady")
     def test_forgotten_drain(self):
@@ -332,6 +355,220 @@ class Nodes(IncidentCase):
         self.assert_logged(survivor, "this node is not ready", "this node is ready")
 
 
+class Services(IncidentCase):
+    """The nodes stay healthy, while what they depend on fails."""
+
+    @classmethod
+    def prepare(cls):
+        cluster = cls.cluster
+        cls.partner, cls.sink = FileServer(cluster), Sink(cluster)
+        cls.backups, cls.archive, cls.siem = (cluster.directory / name for name in ("backups", "archive", "siem"))
+        cls.backups.mkdir()
+        cls.siem.mkdir()
+        cls.sink.output = cls.siem / "events.jsonl"
+        cluster.config = f"""
+            web.authorities = "{cls.partner.ca_file}"
+            {backup_config(cluster, cls.backups)}
+            {audit.archive_config(cls.archive, "1s")}
+            {cls.sink.config()}
+        """
+        super().prepare()
+
+    @proves(
+        *("BackupOld", "AuditExportFailing", "ExpiresSoon", "ExpiryImminent", "FetchFailing", "KeyUsageLimit"),
+        *("RequestsFailing", "OpenFindings", "DetectorUnhealthy", "PluginNotReady", "AgentNotServing"),
+    )
+    def test_many_faults_at_once(self):
+        wait_for("no alert to be pending or firing", lambda: not self.prometheus.query("ALERTS"))
+        self.together(
+            self.exhausted_key(),
+            self.expiring_operator(),
+            self.expiring_issuer(),
+            self.unreachable_partner(),
+            self.failing_exports(),
+            self.disabled_plugin_key(),
+            self.missing_kubelet(),
+            self.unsaved_checkpoint(),
+            self.used_canary(),
+            self.failing_backups(),
+        )
+
+    def exhausted_key(self):
+        self.cluster.cli("key", "create", "capped", "--max-uses", 20)
+        with self.encryptions(self.cluster.nodes[0], "capped"):
+            yield
+            values = {"KEY": "capped", "NAMESPACE": "default"}
+            runbook = self.alert("KeyUsageLimit", None, "LeaseUsage.*keys/capped", values=values)
+            self.alert("RequestsFailing", None, "operators/curl.*USAGE_EXHAUSTED").says("Look up the reason")
+        runbook.fix("chancery key rotate KEY --namespace NAMESPACE")
+        self.cluster.cli("encrypt", "capped", "-o", "json", input="an order")
+
+    def expiring_operator(self):
+        public_key = self.cluster.cli("operator", "key", "create", "--dangerous-unencrypted-key", identity="alice")
+        self.cluster.cli("operator", "enroll", "alice", "--ttl", "10d", input=public_key)
+        yield
+        runbook = self.alert("ExpiresSoon", None, "alice +enrolled", labels={"kind": "operator"})
+        runbook.fix("chancery operator renew NAME", {"NAME": "alice"})
+
+    def expiring_issuer(self):
+        self.cluster.cli("pki", "issuer", "create", "corp", "--self-signed", "--subject", "CN=Corp", "--ttl", "2d")
+        yield
+        labels = {"kind": "certificate_issuer", "name": "corp"}
+        self.alert("ExpiresSoon", None, "corp .*expiring", labels=labels).says("Renew the issuer")
+        self.alert("ExpiryImminent", None, 'name="corp"', labels=labels).says("Renew it now")
+        self.cluster.cli("pki", "issuer", "renew", "corp", "--self-signed")
+
+    def unreachable_partner(self):
+        """A federated trust domain's endpoint fails while its root is about to expire."""
+        self.partner.files["/bundle"] = spiffe_bundle(self.cluster, sequence=1, hours=2)
+        self.cluster.cli("federation", "set", "partner.example", "--url", f"{self.partner.url}/bundle")
+        wait_for("the bundle", lambda: "ready" in self.cluster.cli("federation", "list"))
+        del self.partner.files["/bundle"]
+        yield
+        self.alert("ExpiryImminent", None, 'name="partner.example"', labels={"kind": "federated_bundle"})
+        self.alert("FetchFailing", None, "partner.example .*404").says("The leader retries by itself")
+        self.partner.files["/bundle"] = spiffe_bundle(self.cluster, sequence=2, hours=24)
+
+    def failing_exports(self):
+        with unusable(self.archive), unusable(self.siem):
+            marker = audit.mark(self.cluster, self.cluster.nodes[0])
+            yield
+            leader = self.cluster.leader()
+            self.alert("AuditExportFailing", leader, "cannot archive", labels={"sink": None})
+            runbook = self.alert("AuditExportFailing", leader, "cannot deliver", labels={"sink": "file"})
+            runbook.says("Delivery resumes where it stopped")
+        yield
+        audit.wait_for_archive(self.cluster)
+        context = audit.find(self.cluster, marker)["detail"]["context"].removeprefix("hmac:")
+        wait_for("the record in the sink", lambda: context in self.sink.output.read_text())
+
+    def disabled_plugin_key(self):
+        self.cluster.cli("key", "create", "etcd")
+        self.cluster.add_operator("control-plane", "key-user")
+        address = self.add_target()
+        listen = ["--listen", self.cluster.directory / "kms.sock", "--health-listen", address]
+        command = [tools.chancery(), "kubernetes", "kms-plugin", "etcd", *listen]
+        self.cluster.spawn("kms-plugin", command, env=self.cluster.cli_environment("control-plane"))
+        wait_for("the plugin", lambda: self.prometheus.query("chancery_kms_plugin_ready == 1"))
+        self.cluster.cli("key", "disable", "etcd")
+        yield
+        runbook = self.alert("PluginNotReady", address, "is disabled", values={"KEY": "etcd", "NAMESPACE": "default"})
+        runbook.fix("chancery key enable KEY --namespace NAMESPACE")
+
+    def missing_kubelet(self):
+        """An agent's kubelet fails, and the CSI driver has a directory that no kubelet watches."""
+        directory, driver = self.cluster.mount_disk("kubelet", 8 * MIB), self.add_target()
+        run("mount", "--make-shared", directory)
+        for name in ("pods", "plugins_registry"):
+            (directory / name).mkdir()
+        flags = ["--node-name", "n1", "--agent-socket-dir", directory, "--kubelet-dir", directory]
+        self.cluster.spawn("csi", [tools.chancery(), "kubernetes", "csi-driver", *flags, "--health-listen", driver])
+        token = self.cluster.write("kubelet.token", "token")
+        config = f'kubelet = "{self.partner.url}"\nkubelet_ca = "{self.partner.ca_file}"\nkubelet_token = "{token}"'
+        self.partner.files["/pods"] = pods = '{"items": []}'
+        agent, options = self.add_agent("worker", config)
+        del self.partner.files["/pods"]
+        yield
+        runbook = self.alert("AgentNotServing", agent, "(?s)kubelet_available 0.*cannot list pods", **options)
+        runbook.says("The agent retries by itself")
+        self.partner.files["/pods"] = pods
+        values = {"KEY": "orders", "NAMESPACE": "default"}
+        self.alert("PluginNotReady", driver, "has not registered", values=values).says("check that `--kubelet-dir`")
+        # Only a kubelet can register the driver, which the `kubernetes` suite tests.
+        self._targets.remove(driver)
+        self.scrape()
+
+    def used_canary(self):
+        self.cluster.cli("detect", "canary", "create", "bait")
+        self.cluster.add_operator("mallory", "key-user")
+        self.output("encrypt", "bait", "-o", "json", input="a secret", identity="mallory")
+        yield
+        findings = lambda: self.cluster.json("finding", "list")
+        name = wait_for("the finding", lambda: [row["name"] for row in findings() if "mallory" in row["subject"]])[0]
+        values = {"describe 7": f"describe {name}"}
+        self.alert("OpenFindings", None, "rule +canary-key", values=values).says("and resolve it")
+        yield
+        # The other faults may have caused findings too.
+        for finding in findings():
+            self.cluster.cli("finding", "resolve", finding["name"], "--verdict", "drill")
+
+    def unsaved_checkpoint(self):
+        leader = self.cluster.leader()
+        checkpoint = leader.data / "detector.checkpoint"
+        wait_for("a checkpoint", checkpoint.exists)
+        checkpoint.unlink()
+        checkpoint.mkdir()
+        yield
+        runbook = self.alert("DetectorUnhealthy", leader, "cannot save its checkpoint")
+        checkpoint.rmdir()
+        runbook.fix("chancery cluster transfer-leader")
+
+    def failing_backups(self):
+        node = self.cluster.nodes[0]
+        wait_for("a backup", lambda: node.metric("backups_total"))
+        with unusable(self.backups):
+            yield
+            runbook = self.alert("BackupOld", node, "backup failed")
+            runbook.fix("chancery backup create --out cluster.chybackup")
+
+
+class Restarts(IncidentCase):
+    """Faults whose cause or fix restarts every node."""
+
+    @classmethod
+    def prepare(cls):
+        cls.cluster.config = 'audit.max_size = "4MiB"\n'
+        super().prepare()
+        cls.cluster.cli("entry", "create", "web", "--parent", "agents/-", "--selector", "unix:uid:0", "--ttl", "1m")
+
+    @proves("AgentDisconnected", "AgentNotServing", "NoNodeReady", "AuditRecordsMissing")
+    def test_all_nodes_stop_and_two_lose_audit_files(self):
+        files = [{"directory": self.cluster.directory / "web", "user": "0"}]
+        host, host_options = self.add_agent("host", files=files)
+        proxy, proxy_options = self.add_agent("proxy", '[mesh]\nenabled = true\nmax_outage = "10s"')
+        wait_for("policies", lambda: self.prometheus.query("chancery_agent_mesh_policy_current == 1"))
+        wait_for("an SVID", lambda: self.prometheus.query('chancery_agent_svids{state="ready"} > 0'))
+        author, *others = self.cluster.nodes
+        marker = audit.mark(self.cluster, author)
+        for node in others:
+            wait_for("the copy", lambda: audit.find(self.cluster, marker, node))
+        for node in self.cluster.nodes:
+            node.process.kill()
+
+        self.alert("NoNodeReady", None, "failed on 3 of 3 nodes").says("If they do not respond")
+        self.alert("AgentDisconnected", host, "no node responded", **host_options).says("it reconnects by itself")
+        self.alert("AgentNotServing", proxy, "mesh_policy_current 0", **proxy_options)
+        self.alert("AgentNotServing", host, "renewal_overdue 1", **host_options).says("If the agent is disconnected")
+
+        for node in others:
+            shutil.rmtree(node.data / "audit" / str(author))
+            node.start()
+        runbook = self.alert("AuditRecordsMissing", others[0], f"{author}.*missing")
+        runbook.says("Start and unseal the node that wrote the records")
+        author.start()
+        wait_for("the record", lambda: audit.find(self.cluster, marker, others[0]))
+
+    @proves("AuditBudgetAlmostFull")
+    def test_workload_floods_the_audit_log(self):
+        cluster, node = self.cluster, self.cluster.nodes[0]
+        limits = [f"--limit={each}_audience_bytes_per_second=unlimited" for each in ("principal", "namespace")]
+        cluster.cli("namespace", "update", "default", *limits)
+        socket = cluster.add_agent("flooder", config="limits.jwt_svids_per_second = 100000")
+        while node.metric("audit_used_bytes") < 0.87 * 4 * MIB:
+            audiences = [f"--audience=a{secrets.token_urlsafe(1500)}" for _ in range(8)]
+            cluster.cli("svid", "token", "--socket", socket, *audiences)
+        cluster.agents["flooder"].stop()
+        self.alert("AuditBudgetAlmostFull", node, "(?s)of its 4 MiB budget.*IssueJwtSvid").says("raise `audit.max_size`")
+
+        # This cluster has never had a backup schedule.
+        self.alert("BackupOld", None, "").says("If none are scheduled")
+        self.fired.remove("ChanceryBackupOld")
+        (cluster.directory / "backups").mkdir()
+        cluster.config = 'audit.max_size = "64MiB"\n' + backup_config(cluster, cluster.directory / "backups")
+        self.restart_all()
+        self.wait_until_silent({"ChanceryBackupOld"})
+
+
 class SlowNetwork(IncidentCase):
     def test_timeouts_can_be_set(self):
         links = {node: SlowLink(self.cluster, node.peer) for node in self.cluster.nodes}
@@ -378,10 +615,9 @@ class Corruption(IncidentCase):
 class Compromise(IncidentCase):
     @proves("RecoveryUnfinished")
     def test_unfinished_recovery(self):
-        cluster, address = self.cluster, f"127.0.0.1:{free_port()}"
+        cluster, address = self.cluster, self.add_target()
         config = f'metrics_listen = "{address}"\n'
         socket = cluster.add_agent("host", config=config)
-        self.scrape(others=[address])
         cluster.cli("cluster", "recovery", "start")
         runbook = self.alert("RecoveryUnfinished", None, "cluster-keys")
         pins = wait_for("new keys", lambda: cluster.json("cluster", "recovery", "show-pins", "--data-dir", cluster.nodes[0].data))
@@ -398,3 +634,20 @@ class Compromise(IncidentCase):
         self.alert("RecoveryUnfinished", address, "finished").says("set `cluster_key` and restart the agent")
         restart_agent(f'{config}cluster_key = "{pins["cluster_key_hash"]}"')
         wait_for("the agent", lambda: self.prometheus.query("chancery_agent_pin_replaced == 0"))
+
+
+def backup_config(cluster, directory):
+    recipient = run(tools.chancery(), "backup", "keygen", "--out", cluster.directory / "backup.key").split()[0]
+    return f'backup = {{ recipients = ["{recipient}"], dir = "{directory}", every = "1m" }}\n'
+
+
+def spiffe_bundle(cluster, sequence, hours):
+    """The bundle of the trust domain partner.example, with one new root that expires in some hours."""
+    key = ["-newkey", "ec", "-pkeyopt", "group:P-256", "-nodes", "-keyout", cluster.directory / "partner.key"]
+    names = ["-subj", "/CN=partner", "-addext", "subjectAltName=URI:spiffe://partner.example"]
+    clock = {"LD_PRELOAD": tools.libfaketime(), "FAKETIME": f"-{48 - hours}h"}
+    root = run("openssl", "req", "-x509", "-days", 2, *key, *names, "-addext", "keyUsage=keyCertSign", env=clock)
+    point = base64.b64decode("".join(run("openssl", "x509", "-noout", "-pubkey", input=root).splitlines()[1:-1]))[-64:]
+    x, y = (base64.urlsafe_b64encode(half).decode().rstrip("=") for half in (point[:32], point[32:]))
+    jwk = {"kty": "EC", "use": "x509-svid", "crv": "P-256", "x": x, "y": y, "x5c": ["".join(root.splitlines()[1:-1])]}
+    return json.dumps({"keys": [jwk], "spiffe_sequence": sequence, "spiffe_refresh_hint": 30})

@@ -4,7 +4,6 @@ import json
 import os
 import re
 import secrets
-import shutil
 import time
 import unittest
 
@@ -15,7 +14,6 @@ from harness.process import free_port, run, step, wait_for
 from harness.prometheus import MONITORING, Prometheus, fetch
 from harness.sinks import OtlpReceiver, Sink
 
-MIB = 1024 * 1024
 METRIC_NAME = r"chancery_[a-z_]+"
 
 
@@ -38,11 +36,8 @@ def dashboard_queries():
 
 
 class Rules(unittest.TestCase):
-    def test_promtool_accepts_the_rules_and_each_passes_its_test(self):
+    def test_promtool_accepts_the_rules(self):
         run(tools.prometheus("promtool"), "check", "rules", "--lint-fatal", MONITORING / "alerts.yaml")
-        run(tools.prometheus("promtool"), "test", "rules", MONITORING / "alerts.test.yaml")
-        alerts = re.findall(r"alert: (\w+)", (MONITORING / "alerts.yaml").read_text())
-        self.assertEqual(alerts, re.findall(r'alertname="(\w+)"', (MONITORING / "alerts.test.yaml").read_text()))
 
     def test_each_alert_has_a_complete_runbook(self):
         index = (tools.REPOSITORY / "docs/runbooks/README.md").read_text()
@@ -51,7 +46,8 @@ class Rules(unittest.TestCase):
             with self.subTest(name):
                 path, anchor = re.search(r"runbook_url: (\S+)#(\S+)", rule).groups()
                 self.assertEqual(anchor, name.lower())
-                self.assertIn(f"[{name}]", index)
+                delay, severity = re.search(r"for: (\w+)\s+labels: {severity: (\w+)", rule).groups()
+                self.assertIn(f"| [{name}]({path.split('/')[-1]}#{anchor}) | {severity} | {delay} |", index)
                 section = (tools.REPOSITORY / path).read_text().split(f"\n## {name}\n")[1].split("\n## ")[0]
                 parts = re.findall(r"(?m)^\*\*(\w+)\.\*\*", section)
                 self.assertEqual(parts, ["Meaning", "Impact", "Diagnosis", "Fix"])
@@ -66,17 +62,16 @@ class Rules(unittest.TestCase):
 
 
 class Metrics(ClusterCase):
-    """Three nodes and an agent that use every feature for which there is an alert. Needs root, for the disks."""
+    """Three nodes and an agent that use every feature for which there is an alert."""
 
     @classmethod
     def prepare(cls):
         cluster = cls.cluster
-        cluster.disk_size = 1024 * MIB
         recipient = run(tools.chancery(), "backup", "keygen", "--out", cluster.directory / "backup.key").split()[0]
-        cls.backups = cluster.directory / "backups"
-        cls.backups.mkdir()
+        backups = cluster.directory / "backups"
+        backups.mkdir()
         cluster.config = f"""
-            backup = {{ recipients = ["{recipient}"], dir = "{cls.backups}", every = "1m" }}
+            backup = {{ recipients = ["{recipient}"], dir = "{backups}", every = "1m" }}
             journal = {{ file = "{cluster.directory / "journal"}" }}
             {Sink(cluster).config()}
         """
@@ -130,56 +125,6 @@ class Metrics(ClusterCase):
         for kind, days in lifetimes.items():
             expiry = node.metric(f'expiry_timestamp_seconds{{kind="{kind}",name=""}}')
             self.assertAlmostEqual(expiry, time.time() + days * DAY, delta=3600, msg=kind)
-
-    def test_sealed_node_alerts(self):
-        node = self.cluster.leader()
-        self.assert_alert(
-            ("ChanceryNodeSealed", node.health),
-            cause=lambda: self.cluster.cli("seal", "seal", "--socket", node.data / "admin.sock"),
-            check=lambda: self.assertEqual((node.metric("raft_leader"), node.metric("node_lease")), (0, 0)),
-            repair=node.restart,
-        )
-
-    def test_low_disk_alerts(self):
-        node = self.cluster.nodes[1]
-        filler, critical = node.data.parent / "filler", ("ChanceryDiskAlmostFull", node.health)
-        self.assert_alert(
-            ("ChanceryDiskLow", node.health),
-            cause=lambda: run("fallocate", "--length", shutil.disk_usage(node.data).free - 120 * MIB, filler),
-            check=lambda: wait_for(critical, lambda: critical in self.prometheus.firing()),
-            repair=filler.unlink,
-        )
-
-    def test_old_backup_alerts(self):
-        node, moved = self.cluster.nodes[0], self.backups.with_name("moved")
-
-        def replace_directory_with_file():
-            self.backups.rename(moved)
-            self.backups.touch()
-
-        def restore_directory():
-            self.backups.unlink()
-            moved.rename(self.backups)
-
-        self.assert_alert(
-            ("ChanceryBackupOld", node.health),
-            cause=replace_directory_with_file,
-            check=lambda: self.assertGreater(node.metric("backup_failures_total"), 0),
-            repair=restore_directory,
-        )
-
-    def assert_alert(self, alert, cause, check, repair):
-        """Checks that an alert is silent, fires after `cause`, and ends after `repair`."""
-        wait_for(f"{alert} to be silent", lambda: alert not in self.prometheus.firing())
-        step(f"causing {alert[0]}")
-        cause()
-        try:
-            # A backup is old after two intervals of one minute.
-            wait_for(f"{alert} to fire", lambda: alert in self.prometheus.firing(), timeout=240)
-            check()
-        finally:
-            repair()
-        wait_for(f"{alert} to end", lambda: alert not in self.prometheus.firing())
 
     def make_requests(self):
         """Makes an encryption, and a call with an invalid credential."""

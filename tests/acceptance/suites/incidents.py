@@ -330,7 +330,7 @@ class Nodes(IncidentCase):
         node.env = {"LD_PRELOAD": tools.libfaketime()} | faketime
         node.restart()
         node.env = {}
-        self.alert("ClockSkew", node, "(?i)clock").says("It needs no restart")
+        self.alert("ClockSkew", node, r"(FAIL|warn) +clock .*(18|19|20)").says("It needs no restart")
         self.cluster.write("skew.new", "+0").rename(clock)
         self.wait_until_silent({"ChanceryClockSkew"})
         node.restart()
@@ -536,7 +536,7 @@ class Restarts(IncidentCase):
             node.process.kill()
 
         self.alert("NoNodeReady", None, "failed on 3 of 3 nodes").says("If they do not respond")
-        self.alert("AgentDisconnected", host, "no node responded", **host_options).says("it reconnects by itself")
+        self.alert("AgentDisconnected", host, "no node responded", **host_options).says("reconnects by itself")
         self.alert("AgentNotServing", proxy, "mesh_policy_current 0", **proxy_options)
         self.alert("AgentNotServing", host, "renewal_overdue 1", **host_options).says("If the agent is disconnected")
 

@@ -56,8 +56,8 @@ impl Report {
     /// Returns the last failure, which is the one that stopped the run if any did.
     pub(super) fn into_result(mut self) -> Result<(), Failure> {
         let count = counted(self.failed.len() as u64 + self.remaining, "path");
-        let Some(Failed { error, .. }) = self.failed.pop() else { return Ok(()) };
-        Err(error.with_prefix(&format!("{count} may still need an old key version")))
+        let Some(Failed { path, error }) = self.failed.pop() else { return Ok(()) };
+        Err(error.with_prefix(&format!("{count} may still need an old key version: {}", printable(&path))))
     }
 }
 

@@ -380,6 +380,7 @@ crate::rpc::method!(
 /// A claim is named literally, as in `<https://example.org/groups`,> or by its path, as in `realm_access/roles`. Within a
 /// path's segment, write `/` as `~1` and `~` as `~0`.
 #[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct Issuer {
     /// Resource name: `issuers/{name}`.
     #[prost(string, tag = "1")]
@@ -1272,7 +1273,6 @@ pub struct GetLoginOptionsResponse {
     pub audience: ::prost::alloc::string::String,
 }
 /// An issuer at which people can log in.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct LoginOption {
@@ -1540,6 +1540,36 @@ crate::rpc::method!(
     RevokeAccessTokensRequest, RevokeAccessTokensResponse
 );
 /// Redacts fields marked `debug_redact`, showing at most their length.
+impl ::core::fmt::Debug for Issuer {
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        f.debug_struct("Issuer")
+            .field("name", &self.name)
+            .field("url", &self.url)
+            .field("jwks", &self.jwks)
+            .field("use_discovery", &self.use_discovery)
+            .field("ca_certificates", &self.ca_certificates)
+            .field("username_claim", &self.username_claim)
+            .field("groups_claim", &self.groups_claim)
+            .field("required_claims", &self.required_claims)
+            .field("client_id", &self.client_id)
+            .field("scopes", &self.scopes)
+            .field("login_ttl", &self.login_ttl)
+            .field("mfa_acr_values", &self.mfa_acr_values)
+            .field("accept_bearer_jwts", &self.accept_bearer_jwts)
+            .field("mesh_audiences", &self.mesh_audiences)
+            .field("signals_audience", &self.signals_audience)
+            .field("status", &self.status)
+            .field("fetch_error", &self.fetch_error)
+            .field("update_time", &self.update_time)
+            .field("etag", &self.etag)
+            .field("ignore_username_case", &self.ignore_username_case)
+            .field("require_verified_email", &self.require_verified_email)
+            .field("warnings", &self.warnings)
+            .field("public_client_secret", &::core::format_args!("<{} bytes>", self.public_client_secret.len()))
+            .finish()
+    }
+}
+/// Redacts fields marked `debug_redact`, showing at most their length.
 impl ::core::fmt::Debug for CreateScimTokenResponse {
     fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
         f.debug_struct("CreateScimTokenResponse")
@@ -1557,6 +1587,19 @@ impl ::core::fmt::Debug for ReceiveSecurityEventRequest {
             .field("token", &::core::format_args!("<{} bytes>", self.token.len()))
             .field("request_id", &self.request_id)
             .field("validate_only", &self.validate_only)
+            .finish()
+    }
+}
+/// Redacts fields marked `debug_redact`, showing at most their length.
+impl ::core::fmt::Debug for LoginOption {
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        f.debug_struct("LoginOption")
+            .field("name", &self.name)
+            .field("url", &self.url)
+            .field("client_id", &self.client_id)
+            .field("scopes", &self.scopes)
+            .field("ca_certificates", &self.ca_certificates)
+            .field("public_client_secret", &::core::format_args!("<{} bytes>", self.public_client_secret.len()))
             .finish()
     }
 }

@@ -391,7 +391,8 @@ impl Upstream for Cluster {
         let (cluster, changes) = (self.clone(), self.changes());
         Ok(futures::stream::unfold((cluster, changes), |(cluster, mut changes)| async move {
             changes.changed().await.ok()?;
-            Some((Ok(cluster.snapshot()), (cluster, changes)))
+            let refusal = cluster.state.lock().forced_error.clone().filter(|e| matches!(e, UpstreamError::Refused(_)));
+            Some((refusal.map_or_else(|| Ok(cluster.snapshot()), Err), (cluster, changes)))
         })
         .boxed())
     }

@@ -8,7 +8,6 @@ use types::{Reason, Refusal, Time};
 use super::{AgentCandidate, Attributes, Evidence, EvidenceVerifier, check_size};
 use crate::bundle::jwks;
 use crate::federation::{Endpoint, EndpointProfile};
-use crate::issuer::is_email_verified;
 use crate::jwt::{HeaderRules, UnverifiedToken};
 
 /// Maximum nesting depth of claims. Deeper claims are ignored.
@@ -100,6 +99,30 @@ impl EvidenceVerifier for TokenIssuer {
                 .to_owned(),
         )
     }
+}
+
+/// Returns whether the issuer has verified the address in the claim `name`, or `None` if the token does not say. Only
+/// `true` counts, also as a string, which Amazon Cognito sends.
+pub(crate) fn is_email_verified(token: &Map<String, Value>, name: &str) -> Option<bool> {
+    let own = format!("{name}_verified");
+    let mut flags = [own.as_str(), "email_verified"].into_iter().filter_map(|name| find_claim(token, name));
+    flags.find(|flag| !flag.is_null()).map(|flag| flag.as_bool() == Some(true) || flag.as_str() == Some("true"))
+}
+
+/// Returns the claim with this literal name or else this path, which is null if it is absent. Returns `None` if the
+/// path leads through something that is not an object.
+pub(crate) fn find_claim<'a>(token: &'a Map<String, Value>, name: &str) -> Option<&'a Value> {
+    static ABSENT: Value = Value::Null;
+    if let Some(value) = token.get(name) {
+        return Some(value);
+    }
+    let mut segments = name.split('/').map(|segment| segment.replace("~1", "/").replace("~0", "~"));
+    let outermost = token.get(&segments.next()?).unwrap_or(&ABSENT);
+    segments.try_fold(outermost, |value, segment| match value {
+        Value::Object(inner) => Some(inner.get(&segment).unwrap_or(&ABSENT)),
+        Value::Null => Some(value),
+        _ => None,
+    })
 }
 
 /// Returns the values of each claim as text, including nested claims.

@@ -6,7 +6,7 @@ use serde_json::{Map, Value};
 use types::limits::USER_GROUPS_BYTES_MAX;
 
 use super::Claims;
-use crate::attest::claim_values;
+use crate::attest::{claim_values, find_claim};
 
 /// Returns the values of all claims, by path and by literal name. A literal name takes precedence.
 pub(super) fn values(token: &Map<String, Value>) -> Claims {
@@ -31,7 +31,7 @@ pub(super) fn groups(
     name: &str,
 ) -> Result<Option<BTreeSet<String>>, String> {
     let unreadable = || format!("the `{name}` claim must be one group name or a list of names");
-    let groups = match find(token, name).ok_or_else(unreadable)? {
+    let groups = match find_claim(token, name).ok_or_else(unreadable)? {
         Value::Null => None,
         Value::String(text) if name != "scope" && may_be_list(text) => return Err(unreadable()),
         Value::String(_) | Value::Number(_) => claims.get(name),
@@ -65,30 +65,6 @@ pub(super) fn groups(
         return Err(format!("the names of the user's groups exceed {USER_GROUPS_BYTES_MAX} bytes"));
     }
     Ok(Some(groups.clone()))
-}
-
-/// Returns whether the issuer has verified the address in the claim `name`, or `None` if the token does not say. Only
-/// `true` counts, also as a string, which Amazon Cognito sends.
-pub(crate) fn is_email_verified(token: &Map<String, Value>, name: &str) -> Option<bool> {
-    let own = format!("{name}_verified");
-    let mut flags = [own.as_str(), "email_verified"].into_iter().filter_map(|name| find(token, name));
-    flags.find(|flag| !flag.is_null()).map(|flag| flag.as_bool() == Some(true) || flag.as_str() == Some("true"))
-}
-
-/// Returns the claim with this literal name or else this path, which is null if it is absent. Returns `None` if the
-/// path leads through something that is not an object.
-fn find<'a>(token: &'a Map<String, Value>, name: &str) -> Option<&'a Value> {
-    static ABSENT: Value = Value::Null;
-    if let Some(value) = token.get(name) {
-        return Some(value);
-    }
-    let mut segments = name.split('/').map(|segment| segment.replace("~1", "/").replace("~0", "~"));
-    let outermost = token.get(&segments.next()?).unwrap_or(&ABSENT);
-    segments.try_fold(outermost, |value, segment| match value {
-        Value::Object(inner) => Some(inner.get(&segment).unwrap_or(&ABSENT)),
-        Value::Null => Some(value),
-        _ => None,
-    })
 }
 
 /// Returns whether a string may hold several names. The commas of an LDAP name such as `CN=a,OU=b` do not count.

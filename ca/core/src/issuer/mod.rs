@@ -15,9 +15,8 @@ use types::limits::{
 };
 use types::{Authentication, CredentialKind, IssuerName, Millis, Reason, Refusal, Time, UserId};
 
-pub(crate) use self::claims::is_email_verified;
 use crate::JwtKey;
-use crate::attest::TokenIssuer;
+use crate::attest::{TokenIssuer, is_email_verified};
 use crate::bundle::jwks;
 use crate::federation::{Endpoint, EndpointProfile};
 use crate::jwt::{HeaderRules, UnverifiedToken, decode, parse_numeric_date};

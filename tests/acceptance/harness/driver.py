@@ -5,7 +5,8 @@ The program configures its SDK from the environment, and answers each JSON line 
     {"op": OPERATION, "key": SHORT_NAME, "context": {NAME: VALUE}, "aad": BASE64, "data": BASE64}
     {"data": BASE64} or {"error": TEXT}
 
-The operations are `encrypt_value`, `decrypt_value`, `encrypt_stream` and `decrypt_stream`.
+The operations are `encrypt_value`, `decrypt_value`, `encrypt_stream`, `decrypt_stream` and `rewrap`. With an empty key,
+`rewrap` keeps the key of the data.
 """
 
 import json

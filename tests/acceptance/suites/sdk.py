@@ -4,6 +4,9 @@ docs/sdk.md, docs/sdk-go.md and docs/sdk-python.md describe the same behavior fo
 """
 
 import contextlib
+import functools
+import hashlib
+import hmac
 import itertools
 import json
 import os
@@ -89,6 +92,41 @@ class Compatibility(unittest.TestCase):
             self.assertTrue(convert(driver.call("encrypt_stream", plaintext, context=context), "decrypt") == plaintext)
             ciphertext = convert(plaintext, "encrypt", "orders")
             self.assertTrue(driver.call("decrypt_stream", ciphertext, context=context) == plaintext)
+
+    def test_each_sdk_and_the_command_line_rewrap(self):
+        cluster, context, plaintext = self.cluster, {"a": "b"}, os.urandom(2 * SEGMENT + 20)
+        cluster.cli("key", "create", "old")
+        encrypt = functools.partial(self.drivers[0].call, "encrypt_value", key="old", context=context)
+        data_key = os.urandom(32)
+        files = {"unary": encrypt(plaintext[:1000]), "envelope": encrypt(plaintext)}
+        files["legacy"] = legacy_file(data_key, encrypt(data_key), context, plaintext[:1000])
+        cluster.cli("key", "rotate", "old")
+
+        results = []
+        for driver, (name, data), key in itertools.product(self.drivers, files.items(), ("", "chacha")):
+            # The header of an envelope file is enough.
+            length = len(data) if name == "unary" else ENVELOPE_HEADER
+            results.append((driver.name, name, driver.call("rewrap", data[:length], key, context) + data[length:]))
+            self.assertRaisesRegex(CommandFailed, "INVALID_CIPHERTEXT", driver.call, "rewrap", data, key)
+
+        directory = cluster.directory / "archive"
+        directory.mkdir()
+        for name, data in files.items():
+            (directory / name).write_bytes(data)
+            (directory / name).chmod(0o400)
+        # Without this, root may write to read-only files.
+        unprivileged = ["setpriv", "--bounding-set=-dac_override"] if os.geteuid() == 0 else []
+        run(*unprivileged, tools.chancery(), "rewrap", "--context", "a=b", directory, env=cluster.cli_environment())
+        self.assertEqual({path.stat().st_mode & 0o777 for path in directory.iterdir()}, {0o400})
+        results += [("cli", path.name, path.read_bytes()) for path in directory.iterdir()]
+
+        cluster.cli("key", "disable", "old", "--version", "1")
+        for reader, (writer, name, data) in itertools.product(self.drivers, results):
+            with self.subTest(writer=writer, file=name, reader=reader.name):
+                expected = plaintext if name == "envelope" else plaintext[:1000]
+                self.assertTrue(reader.call("decrypt_stream", data, context=context) == expected)
+                with self.assertRaisesRegex(CommandFailed, "KEY_DISABLED"):
+                    reader.call("decrypt_stream", files[name], context=context)
 
     def test_each_sdk_decrypts_the_java_example(self):
         arguments = [self.cluster.nodes[0].address, "namespaces/default/keys/orders", "4111 1111"]
@@ -269,6 +307,22 @@ def start_driver(cluster, language, env):
     else:
         command = [tools.go_driver() if language == "go" else tools.rust_driver()]
     return Driver(cluster, language, command, env)
+
+
+def legacy_file(data_key, wrapped, context, plaintext):
+    """A legacy envelope file with one segment, as docs/spec/ciphertext.md specifies it."""
+
+    def prefixed(*parts):
+        return b"".join(len(part).to_bytes(4, "big") + part for part in parts)
+
+    prefix, salt = wrapped[:5] + b"\3" + wrapped[6:26], os.urandom(32)
+    pairs = prefixed(*(text.encode() for pair in sorted(context.items()) for text in pair))
+    info = prefix + hashlib.sha512(prefixed(b"default", pairs, b"", wrapped)).digest()
+    prk = hmac.digest(salt, data_key, "sha512")
+    key, commitment = (hmac.digest(prk, label + info + b"\1", "sha512")[:32] for label in (b"enc", b"commit"))
+    program = "from cryptography.hazmat.primitives.ciphers.aead import AESGCM\n"
+    program += f"print(AESGCM({key}).encrypt({bytes(11) + bytes([1])}, {plaintext}, None).hex())"
+    return prefix + salt + commitment + prefixed(wrapped) + bytes.fromhex(run(python(), "-c", program))
 
 
 def tampered(data):

@@ -20,6 +20,7 @@ def execute(client, request):
         "decrypt_value": lambda: client.decrypt(data, **binding),
         "encrypt_stream": lambda: client.encrypt_stream(request["key"], io.BytesIO(data), **binding).read(),
         "decrypt_stream": lambda: client.decrypt_stream(io.BytesIO(data), **binding).read(),
+        "rewrap": lambda: client.rewrap(data, key=request["key"] or None, **binding),
     }
     return operations[request["op"]]()
 

@@ -48,6 +48,8 @@ func execute(ctx context.Context, client *chancery.Client, r request) ([]byte, e
 		return client.Encrypt(ctx, r.Key, r.Data, associated)
 	case "decrypt_value":
 		return client.Decrypt(ctx, r.Data, associated)
+	case "rewrap":
+		return client.Rewrap(ctx, r.Key, r.Data, associated)
 	case "encrypt_stream":
 		var encrypted bytes.Buffer
 		writer, err := client.EncryptStream(ctx, r.Key, &encrypted, associated)

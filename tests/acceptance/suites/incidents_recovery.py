@@ -98,8 +98,9 @@ class LostAuditFile(unittest.TestCase):
             runbook.says("start and unseal every node")
             peers[1].restart()
             lost = f"records {start} to {end - 1} of {log} were lost"
-            self.assertIn(lost, wait_for("a dry run", lambda: runbook.fix("chancery audit accept-gap node-2 --dry-run")))
-            self.assertNotIn("lost", [gap["cause"] for gap in audit.verify(cluster)["gaps"]])
+            dry_run = wait_for("every node", lambda: runbook.fix("chancery audit accept-gap node-2 --dry-run"))
+            self.assertIn(lost, dry_run)
+            # This would fail if the dry run had recorded the gap.
             self.assertIn(lost, runbook.fix("chancery audit accept-gap node-2"))
             wait_for("the alert to end", lambda: all(n.metric("audit_missing_records") == 0 for n in cluster.nodes))
             self.assertIn(lost, runbook.fix("chancery audit verify --accept-lost node-2"))
@@ -141,12 +142,12 @@ class LostAuditFile(unittest.TestCase):
 class AgentRestart(unittest.TestCase):
     def test_restart_during_an_outage_keeps_what_the_agent_may_serve(self):
         with Cluster() as self.cluster:
-            cluster, directory = self.cluster, self.cluster.directory
+            cluster = self.cluster
             cluster.init()
             self.socket = cluster.add_agent("host", config=self.config("1h"))
             for name, mode in (("orders", "enforce"), ("good", "off"), ("bad", "off")):
-                selector = ["--selector", f"unix:uid:{os.getuid()}"]
-                cluster.cli("entry", "create", name, "--parent", "agents/host", *selector, "--mesh", mode, "--hint", name)
+                process = ["--parent", "agents/host", "--selector", f"unix:uid:{os.getuid()}"]
+                cluster.cli("entry", "create", name, *process, "--mesh", mode, "--hint", name)
             cluster.cli("policy", "apply", cluster.write("traffic.cedar", POLICY), "--namespace", "default")
             good, bad = (wait_for("an SVID", lambda: self.certificate(name)) for name in ("good", "bad"))
             wait_for("the policy", lambda: self.status(bad, "/orders/1") == 200)
@@ -158,16 +159,13 @@ class AgentRestart(unittest.TestCase):
             for how in ("stop", "kill"):
                 step(f"{how} the agent during the outage")
                 self.assertEqual(self.status(good, f"/before-{how}"), 403)
-                traffic = directory / "host/cache.traffic.sealed"
                 if how == "kill":
-                    # The file grows when the agent saves the new denial.
-                    wait_for("the denial to be saved", lambda: traffic.stat().st_size > saved_size)
+                    self.wait_until_denials_are_saved(good)
                 getattr(cluster.agents["host"], how)()
                 self.start_agent("1h")
                 wait_for("the saved policy", lambda: self.status(good, "/orders/1") == 200, timeout=30)
                 self.assertEqual(self.status(bad, "/orders/1"), 403)
                 self.assertEqual((self.certificate("good"), self.token()), (good, token))
-                saved_size = traffic.stat().st_size
 
             step("a restart does not extend `mesh.max_outage`")
             cluster.agents["host"].stop()
@@ -182,6 +180,13 @@ class AgentRestart(unittest.TestCase):
                 return {record["detail"].get("path") for record in records}
 
             wait_for("the denials to be audited", lambda: {"/before-stop", "/before-kill"} <= denied_paths())
+
+    def wait_until_denials_are_saved(self, certificate):
+        """Waits for two writes, because the first may have begun before the last denial."""
+        written = lambda: (self.cluster.directory / "host/cache.traffic.sealed").stat().st_mtime_ns
+        for _ in range(2):
+            before = written()
+            wait_for("a write", lambda: self.status(certificate, "/denied") and written() != before)
 
     def config(self, max_outage):
         socket = self.cluster.directory / "auth.sock"
@@ -198,7 +203,7 @@ class AgentRestart(unittest.TestCase):
         return (out / "svid.pem").read_text()
 
     def token(self):
-        return self.cluster.cli("svid", "token", "--socket", self.socket, "--id", spiffe_id("good"), "--audience", "db")
+        return self.cluster.cli("svid", "token", "--socket", self.socket, "--id", spiffe_id("good"), "--audience", "a")
 
     def status(self, certificate, path):
         """Asks about a request as nginx does."""

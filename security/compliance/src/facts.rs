@@ -204,7 +204,7 @@ pub struct Log {
     pub integrity: Integrity,
     /// The time of the oldest record that is not in the archive, if any.
     pub oldest_unarchived: Option<Time>,
-    /// If records were lost with a removed node: their number, and when the node was last seen.
+    /// If records were lost: their number, and a time that none of them is newer than.
     pub lost: Option<(u64, Time)>,
 }
 

@@ -22,9 +22,9 @@ pub(super) static CHECKS: &[Check] = &[
     Check {
         id: "audit-completeness",
         title: "No audit records were lost in the last year",
-        description: "Fails for the log of a node that was removed in the last 365 days before another node had \
-                      copied all of its committed records. The records cannot be recovered, so document the loss in \
-                      an exception.",
+        description: "Fails for a log that lost committed records in the last 365 days, because its node was removed \
+                      or a file was deleted before another node had copied them. The records cannot be recovered, so \
+                      document the loss in an exception.",
         remediation: "chancery compliance exception create NAME --check audit-completeness --owner OWNER --reason \
                       REASON --duration 365d",
         rule: audit_completeness,
@@ -83,7 +83,7 @@ fn audit_integrity(facts: &Facts) -> Outcome {
 fn audit_completeness(facts: &Facts) -> Outcome {
     Outcome::each("audit logs", &facts.logs, |log| {
         let (count, time) = log.lost.filter(|(_, time)| facts.time.since(*time) <= YEAR)?;
-        Some((&log.resource, format!("records lost with its node, which was last seen at {time}: {count}")))
+        Some((&log.resource, format!("lost records from {time} or earlier: {count}")))
     })
 }
 

@@ -20,7 +20,7 @@ use config::SinkTarget;
 use kernel::node::Node;
 use kernel::node::unsealed::{UnsealedNode, effective_time};
 use state::State;
-use state::rows::CloseCause;
+use state::rows::{AuditLog, CloseCause};
 use types::{Reason, Refusal, Time};
 
 use self::activity::ActivitySearch;
@@ -42,14 +42,13 @@ pub(crate) async fn assess(node: &Arc<Node>, unsealed: &UnsealedNode) -> Result<
     let now = effective_time(&state);
 
     let mut logs = Vec::new();
-    for (head, integrity) in verifier.verify_all(store, retained_logs(&state), now).await {
+    for (head, integrity) in verifier.verify_all(store, unbroken_logs(&state), now).await {
         let row = state.audit_log(head.log);
-        let lost = row.closed.filter(|log| log.cause != CloseCause::Restored && log.head.size < log.committed_size);
         logs.push(Log {
             resource: format!("logs/{}", head.log),
             integrity,
-            oldest_unarchived: record_time(store, head, row.archive_end.max(row.pruned.size())).await,
-            lost: lost.map(|log| (log.committed_size - log.head.size, log.last_seen)),
+            oldest_unarchived: record_time(store, head, row.skip_lost(row.archive_end.max(row.pruned.size()))).await,
+            lost: lost_records(store, head, &row, now).await,
         });
     }
     let has_all_records = logs.iter().all(|log| !matches!(log.integrity, Integrity::UnavailableSince(_)));
@@ -95,6 +94,24 @@ fn retained_logs(state: &State) -> Vec<(Head, u64)> {
     state.audit_heads().into_iter().map(|head| (head, state.audit_log(head.log).pruned.size())).collect()
 }
 
+/// Like [`retained_logs`], but starts after the last lost range, because the head proves no earlier record.
+fn unbroken_logs(state: &State) -> Vec<(Head, u64)> {
+    let after_lost = |head: Head| state.audit_log(head.log).lost.last().map_or(0, |lost| lost.end);
+    retained_logs(state).into_iter().map(|(head, first)| (head, first.max(after_lost(head)))).collect()
+}
+
+/// Returns how many records of a log were lost, and a time that none of them is newer than.
+async fn lost_records(store: &AuditStore, head: Head, row: &AuditLog, now: Time) -> Option<(u64, Time)> {
+    let accepted: u64 = row.lost.iter().map(|lost| lost.end.saturating_sub(lost.before.size)).sum();
+    if let Some(log) = row.closed.filter(|log| log.cause != CloseCause::Restored && log.head.size < log.committed_size)
+    {
+        return Some((accepted + (log.committed_size - log.head.size), log.last_seen));
+    }
+    let next = row.lost.last()?.end.max(row.pruned.size());
+    let latest = row.closed.map_or(now, |log| log.last_seen);
+    Some((accepted, record_time(store, head, next).await.unwrap_or(latest)))
+}
+
 async fn local_node(node: &Node, unsealed: &UnsealedNode, state: &State) -> LocalNode {
     let (config, journal) = (&node.config.audit, unsealed.journal.status());
     let mut remote_sinks = Vec::new();
@@ -124,9 +141,8 @@ async fn local_node(node: &Node, unsealed: &UnsealedNode, state: &State) -> Loca
 /// Returns a time after which no record was pruned or lost.
 async fn history_start(store: &AuditStore, state: &State, now: Time) -> Time {
     let mut start = Time::EPOCH;
-    for (head, first) in retained_logs(state) {
-        let state::rows::AuditLog { closed, lost, .. } = state.audit_log(head.log);
-        let first = lost.last().map_or(first, |lost| lost.end.max(first));
+    for (head, first) in unbroken_logs(state) {
+        let closed = state.audit_log(head.log).closed;
         if first > 0 {
             let end = closed.map_or(now, |log| log.last_seen);
             start = start.max(record_time(store, head, first).await.unwrap_or(end));

@@ -4,6 +4,7 @@
 //! in which the lost nodes are removed and no key version or node ID is reused. The node keeps its seals.
 
 use std::io;
+use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -278,7 +279,8 @@ fn copy_audit_logs(
         for head in generation.state.audit_heads().into_iter().filter(|head| head.log != LogName::Cluster) {
             let mut writer =
                 AuditLogWriter::start(&new, &generation.state, head.log).map_err(|error| failed(&error))?;
-            copy_records(&old, &mut writer, head.size).map_err(|error| {
+            let parts = generation.state.audit_log(head.log).without_lost(writer.end.size()..head.size);
+            copy_parts(&old, &mut writer, parts).map_err(|error| {
                 failed(&format!(
                     "cannot copy the audit log of {log} ({error}): free disk space, or move `audit/{log}` out of the \
                      data directory to recover without that log",
@@ -317,6 +319,18 @@ fn copy_cluster_log(
         writer.append(page.to_vec()).map_err(|error| failed(&error))?;
     }
     if new.head(LogName::Cluster) == Some(expected) { Ok(()) } else { Err(incomplete()) }
+}
+
+/// Appends the given ranges of the writer's log. The records between them were accepted as lost.
+fn copy_parts(old: &AuditStore, writer: &mut AuditLogWriter<'_>, parts: Vec<Range<u64>>) -> io::Result<()> {
+    for Range { start, end } in parts {
+        if start > writer.end.size() {
+            let first = Handle::current().block_on(old.read(writer.log, start, end, 0));
+            writer.end = first.map_err(io::Error::other)?.start;
+        }
+        copy_records(old, writer, end)?;
+    }
+    Ok(())
 }
 
 /// Appends the records that `old` has of the writer's log, up to index `end`.

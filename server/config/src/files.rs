@@ -93,8 +93,10 @@ fn check_receiver(secret_file: Option<&PathBuf>, tls: Option<&SinkTls>) -> Resul
     pki_file::certified_key(certificate, key).map(drop).map_err(|error| error.to_string())
 }
 
+/// The file may be missing, because it may hold this cluster's own roots, which exist only after `cluster init`. Each
+/// use of it then fails with an error in the log.
 fn check_roots(path: Option<&PathBuf>) -> Result<(), String> {
-    let Some(path) = path else { return Ok(()) };
+    let Some(path) = path.filter(|path| !matches!(path.try_exists(), Ok(false))) else { return Ok(()) };
     check_rereadable(path)?;
     pki_file::certificates(path).map(drop).map_err(|error| error.to_string())
 }
@@ -127,14 +129,14 @@ mod tests {
         for (settings, expected) in [
             (sink("type = 'file', path = 'DIR/pipe'"), "not a regular file"),
             (sink("type = 'file', path = 'DIR/typo/audit.jsonl'"), "cannot open its directory"),
-            (sink("type = 'syslog', address = 'a.example:1', ca_file = 'DIR/typo'"), "typo"),
+            (sink("type = 'syslog', address = 'a.example:1', ca_file = 'DIR/pipe'"), "is a pipe"),
             (sink("type = 'webhook', endpoint = 'https://a.example', secret_file = 'DIR/pipe'"), "is a pipe"),
             ("tracing = { url = 'https://a.example', headers_file = 'DIR/typo' }".to_owned(), "`[tracing]`"),
             (
                 "signals.poll = [{ issuer = 'a', url = 'https://a.example', token_file = 'DIR/typo' }]".to_owned(),
                 "typo",
             ),
-            ("web.authorities = 'DIR/typo'".to_owned(), "`web.authorities`"),
+            ("web.authorities = 'DIR/pipe'".to_owned(), "`web.authorities`"),
             ("tls = { certificate = 'DIR/c', key = 'DIR/pipe' }".to_owned(), "is a pipe"),
         ] {
             let error = check(&settings).expect_err(&settings);

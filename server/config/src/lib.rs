@@ -885,7 +885,9 @@ mod tests {
     fn backups_and_journal_go_to_a_path_or_a_bucket() {
         let resolved =
             |text: &str| Config::resolve(Settings::from_toml(&format!("data_dir = '/d'\n{text}")).expect("valid"));
-        let config = resolved("backup.url = 's3://b/backups/'\njournal.url = 's3://j'").expect("resolves");
+        let schedule = "every = '1h', recipients = ['age1ql3z7hjy54pw3hyww5ayyfg7zqgvc7w3j2elw8zmrj2kg5sfn9aqmcac8p']";
+        let config = resolved(&format!("backup = {{ url = 's3://b/backups/', {schedule} }}\njournal.url = 's3://j'"));
+        let config = config.expect("resolves");
         assert_eq!(config.backup.bucket.expect("is set").to_string(), "s3://b/backups");
         assert_eq!(config.journal_bucket.expect("is set").to_string(), "s3://j");
         for (text, expected) in [

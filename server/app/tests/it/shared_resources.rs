@@ -195,7 +195,7 @@ async fn one_caller_leaves_memory_for_the_partial_requests_of_others() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn watch_sends_a_large_namespace_in_parts() {
     let (cluster, admin) = set_up().await;
-    admin.enroll_agent("edge", &["default"]).await;
+    admin.enroll_agent("edge", &["namespaces/default"]).await;
     for batch in 0..3 {
         let create = |number| {
             let mut request = entry_request(&format!("e{batch}-{number}"));

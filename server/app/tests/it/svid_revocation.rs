@@ -306,7 +306,14 @@ async fn replaced_agent_is_rejected_without_final_snapshot() {
     let mut updates = replaced.agents().watch(ca::WatchRequest::default()).await.expect("opens");
     updates.next().await.expect("stream should continue").expect("initial snapshot");
     enroll_agent(&nodes, &client, "edge", &[]).await;
-    assert_eq!(updates.next().await.map(drop).map_err(|error| error.reason()), Err(Some(Reason::CredentialRejected)));
+    let error = loop {
+        match updates.next().await {
+            // A new cluster may still change its bundle.
+            Ok(update) => assert!(update.as_ref().is_some_and(|update| update.incremental), "{update:?}"),
+            Err(error) => break error,
+        }
+    };
+    assert_eq!(error.reason(), Some(Reason::CredentialRejected));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]

@@ -121,6 +121,9 @@ class LostAuditFile(unittest.TestCase):
             assert_reports_the_gap(audit.verify, cluster)
             records = cluster.json("audit", "search", "--action", "AcceptGap")["records"]
             self.assertIn(f"{start}..{end}", [each["detail"].get("lost") for each in records])
+            with self.assertRaisesRegex(CommandFailed, f"(?s)exited with 10.*lost records from .*: {end - start}"):
+                cluster.cli("compliance", "check", "--check", "audit-completeness")
+            wait_for("intact logs", lambda: cluster.cli("compliance", "check", "--check", "audit-integrity", "--strict"))
 
             own = lambda: [event for event in sink.events() if event["metadata"]["log_name"] == log]
             wait_for("the sink", lambda: any(event["metadata"].get("sequence") == record["index"] for event in own()))
@@ -137,6 +140,15 @@ class LostAuditFile(unittest.TestCase):
                 assert_reports_the_gap(audit.verify_offline, directory, key)
             shutil.rmtree(export / f"{log}.before-{start}")
             self.assertFalse(audit.verify_offline(export, key, "--accept-lost", log)["ok"])
+
+            step("a quorum recovery keeps the records on both sides of the gap")
+            cluster.cli("cluster", "recover", "--data-dir", peers[0].data, "--no-quarantine")
+            cluster.nodes = [peers[0]]
+            peers[0].restart()
+            self.assertTrue(all(audit.find(cluster, marker) for marker in (early, late)))
+            report = audit.verify(cluster, "--accept-lost", log)
+            self.assertEqual([each["findings"] for each in report["logs"] if each["log"] == log], [[]], report)
+            self.assertIn(gaps[0], report["gaps"])
 
 
 class AgentRestart(unittest.TestCase):

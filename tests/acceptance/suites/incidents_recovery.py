@@ -123,7 +123,7 @@ class LostAuditFile(unittest.TestCase):
             self.assertIn(f"{start}..{end}", [each["detail"].get("lost") for each in records])
             with self.assertRaisesRegex(CommandFailed, f"(?s)exited with 10.*lost records from .*: {end - start}"):
                 cluster.cli("compliance", "check", "--check", "audit-completeness")
-            wait_for("intact logs", lambda: cluster.cli("compliance", "check", "--check", "audit-integrity", "--strict"))
+            wait_for("integrity", lambda: cluster.cli("compliance", "check", "--check", "audit-integrity", "--strict"))
 
             own = lambda: [event for event in sink.events() if event["metadata"]["log_name"] == log]
             wait_for("the sink", lambda: any(event["metadata"].get("sequence") == record["index"] for event in own()))

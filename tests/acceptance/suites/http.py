@@ -67,7 +67,7 @@ class JsonApi(unittest.TestCase):
         # Half of all checksums are too large for a signed 32-bit integer.
         self.assertEqual(run(program, self.curl.url, self.curl.ca_file, token, "generated"), "100 succeeded\n")
 
-    def test_update_mask_has_two_spellings(self):
+    def test_field_masks_have_two_spellings(self):
         self.curl(KEYS, {"keyId": "rotating"})
         for mask, period in (("rotation_period", "2592000s"), ("rotationPeriod", "5184000s")):
             status, key = self.curl(f"{KEYS}/rotating", {"updateMask": mask, "rotationPeriod": period}, "-X", "PATCH")
@@ -99,6 +99,7 @@ class JsonApi(unittest.TestCase):
             self.assertEqual((status, body["error"]["details"][0]["reason"]), expected[:2])
             self.assertIn(expected[2], body["error"]["message"])
 
+    # This name sorts last, because the calls can change anything, including the CA that curl trusts.
     def test_schemathesis_finds_no_server_error_or_schema_mismatch(self):
         # Without these, almost every generated path would name a namespace or key that does not exist.
         self.curl(KEYS, {"keyId": "fuzzed"})

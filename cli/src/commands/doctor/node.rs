@@ -187,12 +187,12 @@ mod tests {
         check(
             "ready 1\nbackup_last_success_timestamp_seconds 996340\nbackup_failing 1",
             &expect_test::expect![[r#"
-            ok    node     ready
-            skip  clock    no other voter to compare with
-            FAIL  backups  the latest attempt failed; the newest in /backups is 1h1m old
-                           fix: look for `backup` in the node's log
-            ok    journal  no write is failing
-            ok    expiry   no certificate or credential expires soon"#]],
+                ok    node     ready
+                skip  clock    no other voter to compare with
+                FAIL  backups  the latest attempt failed; the newest in /backups is 1h 1m old
+                               fix: look for `backup` in the node's log
+                ok    journal  no write is failing
+                ok    expiry   no certificate or credential expires soon"#]],
         );
     }
 

@@ -43,7 +43,8 @@ fn change_is_audited_with_hashes_and_text() {
     assert_eq!(cluster.state.global_revision(), revision);
     cluster.execute(apply_policies(None, &[("b", "same")], &[])).expect("applied again");
     let documents = &cluster.state.policy_set(None).expect("exists").documents;
-    assert!(documents.values().all(|row| row.revision <= revision), "the same text should change nothing");
+    let newer = documents.iter().filter(|(_, row)| row.revision > revision).map(|(name, _)| name.as_str());
+    assert_eq!(newer.collect::<Vec<_>>(), ["b"], "applying the same text should record a review");
 }
 
 #[test]

@@ -329,7 +329,7 @@ async fn node_names_and_addresses_are_reserved() {
     let registrar = cluster.enroll("registrar", None).await;
     cluster.grant(&registrar, "entry-admin", "cluster").await;
     let (root, registrar) = (Shell(&cluster, &cluster.root), Shell(&cluster, &registrar));
-    root.ok("namespace update default --dns-suffix localhost");
+    root.ok("namespace update default --dns-suffix localhost --dns-suffix chancery.internal");
     root.ok("ca root set-names kms.localhost 192.0.2.10");
     let node_names = ["--ip 127.0.0.1", "--ip ::ffff:127.0.0.1", "--dns localhost", "--dns spiffe.chancery.internal"];
     for name in node_names.into_iter().chain(["--dns kms.localhost", "--ip 192.0.2.10"]) {

@@ -58,11 +58,11 @@ pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &PolicyCommand) -> Hand
     let mut documents = ctx.state.policy_set(namespace).map(|row| row.documents.clone()).unwrap_or_default();
     let mut replaced: BTreeMap<&PolicyName, PolicyDocument> =
         delete.iter().filter_map(|name| Some((name, documents.remove(name)?))).collect();
-    let mut written = Vec::new();
+    let (mut written, mut changed) = (Vec::new(), Vec::new());
     for (name, text) in set {
         let is_unchanged = documents.get(name).is_some_and(|old| old.text == *text && !old.is_outdated);
-        if is_unchanged && ctx.state.version() >= 3 {
-            continue;
+        if !is_unchanged || ctx.state.version() < 3 {
+            changed.push(name);
         }
         let row = PolicyDocument {
             text: text.clone(),
@@ -80,7 +80,7 @@ pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &PolicyCommand) -> Hand
     ctx.audit_long_text(&OLD_FIELDS, &hashes(replaced.iter().map(|(name, old)| (*name, &old.text))));
     ctx.audit_long_text(&NEW_FIELDS, &hashes(written.iter().copied()));
     ctx.audit_long_text(&TEXT_FIELDS, &audit_text(&written));
-    for policy in written.iter().map(|(name, _)| *name).chain(delete) {
+    for policy in changed.into_iter().chain(delete) {
         ctx.add_to_journal(AccessEvent::PolicyChanged { namespace: namespace.cloned(), policy: policy.clone() });
     }
     ctx.state.put_policy_set(scope(namespace), PolicySet { documents, revision: ctx.revision });

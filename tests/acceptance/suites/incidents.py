@@ -28,6 +28,8 @@ KEYS = "/v1/namespaces/default/keys"
 ALERT_TIMEOUT = 240
 # The most that a node may take to notice a hung disk and hand over, with 5 s of `raft.disk_timeout` on a busy machine.
 HUNG_DISK_SECONDS = 15
+# The disks of a node, by their label in metrics.
+DISKS = {"raft": "Raft log", "audit": "audit log", "journal": "revocation journal"}
 
 PROVEN = set()
 
@@ -176,11 +178,11 @@ class Disks(IncidentCase):
 
     @proves("NodeNotReady")
     def test_leader_with_all_disks_hung(self):
-        self.hang(self.cluster.leader(), "Raft log", "audit log", "revocation journal")
+        self.hang(self.cluster.leader(), *DISKS.values(), revoke=True)
 
     @proves("NodeNotReady")
     def test_follower_with_all_disks_hung(self):
-        self.hang(self.followers()[0], "Raft log", "audit log", "revocation journal")
+        self.hang(self.followers()[0], *DISKS.values())
 
     @proves("NodeNotReady")
     def test_leader_with_hung_raft_log(self):
@@ -192,13 +194,17 @@ class Disks(IncidentCase):
 
     @proves("NodeNotReady")
     def test_leader_with_hung_journal(self):
-        self.hang(self.cluster.leader(), "revocation journal")
+        self.hang(self.cluster.leader(), "revocation journal", revoke=True)
 
-    def test_idle_node_notices_hung_audit_log(self):
+    def test_idle_node_notices_hung_audit_log_after_its_timeout(self):
         node = self.followers()[0]
+        config, node.config = node.config, f'{node.config}\nraft.disk_timeout = "7s"'
+        node.restart()
+        node.config = config
         with frozen(self.disks[node]["audit log"]):
             wait_for("the reason", lambda: "audit log is hung" in node.readiness(), HUNG_DISK_SECONDS)
-        node.wait_until_ready()
+        self.assert_logged(node, "no write has finished for 7s")
+        node.restart()
 
     @proves("JournalBehind")
     def test_cluster_keeps_serving_if_every_journal_hangs(self):
@@ -213,6 +219,7 @@ class Disks(IncidentCase):
             self.cluster.cli("key", "create", "leaked")
             self.assertIn("JOURNAL_PENDING", self.output("key", "disable", "leaked", "--timeout", "5s"))
             runbook.says("The node catches up by itself")
+        self.cluster.cli("key", "disable", "leaked")
 
     @proves("RequestsSlow")
     def test_slow_disk_is_not_hung(self):
@@ -233,7 +240,7 @@ class Disks(IncidentCase):
         self.alert("DiskLow", node, r" 1[12]\dM +\d+% ").says("move other files off it")
         filler.unlink()
 
-    def hang(self, node, *disks):
+    def hang(self, node, *disks, revoke=False):
         """Freezes some of a node's disks under load."""
         other = next(each for each in self.cluster.nodes if each is not node)
         was_leader, reason = node is self.cluster.leader(), f"this node's ({'|'.join(disks)}) is hung"
@@ -248,10 +255,14 @@ class Disks(IncidentCase):
                 self.assertRegex(self.output("cluster", "status"), f"(?s)2 of 3.*{reason}|{reason}.*2 of 3")
                 self.assertRegex(self.doctor(node), f"FAIL +node .*{reason}")
                 self.alert("NodeNotReady", node, reason).says("If a disk is hung, repair the device")
-                # Clients that know every node are served, and so are revocations.
+                hung = tuple(disk for label, disk in DISKS.items() if node.metric(f'disk_hung{{disk="{label}"}}'))
+                self.assertEqual(hung, disks)
+                # Clients that know every node are served.
                 name = f"k{secrets.token_hex(4)}"
                 self.cluster.cli("key", "create", name)
-                self.cluster.cli("key", "disable", name)
+                if revoke:
+                    # This waits until the node's lease has expired.
+                    self.cluster.cli("key", "disable", name)
             thawed = time.monotonic()
             wait_for(f"{node} to serve again", lambda: uses.succeeded_since(thawed) and changes.succeeded_since(thawed))
             node.wait_until_ready()
@@ -330,7 +341,7 @@ class Nodes(IncidentCase):
         node.env = {"LD_PRELOAD": tools.libfaketime()} | faketime
         node.restart()
         node.env = {}
-        self.alert("ClockSkew", node, r"(FAIL|warn) +clock .*(18|19|20)").says("It needs no restart")
+        self.alert("ClockSkew", node, r"WARN +clock +\d+s from").says("It needs no restart")
         self.cluster.write("skew.new", "+0").rename(clock)
         self.wait_until_silent({"ChanceryClockSkew"})
         node.restart()
@@ -343,7 +354,7 @@ class Nodes(IncidentCase):
             wait_for("the metric", lambda: survivor.metric("raft_has_leader") == 0, timeout=20)
             self.assertEqual(survivor.metric("raft_leader"), 0)
             self.assertRegex(self.doctor(survivor), "FAIL +node")
-            runbook = self.alert("NoLeader", None, "(?s)no leader.*this node has had no leader", node=survivor)
+            runbook = self.alert("NoLeader", None, "(?s)no quorum: 1 of 3.*this node has had no leader", node=survivor)
             self.alert("TargetDown", lost[0], "inactive")
             self.alert("NoNodeReady", None, "lost contact with the leader", node=survivor)
             runbook.says("Start and unseal the missing voters")

@@ -70,10 +70,10 @@ def corrupt_memory(process, old, new):
 
 
 class SlowLink:
-    """A TCP proxy at `address` that delays each direction by `delay` seconds, and drops connections while `is_cut`."""
+    """A TCP proxy at `address` that delays each direction by `delay` seconds."""
 
     def __init__(self, cluster, target):
-        self.delay, self.is_cut = 0, False
+        self.delay = 0
         self._target = target.split(":")
         self._listener = socket.create_server(("127.0.0.1", free_port()))
         self.address = "%s:%d" % self._listener.getsockname()
@@ -105,7 +105,7 @@ class SlowLink:
 
         sender = _start_thread(send)
         with contextlib.suppress(OSError):
-            while (data := source.recv(1 << 16)) and not self.is_cut:
+            while data := source.recv(1 << 16):
                 pending.put((time.monotonic() + self.delay, data))
         pending.put(None)
         sender.join()
@@ -115,7 +115,7 @@ class Load:
     """A context manager that keeps posting to one node with the credentials of a `Curl`, and records the `calls`."""
 
     def __init__(self, curl, node, path, body, pause=0.05):
-        """`path` and `body` may be functions of the call's number."""
+        """`body` may be a function of the call's number."""
         self.calls = []
         self._tls = ssl.create_default_context(cafile=curl.ca_file)
         self._tls.load_cert_chain(curl.certificate, curl.key)
@@ -138,9 +138,9 @@ class Load:
         with contextlib.closing(http.client.HTTPSConnection(address, context=self._tls, timeout=60)) as connection:
             while not self._stop.wait(pause):
                 start = time.monotonic()
-                url, message = (each(len(self.calls)) if callable(each) else each for each in (path, body))
+                message = body(len(self.calls)) if callable(body) else body
                 try:
-                    connection.request("POST", url, json.dumps(message), {"Content-Type": "application/json"})
+                    connection.request("POST", path, json.dumps(message), {"Content-Type": "application/json"})
                     response = connection.getresponse()
                     result = response.status, response.read().decode()
                 except (OSError, http.client.HTTPException) as error:

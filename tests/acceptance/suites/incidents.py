@@ -34,8 +34,8 @@ DISKS = {"raft": "Raft log", "audit": "audit log", "journal": "revocation journa
 PROVEN = set()
 
 
-def proves(*alerts):
-    """Marks a test that must see each of these alerts fire. They must be silent before it, and end after it."""
+def proves(*alerts, from_the_start=()):
+    """Marks a test that must see each of these alerts fire and end. Only those `from_the_start` may fire before it."""
     names = {f"Chancery{alert}" for alert in alerts}
     PROVEN.update(names)
 
@@ -43,7 +43,7 @@ def proves(*alerts):
         @functools.wraps(test)
         def wrapper(self):
             self.fired = set()
-            self.wait_until_silent(names)
+            self.wait_until_silent(names - {f"Chancery{alert}" for alert in from_the_start})
             test(self)
             self.assertEqual(self.fired, names)
             self.wait_until_silent(names)
@@ -74,8 +74,8 @@ class IncidentCase(ClusterCase):
         self._log_starts = {node: node.process.log.stat().st_size for node in self.cluster.nodes}
 
     def alert(self, name, instance, shows, node=None, labels=None, **options):
-        """Waits for an alert about a node, an address or (with None) the cluster. Runs the diagnosis of its runbook,
-        whose output must match `shows`, and returns the runbook."""
+        """Waits for an alert with these `labels` about a node, an address or (with None) the cluster. Runs the
+        diagnosis of its runbook, whose output must match `shows`, and returns the runbook."""
         name, address = f"Chancery{name}", getattr(instance, "health", instance)
         labels = {"alertname": name, "alertstate": "firing", "instance": address} | (labels or {})
         selector = ",".join(f'{label}="{value or ""}"' for label, value in labels.items())
@@ -520,6 +520,7 @@ class Services(IncidentCase):
         with unusable(self.backups):
             yield
             runbook = self.alert("BackupOld", node, "backup failed")
+            self.assertRegex(self.doctor(node), "FAIL +backups")
             runbook.fix("chancery backup create --out cluster.chybackup")
 
 
@@ -559,8 +560,8 @@ class Restarts(IncidentCase):
         author.start()
         wait_for("the record", lambda: audit.find(self.cluster, marker, others[0]))
 
-    @proves("AuditBudgetAlmostFull")
-    def test_workload_floods_the_audit_log(self):
+    @proves("AuditBudgetAlmostFull", "BackupOld", from_the_start=["BackupOld"])
+    def test_flooded_audit_log_and_no_backup_schedule(self):
         cluster, node = self.cluster, self.cluster.nodes[0]
         limits = [f"--limit={each}_audience_bytes_per_second=unlimited" for each in ("principal", "namespace")]
         cluster.cli("namespace", "update", "default", *limits)
@@ -569,40 +570,35 @@ class Restarts(IncidentCase):
             audiences = [f"--audience=a{secrets.token_urlsafe(1500)}" for _ in range(8)]
             cluster.cli("svid", "token", "--socket", socket, *audiences)
         cluster.agents["flooder"].stop()
-        self.alert("AuditBudgetAlmostFull", node, "(?s)of its 4 MiB budget.*IssueJwtSvid").says("raise `audit.max_size`")
-
-        # This cluster has never had a backup schedule.
-        self.alert("BackupOld", None, "").says("If none are scheduled")
-        self.fired.remove("ChanceryBackupOld")
+        runbook = self.alert("AuditBudgetAlmostFull", node, "(?s)of its 4 MiB budget.*agents/flooder")
+        runbook.says("raise `audit.max_size`")
+        self.alert("BackupOld", None, "no backup directory configured").says("If none are scheduled")
         (cluster.directory / "backups").mkdir()
         cluster.config = 'audit.max_size = "64MiB"\n' + backup_config(cluster, cluster.directory / "backups")
         self.restart_all()
-        self.wait_until_silent({"ChanceryBackupOld"})
 
 
 class SlowNetwork(IncidentCase):
-    def test_timeouts_can_be_set(self):
+    def test_longer_timeouts_allow_a_failover_over_slow_links(self):
+        """With the default timeouts, every vote would time out."""
         links = {node: SlowLink(self.cluster, node.peer) for node in self.cluster.nodes}
         for node, link in links.items():
             node.config = f"""
                 peer.advertise = "{link.address}"
-                raft = {{ heartbeat_interval = "800ms", election_timeout = "4s" }}
+                raft = {{ heartbeat_interval = "1s", election_timeout = "3s" }}
             """
             node.restart()
             wait_for("the new address", lambda: self.cluster.members()[node.id]["peer_address"] == link.address)
         for link in links.values():
-            link.delay = 0.15
+            link.delay = 0.3
         leader, survivor = self.cluster.leader(), self.followers()[0]
         with self.changes(survivor) as changes:
-            wait_for("changes", lambda: len(changes.calls) > 10)
+            wait_for("changes", lambda: len(changes.calls) > 3)
             self.assertEqual({call.status for call in changes.calls}, {200})
             leader.process.kill()
             killed = time.monotonic()
             call = wait_for("a change", lambda: changes.succeeded_since(killed))
-        seconds = call.start + call.seconds - killed
-        step(f"changes resumed after {seconds:.1f} s")
-        # With the default timeouts, an election would start within 2 seconds.
-        self.assertTrue(5 < seconds < 20, seconds)
+        step(f"changes resumed after {call.start + call.seconds - killed:.1f} s")
 
 
 class Corruption(IncidentCase):
@@ -631,7 +627,8 @@ class Compromise(IncidentCase):
         socket = cluster.add_agent("host", config=config)
         cluster.cli("cluster", "recovery", "start")
         runbook = self.alert("RecoveryUnfinished", None, "cluster-keys")
-        pins = wait_for("new keys", lambda: cluster.json("cluster", "recovery", "show-pins", "--data-dir", cluster.nodes[0].data))
+        show_pins = ["cluster", "recovery", "show-pins", "--data-dir", cluster.nodes[0].data]
+        pins = wait_for("new keys", lambda: cluster.json(*show_pins))
         cluster.cli("pin", "set", "--cluster-key", pins["cluster_key_hash"])
         wait_for("the recovery to finish", lambda: runbook.fix("chancery cluster recovery finish") or True)
 

@@ -238,6 +238,7 @@ class RolledBackNodes(unittest.TestCase):
             marker = audit.mark(cluster, node)
             cluster.cli("audit", "verify")
             roll_back([node])
+            node.start()
 
             wait_for("the node to stop", lambda: node.process.child.poll() is not None, timeout=60)
             self.assertEqual(node.process.child.returncode, 1)
@@ -265,8 +266,13 @@ class RolledBackNodes(unittest.TestCase):
             take_snapshots(cluster.nodes)
             cluster.cli("key", "disable", "leaked")
             roll_back(cluster.nodes)
+            for node in cluster.nodes:
+                node.start()
             encrypt = lambda key: cluster.cli("encrypt", key, "-o", "json", input="an order")
             wait_for("the revocation to be undone", lambda: encrypt("leaked"))
+            # The log passes the position of the revocation.
+            for number in range(30):
+                cluster.cli("key", "create", f"later-{number}")
 
             node = cluster.nodes[0]
             settings = f"--data-dir {node.data} --config {cluster.write('recover.toml', cluster.config)}"
@@ -275,6 +281,8 @@ class RolledBackNodes(unittest.TestCase):
             runbook.says("Stop all nodes at once")
             for each in cluster.nodes:
                 each.process.stop()
+            runbook.says("revert to the newest snapshot again")
+            roll_back([node])
             runbook.fix("chancery cluster recover --config /etc/chancery/chancery.toml --journal FILE")
             cluster.nodes = [node]
             node.restart()
@@ -298,6 +306,4 @@ def roll_back(nodes):
     for node in nodes:
         node.process.kill()
         shutil.rmtree(node.data)
-        node.data.with_suffix(".snapshot").rename(node.data)
-    for node in nodes:
-        node.start()
+        run("cp", "--archive", node.data.with_suffix(".snapshot"), node.data)

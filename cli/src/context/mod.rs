@@ -256,7 +256,7 @@ impl Context {
                  admin role"
             ));
         }
-        if client.has_unjournaled_revocation() {
+        if client.has_unjournaled_revocation() && !self.globals.dry_run {
             output::note(
                 "note: this change is not in a revocation journal, so restoring an older backup would undo it: set \
                  `journal.file` (docs/operate/revocation-journal.md)",

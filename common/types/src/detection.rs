@@ -89,7 +89,7 @@ pub enum EvidenceSource {
     /// A node authenticated the subject.
     Node,
     /// An agent reported traffic from the subject to one of its own workloads. The agent may be compromised. From
-    /// cluster version 3, [`Self::Proxy`] takes its place.
+    /// cluster version 4, [`Self::Proxy`] takes its place.
     Agent(AgentName),
     /// The subject was not authenticated, as with an expired credential. Such evidence never leads to a response.
     Unverified,

@@ -452,7 +452,7 @@ pub struct Issuer {
     /// unset, an issuer keeps its setting while `username_claim` stays the same. Otherwise it is true.
     #[prost(bool, optional, tag = "21")]
     pub require_verified_email: ::core::option::Option<bool>,
-    /// Output only. What an admin has to decide about an issuer from before cluster version 3. `SetIssuer` also names a
+    /// Output only. What an admin has to decide about an issuer from before cluster version 4. `SetIssuer` also names a
     /// policy that cannot match the issuer's users.
     #[prost(string, repeated, tag = "22")]
     pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,

@@ -1092,7 +1092,7 @@ pub enum MeshMode {
     /// Traffic that policy denies is refused.
     Enforce = 2,
     /// Like `MESH_MODE_ENFORCE`, but a path may have `%2F` and `;`. Policy must allow every way in which a server could
-    /// read such a path (docs/operate/mesh.md). Needs cluster version 3. Older agents still refuse these paths.
+    /// read such a path (docs/operate/mesh.md). Needs cluster version 4. Older agents still refuse these paths.
     EnforceExtendedPaths = 3,
 }
 impl MeshMode {

@@ -347,7 +347,7 @@ pub struct Operator {
     /// Time when the current suspension ends. Unset if the operator is not suspended.
     #[prost(message, optional, tag = "8")]
     pub suspension_end_time: ::core::option::Option<::prost_types::Timestamp>,
-    /// Set only by RevokeOperator, from cluster version 3.
+    /// Set only by RevokeOperator, from cluster version 4.
     #[prost(message, optional, tag = "9")]
     pub remaining_access: ::core::option::Option<RemainingAccess>,
 }
@@ -365,7 +365,7 @@ pub struct RemainingAccess {
         ::prost::alloc::string::String,
         u64,
     >,
-    /// Number of other items that give access and have no known creator, by kind. They predate cluster version 3, and the
+    /// Number of other items that give access and have no known creator, by kind. They predate cluster version 4, and the
     /// operator may have created them.
     #[prost(btree_map = "string, uint64", tag = "3")]
     pub unknown_creator_counts: ::prost::alloc::collections::BTreeMap<
@@ -388,7 +388,7 @@ pub struct RemainingItem {
     /// Its resource name, a certificate's serial number, or a description of a group member or role binding.
     #[prost(string, tag = "2")]
     pub name: ::prost::alloc::string::String,
-    /// The principal, attestor or ACME key that created it. Empty if it predates cluster version 3.
+    /// The principal, attestor or ACME key that created it. Empty if it predates cluster version 4.
     #[prost(string, tag = "3")]
     pub creator: ::prost::alloc::string::String,
     /// Whether the operator created or changed it itself, or created the join token or ACME key with which it registered.
@@ -459,7 +459,7 @@ pub struct RevokeOperatorRequest {
     /// If set, the call fails with PRECONDITION_FAILED unless this matches the resource's current etag (AIP-154).
     #[prost(string, tag = "4")]
     pub etag: ::prost::alloc::string::String,
-    /// If true, also revokes the SCIM tokens and deletes the ACME keys that the operator created. Needs cluster version 3.
+    /// If true, also revokes the SCIM tokens and deletes the ACME keys that the operator created. Needs cluster version 4.
     #[prost(bool, tag = "5")]
     pub revoke_secrets: bool,
 }
@@ -867,7 +867,7 @@ pub struct SetLimitsRequest {
     /// Maximum number of role bindings in one namespace, not counting those of `deliverer`.
     #[prost(uint32, optional, tag = "4")]
     pub max_namespace_bindings: ::core::option::Option<u32>,
-    /// Maximum memory that all keys, entries and data subjects take on each node, in MiB. Needs cluster version 3.
+    /// Maximum memory that all keys, entries and data subjects take on each node, in MiB. Needs cluster version 4.
     #[prost(uint32, optional, tag = "7")]
     pub max_memory_mib: ::core::option::Option<u32>,
     /// Optional idempotency key, a UUIDv7 (AIP-155). A retry with the same ID does not repeat the change.
@@ -1999,7 +1999,7 @@ pub struct Namespace {
     #[prost(string, repeated, tag = "15")]
     pub selectors: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// If true, the namespace may share agents without such selectors, and without a limit on the size of its entries. It
-    /// can then give its identities to the processes of the other namespaces there. Needs cluster version 3.
+    /// can then give its identities to the processes of the other namespaces there. Needs cluster version 4.
     #[prost(bool, tag = "35")]
     pub trusted_on_shared_agents: bool,
     /// Credential types that cannot be issued in the namespace: `x509-svid`, `jwt-svid`, `server` or `client`.
@@ -2034,7 +2034,7 @@ pub struct Namespace {
     #[prost(string, repeated, tag = "23")]
     pub removed_path_prefixes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// Maximum memory that the namespace's keys, entries and data subjects take on each node, in MiB. Defaults to 256.
-    /// Needs cluster version 3.
+    /// Needs cluster version 4.
     #[prost(uint32, optional, tag = "30")]
     pub max_memory_mib: ::core::option::Option<u32>,
     /// Output only. Current estimate of that memory, in bytes.

@@ -34,9 +34,9 @@ impl Mutation<AccessFeature> for wire::SetIssuerRequest {
         let (name, mut issuer) = (resource_name::issuer(&requested.name)?, Box::new(from_wire(requested.clone())?));
         let old = context.state.issuer(&name).map(|row| &row.issuer);
         if issuer.has_extended_claims() {
-            context.state.check_version(3)?;
+            context.state.check_version(4)?;
         }
-        if context.state.version() >= 3 {
+        if context.state.version() >= 4 {
             fill_in_name_rules(&mut issuer, old);
         }
         if issuer.lowercases_names() && !old.is_some_and(TrustedIssuer::lowercases_names) {
@@ -153,7 +153,7 @@ fn fill_in_name_rules(issuer: &mut TrustedIssuer, old: Option<&TrustedIssuer>) {
     issuer.requires_verified_email = issuer.requires_verified_email.or(requires_verified);
 }
 
-/// Returns what an admin has to decide about an issuer from before cluster version 3.
+/// Returns what an admin has to decide about an issuer from before cluster version 4.
 fn warnings(state: &State, name: &IssuerName, issuer: &TrustedIssuer) -> Vec<String> {
     let mut warnings = Vec::new();
     let may_vary = issuer.username_claim != "sub" || state.scim_users(name).next().is_some();
@@ -220,7 +220,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_issuer_from_before_version_3_keeps_its_behavior_and_warns() {
+    fn an_issuer_from_before_version_4_keeps_its_behavior_and_warns() {
         let name = IssuerName::parse("corp").expect("valid name");
         let old = TrustedIssuer { username_claim: "email".to_owned(), ..TrustedIssuer::new("https://corp", "") };
         for (old_issuer, expected, warning_count) in [(Some(&old), None, 2), (None, Some(true), 0)] {

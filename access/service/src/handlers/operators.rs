@@ -66,7 +66,7 @@ impl Mutation<AccessFeature> for wire::RevokeOperatorRequest {
     fn command(&self, context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
         let name = check_may_change(context, resource_name::operator(&self.name)?)?;
         let command = match self.revoke_secrets {
-            false if context.state.version() < 3 => OperatorCommand::Revoke { name },
+            false if context.state.version() < 4 => OperatorCommand::Revoke { name },
             with_secrets => OperatorCommand::EnsureRevoked { name, with_secrets },
         };
         context.require_etag(&self.etag, Command::Operator(command))

@@ -20,7 +20,7 @@ pub enum ChallengeKind {
     Http01,
     /// A TXT record at `_acme-challenge` (RFC 8555 §8.4).
     Dns01,
-    /// A certificate that is served for the ALPN protocol `acme-tls/1` (RFC 8737). It needs cluster version 3.
+    /// A certificate that is served for the ALPN protocol `acme-tls/1` (RFC 8737). It needs cluster version 4.
     TlsAlpn01,
 }
 
@@ -30,7 +30,7 @@ impl ChallengeKind {
     pub const fn offered(name: &CertificateName, cluster_version: u32) -> &'static [Self] {
         match name {
             CertificateName::Wildcard(_) => &[Self::Dns01],
-            CertificateName::Dns(_) if cluster_version < 3 => &[Self::Http01, Self::Dns01],
+            CertificateName::Dns(_) if cluster_version < 4 => &[Self::Http01, Self::Dns01],
             CertificateName::Dns(_) => &[Self::Http01, Self::Dns01, Self::TlsAlpn01],
             CertificateName::Ip(_) => &[Self::Http01, Self::TlsAlpn01],
         }

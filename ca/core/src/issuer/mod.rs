@@ -65,12 +65,12 @@ pub struct TrustedIssuer {
     pub mesh_audiences: Vec<String>,
     /// The audience of the issuer's security events. `None` if none are accepted.
     pub signals_audience: Option<String>,
-    /// Whether user names are converted to lowercase. `None` for an issuer from before cluster version 3, whose names
+    /// Whether user names are converted to lowercase. `None` for an issuer from before cluster version 4, whose names
     /// are kept as they are, but match provisioned users in any case.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ignores_username_case: Option<bool>,
     /// Whether an email address counts only if the token says that it is verified. Otherwise it also counts if the
-    /// token does not say. `None`, for an issuer from before cluster version 3, is like false.
+    /// token does not say. `None`, for an issuer from before cluster version 4, is like false.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub requires_verified_email: Option<bool>,
 }
@@ -239,10 +239,10 @@ impl TrustedIssuer {
     /// # Errors
     /// Returns `InvalidArgument` or `LimitExceeded` with a description of the problem.
     pub fn check(&self) -> Result<(), Refusal> {
-        self.check_at_version(3)
+        self.check_at_version(4)
     }
 
-    /// Validates the configuration as `apply` does at a cluster version. Before version 3, a required claim has neither
+    /// Validates the configuration as `apply` does at a cluster version. Before version 4, a required claim has neither
     /// alternatives nor the value `*`, and ` || ` is part of its name or value.
     ///
     /// # Errors
@@ -256,7 +256,7 @@ impl TrustedIssuer {
         check_list("mesh_audiences", &self.mesh_audiences)?;
         check_list("signals_audience", self.signals_audience.as_slice())?;
         self.check_keys()?;
-        self.check_required_claims(cluster_version >= 3)?;
+        self.check_required_claims(cluster_version >= 4)?;
         let mut other_audiences = self.mesh_audiences.iter().chain(self.login.iter().map(|login| &login.client_id));
         if other_audiences.any(|audience| audience.starts_with(AUDIENCE_PREFIX)) {
             return invalid("a cluster's audience is reserved for bearer JWTs: use another client ID or mesh audience");
@@ -391,7 +391,7 @@ impl TrustedIssuer {
         required.chain([self.username_claim.as_str()]).filter(|name| name.ends_with("email"))
     }
 
-    /// Returns whether a required claim has alternatives or the value `*`, which need cluster version 3.
+    /// Returns whether a required claim has alternatives or the value `*`, which need cluster version 4.
     #[must_use]
     pub fn has_extended_claims(&self) -> bool {
         self.required_claims.iter().any(|condition| condition.contains(OR) || is_any_value(condition))
@@ -465,7 +465,7 @@ impl TrustedIssuer {
         }
         let (email, is_verified) = (single(&claims, "email"), is_verified("email"));
         let subject_ids = [single(&claims, "sub"), email.filter(|_| is_verified)];
-        // The field can be stored from cluster version 3, which this setting implies.
+        // The field can be stored from cluster version 4, which this setting implies.
         let unverified_email = email.filter(|_| !is_verified && self.requires_verified_email.is_some());
         let authentication = Authentication {
             kind: CredentialKind::Jwt,
@@ -485,7 +485,7 @@ impl TrustedIssuer {
         let claims = claims::values(token);
         let unmet = self.required_claims.iter().filter(|condition| !is_met(condition, &claims));
         // An issuer may return the claims of scopes only at UserInfo (OpenID Connect Core §5.4), so an ID token without
-        // groups does not show that the user has none. An issuer from before cluster version 3 works as it did.
+        // groups does not show that the user has none. An issuer from before cluster version 4 works as it did.
         let may_have_groups = !has_user_info
             && self.uses_discovery
             && self.ignores_username_case.is_some()

@@ -76,7 +76,7 @@ pub(crate) enum ClusterCommand {
     /// empty their data directories and join them as new nodes.
     #[cfg(feature = "server")]
     Recover(offline::RecoverArgs),
-    /// Upgrade the state machine to the newest version that all nodes support
+    /// Raise the cluster version to the newest that all nodes support
     Upgrade,
     /// Transfer leadership to another voter
     TransferLeader {

@@ -141,7 +141,7 @@ pub(crate) async fn upgrade(context: &Context) -> Result<(), Failure> {
     let response =
         client.cluster().upgrade(UpgradeRequest { validate_only: context.dry_run(), ..Default::default() }).await?;
     let version = response.version;
-    context.print_as(&json!({ "state_version": version }), &format!("the state machine is at version {version}"))
+    context.print_as(&json!({ "state_version": version }), &format!("the cluster is at version {version}"))
 }
 
 /// Polls the cluster status until `is_done` returns true, or fails with `timeout_message` after `MEMBERSHIP_TIMEOUT`.

@@ -305,7 +305,7 @@ async fn revoke(operator: &str, revoke_secrets: bool, context: &Context) -> Resu
     views::revocation_notes(&operator).iter().for_each(|text| note(text));
     // A leader of an earlier build ignores the field.
     if revoke_secrets && operator.remaining_access.is_none() {
-        let message = "the operator's secrets were not revoked, because that needs cluster version 3";
+        let message = "the operator's secrets were not revoked, because that needs cluster version 4";
         return Err(Failure::new(Exit::Failed, message).hint("chancery cluster upgrade"));
     }
     Ok(())

@@ -68,7 +68,7 @@ pub(super) fn revocation_notes(operator: &cluster::Operator) -> Vec<String> {
     let search = format!("`chancery audit search --principal {name}`");
     let Some(remaining) = &operator.remaining_access else {
         return vec![format!(
-            "warning: what it created may still give access, and creators are recorded only from cluster version 3; \
+            "warning: what it created may still give access, and creators are recorded only from cluster version 4; \
              review its changes with {search}"
         )];
     };
@@ -83,7 +83,7 @@ pub(super) fn revocation_notes(operator: &cluster::Operator) -> Vec<String> {
     if !remaining.unknown_creator_counts.is_empty() {
         let counts = by_kind(&remaining.unknown_creator_counts);
         notes.push(format!(
-            "warning: this list may be incomplete, because items from before cluster version 3 have no known creator \
+            "warning: this list may be incomplete, because items from before cluster version 4 have no known creator \
              ({counts})"
         ));
     }
@@ -125,6 +125,6 @@ mod tests {
         let notes = revocation_notes(&operator).join("\n");
         assert!(notes.contains("no known creator (issuer: 2)") && notes.contains("eve --revoke-secrets"), "{notes}");
         let notes = revocation_notes(&cluster::Operator { remaining_access: None, ..operator }).join("\n");
-        assert!(notes.contains("only from cluster version 3"), "{notes}");
+        assert!(notes.contains("only from cluster version 4"), "{notes}");
     }
 }

@@ -272,5 +272,5 @@ actions! {
     GetRecovery = "RecoveryService"."GetRecovery", Read, Some(2);
     FinishRecovery = "RecoveryService"."FinishRecovery", Mutate, Some(2);
     AdvanceRecovery = "RecoveryService"."AdvanceRecovery", Mutate, Some(2);
-    AcceptGap = "AuditService"."AcceptGap", Mutate, Some(3);
+    AcceptGap = "AuditService"."AcceptGap", Mutate, Some(4);
 }

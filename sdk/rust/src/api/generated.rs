@@ -378,7 +378,7 @@ service! {
     /// Enrolls an operator's public key, or enrolls an existing operator again. Use GrantRole to give the operator
     /// permissions.
     mutate enroll(EnrollOperatorRequest) -> Operator;
-    /// Revokes an operator's credential. The key cannot be enrolled again. From cluster version 3, the response lists what
+    /// Revokes an operator's credential. The key cannot be enrolled again. From cluster version 4, the response lists what
     /// the operator leaves behind, and the call can be repeated for an operator that is already revoked.
     mutate revoke(RevokeOperatorRequest) -> Operator;
     /// Suspends an operator for 72 hours, and cancels the operator's unused join tokens and unseal grants. The operator

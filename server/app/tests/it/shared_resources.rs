@@ -1,5 +1,5 @@
 //! Tests that one tenant gets only a share of what a node's tenants have in common, and that the others are still served.
-#![expect(clippy::expect_used, clippy::indexing_slicing, reason = "a test should panic if its setup fails")]
+#![expect(clippy::expect_used, reason = "a test should panic if its setup fails")]
 
 use std::time::Duration;
 

@@ -25,13 +25,13 @@ impl State {
     /// Returns warnings about the cluster, and about up to ten namespaces, that use 80% of their memory quota.
     #[must_use]
     pub fn memory_warnings(&self) -> Vec<String> {
-        if self.version() < 3 {
+        if self.version() < 4 {
             return Vec::new();
         }
         let is_nearly_full = |used: u64, max: u32| used.saturating_mul(5) >= bytes(max).saturating_mul(4);
         let warning = |subject: &str, used: u64, max: u32, command: &str| {
-            let used = to_mib(used);
-            format!("{subject} uses {used} MiB of its memory quota of {max} MiB: raise it with `chancery {command}`")
+            let percent = used.saturating_mul(100).checked_div(bytes(max)).unwrap_or(100);
+            format!("{subject} uses {percent}% of its memory quota of {max} MiB: raise it with `chancery {command}`")
         };
         let (total, limit) = (self.total_memory(), self.limits().memory_mib);
         let cluster = is_nearly_full(total, limit)
@@ -64,7 +64,7 @@ impl State {
     }
 
     fn check_memory_use(&self, namespace: &NamespaceName, used: u64) -> Result<(), Refusal> {
-        if self.version() < 3 {
+        if self.version() < 4 {
             return Ok(());
         }
         let quota = self.memory_quota_mib(namespace);
@@ -145,7 +145,7 @@ mod tests {
             effects: Vec::new(),
             detail: audit::Detail::new(),
         };
-        let version = 3;
+        let version = 4;
         crate::areas::cluster::apply(&mut ctx, &crate::ClusterCommand::RaiseVersion { version }).expect("upgraded");
         assert_eq!((state.version(), state.check_memory(&name)), (version, Ok(())));
     }

@@ -89,7 +89,7 @@ pub enum AcmeCommand {
 impl AcmeCommand {
     pub(super) fn min_version(&self) -> u32 {
         match self {
-            Self::Signed { change: AcmeChange::Respond { kind: ChallengeKind::TlsAlpn01, .. }, .. } => 3,
+            Self::Signed { change: AcmeChange::Respond { kind: ChallengeKind::TlsAlpn01, .. }, .. } => 4,
             Self::CreateKey { .. }
             | Self::DeleteKey { .. }
             | Self::CreateAccount { .. }
@@ -115,7 +115,7 @@ pub enum AcmeChange {
     CreateOrder {
         /// Order ID.
         order: AcmeOrderId,
-        /// DNS names, wildcards and, from cluster version 3, IP addresses.
+        /// DNS names, wildcards and, from cluster version 4, IP addresses.
         names: Vec<CertificateName>,
         /// Random bytes from which the challenge tokens are derived.
         seed: [u8; 32],

@@ -49,7 +49,7 @@ impl AuditCommand {
     pub(super) fn min_version(&self) -> u32 {
         match self {
             Self::Prune { .. } | Self::Archived { .. } | Self::Delivered { .. } => 1,
-            Self::Lost { .. } => 3,
+            Self::Lost { .. } => 4,
         }
     }
 }

@@ -49,7 +49,7 @@ impl EntryCommand {
     pub(super) fn min_version(&self) -> u32 {
         let min_version = |body: &EntryBody| match body.mesh {
             None | Some(MeshMode::Monitor | MeshMode::Enforce) => 1,
-            Some(MeshMode::EnforceExtendedPaths) => 3,
+            Some(MeshMode::EnforceExtendedPaths) => 4,
         };
         match self {
             Self::Create { body, .. } | Self::Update { body, .. } => min_version(body),

@@ -31,7 +31,7 @@ pub enum FindingCommand {
 impl FindingCommand {
     pub(super) fn min_version(&self) -> u32 {
         match self {
-            Self::Report(alert) if matches!(alert.source, EvidenceSource::Proxy(..)) => 3,
+            Self::Report(alert) if matches!(alert.source, EvidenceSource::Proxy(..)) => 4,
             Self::Report(..) | Self::Resolve { .. } | Self::Prune => 2,
         }
     }

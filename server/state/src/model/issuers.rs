@@ -47,7 +47,7 @@ impl IssuerCommand {
                 if issuer.ignores_username_case.or(issuer.requires_verified_email).is_some()
                     || issuer.login.as_ref().is_some_and(|login| login.public_secret.is_some()) =>
             {
-                3
+                4
             }
             Self::Set { .. } | Self::Delete { .. } | Self::UpdateKeys { .. } | Self::SetFetchError { .. } => 1,
         }

@@ -58,11 +58,11 @@ pub enum NamespaceCommand {
 impl NamespaceCommand {
     pub(super) fn min_version(&self) -> u32 {
         match self {
-            Self::Create { settings, .. } | Self::Update { settings, .. } if settings.trusted_on_shared_agents => 3,
+            Self::Create { settings, .. } | Self::Update { settings, .. } if settings.trusted_on_shared_agents => 4,
             Self::Create { settings, .. } | Self::Update { settings, .. }
                 if settings.memory_max_mib.is_some() || settings.limits.contains_key(&Limit::NamespaceJournalBytes) =>
             {
-                3
+                4
             }
             Self::Create { settings, .. } | Self::Update { settings, .. }
                 if settings.subjects_max.is_some() || !settings.path_prefixes.is_empty() =>

@@ -72,7 +72,7 @@ impl OperatorCommand {
             | Self::Suspend { .. }
             | Self::Resume { .. }
             | Self::Revoke { .. } => 1,
-            Self::EnsureRevoked { .. } => 3,
+            Self::EnsureRevoked { .. } => 4,
         }
     }
 }

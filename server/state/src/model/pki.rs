@@ -100,7 +100,7 @@ pub enum CertificateProfileCommand {
 impl CertificateProfileCommand {
     pub(super) fn min_version(&self) -> u32 {
         match self {
-            Self::Set { spec, .. } if !spec.subject.is_empty() => 3,
+            Self::Set { spec, .. } if !spec.subject.is_empty() => 4,
             Self::Set { .. } | Self::Delete { .. } => 2,
         }
     }

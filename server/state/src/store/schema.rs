@@ -220,7 +220,7 @@ tables! {
     66 acme_order_table: Table<(NamespaceName, AcmeOrderId), AcmeOrder>, custom(State::put_acme_order);
     /// Empty until the first compromise recovery.
     67 compromise_row: HotTable<(), CompromiseRecovery>, single(put_compromise);
-    /// Empty before cluster version 3.
+    /// Empty before cluster version 4.
     68 creator_table: HotTable<AccessItem, Creators>, plain(put_creators, remove_creators);
 }
 

@@ -144,14 +144,14 @@ fn one_user_cannot_use_up_the_logins() {
 }
 
 #[test]
-fn required_claims_of_earlier_builds_apply_as_before_until_version_3() {
+fn required_claims_of_earlier_builds_apply_as_before_until_version_4() {
     for (condition, expected) in [
         ("hd=a || hd=b", [true, true]),
         ("hd=a || b", [true, false]),
         ("hd=a* || hd=b", [false, true]),
         ("hd=*", [false, true]),
     ] {
-        let accepted = [2, 3].map(|version| {
+        let accepted = [3, 4].map(|version| {
             let issuer = Box::new(TrustedIssuer { required_claims: vec![condition.to_owned()], ..issuer() });
             Cluster::at_version(version).execute(IssuerCommand::Set { name: corp(), issuer }).is_ok()
         });

@@ -260,7 +260,7 @@ fn accounts_and_namespaces_leave_room_for_the_orders_of_others() {
         });
         orders.map(|_: u32| 25).sum::<usize>()
     };
-    for (version, sixth_account, last_namespace) in [(2, 0, 0), (3, 500, 2_000)] {
+    for (version, sixth_account, last_namespace) in [(3, 0, 0), (4, 500, 2_000)] {
         let mut cluster = crate::pki::cluster_at(version);
         for tenant in 0..12 {
             let (name, suffix) = (format!("n{tenant}"), "example.org");
@@ -284,7 +284,7 @@ fn accounts_and_namespaces_leave_room_for_the_orders_of_others() {
 
 #[test]
 fn status_warns_before_policies_govern_orders() {
-    for (version, expected) in [(2, 1), (3, 0)] {
+    for (version, expected) in [(3, 1), (4, 0)] {
         let mut cluster = crate::pki::cluster_at(version);
         set_profile(&mut cluster, true);
         cluster.execute(create_key("example.org")).expect("created");
@@ -297,16 +297,16 @@ fn status_warns_before_policies_govern_orders() {
 }
 
 #[test]
-fn addresses_and_tls_challenges_need_version_3() {
-    for version in [2, 3] {
+fn addresses_and_tls_challenges_need_version_4() {
+    for version in [3, 4] {
         let mut cluster = crate::pki::cluster_at(version);
         set_profile(&mut cluster, true);
         let settings = AcmeKeySettings { profile: web(), dns_suffixes: Vec::new(), max_accounts: 1, expires: day(7) };
         cluster.execute(AcmeCommand::CreateKey { namespace: pay(), id: BINDING, settings }).expect("created");
         register(&mut cluster, 1, 1).expect("registered");
         send(&mut cluster, 1, new_order(1, &[NAME])).expect("ordered");
-        assert_eq!(send(&mut cluster, 1, respond(1, ChallengeKind::TlsAlpn01)).is_ok(), version == 3);
-        assert_eq!(send(&mut cluster, 1, new_order(2, &["127.0.0.9"])).is_ok(), version == 3);
+        assert_eq!(send(&mut cluster, 1, respond(1, ChallengeKind::TlsAlpn01)).is_ok(), version == 4);
+        assert_eq!(send(&mut cluster, 1, new_order(2, &["127.0.0.9"])).is_ok(), version == 4);
         assert!(send(&mut cluster, 1, respond(2, ChallengeKind::Dns01)).is_err());
         assert_eq!(send(&mut cluster, 1, new_order(3, &["10.0.0.9"])), Err("rejectedIdentifier"));
     }

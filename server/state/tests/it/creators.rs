@@ -94,14 +94,14 @@ fn her_change_counts_until_the_item_is_deleted() {
 }
 
 #[test]
-fn rows_from_before_version_3_are_counted_as_unknown() {
+fn rows_from_before_version_4_are_counted_as_unknown() {
     let mut cluster = Cluster::at_version(2);
     run(&mut cluster, MALLORY, enroll("second", 10));
     run(&mut cluster, MALLORY, set_issuer("own", "cli"));
     let revoke = OperatorCommand::EnsureRevoked { name: operator("second"), with_secrets: true };
     assert_eq!(refusal_reason(cluster.execute(revoke)), Some(Reason::PreconditionFailed));
-    cluster.send_report(NodeReport { max_version: 3, ..node_report(NodeId(1), INIT_TIME) }).reply.expect("is accepted");
-    run(&mut cluster, ROOT, ClusterCommand::RaiseVersion { version: 3 });
+    cluster.send_report(NodeReport { max_version: 4, ..node_report(NodeId(1), INIT_TIME) }).reply.expect("is accepted");
+    run(&mut cluster, ROOT, ClusterCommand::RaiseVersion { version: 4 });
     // A later change does not make its author the creator.
     run(&mut cluster, ROOT, set_issuer("own", "other"));
     run(&mut cluster, MALLORY, enroll("third", 11));

@@ -204,8 +204,8 @@ fn issuer_needs_version_2_and_a_plain_url() {
 }
 
 #[test]
-fn profile_subject_needs_version_3() {
-    for (version, expected) in [(2, Err(Reason::PreconditionFailed)), (3, Ok(Reply::Done))] {
+fn profile_subject_needs_version_4() {
+    for (version, expected) in [(3, Err(Reason::PreconditionFailed)), (4, Ok(Reply::Done))] {
         let mut command = set_profile("example.org");
         if let CertificateProfileCommand::Set { spec, .. } = &mut command {
             "O=Example".clone_into(&mut spec.subject);
@@ -257,7 +257,7 @@ fn create_entry(name: &str, dns_name: &str) -> EntryCommand {
 
 #[test]
 fn entry_cannot_have_the_name_of_another_namespace() {
-    for (version, expected) in [(2, Ok(Reply::Done)), (3, Err(Reason::OutsideNamespace))] {
+    for (version, expected) in [(3, Ok(Reply::Done)), (4, Err(Reason::OutsideNamespace))] {
         let mut cluster = cluster_at(version);
         assert_eq!(run(&mut cluster, create_entry("own", "{host}.example.org")), Ok(Reply::Done));
         for (name, dns_name) in [("a", "DB.ops.internal.example.org"), ("b", "{host}.ops.internal.example.org")] {
@@ -271,7 +271,7 @@ fn entry_cannot_have_the_name_of_another_namespace() {
 
 #[test]
 fn later_suffix_takes_its_names_from_entries_and_warns() {
-    for (version, taken, effect) in [(2, 0, "will omit after"), (3, 1, "SVIDs omit")] {
+    for (version, taken, effect) in [(3, 0, "will omit after"), (4, 1, "SVIDs omit")] {
         let mut cluster = cluster_at(version);
         run(&mut cluster, create_entry("db", "db.hr.example.org")).expect("created");
         issue(&mut cluster, signed(1, "*.example.org", 90)).expect("issued");
@@ -297,7 +297,7 @@ fn address_belongs_to_the_narrowest_range() {
         let (name, spec) = ("hosts".parse().expect("valid name"), Profile { ip_ranges, ..Profile::default() });
         CertificateProfileCommand::Set { namespace: ns(namespace), name, issuer: corp(), spec: Box::new(spec) }
     };
-    for (version, expected, warnings) in [(2, Ok(()), 1), (3, Err(Reason::OutsideNamespace), 0)] {
+    for (version, expected, warnings) in [(3, Ok(()), 1), (4, Err(Reason::OutsideNamespace), 0)] {
         let mut cluster = cluster_at(version);
         run(&mut cluster, set_range("ops")).expect("set");
         assert_eq!(issue(&mut cluster, signed(1, "127.2.0.1", 90)), Ok(()));
@@ -352,7 +352,7 @@ fn inventory_size_is_limited_per_namespace() {
 #[test]
 fn requester_leaves_room_for_the_others() {
     let half = INVENTORY_BYTES_PER_NAMESPACE_MAX / 2;
-    for (version, expected) in [(2, Ok(())), (3, Err(Reason::LimitExceeded))] {
+    for (version, expected) in [(3, Ok(())), (4, Err(Reason::LimitExceeded))] {
         let mut cluster = cluster_at(version);
         issue(&mut cluster, SignedCertificate { der: vec![0; half], ..signed(1, "a.example.org", 90) })
             .expect("issued");

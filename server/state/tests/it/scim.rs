@@ -79,8 +79,8 @@ fn is_in_eng(cluster: &Cluster, name: &str) -> bool {
 }
 
 #[test]
-fn a_mapping_stays_with_its_group_from_version_3() {
-    for (version, is_stable) in [(2, false), (3, true)] {
+fn a_mapping_stays_with_its_group_from_version_4() {
+    for (version, is_stable) in [(3, false), (4, true)] {
         let mut cluster = cluster_with_mapping(version);
         create(&mut cluster, "2", "eve", "").expect("created");
         let named = |name: &str| ScimGroupChange {
@@ -107,8 +107,8 @@ fn a_mapping_stays_with_its_group_from_version_3() {
 }
 
 #[test]
-fn a_new_user_inherits_no_roles_with_a_name_from_version_3() {
-    for (version, expected) in [(2, None), (3, Some(Reason::AlreadyExists))] {
+fn a_new_user_inherits_no_roles_with_a_name_from_version_4() {
+    for (version, expected) in [(3, None), (4, Some(Reason::AlreadyExists))] {
         let mut cluster = cluster_with_mapping(version);
         cluster.execute(RoleCommand::Grant(auditor("Alice"))).expect("granted");
         create(&mut cluster, "2", "eve", "").expect("created");
@@ -121,8 +121,8 @@ fn a_new_user_inherits_no_roles_with_a_name_from_version_3() {
 
 #[test]
 fn another_spelling_has_no_provisioned_groups_if_case_matters() {
-    assert!(set_case_rule(&mut cluster_with_mapping(2), Some(false)).is_some(), "the setting needs version 3");
-    let (mut cluster, mut feed, namespaces) = (cluster_with_mapping(3), MeshFeed::default(), [default_ns()].into());
+    assert!(set_case_rule(&mut cluster_with_mapping(2), Some(false)).is_some(), "the setting needs version 4");
+    let (mut cluster, mut feed, namespaces) = (cluster_with_mapping(4), MeshFeed::default(), [default_ns()].into());
     feed.advance(&cluster.state, &namespaces);
     assert!(is_in_eng(&cluster, "alice"));
     assert_eq!(set_case_rule(&mut cluster, Some(false)), None);
@@ -134,7 +134,7 @@ fn another_spelling_has_no_provisioned_groups_if_case_matters() {
 
 #[test]
 fn ignoring_case_converts_existing_grants_and_refuses_other_spellings() {
-    let mut cluster = cluster_with_mapping(3);
+    let mut cluster = cluster_with_mapping(4);
     cluster.execute(RoleCommand::Grant(auditor("Eve"))).expect("granted");
     cluster.execute(RoleCommand::GrantUntil(auditor("eVe"), at(600))).expect("granted");
     let add = [Member::Principal(user("Eve"))].into();

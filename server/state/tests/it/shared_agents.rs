@@ -91,7 +91,7 @@ fn no_route_shares_an_agent_between_namespaces_that_overlap() {
         (separate(), update("evil", settings("unix:uid:1"))),
     ];
     for (before, last) in routes {
-        for (version, expected) in [(2, None), (3, REFUSED)] {
+        for (version, expected) in [(3, None), (4, REFUSED)] {
             let mut cluster = cluster(version, "", "");
             before.iter().for_each(|command| drop(cluster.execute(command.clone()).expect("is harmless")));
             assert_eq!(refusal_reason(cluster.execute(last.clone())), expected, "{last:?}");
@@ -113,7 +113,7 @@ fn selectors_of_one_kind_with_different_values_separate_namespaces() {
         ("unix:uid:1", "", REFUSED),
         ("", "unix:uid:2", REFUSED),
     ] {
-        let granted = cluster(3, pay, evil).execute(grant("agents/edge", "namespaces/evil"));
+        let granted = cluster(4, pay, evil).execute(grant("agents/edge", "namespaces/evil"));
         assert_eq!(refusal_reason(granted), expected, "{pay} and {evil}");
     }
 }
@@ -123,7 +123,7 @@ fn trust_exempts_only_the_trusted_namespace() {
     let trusted = NamespaceSettings { trusted_on_shared_agents: true, ..settings("") };
     assert_eq!(refusal_reason(cluster(2, "", "").execute(update("pay", trusted.clone()))), REFUSED);
     for (evil, expected) in [("", REFUSED), ("node:zone:a", REFUSED), ("unix:uid:2", None)] {
-        let mut cluster = cluster(3, "", evil);
+        let mut cluster = cluster(4, "", evil);
         cluster.execute(update("pay", trusted.clone())).expect("trusted");
         assert_eq!(refusal_reason(cluster.execute(grant("agents/edge", "namespaces/evil"))), expected, "{evil}");
         assert_eq!(cluster.execute(update("pay", settings(""))).is_ok(), expected.is_some());
@@ -138,8 +138,8 @@ fn upgraded_cluster_keeps_serving_but_freezes_overlapping_entries() {
         .execute(entry("evil", "old", EntryBody { selectors: vec!["unix:uid:2".to_owned()], ..body("evil") }))
         .expect("created");
     cluster.execute(entry("pay", "api", body("pay"))).expect("created");
-    cluster.send_report(NodeReport { max_version: 3, ..node_report(NodeId(1), INIT_TIME) }).reply.expect("accepted");
-    cluster.execute(ClusterCommand::RaiseVersion { version: 3 }).expect("upgraded");
+    cluster.send_report(NodeReport { max_version: 4, ..node_report(NodeId(1), INIT_TIME) }).reply.expect("accepted");
+    cluster.execute(ClusterCommand::RaiseVersion { version: 4 }).expect("upgraded");
     assert_eq!(cluster.state.entries_delivered_by(&edge()).count(), 2);
     let warnings = cluster.state.shared_agent_warnings();
     assert!(warnings.len() == 2 && warnings[0].contains("namespace update evil --selector"), "{warnings:?}");
@@ -177,7 +177,7 @@ fn entries_of_one_namespace_are_bounded_on_a_shared_agent() {
         (0..1_000).find_map(|n| refusal_reason(cluster.execute(entry("evil", &format!("e{n}"), large.clone()))))
     }
     for parent in [Parent::Agent(edge()), Parent::AnyAgent] {
-        for (version, expected) in [(2, None), (3, Some(Reason::LimitExceeded))] {
+        for (version, expected) in [(3, None), (4, Some(Reason::LimitExceeded))] {
             let mut shared = cluster(version, "unix:uid:1", "unix:uid:2");
             shared.grant_deliverer("edge", &ns("evil"));
             assert_eq!(fill(&mut shared, &parent), expected);
@@ -188,7 +188,7 @@ fn entries_of_one_namespace_are_bounded_on_a_shared_agent() {
             assert_eq!(shared.state.check(), Ok(()));
         }
     }
-    let mut dedicated = cluster(3, "unix:uid:1", "unix:uid:2");
+    let mut dedicated = cluster(4, "unix:uid:1", "unix:uid:2");
     dedicated.grant_deliverer("own", &ns("evil"));
     assert_eq!(fill(&mut dedicated, &Parent::AnyAgent), None);
     assert_eq!(refusal_reason(dedicated.execute(grant("agents/edge", "namespaces/evil"))), REFUSED);

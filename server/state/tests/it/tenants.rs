@@ -30,7 +30,7 @@ fn with_tenants(mut cluster: Cluster) -> Cluster {
     for (number, name) in (1..).zip(TENANTS) {
         let (id, kek_wrapped) = (KeyId([number; 16]), vec![number; 64]);
         let settings =
-            NamespaceSettings { trusted_on_shared_agents: cluster.state.version() >= 3, ..lenient_settings() };
+            NamespaceSettings { trusted_on_shared_agents: cluster.state.version() >= 4, ..lenient_settings() };
         cluster.execute(NamespaceCommand::Create { name: ns(name), id, settings, kek_wrapped }).expect("created");
         cluster.grant_deliverer("edge", &ns(name));
     }
@@ -151,7 +151,7 @@ fn hostile_command(state: &State, namespace: NamespaceName, (verb, number): (u8,
     };
     let mut batch = EntryBatch { namespace: namespace.clone(), deletes: vec![], updates: vec![], creates: vec![] };
     let existing = state.entries(&namespace, None, 10).items.into_iter().map(|(name, _)| name.clone());
-    let name = KeyName::parse(KEYS[usize::from(number) % KEYS.len()]).expect("valid name");
+    let name = KeyName::parse(KEYS.iter().cycle().nth(number.into()).expect("never ends")).expect("valid name");
     let material = WrappedMaterial::symmetric(vec![number; 1_024]);
     match verb {
         0 => batch.creates = (0..20).map(entry).collect(),
@@ -248,7 +248,7 @@ fn automatic_rotation_takes_turns_and_stops_at_twice_the_quota() {
 
 #[test]
 fn change_that_withdraws_nothing_is_not_journaled() {
-    for (version, lines) in [(2, 3), (3, 0)] {
+    for (version, lines) in [(3, 3), (4, 0)] {
         let mut cluster = with_tenants(Cluster::at_version(version));
         let (namespace, name) = (ns("pay"), EntryName::parse("api").expect("valid name"));
         let old = EntryBody { selectors: vec!["unix:uid:1".into(), "unix:gid:1".into()], ..body(&namespace, 1) };

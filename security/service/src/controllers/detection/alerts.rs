@@ -98,10 +98,10 @@ pub(super) async fn commit_all(unsealed: &UnsealedNode, metrics: &SecurityMetric
     }
 }
 
-/// Adapts an alert to a cluster version before 3, whose state knows only the agent behind a proxy. That state would
+/// Adapts an alert to a cluster version before 4, whose state knows only the agent behind a proxy. That state would
 /// take a namespace's word about another's workload for the agent's, so such an alert loses its steps.
 fn for_version(mut alert: Alert, version: u32, prefixes: &PathPrefixes) -> Alert {
-    if version < 3
+    if version < 4
         && let EvidenceSource::Proxy(agent, namespace) = alert.source.clone()
     {
         if !SpiffeId::parse(&alert.subject).is_ok_and(|id| prefixes.owns(&namespace, &id)) {
@@ -194,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn before_version_3_a_proxy_causes_no_response_in_another_namespace() {
+    fn before_version_4_a_proxy_causes_no_response_in_another_namespace() {
         let agent = types::AgentName::parse("edge").expect("valid name");
         for (namespace, has_steps) in [("pay", true), ("evil", false)] {
             let namespace = types::NamespaceName::parse(namespace).expect("valid name");
@@ -203,7 +203,7 @@ mod tests {
             let original = Alert { source, steps, ..alert("spiffe://td/ns/pay/api", Severity::High) };
             let adapted = for_version(original.clone(), 2, &PathPrefixes::default());
             assert_eq!((adapted.source, !adapted.steps.is_empty()), (EvidenceSource::Agent(agent.clone()), has_steps));
-            assert_eq!(for_version(original.clone(), 3, &PathPrefixes::default()), original);
+            assert_eq!(for_version(original.clone(), 4, &PathPrefixes::default()), original);
         }
     }
 }

@@ -125,7 +125,7 @@ impl State {
 
 fn set(ctx: &mut ApplyContext<'_>, name: &IssuerName, issuer: &TrustedIssuer) -> HandlerResult {
     issuer.check_at_version(ctx.state.version())?;
-    if ctx.state.version() < 3
+    if ctx.state.version() < 4
         && let Some((other, _)) = ctx.state.issuers_with_url(&issuer.url).find(|(other, _)| *other != name)
     {
         let message = format!(

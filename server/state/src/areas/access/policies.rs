@@ -61,7 +61,7 @@ pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &PolicyCommand) -> Hand
     let (mut written, mut changed) = (Vec::new(), Vec::new());
     for (name, text) in set {
         let is_unchanged = documents.get(name).is_some_and(|old| old.text == *text && !old.is_outdated);
-        if !is_unchanged || ctx.state.version() < 3 {
+        if !is_unchanged || ctx.state.version() < 4 {
             changed.push(name);
         }
         let row = PolicyDocument {

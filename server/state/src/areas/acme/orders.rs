@@ -109,7 +109,7 @@ pub(super) fn create(
         _ => refusal,
     })?;
     let is_allowed = |name: &&CertificateName| {
-        (name.dns_name().is_some() || ctx.state.version() >= 3)
+        (name.dns_name().is_some() || ctx.state.version() >= 4)
             && (owner.dns_suffixes.is_empty() || owner.dns_suffixes.iter().any(|suffix| name.is_under(suffix)))
     };
     if let Some(name) = names.iter().find(|name| !is_allowed(name)) {
@@ -273,7 +273,7 @@ fn orders_to_evict(
     }
     finished.sort_unstable();
     let mut account_max = ACME_AUTHORIZATIONS_PER_ACCOUNT_MAX;
-    if state.version() >= 3 {
+    if state.version() >= 4 {
         let share = shares::requester_share(ACME_AUTHORIZATIONS_PER_NAMESPACE_MAX, in_namespace - in_account);
         account_max = account_max.min(share);
     }

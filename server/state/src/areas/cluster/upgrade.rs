@@ -22,7 +22,7 @@ pub(crate) fn raise_version(ctx: &mut ApplyContext<'_>, version: u32) -> Handler
     }
     let row = Version { number: version, since: ctx.now, revision: ctx.revision };
     ctx.state.put_version_number(row);
-    if current < 3 && version >= 3 {
+    if current < 4 && version >= 4 {
         memory::fit_quotas_to_use(ctx);
     }
     ctx.bump_global_revision();

@@ -26,7 +26,7 @@ use crate::store::State;
 
 /// Updates the table of creators after `command` has changed the tables from `before`.
 pub(crate) fn record(ctx: &mut ApplyContext<'_>, before: &AccessTables, command: &Command) {
-    let changes = if ctx.state.version() >= 3 { before.changes(ctx.state) } else { Vec::new() };
+    let changes = if ctx.state.version() >= 4 { before.changes(ctx.state) } else { Vec::new() };
     if changes.is_empty() {
         return;
     }
@@ -123,7 +123,7 @@ fn inherit(state: &State, creator: &str, items: impl IntoIterator<Item = AccessI
 }
 
 impl State {
-    /// Returns what is known about an item's creators. Some rows named one before cluster version 3.
+    /// Returns what is known about an item's creators. Some rows named one before cluster version 4.
     fn creators(&self, item: &AccessItem) -> Creators {
         let mut row = self.creator_table().get(item).cloned().unwrap_or_default();
         let creator = match item {

@@ -270,7 +270,7 @@ fn update(ctx: &mut ApplyContext<'_>, namespace: &NamespaceName, name: &EntryNam
     }
     check_names_owned(ctx.state, namespace, entry.spec())?;
     ctx.state.record_previous_ttl(ctx.now, old.spec().svid_ttl);
-    let withdraws_nothing = ctx.state.version() >= 3 && entry.spec().includes(old.spec());
+    let withdraws_nothing = ctx.state.version() >= 4 && entry.spec().includes(old.spec());
     if old.spec() != entry.spec() && !withdraws_nothing {
         ctx.add_to_journal(RevokedItem::EntryChanged(namespace.clone(), name.clone()));
     }
@@ -285,7 +285,7 @@ fn delete(ctx: &mut ApplyContext<'_>, namespace: &NamespaceName, name: &EntryNam
     ctx.state.record_previous_ttl(ctx.now, old.spec().svid_ttl);
     // A backup has the entry with the same expiry, or the journal has the change that brought the expiry forward.
     let has_expired = old.spec().expires.is_some_and(|expires| expires.after(EXPIRED_ENTRY_RETENTION) <= ctx.now);
-    if !has_expired || ctx.state.version() < 3 {
+    if !has_expired || ctx.state.version() < 4 {
         ctx.add_to_journal(RevokedItem::EntryChanged(namespace.clone(), name.clone()));
     }
     ctx.state.remove_entry(namespace, name);
@@ -344,7 +344,7 @@ fn check_federation(state: &State, body: &EntryBody, old: Option<&EntrySpec>) ->
 
 /// Refuses DNS names that are under a longer suffix of another namespace.
 fn check_names_owned(state: &State, namespace: &NamespaceName, spec: &EntrySpec) -> Result<(), Refusal> {
-    if state.version() < 3 {
+    if state.version() < 4 {
         return Ok(());
     }
     state.check_names_owned(namespace, &spec.sample_dns_names().map(CertificateName::Dns).collect::<Vec<_>>())

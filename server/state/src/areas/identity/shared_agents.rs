@@ -1,7 +1,7 @@
 //! Keeps apart the namespaces that share an agent (`docs/spec/identities.md` §6).
 //!
 //! A namespace cannot prove that a process is its own, so an admin decides that with the namespaces' selectors. From
-//! cluster version 3, no command may create a [`Conflict`]. The conflicts of an upgraded cluster remain, so that its
+//! cluster version 4, no command may create a [`Conflict`]. The conflicts of an upgraded cluster remain, so that its
 //! workloads keep their identities. Until an admin resolves them, they block the entry changes that could exploit them.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -67,7 +67,7 @@ pub(crate) fn guard(
             | Command::Namespace(_)
             | Command::Role(_)
     );
-    if !is_relevant || ctx.state.version() < 3 {
+    if !is_relevant || ctx.state.version() < 4 {
         return handler(ctx);
     }
     let before = ctx.state.clone();
@@ -96,8 +96,9 @@ impl Conflict {
             Self::Overlap(_, other) => (
                 format!("give its identities to the processes of namespace `{other}`"),
                 format!(
-                    "give both a selector of the same kind with different values, as in `chancery namespace update \
-                     {namespace} --selector unix:gid:4001` (or `k8s:ns:{namespace}`)"
+                    "give each a selector of the same kind that all of its processes have, because any others lose \
+                     their identities (`chancery namespace update {namespace} --selector unix:gid:GID` or \
+                     `k8s:ns:NAME`)"
                 ),
             ),
             Self::Size(_) => (

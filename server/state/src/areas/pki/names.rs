@@ -44,9 +44,9 @@ impl State {
     /// Removes from an SVID's DNS names those that another namespace owns, and returns them. Its entry may be older
     /// than that namespace's suffix, or be a template. The workload keeps its identity and its other names.
     ///
-    /// Before cluster version 3 this removes nothing, so that an admin can first act on [`Self::certificate_warnings`].
+    /// Before cluster version 4 this removes nothing, so that an admin can first act on [`Self::certificate_warnings`].
     pub fn take_foreign_names(&self, namespace: &NamespaceName, names: &mut Vec<DnsName>) -> Vec<DnsName> {
-        if self.version() < 3 || names.is_empty() {
+        if self.version() < 4 || names.is_empty() {
             return Vec::new();
         }
         let all: Vec<CertificateName> = names.iter().cloned().map(CertificateName::Dns).collect();
@@ -83,7 +83,7 @@ impl State {
             foreign: names.iter().flat_map(|name| self.indexes().dns_suffixes.foreign(namespace, name)).collect(),
             ..NameScope::default()
         };
-        if self.version() >= 3 && names.iter().any(|name| name.dns_name().is_none()) {
+        if self.version() >= 4 && names.iter().any(|name| name.dns_name().is_none()) {
             for ((owner, _), row) in self.certificate_profile_table().iter() {
                 let ranges = if owner == namespace { &mut scope.granted_ranges } else { &mut scope.foreign_ranges };
                 ranges.extend(&row.spec.ip_ranges);

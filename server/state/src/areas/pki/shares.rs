@@ -1,6 +1,6 @@
 //! Divides the limits on certificates and ACME rows between namespaces, and between the requesters of a namespace.
 //!
-//! The shares apply from cluster version 3 (`docs/spec/state.md`).
+//! The shares apply from cluster version 4 (`docs/spec/state.md`).
 
 use std::collections::BTreeSet;
 
@@ -26,7 +26,7 @@ impl State {
         requester: &Principal,
         size: usize,
     ) -> Result<(), Refusal> {
-        if self.version() < 3 || self.fits_requester_share(namespace, requester, (1, size)) {
+        if self.version() < 4 || self.fits_requester_share(namespace, requester, (1, size)) {
             return Ok(());
         }
         let message = format!(
@@ -65,7 +65,7 @@ impl State {
         max: usize,
         used: impl Fn(&NamespaceName) -> usize,
     ) -> usize {
-        if self.version() < 3 || total.saturating_add(added) <= max / 2 {
+        if self.version() < 4 || total.saturating_add(added) <= max / 2 {
             return max;
         }
         let tenants: BTreeSet<&NamespaceName> =
@@ -113,7 +113,7 @@ mod tests {
     /// Returns a state in which 20 namespaces have a profile.
     fn state() -> State {
         let mut state = State::new();
-        state.put_version_number(Version { number: 3, since: Time(0), revision: Revision(1) });
+        state.put_version_number(Version { number: 4, since: Time(0), revision: Revision(1) });
         for number in 0..20 {
             let (issuer, spec) = ("corp".parse().expect("valid name"), Profile::default());
             let row = CertificateProfile { issuer, spec, created: Time(0), revision: Revision(1) };

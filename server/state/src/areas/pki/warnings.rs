@@ -22,7 +22,7 @@ impl State {
         let mut warnings: Vec<String> = entries.take(WARNINGS_MAX).collect();
         warnings.extend(certificates.take(WARNINGS_MAX));
         warnings.extend(self.requester_warnings().take(WARNINGS_MAX));
-        if self.version() < 3 {
+        if self.version() < 4 {
             warnings.extend(self.range_warnings().take(WARNINGS_MAX));
             warnings.extend(self.acme_warnings().take(WARNINGS_MAX));
         }
@@ -35,7 +35,7 @@ impl State {
             let mut names = row.spec().sample_dns_names().map(CertificateName::Dns);
             Some((entry, names.find(|name| self.is_foreign_dns_name(namespace, name))?))
         })?;
-        let effect = if self.version() < 3 { "will omit after `chancery cluster upgrade`" } else { "omit" };
+        let effect = if self.version() < 4 { "will omit after `chancery cluster upgrade`" } else { "omit" };
         Some(format!(
             "entry namespaces/{namespace}/entries/{entry} has another namespace's DNS name `{name}`, which its SVIDs \
              {effect}: remove the name from the entry, or grant it to `{namespace}` as a DNS suffix"
@@ -55,13 +55,15 @@ impl State {
 
     /// Describes the requesters whose share has no room for a quarter more than they hold.
     fn requester_warnings(&self) -> impl Iterator<Item = String> {
-        self.indexes().certificates.by_requester.iter().filter_map(|((namespace, requester), (count, bytes))| {
-            (!self.fits_requester_share(namespace, requester, (count / 4, bytes / 4))).then(|| {
-                format!(
-                    "`{requester}` has {count} certificates in `{namespace}`, and is near or over its share of that \
+        let full =
+            self.indexes().certificates.by_requester.iter().filter(|((namespace, requester), (count, bytes))| {
+                !self.fits_requester_share(namespace, requester, (count / 4, bytes / 4))
+            });
+        full.map(|((namespace, requester), (count, _))| {
+            format!(
+                "`{requester}` has {count} certificates in `{namespace}`, and is near or over its share of that \
                      inventory: have it renew less often, or divide its names between several namespaces"
-                )
-            })
+            )
         })
     }
 

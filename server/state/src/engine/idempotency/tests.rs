@@ -85,7 +85,7 @@ fn namespace_with_many_workloads_evicts_only_its_own_records() {
     for number in 2..capacity() {
         store_success(&mut full, &workload(format!("evil/{number}")), id(8, number), 2);
     }
-    for (number, is_evicted) in [(2, true), (3, false)] {
+    for (number, is_evicted) in [(3, true), (4, false)] {
         let mut state = full.clone();
         state.put_version_number(crate::model::Version { number, since: Time(0), revision: types::Revision::NONE });
         store_success(&mut state, &workload("evil/last".to_owned()), id(9, 0), 3);

@@ -3,8 +3,8 @@
 
 use ca::Parent;
 use state::{
-    AttestorCommand, ClusterCommand, Command, EntryBody, EntryCommand, GroupCommand, JoinKind, JoinTokenCommand,
-    NamespaceCommand, NamespaceSettings, NodeReport, RoleCommand,
+    AttestorCommand, ClusterCommand, Command, DeliveryDiff, EntryBody, EntryCommand, GroupCommand, JoinKind,
+    JoinTokenCommand, NamespaceCommand, NamespaceSettings, NodeReport, RoleCommand,
 };
 use types::limits::SHARED_AGENT_ENTRY_BYTES_MAX;
 use types::{
@@ -128,6 +128,25 @@ fn trust_exempts_only_the_trusted_namespace() {
         assert_eq!(refusal_reason(cluster.execute(grant("agents/edge", "namespaces/evil"))), expected, "{evil}");
         assert_eq!(cluster.execute(update("pay", settings(""))).is_ok(), expected.is_some());
     }
+}
+
+#[test]
+fn destroyed_namespace_leaves_no_entries_on_a_reused_agent() {
+    let mut cluster = cluster(3, "", "");
+    cluster.execute(entry("pay", "old", body("pay"))).expect("created");
+    cluster
+        .execute(update("pay", NamespaceSettings { min_waiting_period: Millis::ZERO, ..settings("") }))
+        .expect("set");
+    let before = cluster.state.delivery_snapshot(&edge());
+    let waiting_period = Some(Millis::ZERO);
+    let destroy = NamespaceCommand::Destroy { name: ns("pay"), waiting_period, urgent: false, force: false };
+    cluster.execute(destroy).expect("destroyed");
+    assert!(matches!(cluster.state.delivery_diff(&before), DeliveryDiff::Full));
+
+    cluster.grant_deliverer("edge", &ns("evil"));
+    cluster.execute(entry("evil", "api", body("evil"))).expect("created");
+    let names: Vec<&str> = cluster.state.entries_delivered_by(&edge()).map(|(_, name, _)| name.as_str()).collect();
+    assert_eq!(names, ["api"]);
 }
 
 #[test]

@@ -65,6 +65,9 @@ impl State {
     /// Whether any enrolled agent currently delivers the entry.
     #[must_use]
     pub fn is_delivered(&self, namespace: &NamespaceName, entry: &ca::Entry) -> bool {
+        if is_destroyed(self.namespace(namespace)) {
+            return false;
+        }
         let now = self.time();
         let is_enrolled =
             |agent: &AgentName| self.agent(agent).is_some_and(|row| row.revoked.is_none() && now < row.expires);
@@ -95,7 +98,8 @@ impl State {
     }
 
     /// Returns the unexpired entries that an agent delivers: those in its allowed namespaces whose parent is this agent
-    /// or every agent.
+    /// or every agent. A destroyed namespace has none, because its processes are no longer kept apart from those of
+    /// other namespaces.
     pub fn entries_delivered_by(
         &self,
         agent: &AgentName,
@@ -106,7 +110,7 @@ impl State {
         let lookups = namespace_filter
             .flat_map(move |namespace_filter| parents.clone().map(|parent| (parent, namespace_filter.clone())));
         let all = lookups.flat_map(|(parent, namespace_filter)| self.entries_with_parent(parent, namespace_filter));
-        all.filter(move |(_, _, entry)| !entry.has_expired(now))
+        all.filter(move |(namespace, _, entry)| !entry.has_expired(now) && !is_destroyed(self.namespace(namespace)))
     }
 
     /// Returns the entries with the given parent, in one namespace or in all.
@@ -152,14 +156,15 @@ impl State {
         let mut namespaces = self.namespace_table().changes_since(&snapshot.namespaces);
         if now < snapshot.time
             || self.delivery_scopes(&snapshot.agent) != snapshot.scopes
-            || namespaces.any(|(_, old, new)| selectors(old) != selectors(new))
+            || namespaces
+                .any(|(_, old, new)| selectors(old) != selectors(new) || is_destroyed(old) != is_destroyed(new))
         {
             return DeliveryDiff::Full;
         }
         let delivers = |namespace: &NamespaceName, entry: &ca::Entry, at: Time| {
             let is_parent =
                 self.is_parent(&snapshot.agent, namespace, entry) && self.may_deliver(&snapshot.agent, namespace);
-            is_parent && !entry.has_expired(at)
+            is_parent && !entry.has_expired(at) && !is_destroyed(self.namespace(namespace))
         };
         let mut names = BTreeSet::<(&NamespaceName, &EntryName)>::new();
         for (parent, old) in &snapshot.entries {
@@ -223,4 +228,8 @@ impl State {
         let scopes: BTreeSet<Scope> = bindings.into_iter().map(|binding| binding.scope.clone()).collect();
         if scopes.contains(&Scope::Cluster) { vec![Scope::Cluster] } else { scopes.into_iter().collect() }
     }
+}
+
+fn is_destroyed(namespace: Option<&Namespace>) -> bool {
+    namespace.is_some_and(|row| row.lifecycle.destruction().is_some())
 }

@@ -4,10 +4,14 @@
 use ca::Parent;
 use ca::issuer::{LoginSettings, TrustedIssuer};
 use state::{
-    ClusterCommand, Command, EntryBody, EntryCommand, IssuerCommand, NodeReport, OperatorCommand, RoleCommand,
+    ClusterCommand, Command, EntryBody, EntryCommand, GroupCommand, IssuerCommand, NodeReport, OperatorCommand,
+    RoleCommand,
 };
 use types::limits::REMAINING_ACCESS_PER_KIND_MAX;
-use types::{Binding, EntryName, IssuerName, Millis, NodeId, OperatorName, Principal, Reason, Role, Scope, SpkiHash};
+use types::{
+    Binding, EntryName, GroupName, IssuerName, Member, Millis, NodeId, OperatorName, Principal, Reason, Role, Scope,
+    SpkiHash,
+};
 
 use crate::common::{Cluster, INIT_TIME, default_ns, entry_body, node_report, refusal_reason, snapshot_bytes};
 
@@ -74,6 +78,31 @@ fn holder_of_a_role_that_she_granted_acts_for_her() {
     run(&mut cluster, "users/corp/bob", enroll("innocent", 11));
     run(&mut cluster, ROOT, RoleCommand::Revoke(binding));
     assert_eq!(left_by_mallory(&cluster), ["operators/spare (indirect)"]);
+}
+
+#[test]
+fn member_that_replaces_itself_in_one_command_hides_nothing() {
+    let mut cluster = Cluster::initialized();
+    let name = GroupName::parse("admins").expect("valid name");
+    let members = |names: &[&str]| -> std::collections::BTreeSet<Member> {
+        names.iter().map(|member| Member::parse(member).expect("valid member")).collect()
+    };
+    let update = |add: &[&str], remove: &[&str]| GroupCommand::Update {
+        name: name.clone(),
+        add: members(add),
+        remove: members(remove),
+        description: None,
+    };
+    run(&mut cluster, ROOT, enroll("first", 10));
+    run(&mut cluster, ROOT, enroll("second", 11));
+    run(
+        &mut cluster,
+        ROOT,
+        GroupCommand::Create { name: name.clone(), members: members(&[]), description: String::new() },
+    );
+    run(&mut cluster, MALLORY, update(&["operators/first"], &[]));
+    run(&mut cluster, "operators/first", update(&["operators/second"], &["operators/first"]));
+    assert_eq!(left_by_mallory(&cluster), ["operators/second in groups/admins (indirect)"]);
 }
 
 #[test]

@@ -11,7 +11,7 @@ mod remaining;
 use std::collections::BTreeSet;
 
 use types::limits::CREATOR_CHARS_MAX;
-use types::{Member, OperatorName, Principal};
+use types::{GroupName, Member, OperatorName, Principal};
 
 pub(crate) use self::changes::AccessTables;
 use self::changes::Change;
@@ -30,7 +30,7 @@ pub(crate) fn record(ctx: &mut ApplyContext<'_>, before: &AccessTables, command:
     if changes.is_empty() {
         return;
     }
-    let author = author(ctx.state, ctx.actor, before, command);
+    let author = author(ctx.state, ctx.actor, before, command, groups_left(ctx.actor, &changes));
     for (item, change) in changes {
         match change {
             Change::Created => ctx.state.put_creators(item, author.clone()),
@@ -71,14 +71,31 @@ impl Creators {
     }
 }
 
-/// Returns the row for an item that `actor` creates with `command`.
-fn author(state: &State, actor: &Principal, before: &AccessTables, command: &Command) -> Creators {
+/// Returns the groups from which a command has removed its own actor. Their roles may have authorized the command.
+fn groups_left(actor: &Principal, changes: &[(AccessItem, Change)]) -> BTreeSet<GroupName> {
+    let left = changes.iter().filter_map(|change| match change {
+        (AccessItem::GroupMember(group, Member::Principal(member)), Change::Removed) if member == actor => {
+            Some(group.clone())
+        }
+        _ => None,
+    });
+    left.collect()
+}
+
+/// Returns the row for an item that `actor` creates with `command`, which removes it from the groups `left`.
+fn author(
+    state: &State,
+    actor: &Principal,
+    before: &AccessTables,
+    command: &Command,
+    left: BTreeSet<GroupName>,
+) -> Creators {
     // A machine that registers acts for those that created its join token, attestor or ACME key.
     let admitted_by = match command {
         Command::Agent(AgentCommand::RedeemToken { token, .. })
         | Command::Node(NodeCommand::RedeemToken { token, .. }) => {
             if let Some(creator) = before.join_token_creator(token) {
-                return author_of_caller(state, creator);
+                return author_of_caller(state, creator, BTreeSet::new());
             }
             None
         }
@@ -91,19 +108,19 @@ fn author(state: &State, actor: &Principal, before: &AccessTables, command: &Com
     match admitted_by {
         Some(item @ AccessItem::Attestor(_)) => inherit(state, &item.to_string(), [item]),
         Some(item) => Creators { creator: item.to_string(), ..state.creators(&item) },
-        None => author_of_caller(state, actor),
+        None => author_of_caller(state, actor, left),
     }
 }
 
-/// Returns the row for an item that `caller` creates with its credential and roles.
-fn author_of_caller(state: &State, caller: &Principal) -> Creators {
+/// Returns the row for an item that `caller` creates with its credential and roles, including those of `groups`.
+fn author_of_caller(state: &State, caller: &Principal, mut groups: BTreeSet<GroupName>) -> Creators {
     let credential = match caller {
         Principal::Operator(name) => Some(AccessItem::Operator(name.clone())),
         Principal::User(user) => Some(AccessItem::Issuer(user.issuer().clone())),
         Principal::AcmeAccount(namespace, id) => Some(AccessItem::AcmeAccount(namespace.clone(), *id)),
         _ => None,
     };
-    let groups = state.groups_of(caller, &BTreeSet::new());
+    groups.extend(state.groups_of(caller, &BTreeSet::new()));
     let bindings = state.active_bindings(caller, &groups, state.time());
     let roles = bindings.into_iter().map(|binding| AccessItem::Binding(Box::new(binding.clone())));
     let memberships = groups.into_iter().map(|group| AccessItem::GroupMember(group, Member::Principal(caller.clone())));

@@ -36,6 +36,18 @@ fn api() -> SpiffeId {
 }
 
 #[test]
+fn long_variable_names_cannot_enlarge_a_tenants_revocation() {
+    let template = format!("spiffe://example.org/ns/default{}", format!("/{{{}}}", "a".repeat(32)).repeat(100));
+    let quarantine = || revocation_command(&template, RevocationAction::Quarantine);
+    for (version, expected) in [(2, None), (3, Some(Reason::LimitExceeded))] {
+        let mut cluster = Cluster::at_version(version);
+        let tenant = Principal::parse("operators/mallory").expect("valid principal");
+        assert_eq!(refusal_reason(cluster.execute_as(tenant, quarantine()).reply), expected);
+        cluster.execute(quarantine()).expect("an admin can quarantine any entry");
+    }
+}
+
+#[test]
 fn revocation_affects_only_earlier_svids() {
     let mut cluster = Cluster::initialized();
     let is_trusted = |cluster: &Cluster, serial: Serial| cluster.state.check_svid(&api(), Some(&serial)).is_ok();

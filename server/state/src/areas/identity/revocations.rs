@@ -3,7 +3,7 @@
 use std::ops::Bound;
 
 use ca::{RevocationTarget, Serial, Template};
-use types::limits::{REVOCATION_REASON_BYTES_MAX, REVOCATIONS_PER_NAMESPACE_MAX, SVID_TTL_MAX};
+use types::limits::{REVOCATION_REASON_BYTES_MAX, REVOCATIONS_PER_NAMESPACE_MAX, SPIFFE_ID_BYTES_MAX, SVID_TTL_MAX};
 use types::{Action, AgentName, NamespaceName, Principal, Reason, Refusal, SpiffeId, SpkiHash};
 
 use super::deliveries::DeliverySnapshot;
@@ -175,6 +175,13 @@ fn check(ctx: &ApplyContext<'_>, command: &RevocationCommand) -> Result<(), Refu
     let existing = ctx.state.revocations(namespace).find(|(existing, _)| *existing == target).map(|(_, row)| row);
     let quarantined = existing.is_some_and(|row| row.max_sequence.is_none());
     let (is_admin, set_by_admin) = (is_by_admin(ctx, command), existing.is_some_and(|row| row.by_admin));
+    // Every mesh agent receives every namespace's revocations, and the names of variables do not count toward the
+    // length of an ID. An admin must be able to quarantine any entry.
+    let is_too_long = matches!(target, RevocationTarget::Workloads(ids) if ids.as_str().len() > SPIFFE_ID_BYTES_MAX);
+    if is_too_long && existing.is_none() && !is_admin && ctx.state.version() >= 3 {
+        let message = format!("the template can have at most {SPIFFE_ID_BYTES_MAX} bytes: use shorter variable names");
+        return refuse(Reason::LimitExceeded, message);
+    }
     // Admins have a limit of their own, so that an entry-admin cannot use it up.
     let is_full = || {
         ctx.state.revocations(namespace).filter(|(_, row)| row.by_admin == is_admin).count()

@@ -22,8 +22,11 @@ struct WhoAmIView {
 impl Show for WhoAmIView {
     fn text(&self) -> String {
         let caller = &self.caller;
-        let roles: Vec<String> =
+        let mut roles: Vec<String> =
             caller.bindings.iter().map(|binding| format_role(binding, &caller.principal)).collect();
+        if caller.omitted_binding_count > 0 {
+            roles.push(format!("and {} more", caller.omitted_binding_count));
+        }
         let roles = if roles.is_empty() { "none".to_owned() } else { roles.join(", ") };
         let expires = match caller.expire_time.as_ref().map(from_wire_time) {
             None => String::new(),

@@ -382,7 +382,7 @@ pub struct RemainingAccess {
 #[prost(skip_debug)]
 pub struct RemainingItem {
     /// One of `operator`, `node`, `issuer`, `scim-token`, `acme-key`, `join-token`, `group-member`, `role`, `policy`,
-    /// `attestor`, `agent`, `federation`, `entry`, `certificate-profile`, `acme-account` and `certificate`.
+    /// `attestor`, `agent`, `federation`, `namespace`, `entry`, `certificate-profile`, `acme-account` and `certificate`.
     #[prost(string, tag = "1")]
     pub kind: ::prost::alloc::string::String,
     /// Its resource name, a certificate's serial number, or a description of a group member or role binding.
@@ -1322,7 +1322,7 @@ pub struct WhoAmIResponse {
     /// The caller, such as `operators/{name}`, `agents/{id}` or a SPIFFE ID.
     #[prost(string, tag = "1")]
     pub principal: ::prost::alloc::string::String,
-    /// The unexpired role bindings of the caller and of its groups.
+    /// The unexpired role bindings of the caller and of its groups, at most 100 for each namespace.
     #[prost(message, repeated, tag = "2")]
     pub bindings: ::prost::alloc::vec::Vec<Binding>,
     /// Time when the caller's credential expires. Set only for operators and agents.
@@ -1340,6 +1340,9 @@ pub struct WhoAmIResponse {
     /// Whether the user's issuer reported multi-factor authentication.
     #[prost(bool, tag = "7")]
     pub mfa: bool,
+    /// The number of bindings that `bindings` omits.
+    #[prost(uint32, tag = "8")]
+    pub omitted_binding_count: u32,
 }
 /// Request for `ClusterService.GetTrustDocument`.
 #[derive(Debug)]

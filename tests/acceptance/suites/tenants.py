@@ -31,7 +31,7 @@ class TenantCase(ClusterCase):
         tools.require("openssl")
         tools.envoy()
         cls.journal, cls.backup_key = cls.cluster.directory / "journal", cls.cluster.directory / "backup.key"
-        recipient = cls.cluster.cli("backup", "keygen", "--out", cls.backup_key).split()[0]
+        recipient = run(tools.chancery(), "backup", "keygen", "--out", cls.backup_key).split()[0]
         cls.cluster.config = f'[journal]\nfile = "{cls.journal}"\n[backup]\nrecipients = ["{recipient}"]\n'
         cls.cluster.config += f"[audit]\n{cls.audit}\n"
         cls.tenants = Tenants(cls.cluster)

@@ -220,3 +220,16 @@ async fn watch_sends_a_large_namespace_in_parts() {
     drop(watch);
     cluster.stop_all().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn grants_of_one_namespace_do_not_fill_a_who_am_i_response() {
+    let (cluster, admin) = set_up().await;
+    let caller = admin.must("ClusterService.WhoAmI", &json!({})).await;
+    for number in 0..102 {
+        let principal = caller["principal"].as_str().expect("has a name");
+        admin.grant(principal, "key-user", &format!("namespaces/default/labels/n={number}")).await;
+    }
+    let caller = admin.must("ClusterService.WhoAmI", &json!({})).await;
+    assert_eq!((caller["bindings"].as_array().map(Vec::len), &caller["omittedBindingCount"]), (Some(101), &json!(2)));
+    cluster.stop_all().await;
+}

@@ -56,14 +56,15 @@ impl Command {
 
 /// Runs a command's handler, and the steps by which the table of creators and a compromise recovery follow the other
 /// areas.
-pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &Command) -> HandlerResult {
+pub(crate) fn apply(ctx: &mut ApplyContext<'_>, proposal: &crate::Proposal) -> HandlerResult {
+    let command = &proposal.command;
     compromise::exposure::check_not_exposed(ctx.state, command)?;
     let before = creators::AccessTables::of(ctx.state);
     let mut reply = identity::shared_agents::guard(ctx, command, |ctx| run_handler(ctx, command))?;
     if let Command::Operator(OperatorCommand::EnsureRevoked { name, with_secrets }) = command {
         reply = Reply::Count(if *with_secrets { creators::revoke_secrets(ctx, name) } else { 0 });
     }
-    creators::record(ctx, &before, command);
+    creators::record(ctx, &before, proposal);
     if matches!(command, Command::RootKey(RootKeyCommand::Activate { .. })) {
         compromise::root_key_activated(ctx);
     }

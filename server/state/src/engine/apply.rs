@@ -77,9 +77,7 @@ impl State {
             detail: Detail::new(),
         };
         let reply = match approval_check::check(ctx.state, proposal, &description.approval, ctx.leader_time) {
-            Ok(approval) => {
-                areas::apply(&mut ctx, &proposal.command).inspect(|_| approval_check::consume(&mut ctx, approval))
-            }
+            Ok(approval) => areas::apply(&mut ctx, proposal).inspect(|_| approval_check::consume(&mut ctx, approval)),
             Err(refusal) => Err(refusal),
         };
         let ApplyContext { effects, detail, .. } = ctx;

@@ -27,7 +27,7 @@ impl State {
             effects: Vec::new(),
             detail: Detail::new(),
         };
-        areas::apply(&mut ctx, &proposal.command)?;
+        areas::apply(&mut ctx, proposal)?;
         Ok(!ctx.effects.is_empty() || copy.content_hash() != self.content_hash())
     }
 

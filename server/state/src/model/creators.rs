@@ -42,6 +42,8 @@ pub enum AccessItem {
     AcmeAccount(NamespaceName, AcmeAccountId),
     /// A certificate in the inventory.
     Certificate(Serial),
+    /// The settings of a namespace that decide which names and processes it can claim.
+    Namespace(NamespaceName),
 }
 
 /// The creator of an [`AccessItem`], and the operators that are responsible for it. The lists are sorted, and only grow.
@@ -76,6 +78,7 @@ impl AccessItem {
             Self::AcmeKey(..) => "acme-key",
             Self::AcmeAccount(..) => "acme-account",
             Self::Certificate(_) => "certificate",
+            Self::Namespace(_) => "namespace",
         }
     }
 
@@ -106,6 +109,7 @@ impl std::fmt::Display for AccessItem {
             Self::AcmeKey(namespace, id) => write!(f, "namespaces/{namespace}/acmeKeys/{id}"),
             Self::AcmeAccount(namespace, id) => write!(f, "namespaces/{namespace}/acmeAccounts/{id}"),
             Self::Certificate(serial) => f.write_str(&serial.to_hex()),
+            Self::Namespace(name) => write!(f, "namespaces/{name}"),
         }
     }
 }

@@ -4,10 +4,14 @@
 use ca::Parent;
 use ca::issuer::{LoginSettings, TrustedIssuer};
 use state::{
-    ClusterCommand, Command, EntryBody, EntryCommand, IssuerCommand, NodeReport, OperatorCommand, RoleCommand,
+    ClusterCommand, Command, EntryBody, EntryCommand, GroupCommand, IssuerCommand, NodeReport, OperatorCommand,
+    RoleCommand,
 };
 use types::limits::REMAINING_ACCESS_PER_KIND_MAX;
-use types::{Binding, EntryName, IssuerName, Millis, NodeId, OperatorName, Principal, Reason, Role, Scope, SpkiHash};
+use types::{
+    Binding, EntryName, GroupName, IssuerName, Member, Millis, NodeId, OperatorName, Principal, Reason, Role, Scope,
+    SpkiHash,
+};
 
 use crate::common::{Cluster, INIT_TIME, default_ns, entry_body, node_report, refusal_reason, snapshot_bytes};
 
@@ -77,6 +81,59 @@ fn holder_of_a_role_that_she_granted_acts_for_her() {
 }
 
 #[test]
+fn caller_that_her_policy_permits_acts_for_her() {
+    let mut cluster = Cluster::initialized();
+    let name = types::PolicyName::parse("open").expect("valid name");
+    let set = [(name.clone(), "permit".to_owned())].into();
+    run(&mut cluster, MALLORY, state::PolicyCommand::Apply { namespace: None, set, delete: [].into() });
+    run(&mut cluster, ROOT, enroll("permitted", 10));
+    let command = enroll("spare", 11).into();
+    let preconditions = Some(cluster.state.preconditions(&command, types::Time::NEVER));
+    let mut proposal = crate::common::proposal(Principal::Operator(operator("permitted")), command);
+    proposal.origin.decision = audit::Detail::new().text("policy", "policies/open#0");
+    cluster.propose(state::Proposal { preconditions, ..proposal }).reply.expect("is accepted");
+    run(&mut cluster, ROOT, state::PolicyCommand::Apply { namespace: None, set: [].into(), delete: [name].into() });
+    assert_eq!(left_by_mallory(&cluster), ["operators/spare (indirect)"]);
+}
+
+#[test]
+fn namespace_is_listed_if_she_changed_what_it_can_claim() {
+    let mut cluster = Cluster::initialized();
+    let mut settings = cluster.state.namespace(&default_ns()).expect("exists").settings.clone();
+    settings.keys_max = Some(5);
+    run(&mut cluster, MALLORY, state::NamespaceCommand::Update { name: default_ns(), settings: settings.clone() });
+    assert!(left_by_mallory(&cluster).is_empty());
+    settings.trusted_on_shared_agents = true;
+    run(&mut cluster, MALLORY, state::NamespaceCommand::Update { name: default_ns(), settings });
+    assert_eq!(left_by_mallory(&cluster), ["namespaces/default"]);
+}
+
+#[test]
+fn member_that_replaces_itself_in_one_command_hides_nothing() {
+    let mut cluster = Cluster::initialized();
+    let name = GroupName::parse("admins").expect("valid name");
+    let members = |names: &[&str]| -> std::collections::BTreeSet<Member> {
+        names.iter().map(|member| Member::parse(member).expect("valid member")).collect()
+    };
+    let update = |add: &[&str], remove: &[&str]| GroupCommand::Update {
+        name: name.clone(),
+        add: members(add),
+        remove: members(remove),
+        description: None,
+    };
+    run(&mut cluster, ROOT, enroll("first", 10));
+    run(&mut cluster, ROOT, enroll("second", 11));
+    run(
+        &mut cluster,
+        ROOT,
+        GroupCommand::Create { name: name.clone(), members: members(&[]), description: String::new() },
+    );
+    run(&mut cluster, MALLORY, update(&["operators/first"], &[]));
+    run(&mut cluster, "operators/first", update(&["operators/second"], &["operators/first"]));
+    assert_eq!(left_by_mallory(&cluster), ["operators/second in groups/admins (indirect)"]);
+}
+
+#[test]
 fn her_change_counts_until_the_item_is_deleted() {
     let mut cluster = Cluster::initialized();
     for (actor, client) in [(ROOT, "a"), (MALLORY, "b"), (ROOT, "c")] {
@@ -107,7 +164,7 @@ fn rows_from_before_version_4_are_counted_as_unknown() {
     run(&mut cluster, MALLORY, enroll("third", 11));
     assert_eq!(left_by_mallory(&cluster), ["operators/third"]);
     let unknown = cluster.state.remaining_access(&operator("mallory")).unknown;
-    assert_eq!(unknown, [("issuer", 1), ("node", 1), ("operator", 2), ("role", 1)].into());
+    assert_eq!(unknown, [("issuer", 1), ("namespace", 1), ("node", 1), ("operator", 2), ("role", 1)].into());
 }
 
 /// The table is filled by comparing trees, whose shape differs between a node that loaded a snapshot and one that did not.

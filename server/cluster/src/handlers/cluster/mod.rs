@@ -199,6 +199,9 @@ impl Mutation<ClusterFeature> for wire::RedeemNodeTokenRequest {
     }
 }
 
+/// The most bindings of one namespace that `WhoAmI` returns.
+const WHO_AM_I_BINDINGS_MAX: usize = 100;
+
 impl Query<ClusterFeature> for wire::WhoAmIRequest {
     const ACTION: Action = Action::WhoAmI;
     const CONSISTENCY: Consistency = Consistency::Local;
@@ -218,8 +221,17 @@ impl Query<ClusterFeature> for wire::WhoAmIRequest {
         let state: &State = &context.state;
         let authentication = &context.caller.authentication;
         let groups = state.groups_of(principal, &authentication.external_groups);
-        let bindings = state.active_bindings(principal, &groups, effective_time(state));
+        // A tenant can grant roles to any principal, and must not make this response too large for it.
+        let (mut counts, mut omitted_binding_count) = (std::collections::BTreeMap::<_, usize>::new(), 0);
+        let mut bindings = state.active_bindings(principal, &groups, effective_time(state));
+        bindings.retain(|binding| {
+            let count = counts.entry(binding.scope.namespace().cloned()).or_default();
+            *count += 1;
+            omitted_binding_count += u32::from(*count > WHO_AM_I_BINDINGS_MAX);
+            *count <= WHO_AM_I_BINDINGS_MAX
+        });
         let response = wire::WhoAmIResponse {
+            omitted_binding_count,
             principal: principal.to_string(),
             expire_time: context.caller.expires.or(expires).and_then(time::timestamp),
             bindings: bindings.into_iter().map(|binding| principals::binding(state, binding)).collect(),
@@ -284,7 +296,15 @@ impl Query<ClusterFeature> for wire::GetStatusRequest {
         let settings = context.state.settings();
         let state = context.state.clone();
         let warnings = tokio::task::spawn_blocking(move || {
-            [state.memory_warnings(), state.shared_agent_warnings(), state.certificate_warnings()].concat()
+            let mut warnings =
+                [state.memory_warnings(), state.shared_agent_warnings(), state.certificate_warnings()].concat();
+            if let Some(newest) = state.max_supported_version().filter(|newest| *newest > state.version()) {
+                warnings.push(format!(
+                    "all nodes support cluster version {newest}, whose features and protections are off: run `chancery \
+                     cluster upgrade` once you no longer need to roll back"
+                ));
+            }
+            warnings
         })
         .await;
         let response = wire::ClusterStatus {

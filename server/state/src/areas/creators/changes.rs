@@ -10,7 +10,7 @@ use types::{
 
 use crate::model::{
     AccessItem, AccessToken, AccessTokenKind, AcmeAccount, AcmeKey, Agent, Attestor, Certificate, CertificateProfile,
-    Federation, Group, Issuer, Node, Operator, PolicySet, RoleGrant, Token,
+    Federation, Group, Issuer, Namespace, Node, Operator, PolicySet, RoleGrant, Token,
 };
 use crate::store::State;
 use crate::store::table::{HotTable, Row, StoredKey, Table};
@@ -42,6 +42,7 @@ pub(crate) struct AccessTables {
     acme_keys: Table<(NamespaceName, AcmeKeyId), AcmeKey>,
     acme_accounts: Table<(NamespaceName, AcmeAccountId), AcmeAccount>,
     certificates: HotTable<Serial, Certificate>,
+    namespaces: HotTable<NamespaceName, Namespace>,
 }
 
 #[derive(Default)]
@@ -66,6 +67,7 @@ impl AccessTables {
             acme_keys: state.acme_key_table().clone(),
             acme_accounts: state.acme_account_table().clone(),
             certificates: state.certificate_table().clone(),
+            namespaces: state.namespace_table().clone(),
         }
     }
 
@@ -106,6 +108,16 @@ impl AccessTables {
         changes.add(&self.acme_keys, state.acme_key_table(), |(ns, id)| Item::AcmeKey(ns, id), |_, _| None);
         changes.add(&self.acme_accounts, state.acme_account_table(), |(ns, id)| Item::AcmeAccount(ns, id), |_, _| None);
         changes.add(&self.certificates, state.certificate_table(), Item::Certificate, |_, _| None);
+        changes.add(&self.namespaces, state.namespace_table(), Item::Namespace, |old, new| {
+            let (old, new) = (&old.settings, &new.settings);
+            updated(
+                old.dns_suffixes != new.dns_suffixes
+                    || old.path_prefixes != new.path_prefixes
+                    || old.selectors != new.selectors
+                    || old.denied_profiles != new.denied_profiles
+                    || old.trusted_on_shared_agents != new.trusted_on_shared_agents,
+            )
+        });
         for (id, old, new) in state.access_token_table().changes_since(&self.access_tokens) {
             if old.or(new).is_some_and(|row| row.grant.kind() == AccessTokenKind::Scim) {
                 changes.add_row(|| Item::ScimToken(*id), (old, new), |_, _| None);

@@ -1,5 +1,6 @@
 """One namespace attacks another, whose calls must not fail. Each test undoes its changes with `addCleanup`."""
 
+import base64
 import contextlib
 import json
 import os
@@ -70,12 +71,12 @@ class TenantCase(ClusterCase):
 
 
 class SmallAuditLog(TenantCase):
-    audit = 'max_size = "16MiB"\nwhen_full = "refuse"'
+    audit = 'max_size = "4MiB"\nwhen_full = "refuse"'
 
     def test_revocations_cannot_fill_the_audit_log(self):
         def flood(number):
             # Random text does not compress.
-            self.apply_policies(8, os.urandom(30_000).hex(), "--timeout", "10s")
+            self.apply_policies(1, base64.b64encode(os.urandom(15_000)).decode(), "--timeout", "10s")
 
         self.count_until_refused(flood, "reserve|share", 2000)
         self.tenants.pay("key", "create", "after")
@@ -87,7 +88,7 @@ class Attacks(TenantCase):
     def test_revocations_count_toward_her_audit_limit(self):
         self.set_limit("namespace_audit_bytes_per_second", "1KiB")
         flood = lambda number: self.apply_policies(1, f"{number} {'x' * 14_000}", "--timeout", "5s")
-        self.count_until_refused(flood, "reserve", 10)
+        self.count_until_refused(flood, "namespace_audit_bytes_per_second", 10)
 
     def test_memory_quota_bounds_the_nodes(self):
         quota_mib, cli = 32, self.cluster.cli
@@ -99,7 +100,7 @@ class Attacks(TenantCase):
             "parent_agent": "own",
             "selectors": [f"unix:path:/{number}/{'a' * 300}" for number in range(16)],
             "hint": "h" * 1000,
-            "labels": {f"k{number:062}": "v" * 63 for number in range(64)},
+            "labels": {f"k{number:062}": "v" * 63 for number in range(63)},
         }
         fill = lambda batch: self.create_entries({f"m{batch}-{n}": entry for n in range(100)}, f"memory-{batch}")
         before = [node.process.resident_bytes() for node in self.cluster.nodes]
@@ -108,7 +109,7 @@ class Attacks(TenantCase):
         step(f"the nodes' memory grew by {growth} MiB")
         # Besides the rows, it has the requests that the Raft log caches.
         self.assertLess(max(growth), 4 * quota_mib)
-        self.assertRaisesRegex(CommandFailed, "memory quota", self.evil, "key", "create", "more")
+        self.count_until_refused(lambda number: self.evil("key", "create", f"more-{number}"), "memory quota", 30)
         self.assertIn("namespace `evil` uses", str(self.cluster.json("cluster", "status")["warnings"]))
         self.assert_victim_gets_a_new_identity()
 

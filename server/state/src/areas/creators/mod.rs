@@ -78,7 +78,7 @@ fn deciding_policy(proposal: &Proposal) -> Option<AccessItem> {
     let audit::DetailValue::Text(statement) = proposal.origin.decision.get("policy")? else { return None };
     let (policy, _) = statement.as_str().split_once('#')?;
     let (scope, name) = match policy.rsplit_once("/policies/") {
-        Some((namespace, name)) => (Scope::parse(namespace).ok()?, name),
+        Some((namespace, name)) => (Scope::parse(namespace)?, name),
         None => (Scope::Cluster, policy.strip_prefix("policies/")?),
     };
     Some(AccessItem::Policy(scope, PolicyName::parse(name).ok()?))

@@ -60,7 +60,21 @@ async fn revocation_lists_remaining_access_and_revokes_known_secrets() {
     root.with_key(&key).create_entry("hers").await;
 
     let dry_run = root.must(REVOKE, &json!({"name": "operators/mallory", "validateOnly": true})).await;
-    expect_test::expect![[r#""#]].assert_eq(&items(&dry_run));
+    expect_test::expect![[r#"
+        operator operators/second, by operators/mallory, direct
+        issuer issuers/own, by operators/second, indirect
+        scim-token (known secret), by operators/mallory, direct
+        acme-key (known secret), by operators/mallory, direct
+        group-member issuers/own/groups/all in groups/own, by operators/mallory, direct
+        role admin for operators/second in cluster, by operators/mallory, direct
+        role deliverer for agents/edge in namespaces/default, by operators/mallory, direct
+        role admin for groups/own in cluster, by operators/mallory, direct
+        agent agents/edge, by operators/mallory, direct
+        namespace namespaces/shop, by operators/mallory, direct
+        entry namespaces/default/entries/hers, by operators/second, indirect
+        certificate-profile namespaces/shop/certificateProfiles/web, by operators/mallory, direct
+    "#]]
+    .assert_eq(&items(&dry_run));
     assert!(dry_run["remainingAccess"]["unknownCreatorCounts"].is_null(), "{dry_run}");
     let revoked = root.must(REVOKE, &json!({"name": "operators/mallory"})).await;
     assert_eq!(items(&revoked), items(&dry_run));

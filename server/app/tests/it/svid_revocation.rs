@@ -290,9 +290,14 @@ async fn banned_agent_receives_final_empty_snapshot() {
     assert_eq!(first.entries.len(), 1);
     let ban = ca::RevokeAgentRequest { name: "agents/edge".to_owned(), ..Default::default() };
     client.agents().revoke(ban).await.expect("bans");
-    let last = updates.next().await.expect("stream should continue").expect("final snapshot");
-    let is_snapshot = !last.incremental && !last.has_more;
-    assert!(is_snapshot && last.entries.is_empty(), "{last:?}");
+    let last = loop {
+        // A new cluster may still change its bundle.
+        let update = updates.next().await.expect("stream should continue").expect("final snapshot");
+        if !update.incremental {
+            break update;
+        }
+    };
+    assert!(!last.has_more && last.entries.is_empty(), "{last:?}");
     assert_eq!(updates.next().await.map(drop).map_err(|error| error.reason()), Err(Some(Reason::CredentialRejected)));
 }
 

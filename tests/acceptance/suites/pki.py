@@ -170,9 +170,14 @@ class Boundaries(PkiCase):
             ("invalid DNS name", f"subjectAltName = DNS:{SERVER_ID}"),
         ]:
             csr = make_csr(self.cluster, *extensions)
-            for names in ([], ["--dns", f"www.{SUFFIX}"]):
-                with self.subTest(extensions=extensions, names=names):
-                    self.assert_refused(reason, self.issue, "wide", "--csr", csr, *names)
+            replaced = ["wide", "--csr", csr, "--dns", f"db.{SUFFIX}"]
+            with self.subTest(extensions=extensions):
+                self.assert_refused(reason, self.issue, "wide", "--csr", csr)
+                if "CA certificate" in reason:
+                    self.assert_refused(reason, self.issue, *replaced)
+                else:
+                    names = x509(self.issue(*replaced), "-ext", "subjectAltName").splitlines()[1:]
+                    self.assertEqual([name.strip() for name in names], [f"DNS:db.{SUFFIX}"])
         self.assert_refused("invalid DNS name", self.issue, "wide", "--dns", SERVER_ID)
 
         # The subject and the other extensions of a CSR are not copied.
@@ -185,12 +190,13 @@ class Boundaries(PkiCase):
     def test_names_of_nodes_and_other_namespaces_are_refused(self):
         nodes, teams = f"nodes.{SUFFIX}", f"teams.{SUFFIX}"
         reserved = [f"kms.{nodes}", f"KMS.{nodes}", f"*.{nodes}", "spiffe.chancery.internal", "*.chancery.internal"]
+        reserved.append(f"kms.{nodes}.")
         foreign = [f"cards.{teams}", f"db.cards.{teams}", f"*.cards.{teams}", f"*.{teams}"]
         cases = [("is reserved", "DNS", name) for name in reserved]
         cases += [("is reserved", "IP", address) for address in ("127.0.0.1", "10.0.0.7", "::ffff:10.0.0.7")]
         cases += [("not entirely within", "DNS", name) for name in foreign]
         cases += [("none of the profile's", "DNS", name) for name in ("example.org", "*.example.org", f"x{SUFFIX}")]
-        cases += [("invalid DNS name", "DNS", name) for name in (f"kms.{nodes}.", f"k*.{nodes}", f"*.*.{SUFFIX}")]
+        cases += [("invalid DNS name", "DNS", name) for name in (f"kms.{nodes}..", f"k*.{nodes}", f"*.*.{SUFFIX}")]
         before = self.pki("certificate", "list")
         for reason, kind, name in cases:
             csr = make_csr(self.cluster, f"subjectAltName = DNS:www.{SUFFIX}, {kind}:{name}")

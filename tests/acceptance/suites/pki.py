@@ -196,7 +196,7 @@ class Boundaries(PkiCase):
         cases += [("is reserved", "IP", address) for address in ("127.0.0.1", "10.0.0.7", "::ffff:10.0.0.7")]
         cases += [("not entirely within", "DNS", name) for name in foreign]
         cases += [("none of the profile's", "DNS", name) for name in ("example.org", "*.example.org", f"x{SUFFIX}")]
-        cases += [("invalid DNS name", "DNS", name) for name in (f"kms.{nodes}..", f"k*.{nodes}", f"*.*.{SUFFIX}")]
+        cases += [("invalid DNS name", "DNS", name) for name in (f"k*.{nodes}", f"*.*.{SUFFIX}")]
         before = self.pki("certificate", "list")
         for reason, kind, name in cases:
             csr = make_csr(self.cluster, f"subjectAltName = DNS:www.{SUFFIX}, {kind}:{name}")

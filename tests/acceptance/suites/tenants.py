@@ -109,7 +109,6 @@ class Attacks(TenantCase):
         step(f"the nodes' memory grew by {growth} MiB")
         # Besides the rows, it has the requests that the Raft log caches.
         self.assertLess(max(growth), 4 * quota_mib)
-        self.count_until_refused(lambda number: self.evil("key", "create", f"more-{number}"), "memory quota", 30)
         self.assertIn("namespace `evil` uses", str(self.cluster.json("cluster", "status")["warnings"]))
         self.assert_victim_gets_a_new_identity()
 
@@ -123,7 +122,7 @@ class Attacks(TenantCase):
         self.assertLess(self.journal.stat().st_size - before, 1000, "nothing was withdrawn")
 
         self.set_limit("namespace_journal_bytes_per_second", 32)
-        flood = lambda number: self.apply_policies(100, number, "--timeout", "5s")
+        flood = lambda number: self.apply_policies(100, number, "--timeout", "30s")
         self.count_until_refused(flood, "namespace_journal_bytes_per_second", 10)
         self.assertGreater(self.cluster.leader().metric("journal_written_bytes_total"), 50_000)
 

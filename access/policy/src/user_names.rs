@@ -1,5 +1,5 @@
 //! Finds user names that no request can have, because the user's issuer converts names to lowercase. A `forbid` with
-//! such a name would stop nobody.
+//! such a name would match no user.
 
 use std::collections::BTreeMap;
 

@@ -143,7 +143,7 @@ fn from_wire(issuer: wire::Issuer) -> Result<TrustedIssuer, Refusal> {
 }
 
 /// Fills in the rules for names that a request leaves unset. An issuer keeps its rules while its username claim stays
-/// the same, so that an unrelated update locks nobody out. Only `sub` is case-sensitive by definition.
+/// the same, so that an unrelated update locks no user out. Only `sub` is case-sensitive by definition.
 fn fill_in_name_rules(issuer: &mut TrustedIssuer, old: Option<&TrustedIssuer>) {
     let (ignores_case, requires_verified) = match old.filter(|old| old.username_claim == issuer.username_claim) {
         Some(old) => (old.ignores_username_case, old.requires_verified_email),

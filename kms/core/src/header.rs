@@ -37,7 +37,7 @@ pub enum CiphertextKind {
     EnvelopeFile(EnvelopeFormat),
 }
 
-/// How the key of an envelope file's segments follows from its data key.
+/// How an envelope file derives its segment encryption key from its data key.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum EnvelopeFormat {
     /// The key is derived from the data key, however that is wrapped. New files have this format.

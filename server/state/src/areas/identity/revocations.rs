@@ -175,8 +175,8 @@ fn check(ctx: &ApplyContext<'_>, command: &RevocationCommand) -> Result<(), Refu
     let existing = ctx.state.revocations(namespace).find(|(existing, _)| *existing == target).map(|(_, row)| row);
     let quarantined = existing.is_some_and(|row| row.max_sequence.is_none());
     let (is_admin, set_by_admin) = (is_by_admin(ctx, command), existing.is_some_and(|row| row.by_admin));
-    // Every mesh agent receives every namespace's revocations, and the names of variables do not count toward the
-    // length of an ID. An admin must be able to quarantine any entry.
+    // Limit the size of a tenant's template, because every mesh agent stores it. The limit on SPIFFE IDs does not count
+    // variable names. Admins are exempt, so that they can quarantine any entry.
     let is_too_long = matches!(target, RevocationTarget::Workloads(ids) if ids.as_str().len() > SPIFFE_ID_BYTES_MAX);
     if is_too_long && existing.is_none() && !is_admin && ctx.state.version() >= 4 {
         let message = format!("the template can have at most {SPIFFE_ID_BYTES_MAX} bytes: use shorter variable names");

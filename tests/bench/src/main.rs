@@ -115,7 +115,7 @@ enum ChildCommand {
     /// Run the baseline echo server
     Echo { client: String },
     /// Start a Raft node with many keys and report the startup time
-    OpenScale { dir: PathBuf, keys: usize, index: u64 },
+    OpenScale { dir: PathBuf, keys: usize, index: u64, index_offset: u64 },
     /// Run an agent that writes SVID files for many users; reads its join token from stdin
     Agent { dir: PathBuf, users: usize },
     /// Run one encryption or decryption pass over a file
@@ -256,7 +256,9 @@ fn main() -> Result<(), BoxError> {
                 }
                 (None, None) => run(&arguments).await,
             },
-            Some(ChildCommand::OpenScale { dir, keys, index }) => scale::open(dir, *keys, *index).await,
+            Some(ChildCommand::OpenScale { dir, keys, index, index_offset }) => {
+                scale::open(dir, *keys, *index, *index_offset).await
+            }
             Some(ChildCommand::Node { data_dir, join }) => node::serve(data_dir.clone(), *join).await,
             Some(ChildCommand::Server { config, join }) => fleet::nodes::serve(config, join.as_deref()).await,
             Some(ChildCommand::Echo { client }) => echo::serve(client).await,

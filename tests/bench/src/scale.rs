@@ -56,8 +56,9 @@ pub(crate) async fn compare(dir: &Path, keys: usize, bench_config: BenchConfig) 
     let pauses = measure_apply_pauses(&dir, keys, bench_config).await?;
     let mut startup = Vec::new();
     for _ in 0..bench_config.runs {
-        let (keys, index) = (keys.to_string(), pauses.index.to_string());
-        let mut child = Child::start([OsStr::new("open-scale"), dir.as_os_str(), keys.as_ref(), index.as_ref()])?;
+        let numbers = [keys as u64, pauses.index, pauses.index_offset].map(|number| number.to_string());
+        let arguments = [OsStr::new("open-scale"), dir.as_os_str()].into_iter().chain(numbers.iter().map(OsStr::new));
+        let mut child = Child::start(arguments)?;
         startup.push(child.read_json::<StartupReport>().await?);
         child.stop().await?;
     }
@@ -90,11 +91,10 @@ pub(crate) async fn compare(dir: &Path, keys: usize, bench_config: BenchConfig) 
 }
 
 /// Child process entry point: starts a Raft node from `dir` and reports the time and memory used.
-pub(crate) async fn open(dir: &Path, keys: usize, index: u64) -> Result<(), BoxError> {
+pub(crate) async fn open(dir: &Path, keys: usize, index: u64, index_offset: u64) -> Result<(), BoxError> {
     let start = Instant::now();
     let node = LocalNode::new().await?;
-    // The offset is the number of log entries that `BenchMachine::with_keys` applied before Raft started.
-    let machine = BenchMachine { index_offset: keys as u64 + 2, ..BenchMachine::default() };
+    let machine = BenchMachine { index_offset, ..BenchMachine::default() };
     let handle = node.open(dir, machine).await?;
     let seconds = start.elapsed().as_secs_f64();
     // Reading the snapshot already verified its hash over all rows. Checking the last key and the log index is enough
@@ -123,11 +123,14 @@ struct ApplyPauses {
     log_entries: u64,
     /// Index of the last entry.
     index: u64,
+    /// See [`BenchMachine::index_offset`].
+    index_offset: u64,
 }
 
 async fn measure_apply_pauses(dir: &Path, keys: usize, bench_config: BenchConfig) -> Result<ApplyPauses, BoxError> {
     let gap_tracker = Arc::new(GapTracker::default());
     let machine = BenchMachine { gaps: Arc::clone(&gap_tracker), ..BenchMachine::with_keys(keys)? };
+    let index_offset = machine.index_offset;
     let node = LocalNode::new().await?;
     let handle = node.open(dir, machine).await?;
     handle.initialize(node.member(), TIMEOUT).await?;
@@ -153,7 +156,7 @@ async fn measure_apply_pauses(dir: &Path, keys: usize, bench_config: BenchConfig
     let log_entries = fill_log(&handle, keys).await?;
     let index = handle.state().state.0.index();
     handle.shutdown().await;
-    Ok(ApplyPauses { with_snapshot, without_snapshot, log_entries, index })
+    Ok(ApplyPauses { with_snapshot, without_snapshot, log_entries, index, index_offset })
 }
 
 /// Fills the log up to the size that triggers a snapshot. Returns the number of updates written.

@@ -3,11 +3,12 @@
 //! Both ciphers use 32-byte keys, 12-byte nonces and 16-byte tags. Both fail catastrophically if a nonce is reused
 //! under a key, and neither is key-committing. Callers therefore never use random nonces with a long-lived key: they
 //! derive either a key per message and use a zero nonce, or a key per writer and use that writer's counter. Formats in
-//! which an attacker may choose keys add their own commitment (see `kms`).
+//! which an attacker may choose keys add their own commitment (see `kms`). The exception is Vault's format, whose keys
+//! must rotate before random nonces can collide.
 //!
 //! The implementation is AWS-LC, because it zeroizes the expanded key, which starts with the key itself, on drop.
 
-use aws_lc_rs::aead::{AES_256_GCM, Aad, CHACHA20_POLY1305, LessSafeKey, Nonce, UnboundKey};
+use aws_lc_rs::aead::{AES_128_GCM, AES_256_GCM, Aad, CHACHA20_POLY1305, LessSafeKey, Nonce, UnboundKey};
 
 use crate::{LengthError, VerificationError};
 
@@ -50,6 +51,13 @@ impl Key {
             Cipher::ChaCha20Poly1305 => &CHACHA20_POLY1305,
         };
         Self(LessSafeKey::new(UnboundKey::new(algorithm, key).expect("32 bytes is a valid key length")))
+    }
+
+    /// Expands an AES-128-GCM key, which only other products' formats use.
+    #[must_use]
+    #[expect(clippy::expect_used, reason = "only the key length is checked")]
+    pub fn aes_128(key: &[u8; 16]) -> Self {
+        Self(LessSafeKey::new(UnboundKey::new(&AES_128_GCM, key).expect("16 bytes is a valid key length")))
     }
 
     /// Encrypts `buffer` in place and appends the tag. The nonce must not have been used with this key before.

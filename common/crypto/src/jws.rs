@@ -138,12 +138,13 @@ pub fn sign_es256(signer: &P256Signer, message: &[u8]) -> [u8; 64] {
     p256_der_to_raw(&signer.sign(message)).expect("ring produces valid DER signatures")
 }
 
-/// Converts an ECDSA signature from ASN.1 DER to `r ‖ s`, each padded to `field_bytes` (at most 48).
+/// Converts an ECDSA signature from ASN.1 DER to `r ‖ s`, each padded to `field_bytes` (at most 66).
 ///
 /// The encoding is not validated: use this only for signatures that this crate has made.
 #[must_use]
 pub fn ecdsa_der_to_raw(der: &[u8], field_bytes: usize) -> Option<Vec<u8>> {
-    let (mut signature, mut rest) = (Vec::with_capacity(2 * field_bytes), der.get(2..)?);
+    let header_bytes = if der.get(1) == Some(&LONG_LENGTH) { 3 } else { 2 };
+    let (mut signature, mut rest) = (Vec::with_capacity(2 * field_bytes), der.get(header_bytes..)?);
     for _ in 0..2 {
         let (&[_integer, length], after) = rest.split_first_chunk::<2>()?;
         let (number, after) = after.split_at_checked(usize::from(length))?;
@@ -155,13 +156,16 @@ pub fn ecdsa_der_to_raw(der: &[u8], field_bytes: usize) -> Option<Vec<u8>> {
     Some(signature)
 }
 
-/// Converts an ECDSA signature from `r ‖ s`, each `field_bytes` long (at most 48), to ASN.1 DER.
+/// Converts an ECDSA signature from `r ‖ s`, each `field_bytes` long (at most 66), to ASN.1 DER.
 ///
 /// Returns `None` if the signature has another length.
 #[must_use]
 pub fn ecdsa_raw_to_der(raw: &[u8], field_bytes: usize) -> Option<Vec<u8>> {
     let (r, s) = raw.split_at_checked(field_bytes).filter(|(_, s)| s.len() == field_bytes)?;
-    let value = |tag: u8, content: &[u8]| Some([&[tag, u8::try_from(content.len()).ok()?], content].concat());
+    let value = |tag: u8, content: &[u8]| match u8::try_from(content.len()).ok()? {
+        length @ ..0x80 => Some([&[tag, length], content].concat()),
+        length => Some([&[tag, LONG_LENGTH, length], content].concat()),
+    };
     let integer = |number: &[u8]| {
         let mut digits: Vec<u8> = number.iter().copied().skip_while(|digit| *digit == 0).collect();
         if digits.first().is_none_or(|first| *first >= 0x80) {
@@ -171,6 +175,9 @@ pub fn ecdsa_raw_to_der(raw: &[u8], field_bytes: usize) -> Option<Vec<u8>> {
     };
     value(0x30, &[integer(r)?, integer(s)?].concat())
 }
+
+/// In DER, this precedes a length of 128 to 255, which a P-521 signature has.
+const LONG_LENGTH: u8 = 0x81;
 
 fn p256_der_to_raw(der: &[u8]) -> Option<[u8; 64]> {
     ecdsa_der_to_raw(der, 32)?.try_into().ok()

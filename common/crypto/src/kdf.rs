@@ -9,7 +9,7 @@
 use aws_lc_rs::hmac::{HMAC_SHA512, Key, sign_to_buffer};
 use zeroize::Zeroizing;
 
-use crate::Secret;
+use crate::{Secret, SecretBytes};
 
 /// Digest length in bytes, which is the output of one HKDF-Expand round.
 const DIGEST_BYTES: usize = 64;
@@ -24,6 +24,15 @@ pub fn extract_sha512(salt: &[u8], ikm: &[u8]) -> Prk {
     let mut prk = Zeroizing::new([0; DIGEST_BYTES]);
     hmac_into(&Key::new(HMAC_SHA512, salt), ikm, &mut prk);
     Prk(Key::new(HMAC_SHA512, &*prk))
+}
+
+/// Runs HKDF with SHA-256 and no salt, and returns the first 64 bytes. A prefix is the output for a shorter length.
+#[must_use]
+pub fn hkdf_sha256(ikm: &[u8], info: &[u8]) -> SecretBytes {
+    let prk = Zeroizing::new(crate::mac::hmac_sha256(&[], &[ikm]));
+    let first = Zeroizing::new(crate::mac::hmac_sha256(&*prk, &[info, &[1]]));
+    let second = Zeroizing::new(crate::mac::hmac_sha256(&*prk, &[&*first, info, &[2]]));
+    SecretBytes::from_vec([first.as_slice(), second.as_slice()].concat())
 }
 
 impl Prk {
@@ -59,6 +68,13 @@ impl std::fmt::Debug for Prk {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// RFC 5869 appendix A.3.
+    #[test]
+    fn hkdf_sha256_matches_rfc_vector() {
+        let expected = "8da4e775a563c18f715f802a063c5a31b8a11f5c5ee1879ec3454e5f3c738d2d9d201395faa4b61a96c8";
+        assert_eq!(hex::encode(&hkdf_sha256(&[0x0b; 22], &[]).expose()[..42]), expected);
+    }
 
     #[test]
     fn matches_manual_hmac_and_depends_on_info() {

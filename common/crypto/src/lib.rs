@@ -17,6 +17,7 @@
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
 pub mod aead;
+pub mod any_hash;
 pub mod asymmetric;
 pub mod constant_time;
 pub mod ed25519;

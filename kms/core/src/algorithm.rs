@@ -12,6 +12,7 @@ use types::limits::{HMAC_KEY_BYTES_MAX, HMAC_KEY_BYTES_MIN};
 use types::{Reason, Refusal};
 
 use crate::Suite;
+use crate::vault::VaultCipher;
 
 macro_rules! algorithms {
     ($($(#[$doc:meta])* $variant:ident = $text:literal, $number:literal, $primitive:expr;)*) => {
@@ -73,6 +74,8 @@ pub enum Primitive {
     Siv,
     /// HMAC-SHA-256 for one-way tokens. It is separate from `Mac`, so that GenerateMac cannot compute a token.
     Token,
+    /// Symmetric encryption to Vault's ciphertext format.
+    VaultEncrypt(VaultCipher),
 }
 
 /// The operations that a key supports. The purpose follows from the algorithm, so it is fixed at creation.
@@ -152,6 +155,28 @@ algorithms! {
     MlDsa65 = "ML_DSA_65", 25, ml_dsa(MlDsaParameters::MlDsa65);
     /// ML-DSA-87 (FIPS 204). Signs messages only, not digests.
     MlDsa87 = "ML_DSA_87", 26, ml_dsa(MlDsaParameters::MlDsa87);
+    /// Vault's `aes128-gcm96`.
+    VaultAes128Gcm = "VAULT_AES_128_GCM", 27, Primitive::VaultEncrypt(VaultCipher::Aes128Gcm);
+    /// Vault's `aes256-gcm96`.
+    VaultAes256Gcm = "VAULT_AES_256_GCM", 28, Primitive::VaultEncrypt(VaultCipher::Aes256Gcm);
+    /// Vault's `chacha20-poly1305`.
+    VaultChaCha20Poly1305 = "VAULT_CHACHA20_POLY1305", 29, Primitive::VaultEncrypt(VaultCipher::ChaCha20Poly1305);
+    /// Vault's `hmac`.
+    VaultHmac = "VAULT_HMAC", 30, Primitive::Mac(HashFunction::Sha256);
+    /// Vault's `ed25519`.
+    VaultEd25519 = "VAULT_ED25519", 31, Primitive::Sign(KeyType::Ed25519, SignatureScheme::Ed25519);
+    /// Vault's `ecdsa-p256`.
+    VaultEcdsaP256 = "VAULT_ECDSA_P256", 32, Primitive::Sign(KeyType::P256, SignatureScheme::EcdsaP256);
+    /// Vault's `ecdsa-p384`.
+    VaultEcdsaP384 = "VAULT_ECDSA_P384", 33, Primitive::Sign(KeyType::P384, SignatureScheme::EcdsaP384);
+    /// Vault's `ecdsa-p521`.
+    VaultEcdsaP521 = "VAULT_ECDSA_P521", 34, Primitive::Sign(KeyType::P521, SignatureScheme::EcdsaP521);
+    /// Vault's `rsa-2048`.
+    VaultRsa2048 = "VAULT_RSA_2048", 35, Primitive::Sign(KeyType::Rsa2048, SignatureScheme::RsaPss(HashFunction::Sha256));
+    /// Vault's `rsa-3072`.
+    VaultRsa3072 = "VAULT_RSA_3072", 36, Primitive::Sign(KeyType::Rsa3072, SignatureScheme::RsaPss(HashFunction::Sha256));
+    /// Vault's `rsa-4096`.
+    VaultRsa4096 = "VAULT_RSA_4096", 37, Primitive::Sign(KeyType::Rsa4096, SignatureScheme::RsaPss(HashFunction::Sha256));
 }
 
 impl Algorithm {
@@ -159,7 +184,7 @@ impl Algorithm {
     #[must_use]
     pub const fn purpose(self) -> Purpose {
         match self.primitive() {
-            Primitive::Encrypt(_) => Purpose::EncryptDecrypt,
+            Primitive::Encrypt(_) | Primitive::VaultEncrypt(_) => Purpose::EncryptDecrypt,
             Primitive::Mac(_) => Purpose::Mac,
             Primitive::Sign(..) => Purpose::SignVerify,
             Primitive::Oaep(_) => Purpose::AsymmetricDecrypt,
@@ -170,6 +195,29 @@ impl Algorithm {
         }
     }
 
+    /// Returns whether keys with this algorithm can be used for `purpose`. As in Vault, all of its algorithms can also
+    /// compute MACs, and its RSA keys can also encrypt.
+    #[must_use]
+    pub fn supports(self, purpose: Purpose) -> bool {
+        match purpose {
+            Purpose::Mac if self.is_vault() => true,
+            Purpose::EncryptDecrypt if self.is_vault() && self.is_slow_to_generate() => true,
+            _ => self.purpose() == purpose,
+        }
+    }
+
+    /// Returns whether this is one of Vault's key types.
+    #[must_use]
+    pub const fn is_vault(self) -> bool {
+        self.number() >= Self::VaultAes128Gcm.number() && self.number() <= Self::VaultRsa4096.number()
+    }
+
+    /// Returns the length in bytes of the separate HMAC key that precedes the secret in a version's material.
+    #[must_use]
+    pub const fn hmac_key_bytes(self) -> usize {
+        if self.is_vault() && !matches!(self, Self::VaultHmac) { 32 } else { 0 }
+    }
+
     /// Returns the length in bytes of a generated secret, or `None` for key pairs, whose private key is a
     /// variable-length PKCS#8 document.
     #[must_use]
@@ -177,6 +225,7 @@ impl Algorithm {
         match self.primitive() {
             Primitive::Encrypt(_) | Primitive::Ff1 | Primitive::Token => Some(32),
             Primitive::Siv => Some(64),
+            Primitive::VaultEncrypt(cipher) => Some(cipher.key_bytes()),
             Primitive::Mac(hash) => Some(hash.output_len()),
             Primitive::Sign(..) | Primitive::Oaep(_) | Primitive::KeyWrap(_) => None,
         }
@@ -197,6 +246,7 @@ impl Algorithm {
     pub const fn key_type(self) -> Option<KeyType> {
         match self.primitive() {
             Primitive::Encrypt(_) | Primitive::Mac(_) | Primitive::Ff1 | Primitive::Siv | Primitive::Token => None,
+            Primitive::VaultEncrypt(_) => None,
             Primitive::Sign(kind, _) | Primitive::Oaep(kind) | Primitive::KeyWrap(kind) => Some(kind),
         }
     }
@@ -221,6 +271,10 @@ impl Algorithm {
     pub fn suite(self) -> Result<Suite, Refusal> {
         match self.primitive() {
             Primitive::Encrypt(suite) => Ok(suite),
+            _ if self.is_vault() && self.supports(Purpose::EncryptDecrypt) => Err(Refusal::new(
+                Reason::WrongPurpose,
+                format!("{self} keys encrypt only single messages: use a native key for streams and files"),
+            )),
             _ => Err(self.wrong_purpose(Purpose::EncryptDecrypt)),
         }
     }
@@ -232,6 +286,7 @@ impl Algorithm {
     pub fn mac_hash(self) -> Result<HashFunction, Refusal> {
         match self.primitive() {
             Primitive::Mac(hash) => Ok(hash),
+            _ if self.is_vault() => Ok(HashFunction::Sha256),
             _ => Err(self.wrong_purpose(Purpose::Mac)),
         }
     }
@@ -252,7 +307,7 @@ impl Algorithm {
     /// # Errors
     /// Returns `WrongPurpose` if it has a different purpose.
     pub fn check_purpose(self, purpose: Purpose) -> Result<(), Refusal> {
-        if self.purpose() == purpose { Ok(()) } else { Err(self.wrong_purpose(purpose)) }
+        if self.supports(purpose) { Ok(()) } else { Err(self.wrong_purpose(purpose)) }
     }
 
     pub(crate) fn wrong_purpose(self, purpose: Purpose) -> Refusal {
@@ -361,7 +416,18 @@ mod tests {
 23 HMAC_SHA_256_TOKEN TOKENIZATION
 24 ML_DSA_44 SIGN_VERIFY
 25 ML_DSA_65 SIGN_VERIFY
-26 ML_DSA_87 SIGN_VERIFY";
+26 ML_DSA_87 SIGN_VERIFY
+27 VAULT_AES_128_GCM ENCRYPT_DECRYPT
+28 VAULT_AES_256_GCM ENCRYPT_DECRYPT
+29 VAULT_CHACHA20_POLY1305 ENCRYPT_DECRYPT
+30 VAULT_HMAC MAC
+31 VAULT_ED25519 SIGN_VERIFY
+32 VAULT_ECDSA_P256 SIGN_VERIFY
+33 VAULT_ECDSA_P384 SIGN_VERIFY
+34 VAULT_ECDSA_P521 SIGN_VERIFY
+35 VAULT_RSA_2048 SIGN_VERIFY
+36 VAULT_RSA_3072 SIGN_VERIFY
+37 VAULT_RSA_4096 SIGN_VERIFY";
         assert_eq!(table.join("\n"), expected);
         for (index, algorithm) in Algorithm::ALL.iter().enumerate() {
             assert_eq!(usize::from(algorithm.number()), index);

@@ -23,7 +23,9 @@ impl CheckValue {
             Primitive::Encrypt(Suite::Aes256Gcm) => {
                 Self::from_prefix(&mac::aes_cmac(secret.try_into().ok()?, &[0; 16]).ok()?)
             }
-            Primitive::Encrypt(Suite::ChaCha20Poly1305) | Primitive::Mac(_) => Self::from_prefix(&hash::sha256(secret)),
+            Primitive::Encrypt(Suite::ChaCha20Poly1305) | Primitive::Mac(_) | Primitive::VaultEncrypt(_) => {
+                Self::from_prefix(&hash::sha256(secret))
+            }
             // The CMAC of a zero block is a secret intermediate value of AES-SIV, so masking keys use a hash instead.
             Primitive::Ff1 | Primitive::Siv | Primitive::Token => Self::from_prefix(&hash::sha256(secret)),
             Primitive::Sign(..) | Primitive::Oaep(_) | Primitive::KeyWrap(_) => None,

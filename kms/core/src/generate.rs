@@ -1,14 +1,14 @@
 //! Generates key material for new versions. This module uses randomness, so `apply` must never call it.
 
-use crypto::{LockedBytes, VerificationError, entropy, locked::LockError};
+use crypto::{LockedBytes, SecretBytes, VerificationError, entropy, locked::LockError};
 
-use crate::{Algorithm, Origin};
+use crate::{Algorithm, CheckValue, Origin};
 
 /// The material of a new key version. The secret is kept in locked memory, because it may be held for some time before
 /// its log entry is proposed.
 #[derive(Debug)]
 pub struct NewMaterial {
-    /// The symmetric key, or the private key as PKCS#8.
+    /// The symmetric key, or the private key as PKCS#8. It follows the HMAC key if the algorithm has one.
     pub secret: LockedBytes,
     /// The public key as a DER SubjectPublicKeyInfo. Empty for symmetric keys.
     pub public: Vec<u8>,
@@ -33,19 +33,28 @@ impl NewMaterial {
     /// # Errors
     /// Returns an error if the primitive fails or no memory can be locked.
     pub fn generate(algorithm: Algorithm) -> Result<Self, KeyGenerationError> {
-        match (algorithm.secret_bytes(), algorithm.key_type()) {
-            (Some(bytes), _) => {
-                let secret = LockedBytes::new(entropy::secret_bytes(bytes).expose())?;
-                Ok(Self { secret, public: Vec::new(), origin: Origin::Generated })
-            }
-            (None, Some(kind)) => {
-                let pair = kind.generate()?;
-                let secret = LockedBytes::new(pair.private.expose())?;
-                Ok(Self { secret, public: pair.public, origin: Origin::Generated })
-            }
-            (None, None) => Err(KeyGenerationError::PrimitiveFailed),
-        }
+        let (secret, public) = match (algorithm.secret_bytes(), algorithm.key_type()) {
+            (Some(bytes), _) => (entropy::secret_bytes(bytes), Vec::new()),
+            (None, Some(kind)) => kind.generate().map(|pair| (pair.private, pair.public))?,
+            (None, None) => return Err(KeyGenerationError::PrimitiveFailed),
+        };
+        Ok(Self { secret: with_new_hmac_key(algorithm, secret.expose())?, public, origin: Origin::Generated })
     }
+
+    /// Returns the check value of a symmetric key.
+    #[must_use]
+    pub fn check_value(&self, algorithm: Algorithm) -> Option<CheckValue> {
+        CheckValue::from_secret(algorithm, self.secret.expose().get(algorithm.hmac_key_bytes()..)?)
+    }
+}
+
+/// Copies a secret into locked memory, after a new HMAC key if the algorithm has one.
+pub(crate) fn with_new_hmac_key(algorithm: Algorithm, secret: &[u8]) -> Result<LockedBytes, LockError> {
+    if algorithm.hmac_key_bytes() == 0 {
+        return LockedBytes::new(secret);
+    }
+    let hmac_key = entropy::secret_bytes(algorithm.hmac_key_bytes());
+    LockedBytes::new(SecretBytes::from_vec([hmac_key.expose(), secret].concat()).expose())
 }
 
 impl From<VerificationError> for KeyGenerationError {

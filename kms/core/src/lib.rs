@@ -9,13 +9,14 @@
 //! - MACs and asymmetric operations (`docs/spec/keys.md`): [`mac`], [`signature`], [`signature_format`],
 //!   [`public_key`].
 //! - Format-preserving encryption, deterministic encryption and tokens (`docs/spec/masking.md`): [`masking`].
+//! - Vault's ciphertexts, signatures and key names (`docs/spec/keys.md`): [`vault`].
 //! - Keys of data subjects (`docs/spec/subjects.md`): [`subject`].
 //! - Ciphertext v1 (`docs/spec/ciphertext.md`): [`encryption_context`], [`associated_data`], [`header`], [`unary`],
 //!   [`stream`], [`envelope`].
 //! - Responses that are encrypted to a recipient (`docs/spec/data-plane.md`): [`recipient_key`].
 //!
 //! This crate does not authorize callers, store keys or read the clock. Only [`generate`], [`recipient_key`],
-//! signing and export use randomness, and `apply` calls none of them. All other functions take the time, salts and key
+//! [`vault`] encryption, signing, import and export use randomness, and `apply` calls none of them. All other functions take the time, salts and key
 //! material as arguments.
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
@@ -42,6 +43,7 @@ pub mod stream;
 pub mod subject;
 pub mod unary;
 pub mod usage;
+pub mod vault;
 pub mod version;
 pub mod wrapping;
 
@@ -62,13 +64,13 @@ pub use generate::{KeyGenerationError, NewMaterial};
 pub use header::{Ciphertext, CiphertextKind, EnvelopeFormat, HEADER_BYTES, Header, SALT_BYTES, Suite};
 pub use import_export::{KeyFormat, Recipient, unwrap_import, wrap_export};
 pub use key::Key;
-pub use mac::{generate_mac, verify_mac};
+pub use mac::{generate_mac, generate_mac_with, verify_mac, verify_mac_with};
 pub use material::KeyMaterial;
 pub use recipient_key::{RecipientKey, RecipientPublicKey};
 pub use refusals::check_message_len;
 pub use rotation::{Rotation, RotationCause};
 pub use settings::{KeyChange, KeySettings, MinPeriods};
-pub use signature::{MessageOrDigest, asymmetric_decrypt, check_signing_input, sign, verify};
+pub use signature::{MessageOrDigest, SignatureOptions, asymmetric_decrypt, sign, verify};
 pub use signature_format::SignatureFormat;
 pub use stream::{StreamDecryptor, StreamEncryptor};
 pub use unary::{decrypt, encrypt};

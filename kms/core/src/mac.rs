@@ -1,16 +1,31 @@
 //! Message authentication codes: plain HMAC (RFC 2104) over the unmodified message.
 
+use crypto::any_hash::AnyHash;
 use types::{Reason, Refusal};
 
 use crate::{KeyMaterial, refusals};
 
-/// Computes the full-length HMAC tag of a message of at most 64 KiB.
+/// Computes the full-length HMAC tag of a message with the algorithm's hash function.
 ///
 /// # Errors
 /// Returns `LimitExceeded` if the message is too long, and `WrongPurpose` if the key is not a MAC key.
 pub fn generate_mac(material: &KeyMaterial, message: &[u8]) -> Result<Vec<u8>, Refusal> {
-    refusals::check_message_len(message)?;
-    Ok(material.algorithm().mac_hash()?.tag(material.expose(), &[message]))
+    generate_mac_with(material, None, message)
+}
+
+/// Like [`generate_mac`], with the hash function that the request chose.
+///
+/// # Errors
+/// Also returns `InvalidArgument` if the algorithm fixes another hash function.
+pub fn generate_mac_with(material: &KeyMaterial, hash: Option<AnyHash>, message: &[u8]) -> Result<Vec<u8>, Refusal> {
+    let algorithm = material.algorithm();
+    refusals::check_message_len(algorithm, message)?;
+    let own = algorithm.mac_hash()?;
+    match hash.unwrap_or(AnyHash::Sha2(own)) {
+        hash if hash != AnyHash::Sha2(own) && !algorithm.is_vault() => Err(refusals::fixed_parameters(algorithm)),
+        AnyHash::Sha2(hash) => Ok(hash.tag(material.expose_mac_key(), &[message])),
+        hash => Ok(hash.hmac(material.expose_mac_key(), message)),
+    }
 }
 
 /// Verifies a full-length HMAC tag in constant time.
@@ -18,10 +33,23 @@ pub fn generate_mac(material: &KeyMaterial, message: &[u8]) -> Result<Vec<u8>, R
 /// # Errors
 /// Returns `InvalidSignature` if the tag does not match. Otherwise fails like [`generate_mac`].
 pub fn verify_mac(material: &KeyMaterial, message: &[u8], tag: &[u8]) -> Result<(), Refusal> {
-    refusals::check_message_len(message)?;
-    let verified = material.algorithm().mac_hash()?.verify(material.expose(), &[message], tag);
-    verified
-        .map_err(|_| Refusal::new(Reason::InvalidSignature, "the MAC is not valid for this message and key version"))
+    verify_mac_with(material, None, message, tag)
+}
+
+/// Like [`verify_mac`], with the hash function that the request chose.
+///
+/// # Errors
+/// Also fails like [`generate_mac_with`].
+pub fn verify_mac_with(
+    material: &KeyMaterial,
+    hash: Option<AnyHash>,
+    message: &[u8],
+    tag: &[u8],
+) -> Result<(), Refusal> {
+    if crypto::constant_time::eq(&generate_mac_with(material, hash, message)?, tag) {
+        return Ok(());
+    }
+    Err(Refusal::new(Reason::InvalidSignature, "the MAC is not valid for this message and key version"))
 }
 
 #[cfg(test)]

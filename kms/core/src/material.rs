@@ -21,7 +21,8 @@ impl KeyMaterial {
     /// # Errors
     /// Returns an error if no more memory can be locked or the length is invalid for the algorithm.
     pub fn new(key_id: KeyId, version: u32, algorithm: Algorithm, material: &[u8]) -> Result<Self, KeyUnwrapError> {
-        if algorithm.secret_lengths().is_some_and(|lengths| !lengths.contains(&material.len())) {
+        let secret_len = material.len().checked_sub(algorithm.hmac_key_bytes()).ok_or(KeyUnwrapError::Invalid)?;
+        if algorithm.secret_lengths().is_some_and(|lengths| !lengths.contains(&secret_len)) {
             return Err(KeyUnwrapError::Invalid);
         }
         Ok(Self { key_id, version, algorithm, secret: LockedBytes::new(material)? })
@@ -49,7 +50,7 @@ impl KeyMaterial {
     #[must_use]
     pub fn matches_public_key(&self, public: &[u8]) -> bool {
         match self.algorithm.key_type() {
-            Some(kind) => kind.public_key(self.secret.expose()).is_ok_and(|derived| derived == public),
+            Some(kind) => kind.public_key(self.expose()).is_ok_and(|derived| derived == public),
             None => public.is_empty(),
         }
     }
@@ -86,7 +87,16 @@ impl KeyMaterial {
         self.secret.expose().try_into().map_err(|_| self.algorithm.wrong_purpose(Purpose::EncryptDecrypt))
     }
 
+    /// Returns the symmetric key or the private key.
     pub(crate) fn expose(&self) -> &[u8] {
-        self.secret.expose()
+        self.secret.expose().get(self.algorithm.hmac_key_bytes()..).unwrap_or_default()
+    }
+
+    /// Returns the key that computes MACs.
+    pub(crate) fn expose_mac_key(&self) -> &[u8] {
+        match self.algorithm.hmac_key_bytes() {
+            0 => self.secret.expose(),
+            bytes => self.secret.expose().get(..bytes).unwrap_or_default(),
+        }
     }
 }

@@ -46,6 +46,7 @@ pub fn to_jwk(algorithm: Algorithm, spki: &[u8], kid: &str) -> Option<String> {
     let members = match algorithm.key_type()? {
         KeyType::P256 => point("P-256", 32)?,
         KeyType::P384 => point("P-384", 48)?,
+        KeyType::P521 => point("P-521", 66)?,
         KeyType::Ed25519 => {
             let x = spki.last_chunk::<32>()?;
             format!(r#""crv":"Ed25519","kid":"{kid}","kty":"OKP","use":"{usage}","x":"{}""#, encode(x))
@@ -68,6 +69,7 @@ pub(crate) fn jose_names(algorithm: Algorithm) -> (Option<&'static str>, &'stati
         Primitive::Sign(_, SignatureScheme::Ed25519) => "EdDSA",
         Primitive::Sign(_, SignatureScheme::EcdsaP256) => "ES256",
         Primitive::Sign(_, SignatureScheme::EcdsaP384) => "ES384",
+        Primitive::Sign(_, SignatureScheme::EcdsaP521) => "ES512",
         Primitive::Sign(_, SignatureScheme::RsaPss(HashFunction::Sha256)) => "PS256",
         Primitive::Sign(_, SignatureScheme::RsaPss(HashFunction::Sha384)) => "PS384",
         Primitive::Sign(_, SignatureScheme::RsaPss(HashFunction::Sha512)) => "PS512",
@@ -83,6 +85,7 @@ pub(crate) fn jose_names(algorithm: Algorithm) -> (Option<&'static str>, &'stati
         Primitive::Oaep(_) | Primitive::KeyWrap(_) => return (Some("RSA-OAEP-256"), "enc"),
         Primitive::Encrypt(Suite::Aes256Gcm) => return (Some("A256GCM"), "enc"),
         Primitive::Encrypt(Suite::ChaCha20Poly1305) | Primitive::Ff1 | Primitive::Siv => return (None, "enc"),
+        Primitive::VaultEncrypt(_) => return (None, "enc"),
         Primitive::Token => return (None, "sig"),
     };
     (Some(alg), "sig")
@@ -145,7 +148,8 @@ mod tests {
         }
         let names: Vec<_> = Algorithm::ALL.iter().filter_map(|algorithm| jose_names(*algorithm).0).collect();
         let expected = "A256GCM HS256 HS384 HS512 EdDSA ES256 ES384 PS256 PS256 PS512 RS256 RS256 RS512 RSA-OAEP-256 \
-                        RSA-OAEP-256 RSA-OAEP-256 RSA-OAEP-256 RSA-OAEP-256 PS256 RS256 ML-DSA-44 ML-DSA-65 ML-DSA-87";
+                        RSA-OAEP-256 RSA-OAEP-256 RSA-OAEP-256 RSA-OAEP-256 PS256 RS256 ML-DSA-44 ML-DSA-65 ML-DSA-87 \
+                        HS256 EdDSA ES256 ES384 ES512 PS256 PS256 PS256";
         assert_eq!(names.join(" "), expected);
     }
 

@@ -1,7 +1,9 @@
 //! Shared refusal constructors, kept together so that it is easy to check that no message leaks information.
 
-use types::limits::UNARY_PLAINTEXT_BYTES_MAX;
+use types::limits::{UNARY_PLAINTEXT_BYTES_MAX, VAULT_MESSAGE_BYTES_MAX};
 use types::{Reason, Refusal};
+
+use crate::Algorithm;
 
 /// Returns the single error used for any invalid ciphertext, context or AAD, so that an attacker cannot tell which
 /// check failed.
@@ -20,12 +22,15 @@ pub(crate) fn invalid_argument(message: impl Into<String>) -> Refusal {
 /// Checks that a message fits in a unary call.
 ///
 /// # Errors
-/// Returns `LimitExceeded` if the message is longer than 64 KiB.
-pub fn check_message_len(message: &[u8]) -> Result<(), Refusal> {
-    if message.len() <= UNARY_PLAINTEXT_BYTES_MAX {
-        return Ok(());
-    }
-    Err(too_long("the message", UNARY_PLAINTEXT_BYTES_MAX))
+/// Returns `LimitExceeded` if the message is longer than 64 KiB, or than 1 MiB for one of Vault's algorithms.
+pub fn check_message_len(algorithm: Algorithm, message: &[u8]) -> Result<(), Refusal> {
+    let max = if algorithm.is_vault() { VAULT_MESSAGE_BYTES_MAX } else { UNARY_PLAINTEXT_BYTES_MAX };
+    if message.len() <= max { Ok(()) } else { Err(too_long("the message", max)) }
+}
+
+/// Returns the error for a request that asks for another hash function or padding than the algorithm has.
+pub(crate) fn fixed_parameters(algorithm: Algorithm) -> Refusal {
+    invalid_argument(format!("{algorithm} keys cannot use this hash function, padding or salt length: omit it"))
 }
 
 /// Returns the error for key material that unwrapped successfully but is not a usable key. This is never caused by the

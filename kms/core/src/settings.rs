@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 use types::{Labels, Millis};
 
 use crate::masking::MaskingSettings;
+use crate::vault::{VaultName, VaultSettings};
 use crate::{UsageChange, UsagePolicy};
 
 /// The settings that a key is created with.
@@ -28,6 +29,9 @@ pub struct KeySettings {
     /// How a masking key masks values, or `None` for the defaults. This cannot be changed later either.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub masking: Option<MaskingSettings>,
+    /// The settings for Vault's clients, or `None` for the defaults.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub vault: Option<Box<VaultSettings>>,
 }
 
 /// An update to a key's settings. Fields that are `None` are left unchanged.
@@ -50,6 +54,15 @@ pub struct KeyChange {
     pub rotation_jitter: Option<Millis>,
     /// Changes to the usage limits.
     pub usage: UsageChange,
+    /// The new name in a mount. `Some(None)` removes it.
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "crate::nested_option::deserialize")]
+    pub vault_name: Option<Option<VaultName>>,
+    /// The new lowest version that a request may choose to protect data with.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub min_encryption_version: Option<u32>,
+    /// Pauses or resumes rotation.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rotation_paused: Option<bool>,
 }
 
 /// A namespace's minimum periods, which apply to all of its keys.
@@ -70,11 +83,17 @@ impl KeySettings {
 }
 
 impl KeyChange {
-    /// Returns whether the update may restrict use of the key, by changing the minimum version or a usage limit.
-    /// Changes to the rotation schedule never restrict use.
+    /// Returns whether the update may restrict use of the key, by changing a minimum version, a usage limit or its
+    /// name in a mount. Changes to the rotation schedule never restrict use.
     #[must_use]
     pub const fn may_restrict_use(&self) -> bool {
-        self.min_version.is_some() || self.usage.changes_usage_limit()
+        self.min_version.is_some() || self.usage.changes_usage_limit() || self.changes_vault_settings()
+    }
+
+    /// Returns whether the update changes any of the [`VaultSettings`].
+    #[must_use]
+    pub const fn changes_vault_settings(&self) -> bool {
+        self.vault_name.is_some() || self.min_encryption_version.is_some() || self.rotation_paused.is_some()
     }
 
     /// Returns an update that changes only the rotation period.

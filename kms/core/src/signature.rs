@@ -1,7 +1,8 @@
 //! Signing, signature verification and asymmetric decryption.
 
 use crypto::SecretBytes;
-use crypto::asymmetric::{self, SignatureInput};
+use crypto::any_hash::AnyHash;
+use crypto::asymmetric::{self, PssSalt, SignatureInput, SignatureScheme};
 use types::limits::UNARY_PLAINTEXT_BYTES_MAX;
 use types::{Reason, Refusal};
 
@@ -16,6 +17,153 @@ pub enum MessageOrDigest<'a> {
     Digest(&'a [u8]),
 }
 
+/// The parameters that a request chooses. Only Vault's algorithms accept others than their own.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct SignatureOptions {
+    /// The hash function.
+    pub hash: Option<AnyHash>,
+    /// For RSA, whether the padding is PSS and not PKCS#1 v1.5.
+    pub is_pss: Option<bool>,
+    /// For PSS, the salt length.
+    pub salt: Option<PssSalt>,
+}
+
+impl SignatureOptions {
+    /// Like [`sign`], with these options.
+    ///
+    /// # Errors
+    /// Also fails like [`Self::check`].
+    pub fn sign(self, material: &KeyMaterial, input: MessageOrDigest<'_>) -> Result<Vec<u8>, Refusal> {
+        let algorithm = material.algorithm();
+        self.check(algorithm, input)?;
+        let (scheme, digest) = self.resolve(algorithm, input)?;
+        let input = scheme_input(input, digest.as_deref());
+        match (scheme, self.salt) {
+            (SignatureScheme::RsaPss(hash), Some(salt)) => salt
+                .sign(hash, material.expose(), input)
+                .map_err(|_| refusals::invalid_argument("the salt is too long for this key and hash function")),
+            _ => scheme.sign(material.expose(), input).map_err(|_| refusals::unusable_key()),
+        }
+    }
+
+    /// Like [`verify`], with these options.
+    ///
+    /// # Errors
+    /// Also returns `InvalidArgument` if the algorithm does not support the options.
+    pub fn verify(
+        self,
+        algorithm: Algorithm,
+        public: &[u8],
+        input: MessageOrDigest<'_>,
+        signature: &[u8],
+    ) -> Result<(), Refusal> {
+        let (scheme, digest) = self.resolve(algorithm, input)?;
+        let input = scheme_input(input, digest.as_deref());
+        let verified = match (scheme, self.salt, input) {
+            (SignatureScheme::RsaPss(hash), Some(salt), _) => salt.verify(hash, public, input, signature),
+            (SignatureScheme::RsaPkcs1(_), _, SignatureInput::Digest(digest)) if self.hash == Some(AnyHash::Sha1) => {
+                asymmetric::verify_pkcs1_sha1(public, digest, signature)
+            }
+            _ => scheme.verify_interoperable(public, input, signature),
+        };
+        verified.map_err(|_| {
+            Refusal::new(Reason::InvalidSignature, "the signature is not valid for this message and key version")
+        })
+    }
+
+    /// Checks that the algorithm can sign this input with these options.
+    ///
+    /// # Errors
+    /// Fails like [`sign`], and returns `InvalidArgument` if the algorithm cannot sign with the options.
+    pub fn check(self, algorithm: Algorithm, input: MessageOrDigest<'_>) -> Result<(), Refusal> {
+        self.scheme(algorithm)?;
+        if self.hash == Some(AnyHash::Sha1) {
+            return Err(refusals::invalid_argument("SHA-1 can only verify old signatures: sign with SHA-256"));
+        }
+        self.check_input(algorithm, input)
+    }
+
+    /// Returns the scheme, and the digest to give it if the scheme cannot take the input as it is.
+    fn resolve(
+        self,
+        algorithm: Algorithm,
+        input: MessageOrDigest<'_>,
+    ) -> Result<(SignatureScheme, Option<Vec<u8>>), Refusal> {
+        let scheme = self.scheme(algorithm)?;
+        self.check_input(algorithm, input)?;
+        let Some(own) = scheme.hash().filter(|_| algorithm.is_vault()) else { return Ok((scheme, None)) };
+        let mut digest = match input {
+            MessageOrDigest::Message(message) => self.hash.unwrap_or(AnyHash::Sha2(own)).digest(message),
+            MessageOrDigest::Digest(digest) => digest.to_vec(),
+        };
+        if !is_rsa(scheme) {
+            // ECDSA reads the leftmost bits of a digest as a number, so this gives the same number with the length that
+            // the scheme expects (FIPS 186-5 §6.4.1).
+            digest.truncate(own.output_len());
+            digest.splice(..0, vec![0; own.output_len() - digest.len()]);
+        }
+        Ok((scheme, Some(digest)))
+    }
+
+    fn scheme(self, algorithm: Algorithm) -> Result<SignatureScheme, Refusal> {
+        let own = algorithm.signature_scheme()?;
+        let scheme = match (own, self.hash) {
+            (SignatureScheme::RsaPss(own_hash) | SignatureScheme::RsaPkcs1(own_hash), hash) => {
+                let is_pss = self.is_pss.unwrap_or(matches!(own, SignatureScheme::RsaPss(_)));
+                let hash = match hash {
+                    Some(AnyHash::Sha2(hash)) => Some(hash),
+                    Some(AnyHash::Sha1) if !is_pss => Some(own_hash),
+                    Some(_) => None,
+                    None => Some(own_hash),
+                };
+                hash.map(if is_pss { SignatureScheme::RsaPss } else { SignatureScheme::RsaPkcs1 })
+            }
+            (_, hash) => Some(own).filter(|_| self.is_pss.is_none() && (hash.is_none() || own.hash().is_some())),
+        };
+        let is_own = |scheme: &SignatureScheme| {
+            *scheme == own && self.hash.is_none_or(|hash| Some(hash) == own.hash().map(AnyHash::Sha2))
+        };
+        scheme
+            .filter(|scheme| algorithm.is_vault() || is_own(scheme))
+            .filter(|scheme| self.salt.is_none() || matches!(scheme, SignatureScheme::RsaPss(_)))
+            .ok_or_else(|| refusals::fixed_parameters(algorithm))
+    }
+
+    fn check_input(self, algorithm: Algorithm, input: MessageOrDigest<'_>) -> Result<(), Refusal> {
+        let scheme = self.scheme(algorithm)?;
+        let message = match (input, scheme.hash()) {
+            (MessageOrDigest::Message(message), _) if algorithm.is_vault() => {
+                return refusals::check_message_len(algorithm, message);
+            }
+            (MessageOrDigest::Message(message), hash) if message.len() > UNARY_PLAINTEXT_BYTES_MAX => {
+                let advice = match hash {
+                    Some(_) => ": sign its digest instead".to_owned(),
+                    None => format!(", and {algorithm} cannot sign a digest"),
+                };
+                let message = format!("the message is longer than {UNARY_PLAINTEXT_BYTES_MAX} bytes{advice}");
+                return Err(Refusal::new(Reason::LimitExceeded, message));
+            }
+            (MessageOrDigest::Message(_), _) => return Ok(()),
+            // Vault's clients often do not say which hash function they used, which does not matter to ECDSA.
+            (MessageOrDigest::Digest(digest), Some(_)) if algorithm.is_vault() && !is_rsa(scheme) => {
+                if (20..=64).contains(&digest.len()) {
+                    return Ok(());
+                }
+                format!("a digest for {algorithm} must be 20 to 64 bytes long, got {}", digest.len())
+            }
+            (MessageOrDigest::Digest(digest), Some(hash)) => {
+                let expected = if self.hash == Some(AnyHash::Sha1) { 20 } else { hash.output_len() };
+                if digest.len() == expected {
+                    return Ok(());
+                }
+                format!("a digest for {algorithm} must be {expected} bytes long, got {}", digest.len())
+            }
+            (MessageOrDigest::Digest(_), None) => format!("{algorithm} cannot sign a digest: send the message instead"),
+        };
+        Err(refusals::invalid_argument(message))
+    }
+}
+
 /// Signs a message or digest.
 ///
 /// # Errors
@@ -24,9 +172,7 @@ pub enum MessageOrDigest<'a> {
 /// - `WrongPurpose` if the key is not a signing key.
 /// - `Internal` if the stored key cannot be parsed.
 pub fn sign(material: &KeyMaterial, input: MessageOrDigest<'_>) -> Result<Vec<u8>, Refusal> {
-    let scheme = material.algorithm().signature_scheme()?;
-    let validated = validate_input(material.algorithm(), input)?;
-    scheme.sign(material.expose(), validated).map_err(|_| refusals::unusable_key())
+    SignatureOptions::default().sign(material, input)
 }
 
 /// Verifies a signature against a public key, given as a DER SubjectPublicKeyInfo.
@@ -39,11 +185,7 @@ pub fn verify(
     input: MessageOrDigest<'_>,
     signature: &[u8],
 ) -> Result<(), Refusal> {
-    let scheme = algorithm.signature_scheme()?;
-    let verified = scheme.verify_interoperable(public, validate_input(algorithm, input)?, signature);
-    verified.map_err(|_| {
-        Refusal::new(Reason::InvalidSignature, "the signature is not valid for this message and key version")
-    })
+    SignatureOptions::default().verify(algorithm, public, input, signature)
 }
 
 /// Decrypts an RSAES-OAEP ciphertext that uses SHA-256, MGF1-SHA-256 and an empty label, which are the usual client
@@ -58,41 +200,15 @@ pub fn asymmetric_decrypt(material: &KeyMaterial, ciphertext: &[u8]) -> Result<S
     asymmetric::oaep_decrypt(material.expose(), &[], ciphertext).map_err(|_| refusals::invalid_ciphertext())
 }
 
-/// Checks that the algorithm can sign this input.
-///
-/// # Errors
-/// Fails like [`sign`], except that it never returns `Internal`.
-pub fn check_signing_input(algorithm: Algorithm, input: MessageOrDigest<'_>) -> Result<(), Refusal> {
-    validate_input(algorithm, input).map(drop)
+fn scheme_input<'a>(input: MessageOrDigest<'a>, digest: Option<&'a [u8]>) -> SignatureInput<'a> {
+    match (input, digest) {
+        (_, Some(digest)) | (MessageOrDigest::Digest(digest), None) => SignatureInput::Digest(digest),
+        (MessageOrDigest::Message(message), None) => SignatureInput::Message(message),
+    }
 }
 
-fn validate_input<'a>(algorithm: Algorithm, input: MessageOrDigest<'a>) -> Result<SignatureInput<'a>, Refusal> {
-    let hash = algorithm.signature_scheme()?.hash();
-    match (input, hash) {
-        (MessageOrDigest::Message(message), _) if message.len() > UNARY_PLAINTEXT_BYTES_MAX => Err(Refusal::new(
-            Reason::LimitExceeded,
-            match hash {
-                Some(_) => {
-                    format!("the message is longer than {UNARY_PLAINTEXT_BYTES_MAX} bytes: sign its digest instead")
-                }
-                None => format!(
-                    "the message is longer than {UNARY_PLAINTEXT_BYTES_MAX} bytes, and {algorithm} cannot sign a digest"
-                ),
-            },
-        )),
-        (MessageOrDigest::Message(message), _) => Ok(SignatureInput::Message(message)),
-        (MessageOrDigest::Digest(digest), Some(hash)) if digest.len() == hash.output_len() => {
-            Ok(SignatureInput::Digest(digest))
-        }
-        (MessageOrDigest::Digest(digest), Some(hash)) => Err(refusals::invalid_argument(format!(
-            "a digest for {algorithm} must be {} bytes long, got {}",
-            hash.output_len(),
-            digest.len()
-        ))),
-        (MessageOrDigest::Digest(_), None) => {
-            Err(refusals::invalid_argument(format!("{algorithm} cannot sign a digest: send the message instead")))
-        }
-    }
+const fn is_rsa(scheme: SignatureScheme) -> bool {
+    matches!(scheme, SignatureScheme::RsaPss(_) | SignatureScheme::RsaPkcs1(_))
 }
 
 #[cfg(test)]
@@ -159,12 +275,12 @@ mod tests {
                 assert!(asymmetric_decrypt(&material, message).is_err_and(is_wrong_purpose), "{algorithm}");
             }
             let mac = crate::generate_mac(&material, message);
-            assert_eq!(mac.is_ok(), purpose == Purpose::Mac, "{algorithm}");
+            assert_eq!(mac.is_ok(), algorithm.supports(Purpose::Mac), "{algorithm}");
             let namespace = NamespaceName::default_namespace();
             let context = crate::EncryptionContext::EMPTY;
             let binding = crate::Binding::new(&namespace, &context, &[]).expect("valid binding");
             let ciphertext = crate::encrypt(&material, &binding, [3; 32], message);
-            assert_eq!(ciphertext.is_ok(), purpose == Purpose::EncryptDecrypt, "{algorithm}");
+            assert_eq!(ciphertext.is_ok(), purpose == Purpose::EncryptDecrypt && !algorithm.is_vault(), "{algorithm}");
         }
     }
 }

@@ -56,7 +56,8 @@ impl SignatureFormat {
         match (self, algorithm.signature_scheme()?) {
             (Self::Raw, SignatureScheme::EcdsaP256) => Ok(Some(32)),
             (Self::Raw, SignatureScheme::EcdsaP384) => Ok(Some(48)),
-            (Self::Der, SignatureScheme::EcdsaP256 | SignatureScheme::EcdsaP384) | (Self::Default | Self::Raw, _) => {
+            (Self::Raw, SignatureScheme::EcdsaP521) => Ok(Some(66)),
+            (Self::Der, SignatureScheme::EcdsaP256 | SignatureScheme::EcdsaP384 | SignatureScheme::EcdsaP521) | (Self::Default | Self::Raw, _) => {
                 Ok(None)
             }
             (Self::Der, _) => Err(refusals::invalid_argument(format!(

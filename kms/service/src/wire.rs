@@ -3,6 +3,7 @@
 use kernel::common::etag::etag;
 use kernel::wire::time::{duration, parse_duration, timestamp};
 use kms::masking::{MaskingSettings, Template};
+use kms::vault::{Derivation, VaultSettings};
 use kms::{
     Algorithm, CheckValue, Key, KeyChange, KeyFormat, KeySettings, KeyVersion, LimitsChange, Origin, Purpose,
     RotationCause, UsageLimits, UsagePolicy, VersionActivity, VersionState,
@@ -67,6 +68,14 @@ pub(crate) fn key(state: &State, ns: &NamespaceName, name: &KeyName, key: &Key) 
         rotation_forecast: forecast(state, ns, key),
         exportable: key.exportable,
         masking: key.masking.as_ref().map(masking_to_wire),
+        vault_name: state.vault_path(key).unwrap_or_default().to_owned(),
+        derivation: match key.derivation() {
+            Derivation::None => wire::Derivation::Unspecified.into(),
+            Derivation::Derived => wire::Derivation::Derived.into(),
+            Derivation::Convergent => wire::Derivation::Convergent.into(),
+        },
+        min_encryption_version: key.min_encryption_version(),
+        rotation_paused: key.is_rotation_paused(),
         check_value: primary.map(check_value).unwrap_or_default(),
         primary_state: primary
             .map_or(wire::VersionState::Destroyed, |row| effective_version_state(state, ns, row))
@@ -197,9 +206,9 @@ pub(crate) fn public_key(
     name: String,
     algorithm: Algorithm,
     number: u32,
-    version: &KeyVersion,
+    public: Vec<u8>,
 ) -> Result<wire::PublicKey, Refusal> {
-    let jwk = kms::public_key::to_jwk(algorithm, &version.public, &name).ok_or_else(|| {
+    let jwk = kms::public_key::to_jwk(algorithm, &public, &name).ok_or_else(|| {
         Refusal::new(
             Reason::WrongPurpose,
             format!("{algorithm} keys have no public key: call the service to verify or decrypt"),
@@ -210,8 +219,8 @@ pub(crate) fn public_key(
         version: number,
         algorithm: algorithm_to_wire(algorithm).into(),
         state: state.into(),
-        pem: kms::public_key::to_pem(&version.public),
-        der: version.public.clone(),
+        pem: kms::public_key::to_pem(&public),
+        der: public,
         jwk,
     })
 }
@@ -283,7 +292,7 @@ pub(crate) fn parse_format(wire: i32, algorithm: Algorithm) -> Result<KeyFormat,
         Ok(wire::KeyFormat::Raw) => Ok(KeyFormat::Raw),
         Ok(wire::KeyFormat::Pkcs8) => Ok(KeyFormat::Pkcs8),
         Ok(wire::KeyFormat::Jwk) => Ok(KeyFormat::Jwk),
-        Err(_) => Err(Refusal::new(Reason::InvalidArgument, format!("unknown key format {wire}"))),
+        Ok(wire::KeyFormat::VaultVersions) | Err(_) => Err(Refusal::new(Reason::InvalidArgument, format!("unknown key format {wire}"))),
     }
 }
 
@@ -339,27 +348,39 @@ fn parse_masking(settings: &wire::MaskingSettings) -> Result<MaskingSettings, Re
     Ok(MaskingSettings { template, reveal_first, reveal_last })
 }
 
-/// Parses the settings of a new key.
+/// Parses the settings of a new key, except for its Vault name, which depends on the state.
 ///
 /// # Errors
 /// Fails if a field is malformed or out of range.
 pub fn parse_key_settings(request: &wire::CreateKeyRequest) -> Result<KeySettings, Refusal> {
+    let derivation = match wire::Derivation::try_from(request.derivation) {
+        Ok(wire::Derivation::Unspecified) => Derivation::None,
+        Ok(wire::Derivation::Derived) => Derivation::Derived,
+        Ok(wire::Derivation::Convergent) => Derivation::Convergent,
+        Err(_) => return Err(Refusal::new(Reason::InvalidArgument, format!("unknown derivation {}", request.derivation))),
+    };
+    let (mut rotate_after, usage_limit) =
+        (parse_usage_limits(request.rotate_after.as_ref()), parse_usage_limits(request.usage_limit.as_ref()));
+    // Random nonces must not collide. Convergent ones are not random, and a rotation would break lookups by ciphertext.
+    let has_random_nonces = derivation != Derivation::Convergent
+        && parse_algorithm(request.algorithm).is_ok_and(|algorithm| matches!(algorithm.primitive(), kms::Primitive::VaultEncrypt(_)));
+    if has_random_nonces && usage_limit.uses.is_none_or(|limit| limit > kms::vault::ROTATE_AFTER_USES) {
+        rotate_after.uses.get_or_insert(kms::vault::ROTATE_AFTER_USES);
+    }
     Ok(KeySettings {
+        vault: VaultSettings { derivation, rotation_paused: request.rotation_paused, ..VaultSettings::default() }.into_stored(),
         rotation_period: parse_rotation_period(request.rotation_period.as_ref())?,
         labels: Labels::new(&request.labels)?,
         deletion_protection: request.deletion_protection,
         waiting_period: parse_waiting_period(request.waiting_period.as_ref())?,
         rotation_jitter: parse_rotation_jitter(request.rotation_jitter.as_ref())?.unwrap_or_default(),
-        usage: UsagePolicy {
-            rotate_after: parse_usage_limits(request.rotate_after.as_ref()),
-            usage_limit: parse_usage_limits(request.usage_limit.as_ref()),
-        },
+        usage: UsagePolicy { rotate_after, usage_limit },
         exportable: request.exportable,
         masking: request.masking.as_ref().map(parse_masking).transpose()?,
     })
 }
 
-/// Parses a key update according to its update mask.
+/// Parses a key update according to its update mask. A new Vault name depends on the state, and is left empty.
 ///
 /// # Errors
 /// Fails if the mask is empty or names an unsupported field, or if a field is malformed or out of range.
@@ -389,6 +410,9 @@ pub fn change(request: &wire::UpdateKeyRequest) -> Result<KeyChange, Refusal> {
                 change.waiting_period = Some(period.unwrap_or(limits::WAITING_PERIOD_DEFAULT));
             }
             "min_version" => change.min_version = Some(request.min_version),
+            "vault_name" => change.vault_name = Some(None),
+            "min_encryption_version" => change.min_encryption_version = Some(request.min_encryption_version),
+            "rotation_paused" => change.rotation_paused = Some(request.rotation_paused),
             "deletion_protection" => change.deletion_protection = Some(request.deletion_protection),
             other => {
                 let text =
@@ -404,7 +428,7 @@ pub fn change(request: &wire::UpdateKeyRequest) -> Result<KeyChange, Refusal> {
     Ok(change)
 }
 
-const UPDATABLE_FIELDS: &str = "`rotation_period`, `rotation_jitter`, `rotate_after[.uses|.bytes]`, `usage_limit[.uses|.bytes]`, `labels`, `deletion_protection`, `waiting_period` and `min_version`";
+const UPDATABLE_FIELDS: &str = "`rotation_period`, `rotation_jitter`, `rotate_after[.uses|.bytes]`, `usage_limit[.uses|.bytes]`, `labels`, `deletion_protection`, `waiting_period`, `min_version`, `vault_name`, `min_encryption_version` and `rotation_paused`";
 
 /// Sets the limit that `path` names, or both limits if it names the parent field.
 fn apply_limits_path(change: &mut LimitsChange, path: &str, limits: UsageLimits) {

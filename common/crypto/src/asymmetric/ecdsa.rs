@@ -1,11 +1,11 @@
-//! ECDSA (FIPS 186-5) over P-256 with SHA-256 and P-384 with SHA-384. AWS-LC derives the nonce from the key, the
-//! message and random bytes, so a weak random source alone does not leak the key.
+//! ECDSA (FIPS 186-5) over P-256 with SHA-256, P-384 with SHA-384 and P-521 with SHA-512. AWS-LC derives the nonce from
+//! the key, the message and random bytes, so a weak random source alone does not leak the key.
 
 use aws_lc_rs::encoding::AsDer as _;
 use aws_lc_rs::rand::SystemRandom;
 use aws_lc_rs::signature::{
     ECDSA_P256_SHA256_ASN1, ECDSA_P256_SHA256_ASN1_SIGNING, ECDSA_P384_SHA384_ASN1, ECDSA_P384_SHA384_ASN1_SIGNING,
-    EcdsaKeyPair, EcdsaSigningAlgorithm, KeyPair as _, VerificationAlgorithm,
+    ECDSA_P521_SHA512_ASN1, ECDSA_P521_SHA512_ASN1_SIGNING, EcdsaKeyPair, EcdsaSigningAlgorithm, KeyPair as _, VerificationAlgorithm,
 };
 
 use super::{EncodedKeyPair, HashFunction, SignatureInput, import_digest};
@@ -28,6 +28,12 @@ pub(super) static P384: Curve = Curve {
     signing: &ECDSA_P384_SHA384_ASN1_SIGNING,
     verification: &ECDSA_P384_SHA384_ASN1,
     hash: HashFunction::Sha384,
+};
+
+pub(super) static P521: Curve = Curve {
+    signing: &ECDSA_P521_SHA512_ASN1_SIGNING,
+    verification: &ECDSA_P521_SHA512_ASN1,
+    hash: HashFunction::Sha512,
 };
 
 impl Curve {

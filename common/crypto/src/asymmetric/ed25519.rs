@@ -1,6 +1,6 @@
 //! Ed25519 (PureEdDSA, RFC 8032). Signing is deterministic and needs no random bytes.
 
-use aws_lc_rs::encoding::AsDer as _;
+use aws_lc_rs::encoding::{AsBigEndian as _, AsDer as _, Curve25519SeedBin};
 use aws_lc_rs::signature::{ED25519, Ed25519KeyPair, KeyPair as _, VerificationAlgorithm};
 
 use super::{EncodedKeyPair, SignatureInput};
@@ -18,6 +18,24 @@ pub(super) fn import(private: &[u8]) -> Result<EncodedKeyPair, VerificationError
 
 pub(super) fn import_components(seed: &[u8], public: &[u8]) -> Result<EncodedKeyPair, VerificationError> {
     encode_pair(&Ed25519KeyPair::from_seed_and_public_key(seed, public).map_err(|_| VerificationError)?)
+}
+
+/// Returns the key pair for a 32-byte seed.
+///
+/// # Errors
+/// Fails if the seed has another length.
+pub fn ed25519_from_seed(seed: &[u8]) -> Result<EncodedKeyPair, VerificationError> {
+    encode_pair(&Ed25519KeyPair::from_seed_unchecked(seed).map_err(|_| VerificationError)?)
+}
+
+/// Returns the 64 bytes `seed ‖ public key` of a PKCS#8 private key, which is how Go stores it.
+///
+/// # Errors
+/// Fails if the document is not an Ed25519 key.
+pub fn ed25519_seed_and_public(private: &[u8]) -> Result<SecretBytes, VerificationError> {
+    let pair = Ed25519KeyPair::from_pkcs8(private).map_err(|_| VerificationError)?;
+    let seed: Curve25519SeedBin<'_> = pair.seed().and_then(|seed| seed.as_be_bytes()).map_err(|_| VerificationError)?;
+    Ok(SecretBytes::from_vec([seed.as_ref(), pair.public_key().as_ref()].concat()))
 }
 
 fn encode_pair(pair: &Ed25519KeyPair) -> Result<EncodedKeyPair, VerificationError> {

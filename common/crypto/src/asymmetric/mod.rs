@@ -27,6 +27,8 @@ pub enum KeyType {
     P256,
     /// NIST P-384.
     P384,
+    /// NIST P-521.
+    P521,
     /// RSA with a 2,048-bit modulus and exponent 65,537.
     Rsa2048,
     /// RSA with a 3,072-bit modulus and exponent 65,537.
@@ -46,6 +48,8 @@ pub enum SignatureScheme {
     EcdsaP256,
     /// ECDSA over P-384 and SHA-384; ASN.1 DER.
     EcdsaP384,
+    /// ECDSA over P-521 and SHA-512; ASN.1 DER.
+    EcdsaP521,
     /// RSASSA-PSS (RFC 8017 §8.1) with MGF1 over the same hash, and a salt as long as the hash.
     RsaPss(HashFunction),
     /// RSASSA-PKCS1-v1_5 (RFC 8017 §8.2).
@@ -102,6 +106,7 @@ impl KeyType {
             Self::Ed25519 => ed25519::generate(),
             Self::P256 => ecdsa::P256.generate(),
             Self::P384 => ecdsa::P384.generate(),
+            Self::P521 => ecdsa::P521.generate(),
             Self::Rsa2048 => rsa::generate(KeySize::Rsa2048),
             Self::Rsa3072 => rsa::generate(KeySize::Rsa3072),
             Self::Rsa4096 => rsa::generate(KeySize::Rsa4096),
@@ -123,6 +128,7 @@ impl KeyType {
             Self::Ed25519 => ed25519::import(private),
             Self::P256 => ecdsa::P256.import(private),
             Self::P384 => ecdsa::P384.import(private),
+            Self::P521 => ecdsa::P521.import(private),
             Self::Rsa2048 => rsa::import(KeySize::Rsa2048, private),
             Self::Rsa3072 => rsa::import(KeySize::Rsa3072, private),
             Self::Rsa4096 => rsa::import(KeySize::Rsa4096, private),
@@ -144,6 +150,9 @@ impl KeyType {
             }
             (Self::P384, PrivateKeyComponents::Curve { private, public }) => {
                 ecdsa::P384.import_components(private, public)
+            }
+            (Self::P521, PrivateKeyComponents::Curve { private, public }) => {
+                ecdsa::P521.import_components(private, public)
             }
             (Self::Rsa2048, PrivateKeyComponents::Rsa(components)) => {
                 rsa::import_components(KeySize::Rsa2048, components)
@@ -170,6 +179,7 @@ impl KeyType {
             Self::Ed25519 => ed25519::public_key(private),
             Self::P256 => ecdsa::P256.public_key(private),
             Self::P384 => ecdsa::P384.public_key(private),
+            Self::P521 => ecdsa::P521.public_key(private),
             Self::Rsa2048 => rsa::public_key(KeySize::Rsa2048, private),
             Self::Rsa3072 => rsa::public_key(KeySize::Rsa3072, private),
             Self::Rsa4096 => rsa::public_key(KeySize::Rsa4096, private),
@@ -208,6 +218,7 @@ impl SignatureScheme {
             Self::Ed25519 | Self::MlDsa(_) => None,
             Self::EcdsaP256 => Some(HashFunction::Sha256),
             Self::EcdsaP384 => Some(HashFunction::Sha384),
+            Self::EcdsaP521 => Some(HashFunction::Sha512),
             Self::RsaPss(hash) | Self::RsaPkcs1(hash) => Some(hash),
         }
     }
@@ -221,6 +232,7 @@ impl SignatureScheme {
             Self::Ed25519 => ed25519::sign(private, input),
             Self::EcdsaP256 => ecdsa::P256.sign(private, input),
             Self::EcdsaP384 => ecdsa::P384.sign(private, input),
+            Self::EcdsaP521 => ecdsa::P521.sign(private, input),
             Self::RsaPss(hash) => rsa::sign((rsa::pss(hash).0, hash), private, input),
             Self::RsaPkcs1(hash) => rsa::sign((rsa::pkcs1(hash).0, hash), private, input),
             Self::MlDsa(parameters) => parameters.sign(private, input),
@@ -248,7 +260,7 @@ impl SignatureScheme {
         signature: &[u8],
     ) -> Result<(), VerificationError> {
         self.verify(public, input, signature).or_else(|error| match self {
-            Self::RsaPss(hash) => self.verify_with(rsa::pss_max_salt(hash), public, input, signature),
+            Self::RsaPss(hash) => PssSalt::Longest.verify(hash, public, input, signature),
             _ => Err(error),
         })
     }
@@ -274,6 +286,7 @@ impl SignatureScheme {
             Self::Ed25519 => ed25519::VERIFICATION,
             Self::EcdsaP256 => ecdsa::P256.verification,
             Self::EcdsaP384 => ecdsa::P384.verification,
+            Self::EcdsaP521 => ecdsa::P521.verification,
             Self::RsaPss(hash) => rsa::pss(hash).1,
             Self::RsaPkcs1(hash) => rsa::pkcs1(hash).1,
             Self::MlDsa(parameters) => parameters.verification(),
@@ -281,9 +294,10 @@ impl SignatureScheme {
     }
 }
 
+pub use ed25519::{ed25519_from_seed, ed25519_seed_and_public};
 pub use ml_dsa::MlDsaParameters;
 pub(crate) use rsa::oaep_decrypt_prefix;
-pub use rsa::{canonical_rsa_spki, oaep_decrypt, oaep_encrypt, rsa_components};
+pub use rsa::{PssSalt, canonical_rsa_spki, oaep_decrypt, oaep_encrypt, rsa_components, verify_pkcs1_sha1};
 
 /// Returns whether `der` is exactly one DER value. AWS-LC parses the first value and ignores trailing data.
 fn is_single_der_value(der: &[u8]) -> bool {

@@ -1,6 +1,8 @@
 //! RSA (RFC 8017): PSS and PKCS#1 v1.5 signatures, and OAEP encryption with SHA-256. AWS-LC blinds each private-key
 //! operation and checks the result with the public key, which protects against timing and fault attacks.
 
+use std::sync::LazyLock;
+
 use aws_lc_rs::encoding::{AsDer as _, Pkcs8V1Der, PublicKeyX509Der};
 use aws_lc_rs::rand::SystemRandom;
 use aws_lc_rs::rsa::{
@@ -10,14 +12,91 @@ use aws_lc_rs::rsa::{
 use aws_lc_rs::signature::{
     KeyPair as _, RSA_PKCS1_2048_8192_SHA256, RSA_PKCS1_2048_8192_SHA384, RSA_PKCS1_2048_8192_SHA512, RSA_PKCS1_SHA256,
     RSA_PKCS1_SHA384, RSA_PKCS1_SHA512, RSA_PSS_2048_8192_SHA256, RSA_PSS_2048_8192_SHA384, RSA_PSS_2048_8192_SHA512,
-    RSA_PSS_SHA256, RSA_PSS_SHA384, RSA_PSS_SHA512, RsaEncoding, RsaPssSaltLength, VerificationAlgorithm,
+    RSA_PSS_SHA256, RSA_PSS_SHA384, RSA_PSS_SHA512, RsaEncoding, RsaParameters, RsaPssSaltLength, RsaSignatureEncoding, UnparsedPublicKey, VerificationAlgorithm, RSA_PKCS1_2048_8192_SHA1_FOR_LEGACY_USE_ONLY,
 };
 
-use super::{EncodedKeyPair, HashFunction, SignatureInput, import_digest};
+use super::{EncodedKeyPair, HashFunction, SignatureInput, SignatureScheme, import_digest};
 use crate::{LengthError, SecretBytes, VerificationError};
 
 /// The public exponent, 65,537.
 const EXPONENT: [u8; 3] = [1, 0, 1];
+
+/// The longest PSS salt of a 4,096-bit key, in bytes.
+const SALT_BYTES_MAX: u16 = 478;
+
+/// The length of the salt in a PSS signature, if it is not that of the hash.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum PssSalt {
+    /// The longest that fits, which is the default of Go.
+    Longest,
+    /// A number of bytes.
+    Bytes(u16),
+}
+
+impl PssSalt {
+    /// Like [`SignatureScheme::sign`] for PSS with this salt length.
+    ///
+    /// # Errors
+    /// Also fails if the salt is too long for the key.
+    pub fn sign(
+        self,
+        hash: HashFunction,
+        private: &[u8],
+        input: SignatureInput<'_>,
+    ) -> Result<Vec<u8>, VerificationError> {
+        sign((&self.algorithms(hash)?.0, hash), private, input)
+    }
+
+    /// Like [`SignatureScheme::verify`] for PSS with this salt length.
+    ///
+    /// # Errors
+    /// Also fails if the signature's salt has another length.
+    pub fn verify(
+        self,
+        hash: HashFunction,
+        public: &[u8],
+        input: SignatureInput<'_>,
+        signature: &[u8],
+    ) -> Result<(), VerificationError> {
+        SignatureScheme::RsaPss(hash).verify_with(&self.algorithms(hash)?.1, public, input, signature)
+    }
+
+    /// aws-lc-rs takes only static references, so there is a table of all lengths.
+    fn algorithms(self, hash: HashFunction) -> Result<&'static SaltedPss, VerificationError> {
+        macro_rules! table {
+            ($signing:ident, $verification:ident) => {{
+                static TABLE: LazyLock<Vec<SaltedPss>> = LazyLock::new(|| {
+                    let lengths = (0..=SALT_BYTES_MAX).map(RsaPssSaltLength::Custom);
+                    let lengths = [RsaPssSaltLength::Max].into_iter().chain(lengths);
+                    lengths.map(|n| ($signing.with_pss_salt_length(n), $verification.with_pss_salt_length(n))).collect()
+                });
+                &*TABLE
+            }};
+        }
+        let table = match hash {
+            HashFunction::Sha256 => table!(RSA_PSS_SHA256, RSA_PSS_2048_8192_SHA256),
+            HashFunction::Sha384 => table!(RSA_PSS_SHA384, RSA_PSS_2048_8192_SHA384),
+            HashFunction::Sha512 => table!(RSA_PSS_SHA512, RSA_PSS_2048_8192_SHA512),
+        };
+        let index = match self {
+            Self::Longest => 0,
+            Self::Bytes(bytes) => usize::from(bytes) + 1,
+        };
+        table.get(index).ok_or(VerificationError)
+    }
+}
+
+type SaltedPss = (RsaSignatureEncoding, RsaParameters);
+
+/// Verifies an RSASSA-PKCS1-v1_5 signature of a SHA-1 digest against a DER SubjectPublicKeyInfo.
+///
+/// # Errors
+/// Fails if the signature is invalid.
+pub fn verify_pkcs1_sha1(public: &[u8], digest: &[u8], signature: &[u8]) -> Result<(), VerificationError> {
+    let digest = aws_lc_rs::digest::Digest::import_less_safe(digest, crate::any_hash::AnyHash::Sha1.algorithm());
+    let key = UnparsedPublicKey::new(&RSA_PKCS1_2048_8192_SHA1_FOR_LEGACY_USE_ONLY, public);
+    digest.and_then(|digest| key.verify_digest(&digest, signature)).map_err(|_| VerificationError)
+}
 
 /// Generates a key pair of the given size.
 pub(super) fn generate(size: KeySize) -> Result<EncodedKeyPair, VerificationError> {
@@ -77,15 +156,6 @@ pub(super) const fn pss(hash: HashFunction) -> (&'static dyn RsaEncoding, &'stat
         HashFunction::Sha256 => (&RSA_PSS_SHA256, &RSA_PSS_2048_8192_SHA256),
         HashFunction::Sha384 => (&RSA_PSS_SHA384, &RSA_PSS_2048_8192_SHA384),
         HashFunction::Sha512 => (&RSA_PSS_SHA512, &RSA_PSS_2048_8192_SHA512),
-    }
-}
-
-/// Returns the algorithm that verifies PSS signatures with the maximum salt length.
-pub(super) const fn pss_max_salt(hash: HashFunction) -> &'static dyn VerificationAlgorithm {
-    match hash {
-        HashFunction::Sha256 => &const { RSA_PSS_2048_8192_SHA256.with_pss_salt_length(RsaPssSaltLength::Max) },
-        HashFunction::Sha384 => &const { RSA_PSS_2048_8192_SHA384.with_pss_salt_length(RsaPssSaltLength::Max) },
-        HashFunction::Sha512 => &const { RSA_PSS_2048_8192_SHA512.with_pss_salt_length(RsaPssSaltLength::Max) },
     }
 }
 

@@ -97,6 +97,21 @@ pub(super) fn sec1_to_pkcs8(key: &[u8]) -> Option<SecretBytes> {
     Some(pkcs8(encode(SEQUENCE, &[EC_PUBLIC_KEY, curve]).expose(), key))
 }
 
+/// Returns the PKCS#1 or SEC1 key inside a PKCS#8 key, or `None` for an algorithm that has neither form.
+pub(super) fn unwrap_pkcs8(key: &[u8]) -> Option<SecretBytes> {
+    let members = fields(key)?;
+    let (algorithm, inner) = (members.get(1)?, members.get(2)?.content);
+    if algorithm.encoded == RSA_ENCRYPTION {
+        return Some(SecretBytes::from_vec(inner.to_vec()));
+    }
+    // Outside PKCS#8, the key must name its own curve.
+    let curve = encode(CONTEXT_0, &[algorithm.content.strip_prefix(EC_PUBLIC_KEY)?]);
+    let mut parts: Vec<&[u8]> =
+        fields(inner)?.iter().filter(|field| field.tag != CONTEXT_0).map(|field| field.encoded).collect();
+    parts.insert(parts.len().min(2), curve.expose());
+    Some(encode(SEQUENCE, &parts))
+}
+
 pub(super) fn pkcs1_to_spki(key: &[u8]) -> Vec<u8> {
     encode(SEQUENCE, &[RSA_ENCRYPTION, encode(BIT_STRING, &[&[0], key]).expose()]).dangerous_into_vec()
 }

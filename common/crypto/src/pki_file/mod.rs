@@ -52,6 +52,12 @@ pub fn private_key(file: &[u8]) -> Result<SecretBytes, PkiFileError> {
     }
 }
 
+/// Converts a PKCS#8 private key to PKCS#1 for RSA, or to SEC1 for ECDSA. Returns `None` for any other key.
+#[must_use]
+pub fn traditional_private_key(pkcs8: &[u8]) -> Option<SecretBytes> {
+    der::unwrap_pkcs8(pkcs8)
+}
+
 /// Returns the file's only public key as a DER SubjectPublicKeyInfo. A PKCS#1 key is converted.
 ///
 /// # Errors

@@ -9,6 +9,7 @@ use serde::Deserialize;
 use types::limits::WRAPPED_KEY_BYTES_MAX;
 use types::{Reason, Refusal};
 
+use crate::generate::with_new_hmac_key;
 use crate::public_key::jose_names;
 use crate::{Algorithm, KeyMaterial, NewMaterial, Origin, Primitive, Purpose, refusals};
 
@@ -42,19 +43,28 @@ pub fn unwrap_import(
     algorithm: Algorithm,
     format: KeyFormat,
 ) -> Result<NewMaterial, Refusal> {
+    let (secret, origin) = unwrap_secret(wrapping, wrapped, WRAPPED_KEY_BYTES_MAX)?;
+    NewMaterial::parse(algorithm, format, &secret, origin)
+}
+
+/// Unwraps at most `bytes_max` bytes with an import key, and returns them with their origin.
+pub(crate) fn unwrap_secret(
+    wrapping: &KeyMaterial,
+    wrapped: &[u8],
+    bytes_max: usize,
+) -> Result<(SecretBytes, Origin), Refusal> {
     let Primitive::KeyWrap(_) = wrapping.algorithm().primitive() else {
         return Err(wrapping.algorithm().wrong_purpose(Purpose::Import));
     };
-    if wrapped.len() > WRAPPED_KEY_BYTES_MAX {
-        return Err(refusals::too_long("the wrapped key", WRAPPED_KEY_BYTES_MAX));
+    if wrapped.len() > bytes_max {
+        return Err(refusals::too_long("the wrapped key", bytes_max));
     }
     let secret = key_wrap::unwrap_with(wrapping.expose(), wrapped).map_err(|_| {
         let message =
             "cannot unwrap the key: it was wrapped for a different key or version, or with a different method";
         Refusal::new(Reason::InvalidCiphertext, message)
     })?;
-    let origin = Origin::Imported { wrapping_key: wrapping.key_id(), wrapping_version: wrapping.version() };
-    NewMaterial::parse(algorithm, format, &secret, origin)
+    Ok((secret, Origin::Imported { wrapping_key: wrapping.key_id(), wrapping_version: wrapping.version() }))
 }
 
 /// The RSA public key that an exported key is wrapped with.
@@ -94,7 +104,7 @@ pub fn wrap_export(material: &KeyMaterial, recipient: &Recipient) -> Result<Vec<
 }
 
 impl NewMaterial {
-    /// Parses an externally generated key.
+    /// Parses an externally generated key. If the algorithm has a separate HMAC key, a new one is generated.
     ///
     /// # Errors
     /// Returns `InvalidArgument` if the input is not a valid key for the algorithm, or if the algorithm's keys cannot
@@ -139,16 +149,21 @@ impl NewMaterial {
                     format!("a key for {algorithm} must be {bytes} bytes long, got {}", secret.expose().len());
                 Err(refusals::invalid_argument(message))
             }
-            _ => Ok(Self { secret, public, origin }),
+            _ if algorithm.hmac_key_bytes() == 0 => Ok(Self { secret, public, origin }),
+            _ => Ok(Self { secret: with_new_hmac_key(algorithm, secret.expose()).map_err(lock_failure)?, public, origin }),
         }
     }
 }
 
-fn lock_secret(secret: &[u8]) -> Result<LockedBytes, Refusal> {
+pub(crate) fn lock_secret(secret: &[u8]) -> Result<LockedBytes, Refusal> {
     if secret.is_empty() || secret.len() > LockedBytes::BYTES_MAX {
         return Err(refusals::invalid_argument("the key is empty or too long"));
     }
-    LockedBytes::new(secret).map_err(|error| Refusal::new(Reason::Internal, error.to_string()))
+    LockedBytes::new(secret).map_err(lock_failure)
+}
+
+fn lock_failure(error: crypto::locked::LockError) -> Refusal {
+    Refusal::new(Reason::Internal, error.to_string())
 }
 
 fn invalid_private_key(algorithm: Algorithm, format: KeyFormat) -> Refusal {
@@ -213,6 +228,7 @@ fn key_pair_from_jwk(algorithm: Algorithm, kind: KeyType, input: &[u8]) -> Optio
         KeyType::Ed25519 => ("OKP", Some("Ed25519"), 32),
         KeyType::P256 => ("EC", Some("P-256"), 32),
         KeyType::P384 => ("EC", Some("P-384"), 48),
+        KeyType::P521 => ("EC", Some("P-521"), 66),
         KeyType::Rsa2048 | KeyType::Rsa3072 | KeyType::Rsa4096 => ("RSA", None, 0),
         KeyType::MlDsa(_) => ("AKP", None, 0),
     };

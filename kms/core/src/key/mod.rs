@@ -2,6 +2,7 @@
 //! unchanged on error.
 
 mod destroy;
+mod vault;
 
 use serde::{Deserialize, Serialize};
 use types::limits::{KEY_VERSION_STEP, KEY_VERSIONS_MAX};
@@ -9,6 +10,7 @@ use types::{KeyId, Labels, Millis, Reason, Refusal, Revision, Time};
 
 use crate::masking::MaskingSettings;
 use crate::rotation::PrimaryVersion;
+use crate::vault::VaultSettings;
 use crate::{
     Algorithm, KeyChange, KeySettings, KeyVersion, MinPeriods, Purpose, Rotation, RotationCause, ScheduledDestruction,
     Usage, UsageLevel, UsagePolicy, VersionState, VersionUsage, WrappedMaterial, destruction, refusals,
@@ -65,6 +67,9 @@ pub struct Key {
     /// unwrap. Zero if no compromise recovery has made the key due.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub exposed_through: u32,
+    /// The settings for Vault's clients. `None` if they all have their defaults.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub vault: Option<Box<VaultSettings>>,
 }
 
 /// The cluster time and Raft log index at which a change is applied.
@@ -100,8 +105,10 @@ impl Key {
             usage,
             exportable,
             masking,
+            vault,
         } = settings;
         labels.check()?;
+        vault.iter().try_for_each(|vault| vault.derivation.check(algorithm))?;
         if exportable && algorithm.purpose() == Purpose::Import {
             let message = "a wrapping key cannot be exportable: exporting it would expose every key imported under it";
             return Err(refusals::invalid_argument(message));
@@ -134,6 +141,7 @@ impl Key {
             revision,
             masking,
             exposed_through: 0,
+            vault,
         };
         Ok((key, KeyVersion::new(RotationCause::Created, material, now, revision)))
     }
@@ -170,6 +178,9 @@ impl Key {
     ) -> Result<(u32, KeyVersion), Refusal> {
         let ChangeStamp { now, revision } = stamp;
         self.check_usable()?;
+        if cause == RotationCause::Operator {
+            self.check_may_add(&material)?;
+        }
         let due = match cause {
             RotationCause::Created | RotationCause::Operator => true,
             RotationCause::Schedule => self.last_version == expect_last && self.is_rotation_due(now),
@@ -195,6 +206,7 @@ impl Key {
         stamp: ChangeStamp,
     ) -> Result<(u32, KeyVersion), Refusal> {
         self.check_usable()?;
+        self.check_may_add(&material)?;
         let version = self.allocate_version(expect_last, stamp.revision)?;
         Ok((version, KeyVersion::pre_active(material, stamp.now, stamp.revision)))
     }
@@ -267,7 +279,11 @@ impl Key {
             force: _,
             rotation_jitter,
             usage,
+            vault_name,
+            min_encryption_version,
+            rotation_paused,
         } = change;
+        let vault = self.updated_vault_settings(vault_name, min_encryption_version, rotation_paused)?;
         if let Some(labels) = &labels {
             labels.check()?;
         }
@@ -299,6 +315,7 @@ impl Key {
         self.deletion_protection = deletion_protection.unwrap_or(self.deletion_protection);
         self.waiting_period = waiting_period.unwrap_or(self.waiting_period);
         self.min_version = min_version.unwrap_or(self.min_version);
+        self.vault = vault;
         self.revision = revision;
         Ok(())
     }
@@ -420,7 +437,7 @@ impl Key {
     #[must_use]
     pub fn is_usage_rotation_due(&self, used: Option<&VersionUsage>) -> bool {
         let granted = used.map(|used| used.granted).unwrap_or_default();
-        let can_rotate = self.enabled && self.masking.is_none() && self.next_version().is_ok();
+        let can_rotate = self.enabled && !self.is_rotation_paused() && self.masking.is_none() && self.next_version().is_ok();
         can_rotate && (self.is_exhausted_by_restore(self.primary) || self.usage.is_rotation_due(granted))
     }
 
@@ -454,17 +471,17 @@ impl Key {
         }
     }
 
-    /// Returns when the next scheduled rotation is due. Returns `None` if the key has no schedule, is disabled, or has
-    /// reached the maximum number of versions.
+    /// Returns when the next scheduled rotation is due. Returns `None` if the key has no schedule, is disabled or
+    /// paused, or has reached the maximum number of versions.
     #[must_use]
     pub fn next_rotation_time(&self) -> Option<Time> {
-        self.rotation.filter(|_| self.enabled && self.next_version().is_ok()).map(|rotation| rotation.next_due)
+        self.rotation.filter(|_| self.enabled && !self.is_rotation_paused() && self.next_version().is_ok()).map(|rotation| rotation.next_due)
     }
 
     /// Returns whether a scheduled rotation is due.
     #[must_use]
     pub fn is_rotation_due(&self, now: Time) -> bool {
-        self.enabled && self.rotation.is_some_and(|rotation| rotation.is_due(now))
+        self.enabled && !self.is_rotation_paused() && self.rotation.is_some_and(|rotation| rotation.is_due(now))
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use ::kms::{Binding, Ciphertext, CiphertextKind, EncryptionContext, SALT_BYTES};
+use ::kms::{Binding, Ciphertext, CiphertextKind, EncryptionContext, Key, KeyMaterial, SALT_BYTES, vault};
 use audit::{BatchItem, Detail};
 use chancery_client::checksums::Checksummed;
 use crypto::SecretBytes;
@@ -22,6 +22,8 @@ use super::batch_items::{
 use super::key_material::{MaterialCache, invalid_ciphertext, is_key_missing, may_be_lagging, require_version};
 use super::key_usage::{KeyUse, consume_per_item, reauthorize};
 use super::recipient::Recipient;
+use super::signing::{check_version_exists, is_key_or_version_missing, run_key_operation};
+use crate::handlers::keys::find_key;
 use crate::{KmsFeature, wire as kms};
 
 /// An encryption context before validation.
@@ -48,6 +50,10 @@ impl AssociatedData {
 
     pub(crate) fn binding(&self) -> Result<Binding<'_>, Refusal> {
         Binding::new(&self.namespace, &self.context, &self.aad)
+    }
+
+    fn vault_binding(&self, key: &Key) -> Result<vault::Binding, Refusal> {
+        vault::Binding::new(key, &self.context, &self.aad)
     }
 }
 
@@ -97,14 +103,48 @@ struct EncryptedItem {
     record: BatchItem,
 }
 
-/// Encrypts each item under the key's primary version. Also returns a context with the state that was used, which may
+/// Returns the key if it exists and has one of Vault's algorithms.
+fn vault_key<'a>(context: &'a QueryContext<'_>, (ns, key): (&NamespaceName, &KeyName)) -> Option<&'a Key> {
+    context.state.key(ns, key).filter(|key| key.algorithm.is_vault())
+}
+
+/// Checks the version that a request chose to encrypt with. Zero and `None` mean the primary version.
+fn chosen_version(
+    context: &QueryContext<'_>,
+    key: (&NamespaceName, &KeyName),
+    version: u32,
+) -> Result<Option<u32>, Refusal> {
+    if version == 0 {
+        return Ok(None);
+    }
+    check_version_exists(context, key, version)?;
+    let row = find_key(&context.state, key.0, key.1)?;
+    if !row.algorithm.is_vault() && version != row.primary {
+        let text = format!("{} keys encrypt only with their primary version: omit the version", row.algorithm);
+        return Err(Refusal::new(Reason::InvalidArgument, text));
+    }
+    Ok(Some(version))
+}
+
+/// Encrypts each item under the key's primary version, or the chosen one. Also returns a context with the state that was used, which may
 /// be newer than the caller's.
 async fn encrypt_items<'a>(
     context: &QueryContext<'a>,
     key_use: KeyUse<'_>,
     items: ItemResults<PlaintextItem>,
 ) -> Result<(QueryContext<'a>, ItemResults<EncryptedItem>), Refusal> {
-    let (current, items) = consume_per_item(context, key_use, items, |item| item.plaintext.len()).await?;
+    // Validate first, so that rejected items do not count toward usage limits.
+    let vault_key = vault_key(context, key_use.key);
+    let check = |item: PlaintextItem| {
+        let plaintext = item.plaintext.expose();
+        match vault_key {
+            Some(key) => item.associated_data.vault_binding(key)?.check_plaintext(key.algorithm, plaintext)?,
+            None => check_plaintext(plaintext)?,
+        }
+        Ok(item)
+    };
+    let items = items.into_iter().map(|item| item.and_then(check)).collect();
+    let (current, items) = consume_per_item(context, key_use, items, |item: &PlaintextItem| item.plaintext.len()).await?;
     let encrypted = {
         let (mut materials, mut pseudonyms) =
             (MaterialCache::new(&current, key_use.key), ContextPseudonyms::new(&current));
@@ -115,7 +155,13 @@ async fn encrypt_items<'a>(
         let encrypt_one = |(version, item): (u32, PlaintextItem)| {
             let PlaintextItem { plaintext, associated_data, source_version, source_pseudonym } = item;
             let (material, salt) = (materials.get(version)?, salts.next().unwrap_or_else(crypto::entropy::array));
-            let ciphertext = ::kms::encrypt(&material, &associated_data.binding()?, salt, plaintext.expose())?;
+            let ciphertext = match vault_key {
+                Some(key) => {
+                    let public = current.state.key_version(&key.id, version).map_or(&[][..], |row| &row.public);
+                    vault::encrypt(&material, public, &associated_data.vault_binding(key)?, plaintext.expose())?
+                }
+                None => ::kms::encrypt(&material, &associated_data.binding()?, salt, plaintext.expose())?,
+            };
             let pseudonym = pseudonyms.pseudonym(associated_data)?;
             // Re-encryption usually keeps the context, so record the source context only if it differs.
             let source_pseudonym = source_pseudonym.filter(|source| pseudonym != Some(*source));
@@ -145,17 +191,18 @@ fn to_batch_output<A>(
 async fn encrypt(
     context: &QueryContext<'_>,
     action: Action,
+    version: u32,
     items: ItemResults<wire::EncryptItem>,
 ) -> Result<BatchOutput<wire::EncryptResponse>, Refusal> {
     let (ns, key) = context.target.key()?;
     let check = |item: wire::EncryptItem| {
         let plaintext = SecretBytes::from_vec(item.plaintext);
-        check_plaintext(plaintext.expose())?;
         let associated_data = AssociatedData::new(&ns, item.context, item.additional_authenticated_data)?;
         Ok(PlaintextItem { plaintext, associated_data, source_version: None, source_pseudonym: None })
     };
     let items = map_items(items, check).await;
-    let key_use = KeyUse { action, target: context.target, key: (&ns, &key), version: None };
+    let version = chosen_version(context, (&ns, &key), version)?;
+    let key_use = KeyUse { action, target: context.target, key: (&ns, &key), version };
     let (_, encrypted) = encrypt_items(context, key_use, items).await?;
     Ok(to_batch_output(encrypted, Detail::new(), |EncryptedItem { ciphertext, record, .. }| wire::EncryptResponse {
         ciphertext,
@@ -167,7 +214,7 @@ async fn encrypt(
 async fn generate_data_keys(
     context: &QueryContext<'_>,
     action: Action,
-    (length_bytes, without_plaintext, recipient_public_key): (u32, bool, &[u8]),
+    (version, length_bytes, without_plaintext, recipient_public_key): (u32, u32, bool, &[u8]),
     items: ItemResults<wire::DataKeyItem>,
 ) -> Result<BatchOutput<wire::GenerateDataKeyResponse>, Refusal> {
     let (ns, key) = context.target.key()?;
@@ -193,7 +240,8 @@ async fn generate_data_keys(
         Ok(PlaintextItem { plaintext, associated_data, source_version: None, source_pseudonym: None })
     };
     let items = map_items(items, generate).await;
-    let key_use = KeyUse { action, target: context.target, key: (&ns, &key), version: None };
+    let version = chosen_version(context, (&ns, &key), version)?;
+    let key_use = KeyUse { action, target: context.target, key: (&ns, &key), version };
     let (_, encrypted) = encrypt_items(context, key_use, items).await?;
     let to_output = |EncryptedItem { plaintext, ciphertext, record }: EncryptedItem| {
         let (plaintext, ciphertext_for_recipient) =
@@ -215,19 +263,46 @@ async fn generate_data_keys(
     })
 }
 
-/// Decrypts a ciphertext with the key of `materials`, and returns the plaintext and key version. A ciphertext of
-/// another key gets the same error as one that fails authentication.
-fn decrypt_item(
-    materials: &mut MaterialCache<'_>,
-    ciphertext: &[u8],
-    associated_data: &AssociatedData,
-) -> Result<(SecretBytes, u32), Refusal> {
-    let parsed = parse_ciphertext(ciphertext, CiphertextKind::Unary)?;
-    materials.check_key_id(parsed.header.key_id)?;
-    let binding = associated_data.binding()?;
-    let material = materials
-        .get_for_input(parsed.header.version, |material| material.matches_commitment(&binding, &parsed.header))?;
-    Ok((::kms::decrypt(&material, &binding, &parsed)?, material.version()))
+/// A ciphertext, what it is bound to, and what the caller keeps with it.
+type CiphertextItem<T> = (Vec<u8>, AssociatedData, T);
+
+/// Replaces each ciphertext with its plaintext, and adds its key version. A ciphertext of another key gets the same error
+/// as one that fails authentication.
+async fn decrypt_items<T: Send + 'static>(
+    context: &QueryContext<'_>,
+    key: (&NamespaceName, &KeyName),
+    items: ItemResults<CiphertextItem<T>>,
+) -> Result<ItemResults<(u32, (SecretBytes, AssociatedData, T))>, Refusal> {
+    let (row, mut materials) = (find_key(&context.state, key.0, key.1)?, MaterialCache::new(context, key));
+    if !row.algorithm.is_vault() {
+        let decrypt = |(ciphertext, associated_data, kept): CiphertextItem<T>| {
+            let parsed = parse_ciphertext(&ciphertext, CiphertextKind::Unary)?;
+            materials.check_key_id(parsed.header.key_id)?;
+            let binding = associated_data.binding()?;
+            let is_authentic = |material: &KeyMaterial| material.matches_commitment(&binding, &parsed.header);
+            let material = materials.get_for_input(parsed.header.version, is_authentic)?;
+            let plaintext = ::kms::decrypt(&material, &binding, &parsed)?;
+            Ok((material.version(), (plaintext, associated_data, kept)))
+        };
+        return Ok(map_items(items, decrypt).await);
+    }
+    let parse = |item: CiphertextItem<T>| {
+        let binding = item.1.vault_binding(row)?;
+        Ok((vault::ciphertext_version(&item.0).ok_or_else(invalid_ciphertext)?, (binding, item)))
+    };
+    let items = map_items(items, parse).await;
+    let decrypt = |material: &KeyMaterial, (binding, (ciphertext, data, kept)): (vault::Binding, CiphertextItem<T>)| {
+        Ok((vault::decrypt(material, &binding, &ciphertext)?, data, kept))
+    };
+    if row.algorithm.is_slow_to_use() {
+        return Box::pin(run_key_operation(context, Action::AsymmetricDecrypt, key, items, decrypt)).await;
+    }
+    let decrypt = |(version, (binding, item)): (u32, (vault::Binding, CiphertextItem<T>))| {
+        let is_authentic = |material: &KeyMaterial| vault::decrypt(material, &binding, &item.0).is_ok();
+        let material = materials.get_for_input(version, is_authentic)?;
+        Ok((version, decrypt(&material, (binding, item))?))
+    };
+    Ok(map_items(items, decrypt).await)
 }
 
 async fn decrypt(
@@ -235,12 +310,13 @@ async fn decrypt(
     (ns, key): (&NamespaceName, &KeyName),
     recipient: Recipient,
     items: ItemResults<wire::DecryptItem>,
-) -> BatchOutput<wire::DecryptResponse> {
-    let (mut materials, mut pseudonyms) = (MaterialCache::new(context, (ns, key)), ContextPseudonyms::new(context));
-    let name = kms::key_name(ns, key);
-    let decrypt_one = |item: wire::DecryptItem| {
-        let associated_data = AssociatedData::new(ns, item.context, item.additional_authenticated_data)?;
-        let (plaintext, version) = decrypt_item(&mut materials, &item.ciphertext, &associated_data)?;
+) -> Result<BatchOutput<wire::DecryptResponse>, Refusal> {
+    let check = |item: wire::DecryptItem| {
+        Ok((item.ciphertext, AssociatedData::new(ns, item.context, item.additional_authenticated_data)?, ()))
+    };
+    let plaintexts = decrypt_items(context, (ns, key), map_items(items, check).await).await?;
+    let (mut pseudonyms, name) = (ContextPseudonyms::new(context), kms::key_name(ns, key));
+    let to_output = |(version, (plaintext, associated_data, ()))| {
         let (plaintext, ciphertext_for_recipient) = recipient.deliver(plaintext)?;
         let response = wire::DecryptResponse {
             plaintext,
@@ -253,17 +329,17 @@ async fn decrypt(
         let record = BatchItem { version, source_version: None, pseudonym, source_pseudonym: None };
         Ok(ItemOutput { response, record })
     };
-    BatchOutput {
-        items: map_items(items, decrypt_one).await,
+    Ok(BatchOutput {
+        items: map_items(plaintexts, to_output).await,
         shared_detail: recipient.add_to_detail(Detail::new()),
         pseudonym_fields: PseudonymFields::CONTEXTS,
-    }
+    })
 }
 
 async fn re_encrypt(
     context: &QueryContext<'_>,
     (ns, source): (&NamespaceName, &KeyName),
-    destination: &str,
+    (destination, version): (&str, u32),
     items: ItemResults<wire::ReEncryptItem>,
 ) -> Result<BatchOutput<wire::ReEncryptResponse>, Refusal> {
     let destination = match destination {
@@ -274,21 +350,21 @@ async fn re_encrypt(
         context.denied_versions.set_destination((&to_ns, &to_key));
     }
     let (to_ns, to_key) = destination.key()?;
-    let (mut materials, mut pseudonyms) = (MaterialCache::new(context, (ns, source)), ContextPseudonyms::new(context));
-    let decrypt_source = |item: wire::ReEncryptItem| {
+    let version = chosen_version(context, (&to_ns, &to_key), version)?;
+    let check = |item: wire::ReEncryptItem| {
         let source_data = AssociatedData::new(ns, item.source_context, item.source_additional_authenticated_data)?;
         let associated_data =
             AssociatedData::new(&to_ns, item.destination_context, item.destination_additional_authenticated_data)?;
-        let (plaintext, version) = decrypt_item(&mut materials, &item.ciphertext, &source_data)?;
-        Ok(PlaintextItem {
-            plaintext,
-            associated_data,
-            source_version: Some(version),
-            source_pseudonym: pseudonyms.pseudonym(source_data)?,
-        })
+        Ok((item.ciphertext, source_data, associated_data))
     };
-    let items = map_items(items, decrypt_source).await;
-    let key_use = KeyUse { action: Action::Encrypt, target: &destination, key: (&to_ns, &to_key), version: None };
+    let plaintexts = decrypt_items(context, (ns, source), map_items(items, check).await).await?;
+    let mut pseudonyms = ContextPseudonyms::new(context);
+    let to_item = |(version, (plaintext, source_data, associated_data))| {
+        let source_pseudonym = pseudonyms.pseudonym(source_data)?;
+        Ok(PlaintextItem { plaintext, associated_data, source_version: Some(version), source_pseudonym })
+    };
+    let items = map_items(plaintexts, to_item).await;
+    let key_use = KeyUse { action: Action::Encrypt, target: &destination, key: (&to_ns, &to_key), version };
     let (current, mut encrypted) = encrypt_items(context, key_use, items).await?;
     if current.state.index() != context.state.index() {
         reauthorize(&current, context.target, (ns, source))?;
@@ -319,7 +395,13 @@ async fn re_encrypt(
 
 /// Parses a ciphertext and checks that it is of the expected kind.
 fn parse_ciphertext(ciphertext: &[u8], kind: CiphertextKind) -> Result<Ciphertext<'_>, Refusal> {
-    let parsed = Ciphertext::parse(ciphertext)?;
+    let parsed = Ciphertext::parse(ciphertext).map_err(|refusal| match vault::ciphertext_version(ciphertext) {
+        Some(_) => {
+            let text = "the ciphertext is in Vault's format, which does not identify its key: name the key from Vault";
+            Refusal::new(refusal.reason, text)
+        }
+        None => refusal,
+    })?;
     let text = match parsed.header.kind {
         actual if actual == kind => return Ok(parsed),
         CiphertextKind::Unary => "the ciphertext is a single message, not a stream: use Decrypt",
@@ -349,6 +431,33 @@ pub(crate) fn ciphertext_key_name(
 pub(crate) fn is_version_missing(state: &StateView, ciphertext: &[u8]) -> bool {
     Ciphertext::parse(ciphertext)
         .is_ok_and(|parsed| may_be_lagging(state.key_version(&parsed.header.key_id, parsed.header.version)))
+}
+
+/// Like [`is_version_missing`], for a request that may also name the key in `name`.
+fn is_named_version_missing(state: &StateView, name: &str, ciphertext: &[u8]) -> bool {
+    is_version_missing(state, ciphertext) || is_key_or_version_missing(state, name, vault::ciphertext_version(ciphertext))
+}
+
+/// Returns the target of a request that names its key in `name`, or else identifies it by the ciphertext.
+fn decryption_target(state: &StateView, parent: &str, name: &str, ciphertext: &[u8]) -> Result<Target, Refusal> {
+    if name.is_empty() {
+        return ciphertext_target(state, parent, ciphertext, CiphertextKind::Unary);
+    }
+    let target = Target::resolve_key(state, name)?;
+    if *target.namespace()? != resource_name::namespace(parent)? {
+        return Err(Refusal::new(Reason::InvalidArgument, "the key is not in the namespace `parent`"));
+    }
+    Ok(target)
+}
+
+/// Returns the key of [`decryption_target`], or why the ciphertext identifies none.
+fn decryption_key(context: &QueryContext<'_>, ciphertext: &[u8]) -> Result<(NamespaceName, KeyName), Refusal> {
+    match context.target {
+        Target::Ciphertext(ns, None) => {
+            Ok((ns.clone(), ciphertext_key_name(&context.state, ns, ciphertext, CiphertextKind::Unary)?))
+        }
+        target => target.key(),
+    }
 }
 
 fn check_plaintext(plaintext: &[u8]) -> Result<(), Refusal> {
@@ -383,7 +492,7 @@ impl Query<KmsFeature> for wire::EncryptRequest {
     type Output = wire::EncryptResponse;
 
     fn needs_newer_state(&self, state: &StateView) -> bool {
-        is_key_missing(state, &self.name)
+        is_key_or_version_missing(state, &self.name, [self.version])
     }
 
     fn target(&self, state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
@@ -402,15 +511,15 @@ impl Query<KmsFeature> for wire::EncryptRequest {
             additional_authenticated_data: self.additional_authenticated_data,
             ..Default::default()
         };
-        encrypt(context, Self::ACTION, vec![Ok(item)]).await?.into_single()
+        encrypt(context, Self::ACTION, self.version, vec![Ok(item)]).await?.into_single()
     }
 }
 
 batch! {
     BatchEncrypt(BatchEncryptRequest) -> BatchEncryptResponse,
     needs |batch, _state, target| Access::for_contexts(Self::ACTION, target, batch.items.iter().map(|item| &item.context)),
-    lacks |batch, state| is_key_missing(state, &batch.name),
-    does |_batch, context, items| encrypt(context, Self::ACTION, items)
+    lacks |batch, state| is_key_or_version_missing(state, &batch.name, [batch.version]),
+    does |batch, context, items| encrypt(context, Self::ACTION, batch.version, items)
 }
 
 impl Query<KmsFeature> for wire::DecryptRequest {
@@ -418,11 +527,11 @@ impl Query<KmsFeature> for wire::DecryptRequest {
     type Output = wire::DecryptResponse;
 
     fn needs_newer_state(&self, state: &StateView) -> bool {
-        is_version_missing(state, &self.ciphertext)
+        is_named_version_missing(state, &self.name, &self.ciphertext)
     }
 
     fn target(&self, state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
-        ciphertext_target(state, &self.parent, &self.ciphertext, CiphertextKind::Unary)
+        decryption_target(state, &self.parent, &self.name, &self.ciphertext)
     }
 
     fn accesses(&self, _state: &StateView, target: &Target) -> Vec<Access> {
@@ -432,15 +541,14 @@ impl Query<KmsFeature> for wire::DecryptRequest {
     async fn execute(self, context: &QueryContext<'_>) -> Result<(wire::DecryptResponse, Detail), Refusal> {
         self.verify_checksums()?;
         let recipient = Recipient::parse(&context.state, &self.recipient_public_key)?;
-        let ns = resource_name::namespace(&self.parent)?;
-        let key = ciphertext_key_name(&context.state, &ns, &self.ciphertext, CiphertextKind::Unary)?;
+        let (ns, key) = decryption_key(context, &self.ciphertext)?;
         let item = wire::DecryptItem {
             ciphertext: self.ciphertext,
             context: self.context,
             additional_authenticated_data: self.additional_authenticated_data,
             ..Default::default()
         };
-        decrypt(context, (&ns, &key), recipient, vec![Ok(item)]).await.into_single()
+        decrypt(context, (&ns, &key), recipient, vec![Ok(item)]).await?.into_single()
     }
 }
 
@@ -451,12 +559,12 @@ batch! {
         Access::all_with_recipient(accesses, &batch.recipient_public_key)
     },
     lacks |batch, state| {
-        is_key_missing(state, &batch.name) || batch.items.iter().any(|item| is_version_missing(state, &item.ciphertext))
+        is_key_missing(state, &batch.name) || batch.items.iter().any(|item| is_named_version_missing(state, &batch.name, &item.ciphertext))
     },
     does |batch, context, items| async {
         let (ns, key) = context.target.key()?;
         let recipient = Recipient::parse(&context.state, &batch.recipient_public_key)?;
-        Ok::<_, Refusal>(decrypt(context, (&ns, &key), recipient, items).await)
+        decrypt(context, (&ns, &key), recipient, items).await
     }
 }
 
@@ -465,7 +573,7 @@ impl Query<KmsFeature> for wire::GenerateDataKeyRequest {
     type Output = wire::GenerateDataKeyResponse;
 
     fn needs_newer_state(&self, state: &StateView) -> bool {
-        is_key_missing(state, &self.name)
+        is_key_or_version_missing(state, &self.name, [self.version])
     }
 
     fn target(&self, state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
@@ -481,7 +589,7 @@ impl Query<KmsFeature> for wire::GenerateDataKeyRequest {
         let (encryption_context, additional_authenticated_data) = (self.context, self.additional_authenticated_data);
         let item =
             wire::DataKeyItem { context: encryption_context, additional_authenticated_data, ..Default::default() };
-        let options = (self.length_bytes, self.without_plaintext, self.recipient_public_key.as_slice());
+        let options = (self.version, self.length_bytes, self.without_plaintext, self.recipient_public_key.as_slice());
         generate_data_keys(context, Self::ACTION, options, vec![Ok(item)]).await?.into_single()
     }
 }
@@ -494,7 +602,7 @@ batch! {
     },
     lacks |batch, state| is_key_missing(state, &batch.name),
     does |batch, context, items| {
-        let options = (batch.length_bytes, batch.without_plaintext, batch.recipient_public_key.as_slice());
+        let options = (0, batch.length_bytes, batch.without_plaintext, batch.recipient_public_key.as_slice());
         generate_data_keys(context, Self::ACTION, options, items)
     }
 }
@@ -531,12 +639,12 @@ impl Query<KmsFeature> for wire::ReEncryptRequest {
     type Output = wire::ReEncryptResponse;
 
     fn needs_newer_state(&self, state: &StateView) -> bool {
-        is_version_missing(state, &self.ciphertext)
+        is_named_version_missing(state, &self.source_name, &self.ciphertext)
             || is_destination_missing(state, &self.parent, &self.destination_name)
     }
 
     fn target(&self, state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
-        ciphertext_target(state, &self.parent, &self.ciphertext, CiphertextKind::Unary)
+        decryption_target(state, &self.parent, &self.source_name, &self.ciphertext)
     }
 
     fn accesses(&self, state: &StateView, target: &Target) -> Vec<Access> {
@@ -545,8 +653,7 @@ impl Query<KmsFeature> for wire::ReEncryptRequest {
 
     async fn execute(self, context: &QueryContext<'_>) -> Result<(wire::ReEncryptResponse, Detail), Refusal> {
         self.verify_checksums()?;
-        let ns = resource_name::namespace(&self.parent)?;
-        let source = ciphertext_key_name(&context.state, &ns, &self.ciphertext, CiphertextKind::Unary)?;
+        let (ns, source) = decryption_key(context, &self.ciphertext)?;
         let item = wire::ReEncryptItem {
             ciphertext: self.ciphertext,
             source_context: self.source_context,
@@ -555,7 +662,7 @@ impl Query<KmsFeature> for wire::ReEncryptRequest {
             destination_additional_authenticated_data: self.destination_additional_authenticated_data,
             ..Default::default()
         };
-        re_encrypt(context, (&ns, &source), &self.destination_name, vec![Ok(item)]).await?.into_single()
+        re_encrypt(context, (&ns, &source), (&self.destination_name, self.destination_version), vec![Ok(item)]).await?.into_single()
     }
 }
 
@@ -569,10 +676,10 @@ batch! {
         let ns = batch.name.split('/').take(2).collect::<Vec<_>>().join("/");
         is_key_missing(state, &batch.name)
             || is_destination_missing(state, &ns, &batch.destination_name)
-            || batch.items.iter().any(|item| is_version_missing(state, &item.ciphertext))
+            || batch.items.iter().any(|item| is_named_version_missing(state, &batch.name, &item.ciphertext))
     },
     does |batch, context, items| async {
         let (ns, key) = context.target.key()?;
-        re_encrypt(context, (&ns, &key), &batch.destination_name, items).await
+        re_encrypt(context, (&ns, &key), (&batch.destination_name, batch.destination_version), items).await
     }
 }

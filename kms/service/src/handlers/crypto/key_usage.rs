@@ -69,7 +69,7 @@ pub(crate) async fn consume_per_item<'a, T>(
 fn supports(key: &Key, action: Action) -> bool {
     match action {
         Action::Mask | Action::Remask => key.masking.is_some(),
-        _ => key.algorithm.purpose() == required_purpose(action),
+        _ => key.algorithm.supports(required_purpose(action)),
     }
 }
 
@@ -180,6 +180,7 @@ async fn try_consume(
     let key = find_key(&context.state, namespace, name).map_err(QuotaError::Refused)?;
     let number = version.unwrap_or(key.primary);
     let (key, row) = usable_version(context, namespace, name, number).map_err(QuotaError::Refused)?;
+    key.check_may_protect_with(number).map_err(QuotaError::Refused)?;
     // A use with the wrong purpose is not counted, because the operation itself rejects it.
     if !key.usage.is_counted() || !supports(key, action) {
         return Ok((number, Consumed::Immediately));

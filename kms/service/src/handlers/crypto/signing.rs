@@ -1,9 +1,13 @@
 //! The signature, MAC and asymmetric decryption methods of `CryptoService`, for single items and batches.
 
-use ::kms::{Key, KeyMaterial, KeyVersion, MessageOrDigest, SignatureFormat};
+use ::kms::vault::{Derivation, derive_key_pair};
+use ::kms::{Key, KeyMaterial, MessageOrDigest, SignatureFormat, SignatureOptions};
 use audit::{BatchItem, Detail};
 use chancery_client::checksums::Checksummed;
 use crypto::SecretBytes;
+use crypto::any_hash::AnyHash;
+use crypto::asymmetric::PssSalt;
+use crypto::hash::HashFunction;
 use kernel::node::unsealed::StateView;
 use kernel::pipeline::access::Access;
 use kernel::pipeline::authn::Caller;
@@ -11,6 +15,7 @@ use kernel::pipeline::pseudonym::pseudonym;
 use kernel::pipeline::query::{Query, QueryContext};
 use kernel::pipeline::target::Target;
 use proto::kms::v1 as wire;
+use types::limits::CONTEXT_TEXT_BYTES_MAX;
 use types::{Action, KeyId, KeyName, NamespaceName, Reason, Refusal};
 
 use super::batch_items::{
@@ -195,6 +200,52 @@ fn signature_format(number: i32) -> Result<SignatureFormat, Refusal> {
     }
 }
 
+fn hash_function(number: i32) -> Result<Option<AnyHash>, Refusal> {
+    use wire::HashFunction as Wire;
+    let unknown = |_| Refusal::new(Reason::InvalidArgument, format!("unknown `hash_function` {number}"));
+    Ok(Some(match Wire::try_from(number).map_err(unknown)? {
+        Wire::Unspecified => return Ok(None),
+        Wire::Sha1 => AnyHash::Sha1,
+        Wire::Sha224 => AnyHash::Sha224,
+        Wire::Sha256 => AnyHash::Sha2(HashFunction::Sha256),
+        Wire::Sha384 => AnyHash::Sha2(HashFunction::Sha384),
+        Wire::Sha512 => AnyHash::Sha2(HashFunction::Sha512),
+        Wire::Sha3256 => AnyHash::Sha3(HashFunction::Sha256),
+        Wire::Sha3384 => AnyHash::Sha3(HashFunction::Sha384),
+        Wire::Sha3512 => AnyHash::Sha3(HashFunction::Sha512),
+    }))
+}
+
+/// Parses the options of a signature with `key`. Also returns the context, if the key is derived.
+fn signature_options(
+    key: &Key,
+    options: Option<wire::SignatureOptions>,
+) -> Result<(SignatureOptions, Option<Vec<u8>>), Refusal> {
+    key.algorithm.signature_scheme()?;
+    let invalid = |text: &str| Refusal::new(Reason::InvalidArgument, text);
+    let wire::SignatureOptions { hash_function: hash, rsa_padding, pss_salt_length, derivation_context } =
+        options.unwrap_or_default();
+    let padding = wire::RsaPadding::try_from(rsa_padding).map_err(|_| invalid("unknown `rsa_padding`"))?;
+    let salt = match (pss_salt_length, u16::try_from(pss_salt_length)) {
+        (0, _) => None,
+        (-1, _) => Some(PssSalt::Longest),
+        (_, bytes) => Some(PssSalt::Bytes(bytes.map_err(|_| invalid("`pss_salt_length` is out of range"))?)),
+    };
+    let is_pss = (padding != wire::RsaPadding::Unspecified).then_some(padding == wire::RsaPadding::Pss);
+    Ok((SignatureOptions { hash: hash_function(hash)?, is_pss, salt }, checked_context(key, derivation_context)?))
+}
+
+/// Checks that a request has a derivation context exactly if the key pair is derived, and returns it if so.
+pub(crate) fn checked_context(key: &Key, context: Vec<u8>) -> Result<Option<Vec<u8>>, Refusal> {
+    let text = match (key.derivation() != Derivation::None && key.algorithm.key_type().is_some(), context.len()) {
+        (false, 0) => return Ok(None),
+        (true, 1..=CONTEXT_TEXT_BYTES_MAX) => return Ok(Some(context)),
+        (false, _) => "the key is not a derived key pair: omit the derivation context".to_owned(),
+        (true, _) => format!("missing 'context' for key derivation: this key needs 1 to {CONTEXT_TEXT_BYTES_MAX} bytes"),
+    };
+    Err(Refusal::new(Reason::InvalidArgument, text))
+}
+
 /// Converts the wire value 0 to `None`, which selects the primary version.
 fn optional_version(version: u32) -> Option<u32> {
     (version != 0).then_some(version)
@@ -223,21 +274,25 @@ async fn sign(
     // purpose.
     let check = |item: wire::SignItem| {
         let input = SignInput::from_wire(item.message, item.digest)?;
-        ::kms::check_signing_input(algorithm, input.as_sign_input())?;
+        let (options, derivation) = signature_options(row, item.options)?;
+        options.check(algorithm, input.as_sign_input())?;
         let format = signature_format(item.signature_format)?;
         format.check(algorithm)?;
-        Ok((input.pseudonym(context, id)?, input, format))
+        Ok((input.pseudonym(context, id)?, input, (format, options, derivation)))
     };
     let items = map_items(items, check).await;
     let key_use = KeyUse { action, target: context.target, key: (&ns, &key), version: optional_version(version) };
     let (current, items) = consume_per_item(context, key_use, items, |(_, input, _)| input.len()).await?;
-    let operation = |material: &KeyMaterial, (input_hmac, input, format): ([u8; 32], SignInput, SignatureFormat)| {
-        Ok((input_hmac, format.encode(material.algorithm(), ::kms::sign(material, input.as_sign_input())?)?))
+    type Item = ([u8; 32], SignInput, (SignatureFormat, SignatureOptions, Option<Vec<u8>>));
+    let operation = |material: &KeyMaterial, (input_hmac, input, (format, options, derivation)): Item| {
+        let (derived, public) = derivation.map(|context| derive_key_pair(material, &context)).transpose()?.unzip();
+        let signature = options.sign(derived.as_ref().unwrap_or(material), input.as_sign_input())?;
+        Ok((input_hmac, format.encode(material.algorithm(), signature)?, public.unwrap_or_default()))
     };
     let signatures = run_key_operation(&current, action, (&ns, &key), items, operation).await?;
     let (key, algorithm) = (kms::key_name(&ns, &key), kms::algorithm_to_wire(algorithm).into());
-    let to_output = |(version, (input_hmac, signature))| ItemOutput {
-        response: wire::SignResponse { signature, version, algorithm, key: key.clone(), signature_crc32c: None },
+    let to_output = |(version, (input_hmac, signature, derived_public_key))| ItemOutput {
+        response: wire::SignResponse { signature, version, algorithm, key: key.clone(), signature_crc32c: None, derived_public_key },
         record: audit_item(version, Some(input_hmac)),
     };
     Ok(to_batch_output(signatures.into_iter().map(|item| item.map(to_output)).collect()))
@@ -248,26 +303,30 @@ async fn verify(
     items: ItemResults<wire::VerifyItem>,
 ) -> Result<BatchOutput<wire::VerifyResponse>, Refusal> {
     let (ns, key) = context.target.key()?;
+    let mut materials = MaterialCache::new(context, (&ns, &key));
     let operation = |item: wire::VerifyItem| {
         let version = require_explicit_version(context, (&ns, &key), item.version)?;
         let input = SignInput::from_wire(item.message, item.digest)?;
         let format = signature_format(item.signature_format)?;
-        let check = |(key, row): (&Key, &KeyVersion)| {
-            ::kms::verify(
-                key.algorithm,
-                &row.public,
-                input.as_sign_input(),
-                &format.decode(key.algorithm, &item.signature)?,
-            )
+        let row = find_key(&context.state, &ns, &key)?;
+        let (options, derivation) = signature_options(row, item.options)?;
+        let check = |public: &[u8]| {
+            options.verify(row.algorithm, public, input.as_sign_input(), &format.decode(row.algorithm, &item.signature)?)
         };
-        let (key, row) = usable_version(context, &ns, &key, version).inspect_err(|refusal| {
-            if denied_version(context, (&ns, &key), version, refusal).is_some_and(|version| check(version).is_ok()) {
-                context.denied_versions.add((&ns, &key), version, 1);
-            }
-        })?;
-        let input_hmac = input.pseudonym(context, key.id)?;
-        check((key, row))?;
-        let response = wire::VerifyResponse { algorithm: kms::algorithm_to_wire(key.algorithm).into() };
+        if let Some(derivation) = derivation {
+            let check = |material: &KeyMaterial| check(&derive_key_pair(material, &derivation)?.1);
+            check(&*materials.get_for_input(version, |material| check(material).is_ok())?)?;
+        } else {
+            let (_, version_row) = usable_version(context, &ns, &key, version).inspect_err(|refusal| {
+                let denied = denied_version(context, (&ns, &key), version, refusal);
+                if denied.is_some_and(|(_, denied)| check(&denied.public).is_ok()) {
+                    context.denied_versions.add((&ns, &key), version, 1);
+                }
+            })?;
+            check(&version_row.public)?;
+        }
+        let input_hmac = input.pseudonym(context, row.id)?;
+        let response = wire::VerifyResponse { algorithm: kms::algorithm_to_wire(row.algorithm).into() };
         Ok(ItemOutput { response, record: audit_item(version, Some(input_hmac)) })
     };
     Ok(to_batch_output(map_items(items, operation).await))
@@ -281,18 +340,19 @@ async fn generate_macs(
 ) -> Result<BatchOutput<wire::GenerateMacResponse>, Refusal> {
     let (ns, key) = context.target.key()?;
     check_version_exists(context, (&ns, &key), version)?;
+    let algorithm = find_key(&context.state, &ns, &key)?.algorithm;
     let check = |item: wire::GenerateMacItem| {
         let message = SecretBytes::from_vec(item.message);
-        ::kms::check_message_len(message.expose())?;
-        Ok(message)
+        ::kms::check_message_len(algorithm, message.expose())?;
+        Ok((message, hash_function(item.hash_function)?))
     };
     let items = map_items(items, check).await;
     let key_use = KeyUse { action, target: context.target, key: (&ns, &key), version: optional_version(version) };
-    let (current, items) = consume_per_item(context, key_use, items, SecretBytes::len).await?;
+    let (current, items) = consume_per_item(context, key_use, items, |(message, _)| message.len()).await?;
     let (mut materials, name) = (MaterialCache::new(&current, (&ns, &key)), kms::key_name(&ns, &key));
-    let operation = |(version, message): (u32, SecretBytes)| {
+    let operation = |(version, (message, hash)): (u32, (SecretBytes, Option<AnyHash>))| {
         let material = materials.get(version)?;
-        let mac = ::kms::generate_mac(&material, message.expose())?;
+        let mac = ::kms::generate_mac_with(&material, hash, message.expose())?;
         let input_hmac = input_pseudonym(&current, material.key_id(), b"message", message.expose())?;
         let response = wire::GenerateMacResponse { mac, version, key: name.clone(), mac_crc32c: None };
         Ok(ItemOutput { response, record: audit_item(version, Some(input_hmac)) })
@@ -309,7 +369,8 @@ async fn verify_macs(
     let operation = |item: wire::VerifyMacItem| {
         let version = require_explicit_version(context, (&ns, &key), item.version)?;
         let message = SecretBytes::from_vec(item.message);
-        let check = |material: &KeyMaterial| ::kms::verify_mac(material, message.expose(), &item.mac);
+        let hash = hash_function(item.hash_function)?;
+        let check = |material: &KeyMaterial| ::kms::verify_mac_with(material, hash, message.expose(), &item.mac);
         let material = materials.get_for_input(version, |material| check(material).is_ok())?;
         check(&material)?;
         let input_hmac = input_pseudonym(context, material.key_id(), b"message", message.expose())?;
@@ -355,8 +416,8 @@ impl Query<KmsFeature> for wire::SignRequest {
 
     async fn execute(self, context: &QueryContext<'_>) -> Result<(wire::SignResponse, Detail), Refusal> {
         self.verify_checksums()?;
-        let Self { version, message, digest, signature_format, .. } = self;
-        let item = wire::SignItem { message, digest, signature_format, ..Default::default() };
+        let Self { version, message, digest, signature_format, options, .. } = self;
+        let item = wire::SignItem { message, digest, signature_format, options, ..Default::default() };
         sign(context, Self::ACTION, version, vec![Ok(item)]).await?.into_single()
     }
 }
@@ -381,8 +442,8 @@ impl Query<KmsFeature> for wire::VerifyRequest {
 
     async fn execute(self, context: &QueryContext<'_>) -> Result<(wire::VerifyResponse, Detail), Refusal> {
         self.verify_checksums()?;
-        let Self { version, message, digest, signature, signature_format, .. } = self;
-        let item = wire::VerifyItem { version, message, digest, signature, signature_format, ..Default::default() };
+        let Self { version, message, digest, signature, signature_format, options, .. } = self;
+        let item = wire::VerifyItem { version, message, digest, signature, signature_format, options, ..Default::default() };
         verify(context, vec![Ok(item)]).await?.into_single()
     }
 }
@@ -407,8 +468,8 @@ impl Query<KmsFeature> for wire::GenerateMacRequest {
 
     async fn execute(self, context: &QueryContext<'_>) -> Result<(wire::GenerateMacResponse, Detail), Refusal> {
         self.verify_checksums()?;
-        let Self { version, message, .. } = self;
-        let item = wire::GenerateMacItem { message, ..Default::default() };
+        let Self { version, message, hash_function, .. } = self;
+        let item = wire::GenerateMacItem { message, hash_function, ..Default::default() };
         generate_macs(context, Self::ACTION, version, vec![Ok(item)]).await?.into_single()
     }
 }
@@ -433,8 +494,8 @@ impl Query<KmsFeature> for wire::VerifyMacRequest {
 
     async fn execute(self, context: &QueryContext<'_>) -> Result<(wire::VerifyMacResponse, Detail), Refusal> {
         self.verify_checksums()?;
-        let Self { version, message, mac, .. } = self;
-        let item = wire::VerifyMacItem { version, message, mac, ..Default::default() };
+        let Self { version, message, mac, hash_function, .. } = self;
+        let item = wire::VerifyMacItem { version, message, mac, hash_function, ..Default::default() };
         verify_macs(context, vec![Ok(item)]).await?.into_single()
     }
 }

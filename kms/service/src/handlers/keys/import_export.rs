@@ -3,10 +3,13 @@
 
 use std::sync::Arc;
 
-use ::kms::{Algorithm, NewMaterial, Recipient};
+use ::kms::vault::{CheckedVersion, unwrap_versions};
+use ::kms::wrapping::MaterialWrapContext;
+use ::kms::{Algorithm, Recipient};
 use audit::{Detail, DetailValue};
 use kernel::common::clock::ClockReading;
 use kernel::common::resource_name;
+use kernel::keystore::keyring::namespace_kek;
 use kernel::node::Node;
 use kernel::node::rate_limits::Cost;
 use kernel::node::unsealed::{StateView, UnsealedNode, effective_time};
@@ -21,11 +24,12 @@ use kernel::pipeline::{approval, query};
 use kernel::request_fields;
 use proto::cluster::v1::Approval;
 use proto::kms::v1 as wire;
-use state::{ApprovalCommand, Command, Reply, State};
+use state::{ApprovalCommand, Command, ImportedMaterial, KeyCommand, Reply, State};
 use types::approvals::{ApprovalKind, change_bytes};
-use types::{Action, KeyName, NamespaceName, Principal, Reason, Refusal, RequestId, Revision};
+use types::limits::VAULT_IMPORT_BYTES_MAX;
+use types::{Action, KeyId, KeyName, NamespaceName, Principal, Reason, Refusal, RequestId, Revision};
 
-use super::{added_version_response, check_key_etag, find_key, into_pre_active, prepared_material, target};
+use super::{added_version_response, check_key_etag, find_key, into_pre_active, key_settings, prepared_material, target};
 use crate::handlers::crypto::key_material::{material_in, require_version, usable_version_in};
 use crate::handlers::crypto::key_usage::reauthorize;
 use crate::handlers::crypto::signing::{check_version_exists, is_key_or_version_missing, run_key_operation};
@@ -48,11 +52,15 @@ impl Mutation<KmsFeature> for wire::ImportKeyRequest {
 
     fn accesses(&self, state: &State, caller: &Caller, target: &Target) -> Vec<Access> {
         let create = self.key.iter().flat_map(|key| key.accesses(state, caller, target));
-        create.map(|access| Access { action: Self::ACTION, ..access }).collect()
+        let as_import = |access: Access| match access.action {
+            Action::CreateKey => Access { action: Self::ACTION, ..access },
+            _ => access,
+        };
+        create.map(as_import).collect()
     }
 
     fn cost(&self, _state: &State) -> Cost {
-        Cost { rsa_operations: 1, ..Cost::default() }
+        import_cost(self.material.as_ref())
     }
 
     async fn prepare(&self, _node: &Arc<Node>, unsealed: &UnsealedNode) -> Result<Prepared, ExecuteError> {
@@ -64,11 +72,21 @@ impl Mutation<KmsFeature> for wire::ImportKeyRequest {
         import_to_prepared(unsealed, material.await)
     }
 
-    /// Builds an ordinary `CreateKey` command from the imported material.
+    /// Builds an ordinary `CreateKey` command from the imported material, unless that has numbered versions.
     fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
         let key = create_request(self)?;
-        check_imported(context, &resource_name::namespace(&key.parent)?, self.material.as_ref())?;
-        key.command(context)
+        let namespace = resource_name::namespace(&key.parent)?;
+        check_imported(context, &namespace, self.material.as_ref())?;
+        let Some(versions) = context.prepared.get::<Vec<CheckedVersion>>() else { return key.command(context) };
+        let (id, algorithm) = (KeyId(crypto::entropy::array()), kms::parse_algorithm(key.algorithm)?);
+        Ok(Command::Key(KeyCommand::Import {
+            name: KeyName::parse(&key.key_id).map_err(resource_name::invalid_name)?,
+            id,
+            algorithm,
+            settings: key_settings(context.state, &namespace, key)?,
+            versions: wrap_versions(context, (&namespace, id, algorithm), versions)?,
+            namespace,
+        }))
     }
 
     fn response(&self, context: &MutationContext<'_>, reply: &Reply) -> Result<wire::Key, Refusal> {
@@ -91,7 +109,7 @@ impl Mutation<KmsFeature> for wire::ImportKeyVersionRequest {
     }
 
     fn cost(&self, _state: &State) -> Cost {
-        Cost { rsa_operations: 1, ..Cost::default() }
+        import_cost(self.material.as_ref())
     }
 
     async fn prepare(&self, _node: &Arc<Node>, unsealed: &UnsealedNode) -> Result<Prepared, ExecuteError> {
@@ -106,6 +124,14 @@ impl Mutation<KmsFeature> for wire::ImportKeyVersionRequest {
     fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
         let (namespace, name) = check_key_etag(context.state, &self.name, &self.etag)?;
         check_imported(context, &namespace, self.material.as_ref())?;
+        if let Some(versions) = context.prepared.get::<Vec<CheckedVersion>>() {
+            if self.pre_active {
+                return Err(invalid("numbered versions cannot be imported as pre-active"));
+            }
+            let key = find_key(context.state, &namespace, &name)?;
+            let versions = wrap_versions(context, (&namespace, key.id, key.algorithm), versions)?;
+            return Ok(Command::Key(KeyCommand::ImportVersions { namespace, name, versions }));
+        }
         let (cause, material) = (::kms::RotationCause::Operator, prepared_material(&context.prepared));
         let command = next_version_command(context.state, context.keyring, (&namespace, &name), cause, material)?;
         Ok(if self.pre_active { into_pre_active(command) } else { command })
@@ -137,11 +163,11 @@ fn invalid(message: &str) -> Refusal {
 
 fn import_to_prepared(
     unsealed: &UnsealedNode,
-    material: Result<Arc<NewMaterial>, Refusal>,
+    material: Result<Prepared, Refusal>,
 ) -> Result<Prepared, ExecuteError> {
     match material {
         Err(refusal) if refusal.reason == Reason::NoQuorum && !unsealed.is_leader() => Err(ExecuteError::NotLeader),
-        material => super::into_prepared(material.map(Some)),
+        material => material.map_err(ExecuteError::Refused),
     }
 }
 
@@ -151,10 +177,11 @@ async fn unwrap_imported(
     namespace: &NamespaceName,
     imported: Option<&wire::WrappedKey>,
     algorithm: Algorithm,
-) -> Result<Arc<NewMaterial>, Refusal> {
+) -> Result<Prepared, Refusal> {
     let imported =
         imported.ok_or_else(|| invalid("`material` is missing: wrap the key with the public key of a wrapping key"))?;
-    let format = kms::parse_format(imported.format, algorithm)?;
+    let has_versions = imported.format() == wire::KeyFormat::VaultVersions;
+    let format = (!has_versions).then(|| kms::parse_format(imported.format, algorithm)).transpose()?;
     // A newly elected leader may not have applied the wrapping key yet, so use a linearizable read before refusing.
     check_wrapping_key(&*unsealed.fresh_state().await?, namespace, imported)?;
     let unwrap_task = async {
@@ -166,14 +193,38 @@ async fn unwrap_imported(
         let wrapped = imported.wrapped_key.clone();
         let task = tokio::task::spawn_blocking(move || {
             let _permit = permit;
-            ::kms::unwrap_import(&wrapping_material, &wrapped, algorithm, format)
+            Ok(match format {
+                Some(format) => Prepared::new(Arc::new(::kms::unwrap_import(&wrapping_material, &wrapped, algorithm, format)?)),
+                None => Prepared::new(unwrap_versions(&wrapping_material, &wrapped, algorithm)?),
+            })
         });
-        task.await.map_err(|_| Refusal::new(Reason::Internal, "cannot unwrap the imported key"))?.map(Arc::new)
+        task.await.map_err(|_| Refusal::new(Reason::Internal, "cannot unwrap the imported key"))?
     };
     tokio::select! {
         material = unwrap_task => material,
         () = unsealed.stop.cancelled() => Err(Refusal::new(Reason::Sealed, "the node was sealed during the request")),
     }
+}
+
+/// Wraps numbered versions for a key under its namespace's key.
+fn wrap_versions(
+    context: &MutationContext<'_>,
+    (namespace, key_id, algorithm): (&NamespaceName, KeyId, Algorithm),
+    versions: &[CheckedVersion],
+) -> Result<Vec<ImportedMaterial>, Refusal> {
+    let row = context.state.namespace(namespace).ok_or_else(|| Refusal::not_found("namespace", namespace))?;
+    let wrap = |version: &CheckedVersion| {
+        let binding = MaterialWrapContext { namespace, key_id, version: version.number, algorithm };
+        let material = context.keyring.wrap_material(namespace_kek(context.state, row), binding, Some(&version.material()?))?;
+        Ok(ImportedMaterial { number: version.number, active_since: version.created, material })
+    };
+    versions.iter().map(wrap).collect()
+}
+
+/// Returns the cost of unwrapping `material`, and of checking as many RSA keys as fit in it.
+fn import_cost(material: Option<&wire::WrappedKey>) -> Cost {
+    let bytes = material.filter(|key| key.format() == wire::KeyFormat::VaultVersions).map_or(0, |key| key.wrapped_key.len());
+    Cost { rsa_operations: 1 + bytes.min(VAULT_IMPORT_BYTES_MAX) as u64 / 2_500, ..Cost::default() }
 }
 
 /// Checks that the imported material was unwrapped and that the wrapping key is still usable.
@@ -182,7 +233,8 @@ fn check_imported(
     namespace: &NamespaceName,
     imported: Option<&wire::WrappedKey>,
 ) -> Result<(), Refusal> {
-    let imported = imported.filter(|_| prepared_material(&context.prepared).is_some());
+    let has_versions = context.prepared.get::<Vec<CheckedVersion>>().is_some();
+    let imported = imported.filter(|_| has_versions || prepared_material(&context.prepared).is_some());
     // Without this check, a new key would be generated in place of the imported one.
     let imported = imported.ok_or_else(|| Refusal::new(Reason::Internal, "the unwrapped key material is missing"))?;
     check_wrapping_key(context.state, namespace, imported)

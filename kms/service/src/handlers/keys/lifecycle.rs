@@ -6,12 +6,13 @@ use kernel::common::resource_name;
 use kernel::node::Node;
 use kernel::node::activity_flush::flush_all_nodes;
 use kernel::node::unsealed::UnsealedNode;
+use kernel::pipeline::access::Access;
 use kernel::pipeline::authn::Caller;
 use kernel::pipeline::mutation::{ExecuteError, Mutation, MutationContext, Prepared};
 use kernel::pipeline::target::Target;
 use kernel::request_fields;
 use proto::kms::v1 as wire;
-use state::{Command, KeyCommand, Reply};
+use state::{Command, KeyCommand, Reply, State};
 use types::{Action, Reason, Refusal};
 
 use super::{check_key_etag, key_response, key_response_with_receipts, target};
@@ -26,6 +27,11 @@ impl Mutation<KmsFeature> for wire::DestroyKeyRequest {
         target(&self.name)
     }
 
+    fn accesses(&self, _state: &State, _caller: &Caller, target: &Target) -> Vec<Access> {
+        let actions = [Self::ACTION].into_iter().chain(self.disable.then_some(Action::DisableKey));
+        actions.map(|action| Access::new(action, target)).collect()
+    }
+
     async fn prepare(&self, node: &Arc<Node>, unsealed: &UnsealedNode) -> Result<Prepared, ExecuteError> {
         if !self.force {
             flush_all_nodes(node, unsealed).await;
@@ -36,6 +42,13 @@ impl Mutation<KmsFeature> for wire::DestroyKeyRequest {
     fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
         let (namespace, name) = check_key_etag(context.state, &self.name, &self.etag)?;
         let version = (self.version != 0).then_some(self.version);
+        if self.disable {
+            if !self.force || self.erase_now || version.is_some() {
+                let text = "`disable` needs `force`, and is not allowed with `version` or `erase_now`";
+                return Err(Refusal::new(Reason::InvalidArgument, text));
+            }
+            return Ok(Command::Key(KeyCommand::DisableAndDestroy { namespace, name }));
+        }
         Ok(Command::Key(KeyCommand::Destroy { namespace, name, version, urgent: self.erase_now, force: self.force }))
     }
 

@@ -10,6 +10,7 @@ use ::kms::key::ChangeStamp;
 use ::kms::wrapping::MaterialWrapContext;
 use ::kms::{Algorithm, WrappedMaterial};
 use audit::Detail;
+use kernel::common::clock::ClockReading;
 use kernel::common::etag::{check_etag, etag};
 use kernel::common::resource_name;
 use kernel::keystore::keyring::namespace_kek;
@@ -30,8 +31,10 @@ use kernel::wire::page;
 use policy::Settings;
 use proto::kms::v1 as wire;
 use state::{Command, KeyCommand, Reply, State};
-use types::{Action, KeyId, KeyName, NamespaceName, Reason, Refusal, Revision};
+use types::{Action, AliasName, KeyId, KeyName, NamespaceName, Reason, Refusal, Revision};
 
+use crate::handlers::crypto::key_material::material;
+use crate::handlers::crypto::signing::checked_context;
 use crate::key_generation::{add_version_command, next_version_command, pregenerate_next_version};
 use crate::{KmsFeature, wire as kms};
 
@@ -91,9 +94,11 @@ impl Mutation<KmsFeature> for wire::CreateKeyRequest {
     fn accesses(&self, _state: &State, _caller: &Caller, target: &Target) -> Vec<Access> {
         let ::kms::KeySettings { labels, rotation_period, exportable, .. } =
             kms::parse_key_settings(self).unwrap_or_default();
+        let rotation_period = rotation_period.filter(|_| !self.rotation_paused);
         let settings = Settings { labels: Some(labels), rotation_period, exportable, ..Settings::default() };
         let new_algorithm = kms::parse_algorithm(self.algorithm).ok();
-        vec![Access { settings, new_algorithm, ..Access::new(Self::ACTION, target) }]
+        let create = Access { settings, new_algorithm, ..Access::new(Self::ACTION, target) };
+        [create].into_iter().chain(naming_access(target, &self.vault_name)).collect()
     }
 
     fn cost(&self, _state: &State) -> Cost {
@@ -124,7 +129,7 @@ impl Mutation<KmsFeature> for wire::CreateKeyRequest {
         Ok(Command::Key(KeyCommand::Create {
             id,
             algorithm,
-            settings: kms::parse_key_settings(self)?,
+            settings: key_settings(context.state, &namespace, self)?,
             material: match pregenerated {
                 None if self.validate_only && algorithm.is_slow_to_generate() => placeholder_material(),
                 pregenerated => {
@@ -153,12 +158,18 @@ impl Mutation<KmsFeature> for wire::UpdateKeyRequest {
     fn settings(&self, state: &State) -> Settings {
         let key = resource_name::key(&self.name).ok().and_then(|(ns, name)| state.key(&ns, &name));
         let change = kms::change(self).unwrap_or_default();
+        let is_paused = change.rotation_paused.unwrap_or(key.is_some_and(::kms::Key::is_rotation_paused));
         Settings {
             labels: change.labels.or_else(|| key.map(|key| key.labels.clone())),
-            rotation_period: change.rotation_period.unwrap_or_else(|| Some(key?.rotation.as_ref()?.period)),
+            rotation_period: change.rotation_period.unwrap_or_else(|| Some(key?.rotation.as_ref()?.period)).filter(|_| !is_paused),
             exportable: key.is_some_and(|key| key.exportable),
             ..Settings::default()
         }
+    }
+
+    fn accesses(&self, state: &State, _caller: &Caller, target: &Target) -> Vec<Access> {
+        let update = Access::new(Self::ACTION, target).with_settings(self.settings(state));
+        [update].into_iter().chain(naming_access(target, &self.vault_name)).collect()
     }
 
     async fn prepare(&self, node: &Arc<Node>, unsealed: &UnsealedNode) -> Result<Prepared, ExecuteError> {
@@ -170,7 +181,11 @@ impl Mutation<KmsFeature> for wire::UpdateKeyRequest {
 
     fn command(&self, context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
         let (namespace, name) = check_key_etag(context.state, &self.name, &self.etag)?;
-        Ok(Command::Key(KeyCommand::Update { namespace, name, change: kms::change(self)? }))
+        let mut change = kms::change(self)?;
+        if change.vault_name.is_some() && !self.vault_name.is_empty() {
+            change.vault_name = Some(Some(context.state.parse_vault_name(&namespace, &self.vault_name)?));
+        }
+        Ok(Command::Key(KeyCommand::Update { namespace, name, change }))
     }
 
     fn response(&self, context: &mutation::MutationContext<'_>, _reply: &Reply) -> Result<wire::Key, Refusal> {
@@ -221,6 +236,27 @@ impl Mutation<KmsFeature> for wire::RotateKeyRequest {
     fn response(&self, context: &mutation::MutationContext<'_>, reply: &Reply) -> Result<wire::Key, Refusal> {
         added_version_response(context.state, &self.name, reply, self.pre_active)
     }
+}
+
+/// Returns the settings of a new key in `namespace`.
+pub(crate) fn key_settings(
+    state: &State,
+    namespace: &NamespaceName,
+    request: &wire::CreateKeyRequest,
+) -> Result<::kms::KeySettings, Refusal> {
+    let mut settings = kms::parse_key_settings(request)?;
+    if !request.vault_name.is_empty() {
+        settings.vault.get_or_insert_default().name = Some(state.parse_vault_name(namespace, &request.vault_name)?);
+    }
+    Ok(settings)
+}
+
+/// Returns the permission to give a key a Vault name. Like an alias, the name decides which key other callers use, so
+/// permission for the key alone is not enough.
+fn naming_access(key: &Target, vault_name: &str) -> Option<Access> {
+    let name = vault_name.rsplit('/').next().filter(|_| !vault_name.is_empty())?;
+    let alias = AliasName::parse(&::kms::vault::native_name(name)).ok()?;
+    Some(Access::new(Action::CreateAlias, &Target::Alias(key.containing_namespace()?.clone(), alias)))
 }
 
 /// Returns what the rate limits charge for generating material for `algorithm`, if any is generated.
@@ -281,7 +317,7 @@ fn validate_create(state: &State, request: &wire::CreateKeyRequest, algorithm: A
     let row = state.namespace(&namespace).ok_or_else(|| Refusal::not_found("namespace", &namespace))?;
     state.check_not_closed(&namespace)?;
     let at = ChangeStamp { now: state.time(), revision: Revision::NONE };
-    let (settings, minimums) = (kms::parse_key_settings(request)?, row.settings.min_periods());
+    let (settings, minimums) = (key_settings(state, &namespace, request)?, row.settings.min_periods());
     ::kms::Key::create(KeyId([0; 16]), algorithm, settings, minimums, placeholder_material(), at).map(drop)
 }
 
@@ -359,8 +395,15 @@ impl Query<KmsFeature> for wire::GetPublicKeyRequest {
         let row = context.state.key_version(&key.id, number);
         let row = row.ok_or_else(|| Refusal::not_found("key version", &number))?;
         let name = kms::version_name(&ns, &key_name, number);
+        let public = match checked_context(key, self.derivation_context)? {
+            Some(derivation) => {
+                context.unsealed.lease.check(ClockReading::now())?;
+                ::kms::vault::derive_key_pair(&*material(context, &ns, &key_name, number)?, &derivation)?.1
+            }
+            None => row.public.clone(),
+        };
         let public =
-            kms::public_key(kms::effective_version_state(&context.state, &ns, row), name, key.algorithm, number, row)?;
+            kms::public_key(kms::effective_version_state(&context.state, &ns, row), name, key.algorithm, number, public)?;
         Ok((public, Detail::new().count("version", u64::from(number))))
     }
 }

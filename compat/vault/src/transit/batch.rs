@@ -1,0 +1,290 @@
+//! Runs the items of a request, which are its `batch_input` or else the request itself.
+
+use std::collections::BTreeMap;
+
+use chancery_client::batch::ItemResult as _;
+use http::StatusCode;
+use prost::Message;
+use proto::kms::v1 as wire;
+use serde_json::{Value, json};
+use types::limits::{BATCH_BYTES_MAX, BATCH_ITEMS_MAX, VAULT_BATCH_ITEMS_MAX};
+use types::{Action, Reason, Refusal};
+
+use super::key::Key;
+use crate::call::Call;
+use crate::fields::Fields;
+use crate::reply::{Error, Reply};
+
+/// The most bytes of items in one native batch, which leaves room for the framing and the key's name.
+const CHUNK_BYTES_MAX: usize = BATCH_BYTES_MAX - 4_096;
+
+/// The items of a request, each with its result so far.
+pub(super) struct Items<T> {
+    results: Vec<Result<T, Error>>,
+    /// The `reference` of each item, or `None` if the request is not a batch.
+    references: Option<Vec<String>>,
+}
+
+/// An item of a native batch, which can also be sent as a single request.
+pub(super) trait NativeItem: Message + Sized {
+    const SINGLE: Action;
+    const BATCH: Action;
+    type Response: Message + Default;
+    type BatchResponse: Message + Default;
+
+    /// `version` is the key version to protect data with. Items that name their own version ignore it.
+    fn single(self, key: &Key, version: u32) -> impl Message + use<Self>;
+    fn batch(items: Vec<Self>, key: &Key, version: u32) -> impl Message + use<Self>;
+    fn results(response: Self::BatchResponse) -> Vec<Result<Self::Response, Refusal>>;
+}
+
+impl<T> Items<T> {
+    /// Reads each item with `parse`. An error fails only its item, unless the request is not a batch.
+    pub(super) fn read(call: &mut Call<'_>, parse: impl Fn(&mut Fields) -> Result<T, Error>) -> Result<Self, Error> {
+        let Some(batch) = call.fields.objects("batch_input")? else {
+            call.fields.value("reference");
+            return Ok(Self { results: vec![Ok(parse(&mut call.fields)?)], references: None });
+        };
+        if !(1..=VAULT_BATCH_ITEMS_MAX).contains(&batch.len()) {
+            return Err(Error::invalid(format!("`batch_input` must have 1 to {VAULT_BATCH_ITEMS_MAX} items")));
+        }
+        let (mut results, mut references, mut warning) = (Vec::new(), Vec::new(), None);
+        for mut fields in batch {
+            references.push(fields.string("reference")?.unwrap_or_default());
+            let result = parse(&mut fields);
+            warning = warning.or_else(|| fields.unused_warning().filter(|_| result.is_ok()));
+            results.push(result);
+        }
+        call.warnings.extend(warning);
+        Ok(Self { results, references: Some(references) })
+    }
+
+    pub(super) const fn is_batch(&self) -> bool {
+        self.references.is_some()
+    }
+
+    /// Returns the items that have not failed.
+    pub(super) fn iter(&self) -> impl Iterator<Item = &T> {
+        self.results.iter().flatten()
+    }
+
+    pub(super) fn map<U>(self, mut convert: impl FnMut(T) -> U) -> Items<U> {
+        self.map_results(|result| result.map(&mut convert))
+    }
+
+    pub(super) fn map_results<U>(self, convert: impl FnMut(Result<T, Error>) -> Result<U, Error>) -> Items<U> {
+        Items { results: self.results.into_iter().map(convert).collect(), references: self.references }
+    }
+}
+
+impl<N: NativeItem> Items<(u32, N)> {
+    /// Sends the items, each with its key version, in as many native calls as they need.
+    pub(super) async fn run(self, call: &Call<'_>, key: &Key) -> Result<Items<N::Response>, Error> {
+        let Self { mut results, references } = self;
+        let results = match results.pop_if(|_| references.is_none()) {
+            Some(item) => {
+                let (version, item) = item?;
+                vec![call.invoke(N::SINGLE, item.single(key, version)).await.map_err(Error::from)]
+            }
+            None => Box::pin(run_batch(call, key, results)).await?,
+        };
+        Ok(Items { results, references })
+    }
+}
+
+impl Items<Value> {
+    /// Builds the response. `failed` is a JSON object with the members that a failed item has besides its error, and
+    /// `status` gives the status of a batch with failures from whether any item succeeded.
+    pub(super) fn reply(self, failed: &Value, status: impl FnOnce(bool) -> StatusCode) -> Result<Reply, Error> {
+        let Self { mut results, references } = self;
+        let Some(references) = references else {
+            return results.pop().unwrap_or(Ok(Value::Null)).map(Reply::Data);
+        };
+        let status = if results.iter().all(Result::is_ok) {
+            StatusCode::OK
+        } else {
+            status(results.iter().any(Result::is_ok))
+        };
+        let to_json = |(result, reference): (Result<Value, Error>, String)| {
+            let (mut item, error) = result.map_or_else(|error| (failed.clone(), Some(error)), |item| (item, None));
+            if let Some(members) = item.as_object_mut() {
+                members.extend(error.map(|error| ("error".to_owned(), error.message.into())));
+                members.insert("reference".to_owned(), reference.into());
+            }
+            item
+        };
+        let items: Vec<Value> = results.into_iter().zip(references).map(to_json).collect();
+        Ok(Reply::DataWithStatus(status, json!({ "batch_results": items })))
+    }
+}
+
+/// The items of one native call, with their positions in the request.
+struct Chunk<N> {
+    positions: Vec<usize>,
+    items: Vec<N>,
+    bytes: usize,
+}
+
+async fn run_batch<N: NativeItem>(
+    call: &Call<'_>,
+    key: &Key,
+    items: Vec<Result<(u32, N), Error>>,
+) -> Result<Vec<Result<N::Response, Error>>, Error> {
+    let empty = || Chunk { positions: Vec::new(), items: Vec::new(), bytes: 0 };
+    let (mut results, mut by_version) = (BTreeMap::new(), BTreeMap::<u32, Vec<Chunk<N>>>::new());
+    for (position, item) in items.into_iter().enumerate() {
+        let (version, item) = match item {
+            Ok(item) => item,
+            Err(error) => {
+                results.insert(position, Err(error));
+                continue;
+            }
+        };
+        let (chunks, bytes) = (by_version.entry(version).or_default(), item.encoded_len());
+        let has_room = |chunk: &mut Chunk<N>| chunk.items.len() < BATCH_ITEMS_MAX && chunk.bytes + bytes <= CHUNK_BYTES_MAX;
+        let mut chunk = chunks.pop_if(has_room).unwrap_or_else(empty);
+        chunk.positions.push(position);
+        chunk.items.push(item);
+        chunk.bytes += bytes;
+        chunks.push(chunk);
+    }
+    if by_version.is_empty() {
+        // The caller must be authorized even if every item is malformed.
+        by_version.insert(0, vec![empty()]);
+    }
+    for (version, chunks) in by_version {
+        for Chunk { positions, mut items, bytes } in chunks {
+            let (is_single, responses) = match items.pop_if(|_| bytes > CHUNK_BYTES_MAX) {
+                Some(item) => (true, call.invoke(N::SINGLE, item.single(key, version)).await.map(|one| vec![Ok(one)])),
+                None => (false, call.invoke(N::BATCH, N::batch(items, key, version)).await.map(N::results)),
+            };
+            match responses {
+                Ok(responses) => {
+                    results.extend(positions.into_iter().zip(responses.into_iter().map(|one| one.map_err(Error::from))));
+                }
+                Err(refusal) => {
+                    // A key version that cannot be used fails only the items that chose it.
+                    let is_about_items = is_single || (version != 0 && refusal.reason != Reason::WrongPurpose);
+                    let error = Error::from(refusal);
+                    if !is_about_items || error.status != StatusCode::BAD_REQUEST {
+                        return Err(error);
+                    }
+                    results.extend(positions.into_iter().map(|position| (position, Err(error.clone()))));
+                }
+            }
+        }
+    }
+    Ok(results.into_values().collect())
+}
+
+/// Implements [`NativeItem`]. The two closures build the single request and the batch request.
+macro_rules! native_items {
+    ($(
+        $item:ident: $single:ident -> $response:ident, $batch:ident -> $batch_response:ident,
+        |$one:ident, $key:ident, $version:pat_param| $single_request:expr, |$items:ident| $batch_request:expr;
+    )*) => {$(
+        impl NativeItem for wire::$item {
+            const SINGLE: Action = Action::$single;
+            const BATCH: Action = Action::$batch;
+            type Response = wire::$response;
+            type BatchResponse = wire::$batch_response;
+
+            fn single(self, $key: &Key, $version: u32) -> impl Message + use<> {
+                let $one = self;
+                $single_request
+            }
+
+            fn batch($items: Vec<Self>, $key: &Key, $version: u32) -> impl Message + use<> {
+                $batch_request
+            }
+
+            fn results(response: wire::$batch_response) -> Vec<Result<wire::$response, Refusal>> {
+                response.results.into_iter().map(|result| result.into_result()).collect()
+            }
+        }
+    )*};
+}
+
+native_items! {
+    EncryptItem: Encrypt -> EncryptResponse, BatchEncrypt -> BatchEncryptResponse,
+    |item, key, version| wire::EncryptRequest {
+        name: key.name.clone(),
+        plaintext: item.plaintext,
+        context: item.context,
+        additional_authenticated_data: item.additional_authenticated_data,
+        version,
+        ..Default::default()
+    },
+    |items| wire::BatchEncryptRequest { name: key.name.clone(), items, version };
+
+    DecryptItem: Decrypt -> DecryptResponse, BatchDecrypt -> BatchDecryptResponse,
+    |item, key, _| wire::DecryptRequest {
+        parent: key.parent(),
+        name: key.name.clone(),
+        ciphertext: item.ciphertext,
+        context: item.context,
+        additional_authenticated_data: item.additional_authenticated_data,
+        ..Default::default()
+    },
+    |items| wire::BatchDecryptRequest { name: key.name.clone(), items, ..Default::default() };
+
+    ReEncryptItem: ReEncrypt -> ReEncryptResponse, BatchReEncrypt -> BatchReEncryptResponse,
+    |item, key, destination_version| wire::ReEncryptRequest {
+        parent: key.parent(),
+        source_name: key.name.clone(),
+        ciphertext: item.ciphertext,
+        source_context: item.source_context,
+        source_additional_authenticated_data: item.source_additional_authenticated_data,
+        destination_context: item.destination_context,
+        destination_additional_authenticated_data: item.destination_additional_authenticated_data,
+        destination_version,
+        ..Default::default()
+    },
+    |items| wire::BatchReEncryptRequest { name: key.name.clone(), items, destination_version, ..Default::default() };
+
+    SignItem: Sign -> SignResponse, BatchSign -> BatchSignResponse,
+    |item, key, version| wire::SignRequest {
+        name: key.name.clone(),
+        version,
+        message: item.message,
+        digest: item.digest,
+        signature_format: item.signature_format,
+        options: item.options,
+        ..Default::default()
+    },
+    |items| wire::BatchSignRequest { name: key.name.clone(), version, items };
+
+    VerifyItem: Verify -> VerifyResponse, BatchVerify -> BatchVerifyResponse,
+    |item, key, _| wire::VerifyRequest {
+        name: key.name.clone(),
+        version: item.version,
+        message: item.message,
+        digest: item.digest,
+        signature: item.signature,
+        signature_format: item.signature_format,
+        options: item.options,
+        ..Default::default()
+    },
+    |items| wire::BatchVerifyRequest { name: key.name.clone(), items };
+
+    GenerateMacItem: GenerateMac -> GenerateMacResponse, BatchGenerateMacs -> BatchGenerateMacsResponse,
+    |item, key, version| wire::GenerateMacRequest {
+        name: key.name.clone(),
+        version,
+        message: item.message,
+        hash_function: item.hash_function,
+        ..Default::default()
+    },
+    |items| wire::BatchGenerateMacsRequest { name: key.name.clone(), version, items };
+
+    VerifyMacItem: VerifyMac -> VerifyMacResponse, BatchVerifyMacs -> BatchVerifyMacsResponse,
+    |item, key, _| wire::VerifyMacRequest {
+        name: key.name.clone(),
+        version: item.version,
+        message: item.message,
+        mac: item.mac,
+        hash_function: item.hash_function,
+        ..Default::default()
+    },
+    |items| wire::BatchVerifyMacsRequest { name: key.name.clone(), items };
+}

@@ -1,0 +1,121 @@
+//! The transitions and checks of a key that only Vault's clients need.
+
+use types::limits::KEY_VERSIONS_MAX;
+use types::{Reason, Refusal, Time};
+
+use super::{ChangeStamp, Key};
+use crate::vault::{Derivation, VaultName, VaultSettings};
+use crate::{KeyVersion, Origin, RotationCause, WrappedMaterial, refusals};
+
+impl Key {
+    /// Returns how the key uses the context of a request.
+    #[must_use]
+    pub fn derivation(&self) -> Derivation {
+        self.vault.as_ref().map_or(Derivation::None, |vault| vault.derivation)
+    }
+
+    /// Returns the lowest version that a request may choose to protect data with, or zero.
+    #[must_use]
+    pub fn min_encryption_version(&self) -> u32 {
+        self.vault.as_ref().map_or(0, |vault| vault.min_encryption_version)
+    }
+
+    /// Returns whether the key gets new versions only by import, or after a node was compromised.
+    #[must_use]
+    pub fn is_rotation_paused(&self) -> bool {
+        self.vault.as_ref().is_some_and(|vault| vault.rotation_paused)
+    }
+
+    /// Returns the name that the key was given in a mount.
+    #[must_use]
+    pub fn vault_name(&self) -> Option<&VaultName> {
+        self.vault.as_ref()?.name.as_ref()
+    }
+
+    /// Like [`Self::vault_name`], unless the key is destroyed or scheduled for destruction, which frees the name.
+    #[must_use]
+    pub fn active_vault_name(&self) -> Option<&VaultName> {
+        self.vault_name().filter(|_| self.destroyed.is_none() && self.scheduled_destruction.is_none())
+    }
+
+    /// Checks that a request may choose the version `number` to encrypt, sign or compute a MAC.
+    ///
+    /// # Errors
+    /// Returns `InvalidArgument` if it is below the minimum encryption version.
+    pub fn check_may_protect_with(&self, number: u32) -> Result<(), Refusal> {
+        let min = self.min_encryption_version();
+        if number >= min {
+            return Ok(());
+        }
+        Err(refusals::invalid_argument(format!(
+            "version {number} is below the key's minimum encryption version, {min}: omit the version"
+        )))
+    }
+
+    /// Discards version 1 of a key that was just created, so that its versions can be imported under their own numbers.
+    pub fn discard_first_version(&mut self) {
+        (self.last_version, self.version_count) = (0, 0);
+    }
+
+    /// Adds a version under its own number, and makes it the primary. `active_since` is when it became the primary in
+    /// the system that it comes from, from which the rotation period counts.
+    ///
+    /// # Errors
+    /// Returns `PreconditionFailed` unless the number is higher than all earlier ones, and `LimitExceeded` if the key
+    /// has too many versions. Also fails if [`Key::check_usable`] fails.
+    pub fn import_version(
+        &mut self,
+        number: u32,
+        active_since: Time,
+        material: WrappedMaterial,
+        stamp: ChangeStamp,
+    ) -> Result<KeyVersion, Refusal> {
+        self.check_usable()?;
+        self.next_version()?;
+        if number <= self.last_version {
+            let message = format!(
+                "cannot import version {number}: the key has used the numbers up to {}, and never reuses one",
+                self.last_version
+            );
+            return Err(Refusal::new(Reason::PreconditionFailed, message));
+        }
+        if number > KEY_VERSIONS_MAX {
+            return Err(refusals::invalid_argument(format!("an imported version can be at most {KEY_VERSIONS_MAX}")));
+        }
+        let cause = if self.version_count == 0 { RotationCause::Created } else { RotationCause::Operator };
+        let activated = active_since.min(stamp.now);
+        (self.last_version, self.revision) = (number, stamp.revision);
+        self.version_count = self.version_count.saturating_add(1);
+        self.set_primary(number, activated);
+        Ok(KeyVersion { activated: Some(activated), ..KeyVersion::new(cause, material, stamp.now, stamp.revision) })
+    }
+
+    /// Refuses a generated version while rotation is paused.
+    pub(super) fn check_may_add(&self, material: &WrappedMaterial) -> Result<(), Refusal> {
+        if !self.is_rotation_paused() || material.origin != Origin::Generated {
+            return Ok(());
+        }
+        let message = "rotation is paused so that Vault can still decrypt everything: rotate the key in Vault and run \
+                       `chancery migrate vault apply`, or end the migration with `chancery migrate vault finish`";
+        Err(Refusal::new(Reason::PreconditionFailed, message))
+    }
+
+    pub(super) fn updated_vault_settings(
+        &self,
+        name: Option<Option<VaultName>>,
+        min_encryption_version: Option<u32>,
+        rotation_paused: Option<bool>,
+    ) -> Result<Option<Box<VaultSettings>>, Refusal> {
+        if min_encryption_version.is_some_and(|min| min > self.primary) {
+            let message = format!("the minimum encryption version can be at most the primary version, {}", self.primary);
+            return Err(refusals::invalid_argument(message));
+        }
+        let updated = VaultSettings {
+            name: name.unwrap_or_else(|| self.vault_name().cloned()),
+            derivation: self.derivation(),
+            min_encryption_version: min_encryption_version.unwrap_or(self.min_encryption_version()),
+            rotation_paused: rotation_paused.unwrap_or(self.is_rotation_paused()),
+        };
+        Ok(updated.into_stored())
+    }
+}

@@ -146,13 +146,29 @@ impl Mutation<AccessFeature> for wire::CreateAccessTokenRequest {
     }
 
     fn settings(&self, _state: &State) -> policy::Settings {
-        policy::Settings { ttl: access_token_ttl(self).ok(), ..policy::Settings::default() }
+        let ttl = access_token_ttls(self).ok().map(|(ttl, max_ttl)| max_ttl.unwrap_or(ttl));
+        policy::Settings { ttl, ..policy::Settings::default() }
     }
 
     fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
-        let id = derive_id(context);
-        let token = access_token_grant(context, id, access_token_ttl(self)?)?;
-        Ok(Command::AccessToken(AccessTokenCommand::Create { id, token }))
+        let (caller, (ttl, max_ttl)) = (context.caller, access_token_ttls(self)?);
+        let Some(max_ttl) = max_ttl else {
+            let id = derive_id(context);
+            let token = access_token_grant(context, id, ttl)?;
+            return Ok(Command::AccessToken(AccessTokenCommand::Create { id, token }));
+        };
+        let (origin, credential_expiry) = match caller.token.and_then(|id| Some((id, context.state.access_token(&id)?)))
+        {
+            Some((_, parent)) if matches!(parent.grant.origin, TokenOrigin::Parent(_)) => {
+                let text = "a child token cannot create tokens: use the token that created it";
+                return Err(Refusal::new(Reason::PermissionDenied, text));
+            }
+            Some((id, parent)) => (TokenOrigin::Parent(id), parent.max_expires()),
+            None => caller.token_origin(context.state).ok_or_else(cannot_create_tokens)?,
+        };
+        let max_expires = effective_time(context.state).after(max_ttl).min(credential_expiry);
+        let authentication = Authentication { is_token: true, ..caller.authentication.clone() };
+        renewable_command(context, (caller.principal.clone(), authentication), origin, ttl, max_expires)
     }
 
     fn response(
@@ -164,6 +180,26 @@ impl Mutation<AccessFeature> for wire::CreateAccessTokenRequest {
         let (token, grant) = reveal(context, id, self.validate_only)?;
         let (expire_time, principal) = (time::timestamp(grant.expires), grant.principal.to_string());
         Ok(wire::CreateAccessTokenResponse { token, name: token_name(id), expire_time, principal })
+    }
+}
+
+impl Mutation<AccessFeature> for wire::RenewAccessTokenRequest {
+    const ACTION: Action = Action::RenewAccessToken;
+    type Output = wire::AccessToken;
+    request_fields!(dry);
+
+    fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
+        Ok(Target::Cluster)
+    }
+
+    fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
+        let (id, _) = renewable_token(context)?;
+        let ttl = self.ttl.as_ref().map(|ttl| time::parse_duration("ttl", ttl)).transpose()?;
+        Ok(Command::AccessToken(AccessTokenCommand::Renew { id, ttl }))
+    }
+
+    fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<wire::AccessToken, Refusal> {
+        renewable_token(context).map(|(id, row)| to_wire(id, row))
     }
 }
 
@@ -364,7 +400,29 @@ fn create_command(
     Ok(Command::AccessToken(AccessTokenCommand::Create { id, token }))
 }
 
-fn new_grant(
+/// Builds the command that stores a token for `ttl`, which can be renewed until `max_expires`.
+pub(super) fn renewable_command(
+    context: &MutationContext<'_>,
+    (principal, authentication): (Principal, Authentication),
+    origin: TokenOrigin,
+    ttl: Millis,
+    max_expires: Time,
+) -> Result<Command, Refusal> {
+    let (id, expires) = (derive_id(context), effective_time(context.state).after(ttl).min(max_expires));
+    let secret_hash = sha256(context.keyring.token_secret(context.state.root_epoch(), id)?.expose());
+    let token = Box::new(TokenGrant { secret_hash, principal, authentication, origin, expires });
+    Ok(Command::AccessToken(AccessTokenCommand::CreateRenewable { id, token, ttl, max_expires }))
+}
+
+/// Returns the caller's token, if it can be renewed.
+fn renewable_token<'a>(context: &MutationContext<'a>) -> Result<(TokenId, &'a rows::AccessToken), Refusal> {
+    let token = context.caller.token.and_then(|id| Some((id, context.state.access_token(&id)?)));
+    token.filter(|(_, row)| row.is_renewable()).ok_or_else(|| {
+        Refusal::new(Reason::PreconditionFailed, "lease is not renewable: get a new token before this one expires")
+    })
+}
+
+pub(super) fn new_grant(
     context: &MutationContext<'_>,
     id: TokenId,
     (principal, authentication): (Principal, Authentication),
@@ -398,8 +456,15 @@ pub(super) fn reveal<'a>(
     Ok((encode_token(id, &secret), grant))
 }
 
-fn access_token_ttl(request: &wire::CreateAccessTokenRequest) -> Result<Millis, Refusal> {
-    parse_ttl(request.ttl.as_ref(), limits::ACCESS_TOKEN_TTL_DEFAULT, limits::ACCESS_TOKEN_TTL_MAX)
+/// Returns a new token's lifetime, and its maximum lifetime if it is renewable.
+fn access_token_ttls(request: &wire::CreateAccessTokenRequest) -> Result<(Millis, Option<Millis>), Refusal> {
+    let ttl = parse_ttl(request.ttl.as_ref(), limits::ACCESS_TOKEN_TTL_DEFAULT, limits::ACCESS_TOKEN_TTL_MAX)?;
+    let max_ttl = request.max_ttl.as_ref().map(|ttl| time::parse_duration("max_ttl", ttl)).transpose()?;
+    if max_ttl.is_some_and(|max_ttl| !(ttl..=limits::ACCESS_TOKEN_TTL_MAX).contains(&max_ttl)) {
+        let text = format!("`max_ttl` must be between `ttl` and {}", limits::ACCESS_TOKEN_TTL_MAX);
+        return Err(Refusal::new(Reason::InvalidArgument, text));
+    }
+    Ok((ttl, max_ttl))
 }
 
 fn scim_token_ttl(request: &wire::CreateScimTokenRequest) -> Result<Millis, Refusal> {

@@ -1,13 +1,14 @@
-//! Logins, created access tokens and SCIM tokens.
+//! Logins, created access tokens, SCIM tokens, and the secrets of login roles.
 
 use ca::Serial;
 use serde::{Deserialize, Serialize};
-use types::{Authentication, Principal, SpkiHash, Time, TokenId};
+use types::limits::ACCESS_TOKEN_RETENTION;
+use types::{Authentication, Millis, Principal, SpkiHash, Time, TokenId, UserId};
 
 /// A change to logins and access tokens.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum AccessTokenCommand {
-    /// Stores the hash of a new login, access token or SCIM token.
+    /// Stores the hash of a new login, access token, SCIM token, secret ID or fixed token.
     Create {
         /// Public ID of the token.
         id: TokenId,
@@ -45,13 +46,34 @@ pub enum AccessTokenCommand {
         /// SHA-256 of the secret in the presented code.
         code_hash: [u8; 32],
     },
+    /// Stores the hash of a new renewable token, and evicts another if there are too many.
+    CreateRenewable {
+        /// Public ID of the token.
+        id: TokenId,
+        /// The token.
+        token: Box<TokenGrant>,
+        /// See [`Renewal::ttl`].
+        ttl: Millis,
+        /// See [`Renewal::max_expires`].
+        max_expires: Time,
+    },
+    /// Extends one of the actor's own renewable tokens.
+    Renew {
+        /// The token.
+        id: TokenId,
+        /// Its new lifetime, if that is not [`Renewal::ttl`].
+        ttl: Option<Millis>,
+    },
 }
 
 impl AccessTokenCommand {
     pub(super) fn min_version(&self) -> u32 {
         match self {
-            Self::CreateLink { .. } | Self::RedeemLink { .. } => 2,
-            Self::Create { .. } | Self::Logout { .. } | Self::Revoke { .. } | Self::RevokeAll { .. } => 1,
+            Self::CreateRenewable { .. } | Self::Renew { .. } => 4,
+            Self::CreateLink { token, .. } => token.origin.min_version().max(2),
+            Self::RedeemLink { .. } => 2,
+            Self::Create { token, .. } => token.origin.min_version(),
+            Self::Logout { .. } | Self::Revoke { .. } | Self::RevokeAll { .. } => 1,
         }
     }
 }
@@ -78,6 +100,24 @@ pub enum TokenOrigin {
     Jwt {
         /// The ID of the key that signed the JWT.
         key_id: String,
+    },
+    /// The token with this ID, which is not a child token itself.
+    Parent(TokenId),
+    /// None: an admin created the token for a login role.
+    FixedToken,
+    /// None: the row is a secret ID of a login role, and is not a bearer credential.
+    SecretId {
+        /// Whether an admin supplied the secret, and so could supply it again.
+        is_imported: bool,
+    },
+    /// The secret ID with this ID. The login ends with it.
+    SecretIdLogin(TokenId),
+    /// A trusted issuer's JWT that a login role accepted. The login outlasts it.
+    JwtLogin {
+        /// The user that the JWT identified.
+        user: UserId,
+        /// How security events refer to that user and session.
+        authentication: Box<Authentication>,
     },
 }
 
@@ -108,6 +148,20 @@ pub struct AccessToken {
     /// The login link through which the token is obtained, from cluster version 2.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub link: Option<LoginLink>,
+    /// How the token can be extended, from cluster version 4.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub renewal: Option<Renewal>,
+}
+
+/// How a token can be extended. The tokens that have this share one limit, and are evicted instead of refused.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Renewal {
+    /// The lifetime that the token was created with, and that a renewal gives by default.
+    pub ttl: Millis,
+    /// The time beyond which it cannot be extended.
+    pub max_expires: Time,
+    /// When it was created or last renewed.
+    pub last: Time,
 }
 
 /// A one-time code that can be exchanged for an access token.
@@ -130,9 +184,61 @@ pub enum AccessTokenKind {
     Created,
     /// The token of an issuer's SCIM client.
     Scim,
+    /// A program's login with a login role.
+    RoleLogin,
+    /// An AppRole secret ID of a login role.
+    SecretId,
+    /// A long-lived token of a login role.
+    FixedToken,
+}
+
+impl TokenOrigin {
+    /// Returns the token or secret ID whose revocation also revokes this token.
+    pub(crate) const fn parent(&self) -> Option<TokenId> {
+        match self {
+            Self::Login(id) | Self::Parent(id) | Self::SecretIdLogin(id) => Some(*id),
+            _ => None,
+        }
+    }
+
+    /// Has no wildcard, so that a new value does not compile until it is given a version.
+    const fn min_version(&self) -> u32 {
+        match self {
+            Self::IdToken | Self::Scim | Self::Login(_) | Self::Key(_) | Self::Svid { .. } | Self::Jwt { .. } => 1,
+            Self::Parent(_) | Self::FixedToken | Self::SecretId { .. } => 4,
+            Self::SecretIdLogin(_) | Self::JwtLogin { .. } => 4,
+        }
+    }
 }
 
 impl AccessToken {
+    /// Returns the latest time at which the token can expire, if it is renewed.
+    #[must_use]
+    pub fn max_expires(&self) -> Time {
+        self.renewal.map_or(self.grant.expires, |renewal| renewal.max_expires)
+    }
+
+    /// Returns whether the token accepts renewals. A login always does, because its client may renew it without asking.
+    #[must_use]
+    pub fn is_renewable(&self) -> bool {
+        self.renewal.is_some_and(|renewal| {
+            self.grant.kind() == AccessTokenKind::RoleLogin || self.created.after(renewal.ttl) < renewal.max_expires
+        })
+    }
+
+    pub(crate) fn is_active(&self, now: Time) -> bool {
+        self.revoked.is_none() && now < self.expires()
+    }
+
+    /// Returns the cluster time from which the row can be deleted, and no longer counts toward the limits. An imported
+    /// secret ID stays until it expires, so that repeating the import does not undo its revocation.
+    pub(crate) fn prune_time(&self) -> Time {
+        match self.revoked.filter(|_| self.grant.origin != TokenOrigin::SecretId { is_imported: true }) {
+            Some(revoked) => revoked.max(self.created).after(ACCESS_TOKEN_RETENTION),
+            None => self.expires().max(self.created.after(ACCESS_TOKEN_RETENTION)),
+        }
+    }
+
     /// Returns the token's login link, unless it has been redeemed.
     #[must_use]
     pub fn unredeemed_link(&self) -> Option<LoginLink> {
@@ -156,6 +262,10 @@ impl TokenGrant {
             TokenOrigin::Login(_) | TokenOrigin::Key(_) | TokenOrigin::Svid { .. } | TokenOrigin::Jwt { .. } => {
                 AccessTokenKind::Created
             }
+            TokenOrigin::Parent(_) => AccessTokenKind::Created,
+            TokenOrigin::SecretIdLogin(_) | TokenOrigin::JwtLogin { .. } => AccessTokenKind::RoleLogin,
+            TokenOrigin::SecretId { .. } => AccessTokenKind::SecretId,
+            TokenOrigin::FixedToken => AccessTokenKind::FixedToken,
         }
     }
 }
@@ -168,6 +278,16 @@ impl AccessTokenKind {
             Self::Login => "login",
             Self::Created => "token",
             Self::Scim => "scim",
+            Self::RoleLogin => "role-login",
+            Self::SecretId => "secret-id",
+            Self::FixedToken => "fixed-token",
         }
+    }
+
+    /// Returns whether only an admin can replace such a token. Its revocation is journaled, so that a restore can keep
+    /// the others.
+    #[must_use]
+    pub const fn is_long_lived(self) -> bool {
+        matches!(self, Self::Scim | Self::SecretId | Self::FixedToken)
     }
 }

@@ -1,4 +1,5 @@
-//! Handles logins, created access tokens, login links and SCIM tokens (`docs/spec/authentication.md`).
+//! Handles logins, created access tokens, login links, SCIM tokens and the secrets of login roles
+//! (`docs/spec/authentication.md`).
 //!
 //! A created token is checked against its origin on every use, so revoking a key or an SVID needs no change here.
 
@@ -7,27 +8,33 @@ use ca::{AuthorityState, Serial};
 use types::approvals::ApprovalKind;
 use types::limits::{
     ACCESS_TOKEN_RETENTION, ACCESS_TOKEN_TTL_MAX, ACCESS_TOKENS_MAX, ACCESS_TOKENS_PER_PRINCIPAL_MAX,
-    ACCESS_TOKENS_PER_TENANT_MAX, LOGIN_LINK_TTL, LOGIN_TTL_MAX, LOGINS_PER_USER_MAX, SCIM_TOKEN_TTL_MAX,
-    SCIM_TOKENS_PER_ISSUER_MAX,
+    ACCESS_TOKENS_PER_TENANT_MAX, LOGIN_LINK_TTL, LOGIN_ROLE_TTL_MAX, LOGIN_SECRETS_PER_ROLE_MAX, LOGIN_TTL_MAX,
+    LOGINS_PER_USER_MAX, RENEWABLE_TOKENS_MAX, SCIM_TOKEN_TTL_MAX, SCIM_TOKENS_PER_ISSUER_MAX,
 };
-use types::{Action, Authentication, Principal, Reason, Refusal, SpiffeId, Time, TokenId};
+use types::{Action, Authentication, Millis, Principal, Reason, Refusal, SpiffeId, Time, TokenId};
 
 use super::credentials::CredentialError;
 use crate::areas::checks;
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
 use crate::areas::description::{Actor, Approval, Description, Impact, Target};
-use crate::model::{AccessToken, AccessTokenCommand, AccessTokenKind, LoginLink, Reply, TokenGrant, TokenOrigin};
+use crate::model::{
+    AccessToken, AccessTokenCommand, AccessTokenKind, LoginLink, Renewal, Reply, TokenGrant, TokenOrigin,
+};
 use crate::queries::page::{Page, page, range_after};
 use crate::store::State;
 
 pub(crate) fn describe(command: &AccessTokenCommand) -> Description<'_> {
     let token_name = |id: &TokenId| format!("accessTokens/{id}");
     let (action, name, approval, impact) = match command {
-        AccessTokenCommand::Create { id, token } => {
+        AccessTokenCommand::Create { id, token } | AccessTokenCommand::CreateRenewable { id, token, .. } => {
             let (action, approval) = match token.kind() {
                 AccessTokenKind::Login => (Action::Login, Approval::Never),
                 AccessTokenKind::Created => (Action::CreateAccessToken, Approval::Never),
                 AccessTokenKind::Scim => (Action::CreateScimToken, Approval::Always(ApprovalKind::Policy)),
+                AccessTokenKind::RoleLogin => (Action::LoginWithRole, Approval::Never),
+                AccessTokenKind::SecretId | AccessTokenKind::FixedToken => {
+                    (Action::CreateLoginSecret, Approval::Always(ApprovalKind::Policy))
+                }
             };
             (action, token_name(id), approval, Impact::GROWS)
         }
@@ -36,6 +43,9 @@ pub(crate) fn describe(command: &AccessTokenCommand) -> Description<'_> {
         }
         AccessTokenCommand::RedeemLink { id, .. } => {
             (Action::RedeemLoginLink, token_name(id), Approval::Never, Impact::NONE)
+        }
+        AccessTokenCommand::Renew { id, .. } => {
+            (Action::RenewAccessToken, token_name(id), Approval::Never, Impact::NONE)
         }
         AccessTokenCommand::Logout { id } => (Action::Logout, token_name(id), Approval::Never, Impact::REVOKES),
         AccessTokenCommand::Revoke { id } => {
@@ -53,12 +63,18 @@ pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &AccessTokenCommand) ->
         AccessTokenCommand::Create { id, token } => return create(ctx, *id, token, None),
         AccessTokenCommand::CreateLink { id, token, code_hash } => return create_link(ctx, *id, token, *code_hash),
         AccessTokenCommand::RedeemLink { id, code_hash } => return redeem_link(ctx, *id, code_hash),
+        AccessTokenCommand::CreateRenewable { id, token, ttl, max_expires } => {
+            let renewal = Renewal { ttl: *ttl, max_expires: *max_expires, last: ctx.leader_time };
+            return create_renewable(ctx, *id, token, renewal);
+        }
+        AccessTokenCommand::Renew { id, ttl } => return renew(ctx, *id, *ttl),
         AccessTokenCommand::Logout { id } | AccessTokenCommand::Revoke { id } => {
             let is_logout = matches!(command, AccessTokenCommand::Logout { .. });
             let holder = ctx.state.access_token(id).map(|row| row.grant.principal.clone());
             let holder = holder.filter(|holder| !is_logout || holder == ctx.actor);
             let holder = holder.ok_or_else(|| Refusal::not_found("access token", id))?;
-            (holder, revoke_where(ctx, |other, grant| other == id || grant.origin == TokenOrigin::Login(*id)))
+            let ids = with_descendants(ctx.state, *id);
+            (holder, revoke(ctx, ids))
         }
         AccessTokenCommand::RevokeAll { principal } => {
             (principal.clone(), revoke_where(ctx, |_, grant| grant.principal == *principal))
@@ -79,18 +95,38 @@ pub(crate) fn revoke_matching(
 }
 
 /// Revokes the unexpired tokens that match, and returns their number.
-pub(super) fn revoke_where(ctx: &mut ApplyContext<'_>, matches: impl Fn(&TokenId, &TokenGrant) -> bool) -> u64 {
-    let rows = ctx.state.access_token_table().iter();
-    let rows = rows.filter(|(id, row)| row.is_active(ctx.now) && matches(id, &row.grant));
-    let rows: Vec<(TokenId, AccessToken)> = rows.map(|(id, row)| (*id, row.clone())).collect();
-    let count = rows.len() as u64;
-    for (id, row) in rows {
-        // A restore ends all tokens of the other kinds.
-        if row.grant.kind() == AccessTokenKind::Scim {
-            ctx.add_to_journal(AccessEvent::ScimTokenRevoked { id: id.to_hex() });
+pub(crate) fn revoke_where(ctx: &mut ApplyContext<'_>, matches: impl Fn(&TokenId, &TokenGrant) -> bool) -> u64 {
+    let rows = ctx.state.access_token_table().iter().filter(|(id, row)| matches(id, &row.grant));
+    let ids: Vec<TokenId> = rows.map(|(id, _)| *id).collect();
+    revoke(ctx, ids)
+}
+
+/// Returns a token or secret ID, and all tokens that were obtained through it.
+fn with_descendants(state: &State, id: TokenId) -> Vec<TokenId> {
+    let (mut ids, mut next) = (vec![id], 0);
+    while let Some(parent) = ids.get(next).copied() {
+        ids.extend(state.indexes().access_tokens.children(parent));
+        next += 1;
+    }
+    ids
+}
+
+/// Revokes the unexpired tokens among `ids`, and returns their number.
+fn revoke(ctx: &mut ApplyContext<'_>, ids: Vec<TokenId>) -> u64 {
+    let mut count = 0;
+    for id in ids {
+        let Some(row) = ctx.state.access_token(&id).filter(|row| row.is_active(ctx.now)).cloned() else { continue };
+        match row.grant.kind() {
+            AccessTokenKind::Scim => ctx.add_to_journal(AccessEvent::ScimTokenRevoked { id: id.to_hex() }),
+            AccessTokenKind::SecretId | AccessTokenKind::FixedToken => {
+                ctx.add_to_journal(AccessEvent::LoginSecretRevoked { id: id.to_hex() });
+            }
+            // A restore ends all of these.
+            AccessTokenKind::Login | AccessTokenKind::Created | AccessTokenKind::RoleLogin => {}
         }
         ctx.state.put_access_token(id, AccessToken { revoked: Some(ctx.leader_time), ..row });
         ctx.bump_global_revision();
+        count += 1;
     }
     count
 }
@@ -175,6 +211,21 @@ impl State {
                     authority.is_some_and(|row| row.is_in_bundle() && row.state != AuthorityState::Tainted);
                 if is_trusted { self.svid_rejection(id, serial.as_ref()) } else { Some("revoked") }
             }
+            (_, TokenOrigin::Parent(id)) => {
+                let parent = self.access_token(id).filter(|row| {
+                    row.grant.principal == *principal && !matches!(row.grant.origin, TokenOrigin::Parent(_))
+                });
+                parent.map_or(Some("revoked"), |row| self.access_token_rejection(row, now))
+            }
+            (
+                Principal::Workload(id),
+                TokenOrigin::FixedToken | TokenOrigin::SecretId { .. } | TokenOrigin::SecretIdLogin(_),
+            ) => self.login_role_rejection(principal, id),
+            (Principal::Workload(id), TokenOrigin::JwtLogin { user, authentication }) => {
+                let user = Principal::User(user.clone());
+                let of_user = || self.origin_rejection(&user, authentication, &TokenOrigin::IdToken, now);
+                self.login_role_rejection(principal, id).or_else(of_user)
+            }
             _ => Some("revoked"),
         }
     }
@@ -191,15 +242,30 @@ impl State {
             AccessTokenKind::Login => ("login", LOGIN_TTL_MAX, LOGINS_PER_USER_MAX),
             AccessTokenKind::Created => ("access token", ACCESS_TOKEN_TTL_MAX, ACCESS_TOKENS_PER_PRINCIPAL_MAX),
             AccessTokenKind::Scim => ("SCIM token", SCIM_TOKEN_TTL_MAX, SCIM_TOKENS_PER_ISSUER_MAX),
+            AccessTokenKind::SecretId => ("secret ID", LOGIN_ROLE_TTL_MAX, LOGIN_SECRETS_PER_ROLE_MAX),
+            AccessTokenKind::FixedToken => ("fixed token", LOGIN_ROLE_TTL_MAX, LOGIN_SECRETS_PER_ROLE_MAX),
+            AccessTokenKind::RoleLogin => return refuse(Reason::InvalidArgument, "a role's login must be renewable"),
         };
         checks::deadline(&format!("the {what}"), grant.expires, now, max_ttl)?;
-        if self.access_token_table().contains(id) || self.grant_rejection(grant, now).is_some() {
+        if kind == AccessTokenKind::SecretId && self.access_token_table().contains(id) {
+            let message = format!(
+                "this secret ID was already imported as accessTokens/{id}: if that was revoked or has expired, create a \
+                 new one"
+            );
+            return refuse(Reason::AlreadyExists, message);
+        }
+        let is_valid = match kind {
+            // An admin replaces a stolen secret while its workload is quarantined.
+            AccessTokenKind::SecretId | AccessTokenKind::FixedToken => self.login_role_of(&grant.principal).is_some(),
+            _ => self.grant_rejection(grant, now).is_none(),
+        };
+        if self.access_token_table().contains(id) || !is_valid {
             let message =
                 format!("the credential for this {what} was already used or is no longer valid: get a new one");
             return refuse(Reason::TokenRejected, message);
         }
         let (mut of_principal, mut of_tenant, mut total) = (0_usize, 0_usize, 0_usize);
-        let rows = self.access_token_table().iter().map(|(_, row)| row);
+        let rows = self.access_token_table().iter().map(|(_, row)| row).filter(|row| row.renewal.is_none());
         for row in rows.filter(|row| row.grant.kind() == kind && self.time() < row.prune_time()) {
             of_principal += usize::from(row.grant.principal == grant.principal);
             of_tenant += usize::from(is_same_tenant(self, &row.grant.principal, &grant.principal));
@@ -228,40 +294,96 @@ impl State {
     }
 }
 
-impl AccessToken {
-    fn is_active(&self, now: Time) -> bool {
-        self.revoked.is_none() && now < self.expires()
-    }
-
-    /// Returns the cluster time from which the row can be deleted, and no longer counts toward the limits.
-    fn prune_time(&self) -> Time {
-        match self.revoked {
-            Some(revoked) => revoked.max(self.created).after(ACCESS_TOKEN_RETENTION),
-            None => self.expires().max(self.created.after(ACCESS_TOKEN_RETENTION)),
-        }
-    }
-}
-
-/// Stores a token. Creating one also prunes the old rows, so their number is bounded without a background task.
 fn create(ctx: &mut ApplyContext<'_>, id: TokenId, grant: &TokenGrant, link: Option<LoginLink>) -> HandlerResult {
-    let kind = grant.kind();
-    if kind != AccessTokenKind::Scim && grant.principal != *ctx.actor {
-        return refuse(Reason::PermissionDenied, "a principal can create tokens only for itself");
+    if !grant.kind().is_long_lived() {
+        check_own(ctx, grant)?;
     }
     ctx.state.check_new_access_token(&id, grant, ctx.leader_time)?;
-    // Cluster time may be reset after a clock jump, and a SCIM token cannot be replaced without an admin.
-    let prunes_scim = checks::no_clock_jump(ctx.state).is_ok();
-    let is_due =
-        |row: &AccessToken| ctx.now >= row.prune_time() && (prunes_scim || row.grant.kind() != AccessTokenKind::Scim);
-    let rows = ctx.state.access_token_table().iter();
-    let due: Vec<TokenId> = rows.filter(|(_, row)| is_due(row)).map(|(id, _)| *id).collect();
+    prune(ctx);
+    store(ctx, id, AccessToken { grant: grant.clone(), created: ctx.leader_time, revoked: None, link, renewal: None })
+}
+
+/// Stores a renewable token. Programs log in often and rarely log out, so a limit evicts the token that was renewed
+/// longest ago instead of refusing every new login.
+fn create_renewable(ctx: &mut ApplyContext<'_>, id: TokenId, grant: &TokenGrant, renewal: Renewal) -> HandlerResult {
+    check_own(ctx, grant)?;
+    let max_ttl = match grant.kind() {
+        AccessTokenKind::RoleLogin => LOGIN_ROLE_TTL_MAX,
+        AccessTokenKind::Created => ACCESS_TOKEN_TTL_MAX,
+        _ => return refuse(Reason::InvalidArgument, "this kind of token cannot be renewable"),
+    };
+    checks::deadline("the token", renewal.max_expires.max(grant.expires), ctx.leader_time, max_ttl)?;
+    if ctx.state.access_token_table().contains(&id) || ctx.state.grant_rejection(grant, ctx.leader_time).is_some() {
+        return refuse(Reason::TokenRejected, "the credential for this token is no longer valid: get a new one");
+    }
+    prune(ctx);
+    // A parent that is in use must not be evicted for its own children.
+    if let TokenOrigin::Parent(parent) = grant.origin
+        && let Some(row @ AccessToken { renewal: Some(old), .. }) = ctx.state.access_token(&parent).cloned()
+    {
+        ctx.state.put_access_token(parent, AccessToken { renewal: Some(Renewal { last: renewal.last, ..old }), ..row });
+    }
+    let shares = &ctx.state.indexes().access_tokens.renewable;
+    // A whole fleet can share a workload's ID. A user's token is larger, because it has the user's groups.
+    let is_workload = matches!(grant.principal, Principal::Workload(_));
+    let evicted = if !is_workload && shares.counts(&grant.principal) >= ACCESS_TOKENS_PER_PRINCIPAL_MAX as u64 {
+        shares.lowest_id(&grant.principal)
+    } else if shares.total() >= RENEWABLE_TOKENS_MAX {
+        shares.eviction_candidate_by_tenant()
+    } else {
+        None
+    };
+    if let Some(((_, evicted), _)) = evicted {
+        ctx.state.remove_access_token(&evicted);
+        ctx.audit_text("evicted", &format!("accessTokens/{evicted}"));
+    }
+    if let TokenOrigin::JwtLogin { user, .. } = &grant.origin {
+        ctx.audit_text("user", &format!("users/{user}"));
+    }
+    let renewal = Some(renewal);
+    store(ctx, id, AccessToken { grant: grant.clone(), created: ctx.leader_time, revoked: None, link: None, renewal })
+}
+
+/// Extends a token. It never shortens one, which would need a fence.
+fn renew(ctx: &mut ApplyContext<'_>, id: TokenId, ttl: Option<Millis>) -> HandlerResult {
+    let now = ctx.leader_time;
+    let row = ctx.state.access_token(&id).filter(|row| row.grant.principal == *ctx.actor);
+    let row = row.filter(|row| ctx.state.access_token_rejection(row, now).is_none());
+    let Some((mut row, renewal)) = row.and_then(|row| Some((row.clone(), row.renewal?))) else {
+        return refuse(Reason::CredentialRejected, "the token is no longer valid: log in again");
+    };
+    row.grant.expires = now.after(ttl.unwrap_or(renewal.ttl)).min(renewal.max_expires).max(row.grant.expires);
+    row.renewal = Some(Renewal { last: now, ..renewal });
+    ctx.audit_text("expires", &row.grant.expires.to_rfc3339());
+    ctx.state.put_access_token(id, row);
+    Ok(Reply::Done)
+}
+
+fn check_own(ctx: &ApplyContext<'_>, grant: &TokenGrant) -> Result<(), Refusal> {
+    if grant.principal == *ctx.actor {
+        return Ok(());
+    }
+    refuse(Reason::PermissionDenied, "a principal can create tokens only for itself")
+}
+
+/// Deletes the old rows. Creating a token does this, so their number is bounded without a background task.
+fn prune(ctx: &mut ApplyContext<'_>) {
+    // Cluster time may be reset after a clock jump, and a long-lived token cannot be replaced without an admin.
+    let prunes_all = checks::no_clock_jump(ctx.state).is_ok();
+    let is_kept =
+        |id: &TokenId| !prunes_all && ctx.state.access_token(id).is_some_and(|row| row.grant.kind().is_long_lived());
+    let due = ctx.state.indexes().access_tokens.prune_times.iter().take_while(|(time, _)| *time <= ctx.now);
+    let due: Vec<TokenId> = due.map(|(_, id)| *id).filter(|id| !is_kept(id)).collect();
     for id in &due {
         ctx.state.remove_access_token(id);
     }
-    ctx.audit_text("holder", &grant.principal.to_string());
-    ctx.audit_text("kind", kind.as_str());
-    ctx.audit_text("expires", &grant.expires.to_rfc3339());
-    ctx.state.put_access_token(id, AccessToken { grant: grant.clone(), created: ctx.leader_time, revoked: None, link });
+}
+
+fn store(ctx: &mut ApplyContext<'_>, id: TokenId, row: AccessToken) -> HandlerResult {
+    ctx.audit_text("holder", &row.grant.principal.to_string());
+    ctx.audit_text("kind", row.grant.kind().as_str());
+    ctx.audit_text("expires", &row.grant.expires.to_rfc3339());
+    ctx.state.put_access_token(id, row);
     Ok(Reply::Done)
 }
 

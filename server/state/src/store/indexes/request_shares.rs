@@ -1,17 +1,17 @@
 //! Tracks each principal's share of the idempotency table, so that a full table evicts from the tenant and the
-//! principal with the most records.
+//! principal with the most records. Renewable tokens are evicted in the same way.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
 
 use imbl::{OrdMap, OrdSet};
-use types::{Principal, RequestId};
+use types::Principal;
 
-/// An index of idempotency records by principal.
-#[derive(Clone, Default, PartialEq)]
-pub(crate) struct RequestShares {
-    /// Each principal's request IDs, lowest first.
-    ids: OrdSet<(Principal, RequestId)>,
+/// An index of records by principal. A principal's lowest `Id` is evicted first.
+#[derive(Clone, PartialEq)]
+pub(crate) struct RequestShares<Id: Copy + Ord> {
+    /// Each principal's IDs, lowest first. `None` is used only as the bound of a search.
+    ids: OrdSet<(Principal, Option<Id>)>,
     /// Number of records per principal.
     counts: OrdMap<Principal, u64>,
     /// Principals ordered by number of records, largest last.
@@ -28,41 +28,61 @@ pub(crate) struct RequestShares {
 /// an index cannot read other tables.
 type Tenant = Arc<str>;
 
-impl RequestShares {
+impl<Id: Copy + Ord> Default for RequestShares<Id> {
+    fn default() -> Self {
+        Self {
+            ids: OrdSet::new(),
+            counts: OrdMap::new(),
+            ranking: OrdSet::new(),
+            ranking_in_tenant: OrdSet::new(),
+            tenant_counts: OrdMap::new(),
+            tenant_ranking: OrdSet::new(),
+        }
+    }
+}
+
+impl<Id: Copy + Ord> RequestShares<Id> {
+    /// Returns the number of records.
+    pub(crate) fn total(&self) -> usize {
+        self.ids.len()
+    }
+
     /// Adds a request, unless it is already present.
-    pub(crate) fn add(&mut self, principal: &Principal, id: RequestId) {
-        if self.ids.insert((principal.clone(), id)).is_none() {
+    pub(crate) fn add(&mut self, principal: &Principal, id: Id) {
+        if self.ids.insert((principal.clone(), Some(id))).is_none() {
             self.set_count(principal, self.counts(principal).saturating_add(1));
         }
     }
 
     /// Removes a request.
-    pub(crate) fn remove(&mut self, principal: &Principal, id: RequestId) {
-        if self.ids.remove(&(principal.clone(), id)).is_some() {
+    pub(crate) fn remove(&mut self, principal: &Principal, id: Id) {
+        if self.ids.remove(&(principal.clone(), Some(id))).is_some() {
             self.set_count(principal, self.counts(principal).saturating_sub(1));
         }
     }
 
     /// Returns the lowest request ID of the principal with the most records. Ties go to the principal that sorts last.
-    pub(crate) fn eviction_candidate(&self) -> Option<(RequestId, Principal)> {
+    pub(crate) fn eviction_candidate(&self) -> Option<(Id, Principal)> {
         self.lowest_id(&self.ranking.get_max()?.1)
     }
 
     /// Like [`Self::eviction_candidate`], within the tenant that has the most records. Ties go to the tenant that sorts
     /// last, and to its principal that sorts first.
-    pub(crate) fn eviction_candidate_by_tenant(&self) -> Option<(RequestId, Principal)> {
+    pub(crate) fn eviction_candidate_by_tenant(&self) -> Option<(Id, Principal)> {
         let (_, tenant) = self.tenant_ranking.get_max()?;
         // No principal has this many records, so any principal will do as the rest of the bound.
         let from = (Arc::clone(tenant), Reverse(u64::MAX), Principal::Unauthenticated);
         self.lowest_id(&self.ranking_in_tenant.range(from..).next()?.2)
     }
 
-    fn lowest_id(&self, principal: &Principal) -> Option<(RequestId, Principal)> {
-        let from = (principal.clone(), RequestId([0; 16]));
-        self.ids.range(from..).next().map(|(principal, id)| (*id, principal.clone()))
+    /// Returns the lowest ID of a principal that has records.
+    pub(crate) fn lowest_id(&self, principal: &Principal) -> Option<(Id, Principal)> {
+        let from: (Principal, Option<Id>) = (principal.clone(), None);
+        self.ids.range(from..).next().and_then(|(principal, id)| Some(((*id)?, principal.clone())))
     }
 
-    fn counts(&self, principal: &Principal) -> u64 {
+    /// Returns the number of a principal's records.
+    pub(crate) fn counts(&self, principal: &Principal) -> u64 {
         self.counts.get(principal).copied().unwrap_or_default()
     }
 

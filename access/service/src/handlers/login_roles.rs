@@ -1,0 +1,379 @@
+//! `LoginRoleService`: login roles, their secrets, and logging in with them (`docs/spec/authentication.md` §7).
+
+use audit::{Detail, Text};
+use ca::issuer::JwtConditions;
+use ca::pki::IpRange;
+use crypto::hash::sha256;
+use kernel::common::etag::etag;
+use kernel::common::resource_name;
+use kernel::keystore::key_sets::ClusterKeys;
+use kernel::keystore::keyring::Keyring;
+use kernel::node::unsealed::{StateView, effective_time};
+use kernel::pipeline::authn::{Caller, Credentials};
+use kernel::pipeline::mutation::{Mutation, MutationContext};
+use kernel::pipeline::query::{Query, QueryContext};
+use kernel::pipeline::target::Target;
+use kernel::request_fields;
+use kernel::wire::filter::list_page;
+use kernel::wire::{page, time};
+use proto::access::v1 as wire;
+use state::rows::{LoginJwts, LoginMethod, LoginRole, LoginRoleSettings};
+use state::{AccessTokenCommand, Command, LoginRoleCommand, Reply, State, TokenGrant, TokenOrigin};
+use types::limits::{
+    LOGIN_ROLE_MAX_TTL_DEFAULT, LOGIN_ROLE_TEXT_BYTES_MAX, LOGIN_ROLE_TTL_MAX, LOGIN_SECRET_TTL_DEFAULT,
+    LOGIN_TTL_DEFAULT, SECRET_ID_BYTES_MIN,
+};
+use types::{Action, Authentication, LoginRoleName, Principal, Reason, Refusal, SpiffeId, TokenId};
+use zeroize::Zeroizing;
+
+use super::tokens::{derive_id, hash_to_id, new_grant, parse_ttl, renewable_command, reveal, token_name};
+use crate::AccessFeature;
+
+/// The start of a generated secret ID. Secret scanners can search for it.
+const SECRET_ID_PREFIX: &str = "chy_secret_";
+
+/// A login whose secret ID or JWT has been verified.
+struct VerifiedLogin<'a> {
+    settings: &'a LoginRoleSettings,
+    principal: Principal,
+    origin: TokenOrigin,
+    /// The name of the secret ID or JWT in audit records.
+    credential: String,
+}
+
+impl Mutation<AccessFeature> for wire::SetLoginRoleRequest {
+    const ACTION: Action = Action::SetLoginRole;
+    type Output = wire::LoginRole;
+    request_fields!(dry);
+
+    fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
+        target(&requested(self)?.name)
+    }
+
+    fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
+        let requested = requested(self)?;
+        let name = parse_name(&requested.name)?;
+        let settings = Box::new(from_wire(&name, requested.clone())?);
+        context.require_etag(&requested.etag, LoginRoleCommand::Set { name, settings }.into())
+    }
+
+    fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<wire::LoginRole, Refusal> {
+        let name = parse_name(&requested(self)?.name)?;
+        Ok(to_wire(context.state, &name, find(context.state, &name)?.0))
+    }
+}
+
+impl Mutation<AccessFeature> for wire::DeleteLoginRoleRequest {
+    const ACTION: Action = Action::DeleteLoginRole;
+    type Output = wire::DeleteLoginRoleResponse;
+    request_fields!(dry);
+
+    fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
+        target(&self.name)
+    }
+
+    fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
+        context.require_etag(&self.etag, LoginRoleCommand::Delete { name: parse_name(&self.name)? }.into())
+    }
+
+    fn response(&self, _context: &MutationContext<'_>, _reply: &Reply) -> Result<Self::Output, Refusal> {
+        Ok(wire::DeleteLoginRoleResponse {})
+    }
+}
+
+impl Query<AccessFeature> for wire::ListLoginRolesRequest {
+    const ACTION: Action = Action::ListLoginRoles;
+    type Output = wire::ListLoginRolesResponse;
+
+    fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
+        Ok(Target::Cluster)
+    }
+
+    async fn execute(self, context: &QueryContext<'_>) -> Result<(wire::ListLoginRolesResponse, Detail), Refusal> {
+        let after = page::parse_token(&self.page_token, |text| LoginRoleName::parse(text).ok())?;
+        let (filter, size) = ((self.filter.as_str(), "chancery.access.v1.LoginRole"), page::size(self.page_size)?);
+        let page = list_page(filter, size, after, |after, size| {
+            context.state.login_roles_after(after, size).map(|(name, row)| to_wire(&context.state, name, row))
+        })?;
+        let detail = Detail::new().count("items", page.items.len() as u64);
+        let next_page_token = page::token(page.next);
+        Ok((wire::ListLoginRolesResponse { login_roles: page.items, next_page_token }, detail))
+    }
+}
+
+impl Mutation<AccessFeature> for wire::CreateLoginSecretRequest {
+    const ACTION: Action = Action::CreateLoginSecret;
+    type Output = wire::CreateLoginSecretResponse;
+    request_fields!(dry);
+
+    fn redacted(mut self) -> Self {
+        if !self.secret_id.is_empty() {
+            self.secret_id = format!("sha256:{}", hex::encode(sha256(self.secret_id.as_bytes())));
+        }
+        self
+    }
+
+    fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
+        target(&self.name)
+    }
+
+    fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
+        let (state, name, is_imported) = (context.state, parse_name(&self.name)?, !self.secret_id.is_empty());
+        let (role, principal) = find(state, &name)?;
+        let ttl = parse_ttl(self.ttl.as_ref(), LOGIN_SECRET_TTL_DEFAULT, LOGIN_ROLE_TTL_MAX)?;
+        let (expires, authentication) = (effective_time(state).after(ttl), Authentication::login_role());
+        if self.fixed_token && is_imported {
+            return Err(invalid("a token cannot be imported: give the program a new one"));
+        }
+        if self.fixed_token {
+            let id = derive_id(context);
+            let token = new_grant(context, id, (principal, authentication), TokenOrigin::FixedToken, expires)?;
+            return Ok(AccessTokenCommand::Create { id, token }.into());
+        }
+        if !role.settings.is_approle() {
+            let text = format!("login role `{name}` has no role ID, so it cannot use a secret ID: set one first");
+            return Err(Refusal::new(Reason::PreconditionFailed, text));
+        }
+        let secret = new_secret_id(self, context)?;
+        if !(SECRET_ID_BYTES_MIN..=LOGIN_ROLE_TEXT_BYTES_MAX).contains(&secret.len()) {
+            return Err(invalid(format!(
+                "a secret ID must have {SECRET_ID_BYTES_MIN} to {LOGIN_ROLE_TEXT_BYTES_MAX} bytes: create a new one"
+            )));
+        }
+        let (id, secret_hash) = hash_secret_id(context.keyring, state, &principal, &secret)?;
+        let origin = TokenOrigin::SecretId { is_imported };
+        let token = Box::new(TokenGrant { secret_hash, principal, authentication, origin, expires });
+        Ok(AccessTokenCommand::Create { id, token }.into())
+    }
+
+    fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<Self::Output, Refusal> {
+        let (id, secret, expires) = if self.fixed_token {
+            let id = derive_id(context);
+            let (token, grant) = reveal(context, id, self.validate_only)?;
+            (id, token, grant.expires)
+        } else {
+            let (_, principal) = find(context.state, &parse_name(&self.name)?)?;
+            let secret = new_secret_id(self, context)?;
+            let (id, _) = hash_secret_id(context.keyring, context.state, &principal, &secret)?;
+            // This only checks that the secret ID is still there.
+            let (_, grant) = reveal(context, id, true)?;
+            let is_shown = self.secret_id.is_empty() && !self.validate_only;
+            (id, if is_shown { secret.as_str().to_owned() } else { String::new() }, grant.expires)
+        };
+        Ok(wire::CreateLoginSecretResponse { secret, name: token_name(id), expire_time: time::timestamp(expires) })
+    }
+}
+
+impl Mutation<AccessFeature> for wire::LoginWithRoleRequest {
+    const ACTION: Action = Action::LoginWithRole;
+    type Output = wire::LoginResponse;
+    request_fields!(dry);
+
+    /// Rejects an invalid login early, so that an unauthenticated client cannot cause a log entry.
+    fn caller_with_keyring(
+        &self,
+        keyring: &Keyring,
+        state: &StateView,
+        credentials: &Credentials,
+    ) -> Result<Caller, Refusal> {
+        let login = verify(self, keyring, state, credentials).map_err(rejected)?;
+        Ok(Caller::for_login_role(login.principal, Text::sanitize(&login.credential), credentials))
+    }
+
+    fn jwt(&self) -> Option<&str> {
+        Some(self.jwt.as_str()).filter(|jwt| !jwt.is_empty())
+    }
+
+    fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
+        Ok(Target::Cluster)
+    }
+
+    fn command(&self, context: &MutationContext<'_>) -> Result<Command, Refusal> {
+        // The role, the issuer or the secret ID may have changed since the caller was authenticated.
+        let VerifiedLogin { settings, principal, origin, .. } =
+            verify(self, context.keyring, context.state, &context.caller.credentials()).map_err(rejected)?;
+        // A login that outlasted its secret ID would escape `operator revoke`, which finds it through that.
+        let secret = match &origin {
+            TokenOrigin::SecretIdLogin(id) => context.state.access_token(id),
+            _ => None,
+        };
+        let max_expires = effective_time(context.state).after(settings.token_max_ttl);
+        let max_expires = secret.map_or(max_expires, |secret| max_expires.min(secret.expires()));
+        renewable_command(context, (principal, Authentication::login_role()), origin, settings.token_ttl, max_expires)
+    }
+
+    fn response(&self, context: &MutationContext<'_>, _reply: &Reply) -> Result<wire::LoginResponse, Refusal> {
+        let id = derive_id(context);
+        let (token, grant) = reveal(context, id, self.validate_only)?;
+        let (expire_time, principal) = (time::timestamp(grant.expires), grant.principal.to_string());
+        Ok(wire::LoginResponse { token, name: token_name(id), expire_time, principal })
+    }
+}
+
+/// Verifies a login. The error is the reason, which the client must not learn.
+fn verify<'a>(
+    request: &wire::LoginWithRoleRequest,
+    keyring: &Keyring,
+    state: &'a State,
+    credentials: &Credentials,
+) -> Result<VerifiedLogin<'a>, String> {
+    let (now, has_jwt) = (effective_time(state), !request.jwt.is_empty());
+    if [&request.auth_path, &request.role, &request.secret_id].iter().any(|text| text.len() > LOGIN_ROLE_TEXT_BYTES_MAX)
+    {
+        return Err("a field is too long".to_owned());
+    }
+    let role = if has_jwt { request.role.to_lowercase() } else { request.role.clone() };
+    let (name, row) = state.selected_login_role(&request.auth_path, &role).ok_or("no role has this path and name")?;
+    let principal = state.login_role_principal(name).ok_or("the role has no SPIFFE ID")?;
+    if !state.login_role_allows(&principal, credentials.source.map(|source| source.ip())) {
+        return Err(format!("login role `{name}` does not allow the client's address"));
+    }
+    let (origin, credential) = match row.settings.jwt() {
+        Some(jwts) if request.secret_id.is_empty() => {
+            let issuer = state.issuer(&jwts.issuer).ok_or("the role's issuer was deleted")?;
+            let user = jwts.conditions.verify((&jwts.issuer, &issuer.issuer), &request.jwt, now)?;
+            // A login would outlast the revocation of a JWT-SVID.
+            let mut subjects = user.claims.get("sub").into_iter().flatten().filter_map(|sub| SpiffeId::parse(sub).ok());
+            if subjects.any(|id| Some(id.trust_domain()) == state.trust_domain()) {
+                return Err("the token's subject is in the cluster's own trust domain".to_owned());
+            }
+            let credential = format!("jwt:{:.32}", hex::encode(user.token_hash));
+            let authentication = Authentication { external_groups: Default::default(), ..user.authentication };
+            (TokenOrigin::JwtLogin { user: user.user, authentication: Box::new(authentication) }, credential)
+        }
+        None if !has_jwt => {
+            let hashed = hash_secret_id(keyring, state, &principal, &request.secret_id);
+            let (id, hash) = hashed.map_err(|refusal| refusal.message)?;
+            let secret = state.access_token(&id).filter(|row| crypto::constant_time::eq(&row.grant.secret_hash, &hash));
+            let cause = secret.map_or(Some("unknown"), |secret| state.access_token_rejection(secret, now));
+            if let Some(cause) = cause {
+                return Err(format!("the secret ID for login role `{name}` is not accepted: {cause}"));
+            }
+            (TokenOrigin::SecretIdLogin(id), format!("secret-id:{id}"))
+        }
+        _ => return Err(format!("login role `{name}` takes another kind of credential")),
+    };
+    match state.origin_rejection(&principal, &Authentication::login_role(), &origin, now) {
+        Some(cause) => Err(format!("login role `{name}` or the token's user is not accepted: {cause}")),
+        None => Ok(VerifiedLogin { settings: &row.settings, principal, origin, credential }),
+    }
+}
+
+fn rejected(reason: String) -> Refusal {
+    // Debug level, because unauthenticated clients can trigger this at any rate.
+    tracing::debug!(?reason, "rejected a login with a login role");
+    let text = "invalid role, secret ID or JWT: ask an admin to compare the request with `chancery login-role list`";
+    Refusal::new(Reason::TokenRejected, text)
+}
+
+/// Returns the secret ID that a request imports, or else derives one like a token's secret, so that a retry returns it
+/// again.
+fn new_secret_id(
+    request: &wire::CreateLoginSecretRequest,
+    context: &MutationContext<'_>,
+) -> Result<Zeroizing<String>, Refusal> {
+    if !request.secret_id.is_empty() {
+        return Ok(Zeroizing::new(request.secret_id.clone()));
+    }
+    let id = hash_to_id(&format!("secret ID {}", derive_id(context)));
+    let secret = context.keyring.token_secret(context.state.root_epoch(), id)?;
+    Ok(Zeroizing::new(format!("{SECRET_ID_PREFIX}{}", hex::encode(secret.expose()))))
+}
+
+/// Returns the ID of a secret ID's row, and the hash in it. They are keyed, because the ID is public and an imported
+/// secret may be weak.
+fn hash_secret_id(
+    keyring: &Keyring,
+    state: &State,
+    principal: &Principal,
+    secret: &str,
+) -> Result<(TokenId, [u8; 32]), Refusal> {
+    let prefix = format!("AppRole secret ID of {principal} ");
+    let hash = keyring.pseudonym(ClusterKeys::of(state)?, &[prefix.as_bytes(), secret.as_bytes()])?;
+    Ok((hash_to_id(&hex::encode(hash)), hash))
+}
+
+fn find<'a>(state: &'a State, name: &LoginRoleName) -> Result<(&'a LoginRole, Principal), Refusal> {
+    state.login_role(name).zip(state.login_role_principal(name)).ok_or_else(|| Refusal::not_found("login role", name))
+}
+
+fn requested(request: &wire::SetLoginRoleRequest) -> Result<&wire::LoginRole, Refusal> {
+    request.login_role.as_ref().ok_or_else(|| invalid("`login_role` is required"))
+}
+
+fn parse_name(name: &str) -> Result<LoginRoleName, Refusal> {
+    resource_name::cluster_scoped(name, "loginRoles", LoginRoleName::parse)
+}
+
+fn target(name: &str) -> Result<Target, Refusal> {
+    Ok(Target::Named(format!("loginRoles/{}", parse_name(name)?)))
+}
+
+fn invalid(message: impl Into<String>) -> Refusal {
+    Refusal::new(Reason::InvalidArgument, message)
+}
+
+fn from_wire(name: &LoginRoleName, role: wire::LoginRole) -> Result<LoginRoleSettings, Refusal> {
+    let or = |text: String, default: &str| if text.is_empty() { default.to_owned() } else { text };
+    let conditions = JwtConditions {
+        audiences: role.audiences,
+        required_claims: role.required_claims,
+        service_accounts: role.service_accounts,
+        allows_long_lived: role.allow_long_lived_tokens,
+    };
+    let has_jwt_settings = conditions != JwtConditions::default() || role.is_default || !role.vault_name.is_empty();
+    let method = match (role.role_id.is_empty(), role.issuer.is_empty()) {
+        (false, false) => return Err(invalid("a login role has a role ID or an issuer: create one role for each")),
+        (_, true) if has_jwt_settings => return Err(invalid("the settings for JWTs need an `issuer`")),
+        (true, true) if !role.auth_path.is_empty() => {
+            return Err(invalid("an auth path needs a `role_id` or an `issuer`"));
+        }
+        (true, true) => None,
+        (false, true) => Some(LoginMethod { auth_path: or(role.auth_path, "approle"), role: role.role_id, jwt: None }),
+        (true, false) => Some(LoginMethod {
+            auth_path: or(role.auth_path, if conditions.service_accounts.is_empty() { "jwt" } else { "kubernetes" }),
+            role: or(role.vault_name, name.as_str()).to_lowercase(),
+            jwt: Some(LoginJwts {
+                issuer: resource_name::issuer(&role.issuer)?,
+                conditions,
+                is_default: role.is_default,
+            }),
+        }),
+    };
+    let ttl = role.token_ttl.as_ref().map(|ttl| time::parse_duration("token_ttl", ttl)).transpose()?;
+    let max_ttl = role.token_max_ttl.as_ref().map(|ttl| time::parse_duration("token_max_ttl", ttl)).transpose()?;
+    let token_ttl = ttl.unwrap_or(max_ttl.map_or(LOGIN_TTL_DEFAULT, |max| max.min(LOGIN_TTL_DEFAULT)));
+    Ok(LoginRoleSettings {
+        namespace: resource_name::namespace(&role.namespace)?,
+        method,
+        token_ttl,
+        token_max_ttl: max_ttl.unwrap_or(token_ttl.max(LOGIN_ROLE_MAX_TTL_DEFAULT)),
+        allowed_ip_ranges: role.allowed_ip_ranges.iter().map(|text| IpRange::parse(text)).collect::<Result<_, _>>()?,
+    })
+}
+
+fn to_wire(state: &State, name: &LoginRoleName, row: &LoginRole) -> wire::LoginRole {
+    let settings = &row.settings;
+    let (method, jwt) = (settings.method.as_ref(), settings.jwt());
+    let role = |applies: bool| method.filter(|_| applies).map(|method| method.role.clone()).unwrap_or_default();
+    let conditions = jwt.map(|jwt| jwt.conditions.clone()).unwrap_or_default();
+    wire::LoginRole {
+        name: format!("loginRoles/{name}"),
+        namespace: format!("namespaces/{}", settings.namespace),
+        spiffe_id: state.login_role_principal(name).map(|principal| principal.to_string()).unwrap_or_default(),
+        auth_path: method.map(|method| method.auth_path.clone()).unwrap_or_default(),
+        role_id: role(jwt.is_none()),
+        issuer: jwt.map(|jwt| format!("issuers/{}", jwt.issuer)).unwrap_or_default(),
+        vault_name: role(jwt.is_some()),
+        is_default: jwt.is_some_and(|jwt| jwt.is_default),
+        audiences: conditions.audiences,
+        required_claims: conditions.required_claims,
+        service_accounts: conditions.service_accounts,
+        allow_long_lived_tokens: conditions.allows_long_lived,
+        token_ttl: Some(time::duration(settings.token_ttl)),
+        token_max_ttl: Some(time::duration(settings.token_max_ttl)),
+        allowed_ip_ranges: settings.allowed_ip_ranges.iter().map(ToString::to_string).collect(),
+        update_time: time::timestamp(row.updated),
+        etag: etag(state, row.revision),
+    }
+}

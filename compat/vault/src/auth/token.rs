@@ -1,0 +1,219 @@
+//! The routes below `auth/token/`. A Vault token is an access token, and its accessor is that token's ID.
+
+use std::sync::Arc;
+
+use http::{HeaderMap, StatusCode};
+use kernel::node::unsealed::effective_time;
+use kernel::pipeline::authn::Credentials;
+use kernel::pipeline::bearer::Bearer;
+use kernel::pipeline::context::RequestContext;
+use kernel::wire::time;
+use prost_types::Timestamp;
+use proto::access::v1 as wire;
+use proto::cluster::v1::{WhoAmIRequest, WhoAmIResponse};
+use serde_json::{Value, json};
+use state::TokenOrigin;
+use types::limits::{ACCESS_TOKEN_TTL_MAX, LOGIN_TTL_DEFAULT};
+use types::{Action, Millis, Reason, Time};
+
+use crate::call::{Call, Method};
+use crate::reply::{Error, Reply};
+
+/// What clients are told instead of a token's roles. Some require the list to have an item.
+const POLICIES: [&str; 1] = ["default"];
+const SAME_ACCESS: &str = "a child token has all the access of its parent. For less, create a `chancery login-role`";
+const ENDS_WITH_PARENT: &str =
+    "a child token ends with its parent. For a long-lived token, run `chancery login-role create-token`";
+
+/// A token that a native call has just accepted or created. It may also be a bearer JWT.
+pub(super) struct Token {
+    text: String,
+    accessor: String,
+    principal: String,
+    now: Time,
+    created: Time,
+    creation_ttl: Millis,
+    expires: Time,
+    is_renewable: bool,
+    is_child: bool,
+}
+
+pub(super) async fn handle(call: &mut Call<'_>, rest: &[&str]) -> Result<Reply, Error> {
+    match (call.method, rest) {
+        (Method::Read | Method::Write, ["lookup-self"]) | (Method::Read, ["lookup"]) => lookup(call).await,
+        (Method::Write, ["renew-self"]) => renew(call).await,
+        (Method::Write, ["revoke-self"]) => revoke(call).await,
+        (Method::Write, ["create"]) => create(call).await,
+        (Method::Write, [verb @ ("lookup" | "renew" | "revoke")]) => on_other_token(call, verb).await,
+        (_, ["lookup-self" | "renew-self" | "revoke-self" | "create" | "lookup" | "renew" | "revoke"]) => {
+            Err(Error::unsupported_method())
+        }
+        _ => Err(Error::unsupported_path(
+            "use `chancery token list` and `chancery token revoke` instead of accessors, and `chancery login-role \
+             create-token` instead of token roles and orphan tokens",
+        )),
+    }
+}
+
+impl Token {
+    pub(super) fn new(
+        call: &Call<'_>,
+        text: &str,
+        principal: String,
+        expire_time: Option<&Timestamp>,
+    ) -> Result<Self, Error> {
+        let (state, id) = (call.state()?, Bearer::new(text).token_id());
+        let (now, row) = (effective_time(&state), id.and_then(|id| state.access_token(&id)));
+        let expires = expire_time.map_or(Ok(now), |expires| time::time("expire_time", expires))?;
+        let created = row.map_or(now, |row| row.created);
+        let creation_ttl = row.and_then(|row| row.renewal).map_or(expires.since(created), |renewal| renewal.ttl);
+        Ok(Self {
+            text: text.to_owned(),
+            accessor: id.map(|id| id.to_hex()).unwrap_or_default(),
+            principal,
+            now,
+            created,
+            creation_ttl,
+            expires,
+            is_renewable: row.is_some_and(|row| row.is_renewable()),
+            is_child: row.is_some_and(|row| matches!(row.grant.origin, TokenOrigin::Parent(_))),
+        })
+    }
+
+    /// Returns the response to a login, a renewal or a creation.
+    pub(super) fn into_auth(self) -> Reply {
+        Reply::Auth(json!({
+            "client_token": self.text,
+            "accessor": self.accessor,
+            "policies": POLICIES,
+            "token_policies": POLICIES,
+            "metadata": { "principal": self.principal },
+            "lease_duration": self.ttl(),
+            "renewable": self.is_renewable,
+            "entity_id": "",
+            "token_type": "service",
+            "orphan": !self.is_child,
+            "mfa_requirement": null,
+            "num_uses": 0,
+        }))
+    }
+
+    fn into_lookup(self) -> Value {
+        json!({
+            "id": self.text,
+            "accessor": self.accessor,
+            "policies": POLICIES,
+            "meta": { "principal": self.principal },
+            "display_name": self.principal,
+            "creation_time": self.created.as_unix_seconds(),
+            "creation_ttl": seconds(self.creation_ttl),
+            "issue_time": self.created.to_rfc3339(),
+            "expire_time": self.expires.to_rfc3339(),
+            "ttl": self.ttl(),
+            "explicit_max_ttl": 0,
+            "renewable": self.is_renewable,
+            "entity_id": "",
+            "type": "service",
+            "orphan": !self.is_child,
+            "path": "auth/token/create",
+            "num_uses": 0,
+        })
+    }
+
+    /// Returns the remaining seconds. Zero would mean that the token never expires.
+    fn ttl(&self) -> u64 {
+        seconds(self.expires.since(self.now)).max(1)
+    }
+
+    fn warn_if_capped(&self, call: &mut Call<'_>, requested: Option<Millis>) {
+        // The margin covers the time that the call took.
+        if requested.is_some_and(|requested| self.ttl().saturating_add(5) < seconds(requested)) {
+            call.warn(format!("the TTL exceeded the effective max_ttl, and is capped to {}s", self.ttl()));
+        }
+    }
+}
+
+/// Acts on the token in the field `token`, as that token. Whoever has it could send it in the header instead.
+async fn on_other_token(call: &mut Call<'_>, verb: &str) -> Result<Reply, Error> {
+    call.check_token().await?;
+    match call.fields.string("token")? {
+        Some(token) => {
+            let bearer = Some(Arc::new(Bearer::new(&token)));
+            call.context = RequestContext::new(Credentials { bearer, ..call.connection.clone() }, &HeaderMap::new());
+        }
+        None if verb == "lookup" => {}
+        None => return Err(Error::invalid("missing `token`")),
+    }
+    let result = match verb {
+        "lookup" => lookup(call).await,
+        "renew" => renew(call).await,
+        _ => revoke(call).await,
+    };
+    result.map_err(|error| match error.reason {
+        Some(Reason::CredentialRejected) => Error::new(
+            StatusCode::FORBIDDEN,
+            "bad token: it is unknown, revoked or expired, or does not work now or from this address. An admin can run \
+             `chancery token revoke`",
+        ),
+        _ => error,
+    })
+}
+
+async fn lookup(call: &Call<'_>) -> Result<Reply, Error> {
+    let caller: WhoAmIResponse = call.invoke(Action::WhoAmI, WhoAmIRequest::default()).await?;
+    Ok(Reply::Data(presented(call, caller.principal, caller.expire_time.as_ref())?.into_lookup()))
+}
+
+async fn renew(call: &mut Call<'_>) -> Result<Reply, Error> {
+    let increment = positive_duration(call, "increment")?;
+    let request = wire::RenewAccessTokenRequest { ttl: increment.map(time::duration), ..Default::default() };
+    let renewed: wire::AccessToken = call.invoke(Action::RenewAccessToken, request).await?;
+    let token = presented(call, renewed.principal, renewed.expire_time.as_ref())?;
+    token.warn_if_capped(call, increment);
+    Ok(token.into_auth())
+}
+
+async fn revoke(call: &Call<'_>) -> Result<Reply, Error> {
+    call.invoke::<wire::LogoutResponse>(Action::Logout, wire::LogoutRequest::default()).await?;
+    Ok(Reply::Empty)
+}
+
+async fn create(call: &mut Call<'_>) -> Result<Reply, Error> {
+    for name in ["policies", "num_uses", "entity_alias", "role_name"] {
+        call.fields.refuse(name, SAME_ACCESS)?;
+    }
+    for name in ["period", "no_parent", "id"] {
+        call.fields.refuse(name, ENDS_WITH_PARENT)?;
+    }
+    // Every client sends these, and they do not affect what the token can do.
+    for name in ["display_name", "type"] {
+        call.fields.value(name);
+    }
+    let requested = positive_duration(call, "ttl")?.or(positive_duration(call, "lease")?);
+    let max_ttl =
+        positive_duration(call, "explicit_max_ttl")?.unwrap_or(ACCESS_TOKEN_TTL_MAX).min(ACCESS_TOKEN_TTL_MAX);
+    let ttl = requested.unwrap_or(LOGIN_TTL_DEFAULT).min(max_ttl);
+    let max_ttl = if call.fields.bool("renewable")? == Some(false) { ttl } else { max_ttl };
+    let (ttl, max_ttl) = (Some(time::duration(ttl)), Some(time::duration(max_ttl)));
+    let request = wire::CreateAccessTokenRequest { ttl, max_ttl, ..Default::default() };
+    let created: wire::CreateAccessTokenResponse = call.invoke(Action::CreateAccessToken, request).await?;
+    let token = Token::new(call, &created.token, created.principal, created.expire_time.as_ref())?;
+    token.warn_if_capped(call, requested);
+    Ok(token.into_auth())
+}
+
+/// Returns the request's own token.
+fn presented(call: &Call<'_>, principal: String, expire_time: Option<&Timestamp>) -> Result<Token, Error> {
+    let text = call.context.credentials.bearer.as_ref().map_or("", |bearer| bearer.expose());
+    Token::new(call, text, principal, expire_time)
+}
+
+/// Takes a duration. Clients send zero for the default.
+fn positive_duration(call: &mut Call<'_>, name: &str) -> Result<Option<Millis>, Error> {
+    Ok(call.fields.duration(name)?.filter(|duration| *duration > Millis::ZERO))
+}
+
+/// Rounds up, so that a new token shows the TTL that was requested.
+const fn seconds(duration: Millis) -> u64 {
+    duration.0.div_ceil(1_000)
+}

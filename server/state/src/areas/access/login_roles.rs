@@ -1,0 +1,238 @@
+//! Handles login roles (`docs/spec/authentication.md` §7). Their secret IDs, fixed tokens and logins are rows of the
+//! table of access tokens.
+
+use std::net::IpAddr;
+
+use audit::AccessEvent;
+use types::approvals::ApprovalKind;
+use types::limits::{LOGIN_ROLE_LIST_ITEMS_MAX, LOGIN_ROLE_TEXT_BYTES_MAX, LOGIN_ROLE_TTL_MAX, LOGIN_ROLES_MAX};
+use types::{Action, CredentialKind, IssuerName, LoginRoleName, Millis, Principal, Reason, Refusal, SpiffeId, TokenId};
+
+use super::access_tokens;
+use crate::areas::checks;
+use crate::areas::context::{ApplyContext, HandlerResult, refuse};
+use crate::areas::description::{Actor, Approval, Description, Impact, Target};
+use crate::areas::values::Values;
+use crate::model::{LoginRole, LoginRoleCommand, LoginRoleSettings, Reply, TokenGrant};
+use crate::queries::page::{Page, page, range_after};
+use crate::store::State;
+
+pub(crate) fn describe(command: &LoginRoleCommand) -> Description<'_> {
+    let (action, name, approval, impact) = match command {
+        LoginRoleCommand::Set { name, .. } => {
+            (Action::SetLoginRole, name, Approval::Always(ApprovalKind::Policy), Impact::REVOKES_AND_GROWS)
+        }
+        LoginRoleCommand::Delete { name } => (Action::DeleteLoginRole, name, Approval::Never, Impact::REVOKES),
+    };
+    let target = Target::named(format!("loginRoles/{name}"))
+        .with_revision(move |state| state.login_role(name).map(|row| row.revision));
+    Description::new(action, target, Actor::Caller, approval, impact)
+}
+
+pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &LoginRoleCommand) -> HandlerResult {
+    match command {
+        LoginRoleCommand::Set { name, settings } => set(ctx, name, settings),
+        LoginRoleCommand::Delete { name } => {
+            let row = ctx.state.login_role(name).ok_or_else(|| Refusal::not_found("login role", name))?;
+            let old_values = values(&row.settings);
+            ctx.audit_changes(&old_values, &Values::new());
+            let count = remove(ctx, name);
+            ctx.audit_count("revoked_tokens", count);
+            Ok(Reply::Done)
+        }
+    }
+}
+
+/// Deletes the login roles that accept the JWTs of an issuer that is being deleted.
+pub(super) fn remove_issuer(ctx: &mut ApplyContext<'_>, issuer: &IssuerName) {
+    let rows = ctx.state.login_role_table().iter();
+    let rows = rows.filter(|(_, row)| row.settings.jwt().is_some_and(|jwt| jwt.issuer == *issuer));
+    let names: Vec<LoginRoleName> = rows.map(|(name, _)| name.clone()).collect();
+    for name in &names {
+        remove(ctx, name);
+    }
+    ctx.audit_long_text(&["login_roles"], &names.iter().map(LoginRoleName::as_str).collect::<Vec<_>>().join(" "));
+}
+
+impl State {
+    /// Returns a login role by name.
+    #[must_use]
+    pub fn login_role(&self, name: &LoginRoleName) -> Option<&LoginRole> {
+        self.login_role_table().get(name)
+    }
+
+    /// Returns a page of login roles after `after`.
+    #[must_use]
+    pub fn login_roles_after(
+        &self,
+        after: Option<&LoginRoleName>,
+        size: usize,
+    ) -> Page<(&LoginRoleName, &LoginRole), LoginRoleName> {
+        page(self.login_role_table().range(range_after(after)), size, |(name, _)| (*name).clone())
+    }
+
+    /// Returns the login role that a login selects with an auth path, and a role ID or a name in lowercase.
+    #[must_use]
+    pub fn selected_login_role(&self, auth_path: &str, role: &str) -> Option<(&LoginRoleName, &LoginRole)> {
+        let name = self.indexes().login_role_selectors.get(&(auth_path.to_owned(), role.to_owned()))?;
+        Some((name, self.login_role(name)?))
+    }
+
+    /// Returns the workload that the callers of a login role are.
+    #[must_use]
+    pub fn login_role_principal(&self, name: &LoginRoleName) -> Option<Principal> {
+        let path = format!("/ns/{}/login/{name}", self.login_role(name)?.settings.namespace);
+        self.trust_domain()?.workload(&path).ok().map(Principal::Workload)
+    }
+
+    /// Returns the login role whose callers are `principal`.
+    pub(crate) fn login_role_of(&self, principal: &Principal) -> Option<(LoginRoleName, &LoginRole)> {
+        let Principal::Workload(id) = principal else { return None };
+        let (namespace, name) = id.path().strip_prefix("/ns/")?.split_once("/login/")?;
+        let name = LoginRoleName::parse(name).ok()?;
+        let row = self.login_role(&name).filter(|row| row.settings.namespace.as_str() == namespace)?;
+        Some((name, row))
+    }
+
+    /// Returns whether the credentials of the login role of `principal` work from a client address.
+    #[must_use]
+    pub fn login_role_allows(&self, principal: &Principal, source: Option<IpAddr>) -> bool {
+        self.login_role_of(principal).is_some_and(|(_, row)| {
+            let ranges = &row.settings.allowed_ip_ranges;
+            ranges.is_empty() || source.is_some_and(|source| ranges.iter().any(|range| range.contains(source)))
+        })
+    }
+
+    /// Returns why no credential of the login role of the workload `id` is accepted, as the cause in an audit record.
+    pub(super) fn login_role_rejection(&self, principal: &Principal, id: &SpiffeId) -> Option<&'static str> {
+        match self.login_role_of(principal) {
+            Some((_, row)) if self.check_not_closed(&row.settings.namespace).is_err() => Some("namespace_closed"),
+            Some((_, row)) if self.quarantine(&row.settings.namespace).is_none() && !self.is_quarantined(id) => None,
+            _ => Some("revoked"),
+        }
+    }
+}
+
+fn set(ctx: &mut ApplyContext<'_>, name: &LoginRoleName, settings: &LoginRoleSettings) -> HandlerResult {
+    check_settings(ctx.state, name, settings)?;
+    let old = ctx.state.login_role(name).map(|row| row.settings.clone());
+    match &old {
+        None => checks::capacity("login roles", ctx.state.login_role_table().len(), LOGIN_ROLES_MAX)?,
+        Some(old) if old.namespace != settings.namespace => {
+            let message = format!(
+                "login role `{name}` belongs to namespace `{}`: choose another name, or delete it first",
+                old.namespace
+            );
+            return refuse(Reason::AlreadyExists, message);
+        }
+        Some(_) => {}
+    }
+    ctx.audit_changes(&old.as_ref().map(values).unwrap_or_default(), &values(settings));
+    if let Some((old, principal)) = old.zip(ctx.state.login_role_principal(name)) {
+        let keeps_logins = allows_logins_of(settings, &old);
+        if !keeps_logins {
+            let is_login = |grant: &TokenGrant| is_of_role(grant, &principal) && !grant.kind().is_long_lived();
+            let count = access_tokens::revoke_where(ctx, |_, grant| is_login(grant));
+            ctx.audit_count("revoked_tokens", count);
+        }
+        let (ranges, old_ranges) = (&settings.allowed_ip_ranges, &old.allowed_ip_ranges);
+        let keeps_addresses =
+            ranges.is_empty() || (!old_ranges.is_empty() && old_ranges.iter().all(|range| ranges.contains(range)));
+        if !(keeps_logins && keeps_addresses) {
+            ctx.add_to_journal(AccessEvent::LoginRoleWithdrawn { name: name.clone() });
+        }
+    }
+    let row = LoginRole { settings: settings.clone(), updated: ctx.now, revision: ctx.revision };
+    ctx.state.put_login_role(name.clone(), row);
+    ctx.bump_global_revision();
+    Ok(Reply::Done)
+}
+
+/// Removes a role with all its rows in the table of access tokens, and returns how many of those were active.
+fn remove(ctx: &mut ApplyContext<'_>, name: &LoginRoleName) -> u64 {
+    let Some(principal) = ctx.state.login_role_principal(name) else { return 0 };
+    let rows = ctx.state.access_token_table().iter().filter(|(_, row)| is_of_role(&row.grant, &principal));
+    let rows: Vec<(TokenId, bool)> = rows.map(|(id, row)| (*id, row.is_active(ctx.now))).collect();
+    rows.iter().for_each(|(id, _)| ctx.state.remove_access_token(id));
+    ctx.state.remove_login_role(name);
+    ctx.add_to_journal(AccessEvent::LoginRoleWithdrawn { name: name.clone() });
+    ctx.bump_global_revision();
+    rows.iter().filter(|(_, is_active)| *is_active).count() as u64
+}
+
+/// An entry can have the same SPIFFE ID as a role, and the tokens from its SVIDs do not belong to the role.
+fn is_of_role(grant: &TokenGrant, principal: &Principal) -> bool {
+    grant.authentication.kind == CredentialKind::LoginRole && grant.principal == *principal
+}
+
+/// Returns whether `new` allows every login that `old` does, for as long.
+fn allows_logins_of(new: &LoginRoleSettings, old: &LoginRoleSettings) -> bool {
+    let accepts_same = match (new.jwt(), old.jwt()) {
+        (Some(new), Some(old)) => new.issuer == old.issuer && new.conditions.includes(&old.conditions),
+        _ => new.is_approle() && old.is_approle(),
+    };
+    old.method.is_none() || (accepts_same && new.token_max_ttl >= old.token_max_ttl)
+}
+
+fn check_settings(state: &State, name: &LoginRoleName, settings: &LoginRoleSettings) -> Result<(), Refusal> {
+    let LoginRoleSettings { namespace, method, token_ttl, token_max_ttl, allowed_ip_ranges } = settings;
+    let invalid = |message: String| refuse(Reason::InvalidArgument, message);
+    if *token_ttl < Millis::from_secs(1) || token_ttl > token_max_ttl || *token_max_ttl > LOGIN_ROLE_TTL_MAX {
+        return invalid(format!(
+            "`token_ttl` must be between 1s and `token_max_ttl`, which can be at most {LOGIN_ROLE_TTL_MAX}"
+        ));
+    }
+    if allowed_ip_ranges.len() > LOGIN_ROLE_LIST_ITEMS_MAX {
+        return invalid(format!("a login role can have at most {LOGIN_ROLE_LIST_ITEMS_MAX} IP ranges"));
+    }
+    state.namespace(namespace).ok_or_else(|| Refusal::not_found("namespace", namespace))?;
+    state.check_not_closed(namespace)?;
+    let Some(method) = method else { return Ok(()) };
+    let is_text =
+        |text: &str| (1..=LOGIN_ROLE_TEXT_BYTES_MAX).contains(&text.len()) && !text.contains(char::is_control);
+    let is_segment = |segment: &str| !["", ".", "..", "sys", "auth", "token"].contains(&segment);
+    if !is_text(&method.auth_path) || !method.auth_path.split('/').all(is_segment) {
+        return invalid(format!(
+            "invalid auth path `{:.128}`: use a path such as `approle`, without `auth/` or a slash at its ends",
+            method.auth_path
+        ));
+    }
+    if !is_text(&method.role) {
+        return invalid(format!(
+            "a role ID or Vault name must be one line of at most {LOGIN_ROLE_TEXT_BYTES_MAX} bytes"
+        ));
+    }
+    if let Some(jwt) = &method.jwt {
+        jwt.conditions.check()?;
+        state.issuer(&jwt.issuer).ok_or_else(|| Refusal::not_found("issuer", &jwt.issuer))?;
+    }
+    for (path, role) in settings.selectors() {
+        if let Some((other, _)) = state.selected_login_role(&path, &role).filter(|(other, _)| *other != name) {
+            let what = if role.is_empty() { "is the default role" } else { "has the same role ID or Vault name" };
+            return refuse(
+                Reason::AlreadyExists,
+                format!("login role `{other}` {what} at `{path}`: change one of them"),
+            );
+        }
+    }
+    Ok(())
+}
+
+/// Returns a role's settings for its audit records.
+fn values(settings: &LoginRoleSettings) -> Values {
+    let (method, jwt) = (settings.method.as_ref(), settings.jwt());
+    let conditions = jwt.map(|jwt| &jwt.conditions);
+    Values::new()
+        .text("namespace", settings.namespace.as_str())
+        .list("auth_path", method.map(|method| &method.auth_path))
+        .list(if jwt.is_some() { "vault_name" } else { "role_id" }, method.map(|method| &method.role))
+        .list("issuer", jwt.map(|jwt| &jwt.issuer))
+        .list("default", jwt.filter(|jwt| jwt.is_default).map(|_| "on"))
+        .list("audiences", conditions.into_iter().flat_map(|conditions| &conditions.audiences))
+        .list("required_claims", conditions.into_iter().flat_map(|conditions| &conditions.required_claims))
+        .list("service_accounts", conditions.into_iter().flat_map(|conditions| &conditions.service_accounts))
+        .list("long_lived_tokens", conditions.filter(|conditions| conditions.allows_long_lived).map(|_| "on"))
+        .count("token_ttl_ms", settings.token_ttl.0)
+        .count("token_max_ttl_ms", settings.token_max_ttl.0)
+        .list("allowed_ip_ranges", &settings.allowed_ip_ranges)
+}

@@ -1,0 +1,42 @@
+//! Indexes logins and access tokens, so that a login or logout does not read them all.
+
+use imbl::OrdSet;
+use types::{Time, TokenId};
+
+use super::edit::set_item;
+use super::request_shares::RequestShares;
+use crate::model::AccessToken;
+
+/// The indexes of the table of access tokens.
+#[derive(Clone, Default, PartialEq)]
+pub(crate) struct AccessTokenIndex {
+    /// All rows, ordered by the time from which they can be deleted.
+    pub(crate) prune_times: OrdSet<(Time, TokenId)>,
+    /// Each token or secret ID, with a token that was obtained with it.
+    children: OrdSet<(TokenId, TokenId)>,
+    /// The tokens that have a [`Renewal`](crate::model::Renewal), in the order in which they are evicted.
+    pub(crate) renewable: RequestShares<(Time, TokenId)>,
+}
+
+impl AccessTokenIndex {
+    /// Returns the tokens that were obtained with `parent`.
+    pub(crate) fn children(&self, parent: TokenId) -> impl Iterator<Item = TokenId> {
+        let range = (parent, TokenId([0; 16]))..=(parent, TokenId([u8::MAX; 16]));
+        self.children.range(range).map(|(_, child)| *child)
+    }
+
+    /// Adds or removes a row.
+    pub(in crate::store) fn set(&mut self, id: TokenId, row: &AccessToken, is_present: bool) {
+        set_item(&mut self.prune_times, (row.prune_time(), id), is_present);
+        if let Some(parent) = row.grant.origin.parent() {
+            set_item(&mut self.children, (parent, id), is_present);
+        }
+        let Some(renewal) = row.renewal else { return };
+        let position = (if row.revoked.is_some() { Time::EPOCH } else { renewal.last }, id);
+        if is_present {
+            self.renewable.add(&row.grant.principal, position);
+        } else {
+            self.renewable.remove(&row.grant.principal, position);
+        }
+    }
+}

@@ -1,0 +1,235 @@
+//! Tests of login roles, and of renewable and child tokens.
+#![expect(clippy::expect_used, reason = "tests should panic if setup fails")]
+
+use ca::issuer::JwtConditions;
+use state::rows::{LoginJwts, LoginMethod, LoginRoleSettings};
+use state::{
+    AccessTokenCommand, IssuerCommand, LoginRoleCommand, OperatorCommand, RevocationAction, State, TokenGrant,
+    TokenOrigin,
+};
+use types::limits::{ACCESS_TOKEN_RETENTION, ACCESS_TOKENS_PER_PRINCIPAL_MAX};
+use types::{Authentication, LoginRoleName, Millis, OperatorName, Principal, Reason, SpkiHash, TokenId, UserId};
+
+use crate::common::{Cluster, default_ns, refusal_reason, root};
+use crate::journal::{build_journal, open_next_generation, reconcile};
+use crate::signals::{at, cluster_with_issuer, corp, jump_to};
+use crate::trust::revocation_command;
+
+const SECRET_ID: u16 = 1;
+const FIXED_TOKEN: u16 = 2;
+const LOGIN: u16 = 3;
+const CHILD: u16 = 4;
+
+fn app() -> LoginRoleName {
+    LoginRoleName::parse("app").expect("valid name")
+}
+
+fn id(number: u16) -> TokenId {
+    TokenId(u128::from(number).to_be_bytes())
+}
+
+fn settings(jwt: Option<LoginJwts>) -> LoginRoleSettings {
+    LoginRoleSettings {
+        namespace: default_ns(),
+        method: Some(LoginMethod { auth_path: "approle".to_owned(), role: "id".to_owned(), jwt }),
+        token_ttl: Millis::from_secs(60),
+        token_max_ttl: Millis::from_secs(100),
+        allowed_ip_ranges: Vec::new(),
+    }
+}
+
+fn set(cluster: &mut Cluster, settings: LoginRoleSettings) {
+    cluster.execute(LoginRoleCommand::Set { name: app(), settings: Box::new(settings) }).expect("sets the role");
+}
+
+fn workload(cluster: &Cluster) -> Principal {
+    cluster.state.login_role_principal(&app()).expect("the role exists")
+}
+
+fn grant(principal: Principal, origin: TokenOrigin, seconds: u64) -> Box<TokenGrant> {
+    let authentication = Authentication::login_role();
+    Box::new(TokenGrant { secret_hash: [1; 32], principal, authentication, origin, expires: at(seconds) })
+}
+
+fn secret(cluster: &Cluster, number: u16, origin: TokenOrigin) -> AccessTokenCommand {
+    AccessTokenCommand::Create { id: id(number), token: grant(workload(cluster), origin, 86_400) }
+}
+
+/// Creates a token that lasts until second 60, and can be renewed until second 100. Returns why that was refused.
+fn renewable(cluster: &mut Cluster, holder: Principal, number: u16, origin: TokenOrigin) -> Option<Reason> {
+    let (token, ttl, max_expires) = (grant(holder.clone(), origin, 60), Millis::from_secs(60), at(100));
+    let command = AccessTokenCommand::CreateRenewable { id: id(number), token, ttl, max_expires };
+    refusal_reason(cluster.execute_as(holder, command).reply)
+}
+
+fn populated() -> Cluster {
+    let mut cluster = cluster_with_issuer();
+    set(&mut cluster, settings(None));
+    let imported = TokenOrigin::SecretId { is_imported: true };
+    for (number, origin) in [(SECRET_ID, imported), (FIXED_TOKEN, TokenOrigin::FixedToken)] {
+        cluster.execute(secret(&cluster, number, origin)).expect("creates the secret");
+    }
+    let holder = workload(&cluster);
+    assert_eq!(renewable(&mut cluster, holder.clone(), LOGIN, TokenOrigin::SecretIdLogin(id(SECRET_ID))), None);
+    assert_eq!(renewable(&mut cluster, holder, CHILD, TokenOrigin::Parent(id(LOGIN))), None);
+    cluster
+}
+
+fn works(state: &State, number: u16) -> bool {
+    state.access_token(&id(number)).is_some_and(|row| state.access_token_rejection(row, state.time()).is_none())
+}
+
+fn working(cluster: &Cluster) -> Vec<u16> {
+    [SECRET_ID, FIXED_TOKEN, LOGIN, CHILD].into_iter().filter(|number| works(&cluster.state, *number)).collect()
+}
+
+fn revoke(cluster: &mut Cluster, number: u16) {
+    cluster.execute(AccessTokenCommand::Revoke { id: id(number) }).expect("revokes");
+}
+
+#[test]
+fn renewal_stops_at_the_maximum_and_a_child_ends_with_its_parent() {
+    let mut cluster = populated();
+    let holder = workload(&cluster);
+    let renew = |cluster: &mut Cluster, number, seconds| {
+        let command = AccessTokenCommand::Renew { id: id(number), ttl: Some(Millis::from_secs(seconds)) };
+        cluster.execute_as(holder.clone(), command).reply.ok()?;
+        cluster.state.access_token(&id(number)).map(|row| row.grant.expires)
+    };
+    assert_eq!(renew(&mut cluster, LOGIN, 1), Some(at(60)), "shortening would need a fence");
+    assert_eq!(renew(&mut cluster, LOGIN, 70), Some(at(70)));
+    assert_eq!(renew(&mut cluster, CHILD, 500), Some(at(100)));
+    assert_eq!(renew(&mut cluster, FIXED_TOKEN, 500), None);
+    let grandchild = renewable(&mut cluster, holder.clone(), 9, TokenOrigin::Parent(id(CHILD)));
+    assert_eq!(grandchild, Some(Reason::TokenRejected));
+    assert_eq!(renewable(&mut cluster, root(), 9, TokenOrigin::Parent(id(LOGIN))), Some(Reason::TokenRejected));
+
+    jump_to(&mut cluster, at(70));
+    assert_eq!(working(&cluster), [SECRET_ID, FIXED_TOKEN]);
+    assert_eq!(renew(&mut cluster, LOGIN, 10), None, "an expired token stays expired");
+}
+
+#[test]
+fn revoked_secret_id_ends_its_logins_and_cannot_be_imported_again() {
+    let mut cluster = populated();
+    let revision = cluster.state.global_revision();
+    revoke(&mut cluster, SECRET_ID);
+    assert_eq!(working(&cluster), [FIXED_TOKEN]);
+    assert!(cluster.state.global_revision() > revision);
+
+    jump_to(&mut cluster, at(60).after(ACCESS_TOKEN_RETENTION));
+    cluster.execute(secret(&cluster, 9, TokenOrigin::FixedToken)).expect("prunes the old rows");
+    assert_eq!(cluster.state.access_token(&id(LOGIN)), None);
+    let again = secret(&cluster, SECRET_ID, TokenOrigin::SecretId { is_imported: true });
+    assert_eq!(refusal_reason(cluster.execute(again)), Some(Reason::AlreadyExists));
+}
+
+#[test]
+fn quarantine_suspends_every_credential_of_a_login_role() {
+    let mut cluster = populated();
+    let spiffe_id = workload(&cluster).to_string();
+    cluster.execute(revocation_command(&spiffe_id, RevocationAction::Quarantine)).expect("quarantines");
+    assert_eq!(working(&cluster), []);
+    cluster.execute(secret(&cluster, 9, TokenOrigin::FixedToken)).expect("a secret can be replaced meanwhile");
+    cluster.execute(revocation_command(&spiffe_id, RevocationAction::ReleaseQuarantine)).expect("releases");
+    assert_eq!(working(&cluster), [SECRET_ID, FIXED_TOKEN, LOGIN, CHILD]);
+}
+
+#[test]
+fn narrowing_a_role_or_its_issuer_ends_its_logins() {
+    let role = |accounts: &[&str]| {
+        let service_accounts = accounts.iter().map(ToString::to_string).collect();
+        let conditions = JwtConditions { service_accounts, ..JwtConditions::default() };
+        settings(Some(LoginJwts { issuer: corp(), conditions, is_default: false }))
+    };
+    let log_in = |cluster: &mut Cluster, number| {
+        let (holder, user) = (workload(cluster), UserId::new(corp(), "job").expect("valid name"));
+        let origin = TokenOrigin::JwtLogin { user, authentication: Box::default() };
+        assert_eq!(renewable(cluster, holder, number, origin), None);
+    };
+    let mut cluster = cluster_with_issuer();
+    set(&mut cluster, role(&["pay/a"]));
+    log_in(&mut cluster, 1);
+    set(&mut cluster, role(&["pay/a", "pay/b"]));
+    assert!(works(&cluster.state, 1));
+    set(&mut cluster, role(&["pay/b"]));
+    assert!(!works(&cluster.state, 1));
+
+    log_in(&mut cluster, 2);
+    let mut issuer = Box::new(cluster.state.issuer(&corp()).expect("exists").issuer.clone());
+    issuer.required_claims.push("org=acme".to_owned());
+    cluster.execute(IssuerCommand::Set { name: corp(), issuer }).expect("sets the issuer");
+    assert!(!works(&cluster.state, 2));
+    cluster.execute(IssuerCommand::Delete { name: corp() }).expect("deletes the issuer");
+    assert_eq!(cluster.state.selected_login_role("approle", "id"), None);
+}
+
+#[test]
+fn restore_ends_role_logins_and_revives_no_secret() {
+    type Change = fn(&mut Cluster);
+    let cases: [(Change, &[u16]); 6] = [
+        (|_| (), &[SECRET_ID, FIXED_TOKEN]),
+        (|cluster| revoke(cluster, SECRET_ID), &[FIXED_TOKEN]),
+        (|cluster| revoke(cluster, FIXED_TOKEN), &[SECRET_ID]),
+        (|cluster| assert!(cluster.execute(LoginRoleCommand::Delete { name: app() }).is_ok()), &[]),
+        (
+            |cluster| set(cluster, LoginRoleSettings { token_max_ttl: Millis::from_hours(1), ..settings(None) }),
+            &[SECRET_ID, FIXED_TOKEN],
+        ),
+        (
+            |cluster| {
+                let allowed_ip_ranges = vec![ca::pki::IpRange::parse("10.0.0.0/8").expect("valid range")];
+                set(cluster, LoginRoleSettings { allowed_ip_ranges, ..settings(None) });
+            },
+            &[],
+        ),
+    ];
+    for (number, (change, expected)) in cases.into_iter().enumerate() {
+        let mut cluster = populated();
+        let backup = cluster.state.clone();
+        change(&mut cluster);
+        let restored = open_next_generation(reconcile(&backup, build_journal(&cluster.state, cluster.index)), 0x77);
+        assert_eq!(working(&restored), expected, "case {number}");
+    }
+    let without_journal = open_next_generation(populated().state.reconcile_with_journals(&[]).expect("own"), 0x77);
+    let is_revoked = |number| without_journal.state.access_token(&id(number)).is_some_and(|row| row.revoked.is_some());
+    assert!(is_revoked(SECRET_ID) && is_revoked(FIXED_TOKEN));
+}
+
+#[test]
+fn revoking_an_operator_lists_its_login_roles_and_revokes_their_secrets() {
+    let mut cluster = cluster_with_issuer();
+    let (name, eve) = (OperatorName::parse("eve").expect("valid name"), Principal::parse("operators/eve"));
+    let enroll = OperatorCommand::Enroll { name: name.clone(), spki: SpkiHash([0x61; 32]), expires: at(86_400) };
+    cluster.execute(enroll).expect("enrolls");
+    let eve = eve.expect("valid principal");
+    let role = LoginRoleCommand::Set { name: app(), settings: Box::new(settings(None)) };
+    cluster.execute_as(eve.clone(), role).reply.expect("sets the role");
+    cluster.execute_as(eve, secret(&cluster, 1, TokenOrigin::FixedToken)).reply.expect("creates");
+    cluster.execute(secret(&cluster, 2, TokenOrigin::FixedToken)).expect("creates");
+    let kinds =
+        |state: &State| state.remaining_access(&name).items.iter().map(|row| row.item.kind()).collect::<Vec<_>>();
+    assert_eq!(kinds(&cluster.state), ["login-role", "login-secret"]);
+
+    cluster.execute(OperatorCommand::EnsureRevoked { name: name.clone(), with_secrets: true }).expect("revokes");
+    assert_eq!(kinds(&cluster.state), ["login-role"]);
+    assert_eq!([1, 2].map(|number| works(&cluster.state, number)), [false, true]);
+}
+
+#[test]
+fn limit_evicts_the_stalest_token_of_an_operator_but_not_of_a_fleet() {
+    let mut cluster = populated();
+    let root_key = cluster.state.operator(&OperatorName::parse("root").expect("valid name")).expect("exists").spki;
+    let (holder, count) = (workload(&cluster), ACCESS_TOKENS_PER_PRINCIPAL_MAX as u16);
+    for number in 0..=count {
+        if number == count {
+            jump_to(&mut cluster, at(1));
+            cluster.execute(AccessTokenCommand::Renew { id: id(1_000), ttl: None }).expect("renews");
+        }
+        assert_eq!(renewable(&mut cluster, root(), 1_000 + number, TokenOrigin::Key(root_key)), None);
+        let origin = TokenOrigin::SecretIdLogin(id(SECRET_ID));
+        assert_eq!(renewable(&mut cluster, holder.clone(), 2_000 + number, origin), None);
+    }
+    let evicted = (1_000..=1_000 + count).chain(2_000..=2_000 + count).filter(|number| !works(&cluster.state, *number));
+    assert_eq!(evicted.collect::<Vec<_>>(), [1_001]);
+}

@@ -64,6 +64,15 @@ impl RequestedKey {
         Ok(key)
     }
 
+    /// Wraps the public half of a key pair that the caller generated, which needs no proof of possession.
+    ///
+    /// # Errors
+    /// Fails if `spki` is not a DER SubjectPublicKeyInfo.
+    pub fn from_generated(spki: &[u8]) -> Result<Self, CaError> {
+        let (_, spki) = SubjectPublicKeyInfo::from_der(spki).map_err(|error| CaError::Parse(error.to_string()))?;
+        Ok(Self::new(&spki))
+    }
+
     /// Returns the key as a DER SubjectPublicKeyInfo.
     #[must_use]
     pub fn spki_der(&self) -> &[u8] {
@@ -139,12 +148,22 @@ impl RequestedKey {
 
     pub(crate) fn is_supported(&self) -> bool {
         match self.kind {
-            KeyKind::Rsa | KeyKind::RsaPss => rsa_components(&self.plain_spki()).is_some_and(|(modulus, _)| {
-                let leading_zero_bits = modulus.first().map_or(0, |first| first.leading_zeros() as usize);
-                RSA_BITS.contains(&(8 * modulus.len() - leading_zero_bits))
-            }),
+            KeyKind::Rsa | KeyKind::RsaPss => RSA_BITS.contains(&self.bits()),
             KeyKind::P256 | KeyKind::P384 | KeyKind::P521 | KeyKind::Ed25519 => true,
             KeyKind::Other => false,
+        }
+    }
+
+    /// Returns the size of the RSA modulus or of the curve, or 0 if the key is malformed.
+    pub(crate) fn bits(&self) -> usize {
+        match self.kind {
+            KeyKind::Rsa | KeyKind::RsaPss => rsa_components(&self.plain_spki()).map_or(0, |(modulus, _)| {
+                8 * modulus.len() - modulus.first().map_or(0, |first| first.leading_zeros() as usize)
+            }),
+            KeyKind::P256 | KeyKind::Ed25519 => 256,
+            KeyKind::P384 => 384,
+            KeyKind::P521 => 521,
+            KeyKind::Other => 0,
         }
     }
 }

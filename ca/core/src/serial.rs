@@ -62,6 +62,15 @@ impl Serial {
         bytes.try_into().ok().map(Self)
     }
 
+    /// Converts the contents of a DER INTEGER, as another CA may have chosen it. Returns `None` unless it is positive
+    /// and fits in 20 bytes.
+    #[must_use]
+    pub fn from_integer(integer: &[u8]) -> Option<Self> {
+        let digits: Vec<u8> = integer.iter().copied().skip_while(|digit| *digit == 0).collect();
+        let padded = [vec![0; 20_usize.checked_sub(digits.len())?], digits].concat();
+        Self::from_bytes(&padded).filter(|serial| *serial != Self::MIN && integer.first() < Some(&0x80))
+    }
+
     /// Parses 40 lowercase hexadecimal digits.
     #[must_use]
     pub fn from_hex(text: &str) -> Option<Self> {
@@ -111,6 +120,14 @@ mod tests {
     fn serials_are_positive_with_fixed_length() {
         assert_eq!(Serial::from_random([0; 32]).to_hex(), format!("40{}", "00".repeat(19)));
         assert_eq!(Serial::from_random([0xff; 32]).to_hex(), format!("7f{}", "ff".repeat(19)));
+    }
+
+    #[test]
+    fn serials_of_other_cas_are_padded() {
+        assert_eq!(Serial::from_integer(&[0, 0x80, 1]).map(Serial::to_hex), Some(format!("{:040x}", 0x8001)));
+        for invalid in [[].as_slice(), &[0], &[0x80, 1], &[1; 21]] {
+            assert_eq!(Serial::from_integer(invalid), None, "{invalid:?}");
+        }
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! The CRLs of the certificate issuers. Every node with a lease signs them from its own state, and caches them until
 //! their contents change (`docs/spec/pki.md`).
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
 use std::sync::Arc;
 
@@ -190,12 +190,18 @@ fn sign(
     // therefore check a certificate with the CRL of another version.
     let since = this_update.before(CRL_EXPIRED_RETENTION);
     let listed = issuer.versions.values().flat_map(|version| state.revoked_certificates(&version.key.id, since));
-    let revoked = listed.filter_map(|(serial, certificate)| {
+    let listed = listed.filter_map(|(serial, certificate)| {
         let revocation = certificate.revocation?;
         // Java ignores an entry until its date.
-        let revoked_at = revocation.at.before(SVID_BACKDATE).min(this_update);
-        Some(RevokedCertificate { serial, revoked_at, reason: revocation.reason })
+        Some((serial, revocation.at.before(SVID_BACKDATE), revocation.reason))
     });
+    let imported = issuer.versions.values().flat_map(|version| state.imported_revocations(&version.key.id));
+    let imported = imported.map(|(serial, revocation)| (*serial, revocation.at, revocation.reason));
+    // A certificate that was revoked before the import can have been revoked here too.
+    let mut seen = BTreeSet::new();
+    let revoked = imported.chain(listed).filter(|(serial, ..)| seen.insert(*serial));
+    let revoked =
+        revoked.map(|(serial, at, reason)| RevokedCertificate { serial, revoked_at: at.min(this_update), reason });
     let next_update = this_update.after(issuer.settings.crl_lifetime);
     let contents = CrlContents { number, this_update, next_update, revoked: revoked.collect() };
     let chain = row.chain.as_ref().ok_or_else(|| log_internal("a pending issuer version has no CRL"))?;

@@ -1,6 +1,6 @@
 //! The feature's RPCs. One line here gives an RPC its gRPC method, its HTTP route and its forwarding.
 
-use kernel::pipeline::operation::{Operation, mutation, query, relayed, server_streaming};
+use kernel::pipeline::operation::{Operation, custom, mutation, query, relayed, server_streaming};
 use proto::ca::v1 as ca;
 
 #[rustfmt::skip]
@@ -69,7 +69,7 @@ pub(crate) static OPERATIONS: &[Operation] = &[
     query::<_, ca::ListCertificateProfilesRequest>().http("GET /v1/{parent=namespaces/*}/certificateProfiles"),
     query::<_, ca::GetCertificateProfileRequest>().http("GET /v1/{name=namespaces/*/certificateProfiles/*}"),
     mutation::<_, ca::DeleteCertificateProfileRequest>().http("DELETE /v1/{name=namespaces/*/certificateProfiles/*}"),
-    mutation::<_, ca::CreateCertificateRequest>().http("POST /v1/{profile=namespaces/*/certificateProfiles/*}:issue"),
+    custom::<_, ca::CreateCertificateRequest>().http("POST /v1/{profile=namespaces/*/certificateProfiles/*}:issue").forwards::<_, ca::CreateCertificateRequest>(),
     query::<_, ca::ListCertificatesRequest>().http("GET /v1/{parent=namespaces/*}/certificates"),
     query::<_, ca::GetCertificateRequest>().http("GET /v1/{name=namespaces/*/certificates/*}"),
     mutation::<_, ca::RevokeCertificateRequest>().http("POST /v1/{parent=namespaces/*}/certificates:revoke"),

@@ -20,8 +20,15 @@ pub(crate) fn command(rng: &mut Rng, view: &State, namespace: NamespaceName) -> 
     let Some(issuer) = view.certificate_issuer(&name) else {
         let subject = valid(Subject::parse("CN=Corp"));
         let settings = CertificateIssuerSettings { url: None, crl_lifetime: CRL_LIFETIME_DEFAULT };
-        return CertificateIssuerCommand::Create { name, subject, settings, key: key(rng), chain: Some(chain(now)) }
-            .into();
+        return CertificateIssuerCommand::Create {
+            name,
+            subject,
+            settings,
+            key: key(rng),
+            chain: Some(chain(now)),
+            imported_crl: None,
+        }
+        .into();
     };
     if view.certificate_profile(&namespace, &profile).is_none() && view.namespace(&namespace).is_some() {
         let spec = Box::new(Profile { ip_ranges: vec![valid(IpRange::parse("127.0.0.0/8"))], ..Profile::default() });

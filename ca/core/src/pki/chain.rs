@@ -123,7 +123,7 @@ impl Chain {
     }
 
     /// Checks that the chain allows the profile's usages, DNS suffixes and IP ranges. A part of a suffix or range may
-    /// be excluded: [`Chain::check_names`] refuses those names at issuance.
+    /// be excluded, and so may all of a `/0` range: [`Chain::check_names`] refuses those names at issuance.
     ///
     /// # Errors
     /// Returns `InvalidArgument` with the setting and the certificate that forbids it.
@@ -133,7 +133,7 @@ impl Chain {
         for certificate in self.parse()? {
             let constraints = &certificate.constraints;
             let suffix = profile.dns_suffixes.iter().find(|suffix| !constraints.allows_suffix(suffix));
-            let range = profile.ip_ranges.iter().find(|range| !constraints.allows_range(range.0));
+            let range = profile.ip_ranges.iter().find(|range| !range.is_any() && !constraints.allows_range(range.0));
             if let Some(forbidden) = suffix.map(ToString::to_string).or_else(|| range.map(ToString::to_string)) {
                 return Err(invalid(format!(
                     "the name constraints of {} do not allow `{forbidden}` ({constraints}): remove it from the \

@@ -1,11 +1,14 @@
 //! Certificate revocation lists (RFC 5280 §5).
 
 use serde::{Deserialize, Serialize};
+use types::limits::IMPORTED_CRL_ENTRIES_MAX;
 use types::{Refusal, Time};
+use x509_parser::prelude::{CertificateRevocationList, FromDer};
 
+use super::path::CaCertificate;
 use super::{Chain, IssuerKey, der, excerpt, invalid};
-use crate::parsed::encode_tlv;
-use crate::{CaError, Serial};
+use crate::parsed::{encode_tlv, time_from_seconds};
+use crate::{CaError, RequestedKey, Serial};
 
 /// Why a certificate was revoked: the reasons of RFC 5280 §5.3.1 that are permanent and apply to leaves.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
@@ -71,6 +74,47 @@ pub fn sign_crl(key: &IssuerKey, chain: &Chain, contents: &CrlContents) -> Resul
         &entries,
         &encode_tlv(der::constructed(0), &extensions),
     ]))
+}
+
+/// Returns the entries of a CRL, in PEM or DER, that the chain's issuer signed elsewhere. An unsupported reason becomes
+/// `Unspecified`, so a certificate that was on hold stays revoked.
+///
+/// # Errors
+/// Returns `InvalidArgument` unless the CRL is authentic, current and complete.
+pub fn read_crl(file: &[u8], chain: &Chain, now: Time) -> Result<Vec<RevokedCertificate>, Refusal> {
+    let refuse = |problem: &str| invalid(format!("invalid CRL: {problem}"));
+    let der = match pem::parse_many(file).as_deref() {
+        Ok([block]) => block.contents().to_vec(),
+        _ => file.to_vec(),
+    };
+    let Ok(([], crl)) = CertificateRevocationList::from_der(&der) else {
+        return Err(refuse("it is not one CRL in PEM or DER format; pass the CA's current CRL, even if it is empty"));
+    };
+    let issuer = CaCertificate::parse(chain.certificate()).map_err(invalid)?;
+    let key = RequestedKey::new(issuer.x509.public_key());
+    if key.verify(&der, crl.tbs_cert_list.as_ref(), &crl.signature_algorithm, &crl.signature_value.data) != Some(true) {
+        return Err(refuse(&format!("{} did not sign it; pass that CA's own CRL", issuer.label())));
+    }
+    if crl.next_update().is_some_and(|next| time_from_seconds(next.timestamp()) < now) {
+        return Err(refuse("it has expired, so it may lack revocations; have the CA sign a new one"));
+    }
+    // Delta, partitioned and indirect CRLs are marked with critical extensions (RFC 5280 §5.2.4 and §5.2.5).
+    if crl.extensions().iter().any(|extension| extension.critical) {
+        return Err(refuse("it has a critical extension, so it may be partial; pass the complete CRL"));
+    }
+    if crl.iter_revoked_certificates().count() > IMPORTED_CRL_ENTRIES_MAX {
+        return Err(refuse(&format!(
+            "it has more than {IMPORTED_CRL_ENTRIES_MAX} entries; have the CA remove the expired certificates"
+        )));
+    }
+    let entries = crl.iter_revoked_certificates().map(|entry| {
+        let serial = Serial::from_integer(entry.raw_serial());
+        let serial = serial.ok_or_else(|| refuse("a serial number is not positive, or has more than 20 bytes"))?;
+        let reason = entry.reason_code().and_then(|(_, code)| RevocationReason::from_code(code.0));
+        let revoked_at = time_from_seconds(entry.revocation_date.timestamp());
+        Ok(RevokedCertificate { serial, revoked_at, reason: reason.unwrap_or_default() })
+    });
+    entries.collect()
 }
 
 /// Encodes a DER CRL as PEM.

@@ -11,7 +11,7 @@ use crate::parsed::{key_kind, time_from_seconds};
 /// The fields of a certificate.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct CertificateInfo {
-    /// The serial number, if it has 20 bytes like those of Chancery's certificates.
+    /// The serial number, if it is positive and has at most 20 bytes.
     pub serial: Option<Serial>,
     /// The subject as text, with the attributes in the order of their encoding.
     pub subject: String,
@@ -46,7 +46,7 @@ pub fn inspect(der: &[u8]) -> Result<CertificateInfo, Refusal> {
         }
     }
     Ok(CertificateInfo {
-        serial: Serial::from_bytes(certificate.raw_serial()),
+        serial: Serial::from_integer(certificate.raw_serial()),
         subject: certificate.subject().to_string(),
         issuer: certificate.issuer().to_string(),
         names,

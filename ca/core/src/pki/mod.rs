@@ -21,7 +21,7 @@ mod subject;
 mod tests;
 
 pub use chain::Chain;
-pub use crl::{CrlContents, RevocationReason, RevokedCertificate, crl_pem, sign_crl};
+pub use crl::{CrlContents, RevocationReason, RevokedCertificate, crl_pem, read_crl, sign_crl};
 pub use inspect::{CertificateInfo, inspect};
 pub use key::{IssuerKey, IssuerKeyType};
 pub use leaf::{IssuerUrls, Leaf, LeafRequest, check_issuance, issue};

@@ -123,6 +123,12 @@ impl IpRange {
         self.0.contains(&address.to_canonical())
     }
 
+    /// Returns true for `0.0.0.0/0` and `::/0`. They allow whatever no other rule forbids, and claim no address.
+    #[must_use]
+    pub fn is_any(&self) -> bool {
+        self.0.prefix_len() == 0
+    }
+
     /// Returns true if every address of `other` is in this range.
     #[must_use]
     pub fn encloses(&self, other: Self) -> bool {

@@ -3,7 +3,10 @@
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
-use types::limits::{CERTIFICATE_NAMES_MAX, LEAF_TTL_DEFAULT, LEAF_TTL_MAX, LEAF_TTL_MIN, PROFILE_RULES_MAX};
+use types::limits::{
+    CERTIFICATE_NAMES_MAX, DNS_NAME_BYTES_MAX, LEAF_TTL_DEFAULT, LEAF_TTL_MAX, LEAF_TTL_MIN, PROFILE_RULES_MAX,
+    UNSTORED_LEAF_TTL_MAX, VAULT_NAME_BYTES_MAX, VAULT_ROLE_BYTES_MAX,
+};
 use types::{Millis, Reason, Refusal};
 
 use super::{CertificateName, IpRange, Subject, invalid};
@@ -32,6 +35,21 @@ pub struct Profile {
     /// The attributes of every certificate's subject apart from its common name, such as `OU=Payments,O=Example`.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub subject: String,
+    /// If there are any, a DNS name must also match one of these. `*` matches any characters, including dots.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub dns_patterns: Vec<String>,
+    /// The smallest RSA modulus or elliptic curve, in bits.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub min_key_bits: Option<u32>,
+    /// Whether short-lived certificates are left out of the inventory.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub skip_inventory: bool,
+    /// The profile's name as a role of the Vault-compatible API, or empty.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub vault_name: String,
+    /// That role's options as JSON, or empty. Only the Vault-compatible API reads them.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub vault_settings: String,
 }
 
 /// An extended key usage.
@@ -67,6 +85,11 @@ impl Default for Profile {
             max_ttl: LEAF_TTL_MAX,
             acme: false,
             subject: String::new(),
+            dns_patterns: Vec::new(),
+            min_key_bits: None,
+            skip_inventory: false,
+            vault_name: String::new(),
+            vault_settings: String::new(),
         }
     }
 }
@@ -95,10 +118,26 @@ impl Profile {
             format!("the maximum lifetime must be between {LEAF_TTL_MIN} and {LEAF_TTL_MAX}")
         } else if !(LEAF_TTL_MIN..=self.max_ttl).contains(&self.default_ttl) {
             format!("the default lifetime must be between {LEAF_TTL_MIN} and the maximum lifetime, {}", self.max_ttl)
+        } else if self.dns_patterns.len() > PROFILE_RULES_MAX || !self.dns_patterns.iter().all(|text| is_pattern(text))
+        {
+            format!("use at most {PROFILE_RULES_MAX} DNS patterns of letters, digits, hyphens, dots and `*`")
+        } else if self.min_key_bits.is_some_and(|bits| bits > self.key_bits_max()) {
+            "a minimum key size needs the single key type rsa, with at most 8192 bits, or ecdsa, with at most 521"
+                .to_owned()
+        } else if self.vault_name.len() > VAULT_NAME_BYTES_MAX || !self.vault_name.bytes().all(is_role_name_byte) {
+            format!("its Vault name must have at most {VAULT_NAME_BYTES_MAX} letters, digits and `-_.`")
+        } else if self.vault_settings.len() > VAULT_ROLE_BYTES_MAX {
+            format!("its Vault settings must have at most {VAULT_ROLE_BYTES_MAX} bytes")
         } else {
             return Subject::parse_for_profile(&self.subject).map(drop);
         };
         Err(invalid(format!("invalid certificate profile: {problem}")))
+    }
+
+    /// Returns whether a certificate with this lifetime, or else the default one, is left out of the inventory.
+    #[must_use]
+    pub fn skips_inventory(&self, ttl: Option<Millis>) -> bool {
+        self.skip_inventory && ttl.unwrap_or(self.default_ttl) <= UNSTORED_LEAF_TTL_MAX
     }
 
     /// Returns the text for [`Self::subject`] in its canonical spelling.
@@ -125,8 +164,12 @@ impl Profile {
                 CertificateName::Ip(address) if self.ip_ranges.iter().any(|range| range.contains(*address)) => continue,
                 CertificateName::Ip(_) => "it is in none of the profile's IP ranges",
                 CertificateName::Wildcard(_) if !self.allow_wildcards => "the profile does not allow wildcards",
-                _ if self.dns_suffixes.iter().any(|suffix| name.is_under(suffix)) => continue,
-                _ => "it is under none of the profile's DNS suffixes",
+                _ if !self.dns_suffixes.iter().any(|suffix| name.is_under(suffix)) => {
+                    "it is under none of the profile's DNS suffixes"
+                }
+                _ if self.dns_patterns.is_empty() => continue,
+                _ if self.dns_patterns.iter().any(|pattern| matches_pattern(pattern, &name.to_string())) => continue,
+                _ => "it matches none of the profile's DNS patterns",
             };
             let message = format!("cannot issue `{name}`: {problem}; use another name or profile");
             return Err(Refusal::new(Reason::PermissionDenied, message));
@@ -134,16 +177,28 @@ impl Profile {
         Ok(())
     }
 
-    /// Checks that the profile allows the key's type.
+    /// Checks that the profile allows the key's type and size.
     ///
     /// # Errors
     /// Returns `InvalidArgument` with the allowed types.
     pub fn check_key(&self, key: &RequestedKey) -> Result<(), Refusal> {
         if LeafKeyType::from_kind(key.kind()).is_some_and(|key_type| self.key_types.contains(&key_type)) {
-            return Ok(());
+            return match self.min_key_bits.filter(|bits| key.bits() < *bits as usize) {
+                Some(bits) => Err(invalid(format!("the profile does not allow this key: use at least {bits} bits"))),
+                None => Ok(()),
+            };
         }
         let allowed: Vec<_> = self.key_types.iter().map(|key_type| key_type.as_str()).collect();
         Err(invalid(format!("the profile does not allow this type of key: use {}", allowed.join(" or "))))
+    }
+
+    /// Returns the highest valid [`Self::min_key_bits`]. Sizes of different key types cannot be compared.
+    fn key_bits_max(&self) -> u32 {
+        match self.key_types.as_slice() {
+            [LeafKeyType::Rsa] => 8_192,
+            [LeafKeyType::Ecdsa] => 521,
+            _ => 0,
+        }
     }
 }
 
@@ -195,6 +250,24 @@ impl std::fmt::Display for LeafKeyType {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(self.as_str())
     }
+}
+
+fn is_pattern(text: &str) -> bool {
+    (1..=DNS_NAME_BYTES_MAX).contains(&text.len())
+        && text.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-' | b'.' | b'*'))
+}
+
+const fn is_role_name_byte(byte: u8) -> bool {
+    byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.')
+}
+
+/// Matches the parts between the pattern's stars from left to right. Only a star matches the `*` of a wildcard name,
+/// so the pattern also matches every host that the wildcard covers.
+fn matches_pattern(pattern: &str, name: &str) -> bool {
+    let mut parts = pattern.split('*');
+    let Some(rest) = parts.next().and_then(|first| name.strip_prefix(first)) else { return false };
+    let Some(last) = parts.next_back() else { return rest.is_empty() };
+    parts.try_fold(rest, |rest, part| Some(rest.split_once(part)?.1)).is_some_and(|rest| rest.ends_with(last))
 }
 
 fn repeats<T: Ord>(items: &[T]) -> bool {

@@ -32,7 +32,7 @@ impl CertificateRequest {
     pub fn from_csr(der: &[u8]) -> Result<Self, Refusal> {
         let key = RequestedKey::from_csr(der)?;
         let (names, common_name) = parse_names(der, true)?;
-        Ok(Self { key, names, common_name })
+        Ok(Self { key, names: or_common_name(names, common_name.clone()), common_name })
     }
 
     /// Like [`Self::from_csr`], for a certificate that gets `names` instead of the CSR's names, whatever those are.
@@ -50,11 +50,23 @@ impl CertificateRequest {
     /// # Errors
     /// Fails like [`Self::from_csr`], except that the key and the signature are not checked.
     pub fn unverified_names(der: &[u8]) -> Result<Vec<CertificateName>, Refusal> {
-        parse_names(der, true).map(|(names, _)| names)
+        parse_names(der, true).map(|(names, common_name)| or_common_name(names, common_name))
+    }
+
+    /// Like [`Self::unverified_names`], but returns the subject alternative names and the common name separately.
+    ///
+    /// # Errors
+    /// Fails like [`Self::unverified_names`].
+    pub fn unverified_parts(der: &[u8]) -> Result<(Vec<CertificateName>, Option<CertificateName>), Refusal> {
+        parse_names(der, true)
     }
 }
 
-/// Checks the extensions, and returns the names and the common name if `uses_names` is set.
+fn or_common_name(names: Vec<CertificateName>, common_name: Option<CertificateName>) -> Vec<CertificateName> {
+    if names.is_empty() { common_name.into_iter().collect() } else { names }
+}
+
+/// Checks the extensions, and returns the alternative names and the common name if `uses_names` is set.
 fn parse_names(der: &[u8], uses_names: bool) -> Result<(Vec<CertificateName>, Option<CertificateName>), Refusal> {
     let refuse = |problem: &str| invalid(format!("invalid certificate request: {problem}"));
     if der.len() > CSR_BYTES_MAX {
@@ -99,8 +111,5 @@ fn parse_names(der: &[u8], uses_names: bool) -> Result<(Vec<CertificateName>, Op
         }
         parsed => parsed.and_then(|(_, name)| name.ok()),
     };
-    if names.is_empty() {
-        names.extend(common_name.clone());
-    }
     Ok((names, common_name))
 }

@@ -10,7 +10,7 @@ use crate::DnsName;
 /// The names that belong to one namespace, to the other namespaces and to the cluster.
 ///
 /// A DNS name belongs to the namespaces that have the longest suffix that matches it. An IP address belongs to
-/// those that have the narrowest range that contains it.
+/// those that have the narrowest range that contains it, unless that range is `/0`.
 #[derive(Clone, Default, Debug)]
 pub struct NameScope {
     /// The DNS suffixes that are granted to the namespace.
@@ -74,7 +74,7 @@ impl NameScope {
                 let narrowest = |ranges: &[IpRange]| {
                     ranges.iter().filter(|range| range.contains(*address)).map(|range| range.0.prefix_len()).max()
                 };
-                narrowest(&self.foreign_ranges) > narrowest(&self.granted_ranges)
+                narrowest(&self.foreign_ranges).unwrap_or(0) > narrowest(&self.granted_ranges).unwrap_or(0)
             }
         }
     }

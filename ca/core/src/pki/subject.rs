@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 use types::Refusal;
 use types::limits::ISSUER_SUBJECT_BYTES_MAX;
+use x509_parser::prelude::{FromDer, X509Certificate};
 
 use super::der::{self, IA5_STRING, PRINTABLE_STRING, UTF8_STRING};
 use super::{excerpt, invalid};
@@ -25,6 +26,19 @@ impl Subject {
             return Err(invalid("invalid subject: it has no CN; use the form `CN=Example Issuing CA,O=Example,C=US`"));
         }
         Ok(subject)
+    }
+
+    /// Returns the supported attributes of a DER certificate's subject, or `None` if they are not a valid subject.
+    #[must_use]
+    pub fn from_certificate(der: &[u8]) -> Option<Self> {
+        let (_, certificate) = X509Certificate::from_der(der).ok()?;
+        let attributes = certificate.subject().iter_attributes().filter_map(|attribute| {
+            let kind = ATTRIBUTE_TYPES.iter().find(|kind| kind.oid == attribute.attr_type().as_bytes())?;
+            parse_attribute(&format!("{}={}", kind.name, attribute.as_str().ok()?)).ok()
+        });
+        let mut attributes: Vec<_> = attributes.collect();
+        attributes.reverse();
+        Self::parse(&Self(attributes).to_string()).ok()
     }
 
     /// Parses the attributes that a profile adds to each certificate's common name. The text may be empty.

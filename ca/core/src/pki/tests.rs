@@ -102,7 +102,8 @@ fn profile_must_fit_the_chain() {
     };
     assert!(fits("example.org example.net", "10.0.0.0/8"));
     assert!(!fits("org", "10.0.0.0/8") && !fits("hr.example.org", "10.0.0.0/8"));
-    assert!(!fits("example.org", "10.9.1.0/24") && !fits("example.org", "0.0.0.0/0"));
+    assert!(!fits("example.org", "10.9.1.0/24") && !fits("example.org", "0.0.0.0/1"));
+    assert!(fits("example.org", "0.0.0.0/0"));
 
     let server_only = chain("server-only root");
     assert_eq!(server_only.check_profile(&profile()), Ok(()));
@@ -308,6 +309,47 @@ fn crl_lists_serials_and_reasons() {
 
     let other = IssuerKey::generate(IssuerKeyType::EcdsaP256).expect("generates");
     assert!(matches!(sign_crl(&other, &chain, &contents), Err(CaError::KeyMismatch)));
+}
+
+#[test]
+fn imported_crl_must_be_authentic_and_current() {
+    let short_serial = Serial::from_integer(&[0, 0x80]).expect("valid serial number");
+    let entry = |serial, reason| RevokedCertificate { serial, revoked_at: NOW, reason };
+    let revoked =
+        vec![entry(short_serial, RevocationReason::Unspecified), entry(serial(2), RevocationReason::Superseded)];
+    let contents = CrlContents { number: 1, this_update: NOW, next_update: NOW.after(LEAF_TTL_MAX), revoked };
+    let chain = chain("issuer policy root");
+    let mut der = sign_crl(&issuer_key(), &chain, &contents).expect("signs");
+    for file in [der.clone(), crl_pem(&der).into_bytes()] {
+        assert_eq!(read_crl(&file, &chain, NOW).as_ref(), Ok(&contents.revoked));
+    }
+    let problem = |file: &[u8], now| read_crl(file, &chain, now).expect_err("invalid").message;
+    assert!(problem(&der, contents.next_update.after(Millis(1))).contains("expired"));
+    assert!(problem(&der[..der.len() - 1], NOW).contains("not one CRL"));
+    *der.last_mut().expect("a signature") ^= 1;
+    assert!(problem(&der, NOW).contains("did not sign"));
+}
+
+#[test]
+fn patterns_and_key_sizes_narrow_a_profile() {
+    let dns_patterns = ["*.a.org", "b.org", "db-*-*x.org", "*.example"].map(str::to_owned).to_vec();
+    let narrow = Profile { dns_patterns, key_types: vec![LeafKeyType::Rsa], min_key_bits: Some(2_048), ..profile() };
+    assert_eq!(narrow.validate(), Ok(()));
+    assert_eq!(narrow.check_names(&names("x.a.org x.y.a.org *.a.org b.org db-1-x.org db-1.2-3x.org 10.0.0.1")), Ok(()));
+    for name in ["a.org", "xa.org", "x.b.org", "*.b.org", "b.org.net", "db-x.org", "x.example"] {
+        assert!(narrow.check_names(&names(name)).is_err(), "{name}");
+    }
+    let key = requested_key("rsa2048");
+    assert_eq!(narrow.check_key(&key), Ok(()));
+    assert!(Profile { min_key_bits: Some(2_049), ..narrow }.check_key(&key).is_err());
+    assert!(Profile { min_key_bits: Some(2_048), ..profile() }.validate().is_err(), "it has two key types");
+}
+
+#[test]
+fn range_of_all_addresses_claims_none() {
+    let scope = |range: &str| NameScope { foreign_ranges: vec![range.parse().expect(range)], ..NameScope::default() };
+    assert_eq!(scope("0.0.0.0/0").check(&names("10.0.0.1")), Ok(()));
+    assert!(scope("0.0.0.0/1").check(&names("10.0.0.1")).is_err());
 }
 
 fn fixture(path: &str) -> Vec<u8> {

@@ -23,6 +23,21 @@ pub fn router(node: &Arc<Node>) -> Router {
     Router::new().route("/pki/{issuer}/{file}", get(serve_file)).with_state(Arc::clone(node))
 }
 
+/// Returns the CRL of one version of an issuer as PEM or DER, for another protocol that serves it without
+/// authentication.
+///
+/// # Errors
+/// Returns `NotFound` if there is no such CRL, and fails if this node has no lease.
+pub async fn read_crl(
+    node: Arc<Node>,
+    name: CertificateIssuerName,
+    version: u32,
+    is_pem: bool,
+) -> Result<Vec<u8>, Refusal> {
+    let crls = crls::current(&*node.unsealed()?, &name, Some(version)).await?;
+    Ok(crls.first().map(|crl| if is_pem { crl.pem.to_vec() } else { crl.der.to_vec() }).unwrap_or_default())
+}
+
 /// A file of one issuer. The numbers are versions.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum File {

@@ -107,6 +107,11 @@ pub(crate) fn profile(
         max_ttl: Some(duration(row.spec.max_ttl)),
         acme: row.spec.acme,
         subject: row.spec.subject.clone(),
+        dns_patterns: row.spec.dns_patterns.clone(),
+        min_key_bits: row.spec.min_key_bits.unwrap_or(0),
+        skip_inventory: row.spec.skip_inventory,
+        vault_name: row.spec.vault_name.clone(),
+        vault_settings: row.spec.vault_settings.clone(),
         etag: etag(state, row.revision),
     }
 }
@@ -132,6 +137,7 @@ pub(crate) fn parse_profile(profile: &wire::PkiProfile) -> Result<Profile, Refus
     let max_ttl = max_ttl.unwrap_or(defaults.max_ttl);
     let default_ttl = profile.default_ttl.as_ref().map(|ttl| parse_duration("default_ttl", ttl)).transpose()?;
     let suffixes = profile.dns_suffixes.iter().map(|text| DnsName::parse_input(text));
+    let patterns = profile.dns_patterns.iter().map(|text| Ok(types::host_name::normalize(text)));
     let spec = Profile {
         dns_suffixes: parse_set("dns_suffixes", suffixes, Vec::new())?,
         allow_wildcards: profile.allow_wildcards,
@@ -142,6 +148,11 @@ pub(crate) fn parse_profile(profile: &wire::PkiProfile) -> Result<Profile, Refus
         max_ttl,
         acme: profile.acme,
         subject: Profile::parse_subject(&profile.subject)?,
+        dns_patterns: parse_set("dns_patterns", patterns, Vec::new())?,
+        min_key_bits: Some(profile.min_key_bits).filter(|bits| *bits > 0),
+        skip_inventory: profile.skip_inventory,
+        vault_name: profile.vault_name.clone(),
+        vault_settings: profile.vault_settings.clone(),
     };
     spec.validate()?;
     Ok(spec)
@@ -172,6 +183,7 @@ pub(crate) fn certificate_summary(state: &State, serial: Serial, row: &Certifica
         certificate: Vec::new(),
         chain: Vec::new(),
         renewed: state.is_certificate_renewed(row),
+        private_key: Vec::new(),
     }
 }
 

@@ -83,7 +83,7 @@ pub(super) async fn run(args: IssueArgs, pki: &Pki, context: &Context) -> Result
         ip_addresses: args.ip.iter().map(ToString::to_string).collect(),
         ttl: args.ttl.map(to_wire_duration),
         validate_only: context.dry_run(),
-        request_id: String::new(),
+        ..CreateCertificateRequest::default()
     };
     let issued = pki.create_certificate(request).await.map_err(|error| {
         let failure =
@@ -96,7 +96,11 @@ pub(super) async fn run(args: IssueArgs, pki: &Pki, context: &Context) -> Result
         let view = IssuedView { certificate: issued.into(), written_to: None };
         return context.print_as(&view, &format!("would issue for {names}, valid until {expiry}"));
     }
-    let hint = format!("the certificate was issued: get it with `chancery pki certificate export {}`", issued.serial);
+    let hint = if issued.name.is_empty() {
+        "the certificate is not in the inventory: request another".to_owned()
+    } else {
+        format!("the certificate was issued: get it with `chancery pki certificate export {}`", issued.serial)
+    };
     write_files(dir, &issued, key.as_ref()).map_err(|failure| failure.hint(hint))?;
     let summary = format!("issued {} for {names}, valid until {expiry} → {}", issued.serial, dir.display());
     context.print_as(&IssuedView { certificate: issued.into(), written_to: Some(dir) }, &summary)
@@ -192,6 +196,11 @@ impl<'a> LocalKey<'a> {
 fn read_key_type(path: &Path) -> Option<CertificateKeyType> {
     let content = Zeroizing::new(std::fs::read(path).ok()?);
     let pkcs8 = crypto::pki_file::private_key(&content).ok()?;
+    detect_key_type(pkcs8.expose())
+}
+
+/// Returns the type of a PKCS#8 private key, if it is one that can be generated.
+pub(super) fn detect_key_type(pkcs8: &[u8]) -> Option<CertificateKeyType> {
     let key_types = [
         CertificateKeyType::EcdsaP256,
         CertificateKeyType::EcdsaP384,
@@ -199,7 +208,7 @@ fn read_key_type(path: &Path) -> Option<CertificateKeyType> {
         CertificateKeyType::Rsa3072,
         CertificateKeyType::Rsa4096,
     ];
-    key_types.into_iter().find(|key_type| CertificateKey::from_pkcs8(*key_type, pkcs8.expose()).is_ok())
+    key_types.into_iter().find(|key_type| CertificateKey::from_pkcs8(*key_type, pkcs8).is_ok())
 }
 
 fn write_files(dir: &Path, issued: &Certificate, key: Option<&LocalKey<'_>>) -> Result<(), Failure> {

@@ -14,6 +14,7 @@ use clap::{Args, Subcommand, ValueEnum};
 use types::{CertificateIssuerName, Millis, Reason};
 
 use super::files::{check_output, print_or_write, to_pem, write_public};
+use super::issuer_import::ImportArgs;
 use super::views::CertificateIssuerView;
 use crate::context::Context;
 use crate::exit::Exit;
@@ -26,7 +27,8 @@ use crate::output::{List, note, printable};
 /// Subcommands of `pki issuer`.
 #[derive(Subcommand, Debug)]
 pub(crate) enum IssuerCommand {
-    /// Create an issuer, and print the certificate request (CSR) for your company's CA to sign
+    /// Create an issuer, and print the certificate request (CSR) for your company's CA to sign; or, with
+    /// --private-key, import an existing CA
     Create(CreateArgs),
     /// Print the CSR of the pending version or, to renew without a new key, of the active version
     Csr(ExportArgs),
@@ -77,8 +79,8 @@ pub(crate) struct CreateArgs {
     #[command(flatten)]
     issuer: NameArg,
     /// Subject of the CA certificate, such as 'CN=Example Issuing CA,O=Example'
-    #[arg(long, value_name = "NAME")]
-    subject: String,
+    #[arg(long, value_name = "NAME", required_unless_present = "private_key")]
+    subject: Option<String>,
     /// Base URL at which clients reach the nodes' /pki/ paths; certificates name their CRL under it
     #[arg(long, value_name = "URL")]
     url: Option<String>,
@@ -87,6 +89,8 @@ pub(crate) struct CreateArgs {
     crl_lifetime: Option<Millis>,
     #[command(flatten)]
     key: KeyArgs,
+    #[command(flatten)]
+    import: ImportArgs,
 }
 
 /// Options for a new version of an issuer.
@@ -148,7 +152,7 @@ pub(crate) enum KeyType {
 }
 
 /// Parses an issuer's short or full name into the full name.
-pub(super) fn parse_issuer(text: &str) -> Result<String, String> {
+pub(crate) fn parse_issuer(text: &str) -> Result<String, String> {
     parse_cluster_scoped_name(text, "certificateIssuers", CertificateIssuerName::parse)
 }
 
@@ -173,10 +177,11 @@ pub(super) async fn run(command: IssuerCommand, context: &Context) -> Result<(),
 
 async fn create(args: CreateArgs, pki: &Pki, context: &Context) -> Result<(), Failure> {
     args.key.out.as_deref().map(check_output).transpose()?;
+    let (imported_type, imported) = args.import.read(context).await?.unzip();
     let issuer = CertificateIssuer {
         name: args.issuer.name,
-        subject: args.subject,
-        key_type: to_wire_key_type(args.key.key_type).into(),
+        subject: args.subject.unwrap_or_default(),
+        key_type: imported_type.unwrap_or_else(|| to_wire_key_type(args.key.key_type)).into(),
         url: args.url.unwrap_or_default(),
         crl_lifetime: args.crl_lifetime.map(to_wire_duration),
         ..CertificateIssuer::default()
@@ -187,8 +192,15 @@ async fn create(args: CreateArgs, pki: &Pki, context: &Context) -> Result<(), Fa
         ttl: args.key.ttl.map(to_wire_duration),
         validate_only: context.dry_run(),
         request_id: String::new(),
+        imported,
     };
-    print_new_version("created", pki.create_issuer(request).await?, args.key.out.as_deref(), context)
+    let issuer = pki.create_issuer(request).await?;
+    if imported_type.is_none() {
+        return print_new_version("created", issuer, args.key.out.as_deref(), context);
+    }
+    let (name, expiry) = (short_name(&issuer.name), table_date(issuer.expire_time.as_ref()));
+    let summary = format!("imported certificate issuer {name} with its key and its CRL: it is active until {expiry}");
+    context.print_as(&CertificateIssuerView::from(issuer), &summary)
 }
 
 async fn renew(name: String, key: &KeyArgs, pki: &Pki, context: &Context) -> Result<(), Failure> {
@@ -266,7 +278,7 @@ fn still_pending_warning(issuer: &CertificateIssuer) -> Option<String> {
 }
 
 /// Reads a file of certificates. A private key in the same file, such as the root's, must not leave this machine.
-fn read_chain_file(path: &Path) -> Result<Vec<u8>, Failure> {
+pub(super) fn read_chain_file(path: &Path) -> Result<Vec<u8>, Failure> {
     Ok(to_pem("CERTIFICATE", &PkiFile::open(path)?.parse(crypto::pki_file::certificates)?).into_bytes())
 }
 

@@ -6,7 +6,8 @@ mod certificate;
 mod crl;
 mod files;
 mod issue;
-mod issuer;
+pub(super) mod issuer;
+mod issuer_import;
 mod profile;
 mod views;
 

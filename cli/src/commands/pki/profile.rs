@@ -16,7 +16,7 @@ use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
 use crate::input::values::{parse_dns_name, parse_duration, parse_lowercase, short_name, to_wire_duration};
 
 /// The options of `pki profile update`, of which it needs at least one.
-const UPDATE_FLAGS: [&str; 14] = [
+const UPDATE_FLAGS: [&str; 18] = [
     "issuer",
     "dns-suffix",
     "allow-wildcards",
@@ -27,6 +27,10 @@ const UPDATE_FLAGS: [&str; 14] = [
     "max-ttl",
     "acme",
     "subject",
+    "dns-pattern",
+    "min-key-bits",
+    "skip-inventory",
+    "keep-inventory",
     "remove-dns-suffix",
     "remove-ip-range",
     "no-wildcards",
@@ -93,6 +97,16 @@ pub(crate) struct SettingsArgs {
     /// Subject of every certificate apart from its CN, such as "OU=Payments,O=Example"; "" for none
     #[arg(long, value_name = "NAME")]
     subject: Option<String>,
+    /// Allow only DNS names that also match a pattern such as "db-*.example.org"; may be repeated, and replaces the
+    /// list; "" for none
+    #[arg(long, value_name = "PATTERN")]
+    dns_pattern: Vec<String>,
+    /// Smallest accepted key, if --key-type is only rsa or only ecdsa; 0 for any
+    #[arg(long, value_name = "BITS")]
+    min_key_bits: Option<u32>,
+    /// Do not store certificates that last at most 7d, so that any node signs them without a write
+    #[arg(long)]
+    skip_inventory: bool,
 }
 
 /// Arguments of `pki profile update`.
@@ -117,6 +131,9 @@ pub(crate) struct UpdateArgs {
     /// Stop serving ACME clients
     #[arg(long, conflicts_with = "acme")]
     no_acme: bool,
+    /// Store every certificate in the inventory
+    #[arg(long, conflicts_with = "skip_inventory")]
+    keep_inventory: bool,
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
@@ -213,6 +230,11 @@ impl SettingsArgs {
         profile.max_ttl = self.max_ttl.map(to_wire_duration).or(profile.max_ttl);
         profile.allow_wildcards |= self.allow_wildcards;
         profile.acme |= self.acme;
+        profile.skip_inventory |= self.skip_inventory;
+        profile.min_key_bits = self.min_key_bits.unwrap_or(profile.min_key_bits);
+        if !self.dns_pattern.is_empty() {
+            profile.dns_patterns = self.dns_pattern.into_iter().filter(|pattern| !pattern.is_empty()).collect();
+        }
         profile.subject = self.subject.unwrap_or(profile.subject);
         profile
     }
@@ -233,6 +255,9 @@ impl UpdateArgs {
         profile.issuer = self.issuer.unwrap_or(profile.issuer);
         profile.allow_wildcards &= !self.no_wildcards;
         profile.acme &= !self.no_acme;
+        profile.skip_inventory &= !self.keep_inventory;
+        // The options of its Vault role would no longer describe the profile.
+        profile.vault_settings.clear();
         Ok(self.settings.apply(profile))
     }
 }
@@ -278,6 +303,7 @@ mod tests {
             remove_ip_range: Vec::new(),
             no_wildcards: true,
             no_acme: false,
+            keep_inventory: false,
         };
         let expected =
             PkiProfile { dns_suffixes: texts(&["b.example", "c.example"]), allow_wildcards: false, ..current.clone() };

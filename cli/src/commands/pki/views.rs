@@ -169,14 +169,18 @@ impl Show for PkiProfile {
             ("name", self.name.clone()),
             ("issuer", short_name(&self.issuer).to_owned()),
             ("DNS suffixes", or_dash(&self.dns_suffixes.join(", "))),
+            ("DNS patterns", or_dash(&self.dns_patterns.join(", "))),
             ("wildcards", yes_no(self.allow_wildcards)),
             ("IP ranges", or_dash(&self.ip_ranges.join(", "))),
             ("subject", or_dash(&self.subject)),
             ("usages", usages.collect::<Vec<_>>().join(", ")),
             ("key types", key_types.collect::<Vec<_>>().join(", ")),
+            ("minimum key bits", if self.min_key_bits == 0 { "-".to_owned() } else { self.min_key_bits.to_string() }),
             ("default TTL", table_duration(self.default_ttl.as_ref())),
             ("maximum TTL", table_duration(self.max_ttl.as_ref())),
             ("ACME", yes_no(self.acme)),
+            ("skips inventory", yes_no(self.skip_inventory)),
+            ("Vault role", or_dash(&self.vault_name)),
         ])
     }
 }

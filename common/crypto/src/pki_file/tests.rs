@@ -159,3 +159,12 @@ fn openssl_and_keytool_read_the_keystore() {
     // Signing a request needs the private key.
     assert!(certificate_request(keytool(&["-certreq", "-alias", "svid"]).as_bytes()).is_ok());
 }
+
+#[test]
+fn traditional_keys_equal_those_of_openssl() {
+    for (pkcs8, traditional) in [("p256.key", "p256-sec1.der"), ("rsa2048.key", "rsa2048-pkcs1.der")] {
+        let key = private_key(&fixture(pkcs8)).expect(pkcs8);
+        assert_eq!(traditional_private_key(key.expose()).expect(pkcs8).expose(), fixture(traditional), "{pkcs8}");
+    }
+    assert!(traditional_private_key(private_key(&fixture("ed25519.key")).expect("reads").expose()).is_none());
+}

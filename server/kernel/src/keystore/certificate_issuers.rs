@@ -32,6 +32,8 @@ pub struct SigningRequest<'a> {
     pub ttl: Option<Millis>,
     /// The signing time.
     pub now: Time,
+    /// Whether the certificate will be added to the inventory.
+    pub is_stored: bool,
 }
 
 /// Wraps a new issuer key, and signs its certificate request.
@@ -67,7 +69,7 @@ pub fn load(keyring: &Keyring, state: &State, key: &CertificateIssuerKey) -> Res
     IssuerKey::from_pkcs8(key.key_type, pkcs8.map_err(log_internal)?.expose()).map_err(log_internal)
 }
 
-/// Signs a certificate with the active version of the profile's issuer. The certificate must not leave this node until
+/// Signs a certificate with the active version of the profile's issuer. A stored one must not leave this node until
 /// `apply` has added it to the inventory.
 ///
 /// # Errors
@@ -100,10 +102,12 @@ fn build_certificate(
     request: &SigningRequest<'_>,
     sign: impl FnOnce(&CertificateIssuerKey, &Chain, &LeafRequest<'_>) -> Result<(Range<Time>, Vec<u8>), Refusal>,
 ) -> Result<SignedCertificate, Refusal> {
-    let SigningRequest { namespace, profile, key, names, ttl, now } = *request;
+    let SigningRequest { namespace, profile, key, names, ttl, now, is_stored } = *request;
     state.check_certificate_names(namespace, profile, names)?;
-    // A certificate that `apply` refuses would still be in the Raft log.
-    state.check_inventory_capacity(namespace, 0)?;
+    if is_stored {
+        // A certificate that `apply` refuses would still be in the Raft log.
+        state.check_inventory_capacity(namespace, 0)?;
+    }
     let rules = state.certificate_profile(namespace, profile);
     let rules = rules.ok_or_else(|| Refusal::not_found("certificate profile", profile))?;
     let inactive = || {

@@ -27,6 +27,9 @@ pub enum CertificateIssuerCommand {
         key: Box<CertificateIssuerKey>,
         /// A self-signed root, which makes the version active. Without one, the version is pending.
         chain: Option<Box<Chain>>,
+        /// Set if the key and `chain` are those of an existing CA: the entries of its CRL.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        imported_crl: Option<ImportedCrl>,
     },
     /// Replaces an issuer's settings.
     Update {
@@ -65,6 +68,7 @@ pub enum CertificateIssuerCommand {
 impl CertificateIssuerCommand {
     pub(super) fn min_version(&self) -> u32 {
         match self {
+            Self::Create { imported_crl: Some(_), .. } => 4,
             Self::Create { .. }
             | Self::Update { .. }
             | Self::Renew { .. }
@@ -100,7 +104,9 @@ pub enum CertificateProfileCommand {
 impl CertificateProfileCommand {
     pub(super) fn min_version(&self) -> u32 {
         match self {
-            Self::Set { spec, .. } if !spec.subject.is_empty() => 4,
+            Self::Set { spec, .. } if !spec.subject.is_empty() || spec.skip_inventory => 4,
+            Self::Set { spec, .. } if !spec.dns_patterns.is_empty() || spec.min_key_bits.is_some() => 4,
+            Self::Set { spec, .. } if !spec.vault_name.is_empty() || !spec.vault_settings.is_empty() => 4,
             Self::Set { .. } | Self::Delete { .. } => 2,
         }
     }
@@ -288,6 +294,10 @@ pub struct CertificateRevocation {
     /// The reason for the CRL.
     pub reason: RevocationReason,
 }
+
+/// The certificates that a CA revoked before its key was imported. Their expiry is unknown, so they are kept as long as
+/// the key.
+pub type ImportedCrl = Vec<(Serial, CertificateRevocation)>;
 
 impl CertificateIssuer {
     /// Returns the version that signs certificates, with its number.

@@ -67,7 +67,7 @@ fn settings(url: &str) -> CertificateIssuerSettings {
 
 fn create_issuer(id: u8, chain: Option<Box<Chain>>) -> CertificateIssuerCommand {
     let (subject, settings) = (Subject::parse("CN=Corp").expect("valid subject"), settings("http://pki.example.org"));
-    CertificateIssuerCommand::Create { name: corp(), subject, settings, key: key(id), chain }
+    CertificateIssuerCommand::Create { name: corp(), subject, settings, key: key(id), chain, imported_crl: None }
 }
 
 fn renew(id: u8) -> CertificateIssuerCommand {
@@ -347,6 +347,12 @@ fn inventory_size_is_limited_per_namespace() {
     let large = SignedCertificate { der: vec![0; room + 1], ..signed(2, "a.example.org", 90) };
     assert_eq!(issue(&mut cluster, large), Err(Reason::LimitExceeded));
     assert!(!Command::from(revoke("pay", 1, None)).grows_state());
+
+    // Only a certificate that may have skipped the inventory needs room to be revoked.
+    for (days, expected) in [(7, Err(Reason::LimitExceeded)), (8, Ok(()))] {
+        let presented = SignedCertificate { der: vec![0; room + 1], ..signed(3, "a.example.org", days) };
+        assert_eq!(run(&mut cluster, revoke("pay", 3, Some(presented))).map(drop), expected);
+    }
 }
 
 #[test]
@@ -501,4 +507,20 @@ fn restore_removes_a_profile_that_was_narrowed() {
     run(&mut cluster, set_profile("example.org")).expect("widened");
     let has_profile = |backup| restore(backup, &cluster, 0xe1).state.certificate_profile(&ns("pay"), &web()).is_some();
     assert_eq!((has_profile(&wide), has_profile(&narrow)), (false, true));
+}
+
+#[test]
+fn imported_revocations_last_as_long_as_their_issuer() {
+    let revocation = state::rows::CertificateRevocation { at: INIT_TIME, reason: RevocationReason::KeyCompromise };
+    let mut command = create_issuer(1, Some(chain(200)));
+    if let CertificateIssuerCommand::Create { imported_crl, .. } = &mut command {
+        *imported_crl = Some(vec![(serial(7), revocation)]);
+    }
+    assert!(run(&mut Cluster::at_version(3), command.clone()).is_err());
+
+    let mut cluster = Cluster::at_version(4);
+    run(&mut cluster, command).expect("imported");
+    assert_eq!(cluster.state.imported_revocations(&KEY), [(serial(7), revocation)]);
+    run(&mut cluster, delete_issuer(false)).expect("deleted");
+    assert!(cluster.state.imported_revocations(&KEY).is_empty());
 }

@@ -1,6 +1,11 @@
 //! Fuzz targets for the inputs of certificate issuers and profiles: chains, certificate requests, names and subjects.
 
-use ::ca::pki::{CertificateName, CertificateRequest, Chain, IpRange, Subject, inspect};
+use std::sync::LazyLock;
+
+use ::ca::pki::{
+    CertificateName, CertificateRequest, Chain, CrlContents, IpRange, IssuerKey, IssuerKeyType, RevocationReason,
+    RevokedCertificate, Subject, crl_pem, inspect, read_crl, sign_crl,
+};
 use ::crypto::pki_file;
 use ::types::Time;
 
@@ -24,6 +29,17 @@ pub(super) const REQUEST: Target = Target::new("ca-pki-request", request, || {
 })
 .tokens(DER_TOKENS);
 
+/// The CRL of an imported CA.
+pub(super) const CRL: Target = Target::new("ca-pki-crl", crl, || {
+    let key = IssuerKey::from_pkcs8(IssuerKeyType::EcdsaP256, &fixture("../openssl/p256-pkcs8.der")).unwrap();
+    let (serial, reason) = (::ca::Serial::from_random([1; 32]), RevocationReason::KeyCompromise);
+    let revoked = vec![RevokedCertificate { serial, revoked_at: NOW, reason }];
+    let contents = CrlContents { number: 1, this_update: NOW, next_update: NOW, revoked };
+    let der = sign_crl(&key, &ISSUER_CHAIN, &contents).unwrap();
+    vec![crl_pem(&der).into_bytes(), der]
+})
+.tokens(DER_TOKENS);
+
 /// Certificate names, IP ranges and subjects. All are stored as text, so parsing must be stable.
 pub(super) const TEXT: Target = Target::new("ca-pki-text", stored_text, || {
     text_seeds(&["*.Example.org", "::ffff:10.0.0.1", "10.1.0.0/16", "fd00::/8", r"CN=A\, B\\,O=x\y, C=US,DC=org"])
@@ -33,6 +49,11 @@ pub(super) const TEXT: Target = Target::new("ca-pki-text", stored_text, || {
 
 /// 2030-01-01, when the fixtures are valid.
 const NOW: Time = Time(1_893_456_000_000);
+
+static ISSUER_CHAIN: LazyLock<Chain> = LazyLock::new(|| {
+    let files = ["issuer.pem", "policy.pem", "root.pem"].map(certificate);
+    Chain::validate(&files, &inspect(&certificate("issuer.pem")).unwrap().spki, NOW).unwrap()
+});
 
 fn fixture(name: &str) -> Vec<u8> {
     std::fs::read(format!("{}/../fixtures/pki/{name}", env!("CARGO_MANIFEST_DIR"))).unwrap()
@@ -52,6 +73,11 @@ fn chain(input: &[u8]) {
         assert_eq!(Chain::validate(chain.certificates(), &info.spki, NOW).as_ref(), Ok(&chain));
         let _ = chain.check_names(&["*.example.org", "10.0.0.1"].map(|name| CertificateName::parse(name).unwrap()));
     }
+}
+
+fn crl(input: &[u8]) {
+    // Only the seed's contents are signed.
+    assert!(read_crl(input, &ISSUER_CHAIN, NOW).ok().is_none_or(|entries| entries.len() == 1));
 }
 
 fn request(input: &[u8]) {

@@ -265,7 +265,7 @@ fn sign(
         return Err(ProblemType::BadCsr.refusal("the CSR has the account's key: generate another one"));
     }
     state.acme_profile(namespace, profile)?.spec.check_key(&key).map_err(|refusal| bad_csr(&refusal))?;
-    let request = SigningRequest { namespace, profile, key: &key, names: &names, ttl: None, now };
+    let request = SigningRequest { namespace, profile, key: &key, names: &names, ttl: None, now, is_stored: true };
     sign_certificate(keyring, state, &request)
 }
 

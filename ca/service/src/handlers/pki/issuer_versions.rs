@@ -27,7 +27,7 @@ use types::limits::{CHAIN_CANDIDATES_MAX, ISSUER_ROOT_TTL_DEFAULT, RSA_GENERATIO
 use types::{Action, Millis, Reason, Refusal, Time};
 
 use super::issuers::{describe, find, parse_settings, required, target};
-use super::{CommandBuilder, invalid, prepare_command, prepared_command};
+use super::{CommandBuilder, invalid, issuer_import, prepare_command, prepared_command};
 use crate::CaFeature;
 use crate::wire::pki::parse_issuer_key_type;
 
@@ -35,6 +35,18 @@ impl Mutation<CaFeature> for wire::CreateCertificateIssuerRequest {
     const ACTION: Action = Action::CreateCertificateIssuer;
     type Output = wire::CertificateIssuer;
     request_fields!(dry);
+
+    fn trim(&mut self) {
+        self.imported.iter_mut().for_each(|imported| trim(&mut imported.files, CHAIN_CANDIDATES_MAX));
+    }
+
+    /// A wrapped key could be replayed in another import.
+    fn redacted(mut self) -> Self {
+        if let Some(key) = self.imported.as_mut().and_then(|imported| imported.private_key.as_mut()) {
+            key.wrapped_key = crypto::hash::sha256(&key.wrapped_key).to_vec();
+        }
+        self
+    }
 
     fn target(&self, _caller: &Caller) -> Result<Target, Refusal> {
         target(&required(self.issuer.as_ref())?.name)
@@ -159,6 +171,9 @@ async fn create(
     request: &wire::CreateCertificateIssuerRequest,
     unsealed: &UnsealedNode,
 ) -> Result<CommandBuilder, Refusal> {
+    if let Some(imported) = &request.imported {
+        return issuer_import::builder(request, imported, unsealed).await;
+    }
     let issuer = required(request.issuer.as_ref())?;
     let name = resource_name::certificate_issuer(&issuer.name)?;
     let (subject, settings) = (Subject::parse(&issuer.subject)?, parse_settings(issuer)?);
@@ -166,7 +181,14 @@ async fn create(
     let version = NewVersion::generate(unsealed, key_type, request.self_signed, request.ttl.as_ref()).await?;
     let build = move |keyring: &Keyring, state: &State| -> Result<Command, Refusal> {
         let (key, chain) = version.finish(keyring, state, &subject)?;
-        Ok(Command::CertificateIssuer(CertificateIssuerCommand::Create { name, subject, settings, key, chain }))
+        Ok(Command::CertificateIssuer(CertificateIssuerCommand::Create {
+            name,
+            subject,
+            settings,
+            key,
+            chain,
+            imported_crl: None,
+        }))
     };
     Ok(Box::new(build))
 }
@@ -203,7 +225,7 @@ fn newest_key_type(issuer: &CertificateIssuer) -> Option<IssuerKeyType> {
 }
 
 /// Returns the key service's algorithm for an RSA key of the same size.
-const fn rsa_algorithm(key_type: IssuerKeyType) -> Option<Algorithm> {
+pub(super) const fn rsa_algorithm(key_type: IssuerKeyType) -> Option<Algorithm> {
     match key_type {
         IssuerKeyType::EcdsaP256 | IssuerKeyType::EcdsaP384 => None,
         IssuerKeyType::Rsa2048 => Some(Algorithm::RsaPkcs12048Sha256),

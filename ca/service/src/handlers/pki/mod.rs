@@ -4,6 +4,9 @@
 //! checks it against the current state.
 
 mod certificates;
+mod generated_key;
+mod issuance;
+mod issuer_import;
 mod issuer_versions;
 mod issuers;
 mod profiles;

@@ -28,6 +28,7 @@ impl Mutation<CaFeature> for wire::SetCertificateProfileRequest {
     fn trim(&mut self) {
         if let Some(profile) = &mut self.profile {
             trim(&mut profile.dns_suffixes, PROFILE_RULES_MAX);
+            trim(&mut profile.dns_patterns, PROFILE_RULES_MAX);
             trim(&mut profile.ip_ranges, PROFILE_RULES_MAX);
             trim(&mut profile.usages, PROFILE_RULES_MAX);
             trim(&mut profile.key_types, PROFILE_RULES_MAX);

@@ -62,15 +62,21 @@ pub(crate) async fn list_accounts(context: Context) -> Response {
 fn profile_table(profiles: &[PkiProfile]) -> Part {
     let rows = profiles.iter().map(|profile| {
         let names = [profile.dns_suffixes.as_slice(), profile.ip_ranges.as_slice()].concat();
+        let patterns = (!profile.dns_patterns.is_empty()).then(|| format!("only {}", profile.dns_patterns.join(", ")));
+        let limits: Vec<_> =
+            patterns.into_iter().chain(profile.allow_wildcards.then(|| "with wildcards".to_owned())).collect();
+        let role = Some(&profile.vault_name).filter(|role| !role.is_empty()).map(|role| format!("Vault role {role}"));
+        let bits = (profile.min_key_bits > 0).then(|| format!("at least {} bits", profile.min_key_bits));
+        let storage = if profile.skip_inventory { "; not stored up to 7 days" } else { "" };
         let usages = profile.usages().map(|usage| enum_name(usage.as_str_name(), "CERTIFICATE_USAGE_"));
         let keys = profile.key_types().map(|key| enum_name(key.as_str_name(), "CERTIFICATE_KEY_TYPE_"));
         [
-            Cell::text(short_name(&profile.name)),
+            Cell::text(short_name(&profile.name)).note(role.unwrap_or_default()),
             Cell::text(short_name(&profile.issuer)).note(profile.subject.clone()),
-            Cell::tags(&names).note(if profile.allow_wildcards { "with wildcards" } else { "" }),
+            Cell::tags(&names).note(limits.join("; ")),
             Cell::tags(&usages.collect::<Vec<_>>()),
-            Cell::tags(&keys.collect::<Vec<_>>()),
-            Cell::text(duration(profile.default_ttl)).note(format!("at most {}", duration(profile.max_ttl))),
+            Cell::tags(&keys.collect::<Vec<_>>()).note(bits.unwrap_or_default()),
+            Cell::text(duration(profile.default_ttl)).note(format!("at most {}{storage}", duration(profile.max_ttl))),
             Cell::text(if profile.acme { "On" } else { "Off" }),
         ]
     });

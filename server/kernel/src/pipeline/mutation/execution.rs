@@ -179,7 +179,7 @@ pub(in crate::pipeline) async fn authenticate_fresh(
     let token = message.jwt().or_else(|| credentials.bearer.as_ref().map(|bearer| bearer.expose()));
     let has_credential = credentials.spki.is_some()
         || token.is_some()
-        || message.action() == Action::RedeemLoginLink
+        || matches!(message.action(), Action::RedeemLoginLink | Action::LoginWithRole)
         || ACME_ACCOUNT.contains(&message.action());
     let mut caller = match message.caller(&unsealed.keyring, &unsealed.state(), credentials) {
         Err(_) if has_credential && node.rate_limits.allow_unknown_caller_read(credentials.source) => {
@@ -470,7 +470,9 @@ async fn propose_with_retries(
             Ok(reply) => {
                 let state = unsealed.state();
                 drop(turns);
-                let response = request.message.response(&request.context(unsealed, &state), &reply);
+                let context =
+                    MutationContext { prepared: inputs.unwrap_or_default(), ..request.context(unsealed, &state) };
+                let response = request.message.response(&context, &reply);
                 if requires_fence
                     && let Err(fence_error) =
                         unsealed.complete_revocation(applied.index, FenceTerm::AtLeast(applied.term)).await

@@ -7,7 +7,7 @@ use ca::Serial;
 use ca::pki::RevocationReason;
 use types::limits::{
     CERTIFICATE_RETENTION_MIN, CERTIFICATES_MAX, CERTIFICATES_PER_NAMESPACE_MAX, INVENTORY_BYTES_MAX,
-    INVENTORY_BYTES_PER_NAMESPACE_MAX,
+    INVENTORY_BYTES_PER_NAMESPACE_MAX, SVID_BACKDATE, UNSTORED_LEAF_TTL_MAX,
 };
 use types::{Action, CertificateProfileName, NamespaceName, Reason, Refusal, Revision};
 
@@ -102,6 +102,12 @@ pub(crate) fn revoke(
             if presented.not_after < ctx.now {
                 let message = format!("the certificate expired at {}: it needs no revocation", presented.not_after);
                 return refuse(Reason::PreconditionFailed, message);
+            }
+            // No limit applied when such a certificate was issued, so revoking them could fill the state.
+            let may_be_unstored =
+                presented.not_after.before(UNSTORED_LEAF_TTL_MAX) <= presented.not_before.after(SVID_BACKDATE);
+            if ctx.state.version() >= 4 && may_be_unstored {
+                ctx.state.check_inventory_capacity(namespace, presented.der.len())?;
             }
             new_row(ctx, namespace, presented)?
         }

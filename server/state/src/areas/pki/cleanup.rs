@@ -94,7 +94,9 @@ pub(super) fn prune(ctx: &mut ApplyContext<'_>) -> HandlerResult {
     }
     for (name, number) in &versions {
         let Some(mut row) = ctx.state.certificate_issuer(name).cloned() else { continue };
-        row.versions.remove(number);
+        if let Some(version) = row.versions.remove(number) {
+            ctx.state.remove_imported_crl(&version.key.id);
+        }
         row.revision = ctx.revision;
         ctx.state.put_certificate_issuer(name.clone(), row);
     }

@@ -45,9 +45,15 @@ pub(crate) fn describe(command: &CertificateIssuerCommand) -> Description<'_> {
 
 pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &CertificateIssuerCommand) -> HandlerResult {
     match command {
-        CertificateIssuerCommand::Create { name, subject, settings, key, chain } => {
+        CertificateIssuerCommand::Create { name, subject, settings, key, chain, imported_crl } => {
             let row = new_issuer(ctx, name, subject, settings)?;
-            add_version(ctx, name, row, key, chain.as_deref())
+            let reply = add_version(ctx, name, row, key, chain.as_deref())?;
+            if let Some(entries) = imported_crl {
+                ctx.audit_text("key_origin", "imported");
+                ctx.audit_count("imported_revocations", entries.len() as u64);
+                ctx.state.put_imported_crl(key.id, entries.clone());
+            }
+            Ok(reply)
         }
         CertificateIssuerCommand::Update { name, settings } => {
             let row = ctx.state.find_certificate_issuer(name)?.clone();
@@ -77,9 +83,12 @@ impl State {
         for key in profiles.collect::<Vec<_>>() {
             self.remove_certificate_profile(&key);
         }
-        let existed = self.certificate_issuer(name).is_some();
+        let Some(row) = self.certificate_issuer(name).cloned() else { return false };
+        for version in row.versions.values() {
+            self.remove_imported_crl(&version.key.id);
+        }
         self.remove_certificate_issuer(name);
-        existed
+        true
     }
 }
 

@@ -97,8 +97,24 @@ fn set(
 
 /// Whether the old profile may allow a certificate that the new one does not.
 fn narrows(old: &CertificateProfile, new: &CertificateProfile) -> bool {
-    let Profile { dns_suffixes, allow_wildcards, ip_ranges, usages, key_types, default_ttl: _, max_ttl, acme, subject } =
-        &old.spec;
+    let Profile {
+        dns_suffixes,
+        allow_wildcards,
+        ip_ranges,
+        usages,
+        key_types,
+        default_ttl: _,
+        max_ttl,
+        acme,
+        subject,
+        dns_patterns,
+        min_key_bits,
+        skip_inventory,
+        vault_name: _,
+        vault_settings: _,
+    } = &old.spec;
+    let keeps_patterns =
+        !dns_patterns.is_empty() && dns_patterns.iter().all(|text| new.spec.dns_patterns.contains(text));
     old.issuer != new.issuer
         || dns_suffixes.iter().any(|suffix| !new.spec.dns_suffixes.iter().any(|wider| suffix.is_under(wider)))
         || (*allow_wildcards && !new.spec.allow_wildcards)
@@ -108,6 +124,9 @@ fn narrows(old: &CertificateProfile, new: &CertificateProfile) -> bool {
         || *max_ttl > new.spec.max_ttl
         || (*acme && !new.spec.acme)
         || *subject != new.spec.subject
+        || !(keeps_patterns || new.spec.dns_patterns.is_empty())
+        || *min_key_bits < new.spec.min_key_bits
+        || (*skip_inventory && !new.spec.skip_inventory)
 }
 
 fn withdrawal(namespace: &NamespaceName, name: &CertificateProfileName) -> RevokedItem {
@@ -116,8 +135,22 @@ fn withdrawal(namespace: &NamespaceName, name: &CertificateProfileName) -> Revok
 
 /// Returns a profile's settings for its audit records.
 fn values(row: &CertificateProfile) -> Values {
-    let Profile { dns_suffixes, allow_wildcards, ip_ranges, usages, key_types, default_ttl, max_ttl, acme, subject } =
-        &row.spec;
+    let Profile {
+        dns_suffixes,
+        allow_wildcards,
+        ip_ranges,
+        usages,
+        key_types,
+        default_ttl,
+        max_ttl,
+        acme,
+        subject,
+        dns_patterns,
+        min_key_bits,
+        skip_inventory,
+        vault_name,
+        vault_settings: _,
+    } = &row.spec;
     Values::new()
         .text("certificate_issuer", row.issuer.as_str())
         .list("dns_suffixes", dns_suffixes)
@@ -129,4 +162,8 @@ fn values(row: &CertificateProfile) -> Values {
         .count("max_ttl_ms", max_ttl.0)
         .flag("acme", *acme)
         .list("subject", Some(subject).filter(|subject| !subject.is_empty()))
+        .list("dns_patterns", dns_patterns)
+        .list("min_key_bits", min_key_bits)
+        .list("skip_inventory", skip_inventory.then_some(true))
+        .list("vault_name", Some(vault_name).filter(|name| !name.is_empty()))
 }

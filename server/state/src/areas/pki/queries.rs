@@ -7,7 +7,9 @@ use ca::pki::Chain;
 use types::limits::CERTIFICATE_ISSUER_WARNING;
 use types::{CertificateIssuerName, CertificateProfileName, Millis, NamespaceName, SpkiHash, Time};
 
-use crate::model::{Certificate, CertificateIssuer, CertificateIssuerVersion, CertificateProfile};
+use crate::model::{
+    Certificate, CertificateIssuer, CertificateIssuerVersion, CertificateProfile, CertificateRevocation,
+};
 use crate::queries::page::{Page, lower_bound, page, range_after};
 use crate::store::State;
 use crate::store::indexes::certificates::{ExpirySet, names_hash};
@@ -182,6 +184,12 @@ impl State {
         since: Time,
     ) -> impl Iterator<Item = (Serial, &'a Certificate)> + use<'a> {
         self.certificates_in(self.indexes().certificates.revoked_by_issuer_key.get(key), Some((since, Serial::MIN)))
+    }
+
+    /// Returns the certificates that an issuer key had revoked when it was imported.
+    #[must_use]
+    pub fn imported_revocations(&self, key: &SpkiHash) -> &[(Serial, CertificateRevocation)] {
+        self.imported_crl_table().get(key).map(Vec::as_slice).unwrap_or_default()
     }
 
     fn certificates_in<'a>(

@@ -1,0 +1,97 @@
+//! Creates a certificate issuer from the key, the chain and the CRL of an existing CA (`docs/spec/pki.md`).
+
+use std::sync::Arc;
+
+use ca::pki::{Chain, IssuerKey, IssuerKeyType, Subject, read_crl};
+use kernel::common::clock::{self, ClockReading};
+use kernel::common::errors::internal;
+use kernel::common::resource_name;
+use kernel::keystore::certificate_issuers;
+use kernel::keystore::keyring::{Keyring, namespace_kek};
+use kernel::node::unsealed::UnsealedNode;
+use kms::wrapping::MaterialWrapContext;
+use kms::{Algorithm, KeyFormat, KeyMaterial};
+use proto::ca::v1 as wire;
+use proto::kms::v1::{KeyFormat as WireFormat, WrappedKey};
+use state::rows::CertificateRevocation;
+use state::{CertificateIssuerCommand, Command, State};
+use types::Refusal;
+use types::limits::CHAIN_CANDIDATES_MAX;
+
+use super::issuer_versions::rsa_algorithm;
+use super::issuers::{parse_settings, required};
+use super::{CommandBuilder, invalid};
+use crate::wire::pki::parse_issuer_key_type;
+
+/// Returns the function that unwraps the key, verifies the chain and the CRL, and builds the command.
+pub(super) async fn builder(
+    request: &wire::CreateCertificateIssuerRequest,
+    imported: &wire::ImportedCa,
+    unsealed: &UnsealedNode,
+) -> Result<CommandBuilder, Refusal> {
+    let issuer = required(request.issuer.as_ref())?;
+    let (name, settings) = (resource_name::certificate_issuer(&issuer.name)?, parse_settings(issuer)?);
+    if request.self_signed || request.ttl.is_some() || !issuer.subject.is_empty() {
+        return Err(invalid("an imported CA already has a certificate: omit `subject`, `self_signed` and `ttl`"));
+    }
+    let wire::ImportedCa { private_key, files, crl } = imported.clone();
+    let (Some(wrapped), Some(key_type)) = (private_key, parse_issuer_key_type(issuer.key_type)?) else {
+        return Err(invalid("an imported CA needs `private_key`, and its type in `issuer.key_type`"));
+    };
+    if !(1..=CHAIN_CANDIDATES_MAX).contains(&files.len()) {
+        return Err(invalid(format!("`files` must have from 1 to {CHAIN_CANDIDATES_MAX} items")));
+    }
+    // The wrapping key may just have been created through another node. Using it needs the lease.
+    unsealed.fresh_state().await?;
+    unsealed.lease.check(ClockReading::now())?;
+    let build = move |keyring: &Keyring, state: &State| -> Result<Command, Refusal> {
+        let (key, now) = (unwrap_key(keyring, state, &wrapped, key_type)?, clock::now());
+        let chain = Chain::validate(&files, key.spki_der(), now)?;
+        let entries = read_crl(&crl, &chain, now)?.into_iter();
+        let entries =
+            entries.map(|entry| (entry.serial, CertificateRevocation { at: entry.revoked_at, reason: entry.reason }));
+        let subject = Subject::from_certificate(chain.certificate());
+        let subject = subject.map_or_else(|| Subject::parse(&format!("CN={name}")), Ok)?;
+        let key = Box::new(certificate_issuers::wrap(keyring, state, &key, &subject)?);
+        let (chain, imported_crl) = (Some(Box::new(chain)), Some(entries.collect()));
+        Ok(Command::CertificateIssuer(CertificateIssuerCommand::Create {
+            name,
+            subject,
+            settings,
+            key,
+            chain,
+            imported_crl,
+        }))
+    };
+    Ok(Box::new(build))
+}
+
+fn unwrap_key(
+    keyring: &Keyring,
+    state: &State,
+    wrapped: &WrappedKey,
+    key_type: IssuerKeyType,
+) -> Result<IssuerKey, Refusal> {
+    let format = match WireFormat::try_from(wrapped.format) {
+        Ok(WireFormat::Unspecified | WireFormat::Pkcs8) => KeyFormat::Pkcs8,
+        Ok(WireFormat::Jwk) => KeyFormat::Jwk,
+        _ => return Err(invalid("the format of `private_key` must be PKCS8 or JWK")),
+    };
+    let curve =
+        if key_type == IssuerKeyType::EcdsaP384 { Algorithm::EcdsaP384Sha384 } else { Algorithm::EcdsaP256Sha256 };
+    let (wrapping, algorithm) = (wrapping_material(keyring, state, wrapped)?, rsa_algorithm(key_type).unwrap_or(curve));
+    let material = kms::unwrap_import(&wrapping, &wrapped.wrapped_key, algorithm, format)?;
+    IssuerKey::from_pkcs8(key_type, material.secret.expose()).map_err(internal)
+}
+
+/// Returns the version of the wrapping key, if it is usable.
+fn wrapping_material(keyring: &Keyring, state: &State, wrapped: &WrappedKey) -> Result<Arc<KeyMaterial>, Refusal> {
+    let ((namespace, name), version) = (resource_name::key(&wrapped.wrapping_key)?, wrapped.wrapping_version);
+    let found = state.namespace(&namespace).zip(state.key(&namespace, &name));
+    let (owner, key) = found.ok_or_else(|| Refusal::not_found("key", &name))?;
+    let row = state.key_version(&key.id, version).ok_or_else(|| Refusal::not_found("key version", &version))?;
+    state.check_usable(&namespace)?;
+    key.check_version_usable(version, row)?;
+    let binding = MaterialWrapContext { namespace: &namespace, key_id: key.id, version, algorithm: key.algorithm };
+    keyring.material(namespace_kek(state, owner), binding, &row.wrapped)
+}

@@ -1,0 +1,79 @@
+//! The options with which `chancery pki issuer create` imports an existing CA. Its key is wrapped on this machine.
+
+use std::path::PathBuf;
+
+use chancery_client::pki_file::PkiFile;
+use chancery_client::proto::ca::v1::{ImportedCa, IssuerKeyType};
+use chancery_client::proto::kms::v1::{GetPublicKeyRequest, KeyFormat, WrappedKey};
+use chancery_client::{CertificateKeyType, key_wrap};
+use clap::Args;
+use types::Reason;
+
+use super::issue::detect_key_type;
+use super::issuer::read_chain_file;
+use crate::commands::key::import_export::check_wrapping_key;
+use crate::context::Context;
+use crate::exit::Exit;
+use crate::failure::Failure;
+
+/// The files of an existing CA.
+#[derive(Args, Debug)]
+pub(crate) struct ImportArgs {
+    /// Import the CA that has the private key in this file (PEM or DER), instead of generating one
+    #[arg(
+        long,
+        value_name = "FILE",
+        requires_all = ["chain", "crl", "wrapping_key"],
+        conflicts_with_all = ["subject", "key_type", "self_signed", "ttl", "out"]
+    )]
+    private_key: Option<PathBuf>,
+    /// With --private-key: files with the CA's certificate, the root and any between them
+    #[arg(long, value_name = "FILE", num_args = 1.., requires = "private_key", conflicts_with = "subject")]
+    chain: Vec<PathBuf>,
+    /// With --private-key: the CA's current CRL (PEM or DER), so that what it has revoked stays revoked
+    #[arg(long, value_name = "FILE", requires = "private_key", conflicts_with = "subject")]
+    crl: Option<PathBuf>,
+    /// With --private-key: a wrapping key, created with --algorithm rsa-aes-key-wrap-3072-sha-256
+    #[arg(long, value_name = "KEY", requires = "private_key", conflicts_with = "subject")]
+    wrapping_key: Option<String>,
+}
+
+impl ImportArgs {
+    /// Reads the files and wraps the key. Returns `None` without `--private-key`.
+    pub(super) async fn read(&self, context: &Context) -> Result<Option<(IssuerKeyType, ImportedCa)>, Failure> {
+        let (Some(key_path), Some(crl_path), Some(wrapping_name)) = (&self.private_key, &self.crl, &self.wrapping_key)
+        else {
+            return Ok(None);
+        };
+        let key = PkiFile::open(key_path)?.parse(crypto::pki_file::private_key)?;
+        let key_type = match detect_key_type(key.expose()) {
+            Some(CertificateKeyType::EcdsaP256) => IssuerKeyType::EcdsaP256,
+            Some(CertificateKeyType::EcdsaP384) => IssuerKeyType::EcdsaP384,
+            Some(CertificateKeyType::Rsa2048) => IssuerKeyType::Rsa2048,
+            Some(CertificateKeyType::Rsa3072) => IssuerKeyType::Rsa3072,
+            Some(CertificateKeyType::Rsa4096) => IssuerKeyType::Rsa4096,
+            None => {
+                let message = "an issuer's key must be ECDSA on P-256 or P-384, or RSA with 2048, 3072 or 4096 bits";
+                let hint = "create an issuer with `--subject` instead, and have the same root sign its CSR";
+                return Err(Failure::new(Exit::Invalid, message).hint(hint));
+            }
+        };
+        let files = self.chain.iter().map(|path| read_chain_file(path)).collect::<Result<_, _>>()?;
+        let crl = PkiFile::open(crl_path)?;
+        if crl.parse(crypto::pki_file::private_key).is_ok() {
+            return Err(crl.invalid("it contains a private key, so it was not sent as the CRL").into());
+        }
+        let wrapping_key = context.key_name(wrapping_name)?;
+        let request = GetPublicKeyRequest { name: wrapping_key.clone(), ..GetPublicKeyRequest::default() };
+        let public = context.client().await?.keys().get_public_key(request).await.map_err(|error| {
+            let hint = format!("chancery key create {wrapping_name} --algorithm rsa-aes-key-wrap-3072-sha-256");
+            Failure::from(error).hint_for(Reason::NotFound, hint)
+        })?;
+        check_wrapping_key(&public, wrapping_name)?;
+        let wrapped_key = key_wrap::wrap_to(&public.der, key.expose())
+            .map_err(|error| Failure::new(Exit::Failed, format!("cannot wrap the key: {error}")))?;
+        let (wrapping_version, format) = (public.version, KeyFormat::Pkcs8.into());
+        let private_key = Some(WrappedKey { wrapping_key, wrapping_version, format, wrapped_key });
+        Ok(Some((key_type, ImportedCa { private_key, files, crl: crl.bytes().to_vec() })))
+    }
+}

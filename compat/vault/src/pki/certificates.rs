@@ -1,0 +1,72 @@
+//! Reads, lists and revokes the certificates in the inventory.
+
+use proto::ca::v1 as wire;
+use serde_json::json;
+use types::{Action, Reason};
+
+use super::{CERTIFICATE_DER, CERTIFICATE_PEM, Engine, to_pem, with_colons};
+use crate::call::Call;
+use crate::reply::{Error, Reply};
+
+pub(super) async fn read(call: &Call<'_>, engine: Engine<'_>, serial: &str, form: &[&str]) -> Result<Reply, Error> {
+    let name = format!("{}/certificates/{}", engine.parent(), parse_serial(serial)?);
+    let found: wire::Certificate = call.invoke(Action::GetCertificate, wire::GetCertificateRequest { name }).await?;
+    // A row from the revocation journal has no certificate.
+    if found.issuer != engine.issuer_name() || found.certificate.is_empty() {
+        return Err(Error::not_found());
+    }
+    let (pem, (seconds, text)) = (to_pem("CERTIFICATE", &found.certificate), revocation_time(&found));
+    Ok(match form {
+        [] => Reply::Data(json!({"certificate": pem, "revocation_time": seconds, "revocation_time_rfc3339": text})),
+        [_] => Reply::Raw(CERTIFICATE_DER, found.certificate),
+        _ => Reply::Raw(CERTIFICATE_PEM, pem.into_bytes()),
+    })
+}
+
+pub(super) async fn list(call: &Call<'_>, engine: Engine<'_>, is_revoked_only: bool) -> Result<Reply, Error> {
+    let mut request = wire::ListCertificatesRequest { parent: engine.parent(), page_size: 1_000, ..Default::default() };
+    let (issuer, mut serials) = (engine.issuer_name(), Vec::new());
+    loop {
+        let page: wire::ListCertificatesResponse = call.invoke(Action::ListCertificates, request.clone()).await?;
+        let listed = page.certificates.iter().filter(|row| row.issuer == issuer);
+        let listed = listed.filter(|row| !is_revoked_only || row.revoke_time.is_some());
+        serials.extend(listed.map(|row| with_colons(&row.serial)));
+        if page.next_page_token.is_empty() {
+            serials.sort();
+            return Reply::list(serials);
+        }
+        request.page_token = page.next_page_token;
+    }
+}
+
+pub(super) async fn revoke(call: &mut Call<'_>, engine: Engine<'_>) -> Result<Reply, Error> {
+    let (serial, certificate) = match (call.fields.string("serial_number")?, call.fields.string("certificate")?) {
+        (Some(serial), None) => (parse_serial(&serial)?, Vec::new()),
+        (None, Some(pem)) => (String::new(), pem.into_bytes()),
+        _ => return Err(Error::invalid("set either `serial_number` or `certificate`")),
+    };
+    let is_by_serial = certificate.is_empty();
+    let request = wire::RevokeCertificateRequest { parent: engine.parent(), serial, certificate, ..Default::default() };
+    let revoked: wire::Certificate = call.invoke(Action::RevokeCertificate, request).await.map_err(|refusal| {
+        let mut error = Error::from(refusal);
+        if is_by_serial && error.reason == Some(Reason::NotFound) {
+            error.message.push_str("; if it was not stored or Vault issued it, pass it as `certificate`");
+        }
+        error
+    })?;
+    let (seconds, text) = revocation_time(&revoked);
+    Ok(Reply::Data(json!({"revocation_time": seconds, "revocation_time_rfc3339": text, "state": "revoked"})))
+}
+
+/// Converts a serial number with colons or hyphens to the native form.
+fn parse_serial(text: &str) -> Result<String, Error> {
+    let digits = text.replace([':', '-'], "");
+    if !(1..=40).contains(&digits.len()) || !digits.bytes().all(|digit| digit.is_ascii_hexdigit()) {
+        return Err(Error::invalid("a serial number is at most 20 hexadecimal bytes, such as `39:dd:2e`"));
+    }
+    Ok(format!("{digits:0>40}"))
+}
+
+fn revocation_time(certificate: &wire::Certificate) -> (i64, String) {
+    certificate.revoke_time.map(|time| (time.seconds, time.to_string())).unwrap_or_default()
+}

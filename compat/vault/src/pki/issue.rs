@@ -1,0 +1,306 @@
+//! `issue/ROLE` and `sign/ROLE`. Each is one call to `CreateCertificate`, which enforces the role's profile.
+
+use ca::pki::{CertificateName, CertificateRequest, LeafKeyType, Profile};
+use chancery_client::vault_role::Role;
+use kernel::common::clock;
+use kernel::wire::time;
+use proto::ca::v1 as wire;
+use serde_json::{Map, Value};
+use types::{Action, Millis, Reason, Refusal};
+
+use super::roles::{profile_of, resource_name};
+use super::{Engine, if_authorized, to_pem, with_colons};
+use crate::call::Call;
+use crate::fields::{Fields, encode_base64};
+use crate::reply::{Error, Reply};
+
+/// Generates a key and its certificate.
+pub(super) async fn issue(call: &mut Call<'_>, engine: Engine<'_>, role: &str) -> Result<Reply, Error> {
+    let key_type = call.fields.string("key_type")?;
+    let key = Key::Generated(key_type, call.fields.number("key_bits")?.unwrap_or(0));
+    create(call, engine, role, key).await
+}
+
+/// Signs a CSR.
+pub(super) async fn sign(call: &mut Call<'_>, engine: Engine<'_>, role: &str) -> Result<Reply, Error> {
+    let text = call.fields.string("csr")?.unwrap_or_default();
+    let csr = crypto::pki_file::certificate_request(text.as_bytes());
+    let csr = csr.map_err(|error| Error::invalid(format!("cannot use `csr`: {error}")))?;
+    create(call, engine, role, Key::Csr(csr)).await
+}
+
+/// The source of the certificate's key.
+enum Key {
+    /// The requested type and size.
+    Generated(Option<String>, u32),
+    Csr(Vec<u8>),
+}
+
+/// The parameters that say what to certify.
+struct Parameters {
+    key: Key,
+    common_name: Option<String>,
+    alt_names: Vec<String>,
+    ip_sans: Vec<String>,
+    excludes_common_name: bool,
+    ttl: Option<Millis>,
+}
+
+/// The parameters that say how to encode the response.
+struct Encoding {
+    format: Format,
+    is_pkcs8: bool,
+    omits_root: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Format {
+    Pem,
+    Der,
+    PemBundle,
+}
+
+async fn create(call: &mut Call<'_>, engine: Engine<'_>, role: &str, key: Key) -> Result<Reply, Error> {
+    let (parameters, encoding) = (Parameters::take(&mut call.fields, engine, key)?, Encoding::take(&mut call.fields)?);
+    let mut warnings = Vec::new();
+    let (profile, request) = {
+        let state = call.state()?;
+        let name = profile_of(&state, engine, role)?;
+        let request = match state.certificate_profile(&engine.mount.namespace, &name) {
+            Some(row) => parameters.into_request(engine, &row.spec, &mut warnings),
+            None => Err(Error::invalid(format!("unknown role: {role}"))),
+        };
+        (resource_name(engine, &name), request)
+    };
+    let request = match request {
+        Ok(request) => wire::CreateCertificateRequest { profile, ..request },
+        Err(error) => {
+            let probe = wire::CreateCertificateRequest { profile, validate_only: true, ..Default::default() };
+            return Err(if_authorized(call.invoke::<wire::Certificate>(Action::CreateCertificate, probe).await, error));
+        }
+    };
+    let key_type = request.generated_key_type();
+    let issued = call.invoke(Action::CreateCertificate, request).await.map_err(to_error)?;
+    warnings.into_iter().for_each(|warning| call.warn(warning));
+    Ok(Reply::Data(encoding.encode(&issued, key_type)))
+}
+
+/// A name that the role does not allow is status 400, because clients take 403 to mean that their token is bad.
+fn to_error(refusal: Refusal) -> Error {
+    let is_about_name = refusal.message.starts_with("cannot issue `") || refusal.message.contains("` is reserved for");
+    if refusal.reason == Reason::PermissionDenied && is_about_name {
+        Error::invalid(refusal.message)
+    } else {
+        refusal.into()
+    }
+}
+
+impl Parameters {
+    fn take(fields: &mut Fields, engine: Engine<'_>, key: Key) -> Result<Self, Error> {
+        fields.refuse("uri_sans", "certificates have only DNS names and IP addresses; for a SPIFFE ID, use an SVID")?;
+        fields.refuse("other_sans", "certificates have only DNS names and IP addresses")?;
+        fields.refuse("user_ids", "a request cannot add to the subject")?;
+        fields.refuse("serial_number", "a request cannot add to the subject")?;
+        if fields.string("issuer_ref")?.is_some_and(|reference| !engine.is_issuer(&reference)) {
+            return Err(Error::invalid("a mount has one issuer: omit `issuer_ref`"));
+        }
+        let ttl = match (fields.duration("ttl")?.filter(|ttl| *ttl != Millis::ZERO), fields.string("not_after")?) {
+            (ttl, None) => ttl,
+            (None, Some(text)) => {
+                let end = text
+                    .parse()
+                    .map_err(|_| Error::invalid("`not_after` must be a time such as 2030-01-31T00:00:00Z"))?;
+                Some(time::time("not_after", &end)?.since(clock::now()))
+            }
+            (Some(_), Some(_)) => return Err(Error::invalid("set either `ttl` or `not_after`")),
+        };
+        Ok(Self {
+            key,
+            common_name: fields.string("common_name")?,
+            alt_names: fields.list("alt_names")?.unwrap_or_default(),
+            ip_sans: fields.list("ip_sans")?.unwrap_or_default(),
+            excludes_common_name: fields.bool("exclude_cn_from_sans")?.unwrap_or(false),
+            ttl,
+        })
+    }
+
+    /// Applies the role's options. The result has no `profile` yet.
+    fn into_request(
+        self,
+        engine: Engine<'_>,
+        profile: &Profile,
+        warnings: &mut Vec<String>,
+    ) -> Result<wire::CreateCertificateRequest, Error> {
+        let role = serde_json::from_str::<Role>(&profile.vault_settings).ok();
+        let (dns_names, ip_addresses): (Vec<_>, Vec<_>) =
+            self.names(role.as_ref(), warnings)?.into_iter().partition(|name| name.dns_name().is_some());
+        let mut request = wire::CreateCertificateRequest {
+            dns_names: dns_names.iter().map(ToString::to_string).collect(),
+            ip_addresses: ip_addresses.iter().map(ToString::to_string).collect(),
+            ttl: lifetime(self.ttl, engine, (profile, role.as_ref()), warnings).map(time::duration),
+            ..Default::default()
+        };
+        match self.key {
+            Key::Csr(csr) => request.csr = csr,
+            Key::Generated(key_type, bits) => {
+                let (key_type, bits) = choose_key(key_type.as_deref(), bits, profile, warnings)?;
+                (request.generated_key_type, request.generated_key_bits) = (key_type.into(), bits);
+            }
+        }
+        Ok(request)
+    }
+
+    /// Returns the distinct names, starting with the common name. `role` is `None` for a native profile.
+    fn names(&self, role: Option<&Role>, warnings: &mut Vec<String>) -> Result<Vec<CertificateName>, Error> {
+        let mut common_name = self.common_name.as_deref().map(CertificateName::parse).transpose()?;
+        let listed = self.alt_names.iter().chain(&self.ip_sans).map(|text| CertificateName::parse(text));
+        let mut names = listed.collect::<Result<Vec<_>, _>>()?;
+        let (uses_name, uses_sans) = role.map_or((true, true), |role| (role.use_csr_common_name, role.use_csr_sans));
+        if let Key::Csr(csr) = &self.key
+            && (uses_name || uses_sans)
+        {
+            let (csr_names, csr_common_name) = CertificateRequest::unverified_parts(csr)?;
+            if uses_name && csr_common_name.is_some() {
+                if common_name.is_some() && common_name != csr_common_name {
+                    warnings.push("`common_name` was ignored, because the role has `use_csr_common_name`".to_owned());
+                }
+                common_name = csr_common_name;
+            }
+            if uses_sans {
+                if names.iter().any(|name| !csr_names.contains(name)) {
+                    warnings
+                        .push("`alt_names` and `ip_sans` were ignored, because the role has `use_csr_sans`".to_owned());
+                }
+                names = csr_names;
+            }
+        }
+        match common_name {
+            Some(common_name) => {
+                if self.excludes_common_name && !names.contains(&common_name) {
+                    warnings.push(
+                        "`exclude_cn_from_sans` has no effect: the common name is always an alternative name"
+                            .to_owned(),
+                    );
+                }
+                names.retain(|name| *name != common_name);
+                names.insert(0, common_name);
+            }
+            None if names.is_empty() || role.is_some_and(|role| role.require_cn) => {
+                return Err(Error::invalid(
+                    "the common_name field is required, and must be a DNS name or an IP address",
+                ));
+            }
+            None => {}
+        }
+        Ok(names)
+    }
+}
+
+/// Returns the lifetime to request, or `None` for the profile's default, which is shortened to fit the issuer's chain.
+/// As in Vault, the mount's lifetimes apply where the role has none. Its maximum also limits a native profile.
+fn lifetime(
+    requested: Option<Millis>,
+    engine: Engine<'_>,
+    (profile, role): (&Profile, Option<&Role>),
+    warnings: &mut Vec<String>,
+) -> Option<Millis> {
+    let settings = &engine.mount.settings;
+    let default =
+        settings.default_ttl.filter(|_| role.is_some_and(|role| role.ttl == 0)).unwrap_or(profile.default_ttl);
+    let mount_max = settings.max_ttl.filter(|_| role.is_none_or(|role| role.max_ttl == 0));
+    let max = mount_max.unwrap_or(profile.max_ttl).min(profile.max_ttl);
+    if let Some(ttl) = requested.filter(|ttl| *ttl > max) {
+        warnings.push(format!("TTL {ttl} is longer than the maximum of the role or the mount, so {max} is used"));
+    }
+    Some(requested.unwrap_or(default).min(max)).filter(|ttl| requested.is_some() || *ttl != profile.default_ttl)
+}
+
+/// Returns the type and size of the key to generate. The request chooses only if the profile has several types.
+fn choose_key(
+    requested: Option<&str>,
+    bits: u32,
+    profile: &Profile,
+    warnings: &mut Vec<String>,
+) -> Result<(wire::CertificateKeyType, u32), Error> {
+    let requested = requested.map(|name| match name {
+        "rsa" => Ok(LeafKeyType::Rsa),
+        "ec" => Ok(LeafKeyType::Ecdsa),
+        "ed25519" => Ok(LeafKeyType::Ed25519),
+        _ => Err(Error::invalid("`key_type` must be `rsa`, `ec` or `ed25519`")),
+    });
+    let (key_type, min_bits) = match (profile.key_types.as_slice(), requested.transpose()?) {
+        ([only], requested) => {
+            let min_bits = profile.min_key_bits.unwrap_or(0);
+            if requested.is_some_and(|key_type| key_type != *only) || (bits != 0 && bits != min_bits) {
+                warnings.push("`key_type` and `key_bits` were ignored, because the role sets them".to_owned());
+            }
+            (*only, min_bits)
+        }
+        (_, Some(requested)) => (requested, bits),
+        (all, None) if all.contains(&LeafKeyType::Ecdsa) && bits < 2_048 => (LeafKeyType::Ecdsa, bits),
+        (_, None) => (LeafKeyType::Rsa, bits),
+    };
+    let round_up = |sizes: [u32; 3]| sizes.into_iter().find(|size| *size >= min_bits).unwrap_or(min_bits);
+    Ok(match key_type {
+        LeafKeyType::Rsa => (wire::CertificateKeyType::Rsa, round_up([2_048, 3_072, 4_096])),
+        LeafKeyType::Ecdsa => (wire::CertificateKeyType::Ecdsa, round_up([256, 384, 521])),
+        LeafKeyType::Ed25519 => (wire::CertificateKeyType::Ed25519, 0),
+    })
+}
+
+impl Encoding {
+    fn take(fields: &mut Fields) -> Result<Self, Error> {
+        let format = match fields.string("format")?.as_deref() {
+            None | Some("pem") => Format::Pem,
+            Some("der") => Format::Der,
+            Some("pem_bundle") => Format::PemBundle,
+            Some(_) => return Err(Error::invalid("`format` must be `pem`, `der` or `pem_bundle`")),
+        };
+        let is_pkcs8 = match fields.string("private_key_format")?.as_deref() {
+            None | Some("der" | "pem") => false,
+            Some("pkcs8") => true,
+            Some(_) => return Err(Error::invalid("`private_key_format` must be `der`, `pem` or `pkcs8`")),
+        };
+        Ok(Self { format, is_pkcs8, omits_root: fields.bool("remove_roots_from_chain")?.unwrap_or(false) })
+    }
+
+    fn encode(&self, issued: &wire::Certificate, key_type: wire::CertificateKeyType) -> Value {
+        let encode =
+            |label, der: &[u8]| if self.format == Format::Der { encode_base64(der) } else { to_pem(label, der) };
+        let mut chain: Vec<String> = issued.chain.iter().map(|der| encode("CERTIFICATE", der)).collect();
+        let mut data = Map::new();
+        let mut set = |name: &str, value: Value| drop(data.insert(name.to_owned(), value));
+        let mut bundle = vec![encode("CERTIFICATE", &issued.certificate)];
+        let names = match key_type {
+            wire::CertificateKeyType::Unspecified => None,
+            wire::CertificateKeyType::Rsa => Some(("rsa", "RSA PRIVATE KEY")),
+            wire::CertificateKeyType::Ecdsa => Some(("ec", "EC PRIVATE KEY")),
+            wire::CertificateKeyType::Ed25519 => Some(("ed25519", "PRIVATE KEY")),
+        };
+        if let Some((name, label)) = names {
+            let key = match crypto::pki_file::traditional_private_key(&issued.private_key).filter(|_| !self.is_pkcs8) {
+                Some(traditional) => encode(label, traditional.expose()),
+                None => encode("PRIVATE KEY", &issued.private_key),
+            };
+            if self.format == Format::PemBundle {
+                bundle.insert(0, key.clone());
+            }
+            set("private_key", key.into());
+            set("private_key_type", name.into());
+        }
+        if self.format == Format::PemBundle {
+            bundle.extend(chain.iter().cloned());
+        }
+        set("certificate", bundle.join("\n").into());
+        set("issuing_ca", chain.first().cloned().into());
+        set("serial_number", with_colons(&issued.serial).into());
+        set("expiration", issued.expire_time.map_or(0, |time| time.seconds).into());
+        if self.omits_root {
+            chain.pop();
+        }
+        if !chain.is_empty() {
+            set("ca_chain", chain.into());
+        }
+        Value::Object(data)
+    }
+}

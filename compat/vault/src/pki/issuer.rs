@@ -1,0 +1,97 @@
+//! The CA certificates and the CRL of a mount. Like the files under `/pki/`, they are public and are not audited.
+
+use std::pin::Pin;
+use std::sync::Arc;
+
+use kernel::common::clock::ClockReading;
+use kernel::node::Node;
+use serde_json::json;
+use types::{CertificateIssuerName, Refusal};
+
+use super::{CERTIFICATE_DER, CERTIFICATE_PEM, Engine, to_pem};
+use crate::call::Call;
+use crate::reply::{Error, Reply};
+
+/// Returns the CRL of one version of an issuer, as PEM if the last argument is true, and otherwise as DER.
+pub type ReadCrl =
+    fn(Arc<Node>, CertificateIssuerName, u32, bool) -> Pin<Box<dyn Future<Output = Result<Vec<u8>, Refusal>> + Send>>;
+
+/// What a public route returns.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum File {
+    CaDer,
+    CaPem,
+    CaJson,
+    ChainPem,
+    ChainJson,
+    Issuer,
+    List,
+    CrlDer,
+    CrlPem,
+    CrlJson,
+    IssuerCrl,
+}
+
+impl File {
+    pub(super) fn at(path: &[&str]) -> Option<Self> {
+        Some(match path {
+            ["ca"] | ["issuer", _, "der"] | ["cert", "ca", "raw"] => Self::CaDer,
+            ["ca", "pem"] | ["issuer", _, "pem"] | ["cert", "ca", "raw", "pem"] => Self::CaPem,
+            ["cert", "ca"] => Self::CaJson,
+            ["ca_chain"] => Self::ChainPem,
+            ["cert", "ca_chain"] => Self::ChainJson,
+            ["issuer", _] | ["issuer", _, "json"] => Self::Issuer,
+            ["issuers"] => Self::List,
+            ["crl"] | ["issuer", _, "crl", "der"] => Self::CrlDer,
+            ["crl", "pem"] | ["issuer", _, "crl", "pem"] => Self::CrlPem,
+            ["cert", "crl"] => Self::CrlJson,
+            ["issuer", _, "crl"] => Self::IssuerCrl,
+            _ => return None,
+        })
+    }
+}
+
+/// Returns a file of the issuer's active version.
+pub(super) async fn read(call: &Call<'_>, engine: Engine<'_>, file: File) -> Result<Reply, Error> {
+    call.node.unsealed()?.lease.check(ClockReading::now())?;
+    let name = engine.issuer.as_str();
+    let active = call.state()?.certificate_issuer(engine.issuer).and_then(|issuer| {
+        let (number, version) = issuer.active()?;
+        Some((number, version.chain.clone()?))
+    });
+    let Some((version, chain)) = active else {
+        let message = format!("the mount has no CA yet: an admin sets it up with `chancery pki issuer create {name}`");
+        return Err(if file == File::List { Error::not_found() } else { Error::invalid(message) });
+    };
+    let crl = |is_pem| (call.read_crl)(Arc::clone(call.node), engine.issuer.clone(), version, is_pem);
+    let blocks = || chain.certificates().iter().map(|der| to_pem("CERTIFICATE", der)).collect::<Vec<_>>();
+    let own = || to_pem("CERTIFICATE", chain.certificate());
+    let record = |pem: String| json!({"certificate": pem, "revocation_time": 0, "revocation_time_rfc3339": ""});
+    Ok(match file {
+        File::CaDer => Reply::Raw(CERTIFICATE_DER, chain.certificate().to_vec()),
+        File::CaPem => Reply::Raw(CERTIFICATE_PEM, own().into_bytes()),
+        File::CaJson => Reply::Data(record(own())),
+        File::ChainPem => Reply::Raw(CERTIFICATE_DER, blocks().join("\n").into_bytes()),
+        File::ChainJson => {
+            let pem = blocks().join("\n");
+            Reply::Data(
+                json!({"ca_chain": pem, "certificate": pem, "revocation_time": 0, "revocation_time_rfc3339": ""}),
+            )
+        }
+        File::Issuer => {
+            let ca_chain: Vec<String> = blocks().into_iter().map(|block| block + "\n").collect();
+            Reply::Data(
+                json!({"certificate": own() + "\n", "ca_chain": ca_chain, "issuer_id": name, "issuer_name": name}),
+            )
+        }
+        File::List => {
+            Reply::Data(json!({"keys": [name], "key_info": {name: {"is_default": true, "issuer_name": name}}}))
+        }
+        File::CrlDer => Reply::Raw("application/pkix-crl", crl(false).await?),
+        File::CrlPem => Reply::Raw("application/x-pem-file", crl(true).await?),
+        File::CrlJson | File::IssuerCrl => {
+            let pem = String::from_utf8(crl(true).await?).unwrap_or_default();
+            Reply::Data(if file == File::IssuerCrl { json!({ "crl": pem }) } else { record(pem.trim_end().to_owned()) })
+        }
+    })
+}

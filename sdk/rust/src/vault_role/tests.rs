@@ -1,0 +1,75 @@
+//! Tests of the translation of roles.
+
+use serde_json::json;
+
+use super::*;
+
+fn translate(role: Value, owned: &[&str]) -> Result<(PkiProfile, Vec<String>), String> {
+    let (owned_suffixes, max_ttl) = (&texts(owned), Some(Millis::from_days(10)));
+    let (namespace, profile, issuer) = ("pay", "web", "corp");
+    let destination =
+        Destination { namespace, profile, role: "web", issuer, owned_suffixes, default_ttl: None, max_ttl };
+    Role::from_json(role)?.to_profile(&destination)
+}
+
+#[test]
+fn domains_become_suffixes_and_patterns() {
+    for (domains, flags, suffixes, patterns) in [
+        ("A.org", "subdomains", "a.org", "*.a.org"),
+        ("a.org", "bare_domains", "a.org", "a.org"),
+        ("a.org b.org", "bare_domains subdomains", "a.org b.org", ""),
+        ("a.org", "glob_domains", "", ""),
+        ("db-*.a.org *.svc", "glob_domains", "a.org svc", "*.svc db-*.a.org"),
+        ("*.a.org", "bare_domains subdomains", "", ""),
+        ("*a.org", "glob_domains", "owned.org", "*a.org"),
+        ("a.org", "any_name subdomains", "owned.org", ""),
+    ] {
+        let mut role = json!({"allowed_domains": domains.split(' ').collect::<Vec<_>>()});
+        flags.split(' ').for_each(|flag| role[format!("allow_{flag}")] = json!(true));
+        let (profile, _) = translate(role, &["owned.org"]).expect(domains);
+        let actual = (profile.dns_suffixes.join(" "), profile.dns_patterns.join(" "));
+        assert_eq!(actual, (suffixes.to_owned(), patterns.to_owned()), "{domains} with {flags}");
+    }
+    let role = json!({"allowed_domains": ["a.org"], "allow_bare_domains": true, "allow_subdomains": true});
+    assert_eq!(translate(role, &["localhost"]).expect("valid").0.dns_patterns, ["*.a.org", "a.org", "localhost"]);
+}
+
+#[test]
+fn unenforceable_options_are_refused() {
+    for role in [
+        json!({"generate_lease": true}),
+        json!({"not_after": "2030-01-01T00:00:00Z"}),
+        json!({"allowed_domains": ["{{identity.entity.name}}.a.org"]}),
+        json!({"allow_any_name": true}),
+        json!({"key_usage": ["DigitalSignature"]}),
+        json!({"ext_key_usage": ["CodeSigning"]}),
+        json!({"server_flag": false, "client_flag": false}),
+        json!({"key_type": "ec", "key_bits": 2_048}),
+        json!({"ttl": 7_200, "max_ttl": 3_600}),
+    ] {
+        assert!(translate(role.clone(), &[]).is_err(), "{role}");
+    }
+    let defaults = Role::default().to_json();
+    assert!(REFUSED.iter().chain(&IGNORED).all(|(name, _)| defaults.contains_key(*name)));
+}
+
+#[test]
+fn profile_returns_its_role() {
+    let role = json!({"organization": ["A, B"], "key_type": "ec", "allowed_uri_sans": ["spiffe://*"], "ou": null});
+    let (profile, warnings) = translate(role.clone(), &[]).expect("valid");
+    assert!(warnings.iter().any(|warning| warning.contains("allowed_uri_sans")), "{warnings:?}");
+    assert_eq!(Ok(Role::from_profile(&profile)), Role::from_json(role));
+
+    let derived = Role::from_profile(&PkiProfile { vault_settings: String::new(), ..profile });
+    assert_eq!((derived.organization, derived.key_bits, derived.max_ttl), (texts(&["A, B"]), 256, 864_000));
+}
+
+#[test]
+fn roles_of_different_issuers_get_different_profiles() {
+    let taken = |name: &'static str| move |profile: &str| (profile == name).then(|| "a".to_owned());
+    assert_eq!([profile_name("a", "web", taken("")), profile_name("a", "web", taken("web"))], ["web", "web"]);
+    let derived = profile_name("b", "web", taken("web"));
+    assert!(derived.starts_with("web-"), "{derived}");
+    assert_eq!(profile_name("b", "web", |profile| (profile == derived).then(|| "b".to_owned())), derived);
+    assert_ne!(profile_name("a", "web_server", taken("")), profile_name("a", "web.server", taken("")));
+}

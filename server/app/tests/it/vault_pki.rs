@@ -1,0 +1,131 @@
+//! Imports a CA with its CRL, and uses it through the PKI engine of the Vault-compatible API.
+#![expect(clippy::expect_used, clippy::indexing_slicing, reason = "a test should panic if its setup fails")]
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+use ca::Serial;
+use ca::pki::{
+    Chain, CrlContents, IssuerKey, IssuerKeyType, RevocationReason, RevokedCertificate, Subject, inspect, read_crl,
+    sign_crl,
+};
+use crypto::pki_file;
+use http_body_util::{BodyExt as _, Full};
+use serde_json::{Value, json};
+use tonic::transport::Channel;
+use tower::ServiceExt as _;
+use types::Millis;
+
+use crate::support::json_client::{JsonClient, text};
+use crate::support::{Cluster, now};
+
+const NAMESPACE: &str = "namespaces/pay";
+const ISSUER: &str = "certificateIssuers/corp";
+const ISSUE: &str = "PUT issue/web_server";
+
+/// A connection to the Vault port, and a token.
+type Session = (Channel, String);
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn imported_ca_issues_under_roles_and_keeps_its_revocations() {
+    let cluster = Cluster::form(1).await;
+    let native = JsonClient::admin(&cluster);
+    let old_serial = Serial::from_integer(&[7]).expect("valid serial number");
+    let chain = set_up_mount(&native, old_serial).await;
+    let (requester, outsider) = (native.enroll_operator("web").await, native.enroll_operator("other").await);
+    native.grant("operators/web", "certificate-requester", NAMESPACE).await;
+    let (admin, requester) = (log_in(&cluster, &native).await, log_in(&cluster, &requester).await);
+
+    let role = json!({
+        "allowed_domains": "example.org", "allow_subdomains": "true", "key_type": "ec", "max_ttl": "240h", "no_store": true,
+    });
+    assert_eq!(call(&requester, "PUT roles/web_server", &role).await.0, 403);
+    let (_, written) = call(&admin, "PUT roles/web_server", &role).await;
+    assert_eq!(written["data"]["max_ttl"], 864_000, "{written}");
+    assert_eq!(call(&requester, "LIST roles", &Value::Null).await.1["data"]["keys"], json!(["web_server"]));
+
+    let request = |name: &str, ttl: &str| json!({"common_name": name, "ttl": ttl});
+    let (_, stored) = call(&requester, ISSUE, &request("a.example.org", "1000h")).await;
+    assert!(text(&stored["warnings"][0]).contains("longer than the maximum"), "{stored}");
+    let (_, unstored) = call(&requester, ISSUE, &request("b.example.org", "1h")).await;
+    let [stored_serial, unstored_serial] = [&stored, &unstored].map(|issued| check_key_pair(&chain, &issued["data"]));
+    let (_, listed) = call(&requester, "LIST certs", &Value::Null).await;
+    assert_eq!(listed["data"]["keys"], json!([stored["data"]["serial_number"]]));
+
+    // An error that depends on the role reaches only a caller that may request certificates.
+    let outsider = log_in(&cluster, &outsider).await;
+    for (route, name) in [(ISSUE, "example.org"), (ISSUE, ""), ("PUT issue/missing", "a.example.org")] {
+        assert_eq!(call(&requester, route, &request(name, "1h")).await.0, 400, "{route} {name}");
+        assert_eq!(call(&outsider, route, &request(name, "1h")).await.0, 403, "{route} {name}");
+    }
+
+    let by_serial = json!({"serial_number": stored["data"]["serial_number"]});
+    for body in [by_serial, json!({"certificate": unstored["data"]["certificate"]})] {
+        assert_eq!(call(&requester, "PUT revoke", &body).await.0, 403);
+        assert_eq!(call(&admin, "PUT revoke", &body).await.1["data"]["state"], "revoked");
+    }
+    let (_, crl) = send(&(cluster.vault_channel(0), String::new()), "GET crl/pem", &Value::Null).await;
+    let serials: Vec<_> = read_crl(&crl, &chain, now()).expect("valid CRL").iter().map(|entry| entry.serial).collect();
+    assert_eq!(serials, [old_serial, unstored_serial, stored_serial]);
+    cluster.stop_all().await;
+}
+
+/// Creates the namespace and the mount, and imports a root that has revoked one certificate.
+async fn set_up_mount(admin: &JsonClient, serial: Serial) -> Chain {
+    let namespace = json!({"namespaceId": "pay", "namespace": {"dnsSuffixes": ["example.org"]}});
+    admin.must("NamespaceService.CreateNamespace", &namespace).await;
+    let mount = json!({"path": "pki", "type": "MOUNT_TYPE_PKI", "namespace": NAMESPACE, "certificateIssuer": ISSUER});
+    admin.must("MountService.CreateMount", &json!({"mount": mount})).await;
+    let wrapping =
+        json!({"parent": NAMESPACE, "keyId": "import", "algorithm": "ALGORITHM_RSA_AES_KEY_WRAP_3072_SHA_256"});
+    let wrapping = admin.must("KeyService.CreateKey", &wrapping).await;
+    let public = admin.must("KeyService.GetPublicKey", &json!({"name": wrapping["name"]})).await;
+
+    let key = IssuerKey::generate(IssuerKeyType::EcdsaP256).expect("generates");
+    let (subject, ttl) = (Subject::parse("CN=Old Root,O=Example").expect("valid subject"), Millis::from_days(365));
+    let chain = key.self_signed(&subject, Serial::from_random([1; 32]), ttl, now()).expect("signs");
+    let revoked = vec![RevokedCertificate { serial, revoked_at: now(), reason: RevocationReason::KeyCompromise }];
+    let contents = CrlContents { number: 1, this_update: now(), next_update: now().after(ttl), revoked };
+    let public = STANDARD.decode(text(&public["der"])).expect("base64");
+    let wrapped = STANDARD.encode(crypto::key_wrap::wrap_to(&public, key.pkcs8().expose()).expect("wraps"));
+    let mut request = json!({
+        "issuer": {"name": ISSUER, "keyType": "ISSUER_KEY_TYPE_ECDSA_P256"},
+        "imported": {
+            "privateKey": {"wrappingKey": wrapping["name"], "wrappingVersion": 1, "wrappedKey": wrapped},
+            "files": [STANDARD.encode(chain.certificate())],
+        },
+    });
+    let refusal = admin.call("PkiService.CreateCertificateIssuer", &request).await.expect_err("has no CRL");
+    assert!(refusal.message.contains("invalid CRL"), "{refusal}");
+    request["imported"]["crl"] = json!(STANDARD.encode(sign_crl(&key, &chain, &contents).expect("signs")));
+    assert_eq!(admin.must("PkiService.CreateCertificateIssuer", &request).await["subject"], "CN=Old Root,O=Example");
+    chain
+}
+
+/// Checks that the chain issued a certificate for the returned key, and returns its serial number.
+fn check_key_pair(chain: &Chain, data: &Value) -> Serial {
+    let der = pki_file::certificates(text(&data["certificate"]).as_bytes()).expect("a certificate").remove(0);
+    let key = pki_file::private_key(text(&data["private_key"]).as_bytes()).expect("a key");
+    let (key, info) = (IssuerKey::from_pkcs8(IssuerKeyType::EcdsaP256, key.expose()), inspect(&der).expect("parses"));
+    assert!(chain.has_issued(&der) && info.spki == key.expect("a P-256 key").spki_der());
+    info.serial.expect("a serial number")
+}
+
+async fn log_in(cluster: &Cluster, client: &JsonClient) -> Session {
+    let created = client.must("TokenService.CreateAccessToken", &json!({})).await;
+    (cluster.vault_channel(0), text(&created["token"]).to_owned())
+}
+
+/// Calls a route such as `PUT revoke` below the mount.
+async fn send((channel, token): &Session, route: &str, body: &Value) -> (u16, Bytes) {
+    let (method, path) = route.split_once(' ').expect("a method and a path");
+    let request = http::Request::builder().method(method).uri(format!("/v1/pki/{path}")).header("x-vault-token", token);
+    let request = request.body(tonic::body::Body::new(Full::new(Bytes::from(body.to_string()))));
+    let (head, body) = channel.clone().oneshot(request.expect("valid request")).await.expect("responds").into_parts();
+    (head.status.as_u16(), body.collect().await.expect("complete body").to_bytes())
+}
+
+async fn call(session: &Session, route: &str, body: &Value) -> (u16, Value) {
+    let (status, body) = send(session, route, body).await;
+    (status, serde_json::from_slice(&body).expect("the body is JSON"))
+}

@@ -1,5 +1,5 @@
 //! Entry points for `tests/fuzz/` into the manifest handling of `key apply`, `entry apply` and `entry import`, and into the
-//! parsers of `mask`.
+//! parsers of `mask` and `migrate vault`.
 
 use std::path::Path;
 
@@ -10,6 +10,7 @@ use types::{NamespaceName, Time, TrustDomain};
 use super::apply::read_manifest;
 use super::masking::reader::{Reader, Syntax};
 use super::masking::rules::Rules;
+use super::migrate::vault::{acl, backup};
 use crate::failure::Failure;
 use crate::input::manifest;
 use crate::input::values::short_name;
@@ -60,6 +61,18 @@ pub fn spire_entries(
         steps.extend(entry.plan(current.cloned()).ok()?);
     }
     Some(steps.into_iter().map(|step| if let Step::Create(request) = step { Some(*request) } else { None }).collect())
+}
+
+/// Parses the backup of a Vault key. Returns its versions, or `None` if it is refused.
+#[must_use]
+pub fn vault_backup(json: &[u8], algorithm: kms::Algorithm) -> Option<Vec<kms::vault::ImportedVersion>> {
+    Some(backup::Backup::parse(json, algorithm).ok()?.versions)
+}
+
+/// Returns whether a Vault policy allows writing to `path`, or `None` if the policy is refused.
+#[must_use]
+pub fn vault_policy_allows(policy: &str, path: &str) -> Option<bool> {
+    Some(acl::allowing(&acl::parse(policy)?, path, "update").is_some())
 }
 
 /// Replaces the values in the columns `a` and `b.c` of a CSV or JSON lines file. Returns `None` if the file is invalid.

@@ -6,7 +6,7 @@ use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 
 use crate::output::note;
 
-/// A progress bar for the bytes or files that a command has processed.
+/// A progress bar for the bytes or items that a command has processed.
 #[derive(Debug)]
 pub(crate) struct Progress(ProgressBar);
 
@@ -31,16 +31,17 @@ impl Progress {
         Self(bar)
     }
 
-    /// Creates a bar for `total` files. Hidden if stderr is not a terminal.
+    /// Creates a bar for `total` items, which `noun` names in the plural. Hidden if stderr is not a terminal.
     #[must_use]
-    pub(crate) fn files(total: u64) -> Self {
+    pub(crate) fn items(total: u64, noun: &'static str) -> Self {
         let progress = Self::new(Some(total));
-        let style = ProgressStyle::with_template("{human_pos}/{human_len} files  {bar:16.green}  {eta} left");
+        progress.0.set_message(noun);
+        let style = ProgressStyle::with_template("{human_pos}/{human_len} {msg}  {bar:16.green}  {eta} left");
         progress.0.set_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()));
         progress
     }
 
-    /// Counts one more file.
+    /// Counts one more item.
     pub(crate) fn advance(&self) {
         self.0.inc(1);
     }

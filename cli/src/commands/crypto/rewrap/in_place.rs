@@ -17,11 +17,13 @@ use types::Reason;
 use super::locked_file::{LockedFile, parse_header, read_header};
 use super::report::Report;
 use super::tree::{Link, scan};
+use crate::commands::crypto::encrypt::explain_vault_format;
 use crate::commands::key::identify::find_key_in_namespace;
 use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::input::encryption_context::DECRYPT_HINT;
+use crate::input::vault_text;
 use crate::output::progress::{Progress, Spinner};
 
 /// How many files are in progress at once. A file spends most of its time waiting for a node or the disk.
@@ -58,7 +60,7 @@ pub(super) async fn run(
         to,
         keys: tokio::sync::Mutex::default(),
         report: RefCell::new(report),
-        progress: Progress::files(files.iter().map(|links| links.len() as u64).sum()),
+        progress: Progress::items(files.iter().map(|links| links.len() as u64).sum(), "files"),
         is_stopped: Cell::new(false),
     };
     futures::stream::iter(files).for_each_concurrent(CONCURRENCY, |links| run.process(links)).await;
@@ -91,6 +93,7 @@ enum Lookup {
 
 enum Status {
     NotCiphertext,
+    VaultText,
     Current,
     /// The file was, or needs to be, rewrapped to at least this version.
     Outdated {
@@ -111,6 +114,7 @@ impl Run<'_> {
             let mut report = self.report.borrow_mut();
             match status {
                 Ok(Status::NotCiphertext) => report.skip(&link.path(), "not a ciphertext"),
+                Ok(Status::VaultText) => report.skip(&link.path(), "vault:vN: text, which needs `--key` and `--in`"),
                 Ok(Status::Current) => report.current += 1,
                 Ok(Status::Outdated { kind, .. }) => {
                     report.rewrapped += 1;
@@ -143,8 +147,9 @@ impl Run<'_> {
 
         let (mut new, to) = (file.start.clone(), self.to.as_ref().map(|key| key.name.as_str()));
         let summary = rewrap_value(&self.client, self.binding, to, &mut new).await;
-        let summary =
-            summary.map_err(|error| Failure::from(error).hint_for(Reason::InvalidCiphertext, DECRYPT_HINT))?;
+        let summary = summary.map_err(|error| {
+            explain_vault_format(error.into(), super::VAULT_FORMAT).hint_for(Reason::InvalidCiphertext, DECRYPT_HINT)
+        })?;
         if summary.version < primary_version {
             let failure = Failure::new(Exit::Unavailable, "a node has not applied the key's latest rotation yet");
             return Err(failure.hint("run the command again"));
@@ -164,7 +169,7 @@ impl Run<'_> {
                 let message = "the ciphertext's header is damaged, or is from a newer version of Chancery";
                 return Err(Failure::new(Exit::Unverified, message));
             }
-            return Ok(Status::NotCiphertext);
+            return Ok(if vault_text::has_prefix(start) { Status::VaultText } else { Status::NotCiphertext });
         };
         let key_id = header.key_id.to_hex();
         let destination = self.destination(&key_id).await?;

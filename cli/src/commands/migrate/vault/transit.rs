@@ -1,0 +1,421 @@
+//! Moves transit keys. Key material is read from a backup, wrapped for the cluster in memory, and never stored.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use chancery_client::proto::kms::v1::{
+    self as api, CreateKeyRequest, DisableKeyRequest, EnableKeyRequest, GetKeyRequest, GetPublicKeyRequest,
+    ImportKeyRequest, ImportKeyVersionRequest, Key, KeyFormat, ListAliasesRequest, ListKeyVersionsRequest,
+    ListKeysRequest, UpdateKeyRequest, WrappedKey,
+};
+use chancery_client::{Client, Error, Reason, key_wrap};
+use futures::{FutureExt as _, StreamExt as _};
+use kms::Algorithm;
+use kms::vault::{Derivation, ImportedVersion, encode_versions, native_name};
+use serde_json::json;
+use types::limits::VAULT_IMPORT_VERSIONS_MAX;
+use types::{KeyName, NamespaceName};
+
+use super::backup::{self, Backup};
+use super::client::Data;
+use super::grants::{Engine, EngineKey};
+use super::plan::{Plan, Step, mask, optional};
+use super::{CONCURRENCY, Migration, short_hash, unique_name};
+use crate::commands::migrate::report::{Action, Item};
+use crate::exit::Exit;
+use crate::failure::Failure;
+use crate::input::algorithms::parse_algorithm;
+use crate::input::pagination::{PAGE_SIZE, fetch_all_pages};
+use crate::input::values::{from_wire_duration, short_name};
+use crate::output::note;
+
+/// The label that marks an imported key. Its value names the mount.
+pub(super) const MOUNT_LABEL: &str = "vault-mount";
+const WRAPPING_KEY: &str = "vault-migration";
+const WRAPPING_ALGORITHM: api::Algorithm = api::Algorithm::RsaAesKeyWrap3072Sha256;
+const APPROVAL_POLL_INTERVAL: Duration = Duration::from_secs(5);
+
+/// A key in Vault that can move.
+pub(super) struct SourceKey {
+    pub(super) mount: String,
+    pub(super) name: String,
+    pub(super) algorithm: Algorithm,
+    pub(super) derivation: Derivation,
+    /// The value of [`MOUNT_LABEL`].
+    label: String,
+    data: Data,
+}
+
+/// Returns the names of the selected keys of a mount, each with the key or the reason why it cannot move.
+pub(super) async fn read_keys(
+    migration: &Migration,
+    mount: &str,
+) -> Result<Vec<(String, Result<SourceKey, Failure>)>, Failure> {
+    let mut names = migration.vault.list(&format!("{mount}/keys")).await?;
+    names.retain(|name| migration.selection.includes(&format!("{mount}/{name}")));
+    let reads = names.into_iter().map(|name| async move {
+        let key = SourceKey::read(migration, mount, &name).await;
+        (name, key)
+    });
+    Ok(futures::stream::iter(reads).buffered(CONCURRENCY).collect().await)
+}
+
+/// Returns the keys of a namespace, which need not exist.
+pub(super) async fn list_keys(client: &Client, parent: &str) -> Result<Vec<Key>, Failure> {
+    let fetch = async |page_token| {
+        let request =
+            ListKeysRequest { parent: parent.to_owned(), page_size: PAGE_SIZE, page_token, filter: String::new() };
+        client.keys().list(request).await.map(|page| (page.keys, page.next_page_token))
+    };
+    Ok(optional(fetch_all_pages(fetch).await)?.unwrap_or_default())
+}
+
+/// Adds a mount's keys to `engine`, and plans to move those that are selected.
+pub(super) async fn plan(plan: &mut Plan<'_>, engine: &mut Engine, is_selected: bool) -> Result<(), Failure> {
+    let migration = plan.migration;
+    let (local_mount, parent) = (migration.local_path(&engine.path), format!("namespaces/{}", engine.namespace));
+    let (label, keys) = (unique_name(&local_mount), list_keys(&migration.client, &parent).await?);
+    let by_vault_name: BTreeMap<&str, &Key> = keys
+        .iter()
+        .filter_map(|key| Some((key.vault_name.strip_prefix(&local_mount)?.strip_prefix('/')?, key)))
+        .collect();
+    for (name, key) in by_vault_name.iter().filter(|(_, key)| key.labels.get(MOUNT_LABEL) == Some(&label)) {
+        let algorithm = Algorithm::parse(key.algorithm().as_str_name().trim_start_matches("ALGORITHM_"));
+        engine.keys.extend(algorithm.and_then(|algorithm| engine_key(name, &key.name, algorithm)));
+    }
+    engine.label = Some(label);
+    if !is_selected {
+        return Ok(());
+    }
+    plan.key_namespaces.insert(engine.namespace.clone());
+    let fetch = async |page_token| {
+        let request =
+            ListAliasesRequest { parent: parent.clone(), page_size: PAGE_SIZE, page_token, ..Default::default() };
+        migration.client.keys().list_aliases(request).await.map(|page| (page.aliases, page.next_page_token))
+    };
+    let aliases = optional(fetch_all_pages(fetch).await)?.unwrap_or_default();
+    let by_id: BTreeMap<&str, &Key> = keys.iter().map(|key| (short_name(&key.name), key)).collect();
+    for (name, source) in read_keys(migration, &engine.path).await? {
+        let (path, existing) = (format!("{}/{name}", engine.path), by_vault_name.get(name.as_str()).copied());
+        let target = match existing {
+            Some(key) => key.name.clone(),
+            None => {
+                let (id, hash) = (native_name(&name), short_hash(&format!("{local_mount}/{name}")));
+                let plain = format!("{parent}/keys/{id}");
+                let is_taken = id == WRAPPING_KEY || by_id.contains_key(id.as_str()) || plan.new_names.contains(&plain);
+                if is_taken { format!("{plain}-{hash}") } else { plain }
+            }
+        };
+        // Vault's clients reach a native key or alias under its own name, so importing would take it from them.
+        let is_native = |key: &Key| {
+            !key.labels.contains_key(MOUNT_LABEL) && key.destroy_time.or(key.scheduled_destroy_time).is_none()
+        };
+        let is_shadowing = existing.is_none()
+            && (by_id.get(name.as_str()).is_some_and(|key| key.vault_name.is_empty() && is_native(key))
+                || aliases.iter().any(|alias| short_name(&alias.name) == name));
+        let step = source.and_then(|source| {
+            if is_shadowing {
+                let message =
+                    format!("the name is taken by a key or alias in {parent}: use another namespace for the mount");
+                return Err(Failure::new(Exit::Conflict, message));
+            }
+            let new_key = engine_key(&name, &target, source.algorithm).filter(|_| existing.is_none());
+            let step = plan_key(migration, source, existing, &parent, &target)?;
+            engine.keys.extend(new_key);
+            plan.new_names.insert(target.clone());
+            Ok(step)
+        });
+        match step {
+            Ok(step) => plan.steps.push(step),
+            Err(failure) => plan.note(Item::failed("key", &path, &failure)),
+        }
+    }
+    Ok(())
+}
+
+/// Disables a namespace's wrapping key, so that recorded imports cannot be replayed. Returns an item if that fails.
+pub(super) async fn disable_wrapping_key(client: &Client, namespace: &NamespaceName) -> Option<Item> {
+    let (keys, name) = (client.keys(), format!("namespaces/{namespace}/keys/{WRAPPING_KEY}"));
+    let result = match optional(keys.get(GetKeyRequest { name: name.clone() }).await) {
+        Ok(Some(key)) if key.enabled && key.algorithm() == WRAPPING_ALGORITHM => keys
+            .disable(DisableKeyRequest { name: name.clone(), ..Default::default() })
+            .await
+            .map(drop)
+            .map_err(Failure::from),
+        other => other.map(drop),
+    };
+    result.err().map(|failure| Item::failed("key", &name, &failure.with_prefix("cannot disable the wrapping key")))
+}
+
+impl SourceKey {
+    async fn read(migration: &Migration, mount: &str, name: &str) -> Result<Self, Failure> {
+        let invalid = |message: String| Failure::new(Exit::Invalid, message);
+        kms::vault::check_key_name(name).map_err(|refusal| invalid(refusal.message))?;
+        let data = migration.vault.read(&format!("{mount}/keys/{name}")).await?;
+        let algorithm = kms::vault::parse_type(data.text("type"));
+        let algorithm =
+            algorithm.ok_or_else(|| invalid(format!("the key type `{}` is not supported", data.text("type"))))?;
+        let derivation = match (data.flag("derived"), data.flag("convergent_encryption")) {
+            (false, _) => Derivation::None,
+            (true, false) => Derivation::Derived,
+            (true, true) => Derivation::Convergent,
+        };
+        if data.text("kdf") == "hmac-sha256-counter" {
+            return Err(invalid(backup::OLD_KDF.to_owned()));
+        }
+        if let version @ (1 | 2) = data.number("convergent_encryption_version") {
+            return Err(invalid(backup::unsupported_convergent(version.cast_signed())));
+        }
+        if data.flag("soft_deleted") {
+            return Err(invalid("the key is soft-deleted: restore it, or exclude it".to_owned()));
+        }
+        let label = unique_name(&migration.local_path(mount));
+        Ok(Self { mount: mount.to_owned(), name: name.to_owned(), algorithm, derivation, label, data })
+    }
+
+    pub(super) fn path(&self) -> String {
+        format!("{}/{}", self.mount, self.name)
+    }
+
+    pub(super) fn latest_version(&self) -> u32 {
+        self.version("latest_version")
+    }
+
+    /// Returns the request that gives a key the settings of this one. It has no name and no mask.
+    pub(super) fn settings(&self) -> UpdateKeyRequest {
+        UpdateKeyRequest {
+            min_version: self.version("min_decryption_version").max(1),
+            min_encryption_version: self.version("min_encryption_version"),
+            deletion_protection: !self.data.flag("deletion_allowed"),
+            rotation_period: self.data.duration("auto_rotate_period"),
+            force: true,
+            ..UpdateKeyRequest::default()
+        }
+    }
+
+    /// Returns the fields in which the settings of `key` differ.
+    pub(super) fn changed_settings(&self, key: &Key) -> Vec<&'static str> {
+        let wanted = self.settings();
+        let fields = [
+            ("min_version", wanted.min_version != key.min_version),
+            ("min_encryption_version", wanted.min_encryption_version != key.min_encryption_version),
+            ("deletion_protection", wanted.deletion_protection != key.deletion_protection),
+            ("rotation_period", wanted.rotation_period != key.rotation_period),
+        ];
+        fields.into_iter().filter_map(|(field, differs)| differs.then_some(field)).collect()
+    }
+
+    /// Checks, as far as is possible without key material, that `key` was imported from this key.
+    pub(super) fn check_is_source_of(&self, key: &Key) -> Result<(), Failure> {
+        let is_same_kind = key.algorithm() == self.api_algorithm() && key.derivation() == self.api_derivation();
+        let reason = if key.labels.get(MOUNT_LABEL) != Some(&self.label) {
+            format!("which lacks the label {MOUNT_LABEL}={} of an imported key", self.label)
+        } else if !is_same_kind || !self.is_exportable() {
+            "which was imported from another key".to_owned()
+        } else {
+            return Ok(());
+        };
+        Err(Failure::new(Exit::Conflict, format!("the name is taken by {}, {reason}", key.name)))
+    }
+
+    pub(super) async fn read_backup(&self, migration: &Migration) -> Result<Backup, Failure> {
+        let json = migration.vault.backup(&self.mount, &self.name).await?;
+        let backup =
+            Backup::parse(json.expose(), self.algorithm).map_err(|reason| Failure::new(Exit::Invalid, reason))?;
+        if backup.derivation != self.derivation || !backup.check_values.contains_key(&self.latest_version()) {
+            return Err(Failure::new(Exit::Invalid, "the key's backup does not match its settings"));
+        }
+        Ok(backup)
+    }
+
+    fn version(&self, field: &str) -> u32 {
+        u32::try_from(self.data.number(field)).unwrap_or(u32::MAX)
+    }
+
+    fn is_exportable(&self) -> bool {
+        self.data.flag("exportable") && self.data.flag("allow_plaintext_backup")
+    }
+
+    fn api_algorithm(&self) -> api::Algorithm {
+        parse_algorithm(self.algorithm.as_str())
+    }
+
+    fn api_derivation(&self) -> api::Derivation {
+        match self.derivation {
+            Derivation::None => api::Derivation::Unspecified,
+            Derivation::Derived => api::Derivation::Derived,
+            Derivation::Convergent => api::Derivation::Convergent,
+        }
+    }
+}
+
+/// Checks that every version which both servers have is the same, and that there is one.
+pub(super) async fn compare_versions(client: &Client, key: &Key, backup: &Backup) -> Result<(), Failure> {
+    let fetch = async |page_token| {
+        let request =
+            ListKeyVersionsRequest { parent: key.name.clone(), page_size: PAGE_SIZE, page_token, ..Default::default() };
+        client.keys().list_versions(request).await.map(|page| (page.versions, page.next_page_token))
+    };
+    let mut versions = fetch_all_pages(fetch).await?;
+    versions.retain(|version| !version.check_value.is_empty() && backup.check_values.contains_key(&version.version));
+    let (same, different): (Vec<_>, Vec<_>) =
+        versions.iter().partition(|version| backup.check_values.get(&version.version) == Some(&version.check_value));
+    let message = match (same.is_empty(), different.last()) {
+        (false, None) => return Ok(()),
+        (true, _) => format!("the name is taken by {}, which has no version in common with Vault's key", key.name),
+        (false, Some(version)) => {
+            format!("the servers have diverged: their check values for v{} differ", version.version)
+        }
+    };
+    Err(Failure::new(Exit::Conflict, message))
+}
+
+/// Formats a range of versions.
+pub(super) fn version_range(first: u32, last: u32) -> String {
+    if first == last { format!("v{last}") } else { format!("v{first} to v{last}") }
+}
+
+fn engine_key(name: &str, resource: &str, algorithm: Algorithm) -> Option<EngineKey> {
+    Some(EngineKey { name: name.to_owned(), id: KeyName::parse(short_name(resource)).ok()?, algorithm })
+}
+
+fn plan_key<'a>(
+    migration: &'a Migration,
+    source: SourceKey,
+    existing: Option<&Key>,
+    parent: &str,
+    target: &str,
+) -> Result<Step<'a>, Failure> {
+    let (latest, settings) = (source.latest_version(), source.settings());
+    let mut item = Item::new("key", &source.path(), Action::Create, "");
+    item.target = target.to_owned();
+    if let Some(key) = existing {
+        source.check_is_source_of(key)?;
+        if !key.rotation_paused {
+            (item.action, item.detail) = (Action::Unchanged, "finished, so it no longer follows Vault".to_owned());
+            if latest > key.primary_version {
+                item.warnings.push(format!("Vault has since created v{latest}, which is not imported"));
+            }
+            return Ok(Step { item, change: None, makes_exportable: false });
+        }
+        if key.primary_version > latest {
+            let message = format!("the servers have diverged: v{} exists only here", key.primary_version);
+            return Err(Failure::new(Exit::Conflict, message));
+        }
+        let new_versions = (latest > key.primary_version).then(|| version_range(key.primary_version + 1, latest));
+        let fields = source.changed_settings(key).into_iter().map(str::to_owned);
+        item.detail = new_versions.into_iter().chain(fields).collect::<Vec<_>>().join(", ");
+        item.action = if item.detail.is_empty() { Action::Unchanged } else { Action::Update };
+    } else {
+        let kind = format!("{} {}", source.derivation.as_str(), source.data.text("type"));
+        let versions = version_range(source.version("min_available_version").max(1), latest);
+        item.detail = format!("{}, {versions}", kind.trim_start());
+    }
+    if let Some(period) = settings.rotation_period.as_ref().map(from_wire_duration) {
+        item.warnings.push(format!("Vault rotates it every {period}: turn that off there before you switch clients"));
+    }
+    let create = CreateKeyRequest {
+        parent: parent.to_owned(),
+        key_id: short_name(target).to_owned(),
+        algorithm: source.api_algorithm().into(),
+        derivation: source.api_derivation().into(),
+        vault_name: migration.local_path(&source.path()),
+        labels: [(MOUNT_LABEL.to_owned(), source.label.clone())].into(),
+        deletion_protection: settings.deletion_protection,
+        rotation_period: settings.rotation_period,
+        rotation_paused: true,
+        ..CreateKeyRequest::default()
+    };
+    // This also runs for an unchanged key, to compare its check values.
+    let makes_exportable = !source.is_exportable();
+    Ok(Step {
+        item,
+        change: Some(move_key(migration, source, existing.cloned(), create).boxed_local()),
+        makes_exportable,
+    })
+}
+
+async fn move_key(
+    migration: &Migration,
+    source: SourceKey,
+    mut key: Option<Key>,
+    create: CreateKeyRequest,
+) -> Result<(), Failure> {
+    let (client, keys) = (&migration.client, migration.client.keys());
+    if !source.is_exportable() {
+        // The change in Vault is permanent, so first check that the cluster will accept the key.
+        wrapping_key(client, &create.parent).await?;
+        keys.create(CreateKeyRequest { validate_only: true, ..create.clone() }).await?;
+        let path = format!("{}/keys/{}/config", source.mount, source.name);
+        migration.vault.write(&path, json!({"exportable": true, "allow_plaintext_backup": true})).await?;
+    }
+    let mut backup = source.read_backup(migration).await?;
+    if let Some(key) = &key {
+        compare_versions(client, key, &backup).await?;
+        backup.versions.retain(|version| version.number > key.primary_version);
+    }
+    for versions in backup.versions.chunks(VAULT_IMPORT_VERSIONS_MAX) {
+        let material = Some(wrap(client, &create.parent, versions).await?);
+        key = Some(match key {
+            None => {
+                let request = ImportKeyRequest { key: Some(create.clone()), material, ..Default::default() };
+                when_approved(|| keys.import(request.clone())).await?
+            }
+            Some(Key { name, .. }) => {
+                let request = ImportKeyVersionRequest { name, material, ..Default::default() };
+                when_approved(|| keys.import_version(request.clone())).await?
+            }
+        });
+    }
+    let Some(key) = key else { return Ok(()) };
+    let fields = source.changed_settings(&key);
+    if !fields.is_empty() {
+        keys.update(UpdateKeyRequest { name: key.name, update_mask: mask(&fields), ..source.settings() }).await?;
+    }
+    Ok(())
+}
+
+/// Repeats a call until it is approved. An approval covers the exact wrapped bytes, which exist only in this process.
+async fn when_approved<F: Future<Output = Result<Key, Error>>>(call: impl Fn() -> F) -> Result<Key, Error> {
+    let mut is_announced = false;
+    loop {
+        match call().await {
+            Err(error) if error.reason() == Some(Reason::ApprovalRequired) => {
+                if !std::mem::replace(&mut is_announced, true) {
+                    note(&format!("waiting, and retrying by itself: {error}"));
+                }
+                tokio::time::sleep(APPROVAL_POLL_INTERVAL).await;
+            }
+            result => return result,
+        }
+    }
+}
+
+async fn wrap(client: &Client, parent: &str, versions: &[ImportedVersion]) -> Result<WrappedKey, Failure> {
+    let name = wrapping_key(client, parent).await?;
+    let public = client.keys().get_public_key(GetPublicKeyRequest { name: name.clone(), ..Default::default() }).await?;
+    let wrapped_key = key_wrap::wrap_to(&public.der, encode_versions(versions).expose())
+        .map_err(|error| Failure::new(Exit::Failed, format!("cannot wrap the key: {error}")))?;
+    let format = KeyFormat::VaultVersions.into();
+    Ok(WrappedKey { wrapping_key: name, wrapping_version: public.version, format, wrapped_key })
+}
+
+/// Returns the name of a namespace's wrapping key, after creating or enabling it.
+async fn wrapping_key(client: &Client, parent: &str) -> Result<String, Failure> {
+    let (keys, name) = (client.keys(), format!("{parent}/keys/{WRAPPING_KEY}"));
+    match optional(keys.get(GetKeyRequest { name: name.clone() }).await)? {
+        None => {
+            let (parent, key_id, algorithm) = (parent.to_owned(), WRAPPING_KEY.to_owned(), WRAPPING_ALGORITHM.into());
+            keys.create(CreateKeyRequest { parent, key_id, algorithm, ..Default::default() }).await?;
+        }
+        // With an ordinary RSA key, any caller that may decrypt could read the imports.
+        Some(key) if key.algorithm() != WRAPPING_ALGORITHM => {
+            return Err(Failure::new(Exit::Conflict, format!("{name} exists, and is not a 3,072-bit wrapping key")));
+        }
+        Some(key) if !key.enabled => {
+            drop(keys.enable(EnableKeyRequest { name: key.name, ..Default::default() }).await?)
+        }
+        Some(_) => {}
+    }
+    Ok(name)
+}

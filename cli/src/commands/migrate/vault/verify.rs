@@ -1,0 +1,254 @@
+//! `migrate vault verify` and `finish`: proves that the two servers are interchangeable for each key.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use chancery_client::proto::compat::v1::ListMountsRequest;
+use chancery_client::proto::kms::v1::{
+    DecryptRequest, EncryptRequest, GenerateMacRequest, HashFunction, Key, SignRequest, SignatureOptions,
+    UpdateKeyRequest, VerifyRequest,
+};
+use futures::StreamExt as _;
+use kms::vault::{self, CONTEXT_KEY, Derivation};
+use kms::{Algorithm, Purpose};
+use serde_json::{Value, json};
+
+use super::client::Data;
+use super::plan::mask;
+use super::selection::is_within;
+use super::transit::{SourceKey, compare_versions, list_keys, read_keys, version_range};
+use super::{CONCURRENCY, Migration};
+use crate::commands::migrate::report::{Action, Item, Report};
+use crate::exit::Exit;
+use crate::failure::Failure;
+use crate::input::values::namespace_of;
+use crate::output::progress::Progress;
+
+/// The text that every test message and context contains. It is followed by random digits, so that no signature or
+/// MAC that this command makes is valid for an application's message.
+const MESSAGE_PREFIX: &str = "chancery migrate vault verify ";
+
+/// A selected key in Vault, and the key that has its name here.
+struct Pair {
+    path: String,
+    source: Result<SourceKey, Failure>,
+    key: Option<Key>,
+}
+
+/// The checks of one version.
+struct Probe<'a> {
+    migration: &'a Migration,
+    source: &'a SourceKey,
+    key: &'a Key,
+    version: u32,
+    message: Vec<u8>,
+    /// Empty unless the key is derived.
+    context: Vec<u8>,
+}
+
+/// Runs `migrate vault verify`.
+pub(super) async fn verify(migration: &Migration) -> Result<Report, Failure> {
+    Ok(check_all(migration, find_pairs(migration).await?).await)
+}
+
+/// Runs `migrate vault finish`. No key is finished unless all are verified.
+pub(super) async fn finish(migration: &Migration, validate_only: bool) -> Result<Report, Failure> {
+    // A key that was finished earlier may have rotated since.
+    let is_finished = |pair: &Pair| match (&pair.source, &pair.key) {
+        (Ok(source), Some(key)) => !key.rotation_paused && source.check_is_source_of(key).is_ok(),
+        _ => false,
+    };
+    let (finished, pairs): (Vec<_>, Vec<_>) = find_pairs(migration).await?.into_iter().partition(is_finished);
+    let mut report = check_all(migration, pairs).await;
+    if report.check().is_ok() {
+        for item in &mut report.0 {
+            let (name, update_mask) = (item.target.clone(), mask(&["rotation_paused"]));
+            let request = UpdateKeyRequest { name, update_mask, validate_only, ..Default::default() };
+            match migration.client.keys().update(request).await {
+                Ok(_) => item.action = Action::Finished,
+                Err(error) => item.fail(&error.into()),
+            }
+        }
+    }
+    report.0.extend(finished.iter().map(|pair| pair.item(Action::Unchanged, "finished earlier".to_owned())));
+    Ok(report)
+}
+
+async fn find_pairs(migration: &Migration) -> Result<Vec<Pair>, Failure> {
+    let mounts = migration.client.mounts().list(ListMountsRequest::default()).await?.mounts;
+    let (mut pairs, mut without_keys) = (Vec::new(), vec!["auth".to_owned()]);
+    for (path, mount) in migration.vault.read("sys/mounts").await?.into_mounts() {
+        let is_selected = migration.selection.includes(&path);
+        if mount.text("type") != "transit" {
+            without_keys.push(path);
+        } else if is_selected {
+            let keys = match mounts.iter().find(|mount| mount.path == migration.local_path(&path)) {
+                Some(mount) => list_keys(&migration.client, &mount.namespace).await?,
+                None => Vec::new(),
+            };
+            let mut keys: std::collections::BTreeMap<_, _> =
+                keys.into_iter().map(|key| (key.vault_name.clone(), key)).collect();
+            for (name, source) in read_keys(migration, &path).await? {
+                let path = format!("{path}/{name}");
+                pairs.push(Pair { key: keys.remove(&migration.local_path(&path)), path, source });
+            }
+        }
+    }
+    // Accept the same arguments as `apply`, which also name roles.
+    migration.selection.check_all_matched(|named| !without_keys.iter().any(|mount| is_within(named, mount)))?;
+    if pairs.is_empty() {
+        return Err(Failure::new(Exit::NotFound, "no transit key is selected, so there is nothing to verify"));
+    }
+    Ok(pairs)
+}
+
+async fn check_all(migration: &Migration, pairs: Vec<Pair>) -> Report {
+    let progress = Progress::items(pairs.len() as u64, "keys");
+    let checks = pairs.iter().map(async |pair| {
+        let mut item = pair.item(Action::Verified, String::new());
+        match pair.check(migration).await {
+            Ok(detail) => item.detail = detail,
+            // An outage or a missing permission says nothing about the key.
+            Err(failure) if matches!(failure.exit(), Exit::Unavailable | Exit::Denied) => item.fail(&failure),
+            Err(failure) => item.fail(&Failure::new(Exit::Unverified, failure.message())),
+        }
+        progress.advance();
+        item
+    });
+    Report(futures::stream::iter(checks).buffered(CONCURRENCY).collect().await)
+}
+
+impl Pair {
+    fn item(&self, action: Action, detail: String) -> Item {
+        let mut item = Item::new("key", &self.path, action, detail);
+        item.target = self.key.as_ref().map(|key| key.name.clone()).unwrap_or_default();
+        item
+    }
+
+    /// Checks every usable version, and returns a description of what was checked.
+    async fn check(&self, migration: &Migration) -> Result<String, Failure> {
+        let source = self.source.as_ref().map_err(|failure| Failure::new(failure.exit(), failure.message()))?;
+        let key = self.key.as_ref().ok_or_else(|| mismatch("the key has not been imported: run `apply`"))?;
+        source.check_is_source_of(key)?;
+        let (latest, changed) = (source.latest_version(), source.changed_settings(key));
+        let advice = if key.rotation_paused && latest >= key.primary_version { ": run `apply`" } else { "" };
+        if latest != key.primary_version {
+            return Err(mismatch(&format!(
+                "Vault is at v{latest}, and this cluster at v{}{advice}",
+                key.primary_version
+            )));
+        }
+        if !changed.is_empty() {
+            return Err(mismatch(&format!("the servers differ in {}{advice}", changed.join(", "))));
+        }
+        let first = key.min_version.max(key.min_encryption_version);
+        let mut checked = Vec::new();
+        for version in first..=latest {
+            let random = || format!("{MESSAGE_PREFIX}{}", hex::encode(crypto::entropy::array::<16>())).into_bytes();
+            let context = if source.derivation == Derivation::None { Vec::new() } else { random() };
+            let probe = Probe { migration, source, key, version, message: random(), context };
+            checked = probe.run().await.map_err(|failure| failure.with_prefix(&format!("v{version}")))?;
+        }
+        let mut detail = format!("{}: {}", version_range(first, latest), checked.join(", "));
+        // Neither server produces anything with a version below `min_encryption_version`.
+        if first > key.min_version {
+            compare_versions(&migration.client, key, &source.read_backup(migration).await?).await?;
+            detail = format!("{}: check values; {detail}", version_range(key.min_version, first - 1));
+        }
+        Ok(detail)
+    }
+}
+
+impl Probe<'_> {
+    async fn run(&self) -> Result<Vec<&'static str>, Failure> {
+        let mut checked = Vec::new();
+        if self.source.algorithm.supports(Purpose::EncryptDecrypt) {
+            self.check_ciphertexts().await.map_err(|failure| failure.with_prefix("encryption"))?;
+            checked.push("ciphertexts");
+        }
+        if self.source.algorithm.supports(Purpose::SignVerify) {
+            self.check_signatures().await.map_err(|failure| failure.with_prefix("signing"))?;
+            checked.push("signatures");
+        }
+        self.check_hmacs().await.map_err(|failure| failure.with_prefix("HMAC"))?;
+        checked.push("HMACs");
+        Ok(checked)
+    }
+
+    async fn check_ciphertexts(&self) -> Result<(), Failure> {
+        let (crypto, name, plaintext) =
+            (self.migration.client.crypto(), &self.key.name, STANDARD.encode(&self.message));
+        let context = || (!self.context.is_empty()).then(|| (CONTEXT_KEY.to_owned(), STANDARD.encode(&self.context)));
+        let theirs = self.call("encrypt", json!({"plaintext": plaintext, "key_version": self.version})).await?;
+        let theirs = theirs.text("ciphertext").as_bytes();
+        let request = DecryptRequest {
+            parent: namespace_of(name).map(|namespace| format!("namespaces/{namespace}")).unwrap_or_default(),
+            name: name.clone(),
+            ciphertext: theirs.to_vec(),
+            context: context().into_iter().collect(),
+            ..Default::default()
+        };
+        let decrypted = crypto.decrypt(request).await?;
+        if decrypted.plaintext != self.message || decrypted.version != self.version {
+            return Err(mismatch("Vault's ciphertext decrypts to something else here"));
+        }
+        let request = EncryptRequest {
+            name: name.clone(),
+            version: self.version,
+            plaintext: self.message.clone(),
+            context: context().into_iter().collect(),
+            ..Default::default()
+        };
+        let ours = crypto.encrypt(request).await?.ciphertext;
+        if self.call("decrypt", json!({"ciphertext": String::from_utf8_lossy(&ours)})).await?.text("plaintext")
+            != plaintext
+        {
+            return Err(mismatch("this cluster's ciphertext decrypts to something else in Vault"));
+        }
+        if self.source.derivation == Derivation::Convergent && ours != theirs {
+            return Err(mismatch("the convergent ciphertexts differ"));
+        }
+        Ok(())
+    }
+
+    async fn check_signatures(&self) -> Result<(), Failure> {
+        let (crypto, input) = (self.migration.client.crypto(), STANDARD.encode(&self.message));
+        let (name, version, message) = (self.key.name.clone(), self.version, self.message.clone());
+        let mut options = SignatureOptions { derivation_context: self.context.clone(), ..Default::default() };
+        if self.source.algorithm != Algorithm::VaultEd25519 {
+            // Vault's default for every curve and size.
+            options.set_hash_function(HashFunction::Sha256);
+        }
+        let theirs = self.call("sign", json!({"input": input, "key_version": version})).await?;
+        let signature = vault::parse(theirs.text("signature")).and_then(|(_, base64)| STANDARD.decode(base64).ok());
+        let signature = signature.ok_or_else(|| mismatch("Vault's signature is malformed"))?;
+        let request = SignRequest { name, version, message, options: Some(options), ..Default::default() };
+        let SignRequest { name, message, options, .. } = request.clone();
+        crypto.verify(VerifyRequest { name, version, message, signature, options, ..Default::default() }).await?;
+        let ours = vault::format(version, &STANDARD.encode(crypto.sign(request).await?.signature));
+        let is_valid = self.call("verify", json!({"input": input, "signature": ours})).await?.flag("valid");
+        if is_valid { Ok(()) } else { Err(mismatch("Vault rejects this cluster's signature")) }
+    }
+
+    /// An HMAC is deterministic, so equal values prove both directions.
+    async fn check_hmacs(&self) -> Result<(), Failure> {
+        let (name, version, message) = (self.key.name.clone(), self.version, self.message.clone());
+        let theirs = self.call("hmac", json!({"input": STANDARD.encode(&message), "key_version": version})).await?;
+        let mut request = GenerateMacRequest { name, version, message, ..Default::default() };
+        request.set_hash_function(HashFunction::Sha256);
+        let ours = self.migration.client.crypto().generate_mac(request).await?.mac;
+        let is_equal = theirs.text("hmac") == vault::format(version, &STANDARD.encode(ours));
+        if is_equal { Ok(()) } else { Err(mismatch("the servers compute different values")) }
+    }
+
+    /// Calls an operation of the key in Vault.
+    async fn call(&self, operation: &str, mut body: Value) -> Result<Data, Failure> {
+        if let Some(fields) = body.as_object_mut().filter(|_| !self.context.is_empty() && operation != "hmac") {
+            fields.insert("context".to_owned(), STANDARD.encode(&self.context).into());
+        }
+        self.migration.vault.write(&format!("{}/{operation}/{}", self.source.mount, self.source.name), body).await
+    }
+}
+
+fn mismatch(message: &str) -> Failure {
+    Failure::new(Exit::Unverified, message)
+}

@@ -20,7 +20,8 @@ pub(super) const BACKUP: Target = Target::new("cli-vault-backup", backup, || {
 /// An ACL policy, as `migrate vault` reads it.
 pub(super) const POLICY: Target = Target::new("cli-vault-policy", policy, || {
     text_seeds(&[
-        "# a\npath \"t/+/*\" { capabilities = [\"update\"] } /* b */ path \"t/{{c}}\" { allowed_parameters = { \"d\" = [1] } }",
+        "# a\npath \"t/+/*\" { capabilities = [\"update\"] } /* b */ \
+         path \"t/{{c}}\" { allowed_parameters = { \"d\" = [1] } }",
         r#"{"path": {"t/encrypt/k": {"capabilities": ["update"]}}}"#,
     ])
 })

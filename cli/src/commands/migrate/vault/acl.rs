@@ -200,7 +200,8 @@ mod tests {
     #[test]
     fn parses_hcl_and_json() {
         for text in [
-            "# one\npath \"/a/*\" { // two\n capabilities = [\"update\",] /* three */ }\npath \"b\" { max_wrapping_ttl = 5 }",
+            "# one\npath \"/a/*\" { // two\n capabilities = [\"update\",] /* three */ }\n\
+             path \"b\" { max_wrapping_ttl = 5 }",
             r#"{"path": {"a/*": {"capabilities": ["update"]}, "b": {"max_wrapping_ttl": 5}}}"#,
             r#"{"path": [{"a/*": [{"capabilities": ["update"]}]}, {"b": [{"max_wrapping_ttl": "5s"}]}]}"#,
         ] {

@@ -247,7 +247,8 @@ async fn plan_role(plan: &mut Plan<'_>, method: &Method, name: &str, existing: &
     (item.target, item.warnings) = (role.name.clone(), warnings);
     if current.is_none() && role.issuer.is_empty() {
         item.warnings.push(format!(
-            "Vault does not reveal secret IDs: import each with `chancery login-role create-secret-id {id} --import FILE`"
+            "Vault does not reveal secret IDs: import each with \
+             `chancery login-role create-secret-id {id} --import FILE`"
         ));
     }
     if current.is_none() && !role.service_accounts.is_empty() {

@@ -155,7 +155,7 @@ async fn apply(migration: &Migration, is_confirmed: bool) -> Result<Report, Fail
     Ok(Report(items))
 }
 
-/// Asks whether these keys may be made exportable. Returns false if there is no terminal, and fails if the user declines.
+/// Asks whether these keys may be made exportable. Returns false without a terminal, and fails if the user declines.
 async fn confirm(keys: &[&str]) -> Result<bool, Failure> {
     if !std::io::stdin().is_terminal() {
         return Ok(false);

@@ -47,21 +47,18 @@ pub(super) async fn plan(
     let mut names = migration.vault.list(&format!("{path}/roles")).await?;
     names.retain(|name| migration.selection.includes(&format!("{path}/{name}")));
     let request = GetCertificateIssuerRequest { name: mount.certificate_issuer.clone() };
-    let Some(issuer) = optional(migration.client.pki().get_issuer(request).await)? else {
+    let issuer = optional(migration.client.pki().get_issuer(request).await)?;
+    if issuer.is_none() {
         let issuer = short_name(&mount.certificate_issuer);
         let reason = format!("Vault does not reveal a CA's key: create the certificate issuer `{issuer}` ({GUIDE})");
         plan.note(Item::new("pki-issuer", &path, Action::Skip, reason));
-        for name in names {
-            let reason = format!("it moves once the certificate issuer `{issuer}` exists");
-            plan.note(Item::new("pki-role", &format!("{path}/{name}"), Action::Skip, reason));
-        }
-        return Ok(());
-    };
+    }
     for name in names {
-        if let Err(failure) = plan_role(plan, engine, mount, &profiles, &name).await {
+        if let Err(failure) = plan_role(plan, engine, mount, &profiles, &name, issuer.is_some()).await {
             plan.note(Item::failed("pki-role", &format!("{path}/{name}"), &failure));
         }
     }
+    let Some(issuer) = issuer else { return Ok(()) };
     plan_revocations(plan, &path, mount, &issuer).await
 }
 
@@ -71,6 +68,7 @@ async fn plan_role(
     mount: &Mount,
     profiles: &[PkiProfile],
     name: &str,
+    has_issuer: bool,
 ) -> Result<(), Failure> {
     let (migration, path) = (plan.migration, format!("{}/{name}", engine.path));
     let source = migration.vault.read(&format!("{}/roles/{name}", engine.path)).await?;
@@ -118,6 +116,11 @@ async fn plan_role(
         item.warnings.push(format!("the role names its own issuer in Vault, and `{issuer}` signs for it here"));
     }
     plan.new_names.insert(profile.name.clone());
+    if !has_issuer {
+        (item.action, item.detail) = (Action::Skip, format!("it moves once the certificate issuer `{issuer}` exists"));
+        plan.note(item);
+        return Ok(());
+    }
     if find(&id).is_none() {
         engine.profiles.push((name.to_owned(), id));
     }

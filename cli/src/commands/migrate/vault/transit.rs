@@ -115,8 +115,7 @@ pub(super) async fn plan(plan: &mut Plan<'_>, engine: &mut Engine, is_selected: 
                 || aliases.iter().any(|alias| short_name(&alias.name) == name));
         let step = source.and_then(|source| {
             if is_shadowing {
-                let message =
-                    format!("the name is taken by a key or alias in {parent}: use another namespace for the mount");
+                let message = format!("the name is taken by a key or alias in {parent}, which Vault's clients can use");
                 return Err(Failure::new(Exit::Conflict, message));
             }
             let new_key = engine_key(&name, &target, source.algorithm).filter(|_| existing.is_none());

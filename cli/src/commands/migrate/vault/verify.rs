@@ -1,5 +1,7 @@
 //! `migrate vault verify` and `finish`: proves that the two servers are interchangeable for each key.
 
+use std::collections::BTreeMap;
+
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use chancery_client::proto::compat::v1::ListMountsRequest;
@@ -23,8 +25,7 @@ use crate::failure::Failure;
 use crate::input::values::namespace_of;
 use crate::output::progress::Progress;
 
-/// The text that every test message and context contains. It is followed by random digits, so that no signature or
-/// MAC that this command makes is valid for an application's message.
+/// The start of every test message and context, which makes the test signatures useless for anything else.
 const MESSAGE_PREFIX: &str = "chancery migrate vault verify ";
 
 /// A selected key in Vault, and the key that has its name here.
@@ -47,7 +48,10 @@ struct Probe<'a> {
 
 /// Runs `migrate vault verify`.
 pub(super) async fn verify(migration: &Migration) -> Result<Report, Failure> {
-    Ok(check_all(migration, find_pairs(migration).await?).await)
+    let (pairs, local_only) = find_pairs(migration).await?;
+    let mut report = check_all(migration, pairs).await;
+    report.0.extend(local_only);
+    Ok(report)
 }
 
 /// Runs `migrate vault finish`. No key is finished unless all are verified.
@@ -57,7 +61,7 @@ pub(super) async fn finish(migration: &Migration, validate_only: bool) -> Result
         (Ok(source), Some(key)) => !key.rotation_paused && source.check_is_source_of(key).is_ok(),
         _ => false,
     };
-    let (finished, pairs): (Vec<_>, Vec<_>) = find_pairs(migration).await?.into_iter().partition(is_finished);
+    let (finished, pairs): (Vec<_>, Vec<_>) = find_pairs(migration).await?.0.into_iter().partition(is_finished);
     let mut report = check_all(migration, pairs).await;
     if report.check().is_ok() {
         for item in &mut report.0 {
@@ -73,9 +77,10 @@ pub(super) async fn finish(migration: &Migration, validate_only: bool) -> Result
     Ok(report)
 }
 
-async fn find_pairs(migration: &Migration) -> Result<Vec<Pair>, Failure> {
+/// Returns the selected keys in Vault, and an item for each selected key that exists only here.
+async fn find_pairs(migration: &Migration) -> Result<(Vec<Pair>, Vec<Item>), Failure> {
     let mounts = migration.client.mounts().list(ListMountsRequest::default()).await?.mounts;
-    let (mut pairs, mut without_keys) = (Vec::new(), vec!["auth".to_owned()]);
+    let (mut pairs, mut local_only, mut without_keys) = (Vec::new(), Vec::new(), vec!["auth".to_owned()]);
     for (path, mount) in migration.vault.read("sys/mounts").await?.into_mounts() {
         let is_selected = migration.selection.includes(&path);
         if mount.text("type") != "transit" {
@@ -85,11 +90,20 @@ async fn find_pairs(migration: &Migration) -> Result<Vec<Pair>, Failure> {
                 Some(mount) => list_keys(&migration.client, &mount.namespace).await?,
                 None => Vec::new(),
             };
-            let mut keys: std::collections::BTreeMap<_, _> =
-                keys.into_iter().map(|key| (key.vault_name.clone(), key)).collect();
+            let mut keys: BTreeMap<_, _> = keys.into_iter().map(|key| (key.vault_name.clone(), key)).collect();
             for (name, source) in read_keys(migration, &path).await? {
                 let path = format!("{path}/{name}");
                 pairs.push(Pair { key: keys.remove(&migration.local_path(&path)), path, source });
+            }
+            let prefix = format!("{}/", migration.local_path(&path));
+            for key in keys.into_values() {
+                let path = key.vault_name.strip_prefix(&prefix).map(|name| format!("{path}/{name}"));
+                if let Some(path) = path.filter(|path| migration.selection.includes(path)) {
+                    let mut item =
+                        Item::new("key", &path, Action::Skip, "Vault does not have it, so it cannot move back");
+                    item.target = key.name;
+                    local_only.push(item);
+                }
             }
         }
     }
@@ -98,7 +112,7 @@ async fn find_pairs(migration: &Migration) -> Result<Vec<Pair>, Failure> {
     if pairs.is_empty() {
         return Err(Failure::new(Exit::NotFound, "no transit key is selected, so there is nothing to verify"));
     }
-    Ok(pairs)
+    Ok((pairs, local_only))
 }
 
 async fn check_all(migration: &Migration, pairs: Vec<Pair>) -> Report {

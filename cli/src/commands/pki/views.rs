@@ -151,12 +151,13 @@ impl Row for PkiProfile {
     }
 
     fn add_to(&self, table: &mut Table) {
+        let dns_names = if self.dns_patterns.is_empty() { &self.dns_suffixes } else { &self.dns_patterns };
         table.row([
             short_name(&self.name).to_owned(),
             short_name(&self.issuer).to_owned(),
             table_duration(self.default_ttl.as_ref()),
             yes_no(self.acme),
-            [self.dns_suffixes.as_slice(), self.ip_ranges.as_slice()].concat().join(", "),
+            [dns_names.as_slice(), self.ip_ranges.as_slice()].concat().join(", "),
         ]);
     }
 }

@@ -510,7 +510,7 @@ fn restore_removes_a_profile_that_was_narrowed() {
 }
 
 #[test]
-fn imported_revocations_last_as_long_as_their_issuer() {
+fn imported_issuer_keeps_revocations_and_accepts_new_ones() {
     let revocation = state::rows::CertificateRevocation { at: INIT_TIME, reason: RevocationReason::KeyCompromise };
     let mut command = create_issuer(1, Some(chain(200)));
     if let CertificateIssuerCommand::Create { imported_crl, .. } = &mut command {
@@ -521,6 +521,14 @@ fn imported_revocations_last_as_long_as_their_issuer() {
     let mut cluster = Cluster::at_version(4);
     run(&mut cluster, command).expect("imported");
     assert_eq!(cluster.state.imported_revocations(&KEY), [(serial(7), revocation)]);
-    run(&mut cluster, delete_issuer(false)).expect("deleted");
+
+    // Its only user may revoke a certificate that has no DNS name or IP address.
+    let nameless = || Some(SignedCertificate { names: Vec::new(), ..signed(8, "a.example.org", 90) });
+    run(&mut cluster, create_namespace("pay", 8, "example.org")).expect("created");
+    assert_eq!(run(&mut cluster, revoke("pay", 8, nameless())), Err(Reason::OutsideNamespace));
+    run(&mut cluster, set_profile("example.org")).expect("set");
+    run(&mut cluster, revoke("pay", 8, nameless())).expect("revoked");
+
+    run(&mut cluster, delete_issuer(true)).expect("deleted");
     assert!(cluster.state.imported_revocations(&KEY).is_empty());
 }

@@ -46,6 +46,9 @@ pub(super) async fn builder(
     unsealed.lease.check(ClockReading::now())?;
     let build = move |keyring: &Keyring, state: &State| -> Result<Command, Refusal> {
         let (key, now) = (unwrap_key(keyring, state, &wrapped, key_type)?, clock::now());
+        if !Chain::certifies(&files, key.spki_der())? {
+            return Err(invalid("none of the certificates is for the private key: pass the CA's own key and chain"));
+        }
         let chain = Chain::validate(&files, key.spki_der(), now)?;
         let entries = read_crl(&crl, &chain, now)?.into_iter();
         let entries =

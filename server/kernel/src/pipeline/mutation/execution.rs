@@ -382,8 +382,10 @@ async fn propose_with_retries(
         return replayed;
     }
     let (mut state_is_fresh, mut attempts_left, mut inputs) = (false, limits::MUTATION_ATTEMPTS_MAX, None);
-    let needs_no_role =
-        request.message.action() == Action::Logout || matches!(request.caller.principal, Principal::Issuer(_));
+    // Revoking a renewable token invalidates no other caller's proposal.
+    let is_renewable = |id| unsealed.state().access_token(&id).is_some_and(|row| row.renewal.is_some());
+    let needs_no_role = (request.message.action() == Action::Logout && !request.caller.token.is_some_and(is_renewable))
+        || matches!(request.caller.principal, Principal::Issuer(_));
     let (mut turns, namespace) = (Turns::default(), target.containing_namespace());
     while attempts_left > 0 {
         let mut authorized = request.authorize(unsealed, target);

@@ -86,8 +86,8 @@ pub(crate) fn add(
     Ok(Reply::Certificate(certificate.serial))
 }
 
-/// Revokes a certificate and journals that. It works at the inventory's limits, and in a namespace that is closed or
-/// quarantined. `presented` is used only if the inventory lacks the serial number.
+/// Revokes a certificate and journals that. For a stored one, it works at the inventory's limits, and in a namespace
+/// that is closed or quarantined. `presented` is used only if the inventory lacks the serial number.
 pub(crate) fn revoke(
     ctx: &mut ApplyContext<'_>,
     namespace: &NamespaceName,
@@ -98,7 +98,7 @@ pub(crate) fn revoke(
     let row = match (ctx.state.certificate_table().get(&serial), presented) {
         (Some(row), _) if row.namespace == *namespace => row.clone(),
         (None, Some(presented)) if presented.serial == serial => {
-            ctx.state.check_presented_names(namespace, &presented.names)?;
+            ctx.state.check_presented_owner(namespace, presented)?;
             if presented.not_after < ctx.now {
                 let message = format!("the certificate expired at {}: it needs no revocation", presented.not_after);
                 return refuse(Reason::PreconditionFailed, message);
@@ -106,7 +106,9 @@ pub(crate) fn revoke(
             // No limit applied when such a certificate was issued, so revoking them could fill the state.
             let may_be_unstored =
                 presented.not_after.before(UNSTORED_LEAF_TTL_MAX) <= presented.not_before.after(SVID_BACKDATE);
-            if ctx.state.version() >= 4 && may_be_unstored {
+            if ctx.state.version() >= 4
+                && (may_be_unstored || ctx.state.imported_crl_table().contains(&presented.issuer_key))
+            {
                 ctx.state.check_inventory_capacity(namespace, presented.der.len())?;
             }
             new_row(ctx, namespace, presented)?

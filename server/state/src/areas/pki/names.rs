@@ -4,10 +4,13 @@
 //! The DNS suffixes and IP ranges of namespaces may overlap, and [`NameScope`] decides between them. `apply` runs these
 //! checks, so changing their results needs a new cluster version.
 
+use std::collections::BTreeSet;
+
 use ca::DnsName;
-use ca::pki::{CertificateName, NameScope};
+use ca::pki::{CertificateName, IpRange, NameScope};
 use types::{CertificateProfileName, NamespaceName, Reason, Refusal};
 
+use crate::model::SignedCertificate;
 use crate::store::State;
 
 impl State {
@@ -55,17 +58,28 @@ impl State {
     }
 
     /// Checks that the names of a certificate that is missing from the inventory are the namespace's. An IP address
-    /// must be in one of its profiles.
-    pub(super) fn check_presented_names(
+    /// must be in one of its profiles. An imported CA may have signed any names, so if only one namespace uses it, that
+    /// namespace owns all its certificates.
+    pub(super) fn check_presented_owner(
         &self,
         namespace: &NamespaceName,
-        names: &[CertificateName],
+        SignedCertificate { issuer_key, names, .. }: &SignedCertificate,
     ) -> Result<(), Refusal> {
+        let issuer = self.certificate_issuer_key(issuer_key).map(|(name, ..)| name);
+        let users: BTreeSet<&NamespaceName> =
+            issuer.into_iter().flat_map(|name| self.profiles_of_issuer(name)).map(|(owner, ..)| owner).collect();
+        if self.imported_crl_table().contains(issuer_key) && users.iter().eq([&namespace]) {
+            return Ok(());
+        }
+        // Many namespaces can have a `/0` range, so it is no evidence about a certificate from another's issuer.
+        let counts = |range: &&IpRange| !range.is_any() || self.version() < 4 || users.contains(namespace);
         let profiles = self.certificate_profiles(namespace, None, usize::MAX).items;
         let is_granted = |name: &CertificateName| match name {
-            CertificateName::Ip(address) => {
-                profiles.iter().flat_map(|(_, row)| &row.spec.ip_ranges).any(|range| range.contains(*address))
-            }
+            CertificateName::Ip(address) => profiles
+                .iter()
+                .flat_map(|(_, row)| &row.spec.ip_ranges)
+                .filter(counts)
+                .any(|range| range.contains(*address)),
             CertificateName::Dns(_) | CertificateName::Wildcard(_) => true,
         };
         if !names.is_empty() && names.iter().all(is_granted) && self.name_scope(namespace, names).check(names).is_ok() {

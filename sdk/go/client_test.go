@@ -34,7 +34,7 @@ import (
 )
 
 // fakeNode answers each Encrypt call with the next item of its script, and repeats the last item: "ok", "hang",
-// "corrupt" or an error reason.
+// "corrupt", "vault" or an error reason.
 type fakeNode struct {
 	kmsv1.UnimplementedCryptoServiceServer
 	script  []string
@@ -102,6 +102,18 @@ func TestRejectsKeyFromAnotherNamespace(t *testing.T) {
 	_, err := client.Encrypt(t.Context(), "namespaces/pays/keys/a", nil, AssociatedData{})
 	if ReasonOf(err) != ReasonInvalidArgument {
 		t.Error(err)
+	}
+}
+
+func TestRejectsVaultFormat(t *testing.T) {
+	client, _ := start(t, Config{}, "vault")
+	_, encryptErr := client.Encrypt(t.Context(), "orders", nil, AssociatedData{})
+	_, decryptErr := client.Decrypt(t.Context(), []byte("vault:v1:AAAA"), AssociatedData{})
+	_, rewrapErr := client.Rewrap(t.Context(), "", []byte("vault:v1:AAAA"), AssociatedData{})
+	for _, err := range []error{encryptErr, decryptErr, rewrapErr} {
+		if ReasonOf(err) != "WRONG_PURPOSE" {
+			t.Error(err)
+		}
 	}
 }
 
@@ -181,6 +193,8 @@ func (n *fakeNode) Encrypt(ctx context.Context, request *kmsv1.EncryptRequest) (
 		return &kmsv1.EncryptResponse{Ciphertext: []byte(echo)}, nil
 	case "corrupt":
 		return &kmsv1.EncryptResponse{Ciphertext: []byte("x"), CiphertextCrc32C: proto.Uint32(1)}, nil
+	case "vault":
+		return &kmsv1.EncryptResponse{Ciphertext: []byte("vault:v1:AAAA")}, nil
 	case "hang":
 		<-ctx.Done()
 		return nil, status.Error(codes.DeadlineExceeded, "too slow")

@@ -42,7 +42,7 @@ func (c *Client) Encrypt(ctx context.Context, key string, plaintext []byte, data
 		response, err := c.Crypto().Encrypt(ctx, &kmsv1.EncryptRequest{
 			Name: op.key, Plaintext: plaintext, Context: op.Context, AdditionalAuthenticatedData: op.AAD,
 		})
-		return response.GetCiphertext(), err
+		return checkNotVault(response.GetCiphertext(), err)
 	}
 	dataKey, err := c.cache.forEncryption(ctx, op.key, op.binding, len(plaintext), op.generateDataKey)
 	if err != nil {
@@ -136,7 +136,7 @@ func (c *Client) Rewrap(ctx context.Context, key string, encrypted []byte, data 
 				SourceContext: op.Context, SourceAdditionalAuthenticatedData: op.AAD,
 				DestinationContext: op.Context, DestinationAdditionalAuthenticatedData: op.AAD,
 			})
-			return response.GetCiphertext(), err
+			return checkNotVault(response.GetCiphertext(), err)
 		},
 		Unwrap: func(wrapped []byte) ([]byte, error) {
 			response, err := op.crypto.Decrypt(ctx, &kmsv1.DecryptRequest{
@@ -149,7 +149,7 @@ func (c *Client) Rewrap(ctx context.Context, key string, encrypted []byte, data 
 			response, err := op.crypto.Encrypt(ctx, &kmsv1.EncryptRequest{
 				Name: op.key, Plaintext: dataKey, Context: op.Context, AdditionalAuthenticatedData: op.AAD,
 			})
-			return response.GetCiphertext(), err
+			return checkNotVault(response.GetCiphertext(), err)
 		},
 	})
 	return rewrapped, formatError(err)
@@ -198,7 +198,16 @@ func (op operation) generateDataKey(ctx context.Context) (ciphertext.DataKey, er
 	response, err := op.crypto.GenerateDataKey(ctx, &kmsv1.GenerateDataKeyRequest{
 		Name: op.key, Context: op.Context, AdditionalAuthenticatedData: op.AAD, LengthBytes: ciphertext.DataKeySize,
 	})
-	return ciphertext.DataKey{Plaintext: response.GetPlaintext(), Wrapped: response.GetCiphertext()}, err
+	wrapped, err := checkNotVault(response.GetCiphertext(), err)
+	return ciphertext.DataKey{Plaintext: response.GetPlaintext(), Wrapped: wrapped}, err
+}
+
+// checkNotVault passes on the result of a call, unless it is a ciphertext that [Client.Decrypt] could not decrypt.
+func checkNotVault(encrypted []byte, err error) ([]byte, error) {
+	if ciphertext.IsVault(encrypted) {
+		return nil, formatError(ciphertext.ErrVault)
+	}
+	return encrypted, err
 }
 
 func (op operation) decrypt(ctx context.Context, encrypted []byte) ([]byte, error) {
@@ -221,6 +230,8 @@ func formatError(err error) error {
 	switch {
 	case errors.Is(err, ciphertext.ErrInvalid):
 		return &Error{Reason: ReasonInvalidCiphertext, Code: codes.InvalidArgument, Message: err.Error()}
+	case errors.Is(err, ciphertext.ErrVault):
+		return &Error{Reason: "WRONG_PURPOSE", Code: codes.FailedPrecondition, Message: err.Error()}
 	case errors.Is(err, ciphertext.ErrServerStream):
 		return &Error{Reason: "UNIMPLEMENTED", Code: codes.Unimplemented, Message: err.Error()}
 	}

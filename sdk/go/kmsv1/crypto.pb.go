@@ -77,6 +77,136 @@ func (SignatureFormat) EnumDescriptor() ([]byte, []int) {
 	return file_chancery_kms_v1_crypto_proto_rawDescGZIP(), []int{0}
 }
 
+// A hash function for a signature or a MAC.
+type HashFunction int32
+
+const (
+	// Defaults to the hash function of the key's algorithm (docs/spec/keys.md).
+	HashFunction_HASH_FUNCTION_UNSPECIFIED HashFunction = 0
+	// SHA-1. It can compute MACs and verify signatures, but cannot sign.
+	HashFunction_HASH_FUNCTION_SHA_1 HashFunction = 1
+	// SHA-224. Not for RSA.
+	HashFunction_HASH_FUNCTION_SHA_224 HashFunction = 2
+	// SHA-256.
+	HashFunction_HASH_FUNCTION_SHA_256 HashFunction = 3
+	// SHA-384.
+	HashFunction_HASH_FUNCTION_SHA_384 HashFunction = 4
+	// SHA-512.
+	HashFunction_HASH_FUNCTION_SHA_512 HashFunction = 5
+	// SHA3-256. Not for RSA.
+	HashFunction_HASH_FUNCTION_SHA3_256 HashFunction = 6
+	// SHA3-384. Not for RSA.
+	HashFunction_HASH_FUNCTION_SHA3_384 HashFunction = 7
+	// SHA3-512. Not for RSA.
+	HashFunction_HASH_FUNCTION_SHA3_512 HashFunction = 8
+)
+
+// Enum value maps for HashFunction.
+var (
+	HashFunction_name = map[int32]string{
+		0: "HASH_FUNCTION_UNSPECIFIED",
+		1: "HASH_FUNCTION_SHA_1",
+		2: "HASH_FUNCTION_SHA_224",
+		3: "HASH_FUNCTION_SHA_256",
+		4: "HASH_FUNCTION_SHA_384",
+		5: "HASH_FUNCTION_SHA_512",
+		6: "HASH_FUNCTION_SHA3_256",
+		7: "HASH_FUNCTION_SHA3_384",
+		8: "HASH_FUNCTION_SHA3_512",
+	}
+	HashFunction_value = map[string]int32{
+		"HASH_FUNCTION_UNSPECIFIED": 0,
+		"HASH_FUNCTION_SHA_1":       1,
+		"HASH_FUNCTION_SHA_224":     2,
+		"HASH_FUNCTION_SHA_256":     3,
+		"HASH_FUNCTION_SHA_384":     4,
+		"HASH_FUNCTION_SHA_512":     5,
+		"HASH_FUNCTION_SHA3_256":    6,
+		"HASH_FUNCTION_SHA3_384":    7,
+		"HASH_FUNCTION_SHA3_512":    8,
+	}
+)
+
+func (x HashFunction) Enum() *HashFunction {
+	p := new(HashFunction)
+	*p = x
+	return p
+}
+
+func (x HashFunction) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (HashFunction) Descriptor() protoreflect.EnumDescriptor {
+	return file_chancery_kms_v1_crypto_proto_enumTypes[1].Descriptor()
+}
+
+func (HashFunction) Type() protoreflect.EnumType {
+	return &file_chancery_kms_v1_crypto_proto_enumTypes[1]
+}
+
+func (x HashFunction) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use HashFunction.Descriptor instead.
+func (HashFunction) EnumDescriptor() ([]byte, []int) {
+	return file_chancery_kms_v1_crypto_proto_rawDescGZIP(), []int{1}
+}
+
+// The padding of an RSA signature (RFC 8017).
+type RsaPadding int32
+
+const (
+	// Defaults to the padding of the key's algorithm, which is PSS for the VAULT algorithms.
+	RsaPadding_RSA_PADDING_UNSPECIFIED RsaPadding = 0
+	// RSASSA-PSS.
+	RsaPadding_RSA_PADDING_PSS RsaPadding = 1
+	// RSASSA-PKCS1-v1_5.
+	RsaPadding_RSA_PADDING_PKCS1 RsaPadding = 2
+)
+
+// Enum value maps for RsaPadding.
+var (
+	RsaPadding_name = map[int32]string{
+		0: "RSA_PADDING_UNSPECIFIED",
+		1: "RSA_PADDING_PSS",
+		2: "RSA_PADDING_PKCS1",
+	}
+	RsaPadding_value = map[string]int32{
+		"RSA_PADDING_UNSPECIFIED": 0,
+		"RSA_PADDING_PSS":         1,
+		"RSA_PADDING_PKCS1":       2,
+	}
+)
+
+func (x RsaPadding) Enum() *RsaPadding {
+	p := new(RsaPadding)
+	*p = x
+	return p
+}
+
+func (x RsaPadding) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (RsaPadding) Descriptor() protoreflect.EnumDescriptor {
+	return file_chancery_kms_v1_crypto_proto_enumTypes[2].Descriptor()
+}
+
+func (RsaPadding) Type() protoreflect.EnumType {
+	return &file_chancery_kms_v1_crypto_proto_enumTypes[2]
+}
+
+func (x RsaPadding) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use RsaPadding.Descriptor instead.
+func (RsaPadding) EnumDescriptor() ([]byte, []int) {
+	return file_chancery_kms_v1_crypto_proto_rawDescGZIP(), []int{2}
+}
+
 // Request for `CryptoService.Encrypt`.
 type EncryptRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -93,8 +223,10 @@ type EncryptRequest struct {
 	PlaintextCrc32C *uint32 `protobuf:"fixed32,5,opt,name=plaintext_crc32c,json=plaintextCrc32c,proto3,oneof" json:"plaintext_crc32c,omitempty"`
 	// Optional CRC32C checksum of `additional_authenticated_data`.
 	AdditionalAuthenticatedDataCrc32C *uint32 `protobuf:"fixed32,6,opt,name=additional_authenticated_data_crc32c,json=additionalAuthenticatedDataCrc32c,proto3,oneof" json:"additional_authenticated_data_crc32c,omitempty"`
-	unknownFields                     protoimpl.UnknownFields
-	sizeCache                         protoimpl.SizeCache
+	// Key version to use. Zero selects the primary version. Only keys with a VAULT algorithm can use another one.
+	Version       uint32 `protobuf:"varint,7,opt,name=version,proto3" json:"version,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *EncryptRequest) Reset() {
@@ -165,6 +297,13 @@ func (x *EncryptRequest) GetPlaintextCrc32C() uint32 {
 func (x *EncryptRequest) GetAdditionalAuthenticatedDataCrc32C() uint32 {
 	if x != nil && x.AdditionalAuthenticatedDataCrc32C != nil {
 		return *x.AdditionalAuthenticatedDataCrc32C
+	}
+	return 0
+}
+
+func (x *EncryptRequest) GetVersion() uint32 {
+	if x != nil {
+		return x.Version
 	}
 	return 0
 }
@@ -252,8 +391,11 @@ type DecryptRequest struct {
 	// `ciphertext_for_recipient` instead of `plaintext`. Needs cluster version 2. A node of an earlier build ignores this
 	// field and returns the plaintext, so upgrade the cluster first.
 	RecipientPublicKey []byte `protobuf:"bytes,7,opt,name=recipient_public_key,json=recipientPublicKey,proto3" json:"recipient_public_key,omitempty"`
-	unknownFields      protoimpl.UnknownFields
-	sizeCache          protoimpl.SizeCache
+	// Key or alias in `parent` that the ciphertext must belong to. Required for a ciphertext in Vault's format, which does
+	// not identify its key.
+	Name          string `protobuf:"bytes,8,opt,name=name,proto3" json:"name,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *DecryptRequest) Reset() {
@@ -333,6 +475,13 @@ func (x *DecryptRequest) GetRecipientPublicKey() []byte {
 		return x.RecipientPublicKey
 	}
 	return nil
+}
+
+func (x *DecryptRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
 }
 
 // Response for `CryptoService.Decrypt`.
@@ -436,8 +585,10 @@ type GenerateDataKeyRequest struct {
 	AdditionalAuthenticatedDataCrc32C *uint32 `protobuf:"fixed32,6,opt,name=additional_authenticated_data_crc32c,json=additionalAuthenticatedDataCrc32c,proto3,oneof" json:"additional_authenticated_data_crc32c,omitempty"`
 	// Optional X25519 public key to encrypt the response's plaintext to. See `DecryptRequest.recipient_public_key`.
 	RecipientPublicKey []byte `protobuf:"bytes,7,opt,name=recipient_public_key,json=recipientPublicKey,proto3" json:"recipient_public_key,omitempty"`
-	unknownFields      protoimpl.UnknownFields
-	sizeCache          protoimpl.SizeCache
+	// Key version to use. Zero selects the primary version. Only keys with a VAULT algorithm can use another one.
+	Version       uint32 `protobuf:"varint,8,opt,name=version,proto3" json:"version,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *GenerateDataKeyRequest) Reset() {
@@ -517,6 +668,13 @@ func (x *GenerateDataKeyRequest) GetRecipientPublicKey() []byte {
 		return x.RecipientPublicKey
 	}
 	return nil
+}
+
+func (x *GenerateDataKeyRequest) GetVersion() uint32 {
+	if x != nil {
+		return x.Version
+	}
+	return 0
 }
 
 // Response for `CryptoService.GenerateDataKey`.
@@ -635,8 +793,12 @@ type ReEncryptRequest struct {
 	SourceAdditionalAuthenticatedDataCrc32C *uint32 `protobuf:"fixed32,9,opt,name=source_additional_authenticated_data_crc32c,json=sourceAdditionalAuthenticatedDataCrc32c,proto3,oneof" json:"source_additional_authenticated_data_crc32c,omitempty"`
 	// Optional CRC32C checksum of `destination_additional_authenticated_data`.
 	DestinationAdditionalAuthenticatedDataCrc32C *uint32 `protobuf:"fixed32,10,opt,name=destination_additional_authenticated_data_crc32c,json=destinationAdditionalAuthenticatedDataCrc32c,proto3,oneof" json:"destination_additional_authenticated_data_crc32c,omitempty"`
-	unknownFields                                protoimpl.UnknownFields
-	sizeCache                                    protoimpl.SizeCache
+	// Key version to use. Zero selects the primary version. Only keys with a VAULT algorithm can use another one.
+	DestinationVersion uint32 `protobuf:"varint,11,opt,name=destination_version,json=destinationVersion,proto3" json:"destination_version,omitempty"`
+	// See `DecryptRequest.name`.
+	SourceName    string `protobuf:"bytes,12,opt,name=source_name,json=sourceName,proto3" json:"source_name,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ReEncryptRequest) Reset() {
@@ -739,6 +901,20 @@ func (x *ReEncryptRequest) GetDestinationAdditionalAuthenticatedDataCrc32C() uin
 	return 0
 }
 
+func (x *ReEncryptRequest) GetDestinationVersion() uint32 {
+	if x != nil {
+		return x.DestinationVersion
+	}
+	return 0
+}
+
+func (x *ReEncryptRequest) GetSourceName() string {
+	if x != nil {
+		return x.SourceName
+	}
+	return ""
+}
+
 // Response for `CryptoService.ReEncrypt`.
 type ReEncryptResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -830,6 +1006,81 @@ func (x *ReEncryptResponse) GetSourceKey() string {
 	return ""
 }
 
+// The parameters of a signature that a key with a VAULT algorithm takes from the request. Other keys accept only the
+// values that their algorithm fixes.
+type SignatureOptions struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Hash function. Not for Ed25519.
+	HashFunction HashFunction `protobuf:"varint,1,opt,name=hash_function,json=hashFunction,proto3,enum=chancery.kms.v1.HashFunction" json:"hash_function,omitempty"`
+	// Padding. Only for RSA.
+	RsaPadding RsaPadding `protobuf:"varint,2,opt,name=rsa_padding,json=rsaPadding,proto3,enum=chancery.kms.v1.RsaPadding" json:"rsa_padding,omitempty"`
+	// Length of the PSS salt in bytes, or -1 for the longest possible. By default it is as long as the hash, and Verify
+	// also accepts the longest.
+	PssSaltLength int32 `protobuf:"zigzag32,3,opt,name=pss_salt_length,json=pssSaltLength,proto3" json:"pss_salt_length,omitempty"`
+	// Required for a derived key, and not allowed for others: the context from which the key pair is derived.
+	DerivationContext []byte `protobuf:"bytes,4,opt,name=derivation_context,json=derivationContext,proto3" json:"derivation_context,omitempty"`
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
+}
+
+func (x *SignatureOptions) Reset() {
+	*x = SignatureOptions{}
+	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SignatureOptions) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SignatureOptions) ProtoMessage() {}
+
+func (x *SignatureOptions) ProtoReflect() protoreflect.Message {
+	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SignatureOptions.ProtoReflect.Descriptor instead.
+func (*SignatureOptions) Descriptor() ([]byte, []int) {
+	return file_chancery_kms_v1_crypto_proto_rawDescGZIP(), []int{8}
+}
+
+func (x *SignatureOptions) GetHashFunction() HashFunction {
+	if x != nil {
+		return x.HashFunction
+	}
+	return HashFunction_HASH_FUNCTION_UNSPECIFIED
+}
+
+func (x *SignatureOptions) GetRsaPadding() RsaPadding {
+	if x != nil {
+		return x.RsaPadding
+	}
+	return RsaPadding_RSA_PADDING_UNSPECIFIED
+}
+
+func (x *SignatureOptions) GetPssSaltLength() int32 {
+	if x != nil {
+		return x.PssSaltLength
+	}
+	return 0
+}
+
+func (x *SignatureOptions) GetDerivationContext() []byte {
+	if x != nil {
+		return x.DerivationContext
+	}
+	return nil
+}
+
 // Request for `CryptoService.Sign`.
 type SignRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -848,13 +1099,15 @@ type SignRequest struct {
 	DigestCrc32C *uint32 `protobuf:"fixed32,6,opt,name=digest_crc32c,json=digestCrc32c,proto3,oneof" json:"digest_crc32c,omitempty"`
 	// Encoding of the signature.
 	SignatureFormat SignatureFormat `protobuf:"varint,7,opt,name=signature_format,json=signatureFormat,proto3,enum=chancery.kms.v1.SignatureFormat" json:"signature_format,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// For keys with a VAULT algorithm, how the signature is computed.
+	Options       *SignatureOptions `protobuf:"bytes,8,opt,name=options,proto3" json:"options,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *SignRequest) Reset() {
 	*x = SignRequest{}
-	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[8]
+	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -866,7 +1119,7 @@ func (x *SignRequest) String() string {
 func (*SignRequest) ProtoMessage() {}
 
 func (x *SignRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[8]
+	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -879,7 +1132,7 @@ func (x *SignRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SignRequest.ProtoReflect.Descriptor instead.
 func (*SignRequest) Descriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_crypto_proto_rawDescGZIP(), []int{8}
+	return file_chancery_kms_v1_crypto_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *SignRequest) GetName() string {
@@ -931,6 +1184,13 @@ func (x *SignRequest) GetSignatureFormat() SignatureFormat {
 	return SignatureFormat_SIGNATURE_FORMAT_UNSPECIFIED
 }
 
+func (x *SignRequest) GetOptions() *SignatureOptions {
+	if x != nil {
+		return x.Options
+	}
+	return nil
+}
+
 // Response for `CryptoService.Sign`.
 type SignResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -946,13 +1206,15 @@ type SignResponse struct {
 	Key string `protobuf:"bytes,4,opt,name=key,proto3" json:"key,omitempty"`
 	// CRC32C checksum of `signature`.
 	SignatureCrc32C *uint32 `protobuf:"fixed32,5,opt,name=signature_crc32c,json=signatureCrc32c,proto3,oneof" json:"signature_crc32c,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// For a derived key, the public key of the context, as a DER SubjectPublicKeyInfo.
+	DerivedPublicKey []byte `protobuf:"bytes,6,opt,name=derived_public_key,json=derivedPublicKey,proto3" json:"derived_public_key,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *SignResponse) Reset() {
 	*x = SignResponse{}
-	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[9]
+	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -964,7 +1226,7 @@ func (x *SignResponse) String() string {
 func (*SignResponse) ProtoMessage() {}
 
 func (x *SignResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[9]
+	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -977,7 +1239,7 @@ func (x *SignResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SignResponse.ProtoReflect.Descriptor instead.
 func (*SignResponse) Descriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_crypto_proto_rawDescGZIP(), []int{9}
+	return file_chancery_kms_v1_crypto_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *SignResponse) GetSignature() []byte {
@@ -1015,6 +1277,13 @@ func (x *SignResponse) GetSignatureCrc32C() uint32 {
 	return 0
 }
 
+func (x *SignResponse) GetDerivedPublicKey() []byte {
+	if x != nil {
+		return x.DerivedPublicKey
+	}
+	return nil
+}
+
 // Request for `CryptoService.Verify`.
 type VerifyRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1037,13 +1306,15 @@ type VerifyRequest struct {
 	SignatureCrc32C *uint32 `protobuf:"fixed32,8,opt,name=signature_crc32c,json=signatureCrc32c,proto3,oneof" json:"signature_crc32c,omitempty"`
 	// Encoding of the signature.
 	SignatureFormat SignatureFormat `protobuf:"varint,9,opt,name=signature_format,json=signatureFormat,proto3,enum=chancery.kms.v1.SignatureFormat" json:"signature_format,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// For keys with a VAULT algorithm, how the signature is computed.
+	Options       *SignatureOptions `protobuf:"bytes,10,opt,name=options,proto3" json:"options,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *VerifyRequest) Reset() {
 	*x = VerifyRequest{}
-	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[10]
+	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1055,7 +1326,7 @@ func (x *VerifyRequest) String() string {
 func (*VerifyRequest) ProtoMessage() {}
 
 func (x *VerifyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[10]
+	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1068,7 +1339,7 @@ func (x *VerifyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyRequest.ProtoReflect.Descriptor instead.
 func (*VerifyRequest) Descriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_crypto_proto_rawDescGZIP(), []int{10}
+	return file_chancery_kms_v1_crypto_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *VerifyRequest) GetName() string {
@@ -1134,6 +1405,13 @@ func (x *VerifyRequest) GetSignatureFormat() SignatureFormat {
 	return SignatureFormat_SIGNATURE_FORMAT_UNSPECIFIED
 }
 
+func (x *VerifyRequest) GetOptions() *SignatureOptions {
+	if x != nil {
+		return x.Options
+	}
+	return nil
+}
+
 // Response for `CryptoService.Verify`, returned only if the signature is valid.
 type VerifyResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1145,7 +1423,7 @@ type VerifyResponse struct {
 
 func (x *VerifyResponse) Reset() {
 	*x = VerifyResponse{}
-	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[11]
+	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1157,7 +1435,7 @@ func (x *VerifyResponse) String() string {
 func (*VerifyResponse) ProtoMessage() {}
 
 func (x *VerifyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[11]
+	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1170,7 +1448,7 @@ func (x *VerifyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyResponse.ProtoReflect.Descriptor instead.
 func (*VerifyResponse) Descriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_crypto_proto_rawDescGZIP(), []int{11}
+	return file_chancery_kms_v1_crypto_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *VerifyResponse) GetAlgorithm() Algorithm {
@@ -1191,13 +1469,15 @@ type GenerateMacRequest struct {
 	Message []byte `protobuf:"bytes,3,opt,name=message,proto3" json:"message,omitempty"`
 	// Optional CRC32C checksum of `message`.
 	MessageCrc32C *uint32 `protobuf:"fixed32,4,opt,name=message_crc32c,json=messageCrc32c,proto3,oneof" json:"message_crc32c,omitempty"`
+	// Hash function of the HMAC. Only keys with a VAULT algorithm can use another one than that of their algorithm.
+	HashFunction  HashFunction `protobuf:"varint,5,opt,name=hash_function,json=hashFunction,proto3,enum=chancery.kms.v1.HashFunction" json:"hash_function,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *GenerateMacRequest) Reset() {
 	*x = GenerateMacRequest{}
-	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[12]
+	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1209,7 +1489,7 @@ func (x *GenerateMacRequest) String() string {
 func (*GenerateMacRequest) ProtoMessage() {}
 
 func (x *GenerateMacRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[12]
+	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1222,7 +1502,7 @@ func (x *GenerateMacRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GenerateMacRequest.ProtoReflect.Descriptor instead.
 func (*GenerateMacRequest) Descriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_crypto_proto_rawDescGZIP(), []int{12}
+	return file_chancery_kms_v1_crypto_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *GenerateMacRequest) GetName() string {
@@ -1253,6 +1533,13 @@ func (x *GenerateMacRequest) GetMessageCrc32C() uint32 {
 	return 0
 }
 
+func (x *GenerateMacRequest) GetHashFunction() HashFunction {
+	if x != nil {
+		return x.HashFunction
+	}
+	return HashFunction_HASH_FUNCTION_UNSPECIFIED
+}
+
 // Response for `CryptoService.GenerateMac`.
 type GenerateMacResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1271,7 +1558,7 @@ type GenerateMacResponse struct {
 
 func (x *GenerateMacResponse) Reset() {
 	*x = GenerateMacResponse{}
-	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[13]
+	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1283,7 +1570,7 @@ func (x *GenerateMacResponse) String() string {
 func (*GenerateMacResponse) ProtoMessage() {}
 
 func (x *GenerateMacResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[13]
+	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1296,7 +1583,7 @@ func (x *GenerateMacResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GenerateMacResponse.ProtoReflect.Descriptor instead.
 func (*GenerateMacResponse) Descriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_crypto_proto_rawDescGZIP(), []int{13}
+	return file_chancery_kms_v1_crypto_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *GenerateMacResponse) GetMac() []byte {
@@ -1341,14 +1628,16 @@ type VerifyMacRequest struct {
 	// Optional CRC32C checksum of `message`.
 	MessageCrc32C *uint32 `protobuf:"fixed32,5,opt,name=message_crc32c,json=messageCrc32c,proto3,oneof" json:"message_crc32c,omitempty"`
 	// Optional CRC32C checksum of `mac`.
-	MacCrc32C     *uint32 `protobuf:"fixed32,6,opt,name=mac_crc32c,json=macCrc32c,proto3,oneof" json:"mac_crc32c,omitempty"`
+	MacCrc32C *uint32 `protobuf:"fixed32,6,opt,name=mac_crc32c,json=macCrc32c,proto3,oneof" json:"mac_crc32c,omitempty"`
+	// Hash function of the HMAC. Only keys with a VAULT algorithm can use another one than that of their algorithm.
+	HashFunction  HashFunction `protobuf:"varint,7,opt,name=hash_function,json=hashFunction,proto3,enum=chancery.kms.v1.HashFunction" json:"hash_function,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *VerifyMacRequest) Reset() {
 	*x = VerifyMacRequest{}
-	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[14]
+	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1360,7 +1649,7 @@ func (x *VerifyMacRequest) String() string {
 func (*VerifyMacRequest) ProtoMessage() {}
 
 func (x *VerifyMacRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[14]
+	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1373,7 +1662,7 @@ func (x *VerifyMacRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyMacRequest.ProtoReflect.Descriptor instead.
 func (*VerifyMacRequest) Descriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_crypto_proto_rawDescGZIP(), []int{14}
+	return file_chancery_kms_v1_crypto_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *VerifyMacRequest) GetName() string {
@@ -1418,6 +1707,13 @@ func (x *VerifyMacRequest) GetMacCrc32C() uint32 {
 	return 0
 }
 
+func (x *VerifyMacRequest) GetHashFunction() HashFunction {
+	if x != nil {
+		return x.HashFunction
+	}
+	return HashFunction_HASH_FUNCTION_UNSPECIFIED
+}
+
 // Response for `CryptoService.VerifyMac`, returned only if the MAC is valid.
 type VerifyMacResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -1427,7 +1723,7 @@ type VerifyMacResponse struct {
 
 func (x *VerifyMacResponse) Reset() {
 	*x = VerifyMacResponse{}
-	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[15]
+	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1439,7 +1735,7 @@ func (x *VerifyMacResponse) String() string {
 func (*VerifyMacResponse) ProtoMessage() {}
 
 func (x *VerifyMacResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[15]
+	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1452,7 +1748,7 @@ func (x *VerifyMacResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyMacResponse.ProtoReflect.Descriptor instead.
 func (*VerifyMacResponse) Descriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_crypto_proto_rawDescGZIP(), []int{15}
+	return file_chancery_kms_v1_crypto_proto_rawDescGZIP(), []int{16}
 }
 
 // Request for `CryptoService.AsymmetricDecrypt`.
@@ -1474,7 +1770,7 @@ type AsymmetricDecryptRequest struct {
 
 func (x *AsymmetricDecryptRequest) Reset() {
 	*x = AsymmetricDecryptRequest{}
-	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[16]
+	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1486,7 +1782,7 @@ func (x *AsymmetricDecryptRequest) String() string {
 func (*AsymmetricDecryptRequest) ProtoMessage() {}
 
 func (x *AsymmetricDecryptRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[16]
+	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1499,7 +1795,7 @@ func (x *AsymmetricDecryptRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AsymmetricDecryptRequest.ProtoReflect.Descriptor instead.
 func (*AsymmetricDecryptRequest) Descriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_crypto_proto_rawDescGZIP(), []int{16}
+	return file_chancery_kms_v1_crypto_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *AsymmetricDecryptRequest) GetName() string {
@@ -1553,7 +1849,7 @@ type AsymmetricDecryptResponse struct {
 
 func (x *AsymmetricDecryptResponse) Reset() {
 	*x = AsymmetricDecryptResponse{}
-	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[17]
+	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1565,7 +1861,7 @@ func (x *AsymmetricDecryptResponse) String() string {
 func (*AsymmetricDecryptResponse) ProtoMessage() {}
 
 func (x *AsymmetricDecryptResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[17]
+	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1578,7 +1874,7 @@ func (x *AsymmetricDecryptResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AsymmetricDecryptResponse.ProtoReflect.Descriptor instead.
 func (*AsymmetricDecryptResponse) Descriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_crypto_proto_rawDescGZIP(), []int{17}
+	return file_chancery_kms_v1_crypto_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *AsymmetricDecryptResponse) GetPlaintext() []byte {
@@ -1617,7 +1913,7 @@ type ItemError struct {
 
 func (x *ItemError) Reset() {
 	*x = ItemError{}
-	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[18]
+	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1629,7 +1925,7 @@ func (x *ItemError) String() string {
 func (*ItemError) ProtoMessage() {}
 
 func (x *ItemError) ProtoReflect() protoreflect.Message {
-	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[18]
+	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1642,7 +1938,7 @@ func (x *ItemError) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ItemError.ProtoReflect.Descriptor instead.
 func (*ItemError) Descriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_crypto_proto_rawDescGZIP(), []int{18}
+	return file_chancery_kms_v1_crypto_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *ItemError) GetCode() int32 {
@@ -1672,14 +1968,16 @@ type BatchEncryptRequest struct {
 	// Resource name of a key or alias: `namespaces/{ns}/keys/{key}` or `namespaces/{ns}/aliases/{alias}`.
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	// Inputs, at most 200. The encoded request must not exceed 512 KiB.
-	Items         []*EncryptItem `protobuf:"bytes,2,rep,name=items,proto3" json:"items,omitempty"`
+	Items []*EncryptItem `protobuf:"bytes,2,rep,name=items,proto3" json:"items,omitempty"`
+	// Key version to use. Zero selects the primary version. Only keys with a VAULT algorithm can use another one.
+	Version       uint32 `protobuf:"varint,3,opt,name=version,proto3" json:"version,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *BatchEncryptRequest) Reset() {
 	*x = BatchEncryptRequest{}
-	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[19]
+	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1691,7 +1989,7 @@ func (x *BatchEncryptRequest) String() string {
 func (*BatchEncryptRequest) ProtoMessage() {}
 
 func (x *BatchEncryptRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[19]
+	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1704,7 +2002,7 @@ func (x *BatchEncryptRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BatchEncryptRequest.ProtoReflect.Descriptor instead.
 func (*BatchEncryptRequest) Descriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_crypto_proto_rawDescGZIP(), []int{19}
+	return file_chancery_kms_v1_crypto_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *BatchEncryptRequest) GetName() string {
@@ -1719,6 +2017,13 @@ func (x *BatchEncryptRequest) GetItems() []*EncryptItem {
 		return x.Items
 	}
 	return nil
+}
+
+func (x *BatchEncryptRequest) GetVersion() uint32 {
+	if x != nil {
+		return x.Version
+	}
+	return 0
 }
 
 // One input of BatchEncrypt.
@@ -1741,7 +2046,7 @@ type EncryptItem struct {
 
 func (x *EncryptItem) Reset() {
 	*x = EncryptItem{}
-	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[20]
+	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1753,7 +2058,7 @@ func (x *EncryptItem) String() string {
 func (*EncryptItem) ProtoMessage() {}
 
 func (x *EncryptItem) ProtoReflect() protoreflect.Message {
-	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[20]
+	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1766,7 +2071,7 @@ func (x *EncryptItem) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EncryptItem.ProtoReflect.Descriptor instead.
 func (*EncryptItem) Descriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_crypto_proto_rawDescGZIP(), []int{20}
+	return file_chancery_kms_v1_crypto_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *EncryptItem) GetPlaintext() []byte {
@@ -1815,7 +2120,7 @@ type BatchEncryptResponse struct {
 
 func (x *BatchEncryptResponse) Reset() {
 	*x = BatchEncryptResponse{}
-	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[21]
+	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1827,7 +2132,7 @@ func (x *BatchEncryptResponse) String() string {
 func (*BatchEncryptResponse) ProtoMessage() {}
 
 func (x *BatchEncryptResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[21]
+	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1840,7 +2145,7 @@ func (x *BatchEncryptResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BatchEncryptResponse.ProtoReflect.Descriptor instead.
 func (*BatchEncryptResponse) Descriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_crypto_proto_rawDescGZIP(), []int{21}
+	return file_chancery_kms_v1_crypto_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *BatchEncryptResponse) GetResults() []*EncryptResult {
@@ -1866,7 +2171,7 @@ type EncryptResult struct {
 
 func (x *EncryptResult) Reset() {
 	*x = EncryptResult{}
-	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[22]
+	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1878,7 +2183,7 @@ func (x *EncryptResult) String() string {
 func (*EncryptResult) ProtoMessage() {}
 
 func (x *EncryptResult) ProtoReflect() protoreflect.Message {
-	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[22]
+	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1891,7 +2196,7 @@ func (x *EncryptResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EncryptResult.ProtoReflect.Descriptor instead.
 func (*EncryptResult) Descriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_crypto_proto_rawDescGZIP(), []int{22}
+	return file_chancery_kms_v1_crypto_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *EncryptResult) GetResult() isEncryptResult_Result {
@@ -1953,7 +2258,7 @@ type BatchDecryptRequest struct {
 
 func (x *BatchDecryptRequest) Reset() {
 	*x = BatchDecryptRequest{}
-	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[23]
+	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1965,7 +2270,7 @@ func (x *BatchDecryptRequest) String() string {
 func (*BatchDecryptRequest) ProtoMessage() {}
 
 func (x *BatchDecryptRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[23]
+	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1978,7 +2283,7 @@ func (x *BatchDecryptRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BatchDecryptRequest.ProtoReflect.Descriptor instead.
 func (*BatchDecryptRequest) Descriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_crypto_proto_rawDescGZIP(), []int{23}
+	return file_chancery_kms_v1_crypto_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *BatchDecryptRequest) GetName() string {
@@ -2021,7 +2326,7 @@ type DecryptItem struct {
 
 func (x *DecryptItem) Reset() {
 	*x = DecryptItem{}
-	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[24]
+	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2033,7 +2338,7 @@ func (x *DecryptItem) String() string {
 func (*DecryptItem) ProtoMessage() {}
 
 func (x *DecryptItem) ProtoReflect() protoreflect.Message {
-	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[24]
+	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2046,7 +2351,7 @@ func (x *DecryptItem) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DecryptItem.ProtoReflect.Descriptor instead.
 func (*DecryptItem) Descriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_crypto_proto_rawDescGZIP(), []int{24}
+	return file_chancery_kms_v1_crypto_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *DecryptItem) GetCiphertext() []byte {
@@ -2095,7 +2400,7 @@ type BatchDecryptResponse struct {
 
 func (x *BatchDecryptResponse) Reset() {
 	*x = BatchDecryptResponse{}
-	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[25]
+	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2107,7 +2412,7 @@ func (x *BatchDecryptResponse) String() string {
 func (*BatchDecryptResponse) ProtoMessage() {}
 
 func (x *BatchDecryptResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[25]
+	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2120,7 +2425,7 @@ func (x *BatchDecryptResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BatchDecryptResponse.ProtoReflect.Descriptor instead.
 func (*BatchDecryptResponse) Descriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_crypto_proto_rawDescGZIP(), []int{25}
+	return file_chancery_kms_v1_crypto_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *BatchDecryptResponse) GetResults() []*DecryptResult {
@@ -2146,7 +2451,7 @@ type DecryptResult struct {
 
 func (x *DecryptResult) Reset() {
 	*x = DecryptResult{}
-	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[26]
+	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2158,7 +2463,7 @@ func (x *DecryptResult) String() string {
 func (*DecryptResult) ProtoMessage() {}
 
 func (x *DecryptResult) ProtoReflect() protoreflect.Message {
-	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[26]
+	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2171,7 +2476,7 @@ func (x *DecryptResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DecryptResult.ProtoReflect.Descriptor instead.
 func (*DecryptResult) Descriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_crypto_proto_rawDescGZIP(), []int{26}
+	return file_chancery_kms_v1_crypto_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *DecryptResult) GetResult() isDecryptResult_Result {
@@ -2236,7 +2541,7 @@ type BatchGenerateDataKeysRequest struct {
 
 func (x *BatchGenerateDataKeysRequest) Reset() {
 	*x = BatchGenerateDataKeysRequest{}
-	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[27]
+	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2248,7 +2553,7 @@ func (x *BatchGenerateDataKeysRequest) String() string {
 func (*BatchGenerateDataKeysRequest) ProtoMessage() {}
 
 func (x *BatchGenerateDataKeysRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[27]
+	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2261,7 +2566,7 @@ func (x *BatchGenerateDataKeysRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BatchGenerateDataKeysRequest.ProtoReflect.Descriptor instead.
 func (*BatchGenerateDataKeysRequest) Descriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_crypto_proto_rawDescGZIP(), []int{27}
+	return file_chancery_kms_v1_crypto_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *BatchGenerateDataKeysRequest) GetName() string {
@@ -2315,7 +2620,7 @@ type DataKeyItem struct {
 
 func (x *DataKeyItem) Reset() {
 	*x = DataKeyItem{}
-	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[28]
+	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2327,7 +2632,7 @@ func (x *DataKeyItem) String() string {
 func (*DataKeyItem) ProtoMessage() {}
 
 func (x *DataKeyItem) ProtoReflect() protoreflect.Message {
-	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[28]
+	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2340,7 +2645,7 @@ func (x *DataKeyItem) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataKeyItem.ProtoReflect.Descriptor instead.
 func (*DataKeyItem) Descriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_crypto_proto_rawDescGZIP(), []int{28}
+	return file_chancery_kms_v1_crypto_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *DataKeyItem) GetContext() map[string]string {
@@ -2375,7 +2680,7 @@ type BatchGenerateDataKeysResponse struct {
 
 func (x *BatchGenerateDataKeysResponse) Reset() {
 	*x = BatchGenerateDataKeysResponse{}
-	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[29]
+	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2387,7 +2692,7 @@ func (x *BatchGenerateDataKeysResponse) String() string {
 func (*BatchGenerateDataKeysResponse) ProtoMessage() {}
 
 func (x *BatchGenerateDataKeysResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[29]
+	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2400,7 +2705,7 @@ func (x *BatchGenerateDataKeysResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BatchGenerateDataKeysResponse.ProtoReflect.Descriptor instead.
 func (*BatchGenerateDataKeysResponse) Descriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_crypto_proto_rawDescGZIP(), []int{29}
+	return file_chancery_kms_v1_crypto_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *BatchGenerateDataKeysResponse) GetResults() []*DataKeyResult {
@@ -2426,7 +2731,7 @@ type DataKeyResult struct {
 
 func (x *DataKeyResult) Reset() {
 	*x = DataKeyResult{}
-	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[30]
+	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2438,7 +2743,7 @@ func (x *DataKeyResult) String() string {
 func (*DataKeyResult) ProtoMessage() {}
 
 func (x *DataKeyResult) ProtoReflect() protoreflect.Message {
-	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[30]
+	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2451,7 +2756,7 @@ func (x *DataKeyResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataKeyResult.ProtoReflect.Descriptor instead.
 func (*DataKeyResult) Descriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_crypto_proto_rawDescGZIP(), []int{30}
+	return file_chancery_kms_v1_crypto_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *DataKeyResult) GetResult() isDataKeyResult_Result {
@@ -2507,14 +2812,16 @@ type BatchReEncryptRequest struct {
 	// key of the existing ciphertext.
 	DestinationName string `protobuf:"bytes,2,opt,name=destination_name,json=destinationName,proto3" json:"destination_name,omitempty"`
 	// Inputs, at most 200. The encoded request must not exceed 512 KiB.
-	Items         []*ReEncryptItem `protobuf:"bytes,3,rep,name=items,proto3" json:"items,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Items []*ReEncryptItem `protobuf:"bytes,3,rep,name=items,proto3" json:"items,omitempty"`
+	// Key version to use. Zero selects the primary version. Only keys with a VAULT algorithm can use another one.
+	DestinationVersion uint32 `protobuf:"varint,4,opt,name=destination_version,json=destinationVersion,proto3" json:"destination_version,omitempty"`
+	unknownFields      protoimpl.UnknownFields
+	sizeCache          protoimpl.SizeCache
 }
 
 func (x *BatchReEncryptRequest) Reset() {
 	*x = BatchReEncryptRequest{}
-	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[31]
+	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2526,7 +2833,7 @@ func (x *BatchReEncryptRequest) String() string {
 func (*BatchReEncryptRequest) ProtoMessage() {}
 
 func (x *BatchReEncryptRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[31]
+	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2539,7 +2846,7 @@ func (x *BatchReEncryptRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BatchReEncryptRequest.ProtoReflect.Descriptor instead.
 func (*BatchReEncryptRequest) Descriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_crypto_proto_rawDescGZIP(), []int{31}
+	return file_chancery_kms_v1_crypto_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *BatchReEncryptRequest) GetName() string {
@@ -2561,6 +2868,13 @@ func (x *BatchReEncryptRequest) GetItems() []*ReEncryptItem {
 		return x.Items
 	}
 	return nil
+}
+
+func (x *BatchReEncryptRequest) GetDestinationVersion() uint32 {
+	if x != nil {
+		return x.DestinationVersion
+	}
+	return 0
 }
 
 // One input of BatchReEncrypt.
@@ -2588,7 +2902,7 @@ type ReEncryptItem struct {
 
 func (x *ReEncryptItem) Reset() {
 	*x = ReEncryptItem{}
-	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[32]
+	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2600,7 +2914,7 @@ func (x *ReEncryptItem) String() string {
 func (*ReEncryptItem) ProtoMessage() {}
 
 func (x *ReEncryptItem) ProtoReflect() protoreflect.Message {
-	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[32]
+	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2613,7 +2927,7 @@ func (x *ReEncryptItem) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReEncryptItem.ProtoReflect.Descriptor instead.
 func (*ReEncryptItem) Descriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_crypto_proto_rawDescGZIP(), []int{32}
+	return file_chancery_kms_v1_crypto_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *ReEncryptItem) GetCiphertext() []byte {
@@ -2683,7 +2997,7 @@ type BatchReEncryptResponse struct {
 
 func (x *BatchReEncryptResponse) Reset() {
 	*x = BatchReEncryptResponse{}
-	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[33]
+	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2695,7 +3009,7 @@ func (x *BatchReEncryptResponse) String() string {
 func (*BatchReEncryptResponse) ProtoMessage() {}
 
 func (x *BatchReEncryptResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[33]
+	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2708,7 +3022,7 @@ func (x *BatchReEncryptResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BatchReEncryptResponse.ProtoReflect.Descriptor instead.
 func (*BatchReEncryptResponse) Descriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_crypto_proto_rawDescGZIP(), []int{33}
+	return file_chancery_kms_v1_crypto_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *BatchReEncryptResponse) GetResults() []*ReEncryptResult {
@@ -2734,7 +3048,7 @@ type ReEncryptResult struct {
 
 func (x *ReEncryptResult) Reset() {
 	*x = ReEncryptResult{}
-	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[34]
+	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2746,7 +3060,7 @@ func (x *ReEncryptResult) String() string {
 func (*ReEncryptResult) ProtoMessage() {}
 
 func (x *ReEncryptResult) ProtoReflect() protoreflect.Message {
-	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[34]
+	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2759,7 +3073,7 @@ func (x *ReEncryptResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReEncryptResult.ProtoReflect.Descriptor instead.
 func (*ReEncryptResult) Descriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_crypto_proto_rawDescGZIP(), []int{34}
+	return file_chancery_kms_v1_crypto_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *ReEncryptResult) GetResult() isReEncryptResult_Result {
@@ -2820,7 +3134,7 @@ type BatchSignRequest struct {
 
 func (x *BatchSignRequest) Reset() {
 	*x = BatchSignRequest{}
-	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[35]
+	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2832,7 +3146,7 @@ func (x *BatchSignRequest) String() string {
 func (*BatchSignRequest) ProtoMessage() {}
 
 func (x *BatchSignRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[35]
+	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2845,7 +3159,7 @@ func (x *BatchSignRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BatchSignRequest.ProtoReflect.Descriptor instead.
 func (*BatchSignRequest) Descriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_crypto_proto_rawDescGZIP(), []int{35}
+	return file_chancery_kms_v1_crypto_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *BatchSignRequest) GetName() string {
@@ -2883,13 +3197,15 @@ type SignItem struct {
 	DigestCrc32C *uint32 `protobuf:"fixed32,4,opt,name=digest_crc32c,json=digestCrc32c,proto3,oneof" json:"digest_crc32c,omitempty"`
 	// Encoding of the signature.
 	SignatureFormat SignatureFormat `protobuf:"varint,5,opt,name=signature_format,json=signatureFormat,proto3,enum=chancery.kms.v1.SignatureFormat" json:"signature_format,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// For keys with a VAULT algorithm, how the signature is computed.
+	Options       *SignatureOptions `protobuf:"bytes,6,opt,name=options,proto3" json:"options,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *SignItem) Reset() {
 	*x = SignItem{}
-	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[36]
+	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2901,7 +3217,7 @@ func (x *SignItem) String() string {
 func (*SignItem) ProtoMessage() {}
 
 func (x *SignItem) ProtoReflect() protoreflect.Message {
-	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[36]
+	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2914,7 +3230,7 @@ func (x *SignItem) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SignItem.ProtoReflect.Descriptor instead.
 func (*SignItem) Descriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_crypto_proto_rawDescGZIP(), []int{36}
+	return file_chancery_kms_v1_crypto_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *SignItem) GetMessage() []byte {
@@ -2952,6 +3268,13 @@ func (x *SignItem) GetSignatureFormat() SignatureFormat {
 	return SignatureFormat_SIGNATURE_FORMAT_UNSPECIFIED
 }
 
+func (x *SignItem) GetOptions() *SignatureOptions {
+	if x != nil {
+		return x.Options
+	}
+	return nil
+}
+
 // Response for `CryptoService.BatchSign`.
 type BatchSignResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -2963,7 +3286,7 @@ type BatchSignResponse struct {
 
 func (x *BatchSignResponse) Reset() {
 	*x = BatchSignResponse{}
-	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[37]
+	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2975,7 +3298,7 @@ func (x *BatchSignResponse) String() string {
 func (*BatchSignResponse) ProtoMessage() {}
 
 func (x *BatchSignResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[37]
+	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2988,7 +3311,7 @@ func (x *BatchSignResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BatchSignResponse.ProtoReflect.Descriptor instead.
 func (*BatchSignResponse) Descriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_crypto_proto_rawDescGZIP(), []int{37}
+	return file_chancery_kms_v1_crypto_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *BatchSignResponse) GetResults() []*SignResult {
@@ -3014,7 +3337,7 @@ type SignResult struct {
 
 func (x *SignResult) Reset() {
 	*x = SignResult{}
-	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[38]
+	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3026,7 +3349,7 @@ func (x *SignResult) String() string {
 func (*SignResult) ProtoMessage() {}
 
 func (x *SignResult) ProtoReflect() protoreflect.Message {
-	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[38]
+	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3039,7 +3362,7 @@ func (x *SignResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SignResult.ProtoReflect.Descriptor instead.
 func (*SignResult) Descriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_crypto_proto_rawDescGZIP(), []int{38}
+	return file_chancery_kms_v1_crypto_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *SignResult) GetResult() isSignResult_Result {
@@ -3098,7 +3421,7 @@ type BatchVerifyRequest struct {
 
 func (x *BatchVerifyRequest) Reset() {
 	*x = BatchVerifyRequest{}
-	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[39]
+	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3110,7 +3433,7 @@ func (x *BatchVerifyRequest) String() string {
 func (*BatchVerifyRequest) ProtoMessage() {}
 
 func (x *BatchVerifyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[39]
+	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3123,7 +3446,7 @@ func (x *BatchVerifyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BatchVerifyRequest.ProtoReflect.Descriptor instead.
 func (*BatchVerifyRequest) Descriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_crypto_proto_rawDescGZIP(), []int{39}
+	return file_chancery_kms_v1_crypto_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *BatchVerifyRequest) GetName() string {
@@ -3160,13 +3483,15 @@ type VerifyItem struct {
 	SignatureCrc32C *uint32 `protobuf:"fixed32,7,opt,name=signature_crc32c,json=signatureCrc32c,proto3,oneof" json:"signature_crc32c,omitempty"`
 	// Encoding of the signature.
 	SignatureFormat SignatureFormat `protobuf:"varint,8,opt,name=signature_format,json=signatureFormat,proto3,enum=chancery.kms.v1.SignatureFormat" json:"signature_format,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// For keys with a VAULT algorithm, how the signature is computed.
+	Options       *SignatureOptions `protobuf:"bytes,9,opt,name=options,proto3" json:"options,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *VerifyItem) Reset() {
 	*x = VerifyItem{}
-	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[40]
+	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3178,7 +3503,7 @@ func (x *VerifyItem) String() string {
 func (*VerifyItem) ProtoMessage() {}
 
 func (x *VerifyItem) ProtoReflect() protoreflect.Message {
-	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[40]
+	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3191,7 +3516,7 @@ func (x *VerifyItem) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyItem.ProtoReflect.Descriptor instead.
 func (*VerifyItem) Descriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_crypto_proto_rawDescGZIP(), []int{40}
+	return file_chancery_kms_v1_crypto_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *VerifyItem) GetVersion() uint32 {
@@ -3250,6 +3575,13 @@ func (x *VerifyItem) GetSignatureFormat() SignatureFormat {
 	return SignatureFormat_SIGNATURE_FORMAT_UNSPECIFIED
 }
 
+func (x *VerifyItem) GetOptions() *SignatureOptions {
+	if x != nil {
+		return x.Options
+	}
+	return nil
+}
+
 // Response for `CryptoService.BatchVerify`.
 type BatchVerifyResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -3261,7 +3593,7 @@ type BatchVerifyResponse struct {
 
 func (x *BatchVerifyResponse) Reset() {
 	*x = BatchVerifyResponse{}
-	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[41]
+	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3273,7 +3605,7 @@ func (x *BatchVerifyResponse) String() string {
 func (*BatchVerifyResponse) ProtoMessage() {}
 
 func (x *BatchVerifyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[41]
+	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3286,7 +3618,7 @@ func (x *BatchVerifyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BatchVerifyResponse.ProtoReflect.Descriptor instead.
 func (*BatchVerifyResponse) Descriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_crypto_proto_rawDescGZIP(), []int{41}
+	return file_chancery_kms_v1_crypto_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *BatchVerifyResponse) GetResults() []*VerifyResult {
@@ -3312,7 +3644,7 @@ type VerifyResult struct {
 
 func (x *VerifyResult) Reset() {
 	*x = VerifyResult{}
-	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[42]
+	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3324,7 +3656,7 @@ func (x *VerifyResult) String() string {
 func (*VerifyResult) ProtoMessage() {}
 
 func (x *VerifyResult) ProtoReflect() protoreflect.Message {
-	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[42]
+	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3337,7 +3669,7 @@ func (x *VerifyResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyResult.ProtoReflect.Descriptor instead.
 func (*VerifyResult) Descriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_crypto_proto_rawDescGZIP(), []int{42}
+	return file_chancery_kms_v1_crypto_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *VerifyResult) GetResult() isVerifyResult_Result {
@@ -3398,7 +3730,7 @@ type BatchGenerateMacsRequest struct {
 
 func (x *BatchGenerateMacsRequest) Reset() {
 	*x = BatchGenerateMacsRequest{}
-	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[43]
+	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3410,7 +3742,7 @@ func (x *BatchGenerateMacsRequest) String() string {
 func (*BatchGenerateMacsRequest) ProtoMessage() {}
 
 func (x *BatchGenerateMacsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[43]
+	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3423,7 +3755,7 @@ func (x *BatchGenerateMacsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BatchGenerateMacsRequest.ProtoReflect.Descriptor instead.
 func (*BatchGenerateMacsRequest) Descriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_crypto_proto_rawDescGZIP(), []int{43}
+	return file_chancery_kms_v1_crypto_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *BatchGenerateMacsRequest) GetName() string {
@@ -3454,13 +3786,15 @@ type GenerateMacItem struct {
 	Message []byte `protobuf:"bytes,1,opt,name=message,proto3" json:"message,omitempty"`
 	// Optional CRC32C checksum of `message`.
 	MessageCrc32C *uint32 `protobuf:"fixed32,2,opt,name=message_crc32c,json=messageCrc32c,proto3,oneof" json:"message_crc32c,omitempty"`
+	// Hash function of the HMAC. Only keys with a VAULT algorithm can use another one than that of their algorithm.
+	HashFunction  HashFunction `protobuf:"varint,3,opt,name=hash_function,json=hashFunction,proto3,enum=chancery.kms.v1.HashFunction" json:"hash_function,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *GenerateMacItem) Reset() {
 	*x = GenerateMacItem{}
-	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[44]
+	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3472,7 +3806,7 @@ func (x *GenerateMacItem) String() string {
 func (*GenerateMacItem) ProtoMessage() {}
 
 func (x *GenerateMacItem) ProtoReflect() protoreflect.Message {
-	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[44]
+	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3485,7 +3819,7 @@ func (x *GenerateMacItem) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GenerateMacItem.ProtoReflect.Descriptor instead.
 func (*GenerateMacItem) Descriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_crypto_proto_rawDescGZIP(), []int{44}
+	return file_chancery_kms_v1_crypto_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *GenerateMacItem) GetMessage() []byte {
@@ -3502,6 +3836,13 @@ func (x *GenerateMacItem) GetMessageCrc32C() uint32 {
 	return 0
 }
 
+func (x *GenerateMacItem) GetHashFunction() HashFunction {
+	if x != nil {
+		return x.HashFunction
+	}
+	return HashFunction_HASH_FUNCTION_UNSPECIFIED
+}
+
 // Response for `CryptoService.BatchGenerateMacs`.
 type BatchGenerateMacsResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -3513,7 +3854,7 @@ type BatchGenerateMacsResponse struct {
 
 func (x *BatchGenerateMacsResponse) Reset() {
 	*x = BatchGenerateMacsResponse{}
-	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[45]
+	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3525,7 +3866,7 @@ func (x *BatchGenerateMacsResponse) String() string {
 func (*BatchGenerateMacsResponse) ProtoMessage() {}
 
 func (x *BatchGenerateMacsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[45]
+	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3538,7 +3879,7 @@ func (x *BatchGenerateMacsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BatchGenerateMacsResponse.ProtoReflect.Descriptor instead.
 func (*BatchGenerateMacsResponse) Descriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_crypto_proto_rawDescGZIP(), []int{45}
+	return file_chancery_kms_v1_crypto_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *BatchGenerateMacsResponse) GetResults() []*GenerateMacResult {
@@ -3564,7 +3905,7 @@ type GenerateMacResult struct {
 
 func (x *GenerateMacResult) Reset() {
 	*x = GenerateMacResult{}
-	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[46]
+	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3576,7 +3917,7 @@ func (x *GenerateMacResult) String() string {
 func (*GenerateMacResult) ProtoMessage() {}
 
 func (x *GenerateMacResult) ProtoReflect() protoreflect.Message {
-	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[46]
+	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3589,7 +3930,7 @@ func (x *GenerateMacResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GenerateMacResult.ProtoReflect.Descriptor instead.
 func (*GenerateMacResult) Descriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_crypto_proto_rawDescGZIP(), []int{46}
+	return file_chancery_kms_v1_crypto_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *GenerateMacResult) GetResult() isGenerateMacResult_Result {
@@ -3648,7 +3989,7 @@ type BatchVerifyMacsRequest struct {
 
 func (x *BatchVerifyMacsRequest) Reset() {
 	*x = BatchVerifyMacsRequest{}
-	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[47]
+	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3660,7 +4001,7 @@ func (x *BatchVerifyMacsRequest) String() string {
 func (*BatchVerifyMacsRequest) ProtoMessage() {}
 
 func (x *BatchVerifyMacsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[47]
+	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3673,7 +4014,7 @@ func (x *BatchVerifyMacsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BatchVerifyMacsRequest.ProtoReflect.Descriptor instead.
 func (*BatchVerifyMacsRequest) Descriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_crypto_proto_rawDescGZIP(), []int{47}
+	return file_chancery_kms_v1_crypto_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *BatchVerifyMacsRequest) GetName() string {
@@ -3702,14 +4043,16 @@ type VerifyMacItem struct {
 	// Optional CRC32C checksum of `message`.
 	MessageCrc32C *uint32 `protobuf:"fixed32,4,opt,name=message_crc32c,json=messageCrc32c,proto3,oneof" json:"message_crc32c,omitempty"`
 	// Optional CRC32C checksum of `mac`.
-	MacCrc32C     *uint32 `protobuf:"fixed32,5,opt,name=mac_crc32c,json=macCrc32c,proto3,oneof" json:"mac_crc32c,omitempty"`
+	MacCrc32C *uint32 `protobuf:"fixed32,5,opt,name=mac_crc32c,json=macCrc32c,proto3,oneof" json:"mac_crc32c,omitempty"`
+	// Hash function of the HMAC. Only keys with a VAULT algorithm can use another one than that of their algorithm.
+	HashFunction  HashFunction `protobuf:"varint,6,opt,name=hash_function,json=hashFunction,proto3,enum=chancery.kms.v1.HashFunction" json:"hash_function,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *VerifyMacItem) Reset() {
 	*x = VerifyMacItem{}
-	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[48]
+	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3721,7 +4064,7 @@ func (x *VerifyMacItem) String() string {
 func (*VerifyMacItem) ProtoMessage() {}
 
 func (x *VerifyMacItem) ProtoReflect() protoreflect.Message {
-	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[48]
+	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3734,7 +4077,7 @@ func (x *VerifyMacItem) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyMacItem.ProtoReflect.Descriptor instead.
 func (*VerifyMacItem) Descriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_crypto_proto_rawDescGZIP(), []int{48}
+	return file_chancery_kms_v1_crypto_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *VerifyMacItem) GetVersion() uint32 {
@@ -3772,6 +4115,13 @@ func (x *VerifyMacItem) GetMacCrc32C() uint32 {
 	return 0
 }
 
+func (x *VerifyMacItem) GetHashFunction() HashFunction {
+	if x != nil {
+		return x.HashFunction
+	}
+	return HashFunction_HASH_FUNCTION_UNSPECIFIED
+}
+
 // Response for `CryptoService.BatchVerifyMacs`.
 type BatchVerifyMacsResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -3783,7 +4133,7 @@ type BatchVerifyMacsResponse struct {
 
 func (x *BatchVerifyMacsResponse) Reset() {
 	*x = BatchVerifyMacsResponse{}
-	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[49]
+	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3795,7 +4145,7 @@ func (x *BatchVerifyMacsResponse) String() string {
 func (*BatchVerifyMacsResponse) ProtoMessage() {}
 
 func (x *BatchVerifyMacsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[49]
+	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3808,7 +4158,7 @@ func (x *BatchVerifyMacsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BatchVerifyMacsResponse.ProtoReflect.Descriptor instead.
 func (*BatchVerifyMacsResponse) Descriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_crypto_proto_rawDescGZIP(), []int{49}
+	return file_chancery_kms_v1_crypto_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *BatchVerifyMacsResponse) GetResults() []*VerifyMacResult {
@@ -3834,7 +4184,7 @@ type VerifyMacResult struct {
 
 func (x *VerifyMacResult) Reset() {
 	*x = VerifyMacResult{}
-	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[50]
+	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3846,7 +4196,7 @@ func (x *VerifyMacResult) String() string {
 func (*VerifyMacResult) ProtoMessage() {}
 
 func (x *VerifyMacResult) ProtoReflect() protoreflect.Message {
-	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[50]
+	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3859,7 +4209,7 @@ func (x *VerifyMacResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyMacResult.ProtoReflect.Descriptor instead.
 func (*VerifyMacResult) Descriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_crypto_proto_rawDescGZIP(), []int{50}
+	return file_chancery_kms_v1_crypto_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *VerifyMacResult) GetResult() isVerifyMacResult_Result {
@@ -3920,7 +4270,7 @@ type BatchAsymmetricDecryptRequest struct {
 
 func (x *BatchAsymmetricDecryptRequest) Reset() {
 	*x = BatchAsymmetricDecryptRequest{}
-	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[51]
+	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3932,7 +4282,7 @@ func (x *BatchAsymmetricDecryptRequest) String() string {
 func (*BatchAsymmetricDecryptRequest) ProtoMessage() {}
 
 func (x *BatchAsymmetricDecryptRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[51]
+	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3945,7 +4295,7 @@ func (x *BatchAsymmetricDecryptRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BatchAsymmetricDecryptRequest.ProtoReflect.Descriptor instead.
 func (*BatchAsymmetricDecryptRequest) Descriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_crypto_proto_rawDescGZIP(), []int{51}
+	return file_chancery_kms_v1_crypto_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *BatchAsymmetricDecryptRequest) GetName() string {
@@ -3984,7 +4334,7 @@ type AsymmetricDecryptItem struct {
 
 func (x *AsymmetricDecryptItem) Reset() {
 	*x = AsymmetricDecryptItem{}
-	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[52]
+	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3996,7 +4346,7 @@ func (x *AsymmetricDecryptItem) String() string {
 func (*AsymmetricDecryptItem) ProtoMessage() {}
 
 func (x *AsymmetricDecryptItem) ProtoReflect() protoreflect.Message {
-	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[52]
+	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4009,7 +4359,7 @@ func (x *AsymmetricDecryptItem) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AsymmetricDecryptItem.ProtoReflect.Descriptor instead.
 func (*AsymmetricDecryptItem) Descriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_crypto_proto_rawDescGZIP(), []int{52}
+	return file_chancery_kms_v1_crypto_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *AsymmetricDecryptItem) GetVersion() uint32 {
@@ -4044,7 +4394,7 @@ type BatchAsymmetricDecryptResponse struct {
 
 func (x *BatchAsymmetricDecryptResponse) Reset() {
 	*x = BatchAsymmetricDecryptResponse{}
-	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[53]
+	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4056,7 +4406,7 @@ func (x *BatchAsymmetricDecryptResponse) String() string {
 func (*BatchAsymmetricDecryptResponse) ProtoMessage() {}
 
 func (x *BatchAsymmetricDecryptResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[53]
+	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4069,7 +4419,7 @@ func (x *BatchAsymmetricDecryptResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BatchAsymmetricDecryptResponse.ProtoReflect.Descriptor instead.
 func (*BatchAsymmetricDecryptResponse) Descriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_crypto_proto_rawDescGZIP(), []int{53}
+	return file_chancery_kms_v1_crypto_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *BatchAsymmetricDecryptResponse) GetResults() []*AsymmetricDecryptResult {
@@ -4095,7 +4445,7 @@ type AsymmetricDecryptResult struct {
 
 func (x *AsymmetricDecryptResult) Reset() {
 	*x = AsymmetricDecryptResult{}
-	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[54]
+	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4107,7 +4457,7 @@ func (x *AsymmetricDecryptResult) String() string {
 func (*AsymmetricDecryptResult) ProtoMessage() {}
 
 func (x *AsymmetricDecryptResult) ProtoReflect() protoreflect.Message {
-	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[54]
+	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4120,7 +4470,7 @@ func (x *AsymmetricDecryptResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AsymmetricDecryptResult.ProtoReflect.Descriptor instead.
 func (*AsymmetricDecryptResult) Descriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_crypto_proto_rawDescGZIP(), []int{54}
+	return file_chancery_kms_v1_crypto_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *AsymmetricDecryptResult) GetResult() isAsymmetricDecryptResult_Result {
@@ -4179,7 +4529,7 @@ type GenerateRandomRequest struct {
 
 func (x *GenerateRandomRequest) Reset() {
 	*x = GenerateRandomRequest{}
-	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[55]
+	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4191,7 +4541,7 @@ func (x *GenerateRandomRequest) String() string {
 func (*GenerateRandomRequest) ProtoMessage() {}
 
 func (x *GenerateRandomRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[55]
+	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4204,7 +4554,7 @@ func (x *GenerateRandomRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GenerateRandomRequest.ProtoReflect.Descriptor instead.
 func (*GenerateRandomRequest) Descriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_crypto_proto_rawDescGZIP(), []int{55}
+	return file_chancery_kms_v1_crypto_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *GenerateRandomRequest) GetParent() string {
@@ -4234,7 +4584,7 @@ type GenerateRandomResponse struct {
 
 func (x *GenerateRandomResponse) Reset() {
 	*x = GenerateRandomResponse{}
-	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[56]
+	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4246,7 +4596,7 @@ func (x *GenerateRandomResponse) String() string {
 func (*GenerateRandomResponse) ProtoMessage() {}
 
 func (x *GenerateRandomResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[56]
+	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4259,7 +4609,7 @@ func (x *GenerateRandomResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GenerateRandomResponse.ProtoReflect.Descriptor instead.
 func (*GenerateRandomResponse) Descriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_crypto_proto_rawDescGZIP(), []int{56}
+	return file_chancery_kms_v1_crypto_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *GenerateRandomResponse) GetData() []byte {
@@ -4292,7 +4642,7 @@ type EncryptStreamRequest struct {
 
 func (x *EncryptStreamRequest) Reset() {
 	*x = EncryptStreamRequest{}
-	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[57]
+	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4304,7 +4654,7 @@ func (x *EncryptStreamRequest) String() string {
 func (*EncryptStreamRequest) ProtoMessage() {}
 
 func (x *EncryptStreamRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[57]
+	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4317,7 +4667,7 @@ func (x *EncryptStreamRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EncryptStreamRequest.ProtoReflect.Descriptor instead.
 func (*EncryptStreamRequest) Descriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_crypto_proto_rawDescGZIP(), []int{57}
+	return file_chancery_kms_v1_crypto_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *EncryptStreamRequest) GetStart() *EncryptStreamStart {
@@ -4359,7 +4709,7 @@ type EncryptStreamStart struct {
 
 func (x *EncryptStreamStart) Reset() {
 	*x = EncryptStreamStart{}
-	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[58]
+	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4371,7 +4721,7 @@ func (x *EncryptStreamStart) String() string {
 func (*EncryptStreamStart) ProtoMessage() {}
 
 func (x *EncryptStreamStart) ProtoReflect() protoreflect.Message {
-	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[58]
+	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4384,7 +4734,7 @@ func (x *EncryptStreamStart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EncryptStreamStart.ProtoReflect.Descriptor instead.
 func (*EncryptStreamStart) Descriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_crypto_proto_rawDescGZIP(), []int{58}
+	return file_chancery_kms_v1_crypto_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *EncryptStreamStart) GetName() string {
@@ -4430,7 +4780,7 @@ type EncryptStreamResponse struct {
 
 func (x *EncryptStreamResponse) Reset() {
 	*x = EncryptStreamResponse{}
-	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[59]
+	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4442,7 +4792,7 @@ func (x *EncryptStreamResponse) String() string {
 func (*EncryptStreamResponse) ProtoMessage() {}
 
 func (x *EncryptStreamResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[59]
+	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4455,7 +4805,7 @@ func (x *EncryptStreamResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EncryptStreamResponse.ProtoReflect.Descriptor instead.
 func (*EncryptStreamResponse) Descriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_crypto_proto_rawDescGZIP(), []int{59}
+	return file_chancery_kms_v1_crypto_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *EncryptStreamResponse) GetCiphertext() []byte {
@@ -4495,7 +4845,7 @@ type DecryptStreamRequest struct {
 
 func (x *DecryptStreamRequest) Reset() {
 	*x = DecryptStreamRequest{}
-	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[60]
+	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4507,7 +4857,7 @@ func (x *DecryptStreamRequest) String() string {
 func (*DecryptStreamRequest) ProtoMessage() {}
 
 func (x *DecryptStreamRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[60]
+	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4520,7 +4870,7 @@ func (x *DecryptStreamRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DecryptStreamRequest.ProtoReflect.Descriptor instead.
 func (*DecryptStreamRequest) Descriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_crypto_proto_rawDescGZIP(), []int{60}
+	return file_chancery_kms_v1_crypto_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *DecryptStreamRequest) GetStart() *DecryptStreamStart {
@@ -4561,7 +4911,7 @@ type DecryptStreamStart struct {
 
 func (x *DecryptStreamStart) Reset() {
 	*x = DecryptStreamStart{}
-	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[61]
+	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4573,7 +4923,7 @@ func (x *DecryptStreamStart) String() string {
 func (*DecryptStreamStart) ProtoMessage() {}
 
 func (x *DecryptStreamStart) ProtoReflect() protoreflect.Message {
-	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[61]
+	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4586,7 +4936,7 @@ func (x *DecryptStreamStart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DecryptStreamStart.ProtoReflect.Descriptor instead.
 func (*DecryptStreamStart) Descriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_crypto_proto_rawDescGZIP(), []int{61}
+	return file_chancery_kms_v1_crypto_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *DecryptStreamStart) GetParent() string {
@@ -4634,7 +4984,7 @@ type DecryptStreamResponse struct {
 
 func (x *DecryptStreamResponse) Reset() {
 	*x = DecryptStreamResponse{}
-	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[62]
+	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4646,7 +4996,7 @@ func (x *DecryptStreamResponse) String() string {
 func (*DecryptStreamResponse) ProtoMessage() {}
 
 func (x *DecryptStreamResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[62]
+	mi := &file_chancery_kms_v1_crypto_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4659,7 +5009,7 @@ func (x *DecryptStreamResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DecryptStreamResponse.ProtoReflect.Descriptor instead.
 func (*DecryptStreamResponse) Descriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_crypto_proto_rawDescGZIP(), []int{62}
+	return file_chancery_kms_v1_crypto_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *DecryptStreamResponse) GetPlaintext() []byte {
@@ -4694,14 +5044,15 @@ var File_chancery_kms_v1_crypto_proto protoreflect.FileDescriptor
 
 const file_chancery_kms_v1_crypto_proto_rawDesc = "" +
 	"\n" +
-	"\x1cchancery/kms/v1/crypto.proto\x12\x0fchancery.kms.v1\x1a\x19chancery/kms/v1/kms.proto\"\xd8\x03\n" +
+	"\x1cchancery/kms/v1/crypto.proto\x12\x0fchancery.kms.v1\x1a\x19chancery/kms/v1/kms.proto\"\xf2\x03\n" +
 	"\x0eEncryptRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12!\n" +
 	"\tplaintext\x18\x02 \x01(\fB\x03\x80\x01\x01R\tplaintext\x12F\n" +
 	"\acontext\x18\x03 \x03(\v2,.chancery.kms.v1.EncryptRequest.ContextEntryR\acontext\x12B\n" +
 	"\x1dadditional_authenticated_data\x18\x04 \x01(\fR\x1badditionalAuthenticatedData\x123\n" +
 	"\x10plaintext_crc32c\x18\x05 \x01(\aB\x03\x80\x01\x01H\x00R\x0fplaintextCrc32c\x88\x01\x01\x12T\n" +
-	"$additional_authenticated_data_crc32c\x18\x06 \x01(\aH\x01R!additionalAuthenticatedDataCrc32c\x88\x01\x01\x1a:\n" +
+	"$additional_authenticated_data_crc32c\x18\x06 \x01(\aH\x01R!additionalAuthenticatedDataCrc32c\x88\x01\x01\x12\x18\n" +
+	"\aversion\x18\a \x01(\rR\aversion\x1a:\n" +
 	"\fContextEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\x13\n" +
@@ -4713,7 +5064,7 @@ const file_chancery_kms_v1_crypto_proto_rawDesc = "" +
 	"ciphertext\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\rR\aversion\x120\n" +
 	"\x11ciphertext_crc32c\x18\x03 \x01(\aH\x00R\x10ciphertextCrc32c\x88\x01\x01B\x14\n" +
-	"\x12_ciphertext_crc32c\"\x89\x04\n" +
+	"\x12_ciphertext_crc32c\"\x9d\x04\n" +
 	"\x0eDecryptRequest\x12\x16\n" +
 	"\x06parent\x18\x01 \x01(\tR\x06parent\x12\x1e\n" +
 	"\n" +
@@ -4723,7 +5074,8 @@ const file_chancery_kms_v1_crypto_proto_rawDesc = "" +
 	"\x1dadditional_authenticated_data\x18\x04 \x01(\fR\x1badditionalAuthenticatedData\x120\n" +
 	"\x11ciphertext_crc32c\x18\x05 \x01(\aH\x00R\x10ciphertextCrc32c\x88\x01\x01\x12T\n" +
 	"$additional_authenticated_data_crc32c\x18\x06 \x01(\aH\x01R!additionalAuthenticatedDataCrc32c\x88\x01\x01\x120\n" +
-	"\x14recipient_public_key\x18\a \x01(\fR\x12recipientPublicKey\x1a:\n" +
+	"\x14recipient_public_key\x18\a \x01(\fR\x12recipientPublicKey\x12\x12\n" +
+	"\x04name\x18\b \x01(\tR\x04name\x1a:\n" +
 	"\fContextEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\x14\n" +
@@ -4735,7 +5087,7 @@ const file_chancery_kms_v1_crypto_proto_rawDesc = "" +
 	"\aversion\x18\x03 \x01(\rR\aversion\x123\n" +
 	"\x10plaintext_crc32c\x18\x04 \x01(\aB\x03\x80\x01\x01H\x00R\x0fplaintextCrc32c\x88\x01\x01\x128\n" +
 	"\x18ciphertext_for_recipient\x18\x05 \x01(\fR\x16ciphertextForRecipientB\x13\n" +
-	"\x11_plaintext_crc32c\"\xfd\x03\n" +
+	"\x11_plaintext_crc32c\"\x97\x04\n" +
 	"\x16GenerateDataKeyRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12N\n" +
 	"\acontext\x18\x02 \x03(\v24.chancery.kms.v1.GenerateDataKeyRequest.ContextEntryR\acontext\x12B\n" +
@@ -4743,7 +5095,8 @@ const file_chancery_kms_v1_crypto_proto_rawDesc = "" +
 	"\flength_bytes\x18\x04 \x01(\rR\vlengthBytes\x12+\n" +
 	"\x11without_plaintext\x18\x05 \x01(\bR\x10withoutPlaintext\x12T\n" +
 	"$additional_authenticated_data_crc32c\x18\x06 \x01(\aH\x00R!additionalAuthenticatedDataCrc32c\x88\x01\x01\x120\n" +
-	"\x14recipient_public_key\x18\a \x01(\fR\x12recipientPublicKey\x1a:\n" +
+	"\x14recipient_public_key\x18\a \x01(\fR\x12recipientPublicKey\x12\x18\n" +
+	"\aversion\x18\b \x01(\rR\aversion\x1a:\n" +
 	"\fContextEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B'\n" +
@@ -4758,7 +5111,7 @@ const file_chancery_kms_v1_crypto_proto_rawDesc = "" +
 	"\x11ciphertext_crc32c\x18\x05 \x01(\aH\x01R\x10ciphertextCrc32c\x88\x01\x01\x128\n" +
 	"\x18ciphertext_for_recipient\x18\x06 \x01(\fR\x16ciphertextForRecipientB\x13\n" +
 	"\x11_plaintext_crc32cB\x14\n" +
-	"\x12_ciphertext_crc32c\"\xf0\a\n" +
+	"\x12_ciphertext_crc32c\"\xc2\b\n" +
 	"\x10ReEncryptRequest\x12\x16\n" +
 	"\x06parent\x18\x01 \x01(\tR\x06parent\x12\x1e\n" +
 	"\n" +
@@ -4772,7 +5125,10 @@ const file_chancery_kms_v1_crypto_proto_rawDesc = "" +
 	"\x11ciphertext_crc32c\x18\b \x01(\aH\x00R\x10ciphertextCrc32c\x88\x01\x01\x12a\n" +
 	"+source_additional_authenticated_data_crc32c\x18\t \x01(\aH\x01R'sourceAdditionalAuthenticatedDataCrc32c\x88\x01\x01\x12k\n" +
 	"0destination_additional_authenticated_data_crc32c\x18\n" +
-	" \x01(\aH\x02R,destinationAdditionalAuthenticatedDataCrc32c\x88\x01\x01\x1a@\n" +
+	" \x01(\aH\x02R,destinationAdditionalAuthenticatedDataCrc32c\x88\x01\x01\x12/\n" +
+	"\x13destination_version\x18\v \x01(\rR\x12destinationVersion\x12\x1f\n" +
+	"\vsource_name\x18\f \x01(\tR\n" +
+	"sourceName\x1a@\n" +
 	"\x12SourceContextEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1aE\n" +
@@ -4792,7 +5148,13 @@ const file_chancery_kms_v1_crypto_proto_rawDesc = "" +
 	"\x11ciphertext_crc32c\x18\x05 \x01(\aH\x00R\x10ciphertextCrc32c\x88\x01\x01\x12\x1d\n" +
 	"\n" +
 	"source_key\x18\x06 \x01(\tR\tsourceKeyB\x14\n" +
-	"\x12_ciphertext_crc32c\"\xcf\x02\n" +
+	"\x12_ciphertext_crc32c\"\xeb\x01\n" +
+	"\x10SignatureOptions\x12B\n" +
+	"\rhash_function\x18\x01 \x01(\x0e2\x1d.chancery.kms.v1.HashFunctionR\fhashFunction\x12<\n" +
+	"\vrsa_padding\x18\x02 \x01(\x0e2\x1b.chancery.kms.v1.RsaPaddingR\n" +
+	"rsaPadding\x12&\n" +
+	"\x0fpss_salt_length\x18\x03 \x01(\x11R\rpssSaltLength\x12-\n" +
+	"\x12derivation_context\x18\x04 \x01(\fR\x11derivationContext\"\x8c\x03\n" +
 	"\vSignRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\rR\aversion\x12\x1d\n" +
@@ -4800,17 +5162,19 @@ const file_chancery_kms_v1_crypto_proto_rawDesc = "" +
 	"\x06digest\x18\x04 \x01(\fH\x00R\x06digest\x88\x01\x01\x12/\n" +
 	"\x0emessage_crc32c\x18\x05 \x01(\aB\x03\x80\x01\x01H\x01R\rmessageCrc32c\x88\x01\x01\x12(\n" +
 	"\rdigest_crc32c\x18\x06 \x01(\aH\x02R\fdigestCrc32c\x88\x01\x01\x12K\n" +
-	"\x10signature_format\x18\a \x01(\x0e2 .chancery.kms.v1.SignatureFormatR\x0fsignatureFormatB\t\n" +
+	"\x10signature_format\x18\a \x01(\x0e2 .chancery.kms.v1.SignatureFormatR\x0fsignatureFormat\x12;\n" +
+	"\aoptions\x18\b \x01(\v2!.chancery.kms.v1.SignatureOptionsR\aoptionsB\t\n" +
 	"\a_digestB\x11\n" +
 	"\x0f_message_crc32cB\x10\n" +
-	"\x0e_digest_crc32c\"\xd7\x01\n" +
+	"\x0e_digest_crc32c\"\x85\x02\n" +
 	"\fSignResponse\x12\x1c\n" +
 	"\tsignature\x18\x01 \x01(\fR\tsignature\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\rR\aversion\x128\n" +
 	"\talgorithm\x18\x03 \x01(\x0e2\x1a.chancery.kms.v1.AlgorithmR\talgorithm\x12\x10\n" +
 	"\x03key\x18\x04 \x01(\tR\x03key\x12.\n" +
-	"\x10signature_crc32c\x18\x05 \x01(\aH\x00R\x0fsignatureCrc32c\x88\x01\x01B\x13\n" +
-	"\x11_signature_crc32c\"\xb4\x03\n" +
+	"\x10signature_crc32c\x18\x05 \x01(\aH\x00R\x0fsignatureCrc32c\x88\x01\x01\x12,\n" +
+	"\x12derived_public_key\x18\x06 \x01(\fR\x10derivedPublicKeyB\x13\n" +
+	"\x11_signature_crc32c\"\xf1\x03\n" +
 	"\rVerifyRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\rR\aversion\x12\x1d\n" +
@@ -4820,18 +5184,21 @@ const file_chancery_kms_v1_crypto_proto_rawDesc = "" +
 	"\x0emessage_crc32c\x18\x06 \x01(\aB\x03\x80\x01\x01H\x01R\rmessageCrc32c\x88\x01\x01\x12(\n" +
 	"\rdigest_crc32c\x18\a \x01(\aH\x02R\fdigestCrc32c\x88\x01\x01\x12.\n" +
 	"\x10signature_crc32c\x18\b \x01(\aH\x03R\x0fsignatureCrc32c\x88\x01\x01\x12K\n" +
-	"\x10signature_format\x18\t \x01(\x0e2 .chancery.kms.v1.SignatureFormatR\x0fsignatureFormatB\t\n" +
+	"\x10signature_format\x18\t \x01(\x0e2 .chancery.kms.v1.SignatureFormatR\x0fsignatureFormat\x12;\n" +
+	"\aoptions\x18\n" +
+	" \x01(\v2!.chancery.kms.v1.SignatureOptionsR\aoptionsB\t\n" +
 	"\a_digestB\x11\n" +
 	"\x0f_message_crc32cB\x10\n" +
 	"\x0e_digest_crc32cB\x13\n" +
 	"\x11_signature_crc32c\"J\n" +
 	"\x0eVerifyResponse\x128\n" +
-	"\talgorithm\x18\x01 \x01(\x0e2\x1a.chancery.kms.v1.AlgorithmR\talgorithm\"\xa5\x01\n" +
+	"\talgorithm\x18\x01 \x01(\x0e2\x1a.chancery.kms.v1.AlgorithmR\talgorithm\"\xe9\x01\n" +
 	"\x12GenerateMacRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\rR\aversion\x12\x1d\n" +
 	"\amessage\x18\x03 \x01(\fB\x03\x80\x01\x01R\amessage\x12/\n" +
-	"\x0emessage_crc32c\x18\x04 \x01(\aB\x03\x80\x01\x01H\x00R\rmessageCrc32c\x88\x01\x01B\x11\n" +
+	"\x0emessage_crc32c\x18\x04 \x01(\aB\x03\x80\x01\x01H\x00R\rmessageCrc32c\x88\x01\x01\x12B\n" +
+	"\rhash_function\x18\x05 \x01(\x0e2\x1d.chancery.kms.v1.HashFunctionR\fhashFunctionB\x11\n" +
 	"\x0f_message_crc32c\"\x90\x01\n" +
 	"\x13GenerateMacResponse\x12\x15\n" +
 	"\x03mac\x18\x01 \x01(\fB\x03\x80\x01\x01R\x03mac\x12\x18\n" +
@@ -4839,7 +5206,7 @@ const file_chancery_kms_v1_crypto_proto_rawDesc = "" +
 	"\x03key\x18\x03 \x01(\tR\x03key\x12'\n" +
 	"\n" +
 	"mac_crc32c\x18\x04 \x01(\aB\x03\x80\x01\x01H\x00R\tmacCrc32c\x88\x01\x01B\r\n" +
-	"\v_mac_crc32c\"\xf2\x01\n" +
+	"\v_mac_crc32c\"\xb6\x02\n" +
 	"\x10VerifyMacRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\rR\aversion\x12\x1d\n" +
@@ -4847,7 +5214,8 @@ const file_chancery_kms_v1_crypto_proto_rawDesc = "" +
 	"\x03mac\x18\x04 \x01(\fB\x03\x80\x01\x01R\x03mac\x12/\n" +
 	"\x0emessage_crc32c\x18\x05 \x01(\aB\x03\x80\x01\x01H\x00R\rmessageCrc32c\x88\x01\x01\x12'\n" +
 	"\n" +
-	"mac_crc32c\x18\x06 \x01(\aB\x03\x80\x01\x01H\x01R\tmacCrc32c\x88\x01\x01B\x11\n" +
+	"mac_crc32c\x18\x06 \x01(\aB\x03\x80\x01\x01H\x01R\tmacCrc32c\x88\x01\x01\x12B\n" +
+	"\rhash_function\x18\a \x01(\x0e2\x1d.chancery.kms.v1.HashFunctionR\fhashFunctionB\x11\n" +
 	"\x0f_message_crc32cB\r\n" +
 	"\v_mac_crc32c\"\x13\n" +
 	"\x11VerifyMacResponse\"\xe2\x01\n" +
@@ -4868,10 +5236,11 @@ const file_chancery_kms_v1_crypto_proto_rawDesc = "" +
 	"\tItemError\x12\x12\n" +
 	"\x04code\x18\x01 \x01(\x05R\x04code\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x18\n" +
-	"\amessage\x18\x03 \x01(\tR\amessage\"]\n" +
+	"\amessage\x18\x03 \x01(\tR\amessage\"w\n" +
 	"\x13BatchEncryptRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x122\n" +
-	"\x05items\x18\x02 \x03(\v2\x1c.chancery.kms.v1.EncryptItemR\x05items\"\xbe\x03\n" +
+	"\x05items\x18\x02 \x03(\v2\x1c.chancery.kms.v1.EncryptItemR\x05items\x12\x18\n" +
+	"\aversion\x18\x03 \x01(\rR\aversion\"\xbe\x03\n" +
 	"\vEncryptItem\x12!\n" +
 	"\tplaintext\x18\x01 \x01(\fB\x03\x80\x01\x01R\tplaintext\x12C\n" +
 	"\acontext\x18\x02 \x03(\v2).chancery.kms.v1.EncryptItem.ContextEntryR\acontext\x12B\n" +
@@ -4931,11 +5300,12 @@ const file_chancery_kms_v1_crypto_proto_rawDesc = "" +
 	"\rDataKeyResult\x12F\n" +
 	"\bresponse\x18\x01 \x01(\v2(.chancery.kms.v1.GenerateDataKeyResponseH\x00R\bresponse\x122\n" +
 	"\x05error\x18\x02 \x01(\v2\x1a.chancery.kms.v1.ItemErrorH\x00R\x05errorB\b\n" +
-	"\x06result\"\x8c\x01\n" +
+	"\x06result\"\xbd\x01\n" +
 	"\x15BatchReEncryptRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12)\n" +
 	"\x10destination_name\x18\x02 \x01(\tR\x0fdestinationName\x124\n" +
-	"\x05items\x18\x03 \x03(\v2\x1e.chancery.kms.v1.ReEncryptItemR\x05items\"\xa4\a\n" +
+	"\x05items\x18\x03 \x03(\v2\x1e.chancery.kms.v1.ReEncryptItemR\x05items\x12/\n" +
+	"\x13destination_version\x18\x04 \x01(\rR\x12destinationVersion\"\xa4\a\n" +
 	"\rReEncryptItem\x12\x1e\n" +
 	"\n" +
 	"ciphertext\x18\x01 \x01(\fR\n" +
@@ -4965,13 +5335,14 @@ const file_chancery_kms_v1_crypto_proto_rawDesc = "" +
 	"\x10BatchSignRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\rR\aversion\x12/\n" +
-	"\x05items\x18\x03 \x03(\v2\x19.chancery.kms.v1.SignItemR\x05items\"\x9e\x02\n" +
+	"\x05items\x18\x03 \x03(\v2\x19.chancery.kms.v1.SignItemR\x05items\"\xdb\x02\n" +
 	"\bSignItem\x12\x1d\n" +
 	"\amessage\x18\x01 \x01(\fB\x03\x80\x01\x01R\amessage\x12\x1b\n" +
 	"\x06digest\x18\x02 \x01(\fH\x00R\x06digest\x88\x01\x01\x12/\n" +
 	"\x0emessage_crc32c\x18\x03 \x01(\aB\x03\x80\x01\x01H\x01R\rmessageCrc32c\x88\x01\x01\x12(\n" +
 	"\rdigest_crc32c\x18\x04 \x01(\aH\x02R\fdigestCrc32c\x88\x01\x01\x12K\n" +
-	"\x10signature_format\x18\x05 \x01(\x0e2 .chancery.kms.v1.SignatureFormatR\x0fsignatureFormatB\t\n" +
+	"\x10signature_format\x18\x05 \x01(\x0e2 .chancery.kms.v1.SignatureFormatR\x0fsignatureFormat\x12;\n" +
+	"\aoptions\x18\x06 \x01(\v2!.chancery.kms.v1.SignatureOptionsR\aoptionsB\t\n" +
 	"\a_digestB\x11\n" +
 	"\x0f_message_crc32cB\x10\n" +
 	"\x0e_digest_crc32c\"J\n" +
@@ -4984,7 +5355,7 @@ const file_chancery_kms_v1_crypto_proto_rawDesc = "" +
 	"\x06result\"[\n" +
 	"\x12BatchVerifyRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x121\n" +
-	"\x05items\x18\x02 \x03(\v2\x1b.chancery.kms.v1.VerifyItemR\x05items\"\x9d\x03\n" +
+	"\x05items\x18\x02 \x03(\v2\x1b.chancery.kms.v1.VerifyItemR\x05items\"\xda\x03\n" +
 	"\n" +
 	"VerifyItem\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\rR\aversion\x12\x1d\n" +
@@ -4994,7 +5365,8 @@ const file_chancery_kms_v1_crypto_proto_rawDesc = "" +
 	"\x0emessage_crc32c\x18\x05 \x01(\aB\x03\x80\x01\x01H\x01R\rmessageCrc32c\x88\x01\x01\x12(\n" +
 	"\rdigest_crc32c\x18\x06 \x01(\aH\x02R\fdigestCrc32c\x88\x01\x01\x12.\n" +
 	"\x10signature_crc32c\x18\a \x01(\aH\x03R\x0fsignatureCrc32c\x88\x01\x01\x12K\n" +
-	"\x10signature_format\x18\b \x01(\x0e2 .chancery.kms.v1.SignatureFormatR\x0fsignatureFormatB\t\n" +
+	"\x10signature_format\x18\b \x01(\x0e2 .chancery.kms.v1.SignatureFormatR\x0fsignatureFormat\x12;\n" +
+	"\aoptions\x18\t \x01(\v2!.chancery.kms.v1.SignatureOptionsR\aoptionsB\t\n" +
 	"\a_digestB\x11\n" +
 	"\x0f_message_crc32cB\x10\n" +
 	"\x0e_digest_crc32cB\x13\n" +
@@ -5008,10 +5380,11 @@ const file_chancery_kms_v1_crypto_proto_rawDesc = "" +
 	"\x18BatchGenerateMacsRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\rR\aversion\x126\n" +
-	"\x05items\x18\x03 \x03(\v2 .chancery.kms.v1.GenerateMacItemR\x05items\"t\n" +
+	"\x05items\x18\x03 \x03(\v2 .chancery.kms.v1.GenerateMacItemR\x05items\"\xb8\x01\n" +
 	"\x0fGenerateMacItem\x12\x1d\n" +
 	"\amessage\x18\x01 \x01(\fB\x03\x80\x01\x01R\amessage\x12/\n" +
-	"\x0emessage_crc32c\x18\x02 \x01(\aB\x03\x80\x01\x01H\x00R\rmessageCrc32c\x88\x01\x01B\x11\n" +
+	"\x0emessage_crc32c\x18\x02 \x01(\aB\x03\x80\x01\x01H\x00R\rmessageCrc32c\x88\x01\x01\x12B\n" +
+	"\rhash_function\x18\x03 \x01(\x0e2\x1d.chancery.kms.v1.HashFunctionR\fhashFunctionB\x11\n" +
 	"\x0f_message_crc32c\"Y\n" +
 	"\x19BatchGenerateMacsResponse\x12<\n" +
 	"\aresults\x18\x01 \x03(\v2\".chancery.kms.v1.GenerateMacResultR\aresults\"\x95\x01\n" +
@@ -5021,14 +5394,15 @@ const file_chancery_kms_v1_crypto_proto_rawDesc = "" +
 	"\x06result\"b\n" +
 	"\x16BatchVerifyMacsRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x124\n" +
-	"\x05items\x18\x02 \x03(\v2\x1e.chancery.kms.v1.VerifyMacItemR\x05items\"\xdb\x01\n" +
+	"\x05items\x18\x02 \x03(\v2\x1e.chancery.kms.v1.VerifyMacItemR\x05items\"\x9f\x02\n" +
 	"\rVerifyMacItem\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\rR\aversion\x12\x1d\n" +
 	"\amessage\x18\x02 \x01(\fB\x03\x80\x01\x01R\amessage\x12\x15\n" +
 	"\x03mac\x18\x03 \x01(\fB\x03\x80\x01\x01R\x03mac\x12/\n" +
 	"\x0emessage_crc32c\x18\x04 \x01(\aB\x03\x80\x01\x01H\x00R\rmessageCrc32c\x88\x01\x01\x12'\n" +
 	"\n" +
-	"mac_crc32c\x18\x05 \x01(\aB\x03\x80\x01\x01H\x01R\tmacCrc32c\x88\x01\x01B\x11\n" +
+	"mac_crc32c\x18\x05 \x01(\aB\x03\x80\x01\x01H\x01R\tmacCrc32c\x88\x01\x01\x12B\n" +
+	"\rhash_function\x18\x06 \x01(\x0e2\x1d.chancery.kms.v1.HashFunctionR\fhashFunctionB\x11\n" +
 	"\x0f_message_crc32cB\r\n" +
 	"\v_mac_crc32c\"U\n" +
 	"\x17BatchVerifyMacsResponse\x12:\n" +
@@ -5108,7 +5482,22 @@ const file_chancery_kms_v1_crypto_proto_rawDesc = "" +
 	"\x0fSignatureFormat\x12 \n" +
 	"\x1cSIGNATURE_FORMAT_UNSPECIFIED\x10\x00\x12\x18\n" +
 	"\x14SIGNATURE_FORMAT_DER\x10\x01\x12\x18\n" +
-	"\x14SIGNATURE_FORMAT_RAW\x10\x022\xca\x0f\n" +
+	"\x14SIGNATURE_FORMAT_RAW\x10\x02*\x86\x02\n" +
+	"\fHashFunction\x12\x1d\n" +
+	"\x19HASH_FUNCTION_UNSPECIFIED\x10\x00\x12\x17\n" +
+	"\x13HASH_FUNCTION_SHA_1\x10\x01\x12\x19\n" +
+	"\x15HASH_FUNCTION_SHA_224\x10\x02\x12\x19\n" +
+	"\x15HASH_FUNCTION_SHA_256\x10\x03\x12\x19\n" +
+	"\x15HASH_FUNCTION_SHA_384\x10\x04\x12\x19\n" +
+	"\x15HASH_FUNCTION_SHA_512\x10\x05\x12\x1a\n" +
+	"\x16HASH_FUNCTION_SHA3_256\x10\x06\x12\x1a\n" +
+	"\x16HASH_FUNCTION_SHA3_384\x10\a\x12\x1a\n" +
+	"\x16HASH_FUNCTION_SHA3_512\x10\b*U\n" +
+	"\n" +
+	"RsaPadding\x12\x1b\n" +
+	"\x17RSA_PADDING_UNSPECIFIED\x10\x00\x12\x13\n" +
+	"\x0fRSA_PADDING_PSS\x10\x01\x12\x15\n" +
+	"\x11RSA_PADDING_PKCS1\x10\x022\xca\x0f\n" +
 	"\rCryptoService\x12L\n" +
 	"\aEncrypt\x12\x1f.chancery.kms.v1.EncryptRequest\x1a .chancery.kms.v1.EncryptResponse\x12L\n" +
 	"\aDecrypt\x12\x1f.chancery.kms.v1.DecryptRequest\x1a .chancery.kms.v1.DecryptResponse\x12d\n" +
@@ -5144,191 +5533,204 @@ func file_chancery_kms_v1_crypto_proto_rawDescGZIP() []byte {
 	return file_chancery_kms_v1_crypto_proto_rawDescData
 }
 
-var file_chancery_kms_v1_crypto_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_chancery_kms_v1_crypto_proto_msgTypes = make([]protoimpl.MessageInfo, 75)
+var file_chancery_kms_v1_crypto_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
+var file_chancery_kms_v1_crypto_proto_msgTypes = make([]protoimpl.MessageInfo, 76)
 var file_chancery_kms_v1_crypto_proto_goTypes = []any{
 	(SignatureFormat)(0),                   // 0: chancery.kms.v1.SignatureFormat
-	(*EncryptRequest)(nil),                 // 1: chancery.kms.v1.EncryptRequest
-	(*EncryptResponse)(nil),                // 2: chancery.kms.v1.EncryptResponse
-	(*DecryptRequest)(nil),                 // 3: chancery.kms.v1.DecryptRequest
-	(*DecryptResponse)(nil),                // 4: chancery.kms.v1.DecryptResponse
-	(*GenerateDataKeyRequest)(nil),         // 5: chancery.kms.v1.GenerateDataKeyRequest
-	(*GenerateDataKeyResponse)(nil),        // 6: chancery.kms.v1.GenerateDataKeyResponse
-	(*ReEncryptRequest)(nil),               // 7: chancery.kms.v1.ReEncryptRequest
-	(*ReEncryptResponse)(nil),              // 8: chancery.kms.v1.ReEncryptResponse
-	(*SignRequest)(nil),                    // 9: chancery.kms.v1.SignRequest
-	(*SignResponse)(nil),                   // 10: chancery.kms.v1.SignResponse
-	(*VerifyRequest)(nil),                  // 11: chancery.kms.v1.VerifyRequest
-	(*VerifyResponse)(nil),                 // 12: chancery.kms.v1.VerifyResponse
-	(*GenerateMacRequest)(nil),             // 13: chancery.kms.v1.GenerateMacRequest
-	(*GenerateMacResponse)(nil),            // 14: chancery.kms.v1.GenerateMacResponse
-	(*VerifyMacRequest)(nil),               // 15: chancery.kms.v1.VerifyMacRequest
-	(*VerifyMacResponse)(nil),              // 16: chancery.kms.v1.VerifyMacResponse
-	(*AsymmetricDecryptRequest)(nil),       // 17: chancery.kms.v1.AsymmetricDecryptRequest
-	(*AsymmetricDecryptResponse)(nil),      // 18: chancery.kms.v1.AsymmetricDecryptResponse
-	(*ItemError)(nil),                      // 19: chancery.kms.v1.ItemError
-	(*BatchEncryptRequest)(nil),            // 20: chancery.kms.v1.BatchEncryptRequest
-	(*EncryptItem)(nil),                    // 21: chancery.kms.v1.EncryptItem
-	(*BatchEncryptResponse)(nil),           // 22: chancery.kms.v1.BatchEncryptResponse
-	(*EncryptResult)(nil),                  // 23: chancery.kms.v1.EncryptResult
-	(*BatchDecryptRequest)(nil),            // 24: chancery.kms.v1.BatchDecryptRequest
-	(*DecryptItem)(nil),                    // 25: chancery.kms.v1.DecryptItem
-	(*BatchDecryptResponse)(nil),           // 26: chancery.kms.v1.BatchDecryptResponse
-	(*DecryptResult)(nil),                  // 27: chancery.kms.v1.DecryptResult
-	(*BatchGenerateDataKeysRequest)(nil),   // 28: chancery.kms.v1.BatchGenerateDataKeysRequest
-	(*DataKeyItem)(nil),                    // 29: chancery.kms.v1.DataKeyItem
-	(*BatchGenerateDataKeysResponse)(nil),  // 30: chancery.kms.v1.BatchGenerateDataKeysResponse
-	(*DataKeyResult)(nil),                  // 31: chancery.kms.v1.DataKeyResult
-	(*BatchReEncryptRequest)(nil),          // 32: chancery.kms.v1.BatchReEncryptRequest
-	(*ReEncryptItem)(nil),                  // 33: chancery.kms.v1.ReEncryptItem
-	(*BatchReEncryptResponse)(nil),         // 34: chancery.kms.v1.BatchReEncryptResponse
-	(*ReEncryptResult)(nil),                // 35: chancery.kms.v1.ReEncryptResult
-	(*BatchSignRequest)(nil),               // 36: chancery.kms.v1.BatchSignRequest
-	(*SignItem)(nil),                       // 37: chancery.kms.v1.SignItem
-	(*BatchSignResponse)(nil),              // 38: chancery.kms.v1.BatchSignResponse
-	(*SignResult)(nil),                     // 39: chancery.kms.v1.SignResult
-	(*BatchVerifyRequest)(nil),             // 40: chancery.kms.v1.BatchVerifyRequest
-	(*VerifyItem)(nil),                     // 41: chancery.kms.v1.VerifyItem
-	(*BatchVerifyResponse)(nil),            // 42: chancery.kms.v1.BatchVerifyResponse
-	(*VerifyResult)(nil),                   // 43: chancery.kms.v1.VerifyResult
-	(*BatchGenerateMacsRequest)(nil),       // 44: chancery.kms.v1.BatchGenerateMacsRequest
-	(*GenerateMacItem)(nil),                // 45: chancery.kms.v1.GenerateMacItem
-	(*BatchGenerateMacsResponse)(nil),      // 46: chancery.kms.v1.BatchGenerateMacsResponse
-	(*GenerateMacResult)(nil),              // 47: chancery.kms.v1.GenerateMacResult
-	(*BatchVerifyMacsRequest)(nil),         // 48: chancery.kms.v1.BatchVerifyMacsRequest
-	(*VerifyMacItem)(nil),                  // 49: chancery.kms.v1.VerifyMacItem
-	(*BatchVerifyMacsResponse)(nil),        // 50: chancery.kms.v1.BatchVerifyMacsResponse
-	(*VerifyMacResult)(nil),                // 51: chancery.kms.v1.VerifyMacResult
-	(*BatchAsymmetricDecryptRequest)(nil),  // 52: chancery.kms.v1.BatchAsymmetricDecryptRequest
-	(*AsymmetricDecryptItem)(nil),          // 53: chancery.kms.v1.AsymmetricDecryptItem
-	(*BatchAsymmetricDecryptResponse)(nil), // 54: chancery.kms.v1.BatchAsymmetricDecryptResponse
-	(*AsymmetricDecryptResult)(nil),        // 55: chancery.kms.v1.AsymmetricDecryptResult
-	(*GenerateRandomRequest)(nil),          // 56: chancery.kms.v1.GenerateRandomRequest
-	(*GenerateRandomResponse)(nil),         // 57: chancery.kms.v1.GenerateRandomResponse
-	(*EncryptStreamRequest)(nil),           // 58: chancery.kms.v1.EncryptStreamRequest
-	(*EncryptStreamStart)(nil),             // 59: chancery.kms.v1.EncryptStreamStart
-	(*EncryptStreamResponse)(nil),          // 60: chancery.kms.v1.EncryptStreamResponse
-	(*DecryptStreamRequest)(nil),           // 61: chancery.kms.v1.DecryptStreamRequest
-	(*DecryptStreamStart)(nil),             // 62: chancery.kms.v1.DecryptStreamStart
-	(*DecryptStreamResponse)(nil),          // 63: chancery.kms.v1.DecryptStreamResponse
-	nil,                                    // 64: chancery.kms.v1.EncryptRequest.ContextEntry
-	nil,                                    // 65: chancery.kms.v1.DecryptRequest.ContextEntry
-	nil,                                    // 66: chancery.kms.v1.GenerateDataKeyRequest.ContextEntry
-	nil,                                    // 67: chancery.kms.v1.ReEncryptRequest.SourceContextEntry
-	nil,                                    // 68: chancery.kms.v1.ReEncryptRequest.DestinationContextEntry
-	nil,                                    // 69: chancery.kms.v1.EncryptItem.ContextEntry
-	nil,                                    // 70: chancery.kms.v1.DecryptItem.ContextEntry
-	nil,                                    // 71: chancery.kms.v1.DataKeyItem.ContextEntry
-	nil,                                    // 72: chancery.kms.v1.ReEncryptItem.SourceContextEntry
-	nil,                                    // 73: chancery.kms.v1.ReEncryptItem.DestinationContextEntry
-	nil,                                    // 74: chancery.kms.v1.EncryptStreamStart.ContextEntry
-	nil,                                    // 75: chancery.kms.v1.DecryptStreamStart.ContextEntry
-	(Algorithm)(0),                         // 76: chancery.kms.v1.Algorithm
+	(HashFunction)(0),                      // 1: chancery.kms.v1.HashFunction
+	(RsaPadding)(0),                        // 2: chancery.kms.v1.RsaPadding
+	(*EncryptRequest)(nil),                 // 3: chancery.kms.v1.EncryptRequest
+	(*EncryptResponse)(nil),                // 4: chancery.kms.v1.EncryptResponse
+	(*DecryptRequest)(nil),                 // 5: chancery.kms.v1.DecryptRequest
+	(*DecryptResponse)(nil),                // 6: chancery.kms.v1.DecryptResponse
+	(*GenerateDataKeyRequest)(nil),         // 7: chancery.kms.v1.GenerateDataKeyRequest
+	(*GenerateDataKeyResponse)(nil),        // 8: chancery.kms.v1.GenerateDataKeyResponse
+	(*ReEncryptRequest)(nil),               // 9: chancery.kms.v1.ReEncryptRequest
+	(*ReEncryptResponse)(nil),              // 10: chancery.kms.v1.ReEncryptResponse
+	(*SignatureOptions)(nil),               // 11: chancery.kms.v1.SignatureOptions
+	(*SignRequest)(nil),                    // 12: chancery.kms.v1.SignRequest
+	(*SignResponse)(nil),                   // 13: chancery.kms.v1.SignResponse
+	(*VerifyRequest)(nil),                  // 14: chancery.kms.v1.VerifyRequest
+	(*VerifyResponse)(nil),                 // 15: chancery.kms.v1.VerifyResponse
+	(*GenerateMacRequest)(nil),             // 16: chancery.kms.v1.GenerateMacRequest
+	(*GenerateMacResponse)(nil),            // 17: chancery.kms.v1.GenerateMacResponse
+	(*VerifyMacRequest)(nil),               // 18: chancery.kms.v1.VerifyMacRequest
+	(*VerifyMacResponse)(nil),              // 19: chancery.kms.v1.VerifyMacResponse
+	(*AsymmetricDecryptRequest)(nil),       // 20: chancery.kms.v1.AsymmetricDecryptRequest
+	(*AsymmetricDecryptResponse)(nil),      // 21: chancery.kms.v1.AsymmetricDecryptResponse
+	(*ItemError)(nil),                      // 22: chancery.kms.v1.ItemError
+	(*BatchEncryptRequest)(nil),            // 23: chancery.kms.v1.BatchEncryptRequest
+	(*EncryptItem)(nil),                    // 24: chancery.kms.v1.EncryptItem
+	(*BatchEncryptResponse)(nil),           // 25: chancery.kms.v1.BatchEncryptResponse
+	(*EncryptResult)(nil),                  // 26: chancery.kms.v1.EncryptResult
+	(*BatchDecryptRequest)(nil),            // 27: chancery.kms.v1.BatchDecryptRequest
+	(*DecryptItem)(nil),                    // 28: chancery.kms.v1.DecryptItem
+	(*BatchDecryptResponse)(nil),           // 29: chancery.kms.v1.BatchDecryptResponse
+	(*DecryptResult)(nil),                  // 30: chancery.kms.v1.DecryptResult
+	(*BatchGenerateDataKeysRequest)(nil),   // 31: chancery.kms.v1.BatchGenerateDataKeysRequest
+	(*DataKeyItem)(nil),                    // 32: chancery.kms.v1.DataKeyItem
+	(*BatchGenerateDataKeysResponse)(nil),  // 33: chancery.kms.v1.BatchGenerateDataKeysResponse
+	(*DataKeyResult)(nil),                  // 34: chancery.kms.v1.DataKeyResult
+	(*BatchReEncryptRequest)(nil),          // 35: chancery.kms.v1.BatchReEncryptRequest
+	(*ReEncryptItem)(nil),                  // 36: chancery.kms.v1.ReEncryptItem
+	(*BatchReEncryptResponse)(nil),         // 37: chancery.kms.v1.BatchReEncryptResponse
+	(*ReEncryptResult)(nil),                // 38: chancery.kms.v1.ReEncryptResult
+	(*BatchSignRequest)(nil),               // 39: chancery.kms.v1.BatchSignRequest
+	(*SignItem)(nil),                       // 40: chancery.kms.v1.SignItem
+	(*BatchSignResponse)(nil),              // 41: chancery.kms.v1.BatchSignResponse
+	(*SignResult)(nil),                     // 42: chancery.kms.v1.SignResult
+	(*BatchVerifyRequest)(nil),             // 43: chancery.kms.v1.BatchVerifyRequest
+	(*VerifyItem)(nil),                     // 44: chancery.kms.v1.VerifyItem
+	(*BatchVerifyResponse)(nil),            // 45: chancery.kms.v1.BatchVerifyResponse
+	(*VerifyResult)(nil),                   // 46: chancery.kms.v1.VerifyResult
+	(*BatchGenerateMacsRequest)(nil),       // 47: chancery.kms.v1.BatchGenerateMacsRequest
+	(*GenerateMacItem)(nil),                // 48: chancery.kms.v1.GenerateMacItem
+	(*BatchGenerateMacsResponse)(nil),      // 49: chancery.kms.v1.BatchGenerateMacsResponse
+	(*GenerateMacResult)(nil),              // 50: chancery.kms.v1.GenerateMacResult
+	(*BatchVerifyMacsRequest)(nil),         // 51: chancery.kms.v1.BatchVerifyMacsRequest
+	(*VerifyMacItem)(nil),                  // 52: chancery.kms.v1.VerifyMacItem
+	(*BatchVerifyMacsResponse)(nil),        // 53: chancery.kms.v1.BatchVerifyMacsResponse
+	(*VerifyMacResult)(nil),                // 54: chancery.kms.v1.VerifyMacResult
+	(*BatchAsymmetricDecryptRequest)(nil),  // 55: chancery.kms.v1.BatchAsymmetricDecryptRequest
+	(*AsymmetricDecryptItem)(nil),          // 56: chancery.kms.v1.AsymmetricDecryptItem
+	(*BatchAsymmetricDecryptResponse)(nil), // 57: chancery.kms.v1.BatchAsymmetricDecryptResponse
+	(*AsymmetricDecryptResult)(nil),        // 58: chancery.kms.v1.AsymmetricDecryptResult
+	(*GenerateRandomRequest)(nil),          // 59: chancery.kms.v1.GenerateRandomRequest
+	(*GenerateRandomResponse)(nil),         // 60: chancery.kms.v1.GenerateRandomResponse
+	(*EncryptStreamRequest)(nil),           // 61: chancery.kms.v1.EncryptStreamRequest
+	(*EncryptStreamStart)(nil),             // 62: chancery.kms.v1.EncryptStreamStart
+	(*EncryptStreamResponse)(nil),          // 63: chancery.kms.v1.EncryptStreamResponse
+	(*DecryptStreamRequest)(nil),           // 64: chancery.kms.v1.DecryptStreamRequest
+	(*DecryptStreamStart)(nil),             // 65: chancery.kms.v1.DecryptStreamStart
+	(*DecryptStreamResponse)(nil),          // 66: chancery.kms.v1.DecryptStreamResponse
+	nil,                                    // 67: chancery.kms.v1.EncryptRequest.ContextEntry
+	nil,                                    // 68: chancery.kms.v1.DecryptRequest.ContextEntry
+	nil,                                    // 69: chancery.kms.v1.GenerateDataKeyRequest.ContextEntry
+	nil,                                    // 70: chancery.kms.v1.ReEncryptRequest.SourceContextEntry
+	nil,                                    // 71: chancery.kms.v1.ReEncryptRequest.DestinationContextEntry
+	nil,                                    // 72: chancery.kms.v1.EncryptItem.ContextEntry
+	nil,                                    // 73: chancery.kms.v1.DecryptItem.ContextEntry
+	nil,                                    // 74: chancery.kms.v1.DataKeyItem.ContextEntry
+	nil,                                    // 75: chancery.kms.v1.ReEncryptItem.SourceContextEntry
+	nil,                                    // 76: chancery.kms.v1.ReEncryptItem.DestinationContextEntry
+	nil,                                    // 77: chancery.kms.v1.EncryptStreamStart.ContextEntry
+	nil,                                    // 78: chancery.kms.v1.DecryptStreamStart.ContextEntry
+	(Algorithm)(0),                         // 79: chancery.kms.v1.Algorithm
 }
 var file_chancery_kms_v1_crypto_proto_depIdxs = []int32{
-	64, // 0: chancery.kms.v1.EncryptRequest.context:type_name -> chancery.kms.v1.EncryptRequest.ContextEntry
-	65, // 1: chancery.kms.v1.DecryptRequest.context:type_name -> chancery.kms.v1.DecryptRequest.ContextEntry
-	66, // 2: chancery.kms.v1.GenerateDataKeyRequest.context:type_name -> chancery.kms.v1.GenerateDataKeyRequest.ContextEntry
-	67, // 3: chancery.kms.v1.ReEncryptRequest.source_context:type_name -> chancery.kms.v1.ReEncryptRequest.SourceContextEntry
-	68, // 4: chancery.kms.v1.ReEncryptRequest.destination_context:type_name -> chancery.kms.v1.ReEncryptRequest.DestinationContextEntry
-	0,  // 5: chancery.kms.v1.SignRequest.signature_format:type_name -> chancery.kms.v1.SignatureFormat
-	76, // 6: chancery.kms.v1.SignResponse.algorithm:type_name -> chancery.kms.v1.Algorithm
-	0,  // 7: chancery.kms.v1.VerifyRequest.signature_format:type_name -> chancery.kms.v1.SignatureFormat
-	76, // 8: chancery.kms.v1.VerifyResponse.algorithm:type_name -> chancery.kms.v1.Algorithm
-	21, // 9: chancery.kms.v1.BatchEncryptRequest.items:type_name -> chancery.kms.v1.EncryptItem
-	69, // 10: chancery.kms.v1.EncryptItem.context:type_name -> chancery.kms.v1.EncryptItem.ContextEntry
-	23, // 11: chancery.kms.v1.BatchEncryptResponse.results:type_name -> chancery.kms.v1.EncryptResult
-	2,  // 12: chancery.kms.v1.EncryptResult.response:type_name -> chancery.kms.v1.EncryptResponse
-	19, // 13: chancery.kms.v1.EncryptResult.error:type_name -> chancery.kms.v1.ItemError
-	25, // 14: chancery.kms.v1.BatchDecryptRequest.items:type_name -> chancery.kms.v1.DecryptItem
-	70, // 15: chancery.kms.v1.DecryptItem.context:type_name -> chancery.kms.v1.DecryptItem.ContextEntry
-	27, // 16: chancery.kms.v1.BatchDecryptResponse.results:type_name -> chancery.kms.v1.DecryptResult
-	4,  // 17: chancery.kms.v1.DecryptResult.response:type_name -> chancery.kms.v1.DecryptResponse
-	19, // 18: chancery.kms.v1.DecryptResult.error:type_name -> chancery.kms.v1.ItemError
-	29, // 19: chancery.kms.v1.BatchGenerateDataKeysRequest.items:type_name -> chancery.kms.v1.DataKeyItem
-	71, // 20: chancery.kms.v1.DataKeyItem.context:type_name -> chancery.kms.v1.DataKeyItem.ContextEntry
-	31, // 21: chancery.kms.v1.BatchGenerateDataKeysResponse.results:type_name -> chancery.kms.v1.DataKeyResult
-	6,  // 22: chancery.kms.v1.DataKeyResult.response:type_name -> chancery.kms.v1.GenerateDataKeyResponse
-	19, // 23: chancery.kms.v1.DataKeyResult.error:type_name -> chancery.kms.v1.ItemError
-	33, // 24: chancery.kms.v1.BatchReEncryptRequest.items:type_name -> chancery.kms.v1.ReEncryptItem
-	72, // 25: chancery.kms.v1.ReEncryptItem.source_context:type_name -> chancery.kms.v1.ReEncryptItem.SourceContextEntry
-	73, // 26: chancery.kms.v1.ReEncryptItem.destination_context:type_name -> chancery.kms.v1.ReEncryptItem.DestinationContextEntry
-	35, // 27: chancery.kms.v1.BatchReEncryptResponse.results:type_name -> chancery.kms.v1.ReEncryptResult
-	8,  // 28: chancery.kms.v1.ReEncryptResult.response:type_name -> chancery.kms.v1.ReEncryptResponse
-	19, // 29: chancery.kms.v1.ReEncryptResult.error:type_name -> chancery.kms.v1.ItemError
-	37, // 30: chancery.kms.v1.BatchSignRequest.items:type_name -> chancery.kms.v1.SignItem
-	0,  // 31: chancery.kms.v1.SignItem.signature_format:type_name -> chancery.kms.v1.SignatureFormat
-	39, // 32: chancery.kms.v1.BatchSignResponse.results:type_name -> chancery.kms.v1.SignResult
-	10, // 33: chancery.kms.v1.SignResult.response:type_name -> chancery.kms.v1.SignResponse
-	19, // 34: chancery.kms.v1.SignResult.error:type_name -> chancery.kms.v1.ItemError
-	41, // 35: chancery.kms.v1.BatchVerifyRequest.items:type_name -> chancery.kms.v1.VerifyItem
-	0,  // 36: chancery.kms.v1.VerifyItem.signature_format:type_name -> chancery.kms.v1.SignatureFormat
-	43, // 37: chancery.kms.v1.BatchVerifyResponse.results:type_name -> chancery.kms.v1.VerifyResult
-	12, // 38: chancery.kms.v1.VerifyResult.response:type_name -> chancery.kms.v1.VerifyResponse
-	19, // 39: chancery.kms.v1.VerifyResult.error:type_name -> chancery.kms.v1.ItemError
-	45, // 40: chancery.kms.v1.BatchGenerateMacsRequest.items:type_name -> chancery.kms.v1.GenerateMacItem
-	47, // 41: chancery.kms.v1.BatchGenerateMacsResponse.results:type_name -> chancery.kms.v1.GenerateMacResult
-	14, // 42: chancery.kms.v1.GenerateMacResult.response:type_name -> chancery.kms.v1.GenerateMacResponse
-	19, // 43: chancery.kms.v1.GenerateMacResult.error:type_name -> chancery.kms.v1.ItemError
-	49, // 44: chancery.kms.v1.BatchVerifyMacsRequest.items:type_name -> chancery.kms.v1.VerifyMacItem
-	51, // 45: chancery.kms.v1.BatchVerifyMacsResponse.results:type_name -> chancery.kms.v1.VerifyMacResult
-	16, // 46: chancery.kms.v1.VerifyMacResult.response:type_name -> chancery.kms.v1.VerifyMacResponse
-	19, // 47: chancery.kms.v1.VerifyMacResult.error:type_name -> chancery.kms.v1.ItemError
-	53, // 48: chancery.kms.v1.BatchAsymmetricDecryptRequest.items:type_name -> chancery.kms.v1.AsymmetricDecryptItem
-	55, // 49: chancery.kms.v1.BatchAsymmetricDecryptResponse.results:type_name -> chancery.kms.v1.AsymmetricDecryptResult
-	18, // 50: chancery.kms.v1.AsymmetricDecryptResult.response:type_name -> chancery.kms.v1.AsymmetricDecryptResponse
-	19, // 51: chancery.kms.v1.AsymmetricDecryptResult.error:type_name -> chancery.kms.v1.ItemError
-	59, // 52: chancery.kms.v1.EncryptStreamRequest.start:type_name -> chancery.kms.v1.EncryptStreamStart
-	74, // 53: chancery.kms.v1.EncryptStreamStart.context:type_name -> chancery.kms.v1.EncryptStreamStart.ContextEntry
-	62, // 54: chancery.kms.v1.DecryptStreamRequest.start:type_name -> chancery.kms.v1.DecryptStreamStart
-	75, // 55: chancery.kms.v1.DecryptStreamStart.context:type_name -> chancery.kms.v1.DecryptStreamStart.ContextEntry
-	1,  // 56: chancery.kms.v1.CryptoService.Encrypt:input_type -> chancery.kms.v1.EncryptRequest
-	3,  // 57: chancery.kms.v1.CryptoService.Decrypt:input_type -> chancery.kms.v1.DecryptRequest
-	5,  // 58: chancery.kms.v1.CryptoService.GenerateDataKey:input_type -> chancery.kms.v1.GenerateDataKeyRequest
-	7,  // 59: chancery.kms.v1.CryptoService.ReEncrypt:input_type -> chancery.kms.v1.ReEncryptRequest
-	9,  // 60: chancery.kms.v1.CryptoService.Sign:input_type -> chancery.kms.v1.SignRequest
-	11, // 61: chancery.kms.v1.CryptoService.Verify:input_type -> chancery.kms.v1.VerifyRequest
-	13, // 62: chancery.kms.v1.CryptoService.GenerateMac:input_type -> chancery.kms.v1.GenerateMacRequest
-	15, // 63: chancery.kms.v1.CryptoService.VerifyMac:input_type -> chancery.kms.v1.VerifyMacRequest
-	17, // 64: chancery.kms.v1.CryptoService.AsymmetricDecrypt:input_type -> chancery.kms.v1.AsymmetricDecryptRequest
-	20, // 65: chancery.kms.v1.CryptoService.BatchEncrypt:input_type -> chancery.kms.v1.BatchEncryptRequest
-	24, // 66: chancery.kms.v1.CryptoService.BatchDecrypt:input_type -> chancery.kms.v1.BatchDecryptRequest
-	28, // 67: chancery.kms.v1.CryptoService.BatchGenerateDataKeys:input_type -> chancery.kms.v1.BatchGenerateDataKeysRequest
-	32, // 68: chancery.kms.v1.CryptoService.BatchReEncrypt:input_type -> chancery.kms.v1.BatchReEncryptRequest
-	36, // 69: chancery.kms.v1.CryptoService.BatchSign:input_type -> chancery.kms.v1.BatchSignRequest
-	40, // 70: chancery.kms.v1.CryptoService.BatchVerify:input_type -> chancery.kms.v1.BatchVerifyRequest
-	44, // 71: chancery.kms.v1.CryptoService.BatchGenerateMacs:input_type -> chancery.kms.v1.BatchGenerateMacsRequest
-	48, // 72: chancery.kms.v1.CryptoService.BatchVerifyMacs:input_type -> chancery.kms.v1.BatchVerifyMacsRequest
-	52, // 73: chancery.kms.v1.CryptoService.BatchAsymmetricDecrypt:input_type -> chancery.kms.v1.BatchAsymmetricDecryptRequest
-	56, // 74: chancery.kms.v1.CryptoService.GenerateRandom:input_type -> chancery.kms.v1.GenerateRandomRequest
-	58, // 75: chancery.kms.v1.CryptoService.EncryptStream:input_type -> chancery.kms.v1.EncryptStreamRequest
-	61, // 76: chancery.kms.v1.CryptoService.DecryptStream:input_type -> chancery.kms.v1.DecryptStreamRequest
-	2,  // 77: chancery.kms.v1.CryptoService.Encrypt:output_type -> chancery.kms.v1.EncryptResponse
-	4,  // 78: chancery.kms.v1.CryptoService.Decrypt:output_type -> chancery.kms.v1.DecryptResponse
-	6,  // 79: chancery.kms.v1.CryptoService.GenerateDataKey:output_type -> chancery.kms.v1.GenerateDataKeyResponse
-	8,  // 80: chancery.kms.v1.CryptoService.ReEncrypt:output_type -> chancery.kms.v1.ReEncryptResponse
-	10, // 81: chancery.kms.v1.CryptoService.Sign:output_type -> chancery.kms.v1.SignResponse
-	12, // 82: chancery.kms.v1.CryptoService.Verify:output_type -> chancery.kms.v1.VerifyResponse
-	14, // 83: chancery.kms.v1.CryptoService.GenerateMac:output_type -> chancery.kms.v1.GenerateMacResponse
-	16, // 84: chancery.kms.v1.CryptoService.VerifyMac:output_type -> chancery.kms.v1.VerifyMacResponse
-	18, // 85: chancery.kms.v1.CryptoService.AsymmetricDecrypt:output_type -> chancery.kms.v1.AsymmetricDecryptResponse
-	22, // 86: chancery.kms.v1.CryptoService.BatchEncrypt:output_type -> chancery.kms.v1.BatchEncryptResponse
-	26, // 87: chancery.kms.v1.CryptoService.BatchDecrypt:output_type -> chancery.kms.v1.BatchDecryptResponse
-	30, // 88: chancery.kms.v1.CryptoService.BatchGenerateDataKeys:output_type -> chancery.kms.v1.BatchGenerateDataKeysResponse
-	34, // 89: chancery.kms.v1.CryptoService.BatchReEncrypt:output_type -> chancery.kms.v1.BatchReEncryptResponse
-	38, // 90: chancery.kms.v1.CryptoService.BatchSign:output_type -> chancery.kms.v1.BatchSignResponse
-	42, // 91: chancery.kms.v1.CryptoService.BatchVerify:output_type -> chancery.kms.v1.BatchVerifyResponse
-	46, // 92: chancery.kms.v1.CryptoService.BatchGenerateMacs:output_type -> chancery.kms.v1.BatchGenerateMacsResponse
-	50, // 93: chancery.kms.v1.CryptoService.BatchVerifyMacs:output_type -> chancery.kms.v1.BatchVerifyMacsResponse
-	54, // 94: chancery.kms.v1.CryptoService.BatchAsymmetricDecrypt:output_type -> chancery.kms.v1.BatchAsymmetricDecryptResponse
-	57, // 95: chancery.kms.v1.CryptoService.GenerateRandom:output_type -> chancery.kms.v1.GenerateRandomResponse
-	60, // 96: chancery.kms.v1.CryptoService.EncryptStream:output_type -> chancery.kms.v1.EncryptStreamResponse
-	63, // 97: chancery.kms.v1.CryptoService.DecryptStream:output_type -> chancery.kms.v1.DecryptStreamResponse
-	77, // [77:98] is the sub-list for method output_type
-	56, // [56:77] is the sub-list for method input_type
-	56, // [56:56] is the sub-list for extension type_name
-	56, // [56:56] is the sub-list for extension extendee
-	0,  // [0:56] is the sub-list for field type_name
+	67, // 0: chancery.kms.v1.EncryptRequest.context:type_name -> chancery.kms.v1.EncryptRequest.ContextEntry
+	68, // 1: chancery.kms.v1.DecryptRequest.context:type_name -> chancery.kms.v1.DecryptRequest.ContextEntry
+	69, // 2: chancery.kms.v1.GenerateDataKeyRequest.context:type_name -> chancery.kms.v1.GenerateDataKeyRequest.ContextEntry
+	70, // 3: chancery.kms.v1.ReEncryptRequest.source_context:type_name -> chancery.kms.v1.ReEncryptRequest.SourceContextEntry
+	71, // 4: chancery.kms.v1.ReEncryptRequest.destination_context:type_name -> chancery.kms.v1.ReEncryptRequest.DestinationContextEntry
+	1,  // 5: chancery.kms.v1.SignatureOptions.hash_function:type_name -> chancery.kms.v1.HashFunction
+	2,  // 6: chancery.kms.v1.SignatureOptions.rsa_padding:type_name -> chancery.kms.v1.RsaPadding
+	0,  // 7: chancery.kms.v1.SignRequest.signature_format:type_name -> chancery.kms.v1.SignatureFormat
+	11, // 8: chancery.kms.v1.SignRequest.options:type_name -> chancery.kms.v1.SignatureOptions
+	79, // 9: chancery.kms.v1.SignResponse.algorithm:type_name -> chancery.kms.v1.Algorithm
+	0,  // 10: chancery.kms.v1.VerifyRequest.signature_format:type_name -> chancery.kms.v1.SignatureFormat
+	11, // 11: chancery.kms.v1.VerifyRequest.options:type_name -> chancery.kms.v1.SignatureOptions
+	79, // 12: chancery.kms.v1.VerifyResponse.algorithm:type_name -> chancery.kms.v1.Algorithm
+	1,  // 13: chancery.kms.v1.GenerateMacRequest.hash_function:type_name -> chancery.kms.v1.HashFunction
+	1,  // 14: chancery.kms.v1.VerifyMacRequest.hash_function:type_name -> chancery.kms.v1.HashFunction
+	24, // 15: chancery.kms.v1.BatchEncryptRequest.items:type_name -> chancery.kms.v1.EncryptItem
+	72, // 16: chancery.kms.v1.EncryptItem.context:type_name -> chancery.kms.v1.EncryptItem.ContextEntry
+	26, // 17: chancery.kms.v1.BatchEncryptResponse.results:type_name -> chancery.kms.v1.EncryptResult
+	4,  // 18: chancery.kms.v1.EncryptResult.response:type_name -> chancery.kms.v1.EncryptResponse
+	22, // 19: chancery.kms.v1.EncryptResult.error:type_name -> chancery.kms.v1.ItemError
+	28, // 20: chancery.kms.v1.BatchDecryptRequest.items:type_name -> chancery.kms.v1.DecryptItem
+	73, // 21: chancery.kms.v1.DecryptItem.context:type_name -> chancery.kms.v1.DecryptItem.ContextEntry
+	30, // 22: chancery.kms.v1.BatchDecryptResponse.results:type_name -> chancery.kms.v1.DecryptResult
+	6,  // 23: chancery.kms.v1.DecryptResult.response:type_name -> chancery.kms.v1.DecryptResponse
+	22, // 24: chancery.kms.v1.DecryptResult.error:type_name -> chancery.kms.v1.ItemError
+	32, // 25: chancery.kms.v1.BatchGenerateDataKeysRequest.items:type_name -> chancery.kms.v1.DataKeyItem
+	74, // 26: chancery.kms.v1.DataKeyItem.context:type_name -> chancery.kms.v1.DataKeyItem.ContextEntry
+	34, // 27: chancery.kms.v1.BatchGenerateDataKeysResponse.results:type_name -> chancery.kms.v1.DataKeyResult
+	8,  // 28: chancery.kms.v1.DataKeyResult.response:type_name -> chancery.kms.v1.GenerateDataKeyResponse
+	22, // 29: chancery.kms.v1.DataKeyResult.error:type_name -> chancery.kms.v1.ItemError
+	36, // 30: chancery.kms.v1.BatchReEncryptRequest.items:type_name -> chancery.kms.v1.ReEncryptItem
+	75, // 31: chancery.kms.v1.ReEncryptItem.source_context:type_name -> chancery.kms.v1.ReEncryptItem.SourceContextEntry
+	76, // 32: chancery.kms.v1.ReEncryptItem.destination_context:type_name -> chancery.kms.v1.ReEncryptItem.DestinationContextEntry
+	38, // 33: chancery.kms.v1.BatchReEncryptResponse.results:type_name -> chancery.kms.v1.ReEncryptResult
+	10, // 34: chancery.kms.v1.ReEncryptResult.response:type_name -> chancery.kms.v1.ReEncryptResponse
+	22, // 35: chancery.kms.v1.ReEncryptResult.error:type_name -> chancery.kms.v1.ItemError
+	40, // 36: chancery.kms.v1.BatchSignRequest.items:type_name -> chancery.kms.v1.SignItem
+	0,  // 37: chancery.kms.v1.SignItem.signature_format:type_name -> chancery.kms.v1.SignatureFormat
+	11, // 38: chancery.kms.v1.SignItem.options:type_name -> chancery.kms.v1.SignatureOptions
+	42, // 39: chancery.kms.v1.BatchSignResponse.results:type_name -> chancery.kms.v1.SignResult
+	13, // 40: chancery.kms.v1.SignResult.response:type_name -> chancery.kms.v1.SignResponse
+	22, // 41: chancery.kms.v1.SignResult.error:type_name -> chancery.kms.v1.ItemError
+	44, // 42: chancery.kms.v1.BatchVerifyRequest.items:type_name -> chancery.kms.v1.VerifyItem
+	0,  // 43: chancery.kms.v1.VerifyItem.signature_format:type_name -> chancery.kms.v1.SignatureFormat
+	11, // 44: chancery.kms.v1.VerifyItem.options:type_name -> chancery.kms.v1.SignatureOptions
+	46, // 45: chancery.kms.v1.BatchVerifyResponse.results:type_name -> chancery.kms.v1.VerifyResult
+	15, // 46: chancery.kms.v1.VerifyResult.response:type_name -> chancery.kms.v1.VerifyResponse
+	22, // 47: chancery.kms.v1.VerifyResult.error:type_name -> chancery.kms.v1.ItemError
+	48, // 48: chancery.kms.v1.BatchGenerateMacsRequest.items:type_name -> chancery.kms.v1.GenerateMacItem
+	1,  // 49: chancery.kms.v1.GenerateMacItem.hash_function:type_name -> chancery.kms.v1.HashFunction
+	50, // 50: chancery.kms.v1.BatchGenerateMacsResponse.results:type_name -> chancery.kms.v1.GenerateMacResult
+	17, // 51: chancery.kms.v1.GenerateMacResult.response:type_name -> chancery.kms.v1.GenerateMacResponse
+	22, // 52: chancery.kms.v1.GenerateMacResult.error:type_name -> chancery.kms.v1.ItemError
+	52, // 53: chancery.kms.v1.BatchVerifyMacsRequest.items:type_name -> chancery.kms.v1.VerifyMacItem
+	1,  // 54: chancery.kms.v1.VerifyMacItem.hash_function:type_name -> chancery.kms.v1.HashFunction
+	54, // 55: chancery.kms.v1.BatchVerifyMacsResponse.results:type_name -> chancery.kms.v1.VerifyMacResult
+	19, // 56: chancery.kms.v1.VerifyMacResult.response:type_name -> chancery.kms.v1.VerifyMacResponse
+	22, // 57: chancery.kms.v1.VerifyMacResult.error:type_name -> chancery.kms.v1.ItemError
+	56, // 58: chancery.kms.v1.BatchAsymmetricDecryptRequest.items:type_name -> chancery.kms.v1.AsymmetricDecryptItem
+	58, // 59: chancery.kms.v1.BatchAsymmetricDecryptResponse.results:type_name -> chancery.kms.v1.AsymmetricDecryptResult
+	21, // 60: chancery.kms.v1.AsymmetricDecryptResult.response:type_name -> chancery.kms.v1.AsymmetricDecryptResponse
+	22, // 61: chancery.kms.v1.AsymmetricDecryptResult.error:type_name -> chancery.kms.v1.ItemError
+	62, // 62: chancery.kms.v1.EncryptStreamRequest.start:type_name -> chancery.kms.v1.EncryptStreamStart
+	77, // 63: chancery.kms.v1.EncryptStreamStart.context:type_name -> chancery.kms.v1.EncryptStreamStart.ContextEntry
+	65, // 64: chancery.kms.v1.DecryptStreamRequest.start:type_name -> chancery.kms.v1.DecryptStreamStart
+	78, // 65: chancery.kms.v1.DecryptStreamStart.context:type_name -> chancery.kms.v1.DecryptStreamStart.ContextEntry
+	3,  // 66: chancery.kms.v1.CryptoService.Encrypt:input_type -> chancery.kms.v1.EncryptRequest
+	5,  // 67: chancery.kms.v1.CryptoService.Decrypt:input_type -> chancery.kms.v1.DecryptRequest
+	7,  // 68: chancery.kms.v1.CryptoService.GenerateDataKey:input_type -> chancery.kms.v1.GenerateDataKeyRequest
+	9,  // 69: chancery.kms.v1.CryptoService.ReEncrypt:input_type -> chancery.kms.v1.ReEncryptRequest
+	12, // 70: chancery.kms.v1.CryptoService.Sign:input_type -> chancery.kms.v1.SignRequest
+	14, // 71: chancery.kms.v1.CryptoService.Verify:input_type -> chancery.kms.v1.VerifyRequest
+	16, // 72: chancery.kms.v1.CryptoService.GenerateMac:input_type -> chancery.kms.v1.GenerateMacRequest
+	18, // 73: chancery.kms.v1.CryptoService.VerifyMac:input_type -> chancery.kms.v1.VerifyMacRequest
+	20, // 74: chancery.kms.v1.CryptoService.AsymmetricDecrypt:input_type -> chancery.kms.v1.AsymmetricDecryptRequest
+	23, // 75: chancery.kms.v1.CryptoService.BatchEncrypt:input_type -> chancery.kms.v1.BatchEncryptRequest
+	27, // 76: chancery.kms.v1.CryptoService.BatchDecrypt:input_type -> chancery.kms.v1.BatchDecryptRequest
+	31, // 77: chancery.kms.v1.CryptoService.BatchGenerateDataKeys:input_type -> chancery.kms.v1.BatchGenerateDataKeysRequest
+	35, // 78: chancery.kms.v1.CryptoService.BatchReEncrypt:input_type -> chancery.kms.v1.BatchReEncryptRequest
+	39, // 79: chancery.kms.v1.CryptoService.BatchSign:input_type -> chancery.kms.v1.BatchSignRequest
+	43, // 80: chancery.kms.v1.CryptoService.BatchVerify:input_type -> chancery.kms.v1.BatchVerifyRequest
+	47, // 81: chancery.kms.v1.CryptoService.BatchGenerateMacs:input_type -> chancery.kms.v1.BatchGenerateMacsRequest
+	51, // 82: chancery.kms.v1.CryptoService.BatchVerifyMacs:input_type -> chancery.kms.v1.BatchVerifyMacsRequest
+	55, // 83: chancery.kms.v1.CryptoService.BatchAsymmetricDecrypt:input_type -> chancery.kms.v1.BatchAsymmetricDecryptRequest
+	59, // 84: chancery.kms.v1.CryptoService.GenerateRandom:input_type -> chancery.kms.v1.GenerateRandomRequest
+	61, // 85: chancery.kms.v1.CryptoService.EncryptStream:input_type -> chancery.kms.v1.EncryptStreamRequest
+	64, // 86: chancery.kms.v1.CryptoService.DecryptStream:input_type -> chancery.kms.v1.DecryptStreamRequest
+	4,  // 87: chancery.kms.v1.CryptoService.Encrypt:output_type -> chancery.kms.v1.EncryptResponse
+	6,  // 88: chancery.kms.v1.CryptoService.Decrypt:output_type -> chancery.kms.v1.DecryptResponse
+	8,  // 89: chancery.kms.v1.CryptoService.GenerateDataKey:output_type -> chancery.kms.v1.GenerateDataKeyResponse
+	10, // 90: chancery.kms.v1.CryptoService.ReEncrypt:output_type -> chancery.kms.v1.ReEncryptResponse
+	13, // 91: chancery.kms.v1.CryptoService.Sign:output_type -> chancery.kms.v1.SignResponse
+	15, // 92: chancery.kms.v1.CryptoService.Verify:output_type -> chancery.kms.v1.VerifyResponse
+	17, // 93: chancery.kms.v1.CryptoService.GenerateMac:output_type -> chancery.kms.v1.GenerateMacResponse
+	19, // 94: chancery.kms.v1.CryptoService.VerifyMac:output_type -> chancery.kms.v1.VerifyMacResponse
+	21, // 95: chancery.kms.v1.CryptoService.AsymmetricDecrypt:output_type -> chancery.kms.v1.AsymmetricDecryptResponse
+	25, // 96: chancery.kms.v1.CryptoService.BatchEncrypt:output_type -> chancery.kms.v1.BatchEncryptResponse
+	29, // 97: chancery.kms.v1.CryptoService.BatchDecrypt:output_type -> chancery.kms.v1.BatchDecryptResponse
+	33, // 98: chancery.kms.v1.CryptoService.BatchGenerateDataKeys:output_type -> chancery.kms.v1.BatchGenerateDataKeysResponse
+	37, // 99: chancery.kms.v1.CryptoService.BatchReEncrypt:output_type -> chancery.kms.v1.BatchReEncryptResponse
+	41, // 100: chancery.kms.v1.CryptoService.BatchSign:output_type -> chancery.kms.v1.BatchSignResponse
+	45, // 101: chancery.kms.v1.CryptoService.BatchVerify:output_type -> chancery.kms.v1.BatchVerifyResponse
+	49, // 102: chancery.kms.v1.CryptoService.BatchGenerateMacs:output_type -> chancery.kms.v1.BatchGenerateMacsResponse
+	53, // 103: chancery.kms.v1.CryptoService.BatchVerifyMacs:output_type -> chancery.kms.v1.BatchVerifyMacsResponse
+	57, // 104: chancery.kms.v1.CryptoService.BatchAsymmetricDecrypt:output_type -> chancery.kms.v1.BatchAsymmetricDecryptResponse
+	60, // 105: chancery.kms.v1.CryptoService.GenerateRandom:output_type -> chancery.kms.v1.GenerateRandomResponse
+	63, // 106: chancery.kms.v1.CryptoService.EncryptStream:output_type -> chancery.kms.v1.EncryptStreamResponse
+	66, // 107: chancery.kms.v1.CryptoService.DecryptStream:output_type -> chancery.kms.v1.DecryptStreamResponse
+	87, // [87:108] is the sub-list for method output_type
+	66, // [66:87] is the sub-list for method input_type
+	66, // [66:66] is the sub-list for extension type_name
+	66, // [66:66] is the sub-list for extension extendee
+	0,  // [0:66] is the sub-list for field type_name
 }
 
 func init() { file_chancery_kms_v1_crypto_proto_init() }
@@ -5345,73 +5747,73 @@ func file_chancery_kms_v1_crypto_proto_init() {
 	file_chancery_kms_v1_crypto_proto_msgTypes[5].OneofWrappers = []any{}
 	file_chancery_kms_v1_crypto_proto_msgTypes[6].OneofWrappers = []any{}
 	file_chancery_kms_v1_crypto_proto_msgTypes[7].OneofWrappers = []any{}
-	file_chancery_kms_v1_crypto_proto_msgTypes[8].OneofWrappers = []any{}
 	file_chancery_kms_v1_crypto_proto_msgTypes[9].OneofWrappers = []any{}
 	file_chancery_kms_v1_crypto_proto_msgTypes[10].OneofWrappers = []any{}
-	file_chancery_kms_v1_crypto_proto_msgTypes[12].OneofWrappers = []any{}
+	file_chancery_kms_v1_crypto_proto_msgTypes[11].OneofWrappers = []any{}
 	file_chancery_kms_v1_crypto_proto_msgTypes[13].OneofWrappers = []any{}
 	file_chancery_kms_v1_crypto_proto_msgTypes[14].OneofWrappers = []any{}
-	file_chancery_kms_v1_crypto_proto_msgTypes[16].OneofWrappers = []any{}
+	file_chancery_kms_v1_crypto_proto_msgTypes[15].OneofWrappers = []any{}
 	file_chancery_kms_v1_crypto_proto_msgTypes[17].OneofWrappers = []any{}
-	file_chancery_kms_v1_crypto_proto_msgTypes[20].OneofWrappers = []any{}
-	file_chancery_kms_v1_crypto_proto_msgTypes[22].OneofWrappers = []any{
+	file_chancery_kms_v1_crypto_proto_msgTypes[18].OneofWrappers = []any{}
+	file_chancery_kms_v1_crypto_proto_msgTypes[21].OneofWrappers = []any{}
+	file_chancery_kms_v1_crypto_proto_msgTypes[23].OneofWrappers = []any{
 		(*EncryptResult_Response)(nil),
 		(*EncryptResult_Error)(nil),
 	}
-	file_chancery_kms_v1_crypto_proto_msgTypes[24].OneofWrappers = []any{}
-	file_chancery_kms_v1_crypto_proto_msgTypes[26].OneofWrappers = []any{
+	file_chancery_kms_v1_crypto_proto_msgTypes[25].OneofWrappers = []any{}
+	file_chancery_kms_v1_crypto_proto_msgTypes[27].OneofWrappers = []any{
 		(*DecryptResult_Response)(nil),
 		(*DecryptResult_Error)(nil),
 	}
-	file_chancery_kms_v1_crypto_proto_msgTypes[28].OneofWrappers = []any{}
-	file_chancery_kms_v1_crypto_proto_msgTypes[30].OneofWrappers = []any{
+	file_chancery_kms_v1_crypto_proto_msgTypes[29].OneofWrappers = []any{}
+	file_chancery_kms_v1_crypto_proto_msgTypes[31].OneofWrappers = []any{
 		(*DataKeyResult_Response)(nil),
 		(*DataKeyResult_Error)(nil),
 	}
-	file_chancery_kms_v1_crypto_proto_msgTypes[32].OneofWrappers = []any{}
-	file_chancery_kms_v1_crypto_proto_msgTypes[34].OneofWrappers = []any{
+	file_chancery_kms_v1_crypto_proto_msgTypes[33].OneofWrappers = []any{}
+	file_chancery_kms_v1_crypto_proto_msgTypes[35].OneofWrappers = []any{
 		(*ReEncryptResult_Response)(nil),
 		(*ReEncryptResult_Error)(nil),
 	}
-	file_chancery_kms_v1_crypto_proto_msgTypes[36].OneofWrappers = []any{}
-	file_chancery_kms_v1_crypto_proto_msgTypes[38].OneofWrappers = []any{
+	file_chancery_kms_v1_crypto_proto_msgTypes[37].OneofWrappers = []any{}
+	file_chancery_kms_v1_crypto_proto_msgTypes[39].OneofWrappers = []any{
 		(*SignResult_Response)(nil),
 		(*SignResult_Error)(nil),
 	}
-	file_chancery_kms_v1_crypto_proto_msgTypes[40].OneofWrappers = []any{}
-	file_chancery_kms_v1_crypto_proto_msgTypes[42].OneofWrappers = []any{
+	file_chancery_kms_v1_crypto_proto_msgTypes[41].OneofWrappers = []any{}
+	file_chancery_kms_v1_crypto_proto_msgTypes[43].OneofWrappers = []any{
 		(*VerifyResult_Response)(nil),
 		(*VerifyResult_Error)(nil),
 	}
-	file_chancery_kms_v1_crypto_proto_msgTypes[44].OneofWrappers = []any{}
-	file_chancery_kms_v1_crypto_proto_msgTypes[46].OneofWrappers = []any{
+	file_chancery_kms_v1_crypto_proto_msgTypes[45].OneofWrappers = []any{}
+	file_chancery_kms_v1_crypto_proto_msgTypes[47].OneofWrappers = []any{
 		(*GenerateMacResult_Response)(nil),
 		(*GenerateMacResult_Error)(nil),
 	}
-	file_chancery_kms_v1_crypto_proto_msgTypes[48].OneofWrappers = []any{}
-	file_chancery_kms_v1_crypto_proto_msgTypes[50].OneofWrappers = []any{
+	file_chancery_kms_v1_crypto_proto_msgTypes[49].OneofWrappers = []any{}
+	file_chancery_kms_v1_crypto_proto_msgTypes[51].OneofWrappers = []any{
 		(*VerifyMacResult_Response)(nil),
 		(*VerifyMacResult_Error)(nil),
 	}
-	file_chancery_kms_v1_crypto_proto_msgTypes[52].OneofWrappers = []any{}
-	file_chancery_kms_v1_crypto_proto_msgTypes[54].OneofWrappers = []any{
+	file_chancery_kms_v1_crypto_proto_msgTypes[53].OneofWrappers = []any{}
+	file_chancery_kms_v1_crypto_proto_msgTypes[55].OneofWrappers = []any{
 		(*AsymmetricDecryptResult_Response)(nil),
 		(*AsymmetricDecryptResult_Error)(nil),
 	}
-	file_chancery_kms_v1_crypto_proto_msgTypes[56].OneofWrappers = []any{}
 	file_chancery_kms_v1_crypto_proto_msgTypes[57].OneofWrappers = []any{}
 	file_chancery_kms_v1_crypto_proto_msgTypes[58].OneofWrappers = []any{}
 	file_chancery_kms_v1_crypto_proto_msgTypes[59].OneofWrappers = []any{}
 	file_chancery_kms_v1_crypto_proto_msgTypes[60].OneofWrappers = []any{}
 	file_chancery_kms_v1_crypto_proto_msgTypes[61].OneofWrappers = []any{}
 	file_chancery_kms_v1_crypto_proto_msgTypes[62].OneofWrappers = []any{}
+	file_chancery_kms_v1_crypto_proto_msgTypes[63].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_chancery_kms_v1_crypto_proto_rawDesc), len(file_chancery_kms_v1_crypto_proto_rawDesc)),
-			NumEnums:      1,
-			NumMessages:   75,
+			NumEnums:      3,
+			NumMessages:   76,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -90,6 +90,28 @@ const (
 	Algorithm_ALGORITHM_ML_DSA_65 Algorithm = 26
 	// Post-quantum signatures with ML-DSA-87 (FIPS 204), NIST security category 5. Signs messages only, not digests.
 	Algorithm_ALGORITHM_ML_DSA_87 Algorithm = 27
+	// Vault's `aes128-gcm96`. All VAULT algorithms use Vault's formats, and also compute MACs (docs/spec/keys.md).
+	Algorithm_ALGORITHM_VAULT_AES_128_GCM Algorithm = 28
+	// Vault's `aes256-gcm96`.
+	Algorithm_ALGORITHM_VAULT_AES_256_GCM Algorithm = 29
+	// Vault's `chacha20-poly1305`.
+	Algorithm_ALGORITHM_VAULT_CHACHA20_POLY1305 Algorithm = 30
+	// Vault's `hmac`.
+	Algorithm_ALGORITHM_VAULT_HMAC Algorithm = 31
+	// Vault's `ed25519`.
+	Algorithm_ALGORITHM_VAULT_ED25519 Algorithm = 32
+	// Vault's `ecdsa-p256`.
+	Algorithm_ALGORITHM_VAULT_ECDSA_P256 Algorithm = 33
+	// Vault's `ecdsa-p384`.
+	Algorithm_ALGORITHM_VAULT_ECDSA_P384 Algorithm = 34
+	// Vault's `ecdsa-p521`.
+	Algorithm_ALGORITHM_VAULT_ECDSA_P521 Algorithm = 35
+	// Vault's `rsa-2048`, which both signs and encrypts.
+	Algorithm_ALGORITHM_VAULT_RSA_2048 Algorithm = 36
+	// Vault's `rsa-3072`, which both signs and encrypts.
+	Algorithm_ALGORITHM_VAULT_RSA_3072 Algorithm = 37
+	// Vault's `rsa-4096`, which both signs and encrypts.
+	Algorithm_ALGORITHM_VAULT_RSA_4096 Algorithm = 38
 )
 
 // Enum value maps for Algorithm.
@@ -123,6 +145,17 @@ var (
 		25: "ALGORITHM_ML_DSA_44",
 		26: "ALGORITHM_ML_DSA_65",
 		27: "ALGORITHM_ML_DSA_87",
+		28: "ALGORITHM_VAULT_AES_128_GCM",
+		29: "ALGORITHM_VAULT_AES_256_GCM",
+		30: "ALGORITHM_VAULT_CHACHA20_POLY1305",
+		31: "ALGORITHM_VAULT_HMAC",
+		32: "ALGORITHM_VAULT_ED25519",
+		33: "ALGORITHM_VAULT_ECDSA_P256",
+		34: "ALGORITHM_VAULT_ECDSA_P384",
+		35: "ALGORITHM_VAULT_ECDSA_P521",
+		36: "ALGORITHM_VAULT_RSA_2048",
+		37: "ALGORITHM_VAULT_RSA_3072",
+		38: "ALGORITHM_VAULT_RSA_4096",
 	}
 	Algorithm_value = map[string]int32{
 		"ALGORITHM_UNSPECIFIED":                   0,
@@ -153,6 +186,17 @@ var (
 		"ALGORITHM_ML_DSA_44":                     25,
 		"ALGORITHM_ML_DSA_65":                     26,
 		"ALGORITHM_ML_DSA_87":                     27,
+		"ALGORITHM_VAULT_AES_128_GCM":             28,
+		"ALGORITHM_VAULT_AES_256_GCM":             29,
+		"ALGORITHM_VAULT_CHACHA20_POLY1305":       30,
+		"ALGORITHM_VAULT_HMAC":                    31,
+		"ALGORITHM_VAULT_ED25519":                 32,
+		"ALGORITHM_VAULT_ECDSA_P256":              33,
+		"ALGORITHM_VAULT_ECDSA_P384":              34,
+		"ALGORITHM_VAULT_ECDSA_P521":              35,
+		"ALGORITHM_VAULT_RSA_2048":                36,
+		"ALGORITHM_VAULT_RSA_3072":                37,
+		"ALGORITHM_VAULT_RSA_4096":                38,
 	}
 )
 
@@ -260,6 +304,59 @@ func (Purpose) EnumDescriptor() ([]byte, []int) {
 	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{1}
 }
 
+// How a key with a VAULT algorithm uses the context of a request (docs/spec/keys.md).
+type Derivation int32
+
+const (
+	// The key is used directly, and takes no context.
+	Derivation_DERIVATION_UNSPECIFIED Derivation = 0
+	// Each context has its own key. For symmetric encryption and Ed25519.
+	Derivation_DERIVATION_DERIVED Derivation = 1
+	// Like DERIVED, and equal plaintexts have equal ciphertexts. For symmetric encryption.
+	Derivation_DERIVATION_CONVERGENT Derivation = 2
+)
+
+// Enum value maps for Derivation.
+var (
+	Derivation_name = map[int32]string{
+		0: "DERIVATION_UNSPECIFIED",
+		1: "DERIVATION_DERIVED",
+		2: "DERIVATION_CONVERGENT",
+	}
+	Derivation_value = map[string]int32{
+		"DERIVATION_UNSPECIFIED": 0,
+		"DERIVATION_DERIVED":     1,
+		"DERIVATION_CONVERGENT":  2,
+	}
+)
+
+func (x Derivation) Enum() *Derivation {
+	p := new(Derivation)
+	*p = x
+	return p
+}
+
+func (x Derivation) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (Derivation) Descriptor() protoreflect.EnumDescriptor {
+	return file_chancery_kms_v1_kms_proto_enumTypes[2].Descriptor()
+}
+
+func (Derivation) Type() protoreflect.EnumType {
+	return &file_chancery_kms_v1_kms_proto_enumTypes[2]
+}
+
+func (x Derivation) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use Derivation.Descriptor instead.
+func (Derivation) EnumDescriptor() ([]byte, []int) {
+	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{2}
+}
+
 // The format of the values that an FF1 key masks (docs/spec/masking.md).
 type MaskingTemplate int32
 
@@ -309,11 +406,11 @@ func (x MaskingTemplate) String() string {
 }
 
 func (MaskingTemplate) Descriptor() protoreflect.EnumDescriptor {
-	return file_chancery_kms_v1_kms_proto_enumTypes[2].Descriptor()
+	return file_chancery_kms_v1_kms_proto_enumTypes[3].Descriptor()
 }
 
 func (MaskingTemplate) Type() protoreflect.EnumType {
-	return &file_chancery_kms_v1_kms_proto_enumTypes[2]
+	return &file_chancery_kms_v1_kms_proto_enumTypes[3]
 }
 
 func (x MaskingTemplate) Number() protoreflect.EnumNumber {
@@ -322,7 +419,7 @@ func (x MaskingTemplate) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use MaskingTemplate.Descriptor instead.
 func (MaskingTemplate) EnumDescriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{2}
+	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{3}
 }
 
 // The source of a version's key material.
@@ -362,11 +459,11 @@ func (x Origin) String() string {
 }
 
 func (Origin) Descriptor() protoreflect.EnumDescriptor {
-	return file_chancery_kms_v1_kms_proto_enumTypes[3].Descriptor()
+	return file_chancery_kms_v1_kms_proto_enumTypes[4].Descriptor()
 }
 
 func (Origin) Type() protoreflect.EnumType {
-	return &file_chancery_kms_v1_kms_proto_enumTypes[3]
+	return &file_chancery_kms_v1_kms_proto_enumTypes[4]
 }
 
 func (x Origin) Number() protoreflect.EnumNumber {
@@ -375,7 +472,7 @@ func (x Origin) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Origin.Descriptor instead.
 func (Origin) EnumDescriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{3}
+	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{4}
 }
 
 // The encoding of key material before it is wrapped.
@@ -390,6 +487,9 @@ const (
 	KeyFormat_KEY_FORMAT_PKCS8 KeyFormat = 2
 	// A JSON Web Key (RFC 7517) that includes the private members.
 	KeyFormat_KEY_FORMAT_JWK KeyFormat = 3
+	// Numbered versions of a key with a VAULT algorithm, with their HMAC keys (docs/spec/import.md). Their numbers must
+	// be higher than those that the key already has, and the last becomes the primary version.
+	KeyFormat_KEY_FORMAT_VAULT_VERSIONS KeyFormat = 4
 )
 
 // Enum value maps for KeyFormat.
@@ -399,12 +499,14 @@ var (
 		1: "KEY_FORMAT_RAW",
 		2: "KEY_FORMAT_PKCS8",
 		3: "KEY_FORMAT_JWK",
+		4: "KEY_FORMAT_VAULT_VERSIONS",
 	}
 	KeyFormat_value = map[string]int32{
-		"KEY_FORMAT_UNSPECIFIED": 0,
-		"KEY_FORMAT_RAW":         1,
-		"KEY_FORMAT_PKCS8":       2,
-		"KEY_FORMAT_JWK":         3,
+		"KEY_FORMAT_UNSPECIFIED":    0,
+		"KEY_FORMAT_RAW":            1,
+		"KEY_FORMAT_PKCS8":          2,
+		"KEY_FORMAT_JWK":            3,
+		"KEY_FORMAT_VAULT_VERSIONS": 4,
 	}
 )
 
@@ -419,11 +521,11 @@ func (x KeyFormat) String() string {
 }
 
 func (KeyFormat) Descriptor() protoreflect.EnumDescriptor {
-	return file_chancery_kms_v1_kms_proto_enumTypes[4].Descriptor()
+	return file_chancery_kms_v1_kms_proto_enumTypes[5].Descriptor()
 }
 
 func (KeyFormat) Type() protoreflect.EnumType {
-	return &file_chancery_kms_v1_kms_proto_enumTypes[4]
+	return &file_chancery_kms_v1_kms_proto_enumTypes[5]
 }
 
 func (x KeyFormat) Number() protoreflect.EnumNumber {
@@ -432,7 +534,7 @@ func (x KeyFormat) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use KeyFormat.Descriptor instead.
 func (KeyFormat) EnumDescriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{4}
+	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{5}
 }
 
 // The lifecycle state of a key version.
@@ -485,11 +587,11 @@ func (x VersionState) String() string {
 }
 
 func (VersionState) Descriptor() protoreflect.EnumDescriptor {
-	return file_chancery_kms_v1_kms_proto_enumTypes[5].Descriptor()
+	return file_chancery_kms_v1_kms_proto_enumTypes[6].Descriptor()
 }
 
 func (VersionState) Type() protoreflect.EnumType {
-	return &file_chancery_kms_v1_kms_proto_enumTypes[5]
+	return &file_chancery_kms_v1_kms_proto_enumTypes[6]
 }
 
 func (x VersionState) Number() protoreflect.EnumNumber {
@@ -498,7 +600,7 @@ func (x VersionState) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use VersionState.Descriptor instead.
 func (VersionState) EnumDescriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{5}
+	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{6}
 }
 
 // The reason why a key version was created.
@@ -550,11 +652,11 @@ func (x RotationCause) String() string {
 }
 
 func (RotationCause) Descriptor() protoreflect.EnumDescriptor {
-	return file_chancery_kms_v1_kms_proto_enumTypes[6].Descriptor()
+	return file_chancery_kms_v1_kms_proto_enumTypes[7].Descriptor()
 }
 
 func (RotationCause) Type() protoreflect.EnumType {
-	return &file_chancery_kms_v1_kms_proto_enumTypes[6]
+	return &file_chancery_kms_v1_kms_proto_enumTypes[7]
 }
 
 func (x RotationCause) Number() protoreflect.EnumNumber {
@@ -563,7 +665,7 @@ func (x RotationCause) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use RotationCause.Descriptor instead.
 func (RotationCause) EnumDescriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{6}
+	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{7}
 }
 
 // Whether a node has erased destroyed key material from its disk.
@@ -607,11 +709,11 @@ func (x ErasureState) String() string {
 }
 
 func (ErasureState) Descriptor() protoreflect.EnumDescriptor {
-	return file_chancery_kms_v1_kms_proto_enumTypes[7].Descriptor()
+	return file_chancery_kms_v1_kms_proto_enumTypes[8].Descriptor()
 }
 
 func (ErasureState) Type() protoreflect.EnumType {
-	return &file_chancery_kms_v1_kms_proto_enumTypes[7]
+	return &file_chancery_kms_v1_kms_proto_enumTypes[8]
 }
 
 func (x ErasureState) Number() protoreflect.EnumNumber {
@@ -620,7 +722,7 @@ func (x ErasureState) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use ErasureState.Descriptor instead.
 func (ErasureState) EnumDescriptor() ([]byte, []int) {
-	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{7}
+	return file_chancery_kms_v1_kms_proto_rawDescGZIP(), []int{8}
 }
 
 // A named cryptographic key with one or more versions.
@@ -681,9 +783,17 @@ type Key struct {
 	// State of the primary version. That version can be used only if it is ENABLED and `enabled` is true.
 	PrimaryState VersionState `protobuf:"varint,26,opt,name=primary_state,json=primaryState,proto3,enum=chancery.kms.v1.VersionState" json:"primary_state,omitempty"`
 	// How the key masks values. Set only for masking keys. Immutable.
-	Masking       *MaskingSettings `protobuf:"bytes,27,opt,name=masking,proto3" json:"masking,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Masking *MaskingSettings `protobuf:"bytes,27,opt,name=masking,proto3" json:"masking,omitempty"`
+	// The key's name in the Vault-compatible API, with the path of its mount, such as `transit/Orders_v1`.
+	VaultName string `protobuf:"bytes,28,opt,name=vault_name,json=vaultName,proto3" json:"vault_name,omitempty"`
+	// Whether each operation uses a key that is derived from its context. Immutable.
+	Derivation Derivation `protobuf:"varint,29,opt,name=derivation,proto3,enum=chancery.kms.v1.Derivation" json:"derivation,omitempty"`
+	// Lowest version that a request may choose for encrypting, signing or computing a MAC. Zero means no minimum.
+	MinEncryptionVersion uint32 `protobuf:"varint,30,opt,name=min_encryption_version,json=minEncryptionVersion,proto3" json:"min_encryption_version,omitempty"`
+	// If true, the key gets new versions only by import, or after a node was compromised.
+	RotationPaused bool `protobuf:"varint,31,opt,name=rotation_paused,json=rotationPaused,proto3" json:"rotation_paused,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *Key) Reset() {
@@ -903,6 +1013,34 @@ func (x *Key) GetMasking() *MaskingSettings {
 		return x.Masking
 	}
 	return nil
+}
+
+func (x *Key) GetVaultName() string {
+	if x != nil {
+		return x.VaultName
+	}
+	return ""
+}
+
+func (x *Key) GetDerivation() Derivation {
+	if x != nil {
+		return x.Derivation
+	}
+	return Derivation_DERIVATION_UNSPECIFIED
+}
+
+func (x *Key) GetMinEncryptionVersion() uint32 {
+	if x != nil {
+		return x.MinEncryptionVersion
+	}
+	return 0
+}
+
+func (x *Key) GetRotationPaused() bool {
+	if x != nil {
+		return x.RotationPaused
+	}
+	return false
 }
 
 // How a key masks values (docs/spec/masking.md).
@@ -1659,9 +1797,15 @@ type CreateKeyRequest struct {
 	Exportable bool `protobuf:"varint,13,opt,name=exportable,proto3" json:"exportable,omitempty"`
 	// How an FF1_AES_256 or AES_256_SIV key masks values. Cannot be changed later. Masking keys cannot have a
 	// `rotation_period` or `rotate_after`.
-	Masking       *MaskingSettings `protobuf:"bytes,14,opt,name=masking,proto3" json:"masking,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Masking *MaskingSettings `protobuf:"bytes,14,opt,name=masking,proto3" json:"masking,omitempty"`
+	// See `Key.vault_name`. The mount must be a transit mount of the key's namespace.
+	VaultName string `protobuf:"bytes,15,opt,name=vault_name,json=vaultName,proto3" json:"vault_name,omitempty"`
+	// See `Key.derivation`. Only for VAULT algorithms.
+	Derivation Derivation `protobuf:"varint,16,opt,name=derivation,proto3,enum=chancery.kms.v1.Derivation" json:"derivation,omitempty"`
+	// See `Key.rotation_paused`.
+	RotationPaused bool `protobuf:"varint,17,opt,name=rotation_paused,json=rotationPaused,proto3" json:"rotation_paused,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *CreateKeyRequest) Reset() {
@@ -1792,6 +1936,27 @@ func (x *CreateKeyRequest) GetMasking() *MaskingSettings {
 	return nil
 }
 
+func (x *CreateKeyRequest) GetVaultName() string {
+	if x != nil {
+		return x.VaultName
+	}
+	return ""
+}
+
+func (x *CreateKeyRequest) GetDerivation() Derivation {
+	if x != nil {
+		return x.Derivation
+	}
+	return Derivation_DERIVATION_UNSPECIFIED
+}
+
+func (x *CreateKeyRequest) GetRotationPaused() bool {
+	if x != nil {
+		return x.RotationPaused
+	}
+	return false
+}
+
 // Key material wrapped for import with the PKCS#11 mechanism CKM_RSA_AES_KEY_WRAP (docs/spec/import.md).
 type WrappedKey struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1803,7 +1968,7 @@ type WrappedKey struct {
 	// Encoding of the key material inside the wrapping.
 	Format KeyFormat `protobuf:"varint,3,opt,name=format,proto3,enum=chancery.kms.v1.KeyFormat" json:"format,omitempty"`
 	// An ephemeral AES-256 key encrypted with RSAES-OAEP (SHA-256), followed by the key material wrapped with AES-KWP
-	// (RFC 5649) under that key. At most 16 KiB.
+	// (RFC 5649) under that key. At most 16 KiB, or 256 KiB for VAULT_VERSIONS.
 	//
 	// The value can be imported more than once, so keep it secret until the wrapping key version is disabled or
 	// destroyed.
@@ -2508,8 +2673,9 @@ type UpdateKeyRequest struct {
 	// If true, validates the request but changes nothing (AIP-163).
 	ValidateOnly bool `protobuf:"varint,5,opt,name=validate_only,json=validateOnly,proto3" json:"validate_only,omitempty"`
 	// Required. Fields to update (AIP-134): one or more of `rotation_period`, `rotation_jitter`, `rotate_after.uses`,
-	// `rotate_after.bytes`, `usage_limit.uses`, `usage_limit.bytes`, `labels`, `deletion_protection`, `waiting_period`
-	// and `min_version`. The paths `rotate_after` and `usage_limit` select both of their subfields.
+	// `rotate_after.bytes`, `usage_limit.uses`, `usage_limit.bytes`, `labels`, `deletion_protection`, `waiting_period`,
+	// `min_version`, `vault_name`, `min_encryption_version` and `rotation_paused`. The paths `rotate_after` and
+	// `usage_limit` select both of their subfields.
 	UpdateMask *fieldmaskpb.FieldMask `protobuf:"bytes,6,opt,name=update_mask,json=updateMask,proto3" json:"update_mask,omitempty"`
 	// New labels, which replace all existing labels.
 	Labels map[string]string `protobuf:"bytes,7,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
@@ -2528,9 +2694,15 @@ type UpdateKeyRequest struct {
 	UsageLimit *UsageLimits `protobuf:"bytes,13,opt,name=usage_limit,json=usageLimit,proto3" json:"usage_limit,omitempty"`
 	// If true, raises `min_version` even if an older version may have been used in the last 7 days. Otherwise that fails
 	// with VERSION_IN_USE.
-	Force         bool `protobuf:"varint,14,opt,name=force,proto3" json:"force,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Force bool `protobuf:"varint,14,opt,name=force,proto3" json:"force,omitempty"`
+	// See `Key.vault_name`. Empty removes the name.
+	VaultName string `protobuf:"bytes,15,opt,name=vault_name,json=vaultName,proto3" json:"vault_name,omitempty"`
+	// See `Key.min_encryption_version`. At most the primary version.
+	MinEncryptionVersion uint32 `protobuf:"varint,16,opt,name=min_encryption_version,json=minEncryptionVersion,proto3" json:"min_encryption_version,omitempty"`
+	// See `Key.rotation_paused`.
+	RotationPaused bool `protobuf:"varint,17,opt,name=rotation_paused,json=rotationPaused,proto3" json:"rotation_paused,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *UpdateKeyRequest) Reset() {
@@ -2657,6 +2829,27 @@ func (x *UpdateKeyRequest) GetUsageLimit() *UsageLimits {
 func (x *UpdateKeyRequest) GetForce() bool {
 	if x != nil {
 		return x.Force
+	}
+	return false
+}
+
+func (x *UpdateKeyRequest) GetVaultName() string {
+	if x != nil {
+		return x.VaultName
+	}
+	return ""
+}
+
+func (x *UpdateKeyRequest) GetMinEncryptionVersion() uint32 {
+	if x != nil {
+		return x.MinEncryptionVersion
+	}
+	return 0
+}
+
+func (x *UpdateKeyRequest) GetRotationPaused() bool {
+	if x != nil {
+		return x.RotationPaused
 	}
 	return false
 }
@@ -3089,7 +3282,10 @@ type DestroyKeyRequest struct {
 	// If true, validates the request but changes nothing (AIP-163).
 	ValidateOnly bool `protobuf:"varint,6,opt,name=validate_only,json=validateOnly,proto3" json:"validate_only,omitempty"`
 	// If true, skips the check for recent use, which otherwise fails with VERSION_IN_USE.
-	Force         bool `protobuf:"varint,7,opt,name=force,proto3" json:"force,omitempty"`
+	Force bool `protobuf:"varint,7,opt,name=force,proto3" json:"force,omitempty"`
+	// If true, disables the whole key in the same change. Otherwise it must be disabled first. Needs `force`, and is not
+	// allowed with `version` or `erase_now`.
+	Disable       bool `protobuf:"varint,8,opt,name=disable,proto3" json:"disable,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3173,15 +3369,24 @@ func (x *DestroyKeyRequest) GetForce() bool {
 	return false
 }
 
+func (x *DestroyKeyRequest) GetDisable() bool {
+	if x != nil {
+		return x.Disable
+	}
+	return false
+}
+
 // Request for `KeyService.GetPublicKey`.
 type GetPublicKeyRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Resource name of a key or alias: `namespaces/{ns}/keys/{key}` or `namespaces/{ns}/aliases/{alias}`.
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	// Version whose public key to return. Zero selects the primary version.
-	Version       uint32 `protobuf:"varint,2,opt,name=version,proto3" json:"version,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Version uint32 `protobuf:"varint,2,opt,name=version,proto3" json:"version,omitempty"`
+	// Required for a derived key, and not allowed for others: the context from which the key pair is derived.
+	DerivationContext []byte `protobuf:"bytes,3,opt,name=derivation_context,json=derivationContext,proto3" json:"derivation_context,omitempty"`
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
 }
 
 func (x *GetPublicKeyRequest) Reset() {
@@ -3226,6 +3431,13 @@ func (x *GetPublicKeyRequest) GetVersion() uint32 {
 		return x.Version
 	}
 	return 0
+}
+
+func (x *GetPublicKeyRequest) GetDerivationContext() []byte {
+	if x != nil {
+		return x.DerivationContext
+	}
+	return nil
 }
 
 // The public key of an asymmetric key version.
@@ -3855,7 +4067,7 @@ var File_chancery_kms_v1_kms_proto protoreflect.FileDescriptor
 
 const file_chancery_kms_v1_kms_proto_rawDesc = "" +
 	"\n" +
-	"\x19chancery/kms/v1/kms.proto\x12\x0fchancery.kms.v1\x1a\x1egoogle/protobuf/duration.proto\x1a google/protobuf/field_mask.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xf9\v\n" +
+	"\x19chancery/kms/v1/kms.proto\x12\x0fchancery.kms.v1\x1a\x1egoogle/protobuf/duration.proto\x1a google/protobuf/field_mask.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xb4\r\n" +
 	"\x03Key\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x128\n" +
 	"\talgorithm\x18\x02 \x01(\x0e2\x1a.chancery.kms.v1.AlgorithmR\talgorithm\x12;\n" +
@@ -3890,7 +4102,14 @@ const file_chancery_kms_v1_kms_proto_rawDesc = "" +
 	"\vcheck_value\x18\x19 \x01(\tR\n" +
 	"checkValue\x12B\n" +
 	"\rprimary_state\x18\x1a \x01(\x0e2\x1d.chancery.kms.v1.VersionStateR\fprimaryState\x12:\n" +
-	"\amasking\x18\x1b \x01(\v2 .chancery.kms.v1.MaskingSettingsR\amasking\x1a9\n" +
+	"\amasking\x18\x1b \x01(\v2 .chancery.kms.v1.MaskingSettingsR\amasking\x12\x1d\n" +
+	"\n" +
+	"vault_name\x18\x1c \x01(\tR\tvaultName\x12;\n" +
+	"\n" +
+	"derivation\x18\x1d \x01(\x0e2\x1b.chancery.kms.v1.DerivationR\n" +
+	"derivation\x124\n" +
+	"\x16min_encryption_version\x18\x1e \x01(\rR\x14minEncryptionVersion\x12'\n" +
+	"\x0frotation_paused\x18\x1f \x01(\bR\x0erotationPaused\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xe4\x01\n" +
@@ -3958,7 +4177,7 @@ const file_chancery_kms_v1_kms_proto_rawDesc = "" +
 	"\x11last_protect_time\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\x0flastProtectTime\x12F\n" +
 	"\x11last_process_time\x18\x06 \x01(\v2\x1a.google.protobuf.TimestampR\x0flastProcessTime\x12B\n" +
 	"\x0fidle_start_time\x18\a \x01(\v2\x1a.google.protobuf.TimestampR\ridleStartTime\x12>\n" +
-	"\ridle_end_time\x18\b \x01(\v2\x1a.google.protobuf.TimestampR\vidleEndTime\"\x98\x06\n" +
+	"\ridle_end_time\x18\b \x01(\v2\x1a.google.protobuf.TimestampR\vidleEndTime\"\x9d\a\n" +
 	"\x10CreateKeyRequest\x12\x16\n" +
 	"\x06parent\x18\x01 \x01(\tR\x06parent\x12\x15\n" +
 	"\x06key_id\x18\x02 \x01(\tR\x05keyId\x128\n" +
@@ -3978,7 +4197,13 @@ const file_chancery_kms_v1_kms_proto_rawDesc = "" +
 	"\n" +
 	"exportable\x18\r \x01(\bR\n" +
 	"exportable\x12:\n" +
-	"\amasking\x18\x0e \x01(\v2 .chancery.kms.v1.MaskingSettingsR\amasking\x1a9\n" +
+	"\amasking\x18\x0e \x01(\v2 .chancery.kms.v1.MaskingSettingsR\amasking\x12\x1d\n" +
+	"\n" +
+	"vault_name\x18\x0f \x01(\tR\tvaultName\x12;\n" +
+	"\n" +
+	"derivation\x18\x10 \x01(\x0e2\x1b.chancery.kms.v1.DerivationR\n" +
+	"derivation\x12'\n" +
+	"\x0frotation_paused\x18\x11 \x01(\bR\x0erotationPaused\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xb4\x01\n" +
@@ -4037,7 +4262,7 @@ const file_chancery_kms_v1_kms_proto_rawDesc = "" +
 	"\x06filter\x18\x04 \x01(\tR\x06filter\"z\n" +
 	"\x17ListKeyVersionsResponse\x127\n" +
 	"\bversions\x18\x01 \x03(\v2\x1b.chancery.kms.v1.KeyVersionR\bversions\x12&\n" +
-	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\"\xef\x05\n" +
+	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\"\xed\x06\n" +
 	"\x10UpdateKeyRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12B\n" +
 	"\x0frotation_period\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x0erotationPeriod\x12\x12\n" +
@@ -4057,7 +4282,11 @@ const file_chancery_kms_v1_kms_proto_rawDesc = "" +
 	"\frotate_after\x18\f \x01(\v2\x1c.chancery.kms.v1.UsageLimitsR\vrotateAfter\x12=\n" +
 	"\vusage_limit\x18\r \x01(\v2\x1c.chancery.kms.v1.UsageLimitsR\n" +
 	"usageLimit\x12\x14\n" +
-	"\x05force\x18\x0e \x01(\bR\x05force\x1a9\n" +
+	"\x05force\x18\x0e \x01(\bR\x05force\x12\x1d\n" +
+	"\n" +
+	"vault_name\x18\x0f \x01(\tR\tvaultName\x124\n" +
+	"\x16min_encryption_version\x18\x10 \x01(\rR\x14minEncryptionVersion\x12'\n" +
+	"\x0frotation_paused\x18\x11 \x01(\bR\x0erotationPaused\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x9d\x01\n" +
@@ -4096,7 +4325,7 @@ const file_chancery_kms_v1_kms_proto_rawDesc = "" +
 	"\x04etag\x18\x03 \x01(\tR\x04etag\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x04 \x01(\tR\trequestId\x12#\n" +
-	"\rvalidate_only\x18\x05 \x01(\bR\fvalidateOnly\"\xcc\x01\n" +
+	"\rvalidate_only\x18\x05 \x01(\bR\fvalidateOnly\"\xe6\x01\n" +
 	"\x11DestroyKeyRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\rR\aversion\x12\x1b\n" +
@@ -4105,10 +4334,12 @@ const file_chancery_kms_v1_kms_proto_rawDesc = "" +
 	"\n" +
 	"request_id\x18\x05 \x01(\tR\trequestId\x12#\n" +
 	"\rvalidate_only\x18\x06 \x01(\bR\fvalidateOnly\x12\x14\n" +
-	"\x05force\x18\a \x01(\bR\x05force\"C\n" +
+	"\x05force\x18\a \x01(\bR\x05force\x12\x18\n" +
+	"\adisable\x18\b \x01(\bR\adisable\"r\n" +
 	"\x13GetPublicKeyRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
-	"\aversion\x18\x02 \x01(\rR\aversion\"\xde\x01\n" +
+	"\aversion\x18\x02 \x01(\rR\aversion\x12-\n" +
+	"\x12derivation_context\x18\x03 \x01(\fR\x11derivationContext\"\xde\x01\n" +
 	"\tPublicKey\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\rR\aversion\x128\n" +
@@ -4154,7 +4385,7 @@ const file_chancery_kms_v1_kms_proto_rawDesc = "" +
 	"\x06filter\x18\x04 \x01(\tR\x06filter\"o\n" +
 	"\x13ListAliasesResponse\x120\n" +
 	"\aaliases\x18\x01 \x03(\v2\x16.chancery.kms.v1.AliasR\aaliases\x12&\n" +
-	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken*\xa5\a\n" +
+	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken*\xff\t\n" +
 	"\tAlgorithm\x12\x19\n" +
 	"\x15ALGORITHM_UNSPECIFIED\x10\x00\x12\x19\n" +
 	"\x15ALGORITHM_AES_256_GCM\x10\x01\x12\x1f\n" +
@@ -4184,7 +4415,18 @@ const file_chancery_kms_v1_kms_proto_rawDesc = "" +
 	"\x1cALGORITHM_HMAC_SHA_256_TOKEN\x10\x18\x12\x17\n" +
 	"\x13ALGORITHM_ML_DSA_44\x10\x19\x12\x17\n" +
 	"\x13ALGORITHM_ML_DSA_65\x10\x1a\x12\x17\n" +
-	"\x13ALGORITHM_ML_DSA_87\x10\x1b*\x87\x02\n" +
+	"\x13ALGORITHM_ML_DSA_87\x10\x1b\x12\x1f\n" +
+	"\x1bALGORITHM_VAULT_AES_128_GCM\x10\x1c\x12\x1f\n" +
+	"\x1bALGORITHM_VAULT_AES_256_GCM\x10\x1d\x12%\n" +
+	"!ALGORITHM_VAULT_CHACHA20_POLY1305\x10\x1e\x12\x18\n" +
+	"\x14ALGORITHM_VAULT_HMAC\x10\x1f\x12\x1b\n" +
+	"\x17ALGORITHM_VAULT_ED25519\x10 \x12\x1e\n" +
+	"\x1aALGORITHM_VAULT_ECDSA_P256\x10!\x12\x1e\n" +
+	"\x1aALGORITHM_VAULT_ECDSA_P384\x10\"\x12\x1e\n" +
+	"\x1aALGORITHM_VAULT_ECDSA_P521\x10#\x12\x1c\n" +
+	"\x18ALGORITHM_VAULT_RSA_2048\x10$\x12\x1c\n" +
+	"\x18ALGORITHM_VAULT_RSA_3072\x10%\x12\x1c\n" +
+	"\x18ALGORITHM_VAULT_RSA_4096\x10&*\x87\x02\n" +
 	"\aPurpose\x12\x17\n" +
 	"\x13PURPOSE_UNSPECIFIED\x10\x00\x12\x1b\n" +
 	"\x17PURPOSE_ENCRYPT_DECRYPT\x10\x01\x12\x0f\n" +
@@ -4194,7 +4436,12 @@ const file_chancery_kms_v1_kms_proto_rawDesc = "" +
 	"\x0ePURPOSE_IMPORT\x10\x05\x12(\n" +
 	"$PURPOSE_FORMAT_PRESERVING_ENCRYPTION\x10\x06\x12$\n" +
 	" PURPOSE_DETERMINISTIC_ENCRYPTION\x10\a\x12\x18\n" +
-	"\x14PURPOSE_TOKENIZATION\x10\b*\xd4\x01\n" +
+	"\x14PURPOSE_TOKENIZATION\x10\b*[\n" +
+	"\n" +
+	"Derivation\x12\x1a\n" +
+	"\x16DERIVATION_UNSPECIFIED\x10\x00\x12\x16\n" +
+	"\x12DERIVATION_DERIVED\x10\x01\x12\x19\n" +
+	"\x15DERIVATION_CONVERGENT\x10\x02*\xd4\x01\n" +
 	"\x0fMaskingTemplate\x12 \n" +
 	"\x1cMASKING_TEMPLATE_UNSPECIFIED\x10\x00\x12 \n" +
 	"\x1cMASKING_TEMPLATE_CARD_NUMBER\x10\x01\x12\x1b\n" +
@@ -4205,12 +4452,13 @@ const file_chancery_kms_v1_kms_proto_rawDesc = "" +
 	"\x06Origin\x12\x16\n" +
 	"\x12ORIGIN_UNSPECIFIED\x10\x00\x12\x14\n" +
 	"\x10ORIGIN_GENERATED\x10\x01\x12\x13\n" +
-	"\x0fORIGIN_IMPORTED\x10\x02*e\n" +
+	"\x0fORIGIN_IMPORTED\x10\x02*\x84\x01\n" +
 	"\tKeyFormat\x12\x1a\n" +
 	"\x16KEY_FORMAT_UNSPECIFIED\x10\x00\x12\x12\n" +
 	"\x0eKEY_FORMAT_RAW\x10\x01\x12\x14\n" +
 	"\x10KEY_FORMAT_PKCS8\x10\x02\x12\x12\n" +
-	"\x0eKEY_FORMAT_JWK\x10\x03*\xc4\x01\n" +
+	"\x0eKEY_FORMAT_JWK\x10\x03\x12\x1d\n" +
+	"\x19KEY_FORMAT_VAULT_VERSIONS\x10\x04*\xc4\x01\n" +
 	"\fVersionState\x12\x1d\n" +
 	"\x19VERSION_STATE_UNSPECIFIED\x10\x00\x12\x19\n" +
 	"\x15VERSION_STATE_ENABLED\x10\x01\x12\x1a\n" +
@@ -4268,174 +4516,177 @@ func file_chancery_kms_v1_kms_proto_rawDescGZIP() []byte {
 	return file_chancery_kms_v1_kms_proto_rawDescData
 }
 
-var file_chancery_kms_v1_kms_proto_enumTypes = make([]protoimpl.EnumInfo, 8)
+var file_chancery_kms_v1_kms_proto_enumTypes = make([]protoimpl.EnumInfo, 9)
 var file_chancery_kms_v1_kms_proto_msgTypes = make([]protoimpl.MessageInfo, 40)
 var file_chancery_kms_v1_kms_proto_goTypes = []any{
 	(Algorithm)(0),                    // 0: chancery.kms.v1.Algorithm
 	(Purpose)(0),                      // 1: chancery.kms.v1.Purpose
-	(MaskingTemplate)(0),              // 2: chancery.kms.v1.MaskingTemplate
-	(Origin)(0),                       // 3: chancery.kms.v1.Origin
-	(KeyFormat)(0),                    // 4: chancery.kms.v1.KeyFormat
-	(VersionState)(0),                 // 5: chancery.kms.v1.VersionState
-	(RotationCause)(0),                // 6: chancery.kms.v1.RotationCause
-	(ErasureState)(0),                 // 7: chancery.kms.v1.ErasureState
-	(*Key)(nil),                       // 8: chancery.kms.v1.Key
-	(*MaskingSettings)(nil),           // 9: chancery.kms.v1.MaskingSettings
-	(*UsageLimits)(nil),               // 10: chancery.kms.v1.UsageLimits
-	(*Usage)(nil),                     // 11: chancery.kms.v1.Usage
-	(*RotationForecast)(nil),          // 12: chancery.kms.v1.RotationForecast
-	(*DestructionReceipt)(nil),        // 13: chancery.kms.v1.DestructionReceipt
-	(*NodeErasure)(nil),               // 14: chancery.kms.v1.NodeErasure
-	(*KeyVersion)(nil),                // 15: chancery.kms.v1.KeyVersion
-	(*VersionActivity)(nil),           // 16: chancery.kms.v1.VersionActivity
-	(*CreateKeyRequest)(nil),          // 17: chancery.kms.v1.CreateKeyRequest
-	(*WrappedKey)(nil),                // 18: chancery.kms.v1.WrappedKey
-	(*ImportKeyRequest)(nil),          // 19: chancery.kms.v1.ImportKeyRequest
-	(*ImportKeyVersionRequest)(nil),   // 20: chancery.kms.v1.ImportKeyVersionRequest
-	(*ExportKeyVersionRequest)(nil),   // 21: chancery.kms.v1.ExportKeyVersionRequest
-	(*ExportKeyVersionResponse)(nil),  // 22: chancery.kms.v1.ExportKeyVersionResponse
-	(*ListKeysRequest)(nil),           // 23: chancery.kms.v1.ListKeysRequest
-	(*ListKeysResponse)(nil),          // 24: chancery.kms.v1.ListKeysResponse
-	(*GetKeyRequest)(nil),             // 25: chancery.kms.v1.GetKeyRequest
-	(*ListKeyVersionsRequest)(nil),    // 26: chancery.kms.v1.ListKeyVersionsRequest
-	(*ListKeyVersionsResponse)(nil),   // 27: chancery.kms.v1.ListKeyVersionsResponse
-	(*UpdateKeyRequest)(nil),          // 28: chancery.kms.v1.UpdateKeyRequest
-	(*RotateKeyRequest)(nil),          // 29: chancery.kms.v1.RotateKeyRequest
-	(*ActivateKeyVersionRequest)(nil), // 30: chancery.kms.v1.ActivateKeyVersionRequest
-	(*RestoreKeyRequest)(nil),         // 31: chancery.kms.v1.RestoreKeyRequest
-	(*EnableKeyRequest)(nil),          // 32: chancery.kms.v1.EnableKeyRequest
-	(*DisableKeyRequest)(nil),         // 33: chancery.kms.v1.DisableKeyRequest
-	(*DestroyKeyRequest)(nil),         // 34: chancery.kms.v1.DestroyKeyRequest
-	(*GetPublicKeyRequest)(nil),       // 35: chancery.kms.v1.GetPublicKeyRequest
-	(*PublicKey)(nil),                 // 36: chancery.kms.v1.PublicKey
-	(*Alias)(nil),                     // 37: chancery.kms.v1.Alias
-	(*CreateAliasRequest)(nil),        // 38: chancery.kms.v1.CreateAliasRequest
-	(*UpdateAliasRequest)(nil),        // 39: chancery.kms.v1.UpdateAliasRequest
-	(*DeleteAliasRequest)(nil),        // 40: chancery.kms.v1.DeleteAliasRequest
-	(*DeleteAliasResponse)(nil),       // 41: chancery.kms.v1.DeleteAliasResponse
-	(*GetAliasRequest)(nil),           // 42: chancery.kms.v1.GetAliasRequest
-	(*ListAliasesRequest)(nil),        // 43: chancery.kms.v1.ListAliasesRequest
-	(*ListAliasesResponse)(nil),       // 44: chancery.kms.v1.ListAliasesResponse
-	nil,                               // 45: chancery.kms.v1.Key.LabelsEntry
-	nil,                               // 46: chancery.kms.v1.CreateKeyRequest.LabelsEntry
-	nil,                               // 47: chancery.kms.v1.UpdateKeyRequest.LabelsEntry
-	(*timestamppb.Timestamp)(nil),     // 48: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),       // 49: google.protobuf.Duration
-	(*fieldmaskpb.FieldMask)(nil),     // 50: google.protobuf.FieldMask
+	(Derivation)(0),                   // 2: chancery.kms.v1.Derivation
+	(MaskingTemplate)(0),              // 3: chancery.kms.v1.MaskingTemplate
+	(Origin)(0),                       // 4: chancery.kms.v1.Origin
+	(KeyFormat)(0),                    // 5: chancery.kms.v1.KeyFormat
+	(VersionState)(0),                 // 6: chancery.kms.v1.VersionState
+	(RotationCause)(0),                // 7: chancery.kms.v1.RotationCause
+	(ErasureState)(0),                 // 8: chancery.kms.v1.ErasureState
+	(*Key)(nil),                       // 9: chancery.kms.v1.Key
+	(*MaskingSettings)(nil),           // 10: chancery.kms.v1.MaskingSettings
+	(*UsageLimits)(nil),               // 11: chancery.kms.v1.UsageLimits
+	(*Usage)(nil),                     // 12: chancery.kms.v1.Usage
+	(*RotationForecast)(nil),          // 13: chancery.kms.v1.RotationForecast
+	(*DestructionReceipt)(nil),        // 14: chancery.kms.v1.DestructionReceipt
+	(*NodeErasure)(nil),               // 15: chancery.kms.v1.NodeErasure
+	(*KeyVersion)(nil),                // 16: chancery.kms.v1.KeyVersion
+	(*VersionActivity)(nil),           // 17: chancery.kms.v1.VersionActivity
+	(*CreateKeyRequest)(nil),          // 18: chancery.kms.v1.CreateKeyRequest
+	(*WrappedKey)(nil),                // 19: chancery.kms.v1.WrappedKey
+	(*ImportKeyRequest)(nil),          // 20: chancery.kms.v1.ImportKeyRequest
+	(*ImportKeyVersionRequest)(nil),   // 21: chancery.kms.v1.ImportKeyVersionRequest
+	(*ExportKeyVersionRequest)(nil),   // 22: chancery.kms.v1.ExportKeyVersionRequest
+	(*ExportKeyVersionResponse)(nil),  // 23: chancery.kms.v1.ExportKeyVersionResponse
+	(*ListKeysRequest)(nil),           // 24: chancery.kms.v1.ListKeysRequest
+	(*ListKeysResponse)(nil),          // 25: chancery.kms.v1.ListKeysResponse
+	(*GetKeyRequest)(nil),             // 26: chancery.kms.v1.GetKeyRequest
+	(*ListKeyVersionsRequest)(nil),    // 27: chancery.kms.v1.ListKeyVersionsRequest
+	(*ListKeyVersionsResponse)(nil),   // 28: chancery.kms.v1.ListKeyVersionsResponse
+	(*UpdateKeyRequest)(nil),          // 29: chancery.kms.v1.UpdateKeyRequest
+	(*RotateKeyRequest)(nil),          // 30: chancery.kms.v1.RotateKeyRequest
+	(*ActivateKeyVersionRequest)(nil), // 31: chancery.kms.v1.ActivateKeyVersionRequest
+	(*RestoreKeyRequest)(nil),         // 32: chancery.kms.v1.RestoreKeyRequest
+	(*EnableKeyRequest)(nil),          // 33: chancery.kms.v1.EnableKeyRequest
+	(*DisableKeyRequest)(nil),         // 34: chancery.kms.v1.DisableKeyRequest
+	(*DestroyKeyRequest)(nil),         // 35: chancery.kms.v1.DestroyKeyRequest
+	(*GetPublicKeyRequest)(nil),       // 36: chancery.kms.v1.GetPublicKeyRequest
+	(*PublicKey)(nil),                 // 37: chancery.kms.v1.PublicKey
+	(*Alias)(nil),                     // 38: chancery.kms.v1.Alias
+	(*CreateAliasRequest)(nil),        // 39: chancery.kms.v1.CreateAliasRequest
+	(*UpdateAliasRequest)(nil),        // 40: chancery.kms.v1.UpdateAliasRequest
+	(*DeleteAliasRequest)(nil),        // 41: chancery.kms.v1.DeleteAliasRequest
+	(*DeleteAliasResponse)(nil),       // 42: chancery.kms.v1.DeleteAliasResponse
+	(*GetAliasRequest)(nil),           // 43: chancery.kms.v1.GetAliasRequest
+	(*ListAliasesRequest)(nil),        // 44: chancery.kms.v1.ListAliasesRequest
+	(*ListAliasesResponse)(nil),       // 45: chancery.kms.v1.ListAliasesResponse
+	nil,                               // 46: chancery.kms.v1.Key.LabelsEntry
+	nil,                               // 47: chancery.kms.v1.CreateKeyRequest.LabelsEntry
+	nil,                               // 48: chancery.kms.v1.UpdateKeyRequest.LabelsEntry
+	(*timestamppb.Timestamp)(nil),     // 49: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),       // 50: google.protobuf.Duration
+	(*fieldmaskpb.FieldMask)(nil),     // 51: google.protobuf.FieldMask
 }
 var file_chancery_kms_v1_kms_proto_depIdxs = []int32{
 	0,  // 0: chancery.kms.v1.Key.algorithm:type_name -> chancery.kms.v1.Algorithm
-	48, // 1: chancery.kms.v1.Key.create_time:type_name -> google.protobuf.Timestamp
-	49, // 2: chancery.kms.v1.Key.rotation_period:type_name -> google.protobuf.Duration
-	48, // 3: chancery.kms.v1.Key.next_rotation_time:type_name -> google.protobuf.Timestamp
-	48, // 4: chancery.kms.v1.Key.destroy_time:type_name -> google.protobuf.Timestamp
-	13, // 5: chancery.kms.v1.Key.receipts:type_name -> chancery.kms.v1.DestructionReceipt
+	49, // 1: chancery.kms.v1.Key.create_time:type_name -> google.protobuf.Timestamp
+	50, // 2: chancery.kms.v1.Key.rotation_period:type_name -> google.protobuf.Duration
+	49, // 3: chancery.kms.v1.Key.next_rotation_time:type_name -> google.protobuf.Timestamp
+	49, // 4: chancery.kms.v1.Key.destroy_time:type_name -> google.protobuf.Timestamp
+	14, // 5: chancery.kms.v1.Key.receipts:type_name -> chancery.kms.v1.DestructionReceipt
 	1,  // 6: chancery.kms.v1.Key.purpose:type_name -> chancery.kms.v1.Purpose
-	45, // 7: chancery.kms.v1.Key.labels:type_name -> chancery.kms.v1.Key.LabelsEntry
-	49, // 8: chancery.kms.v1.Key.waiting_period:type_name -> google.protobuf.Duration
-	48, // 9: chancery.kms.v1.Key.scheduled_destroy_time:type_name -> google.protobuf.Timestamp
-	15, // 10: chancery.kms.v1.Key.destroy_scheduled_versions:type_name -> chancery.kms.v1.KeyVersion
-	49, // 11: chancery.kms.v1.Key.rotation_jitter:type_name -> google.protobuf.Duration
-	10, // 12: chancery.kms.v1.Key.rotate_after:type_name -> chancery.kms.v1.UsageLimits
-	10, // 13: chancery.kms.v1.Key.usage_limit:type_name -> chancery.kms.v1.UsageLimits
-	11, // 14: chancery.kms.v1.Key.usage:type_name -> chancery.kms.v1.Usage
-	12, // 15: chancery.kms.v1.Key.rotation_forecast:type_name -> chancery.kms.v1.RotationForecast
-	5,  // 16: chancery.kms.v1.Key.primary_state:type_name -> chancery.kms.v1.VersionState
-	9,  // 17: chancery.kms.v1.Key.masking:type_name -> chancery.kms.v1.MaskingSettings
-	2,  // 18: chancery.kms.v1.MaskingSettings.template:type_name -> chancery.kms.v1.MaskingTemplate
-	48, // 19: chancery.kms.v1.Usage.start_time:type_name -> google.protobuf.Timestamp
-	48, // 20: chancery.kms.v1.RotationForecast.time:type_name -> google.protobuf.Timestamp
-	6,  // 21: chancery.kms.v1.RotationForecast.cause:type_name -> chancery.kms.v1.RotationCause
-	48, // 22: chancery.kms.v1.DestructionReceipt.destroy_time:type_name -> google.protobuf.Timestamp
-	48, // 23: chancery.kms.v1.DestructionReceipt.erase_due_time:type_name -> google.protobuf.Timestamp
-	14, // 24: chancery.kms.v1.DestructionReceipt.nodes:type_name -> chancery.kms.v1.NodeErasure
-	48, // 25: chancery.kms.v1.DestructionReceipt.backup_cutoff_time:type_name -> google.protobuf.Timestamp
-	7,  // 26: chancery.kms.v1.NodeErasure.state:type_name -> chancery.kms.v1.ErasureState
-	48, // 27: chancery.kms.v1.NodeErasure.erase_time:type_name -> google.protobuf.Timestamp
-	5,  // 28: chancery.kms.v1.KeyVersion.state:type_name -> chancery.kms.v1.VersionState
-	48, // 29: chancery.kms.v1.KeyVersion.create_time:type_name -> google.protobuf.Timestamp
-	6,  // 30: chancery.kms.v1.KeyVersion.cause:type_name -> chancery.kms.v1.RotationCause
-	48, // 31: chancery.kms.v1.KeyVersion.activate_time:type_name -> google.protobuf.Timestamp
-	48, // 32: chancery.kms.v1.KeyVersion.scheduled_destroy_time:type_name -> google.protobuf.Timestamp
-	11, // 33: chancery.kms.v1.KeyVersion.usage:type_name -> chancery.kms.v1.Usage
-	16, // 34: chancery.kms.v1.KeyVersion.activity:type_name -> chancery.kms.v1.VersionActivity
-	3,  // 35: chancery.kms.v1.KeyVersion.origin:type_name -> chancery.kms.v1.Origin
-	48, // 36: chancery.kms.v1.VersionActivity.last_protect_time:type_name -> google.protobuf.Timestamp
-	48, // 37: chancery.kms.v1.VersionActivity.last_process_time:type_name -> google.protobuf.Timestamp
-	48, // 38: chancery.kms.v1.VersionActivity.idle_start_time:type_name -> google.protobuf.Timestamp
-	48, // 39: chancery.kms.v1.VersionActivity.idle_end_time:type_name -> google.protobuf.Timestamp
-	0,  // 40: chancery.kms.v1.CreateKeyRequest.algorithm:type_name -> chancery.kms.v1.Algorithm
-	49, // 41: chancery.kms.v1.CreateKeyRequest.rotation_period:type_name -> google.protobuf.Duration
-	46, // 42: chancery.kms.v1.CreateKeyRequest.labels:type_name -> chancery.kms.v1.CreateKeyRequest.LabelsEntry
-	49, // 43: chancery.kms.v1.CreateKeyRequest.waiting_period:type_name -> google.protobuf.Duration
-	49, // 44: chancery.kms.v1.CreateKeyRequest.rotation_jitter:type_name -> google.protobuf.Duration
-	10, // 45: chancery.kms.v1.CreateKeyRequest.rotate_after:type_name -> chancery.kms.v1.UsageLimits
-	10, // 46: chancery.kms.v1.CreateKeyRequest.usage_limit:type_name -> chancery.kms.v1.UsageLimits
-	9,  // 47: chancery.kms.v1.CreateKeyRequest.masking:type_name -> chancery.kms.v1.MaskingSettings
-	4,  // 48: chancery.kms.v1.WrappedKey.format:type_name -> chancery.kms.v1.KeyFormat
-	17, // 49: chancery.kms.v1.ImportKeyRequest.key:type_name -> chancery.kms.v1.CreateKeyRequest
-	18, // 50: chancery.kms.v1.ImportKeyRequest.material:type_name -> chancery.kms.v1.WrappedKey
-	18, // 51: chancery.kms.v1.ImportKeyVersionRequest.material:type_name -> chancery.kms.v1.WrappedKey
-	4,  // 52: chancery.kms.v1.ExportKeyVersionResponse.format:type_name -> chancery.kms.v1.KeyFormat
-	0,  // 53: chancery.kms.v1.ExportKeyVersionResponse.algorithm:type_name -> chancery.kms.v1.Algorithm
-	8,  // 54: chancery.kms.v1.ListKeysResponse.keys:type_name -> chancery.kms.v1.Key
-	15, // 55: chancery.kms.v1.ListKeyVersionsResponse.versions:type_name -> chancery.kms.v1.KeyVersion
-	49, // 56: chancery.kms.v1.UpdateKeyRequest.rotation_period:type_name -> google.protobuf.Duration
-	50, // 57: chancery.kms.v1.UpdateKeyRequest.update_mask:type_name -> google.protobuf.FieldMask
-	47, // 58: chancery.kms.v1.UpdateKeyRequest.labels:type_name -> chancery.kms.v1.UpdateKeyRequest.LabelsEntry
-	49, // 59: chancery.kms.v1.UpdateKeyRequest.waiting_period:type_name -> google.protobuf.Duration
-	49, // 60: chancery.kms.v1.UpdateKeyRequest.rotation_jitter:type_name -> google.protobuf.Duration
-	10, // 61: chancery.kms.v1.UpdateKeyRequest.rotate_after:type_name -> chancery.kms.v1.UsageLimits
-	10, // 62: chancery.kms.v1.UpdateKeyRequest.usage_limit:type_name -> chancery.kms.v1.UsageLimits
-	0,  // 63: chancery.kms.v1.PublicKey.algorithm:type_name -> chancery.kms.v1.Algorithm
-	5,  // 64: chancery.kms.v1.PublicKey.state:type_name -> chancery.kms.v1.VersionState
-	48, // 65: chancery.kms.v1.Alias.create_time:type_name -> google.protobuf.Timestamp
-	37, // 66: chancery.kms.v1.ListAliasesResponse.aliases:type_name -> chancery.kms.v1.Alias
-	17, // 67: chancery.kms.v1.KeyService.CreateKey:input_type -> chancery.kms.v1.CreateKeyRequest
-	23, // 68: chancery.kms.v1.KeyService.ListKeys:input_type -> chancery.kms.v1.ListKeysRequest
-	25, // 69: chancery.kms.v1.KeyService.GetKey:input_type -> chancery.kms.v1.GetKeyRequest
-	26, // 70: chancery.kms.v1.KeyService.ListKeyVersions:input_type -> chancery.kms.v1.ListKeyVersionsRequest
-	28, // 71: chancery.kms.v1.KeyService.UpdateKey:input_type -> chancery.kms.v1.UpdateKeyRequest
-	29, // 72: chancery.kms.v1.KeyService.RotateKey:input_type -> chancery.kms.v1.RotateKeyRequest
-	32, // 73: chancery.kms.v1.KeyService.EnableKey:input_type -> chancery.kms.v1.EnableKeyRequest
-	33, // 74: chancery.kms.v1.KeyService.DisableKey:input_type -> chancery.kms.v1.DisableKeyRequest
-	34, // 75: chancery.kms.v1.KeyService.DestroyKey:input_type -> chancery.kms.v1.DestroyKeyRequest
-	35, // 76: chancery.kms.v1.KeyService.GetPublicKey:input_type -> chancery.kms.v1.GetPublicKeyRequest
-	38, // 77: chancery.kms.v1.KeyService.CreateAlias:input_type -> chancery.kms.v1.CreateAliasRequest
-	39, // 78: chancery.kms.v1.KeyService.UpdateAlias:input_type -> chancery.kms.v1.UpdateAliasRequest
-	40, // 79: chancery.kms.v1.KeyService.DeleteAlias:input_type -> chancery.kms.v1.DeleteAliasRequest
-	42, // 80: chancery.kms.v1.KeyService.GetAlias:input_type -> chancery.kms.v1.GetAliasRequest
-	43, // 81: chancery.kms.v1.KeyService.ListAliases:input_type -> chancery.kms.v1.ListAliasesRequest
-	30, // 82: chancery.kms.v1.KeyService.ActivateKeyVersion:input_type -> chancery.kms.v1.ActivateKeyVersionRequest
-	31, // 83: chancery.kms.v1.KeyService.RestoreKey:input_type -> chancery.kms.v1.RestoreKeyRequest
-	19, // 84: chancery.kms.v1.KeyService.ImportKey:input_type -> chancery.kms.v1.ImportKeyRequest
-	20, // 85: chancery.kms.v1.KeyService.ImportKeyVersion:input_type -> chancery.kms.v1.ImportKeyVersionRequest
-	21, // 86: chancery.kms.v1.KeyService.ExportKeyVersion:input_type -> chancery.kms.v1.ExportKeyVersionRequest
-	8,  // 87: chancery.kms.v1.KeyService.CreateKey:output_type -> chancery.kms.v1.Key
-	24, // 88: chancery.kms.v1.KeyService.ListKeys:output_type -> chancery.kms.v1.ListKeysResponse
-	8,  // 89: chancery.kms.v1.KeyService.GetKey:output_type -> chancery.kms.v1.Key
-	27, // 90: chancery.kms.v1.KeyService.ListKeyVersions:output_type -> chancery.kms.v1.ListKeyVersionsResponse
-	8,  // 91: chancery.kms.v1.KeyService.UpdateKey:output_type -> chancery.kms.v1.Key
-	8,  // 92: chancery.kms.v1.KeyService.RotateKey:output_type -> chancery.kms.v1.Key
-	8,  // 93: chancery.kms.v1.KeyService.EnableKey:output_type -> chancery.kms.v1.Key
-	8,  // 94: chancery.kms.v1.KeyService.DisableKey:output_type -> chancery.kms.v1.Key
-	8,  // 95: chancery.kms.v1.KeyService.DestroyKey:output_type -> chancery.kms.v1.Key
-	36, // 96: chancery.kms.v1.KeyService.GetPublicKey:output_type -> chancery.kms.v1.PublicKey
-	37, // 97: chancery.kms.v1.KeyService.CreateAlias:output_type -> chancery.kms.v1.Alias
-	37, // 98: chancery.kms.v1.KeyService.UpdateAlias:output_type -> chancery.kms.v1.Alias
-	41, // 99: chancery.kms.v1.KeyService.DeleteAlias:output_type -> chancery.kms.v1.DeleteAliasResponse
-	37, // 100: chancery.kms.v1.KeyService.GetAlias:output_type -> chancery.kms.v1.Alias
-	44, // 101: chancery.kms.v1.KeyService.ListAliases:output_type -> chancery.kms.v1.ListAliasesResponse
-	8,  // 102: chancery.kms.v1.KeyService.ActivateKeyVersion:output_type -> chancery.kms.v1.Key
-	8,  // 103: chancery.kms.v1.KeyService.RestoreKey:output_type -> chancery.kms.v1.Key
-	8,  // 104: chancery.kms.v1.KeyService.ImportKey:output_type -> chancery.kms.v1.Key
-	8,  // 105: chancery.kms.v1.KeyService.ImportKeyVersion:output_type -> chancery.kms.v1.Key
-	22, // 106: chancery.kms.v1.KeyService.ExportKeyVersion:output_type -> chancery.kms.v1.ExportKeyVersionResponse
-	87, // [87:107] is the sub-list for method output_type
-	67, // [67:87] is the sub-list for method input_type
-	67, // [67:67] is the sub-list for extension type_name
-	67, // [67:67] is the sub-list for extension extendee
-	0,  // [0:67] is the sub-list for field type_name
+	46, // 7: chancery.kms.v1.Key.labels:type_name -> chancery.kms.v1.Key.LabelsEntry
+	50, // 8: chancery.kms.v1.Key.waiting_period:type_name -> google.protobuf.Duration
+	49, // 9: chancery.kms.v1.Key.scheduled_destroy_time:type_name -> google.protobuf.Timestamp
+	16, // 10: chancery.kms.v1.Key.destroy_scheduled_versions:type_name -> chancery.kms.v1.KeyVersion
+	50, // 11: chancery.kms.v1.Key.rotation_jitter:type_name -> google.protobuf.Duration
+	11, // 12: chancery.kms.v1.Key.rotate_after:type_name -> chancery.kms.v1.UsageLimits
+	11, // 13: chancery.kms.v1.Key.usage_limit:type_name -> chancery.kms.v1.UsageLimits
+	12, // 14: chancery.kms.v1.Key.usage:type_name -> chancery.kms.v1.Usage
+	13, // 15: chancery.kms.v1.Key.rotation_forecast:type_name -> chancery.kms.v1.RotationForecast
+	6,  // 16: chancery.kms.v1.Key.primary_state:type_name -> chancery.kms.v1.VersionState
+	10, // 17: chancery.kms.v1.Key.masking:type_name -> chancery.kms.v1.MaskingSettings
+	2,  // 18: chancery.kms.v1.Key.derivation:type_name -> chancery.kms.v1.Derivation
+	3,  // 19: chancery.kms.v1.MaskingSettings.template:type_name -> chancery.kms.v1.MaskingTemplate
+	49, // 20: chancery.kms.v1.Usage.start_time:type_name -> google.protobuf.Timestamp
+	49, // 21: chancery.kms.v1.RotationForecast.time:type_name -> google.protobuf.Timestamp
+	7,  // 22: chancery.kms.v1.RotationForecast.cause:type_name -> chancery.kms.v1.RotationCause
+	49, // 23: chancery.kms.v1.DestructionReceipt.destroy_time:type_name -> google.protobuf.Timestamp
+	49, // 24: chancery.kms.v1.DestructionReceipt.erase_due_time:type_name -> google.protobuf.Timestamp
+	15, // 25: chancery.kms.v1.DestructionReceipt.nodes:type_name -> chancery.kms.v1.NodeErasure
+	49, // 26: chancery.kms.v1.DestructionReceipt.backup_cutoff_time:type_name -> google.protobuf.Timestamp
+	8,  // 27: chancery.kms.v1.NodeErasure.state:type_name -> chancery.kms.v1.ErasureState
+	49, // 28: chancery.kms.v1.NodeErasure.erase_time:type_name -> google.protobuf.Timestamp
+	6,  // 29: chancery.kms.v1.KeyVersion.state:type_name -> chancery.kms.v1.VersionState
+	49, // 30: chancery.kms.v1.KeyVersion.create_time:type_name -> google.protobuf.Timestamp
+	7,  // 31: chancery.kms.v1.KeyVersion.cause:type_name -> chancery.kms.v1.RotationCause
+	49, // 32: chancery.kms.v1.KeyVersion.activate_time:type_name -> google.protobuf.Timestamp
+	49, // 33: chancery.kms.v1.KeyVersion.scheduled_destroy_time:type_name -> google.protobuf.Timestamp
+	12, // 34: chancery.kms.v1.KeyVersion.usage:type_name -> chancery.kms.v1.Usage
+	17, // 35: chancery.kms.v1.KeyVersion.activity:type_name -> chancery.kms.v1.VersionActivity
+	4,  // 36: chancery.kms.v1.KeyVersion.origin:type_name -> chancery.kms.v1.Origin
+	49, // 37: chancery.kms.v1.VersionActivity.last_protect_time:type_name -> google.protobuf.Timestamp
+	49, // 38: chancery.kms.v1.VersionActivity.last_process_time:type_name -> google.protobuf.Timestamp
+	49, // 39: chancery.kms.v1.VersionActivity.idle_start_time:type_name -> google.protobuf.Timestamp
+	49, // 40: chancery.kms.v1.VersionActivity.idle_end_time:type_name -> google.protobuf.Timestamp
+	0,  // 41: chancery.kms.v1.CreateKeyRequest.algorithm:type_name -> chancery.kms.v1.Algorithm
+	50, // 42: chancery.kms.v1.CreateKeyRequest.rotation_period:type_name -> google.protobuf.Duration
+	47, // 43: chancery.kms.v1.CreateKeyRequest.labels:type_name -> chancery.kms.v1.CreateKeyRequest.LabelsEntry
+	50, // 44: chancery.kms.v1.CreateKeyRequest.waiting_period:type_name -> google.protobuf.Duration
+	50, // 45: chancery.kms.v1.CreateKeyRequest.rotation_jitter:type_name -> google.protobuf.Duration
+	11, // 46: chancery.kms.v1.CreateKeyRequest.rotate_after:type_name -> chancery.kms.v1.UsageLimits
+	11, // 47: chancery.kms.v1.CreateKeyRequest.usage_limit:type_name -> chancery.kms.v1.UsageLimits
+	10, // 48: chancery.kms.v1.CreateKeyRequest.masking:type_name -> chancery.kms.v1.MaskingSettings
+	2,  // 49: chancery.kms.v1.CreateKeyRequest.derivation:type_name -> chancery.kms.v1.Derivation
+	5,  // 50: chancery.kms.v1.WrappedKey.format:type_name -> chancery.kms.v1.KeyFormat
+	18, // 51: chancery.kms.v1.ImportKeyRequest.key:type_name -> chancery.kms.v1.CreateKeyRequest
+	19, // 52: chancery.kms.v1.ImportKeyRequest.material:type_name -> chancery.kms.v1.WrappedKey
+	19, // 53: chancery.kms.v1.ImportKeyVersionRequest.material:type_name -> chancery.kms.v1.WrappedKey
+	5,  // 54: chancery.kms.v1.ExportKeyVersionResponse.format:type_name -> chancery.kms.v1.KeyFormat
+	0,  // 55: chancery.kms.v1.ExportKeyVersionResponse.algorithm:type_name -> chancery.kms.v1.Algorithm
+	9,  // 56: chancery.kms.v1.ListKeysResponse.keys:type_name -> chancery.kms.v1.Key
+	16, // 57: chancery.kms.v1.ListKeyVersionsResponse.versions:type_name -> chancery.kms.v1.KeyVersion
+	50, // 58: chancery.kms.v1.UpdateKeyRequest.rotation_period:type_name -> google.protobuf.Duration
+	51, // 59: chancery.kms.v1.UpdateKeyRequest.update_mask:type_name -> google.protobuf.FieldMask
+	48, // 60: chancery.kms.v1.UpdateKeyRequest.labels:type_name -> chancery.kms.v1.UpdateKeyRequest.LabelsEntry
+	50, // 61: chancery.kms.v1.UpdateKeyRequest.waiting_period:type_name -> google.protobuf.Duration
+	50, // 62: chancery.kms.v1.UpdateKeyRequest.rotation_jitter:type_name -> google.protobuf.Duration
+	11, // 63: chancery.kms.v1.UpdateKeyRequest.rotate_after:type_name -> chancery.kms.v1.UsageLimits
+	11, // 64: chancery.kms.v1.UpdateKeyRequest.usage_limit:type_name -> chancery.kms.v1.UsageLimits
+	0,  // 65: chancery.kms.v1.PublicKey.algorithm:type_name -> chancery.kms.v1.Algorithm
+	6,  // 66: chancery.kms.v1.PublicKey.state:type_name -> chancery.kms.v1.VersionState
+	49, // 67: chancery.kms.v1.Alias.create_time:type_name -> google.protobuf.Timestamp
+	38, // 68: chancery.kms.v1.ListAliasesResponse.aliases:type_name -> chancery.kms.v1.Alias
+	18, // 69: chancery.kms.v1.KeyService.CreateKey:input_type -> chancery.kms.v1.CreateKeyRequest
+	24, // 70: chancery.kms.v1.KeyService.ListKeys:input_type -> chancery.kms.v1.ListKeysRequest
+	26, // 71: chancery.kms.v1.KeyService.GetKey:input_type -> chancery.kms.v1.GetKeyRequest
+	27, // 72: chancery.kms.v1.KeyService.ListKeyVersions:input_type -> chancery.kms.v1.ListKeyVersionsRequest
+	29, // 73: chancery.kms.v1.KeyService.UpdateKey:input_type -> chancery.kms.v1.UpdateKeyRequest
+	30, // 74: chancery.kms.v1.KeyService.RotateKey:input_type -> chancery.kms.v1.RotateKeyRequest
+	33, // 75: chancery.kms.v1.KeyService.EnableKey:input_type -> chancery.kms.v1.EnableKeyRequest
+	34, // 76: chancery.kms.v1.KeyService.DisableKey:input_type -> chancery.kms.v1.DisableKeyRequest
+	35, // 77: chancery.kms.v1.KeyService.DestroyKey:input_type -> chancery.kms.v1.DestroyKeyRequest
+	36, // 78: chancery.kms.v1.KeyService.GetPublicKey:input_type -> chancery.kms.v1.GetPublicKeyRequest
+	39, // 79: chancery.kms.v1.KeyService.CreateAlias:input_type -> chancery.kms.v1.CreateAliasRequest
+	40, // 80: chancery.kms.v1.KeyService.UpdateAlias:input_type -> chancery.kms.v1.UpdateAliasRequest
+	41, // 81: chancery.kms.v1.KeyService.DeleteAlias:input_type -> chancery.kms.v1.DeleteAliasRequest
+	43, // 82: chancery.kms.v1.KeyService.GetAlias:input_type -> chancery.kms.v1.GetAliasRequest
+	44, // 83: chancery.kms.v1.KeyService.ListAliases:input_type -> chancery.kms.v1.ListAliasesRequest
+	31, // 84: chancery.kms.v1.KeyService.ActivateKeyVersion:input_type -> chancery.kms.v1.ActivateKeyVersionRequest
+	32, // 85: chancery.kms.v1.KeyService.RestoreKey:input_type -> chancery.kms.v1.RestoreKeyRequest
+	20, // 86: chancery.kms.v1.KeyService.ImportKey:input_type -> chancery.kms.v1.ImportKeyRequest
+	21, // 87: chancery.kms.v1.KeyService.ImportKeyVersion:input_type -> chancery.kms.v1.ImportKeyVersionRequest
+	22, // 88: chancery.kms.v1.KeyService.ExportKeyVersion:input_type -> chancery.kms.v1.ExportKeyVersionRequest
+	9,  // 89: chancery.kms.v1.KeyService.CreateKey:output_type -> chancery.kms.v1.Key
+	25, // 90: chancery.kms.v1.KeyService.ListKeys:output_type -> chancery.kms.v1.ListKeysResponse
+	9,  // 91: chancery.kms.v1.KeyService.GetKey:output_type -> chancery.kms.v1.Key
+	28, // 92: chancery.kms.v1.KeyService.ListKeyVersions:output_type -> chancery.kms.v1.ListKeyVersionsResponse
+	9,  // 93: chancery.kms.v1.KeyService.UpdateKey:output_type -> chancery.kms.v1.Key
+	9,  // 94: chancery.kms.v1.KeyService.RotateKey:output_type -> chancery.kms.v1.Key
+	9,  // 95: chancery.kms.v1.KeyService.EnableKey:output_type -> chancery.kms.v1.Key
+	9,  // 96: chancery.kms.v1.KeyService.DisableKey:output_type -> chancery.kms.v1.Key
+	9,  // 97: chancery.kms.v1.KeyService.DestroyKey:output_type -> chancery.kms.v1.Key
+	37, // 98: chancery.kms.v1.KeyService.GetPublicKey:output_type -> chancery.kms.v1.PublicKey
+	38, // 99: chancery.kms.v1.KeyService.CreateAlias:output_type -> chancery.kms.v1.Alias
+	38, // 100: chancery.kms.v1.KeyService.UpdateAlias:output_type -> chancery.kms.v1.Alias
+	42, // 101: chancery.kms.v1.KeyService.DeleteAlias:output_type -> chancery.kms.v1.DeleteAliasResponse
+	38, // 102: chancery.kms.v1.KeyService.GetAlias:output_type -> chancery.kms.v1.Alias
+	45, // 103: chancery.kms.v1.KeyService.ListAliases:output_type -> chancery.kms.v1.ListAliasesResponse
+	9,  // 104: chancery.kms.v1.KeyService.ActivateKeyVersion:output_type -> chancery.kms.v1.Key
+	9,  // 105: chancery.kms.v1.KeyService.RestoreKey:output_type -> chancery.kms.v1.Key
+	9,  // 106: chancery.kms.v1.KeyService.ImportKey:output_type -> chancery.kms.v1.Key
+	9,  // 107: chancery.kms.v1.KeyService.ImportKeyVersion:output_type -> chancery.kms.v1.Key
+	23, // 108: chancery.kms.v1.KeyService.ExportKeyVersion:output_type -> chancery.kms.v1.ExportKeyVersionResponse
+	89, // [89:109] is the sub-list for method output_type
+	69, // [69:89] is the sub-list for method input_type
+	69, // [69:69] is the sub-list for extension type_name
+	69, // [69:69] is the sub-list for extension extendee
+	0,  // [0:69] is the sub-list for field type_name
 }
 
 func init() { file_chancery_kms_v1_kms_proto_init() }
@@ -4449,7 +4700,7 @@ func file_chancery_kms_v1_kms_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_chancery_kms_v1_kms_proto_rawDesc), len(file_chancery_kms_v1_kms_proto_rawDesc)),
-			NumEnums:      8,
+			NumEnums:      9,
 			NumMessages:   40,
 			NumExtensions: 0,
 			NumServices:   1,

@@ -142,3 +142,15 @@ class Streams(unittest.TestCase):
         self.assertRaises(TypeError, self.client.encrypt, "k", None)
         self.assertRaises(TypeError, self.client.encrypt, "k", b"", context={"row": 7})
         self.assertEqual(self.node.calls, [])
+
+    def test_vault_format_is_never_written_or_read(self):
+        native = self.client.encrypt("k", b"")
+        calls = [
+            lambda: self.client.encrypt("k", b""),
+            lambda: self.client.encrypt_stream("k", io.BytesIO(bytes(2 * SEGMENT))),
+            lambda: self.client.rewrap(native, key="k"),
+            lambda: self.client.decrypt(b"vault:v1:AAAA"),
+        ]
+        with patch.object(self.node, "_encrypt", return_value=b"vault:v1:AAAA"):
+            for call in calls:
+                self.assertRaisesRegex(chancery.Error, "WRONG_PURPOSE", call)

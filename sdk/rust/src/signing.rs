@@ -6,7 +6,7 @@
 use crypto::asymmetric::MessageHasher;
 use crypto::hash::HashFunction;
 use proto::kms::v1::{
-    Algorithm, GetKeyRequest, SignRequest, SignResponse, SignatureFormat, VerifyRequest, VerifyResponse,
+    self as wire, Algorithm, GetKeyRequest, SignRequest, SignResponse, SignatureOptions, VerifyRequest, VerifyResponse,
 };
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 use types::limits::UNARY_PLAINTEXT_BYTES_MAX;
@@ -51,23 +51,22 @@ pub async fn sign(
     version: u32,
     message: impl AsyncRead + Unpin,
 ) -> Result<SignResponse, SigningError> {
-    sign_with_format(client, key, version, message, SignatureFormat::Unspecified).await
+    sign_with(client, SignRequest { name: key.to_owned(), version, ..Default::default() }, message).await
 }
 
-/// Like [`sign`], with a choice of encoding. JWS needs [`SignatureFormat::Raw`].
+/// Like [`sign`], with the other fields of `request`, such as the encoding that JWS needs. Its `message` and `digest`
+/// are replaced.
 ///
 /// # Errors
 /// Fails in the same cases as [`sign`].
-pub async fn sign_with_format(
+pub async fn sign_with(
     client: &Client,
-    key: &str,
-    version: u32,
+    request: SignRequest,
     message: impl AsyncRead + Unpin,
-    format: SignatureFormat,
 ) -> Result<SignResponse, SigningError> {
-    let SigningInput { name, message, digest } = prepare_input(client, key, message).await?;
-    let request = SignRequest { name, version, message, digest, signature_format: format.into(), ..Default::default() };
-    Ok(client.crypto().sign(request).await?)
+    let input = prepare_input(client, &request.name, request.options.as_ref(), message).await?;
+    let SigningInput { name, message, digest } = input;
+    Ok(client.crypto().sign(SignRequest { name, message, digest, ..request }).await?)
 }
 
 /// Verifies a signature over the content of `message`.
@@ -82,32 +81,21 @@ pub async fn verify(
     message: impl AsyncRead + Unpin,
     signature: Vec<u8>,
 ) -> Result<VerifyResponse, SigningError> {
-    verify_with_format(client, key, version, message, signature, SignatureFormat::Unspecified).await
+    verify_with(client, VerifyRequest { name: key.to_owned(), version, signature, ..Default::default() }, message).await
 }
 
-/// Like [`verify`], for a signature in the given encoding.
+/// Like [`verify`], with the other fields of `request`. Its `message` and `digest` are replaced.
 ///
 /// # Errors
 /// Fails in the same cases as [`verify`].
-pub async fn verify_with_format(
+pub async fn verify_with(
     client: &Client,
-    key: &str,
-    version: u32,
+    request: VerifyRequest,
     message: impl AsyncRead + Unpin,
-    signature: Vec<u8>,
-    format: SignatureFormat,
 ) -> Result<VerifyResponse, SigningError> {
-    let SigningInput { name, message, digest } = prepare_input(client, key, message).await?;
-    let request = VerifyRequest {
-        name,
-        version,
-        message,
-        digest,
-        signature,
-        signature_format: format.into(),
-        ..Default::default()
-    };
-    Ok(client.crypto().verify(request).await?)
+    let input = prepare_input(client, &request.name, request.options.as_ref(), message).await?;
+    let SigningInput { name, message, digest } = input;
+    Ok(client.crypto().verify(VerifyRequest { name, message, digest, ..request }).await?)
 }
 
 /// Returns the hash function of a signature algorithm, or `None` if the algorithm cannot sign digests.
@@ -124,6 +112,7 @@ fn to_kms_algorithm(algorithm: Algorithm) -> Option<kms::Algorithm> {
 async fn prepare_input(
     client: &Client,
     key: &str,
+    options: Option<&SignatureOptions>,
     mut message: impl AsyncRead + Unpin,
 ) -> Result<SigningInput, SigningError> {
     let mut prefix = Vec::new();
@@ -145,6 +134,18 @@ async fn prepare_input(
         );
         SigningError::Refused(Refusal::new(Reason::LimitExceeded, text))
     })?;
+    let hash = match options.map(SignatureOptions::hash_function).unwrap_or_default() {
+        wire::HashFunction::Unspecified => hash,
+        wire::HashFunction::Sha256 => HashFunction::Sha256,
+        wire::HashFunction::Sha384 => HashFunction::Sha384,
+        wire::HashFunction::Sha512 => HashFunction::Sha512,
+        _ => {
+            let text = format!(
+                "with this hash function, a message has at most {UNARY_PLAINTEXT_BYTES_MAX} bytes: pass its digest"
+            );
+            return Err(SigningError::Refused(Refusal::new(Reason::LimitExceeded, text)));
+        }
+    };
     let mut hasher = MessageHasher::new(hash);
     hasher.update(&prefix);
     let mut buffer = vec![0; BUFFER_BYTES];
@@ -167,6 +168,8 @@ mod tests {
             let Ok(algorithm) = Algorithm::try_from(number) else { break };
             let name = algorithm.as_str_name();
             let expected = match name {
+                _ if name.contains("VAULT_RSA") || name.ends_with("VAULT_ECDSA_P256") => Some(HashFunction::Sha256),
+                _ if name.ends_with("VAULT_ECDSA_P384") => Some(HashFunction::Sha384),
                 _ if !name.contains("ECDSA") && !name.contains("PSS") && !name.contains("PKCS1") => None,
                 _ if name.ends_with("SHA_256") => Some(HashFunction::Sha256),
                 _ if name.ends_with("SHA_384") => Some(HashFunction::Sha384),

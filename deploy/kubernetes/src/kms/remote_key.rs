@@ -40,8 +40,8 @@ impl RemoteKey {
         let crypto = self.client().await?.crypto();
         let ciphertext = crypto.encrypt(request).await?.ciphertext;
         let header = ciphertext.first_chunk::<HEADER_BYTES>().and_then(|bytes| Header::parse(bytes).ok());
-        let Header { key_id, version, .. } = header
-            .ok_or_else(|| Error::Setup("the ciphertext has an unknown format: upgrade the plugin".to_owned()))?;
+        let message = "the ciphertext has an unknown format: use an aes-256-gcm key, or upgrade the plugin";
+        let Header { key_id, version, .. } = header.ok_or_else(|| Error::Setup(message.to_owned()))?;
         Ok(Encrypted { ciphertext, key_id: format!("{}/{version}", key_id.to_hex()), version })
     }
 

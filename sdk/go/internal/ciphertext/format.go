@@ -56,6 +56,9 @@ var (
 	ErrInvalid = errors.New("ciphertext or context does not verify")
 	// ErrServerStream reports a ciphertext that only a node can decrypt.
 	ErrServerStream = errors.New("this ciphertext was produced by EncryptStream: decrypt it with DecryptStream")
+	// ErrVault reports a ciphertext in Vault's format, which does not identify its key.
+	ErrVault = errors.New("envelope encryption does not support keys and ciphertexts in Vault's format: use a native " +
+		"key, or call Encrypt and Decrypt of Client.Crypto with the key's name")
 )
 
 // Codec encrypts and decrypts envelope files.
@@ -185,4 +188,9 @@ func segmentNonce(index uint32, last bool) []byte {
 		nonce[11] = 1
 	}
 	return nonce
+}
+
+// IsVault reports whether data starts like a ciphertext in Vault's format.
+func IsVault(data []byte) bool {
+	return bytes.HasPrefix(data, []byte("vault:v"))
 }

@@ -24,6 +24,9 @@ func (c Codec) NewReader(src io.Reader, binding Binding, node Node) (io.Reader, 
 	if err := fill(&start, src, envelopeHeaderSize); err != nil {
 		return nil, err
 	}
+	if IsVault(start.Bytes()) {
+		return nil, ErrVault
+	}
 	if !isHeader(start.Bytes()) {
 		return nil, ErrInvalid
 	}

@@ -15,6 +15,8 @@ type Rewrapper struct {
 // Rewrap returns a rewrapped copy of data. Of an envelope file, it needs and changes only the header.
 func Rewrap(data []byte, binding Binding, node Rewrapper) ([]byte, error) {
 	switch {
+	case IsVault(data):
+		return nil, ErrVault
 	case !isHeader(data):
 		return nil, ErrInvalid
 	case data[flagsOffset] == kindStream:

@@ -41,7 +41,7 @@ class Envelope:
         request = messages.EncryptRequest(
             name=name, plaintext=start, context=binding.context, additional_authenticated_data=binding.aad
         )
-        return iter([self._crypto.encrypt(request).ciphertext])
+        return iter([_format.check_not_vault(self._crypto.encrypt(request).ciphertext)])
 
     def decrypt(self, source: Input, binding: Binding) -> Iterator[bytes]:
         """Returns the plaintext, which is complete only if the iterator ends without an error."""
@@ -81,7 +81,7 @@ class Envelope:
         request = messages.EncryptRequest(
             name=name or old.key, plaintext=new, context=binding.context, additional_authenticated_data=binding.aad
         )
-        wrapped = self._crypto.encrypt(request).ciphertext
+        wrapped = _format.check_not_vault(self._crypto.encrypt(request).ciphertext)
         return _format.convert_header(header, new, wrapped, binding) + source.read(size)
 
     def clear_cache(self) -> None:
@@ -109,7 +109,7 @@ class Envelope:
             length_bytes=_format.DATA_KEY_BYTES,
         )
         response = self._crypto.generate_data_key(request)
-        return _checked(response.plaintext, response.ciphertext)
+        return _checked(response.plaintext, _format.check_not_vault(response.ciphertext))
 
     def _re_encrypt(self, name: str, ciphertext: bytes, binding: Binding) -> bytes:
         request = messages.ReEncryptRequest(
@@ -121,7 +121,7 @@ class Envelope:
             destination_context=binding.context,
             destination_additional_authenticated_data=binding.aad,
         )
-        return self._crypto.re_encrypt(request).ciphertext
+        return _format.check_not_vault(self._crypto.re_encrypt(request).ciphertext)
 
     def _decrypt_on_node(self, ciphertext: bytes, binding: Binding) -> messages.DecryptResponse:
         request = messages.DecryptRequest(

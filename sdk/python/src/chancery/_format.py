@@ -45,8 +45,20 @@ class Binding:
         self.encoded = _prefixed(namespace.encode()) + _prefixed(encoded_context) + _prefixed(aad)
 
 
+def check_not_vault(ciphertext: bytes) -> bytes:
+    """Returns `ciphertext`, unless it is in Vault's format, which does not identify its key."""
+    if ciphertext.startswith(b"vault:v"):
+        message = (
+            "envelope encryption does not support keys and ciphertexts in Vault's format: use a native key, or call "
+            "`client.crypto.encrypt` and `decrypt` with the key's name"
+        )
+        raise Error(message, "WRONG_PURPOSE")
+    return ciphertext
+
+
 def parse_kind(ciphertext: bytes) -> int:
     """Validates the header at the start of `ciphertext`, and returns its flags."""
+    check_not_vault(ciphertext)
     if (
         len(ciphertext) < HEADER_BYTES
         or ciphertext[:4] != _MAGIC

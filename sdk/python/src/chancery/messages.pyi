@@ -39,12 +39,41 @@ class Algorithm(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     ALGORITHM_ML_DSA_44: _ClassVar[Algorithm]
     ALGORITHM_ML_DSA_65: _ClassVar[Algorithm]
     ALGORITHM_ML_DSA_87: _ClassVar[Algorithm]
+    ALGORITHM_VAULT_AES_128_GCM: _ClassVar[Algorithm]
+    ALGORITHM_VAULT_AES_256_GCM: _ClassVar[Algorithm]
+    ALGORITHM_VAULT_CHACHA20_POLY1305: _ClassVar[Algorithm]
+    ALGORITHM_VAULT_HMAC: _ClassVar[Algorithm]
+    ALGORITHM_VAULT_ED25519: _ClassVar[Algorithm]
+    ALGORITHM_VAULT_ECDSA_P256: _ClassVar[Algorithm]
+    ALGORITHM_VAULT_ECDSA_P384: _ClassVar[Algorithm]
+    ALGORITHM_VAULT_ECDSA_P521: _ClassVar[Algorithm]
+    ALGORITHM_VAULT_RSA_2048: _ClassVar[Algorithm]
+    ALGORITHM_VAULT_RSA_3072: _ClassVar[Algorithm]
+    ALGORITHM_VAULT_RSA_4096: _ClassVar[Algorithm]
 
 class SignatureFormat(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     __slots__ = ()
     SIGNATURE_FORMAT_UNSPECIFIED: _ClassVar[SignatureFormat]
     SIGNATURE_FORMAT_DER: _ClassVar[SignatureFormat]
     SIGNATURE_FORMAT_RAW: _ClassVar[SignatureFormat]
+
+class HashFunction(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+    __slots__ = ()
+    HASH_FUNCTION_UNSPECIFIED: _ClassVar[HashFunction]
+    HASH_FUNCTION_SHA_1: _ClassVar[HashFunction]
+    HASH_FUNCTION_SHA_224: _ClassVar[HashFunction]
+    HASH_FUNCTION_SHA_256: _ClassVar[HashFunction]
+    HASH_FUNCTION_SHA_384: _ClassVar[HashFunction]
+    HASH_FUNCTION_SHA_512: _ClassVar[HashFunction]
+    HASH_FUNCTION_SHA3_256: _ClassVar[HashFunction]
+    HASH_FUNCTION_SHA3_384: _ClassVar[HashFunction]
+    HASH_FUNCTION_SHA3_512: _ClassVar[HashFunction]
+
+class RsaPadding(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+    __slots__ = ()
+    RSA_PADDING_UNSPECIFIED: _ClassVar[RsaPadding]
+    RSA_PADDING_PSS: _ClassVar[RsaPadding]
+    RSA_PADDING_PKCS1: _ClassVar[RsaPadding]
 ALGORITHM_UNSPECIFIED: Algorithm
 ALGORITHM_AES_256_GCM: Algorithm
 ALGORITHM_CHACHA20_POLY1305: Algorithm
@@ -73,12 +102,35 @@ ALGORITHM_HMAC_SHA_256_TOKEN: Algorithm
 ALGORITHM_ML_DSA_44: Algorithm
 ALGORITHM_ML_DSA_65: Algorithm
 ALGORITHM_ML_DSA_87: Algorithm
+ALGORITHM_VAULT_AES_128_GCM: Algorithm
+ALGORITHM_VAULT_AES_256_GCM: Algorithm
+ALGORITHM_VAULT_CHACHA20_POLY1305: Algorithm
+ALGORITHM_VAULT_HMAC: Algorithm
+ALGORITHM_VAULT_ED25519: Algorithm
+ALGORITHM_VAULT_ECDSA_P256: Algorithm
+ALGORITHM_VAULT_ECDSA_P384: Algorithm
+ALGORITHM_VAULT_ECDSA_P521: Algorithm
+ALGORITHM_VAULT_RSA_2048: Algorithm
+ALGORITHM_VAULT_RSA_3072: Algorithm
+ALGORITHM_VAULT_RSA_4096: Algorithm
 SIGNATURE_FORMAT_UNSPECIFIED: SignatureFormat
 SIGNATURE_FORMAT_DER: SignatureFormat
 SIGNATURE_FORMAT_RAW: SignatureFormat
+HASH_FUNCTION_UNSPECIFIED: HashFunction
+HASH_FUNCTION_SHA_1: HashFunction
+HASH_FUNCTION_SHA_224: HashFunction
+HASH_FUNCTION_SHA_256: HashFunction
+HASH_FUNCTION_SHA_384: HashFunction
+HASH_FUNCTION_SHA_512: HashFunction
+HASH_FUNCTION_SHA3_256: HashFunction
+HASH_FUNCTION_SHA3_384: HashFunction
+HASH_FUNCTION_SHA3_512: HashFunction
+RSA_PADDING_UNSPECIFIED: RsaPadding
+RSA_PADDING_PSS: RsaPadding
+RSA_PADDING_PKCS1: RsaPadding
 
 class EncryptRequest(_message.Message):
-    __slots__ = ("name", "plaintext", "context", "additional_authenticated_data", "plaintext_crc32c", "additional_authenticated_data_crc32c")
+    __slots__ = ("name", "plaintext", "context", "additional_authenticated_data", "plaintext_crc32c", "additional_authenticated_data_crc32c", "version")
     class ContextEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -92,13 +144,15 @@ class EncryptRequest(_message.Message):
     ADDITIONAL_AUTHENTICATED_DATA_FIELD_NUMBER: _ClassVar[int]
     PLAINTEXT_CRC32C_FIELD_NUMBER: _ClassVar[int]
     ADDITIONAL_AUTHENTICATED_DATA_CRC32C_FIELD_NUMBER: _ClassVar[int]
+    VERSION_FIELD_NUMBER: _ClassVar[int]
     name: str
     plaintext: bytes
     context: _containers.ScalarMap[str, str]
     additional_authenticated_data: bytes
     plaintext_crc32c: int
     additional_authenticated_data_crc32c: int
-    def __init__(self, name: _Optional[str] = ..., plaintext: _Optional[bytes] = ..., context: _Optional[_Mapping[str, str]] = ..., additional_authenticated_data: _Optional[bytes] = ..., plaintext_crc32c: _Optional[int] = ..., additional_authenticated_data_crc32c: _Optional[int] = ...) -> None: ...
+    version: int
+    def __init__(self, name: _Optional[str] = ..., plaintext: _Optional[bytes] = ..., context: _Optional[_Mapping[str, str]] = ..., additional_authenticated_data: _Optional[bytes] = ..., plaintext_crc32c: _Optional[int] = ..., additional_authenticated_data_crc32c: _Optional[int] = ..., version: _Optional[int] = ...) -> None: ...
 
 class EncryptResponse(_message.Message):
     __slots__ = ("ciphertext", "version", "ciphertext_crc32c")
@@ -111,7 +165,7 @@ class EncryptResponse(_message.Message):
     def __init__(self, ciphertext: _Optional[bytes] = ..., version: _Optional[int] = ..., ciphertext_crc32c: _Optional[int] = ...) -> None: ...
 
 class DecryptRequest(_message.Message):
-    __slots__ = ("parent", "ciphertext", "context", "additional_authenticated_data", "ciphertext_crc32c", "additional_authenticated_data_crc32c", "recipient_public_key")
+    __slots__ = ("parent", "ciphertext", "context", "additional_authenticated_data", "ciphertext_crc32c", "additional_authenticated_data_crc32c", "recipient_public_key", "name")
     class ContextEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -126,6 +180,7 @@ class DecryptRequest(_message.Message):
     CIPHERTEXT_CRC32C_FIELD_NUMBER: _ClassVar[int]
     ADDITIONAL_AUTHENTICATED_DATA_CRC32C_FIELD_NUMBER: _ClassVar[int]
     RECIPIENT_PUBLIC_KEY_FIELD_NUMBER: _ClassVar[int]
+    NAME_FIELD_NUMBER: _ClassVar[int]
     parent: str
     ciphertext: bytes
     context: _containers.ScalarMap[str, str]
@@ -133,7 +188,8 @@ class DecryptRequest(_message.Message):
     ciphertext_crc32c: int
     additional_authenticated_data_crc32c: int
     recipient_public_key: bytes
-    def __init__(self, parent: _Optional[str] = ..., ciphertext: _Optional[bytes] = ..., context: _Optional[_Mapping[str, str]] = ..., additional_authenticated_data: _Optional[bytes] = ..., ciphertext_crc32c: _Optional[int] = ..., additional_authenticated_data_crc32c: _Optional[int] = ..., recipient_public_key: _Optional[bytes] = ...) -> None: ...
+    name: str
+    def __init__(self, parent: _Optional[str] = ..., ciphertext: _Optional[bytes] = ..., context: _Optional[_Mapping[str, str]] = ..., additional_authenticated_data: _Optional[bytes] = ..., ciphertext_crc32c: _Optional[int] = ..., additional_authenticated_data_crc32c: _Optional[int] = ..., recipient_public_key: _Optional[bytes] = ..., name: _Optional[str] = ...) -> None: ...
 
 class DecryptResponse(_message.Message):
     __slots__ = ("plaintext", "key", "version", "plaintext_crc32c", "ciphertext_for_recipient")
@@ -150,7 +206,7 @@ class DecryptResponse(_message.Message):
     def __init__(self, plaintext: _Optional[bytes] = ..., key: _Optional[str] = ..., version: _Optional[int] = ..., plaintext_crc32c: _Optional[int] = ..., ciphertext_for_recipient: _Optional[bytes] = ...) -> None: ...
 
 class GenerateDataKeyRequest(_message.Message):
-    __slots__ = ("name", "context", "additional_authenticated_data", "length_bytes", "without_plaintext", "additional_authenticated_data_crc32c", "recipient_public_key")
+    __slots__ = ("name", "context", "additional_authenticated_data", "length_bytes", "without_plaintext", "additional_authenticated_data_crc32c", "recipient_public_key", "version")
     class ContextEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -165,6 +221,7 @@ class GenerateDataKeyRequest(_message.Message):
     WITHOUT_PLAINTEXT_FIELD_NUMBER: _ClassVar[int]
     ADDITIONAL_AUTHENTICATED_DATA_CRC32C_FIELD_NUMBER: _ClassVar[int]
     RECIPIENT_PUBLIC_KEY_FIELD_NUMBER: _ClassVar[int]
+    VERSION_FIELD_NUMBER: _ClassVar[int]
     name: str
     context: _containers.ScalarMap[str, str]
     additional_authenticated_data: bytes
@@ -172,7 +229,8 @@ class GenerateDataKeyRequest(_message.Message):
     without_plaintext: bool
     additional_authenticated_data_crc32c: int
     recipient_public_key: bytes
-    def __init__(self, name: _Optional[str] = ..., context: _Optional[_Mapping[str, str]] = ..., additional_authenticated_data: _Optional[bytes] = ..., length_bytes: _Optional[int] = ..., without_plaintext: _Optional[bool] = ..., additional_authenticated_data_crc32c: _Optional[int] = ..., recipient_public_key: _Optional[bytes] = ...) -> None: ...
+    version: int
+    def __init__(self, name: _Optional[str] = ..., context: _Optional[_Mapping[str, str]] = ..., additional_authenticated_data: _Optional[bytes] = ..., length_bytes: _Optional[int] = ..., without_plaintext: _Optional[bool] = ..., additional_authenticated_data_crc32c: _Optional[int] = ..., recipient_public_key: _Optional[bytes] = ..., version: _Optional[int] = ...) -> None: ...
 
 class GenerateDataKeyResponse(_message.Message):
     __slots__ = ("plaintext", "ciphertext", "version", "plaintext_crc32c", "ciphertext_crc32c", "ciphertext_for_recipient")
@@ -191,7 +249,7 @@ class GenerateDataKeyResponse(_message.Message):
     def __init__(self, plaintext: _Optional[bytes] = ..., ciphertext: _Optional[bytes] = ..., version: _Optional[int] = ..., plaintext_crc32c: _Optional[int] = ..., ciphertext_crc32c: _Optional[int] = ..., ciphertext_for_recipient: _Optional[bytes] = ...) -> None: ...
 
 class ReEncryptRequest(_message.Message):
-    __slots__ = ("parent", "ciphertext", "source_context", "source_additional_authenticated_data", "destination_name", "destination_context", "destination_additional_authenticated_data", "ciphertext_crc32c", "source_additional_authenticated_data_crc32c", "destination_additional_authenticated_data_crc32c")
+    __slots__ = ("parent", "ciphertext", "source_context", "source_additional_authenticated_data", "destination_name", "destination_context", "destination_additional_authenticated_data", "ciphertext_crc32c", "source_additional_authenticated_data_crc32c", "destination_additional_authenticated_data_crc32c", "destination_version", "source_name")
     class SourceContextEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -216,6 +274,8 @@ class ReEncryptRequest(_message.Message):
     CIPHERTEXT_CRC32C_FIELD_NUMBER: _ClassVar[int]
     SOURCE_ADDITIONAL_AUTHENTICATED_DATA_CRC32C_FIELD_NUMBER: _ClassVar[int]
     DESTINATION_ADDITIONAL_AUTHENTICATED_DATA_CRC32C_FIELD_NUMBER: _ClassVar[int]
+    DESTINATION_VERSION_FIELD_NUMBER: _ClassVar[int]
+    SOURCE_NAME_FIELD_NUMBER: _ClassVar[int]
     parent: str
     ciphertext: bytes
     source_context: _containers.ScalarMap[str, str]
@@ -226,7 +286,9 @@ class ReEncryptRequest(_message.Message):
     ciphertext_crc32c: int
     source_additional_authenticated_data_crc32c: int
     destination_additional_authenticated_data_crc32c: int
-    def __init__(self, parent: _Optional[str] = ..., ciphertext: _Optional[bytes] = ..., source_context: _Optional[_Mapping[str, str]] = ..., source_additional_authenticated_data: _Optional[bytes] = ..., destination_name: _Optional[str] = ..., destination_context: _Optional[_Mapping[str, str]] = ..., destination_additional_authenticated_data: _Optional[bytes] = ..., ciphertext_crc32c: _Optional[int] = ..., source_additional_authenticated_data_crc32c: _Optional[int] = ..., destination_additional_authenticated_data_crc32c: _Optional[int] = ...) -> None: ...
+    destination_version: int
+    source_name: str
+    def __init__(self, parent: _Optional[str] = ..., ciphertext: _Optional[bytes] = ..., source_context: _Optional[_Mapping[str, str]] = ..., source_additional_authenticated_data: _Optional[bytes] = ..., destination_name: _Optional[str] = ..., destination_context: _Optional[_Mapping[str, str]] = ..., destination_additional_authenticated_data: _Optional[bytes] = ..., ciphertext_crc32c: _Optional[int] = ..., source_additional_authenticated_data_crc32c: _Optional[int] = ..., destination_additional_authenticated_data_crc32c: _Optional[int] = ..., destination_version: _Optional[int] = ..., source_name: _Optional[str] = ...) -> None: ...
 
 class ReEncryptResponse(_message.Message):
     __slots__ = ("ciphertext", "source_version", "version", "key", "ciphertext_crc32c", "source_key")
@@ -244,8 +306,20 @@ class ReEncryptResponse(_message.Message):
     source_key: str
     def __init__(self, ciphertext: _Optional[bytes] = ..., source_version: _Optional[int] = ..., version: _Optional[int] = ..., key: _Optional[str] = ..., ciphertext_crc32c: _Optional[int] = ..., source_key: _Optional[str] = ...) -> None: ...
 
+class SignatureOptions(_message.Message):
+    __slots__ = ("hash_function", "rsa_padding", "pss_salt_length", "derivation_context")
+    HASH_FUNCTION_FIELD_NUMBER: _ClassVar[int]
+    RSA_PADDING_FIELD_NUMBER: _ClassVar[int]
+    PSS_SALT_LENGTH_FIELD_NUMBER: _ClassVar[int]
+    DERIVATION_CONTEXT_FIELD_NUMBER: _ClassVar[int]
+    hash_function: HashFunction
+    rsa_padding: RsaPadding
+    pss_salt_length: int
+    derivation_context: bytes
+    def __init__(self, hash_function: _Optional[_Union[HashFunction, str]] = ..., rsa_padding: _Optional[_Union[RsaPadding, str]] = ..., pss_salt_length: _Optional[int] = ..., derivation_context: _Optional[bytes] = ...) -> None: ...
+
 class SignRequest(_message.Message):
-    __slots__ = ("name", "version", "message", "digest", "message_crc32c", "digest_crc32c", "signature_format")
+    __slots__ = ("name", "version", "message", "digest", "message_crc32c", "digest_crc32c", "signature_format", "options")
     NAME_FIELD_NUMBER: _ClassVar[int]
     VERSION_FIELD_NUMBER: _ClassVar[int]
     MESSAGE_FIELD_NUMBER: _ClassVar[int]
@@ -253,6 +327,7 @@ class SignRequest(_message.Message):
     MESSAGE_CRC32C_FIELD_NUMBER: _ClassVar[int]
     DIGEST_CRC32C_FIELD_NUMBER: _ClassVar[int]
     SIGNATURE_FORMAT_FIELD_NUMBER: _ClassVar[int]
+    OPTIONS_FIELD_NUMBER: _ClassVar[int]
     name: str
     version: int
     message: bytes
@@ -260,24 +335,27 @@ class SignRequest(_message.Message):
     message_crc32c: int
     digest_crc32c: int
     signature_format: SignatureFormat
-    def __init__(self, name: _Optional[str] = ..., version: _Optional[int] = ..., message: _Optional[bytes] = ..., digest: _Optional[bytes] = ..., message_crc32c: _Optional[int] = ..., digest_crc32c: _Optional[int] = ..., signature_format: _Optional[_Union[SignatureFormat, str]] = ...) -> None: ...
+    options: SignatureOptions
+    def __init__(self, name: _Optional[str] = ..., version: _Optional[int] = ..., message: _Optional[bytes] = ..., digest: _Optional[bytes] = ..., message_crc32c: _Optional[int] = ..., digest_crc32c: _Optional[int] = ..., signature_format: _Optional[_Union[SignatureFormat, str]] = ..., options: _Optional[_Union[SignatureOptions, _Mapping]] = ...) -> None: ...
 
 class SignResponse(_message.Message):
-    __slots__ = ("signature", "version", "algorithm", "key", "signature_crc32c")
+    __slots__ = ("signature", "version", "algorithm", "key", "signature_crc32c", "derived_public_key")
     SIGNATURE_FIELD_NUMBER: _ClassVar[int]
     VERSION_FIELD_NUMBER: _ClassVar[int]
     ALGORITHM_FIELD_NUMBER: _ClassVar[int]
     KEY_FIELD_NUMBER: _ClassVar[int]
     SIGNATURE_CRC32C_FIELD_NUMBER: _ClassVar[int]
+    DERIVED_PUBLIC_KEY_FIELD_NUMBER: _ClassVar[int]
     signature: bytes
     version: int
     algorithm: Algorithm
     key: str
     signature_crc32c: int
-    def __init__(self, signature: _Optional[bytes] = ..., version: _Optional[int] = ..., algorithm: _Optional[_Union[Algorithm, str]] = ..., key: _Optional[str] = ..., signature_crc32c: _Optional[int] = ...) -> None: ...
+    derived_public_key: bytes
+    def __init__(self, signature: _Optional[bytes] = ..., version: _Optional[int] = ..., algorithm: _Optional[_Union[Algorithm, str]] = ..., key: _Optional[str] = ..., signature_crc32c: _Optional[int] = ..., derived_public_key: _Optional[bytes] = ...) -> None: ...
 
 class VerifyRequest(_message.Message):
-    __slots__ = ("name", "version", "message", "digest", "signature", "message_crc32c", "digest_crc32c", "signature_crc32c", "signature_format")
+    __slots__ = ("name", "version", "message", "digest", "signature", "message_crc32c", "digest_crc32c", "signature_crc32c", "signature_format", "options")
     NAME_FIELD_NUMBER: _ClassVar[int]
     VERSION_FIELD_NUMBER: _ClassVar[int]
     MESSAGE_FIELD_NUMBER: _ClassVar[int]
@@ -287,6 +365,7 @@ class VerifyRequest(_message.Message):
     DIGEST_CRC32C_FIELD_NUMBER: _ClassVar[int]
     SIGNATURE_CRC32C_FIELD_NUMBER: _ClassVar[int]
     SIGNATURE_FORMAT_FIELD_NUMBER: _ClassVar[int]
+    OPTIONS_FIELD_NUMBER: _ClassVar[int]
     name: str
     version: int
     message: bytes
@@ -296,7 +375,8 @@ class VerifyRequest(_message.Message):
     digest_crc32c: int
     signature_crc32c: int
     signature_format: SignatureFormat
-    def __init__(self, name: _Optional[str] = ..., version: _Optional[int] = ..., message: _Optional[bytes] = ..., digest: _Optional[bytes] = ..., signature: _Optional[bytes] = ..., message_crc32c: _Optional[int] = ..., digest_crc32c: _Optional[int] = ..., signature_crc32c: _Optional[int] = ..., signature_format: _Optional[_Union[SignatureFormat, str]] = ...) -> None: ...
+    options: SignatureOptions
+    def __init__(self, name: _Optional[str] = ..., version: _Optional[int] = ..., message: _Optional[bytes] = ..., digest: _Optional[bytes] = ..., signature: _Optional[bytes] = ..., message_crc32c: _Optional[int] = ..., digest_crc32c: _Optional[int] = ..., signature_crc32c: _Optional[int] = ..., signature_format: _Optional[_Union[SignatureFormat, str]] = ..., options: _Optional[_Union[SignatureOptions, _Mapping]] = ...) -> None: ...
 
 class VerifyResponse(_message.Message):
     __slots__ = ("algorithm",)
@@ -305,16 +385,18 @@ class VerifyResponse(_message.Message):
     def __init__(self, algorithm: _Optional[_Union[Algorithm, str]] = ...) -> None: ...
 
 class GenerateMacRequest(_message.Message):
-    __slots__ = ("name", "version", "message", "message_crc32c")
+    __slots__ = ("name", "version", "message", "message_crc32c", "hash_function")
     NAME_FIELD_NUMBER: _ClassVar[int]
     VERSION_FIELD_NUMBER: _ClassVar[int]
     MESSAGE_FIELD_NUMBER: _ClassVar[int]
     MESSAGE_CRC32C_FIELD_NUMBER: _ClassVar[int]
+    HASH_FUNCTION_FIELD_NUMBER: _ClassVar[int]
     name: str
     version: int
     message: bytes
     message_crc32c: int
-    def __init__(self, name: _Optional[str] = ..., version: _Optional[int] = ..., message: _Optional[bytes] = ..., message_crc32c: _Optional[int] = ...) -> None: ...
+    hash_function: HashFunction
+    def __init__(self, name: _Optional[str] = ..., version: _Optional[int] = ..., message: _Optional[bytes] = ..., message_crc32c: _Optional[int] = ..., hash_function: _Optional[_Union[HashFunction, str]] = ...) -> None: ...
 
 class GenerateMacResponse(_message.Message):
     __slots__ = ("mac", "version", "key", "mac_crc32c")
@@ -329,20 +411,22 @@ class GenerateMacResponse(_message.Message):
     def __init__(self, mac: _Optional[bytes] = ..., version: _Optional[int] = ..., key: _Optional[str] = ..., mac_crc32c: _Optional[int] = ...) -> None: ...
 
 class VerifyMacRequest(_message.Message):
-    __slots__ = ("name", "version", "message", "mac", "message_crc32c", "mac_crc32c")
+    __slots__ = ("name", "version", "message", "mac", "message_crc32c", "mac_crc32c", "hash_function")
     NAME_FIELD_NUMBER: _ClassVar[int]
     VERSION_FIELD_NUMBER: _ClassVar[int]
     MESSAGE_FIELD_NUMBER: _ClassVar[int]
     MAC_FIELD_NUMBER: _ClassVar[int]
     MESSAGE_CRC32C_FIELD_NUMBER: _ClassVar[int]
     MAC_CRC32C_FIELD_NUMBER: _ClassVar[int]
+    HASH_FUNCTION_FIELD_NUMBER: _ClassVar[int]
     name: str
     version: int
     message: bytes
     mac: bytes
     message_crc32c: int
     mac_crc32c: int
-    def __init__(self, name: _Optional[str] = ..., version: _Optional[int] = ..., message: _Optional[bytes] = ..., mac: _Optional[bytes] = ..., message_crc32c: _Optional[int] = ..., mac_crc32c: _Optional[int] = ...) -> None: ...
+    hash_function: HashFunction
+    def __init__(self, name: _Optional[str] = ..., version: _Optional[int] = ..., message: _Optional[bytes] = ..., mac: _Optional[bytes] = ..., message_crc32c: _Optional[int] = ..., mac_crc32c: _Optional[int] = ..., hash_function: _Optional[_Union[HashFunction, str]] = ...) -> None: ...
 
 class VerifyMacResponse(_message.Message):
     __slots__ = ()
@@ -383,12 +467,14 @@ class ItemError(_message.Message):
     def __init__(self, code: _Optional[int] = ..., reason: _Optional[str] = ..., message: _Optional[str] = ...) -> None: ...
 
 class BatchEncryptRequest(_message.Message):
-    __slots__ = ("name", "items")
+    __slots__ = ("name", "items", "version")
     NAME_FIELD_NUMBER: _ClassVar[int]
     ITEMS_FIELD_NUMBER: _ClassVar[int]
+    VERSION_FIELD_NUMBER: _ClassVar[int]
     name: str
     items: _containers.RepeatedCompositeFieldContainer[EncryptItem]
-    def __init__(self, name: _Optional[str] = ..., items: _Optional[_Iterable[_Union[EncryptItem, _Mapping]]] = ...) -> None: ...
+    version: int
+    def __init__(self, name: _Optional[str] = ..., items: _Optional[_Iterable[_Union[EncryptItem, _Mapping]]] = ..., version: _Optional[int] = ...) -> None: ...
 
 class EncryptItem(_message.Message):
     __slots__ = ("plaintext", "context", "additional_authenticated_data", "plaintext_crc32c", "additional_authenticated_data_crc32c")
@@ -516,14 +602,16 @@ class DataKeyResult(_message.Message):
     def __init__(self, response: _Optional[_Union[GenerateDataKeyResponse, _Mapping]] = ..., error: _Optional[_Union[ItemError, _Mapping]] = ...) -> None: ...
 
 class BatchReEncryptRequest(_message.Message):
-    __slots__ = ("name", "destination_name", "items")
+    __slots__ = ("name", "destination_name", "items", "destination_version")
     NAME_FIELD_NUMBER: _ClassVar[int]
     DESTINATION_NAME_FIELD_NUMBER: _ClassVar[int]
     ITEMS_FIELD_NUMBER: _ClassVar[int]
+    DESTINATION_VERSION_FIELD_NUMBER: _ClassVar[int]
     name: str
     destination_name: str
     items: _containers.RepeatedCompositeFieldContainer[ReEncryptItem]
-    def __init__(self, name: _Optional[str] = ..., destination_name: _Optional[str] = ..., items: _Optional[_Iterable[_Union[ReEncryptItem, _Mapping]]] = ...) -> None: ...
+    destination_version: int
+    def __init__(self, name: _Optional[str] = ..., destination_name: _Optional[str] = ..., items: _Optional[_Iterable[_Union[ReEncryptItem, _Mapping]]] = ..., destination_version: _Optional[int] = ...) -> None: ...
 
 class ReEncryptItem(_message.Message):
     __slots__ = ("ciphertext", "source_context", "source_additional_authenticated_data", "destination_context", "destination_additional_authenticated_data", "ciphertext_crc32c", "source_additional_authenticated_data_crc32c", "destination_additional_authenticated_data_crc32c")
@@ -584,18 +672,20 @@ class BatchSignRequest(_message.Message):
     def __init__(self, name: _Optional[str] = ..., version: _Optional[int] = ..., items: _Optional[_Iterable[_Union[SignItem, _Mapping]]] = ...) -> None: ...
 
 class SignItem(_message.Message):
-    __slots__ = ("message", "digest", "message_crc32c", "digest_crc32c", "signature_format")
+    __slots__ = ("message", "digest", "message_crc32c", "digest_crc32c", "signature_format", "options")
     MESSAGE_FIELD_NUMBER: _ClassVar[int]
     DIGEST_FIELD_NUMBER: _ClassVar[int]
     MESSAGE_CRC32C_FIELD_NUMBER: _ClassVar[int]
     DIGEST_CRC32C_FIELD_NUMBER: _ClassVar[int]
     SIGNATURE_FORMAT_FIELD_NUMBER: _ClassVar[int]
+    OPTIONS_FIELD_NUMBER: _ClassVar[int]
     message: bytes
     digest: bytes
     message_crc32c: int
     digest_crc32c: int
     signature_format: SignatureFormat
-    def __init__(self, message: _Optional[bytes] = ..., digest: _Optional[bytes] = ..., message_crc32c: _Optional[int] = ..., digest_crc32c: _Optional[int] = ..., signature_format: _Optional[_Union[SignatureFormat, str]] = ...) -> None: ...
+    options: SignatureOptions
+    def __init__(self, message: _Optional[bytes] = ..., digest: _Optional[bytes] = ..., message_crc32c: _Optional[int] = ..., digest_crc32c: _Optional[int] = ..., signature_format: _Optional[_Union[SignatureFormat, str]] = ..., options: _Optional[_Union[SignatureOptions, _Mapping]] = ...) -> None: ...
 
 class BatchSignResponse(_message.Message):
     __slots__ = ("results",)
@@ -620,7 +710,7 @@ class BatchVerifyRequest(_message.Message):
     def __init__(self, name: _Optional[str] = ..., items: _Optional[_Iterable[_Union[VerifyItem, _Mapping]]] = ...) -> None: ...
 
 class VerifyItem(_message.Message):
-    __slots__ = ("version", "message", "digest", "signature", "message_crc32c", "digest_crc32c", "signature_crc32c", "signature_format")
+    __slots__ = ("version", "message", "digest", "signature", "message_crc32c", "digest_crc32c", "signature_crc32c", "signature_format", "options")
     VERSION_FIELD_NUMBER: _ClassVar[int]
     MESSAGE_FIELD_NUMBER: _ClassVar[int]
     DIGEST_FIELD_NUMBER: _ClassVar[int]
@@ -629,6 +719,7 @@ class VerifyItem(_message.Message):
     DIGEST_CRC32C_FIELD_NUMBER: _ClassVar[int]
     SIGNATURE_CRC32C_FIELD_NUMBER: _ClassVar[int]
     SIGNATURE_FORMAT_FIELD_NUMBER: _ClassVar[int]
+    OPTIONS_FIELD_NUMBER: _ClassVar[int]
     version: int
     message: bytes
     digest: bytes
@@ -637,7 +728,8 @@ class VerifyItem(_message.Message):
     digest_crc32c: int
     signature_crc32c: int
     signature_format: SignatureFormat
-    def __init__(self, version: _Optional[int] = ..., message: _Optional[bytes] = ..., digest: _Optional[bytes] = ..., signature: _Optional[bytes] = ..., message_crc32c: _Optional[int] = ..., digest_crc32c: _Optional[int] = ..., signature_crc32c: _Optional[int] = ..., signature_format: _Optional[_Union[SignatureFormat, str]] = ...) -> None: ...
+    options: SignatureOptions
+    def __init__(self, version: _Optional[int] = ..., message: _Optional[bytes] = ..., digest: _Optional[bytes] = ..., signature: _Optional[bytes] = ..., message_crc32c: _Optional[int] = ..., digest_crc32c: _Optional[int] = ..., signature_crc32c: _Optional[int] = ..., signature_format: _Optional[_Union[SignatureFormat, str]] = ..., options: _Optional[_Union[SignatureOptions, _Mapping]] = ...) -> None: ...
 
 class BatchVerifyResponse(_message.Message):
     __slots__ = ("results",)
@@ -664,12 +756,14 @@ class BatchGenerateMacsRequest(_message.Message):
     def __init__(self, name: _Optional[str] = ..., version: _Optional[int] = ..., items: _Optional[_Iterable[_Union[GenerateMacItem, _Mapping]]] = ...) -> None: ...
 
 class GenerateMacItem(_message.Message):
-    __slots__ = ("message", "message_crc32c")
+    __slots__ = ("message", "message_crc32c", "hash_function")
     MESSAGE_FIELD_NUMBER: _ClassVar[int]
     MESSAGE_CRC32C_FIELD_NUMBER: _ClassVar[int]
+    HASH_FUNCTION_FIELD_NUMBER: _ClassVar[int]
     message: bytes
     message_crc32c: int
-    def __init__(self, message: _Optional[bytes] = ..., message_crc32c: _Optional[int] = ...) -> None: ...
+    hash_function: HashFunction
+    def __init__(self, message: _Optional[bytes] = ..., message_crc32c: _Optional[int] = ..., hash_function: _Optional[_Union[HashFunction, str]] = ...) -> None: ...
 
 class BatchGenerateMacsResponse(_message.Message):
     __slots__ = ("results",)
@@ -694,18 +788,20 @@ class BatchVerifyMacsRequest(_message.Message):
     def __init__(self, name: _Optional[str] = ..., items: _Optional[_Iterable[_Union[VerifyMacItem, _Mapping]]] = ...) -> None: ...
 
 class VerifyMacItem(_message.Message):
-    __slots__ = ("version", "message", "mac", "message_crc32c", "mac_crc32c")
+    __slots__ = ("version", "message", "mac", "message_crc32c", "mac_crc32c", "hash_function")
     VERSION_FIELD_NUMBER: _ClassVar[int]
     MESSAGE_FIELD_NUMBER: _ClassVar[int]
     MAC_FIELD_NUMBER: _ClassVar[int]
     MESSAGE_CRC32C_FIELD_NUMBER: _ClassVar[int]
     MAC_CRC32C_FIELD_NUMBER: _ClassVar[int]
+    HASH_FUNCTION_FIELD_NUMBER: _ClassVar[int]
     version: int
     message: bytes
     mac: bytes
     message_crc32c: int
     mac_crc32c: int
-    def __init__(self, version: _Optional[int] = ..., message: _Optional[bytes] = ..., mac: _Optional[bytes] = ..., message_crc32c: _Optional[int] = ..., mac_crc32c: _Optional[int] = ...) -> None: ...
+    hash_function: HashFunction
+    def __init__(self, version: _Optional[int] = ..., message: _Optional[bytes] = ..., mac: _Optional[bytes] = ..., message_crc32c: _Optional[int] = ..., mac_crc32c: _Optional[int] = ..., hash_function: _Optional[_Union[HashFunction, str]] = ...) -> None: ...
 
 class BatchVerifyMacsResponse(_message.Message):
     __slots__ = ("results",)

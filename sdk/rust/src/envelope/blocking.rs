@@ -3,7 +3,7 @@
 use std::io::{self, Read, Write};
 
 use kms::envelope::{ENVELOPE_HEADER_BYTES, encrypt_file};
-use kms::{Ciphertext, CiphertextKind, StreamDecryptor, StreamEncryptor};
+use kms::{CiphertextKind, StreamDecryptor, StreamEncryptor};
 use zeroize::Zeroizing;
 
 use super::decrypt::{MAX_UNARY_BYTES, decryptor_from_header};
@@ -115,7 +115,7 @@ impl<R: Read> DecryptingReader<R> {
         let mut prefix = Vec::with_capacity(MAX_UNARY_BYTES + 1);
         let limit = MAX_UNARY_BYTES as u64 + 1;
         input.by_ref().take(limit).read_to_end(&mut prefix).map_err(EnvelopeError::io("cannot read the input"))?;
-        let (state, plaintext, key, version) = match Ciphertext::parse(&prefix)?.header.kind {
+        let (state, plaintext, key, version) = match super::kind_of(&prefix)? {
             CiphertextKind::Unary if prefix.len() <= MAX_UNARY_BYTES => {
                 let decrypted = keys.decrypt(&prefix, associated_data).await?;
                 let plaintext = Zeroizing::new(decrypted.plaintext.expose().to_vec());

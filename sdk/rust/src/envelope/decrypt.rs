@@ -4,7 +4,7 @@ use std::io::SeekFrom;
 
 use crypto::Secret;
 use kms::envelope::{DATA_KEY_BYTES, ENVELOPE_HEADER_BYTES, EnvelopeHeader};
-use kms::{Ciphertext, CiphertextKind, HEADER_BYTES, StreamDecryptor};
+use kms::{CiphertextKind, HEADER_BYTES, StreamDecryptor};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncSeek, AsyncSeekExt, AsyncWrite, AsyncWriteExt};
 use types::limits::UNARY_PLAINTEXT_BYTES_MAX;
 use zeroize::Zeroizing;
@@ -45,7 +45,7 @@ pub async fn decrypt<K: KeyProvider>(
     let mut prefix = vec![0; MAX_UNARY_BYTES + 1];
     let filled = read_up_to(&mut input, &mut prefix, MAX_UNARY_BYTES + 1).await?;
     prefix.truncate(filled);
-    let summary = match Ciphertext::parse(&prefix)?.header.kind {
+    let summary = match super::kind_of(&prefix)? {
         CiphertextKind::Unary if filled <= MAX_UNARY_BYTES => {
             let decrypted = keys.decrypt(&prefix, associated_data).await?;
             output.write_all(decrypted.plaintext.expose()).await.map_err(write_error())?;

@@ -8,7 +8,7 @@ use kms::envelope::DATA_KEY_BYTES;
 use proto::kms::v1::{DecryptRequest, EncryptRequest, GenerateDataKeyRequest};
 use types::{Reason, Refusal};
 
-use super::{AssociatedData, DataKey, DecryptOutput, EnvelopeError, KeyProvider, UsageMeter};
+use super::{AssociatedData, DataKey, DecryptOutput, EnvelopeError, KeyProvider, UsageMeter, check_not_vault};
 use crate::recipient::RecipientKey;
 use crate::{Client, Error};
 
@@ -78,6 +78,7 @@ impl KeyProvider for KmsKeyProvider {
             ..Default::default()
         };
         let response = self.client.crypto().encrypt(request).await?;
+        check_not_vault(&response.ciphertext)?;
         Ok((response.ciphertext, response.version))
     }
 
@@ -92,6 +93,7 @@ impl KeyProvider for KmsKeyProvider {
         };
         let response = self.client.crypto().generate_data_key(request).await?;
         let plaintext = self.plaintext(response.plaintext, &response.ciphertext_for_recipient)?;
+        check_not_vault(&response.ciphertext)?;
         let plaintext = Secret::from_slice(plaintext.expose())
             .ok_or_else(|| Error::Setup("the service returned a data key of the wrong length".to_owned()))?;
         Ok(DataKey { plaintext, wrapped: response.ciphertext, version: response.version, meter: UsageMeter::default() })

@@ -13,6 +13,9 @@
 //!
 //! [`rewrap_value`], [`rewrap()`] and [`rewrap_to_file`] move a ciphertext to the primary version of a key.
 //! [`Header`] shows which key and version a ciphertext uses, without decrypting it.
+//!
+//! A ciphertext in Vault's format does not name its key, so this module refuses it, and keys with a `VAULT_` algorithm,
+//! with `WRONG_PURPOSE`. Use [`crate::api::Crypto`] for those.
 
 mod blocking;
 mod cache;
@@ -192,6 +195,22 @@ impl AssociatedData {
     fn binding(&self) -> Result<Binding<'_>, Refusal> {
         Binding::new(&self.namespace, &self.context, &self.aad)
     }
+}
+
+/// Returns the kind of the ciphertext that starts with `start`.
+fn kind_of(start: &[u8]) -> Result<CiphertextKind, Refusal> {
+    check_not_vault(start)?;
+    Ok(kms::Ciphertext::parse(start)?.header.kind)
+}
+
+/// Refuses a ciphertext in Vault's format, whether it comes from the caller or from a node.
+fn check_not_vault(ciphertext: &[u8]) -> Result<(), Refusal> {
+    if ciphertext.starts_with(b"vault:v") {
+        let message = "envelope encryption does not support keys and ciphertexts in Vault's format: use a native key, or \
+                       call Encrypt and Decrypt with the key's name";
+        return Err(Refusal::new(Reason::WrongPurpose, message));
+    }
+    Ok(())
 }
 
 /// Returns the error for every authentication failure. It deliberately does not reveal which check failed.

@@ -1,8 +1,8 @@
 //! Moves a ciphertext to the primary version of a key, without revealing its plaintext.
 
 use crypto::Secret;
+use kms::CiphertextKind;
 use kms::envelope::{ENVELOPE_HEADER_BYTES, EnvelopeHeader};
-use kms::{Ciphertext, CiphertextKind};
 use proto::kms::v1::{EncryptRequest, ReEncryptRequest};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use types::{Reason, Refusal};
@@ -10,7 +10,9 @@ use types::{Reason, Refusal};
 use super::decrypt::MAX_UNARY_BYTES;
 use super::encrypt::{read_up_to, write_error};
 use super::kms_provider::context_map;
-use super::{AssociatedData, BUFFER_BYTES, EnvelopeError, KeyProvider as _, KmsKeyProvider, invalid_ciphertext};
+use super::{
+    AssociatedData, BUFFER_BYTES, EnvelopeError, KeyProvider as _, KmsKeyProvider, check_not_vault, invalid_ciphertext,
+};
 use crate::{Client, Error};
 
 /// Summary of a completed rewrap.
@@ -43,7 +45,7 @@ pub async fn rewrap_value(
     to: Option<&str>,
     ciphertext: &mut [u8],
 ) -> Result<RewrapSummary, EnvelopeError> {
-    let source_kind = Ciphertext::parse(ciphertext)?.header.kind;
+    let source_kind = super::kind_of(ciphertext)?;
     let call = Rewrap { client, associated_data, to, source_kind };
     let (old, (new, summary)) = match source_kind {
         CiphertextKind::Unary if ciphertext.len() <= MAX_UNARY_BYTES => {
@@ -117,6 +119,7 @@ impl Rewrap<'_> {
             ..Default::default()
         };
         let response = client.crypto().re_encrypt(request).await?;
+        check_not_vault(&response.ciphertext)?;
         let summary = RewrapSummary {
             source_kind,
             source_key: response.source_key,
@@ -150,6 +153,7 @@ impl Rewrap<'_> {
             ..Default::default()
         };
         let response = client.crypto().encrypt(request).await?;
+        check_not_vault(&response.ciphertext)?;
         let (source_key, source_version, version) = (source.key, source.version, response.version);
         let summary = RewrapSummary { source_kind, source_key, source_version, key, version };
         Ok((header.convert(&segment_key, &response.ciphertext)?.to_bytes(), summary))

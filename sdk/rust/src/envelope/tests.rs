@@ -153,3 +153,9 @@ async fn verify_then_decrypt_writes_nothing_if_truncated() {
         .expect("opens");
     assert!(out == test_data(3 * BUFFER_BYTES));
 }
+
+#[tokio::test]
+async fn vault_ciphertext_is_refused_with_its_own_reason() {
+    let result = decrypt_value(&LocalKeyProvider::new(), &associated_data("acme"), b"vault:v1:AAAA").await;
+    assert_eq!(result.expect_err("it names no key").reason(), Some(Reason::WrongPurpose));
+}

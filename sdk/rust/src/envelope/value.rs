@@ -1,8 +1,8 @@
 //! Encrypts and decrypts values held in memory.
 
 use crypto::SecretBytes;
+use kms::CiphertextKind;
 use kms::envelope::{ENVELOPE_HEADER_BYTES, encrypt_file};
-use kms::{Ciphertext, CiphertextKind};
 use types::limits::{SEGMENT_BYTES, UNARY_PLAINTEXT_BYTES_MAX};
 use zeroize::Zeroizing;
 
@@ -35,7 +35,7 @@ pub async fn decrypt_value<K: KeyProvider>(
     associated_data: &AssociatedData,
     ciphertext: &[u8],
 ) -> Result<SecretBytes, EnvelopeError> {
-    let decrypted = match Ciphertext::parse(ciphertext)?.header.kind {
+    let decrypted = match super::kind_of(ciphertext)? {
         CiphertextKind::EnvelopeFile(_) => decrypt_in_memory(keys, associated_data, ciphertext).await,
         CiphertextKind::Unary => keys.decrypt(ciphertext, associated_data).await,
         CiphertextKind::Stream => Err(super::server_stream_error()),

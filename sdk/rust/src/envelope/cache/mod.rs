@@ -13,8 +13,8 @@ use std::time::Duration;
 use crypto::hash::Sha512;
 use crypto::{LockedSecret, Secret, SecretBytes};
 use futures::FutureExt as _;
+use kms::CiphertextKind;
 use kms::envelope::DATA_KEY_BYTES;
-use kms::{Ciphertext, CiphertextKind};
 use parking_lot::Mutex;
 use types::Refusal;
 
@@ -146,7 +146,7 @@ impl<K: KeyProvider + Send + Sync + 'static> KeyProvider for CachingKeyProvider<
         ciphertext: &[u8],
         associated_data: &AssociatedData,
     ) -> Result<DecryptOutput, EnvelopeError> {
-        match Ciphertext::parse(ciphertext)?.header.kind {
+        match super::kind_of(ciphertext)? {
             CiphertextKind::EnvelopeFile(_) => decrypt_in_memory(self, associated_data, ciphertext).await,
             CiphertextKind::Unary | CiphertextKind::Stream => self.0.keys.decrypt(ciphertext, associated_data).await,
         }

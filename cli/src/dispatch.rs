@@ -10,8 +10,9 @@ use types::Reason;
 use crate::args::{Cli, Command};
 use crate::commands::{
     agent, alias, approval, attestor, audit, ca, cluster, completions, compliance, console, crypto, detect, entry,
-    federation, finding, group, hold, identity, init, issuer, journal, key, kubernetes, login, man, masking, namespace,
-    operator, pin, pki, policy, response, risk, role, seal, security, subject, svid, token, user, version, whoami,
+    federation, finding, group, hold, identity, init, issuer, journal, key, kubernetes, login, login_role, man,
+    masking, mount, namespace, operator, pin, pki, policy, response, risk, role, seal, security, subject, svid, token,
+    user, version, whoami,
 };
 use crate::context::Context;
 use crate::failure::Failure;
@@ -51,6 +52,7 @@ fn start(command: Command, context: &Context) -> LocalBoxFuture<'_, Result<(), F
         Command::Kubernetes(command) => kubernetes::run(command, context).boxed_local(),
         Command::Key(command) => key::run(command, context).boxed_local(),
         Command::Alias(command) => alias::run(command, context).boxed_local(),
+        Command::Mount(command) => mount::run(command, context).boxed_local(),
         Command::Encrypt(args) => crypto::encrypt::run(args, context).boxed_local(),
         Command::Decrypt(args) => crypto::decrypt::run(args, context).boxed_local(),
         Command::DecryptResponse(args) => crypto::recipient::run(args, context).boxed_local(),
@@ -63,6 +65,7 @@ fn start(command: Command, context: &Context) -> LocalBoxFuture<'_, Result<(), F
         Command::Mask(args) => masking::mask(args, context).boxed_local(),
         Command::Unmask(args) => masking::unmask(args, context).boxed_local(),
         Command::Remask(args) => masking::remask(args, context).boxed_local(),
+        Command::Migrate(command) => crate::commands::migrate::run(command, context).boxed_local(),
         Command::Subject(command) => subject::run(command, context).boxed_local(),
         Command::Hold(command) => hold::run(command, context).boxed_local(),
         Command::Namespace(command) => namespace::run(command, context).boxed_local(),
@@ -93,6 +96,7 @@ fn start(command: Command, context: &Context) -> LocalBoxFuture<'_, Result<(), F
         Command::Pki(command) => pki::run(command, context).boxed_local(),
         Command::Bundle(command) => ca::run_bundle(command, context).boxed_local(),
         Command::Issuer(command) => issuer::run(command, context).boxed_local(),
+        Command::LoginRole(command) => login_role::run(command, context).boxed_local(),
         Command::Token(command) => token::run(command, context).boxed_local(),
         Command::Login(args) => login::run(args, context).boxed_local(),
         Command::Logout => login::logout(context).boxed_local(),

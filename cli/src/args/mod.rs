@@ -9,7 +9,7 @@ use crate::commands::crypto::{data_key, decrypt, encrypt, mac, random, recipient
 use crate::commands::kubernetes::KubernetesCommand;
 use crate::commands::{
     agent, alias, approval, attestor, audit, ca, cluster, completions, entry, federation, group, identity, init,
-    issuer, journal, key, login, man, namespace, operator, policy, role, seal, svid, token,
+    issuer, journal, key, login, login_role, man, namespace, operator, policy, role, seal, svid, token,
 };
 use crate::context::GlobalArgs;
 #[cfg(feature = "server")]
@@ -68,6 +68,9 @@ pub(crate) enum Command {
     /// Manage aliases: alternative key names that can be moved to another key
     #[command(subcommand)]
     Alias(alias::AliasCommand),
+    /// Manage the paths of the Vault-compatible API
+    #[command(subcommand)]
+    Mount(crate::commands::mount::MountCommand),
     /// Encrypt a file or stdin
     Encrypt(encrypt::EncryptArgs),
     /// Decrypt a file or stdin
@@ -99,6 +102,9 @@ pub(crate) enum Command {
     /// Manage legal holds, which block the erasure of subjects
     #[command(subcommand)]
     Hold(crate::commands::hold::HoldCommand),
+    /// Move keys and roles here from Vault or OpenBao
+    #[command(subcommand)]
+    Migrate(crate::commands::migrate::MigrateCommand),
     /// Manage namespaces (tenants)
     #[command(subcommand)]
     Namespace(namespace::NamespaceCommand),
@@ -184,6 +190,9 @@ pub(crate) enum Command {
     /// Create, list and revoke short-lived bearer tokens
     #[command(subcommand)]
     Token(token::TokenCommand),
+    /// Manage login roles, with which Vault clients log in by AppRole, JWT or a fixed token
+    #[command(subcommand)]
+    LoginRole(login_role::LoginRoleCommand),
     /// Log in with single sign-on; the first login needs --addr and --cluster-key
     Login(login::LoginArgs),
     /// Revoke and delete the saved login

@@ -36,7 +36,7 @@ fn rsa_has_longer_default_timeout() {
     };
     assert_eq!(timeouts(&[]), [10, 60]);
     assert_eq!(timeouts(&["--timeout", "3s"]), [3, 3]);
-    for (algorithm, slow) in [("rsa-oaep-3072-sha-256", true), ("rsa-pss-4096-sha-512", true), ("ed25519", false)] {
+    for (algorithm, slow) in [("rsa-oaep-3072-sha-256", true), ("vault-rsa-4096", true), ("ed25519", false)] {
         assert_eq!(is_rsa(parse_algorithm(algorithm)), slow, "{algorithm}");
     }
 }

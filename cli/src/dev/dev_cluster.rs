@@ -7,11 +7,12 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use chancery_client::credentials::{CredentialsDir, Profile};
+use chancery_client::proto::ca::v1::GetApiTlsRequest;
 use chancery_client::tls::Identity;
 use chancery_client::{Address, Client, Config, SpkiHash, private_file};
 
 use super::layout::{Layout, SavedState};
-use super::ports::{Ports, console_addresses};
+use super::ports::{Ports, console_and_vault_addresses};
 use super::process::Process;
 use super::sample::Sample;
 use super::step_error::StepError;
@@ -43,6 +44,8 @@ pub(crate) struct Node {
     pub(crate) ports: Ports,
     /// The loopback address that serves the console without TLS.
     console: SocketAddr,
+    /// The address of the Vault-compatible API.
+    vault: SocketAddr,
     pub(crate) process: Option<Process>,
 }
 
@@ -54,11 +57,18 @@ pub(crate) enum DevPrincipal {
 }
 
 impl DevCluster {
-    /// Describes a cluster without starting it. Fails if there are no free ports for the console.
+    /// Describes a cluster without starting it. Fails if there are no free ports for its listeners.
     pub(crate) fn new(layout: Layout, saved_state: SavedState, program: PathBuf) -> io::Result<Self> {
-        let addresses = saved_state.ports.iter().copied().zip(console_addresses(&saved_state.ports)?).enumerate();
+        let addresses =
+            saved_state.ports.iter().copied().zip(console_and_vault_addresses(&saved_state.ports)?).enumerate();
         let nodes = addresses
-            .map(|(n, (ports, console))| Node { name: format!("node-{}", n + 1), ports, console, process: None })
+            .map(|(n, (ports, (console, vault)))| Node {
+                name: format!("node-{}", n + 1),
+                ports,
+                console,
+                vault,
+                process: None,
+            })
             .collect();
         Ok(Self { layout, saved_state, nodes, agent: None, traffic: Vec::new(), sample: None, program, client: None })
     }
@@ -97,6 +107,18 @@ impl DevCluster {
     /// Returns the API address of the first node.
     pub(crate) fn first_node_address(&self) -> Result<Address, StepError> {
         self.nodes.first().ok_or_else(|| StepError::new("the cluster has no nodes"))?.api_address()
+    }
+
+    /// Returns the URL of the first node's Vault-compatible API.
+    pub(crate) fn vault_url(&self) -> Result<String, StepError> {
+        let node = self.nodes.first().ok_or_else(|| StepError::new("the cluster has no nodes"))?;
+        Ok(format!("https://{}", node.vault))
+    }
+
+    /// Returns the DER certificates of the roots that verify the nodes.
+    pub(crate) async fn api_roots(&self) -> Result<Vec<Vec<u8>>, StepError> {
+        let api_tls = self.client()?.authorities().get_api_tls(GetApiTlsRequest {}).await?;
+        Ok(api_tls.active_root.into_iter().chain(api_tls.prepared_root).map(|root| root.certificate).collect())
     }
 
     /// Returns the hash of the key by which clients recognize the cluster.
@@ -161,6 +183,8 @@ impl DevCluster {
             node.ports.health.to_string().into(),
             "--console-listen".into(),
             node.console.to_string().into(),
+            "--vault-listen".into(),
+            node.vault.to_string().into(),
         ];
         if let (Some(web), Some(issuer)) = (node.ports.web, issuer) {
             let web = web.to_string();

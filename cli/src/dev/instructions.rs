@@ -2,8 +2,10 @@
 
 use chancery_client::credentials::CredentialsDir;
 use chancery_client::private_file;
-use chancery_client::proto::ca::v1::GetApiTlsRequest;
+use chancery_client::proto::access::v1::CreateAccessTokenRequest;
 use chancery_client::tls::Identity;
+use serde::Serialize;
+use types::limits::ACCESS_TOKEN_TTL_MAX;
 use zeroize::Zeroizing;
 
 use super::dev_cluster::{DevCluster, DevPrincipal};
@@ -16,38 +18,53 @@ const CA_FILE: &str = "ca.pem";
 /// The admin's certificate and private key, in one file as curl accepts them.
 const CLIENT_FILE: &str = "admin.pem";
 
-/// Writes the files that curl needs, and returns the shell commands to print.
-pub(super) async fn prepare(cluster: &DevCluster) -> Result<String, StepError> {
+/// The environment variables that point Vault's clients at the cluster. It has a secret, so it is not `Debug`.
+#[derive(Serialize)]
+#[serde(rename_all = "SCREAMING_SNAKE_CASE")]
+#[expect(clippy::struct_field_names, reason = "the fields have the names of the variables")]
+pub(super) struct VaultEnvironment {
+    vault_addr: String,
+    vault_cacert: String,
+    vault_token: String,
+}
+
+/// Writes the files that curl and Vault's clients need, and creates an admin token for those clients.
+pub(super) async fn prepare(cluster: &DevCluster) -> Result<VaultEnvironment, StepError> {
     write_tls_files(cluster).await?;
+    let ttl = Some(values::to_wire_duration(ACCESS_TOKEN_TTL_MAX));
+    let token = cluster.client()?.tokens().create(CreateAccessTokenRequest { ttl, ..Default::default() }).await?;
+    let vault_cacert = cluster.layout.path(CA_FILE).display().to_string();
+    Ok(VaultEnvironment { vault_addr: cluster.vault_url()?, vault_cacert, vault_token: token.token })
+}
+
+/// Returns the shell commands to print.
+pub(super) fn commands(cluster: &DevCluster, vault: &VaultEnvironment) -> String {
+    let VaultEnvironment { vault_addr, vault_cacert, vault_token } = vault;
     let bin = cluster.program().parent().map(|directory| directory.display().to_string()).unwrap_or_default();
     let nodes: Vec<_> = cluster.nodes.iter().map(|node| node.ports.api.to_string()).collect();
     let path = |name: &str| cluster.layout.path(name).display().to_string();
-    Ok(format!(
+    format!(
         r#"In another terminal:
   export PATH="{bin}:$PATH"
   export CHANCERY_ADDR={addresses} CHANCERY_IDENTITY={admin}
   export SPIFFE_ENDPOINT_SOCKET=unix://{socket}
   export CHANCERY_URL=https://{first} CHANCERY_CACERT={ca_file}
+  export VAULT_ADDR={vault_addr} VAULT_CACERT={vault_cacert}
+  export VAULT_TOKEN={vault_token}
   curl --cacert "$CHANCERY_CACERT" --cert {client_file} \
     -H 'Content-Type: application/json' -d '{{"plaintext": "aGVsbG8="}}' "$CHANCERY_URL/v1/{KEY}:encrypt"
-Ctrl-C stops everything."#,
+The token lasts {ACCESS_TOKEN_TTL_MAX}; `chancery token create` prints another. Ctrl-C stops everything."#,
         addresses = nodes.join(","),
         admin = path(DevPrincipal::Operator.dir_name()),
         socket = cluster.agent_socket().display(),
         first = nodes.first().map_or("", String::as_str),
         ca_file = path(CA_FILE),
         client_file = path(CLIENT_FILE),
-    ))
+    )
 }
 
 async fn write_tls_files(cluster: &DevCluster) -> Result<(), StepError> {
-    let api_tls = cluster.client()?.authorities().get_api_tls(GetApiTlsRequest {}).await?;
-    let roots: String = api_tls
-        .active_root
-        .iter()
-        .chain(&api_tls.prepared_root)
-        .map(|root| certificate_pem(&root.certificate))
-        .collect();
+    let roots: String = cluster.api_roots().await?.iter().map(|root| certificate_pem(root)).collect();
     private_file::write(&cluster.layout.path(CA_FILE), roots.as_bytes())?;
 
     let credentials = CredentialsDir::open(cluster.layout.path(DevPrincipal::Operator.dir_name()))?;

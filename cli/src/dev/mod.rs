@@ -83,16 +83,17 @@ pub(crate) async fn run(args: DevArgs, format: Format) -> Result<(), Failure> {
     };
     let outcome = match (finished, args.once) {
         (false, _) => Err(Failure::new(Exit::Failed, "interrupted before the tour finished")),
-        (true, true) => check_tour(&reporter.finish(), &cluster),
-        (true, false) => {
-            let tour = reporter.finish();
-            match cluster.client() {
-                Ok(_) => run_until_shutdown(&mut cluster, report_format, &mut shutdown)
+        (true, false) if cluster.client().is_ok() => {
+            let environment = instructions::prepare(&cluster).await;
+            let tour = reporter.finish(environment.as_ref().ok());
+            match environment {
+                Ok(environment) => run_until_shutdown(&mut cluster, &environment, report_format, &mut shutdown)
                     .await
                     .and_then(|()| check_tour(&tour, &cluster)),
-                Err(_) => check_tour(&tour, &cluster),
+                Err(error) => Err(Failure::new(Exit::Failed, error.to_string())),
             }
         }
+        (true, _) => check_tour(&reporter.finish(None), &cluster),
     };
     cluster.stop().await;
     outcome
@@ -176,11 +177,11 @@ fn check_tour(tour: &TourReport, cluster: &DevCluster) -> Result<(), Failure> {
 /// Keeps the cluster and its traffic running until a signal arrives or a child process exits unexpectedly.
 async fn run_until_shutdown(
     cluster: &mut DevCluster,
+    environment: &instructions::VaultEnvironment,
     report_format: ReportFormat,
     shutdown: &mut (impl Future<Output = ()> + Unpin),
 ) -> Result<(), Failure> {
-    let commands =
-        instructions::prepare(cluster).await.map_err(|error| Failure::new(Exit::Failed, error.to_string()))?;
+    let commands = instructions::commands(cluster, environment);
     if let Err(error) = traffic::start(cluster).await {
         note(&format!("warning: cannot start the background traffic: {error}"));
     }

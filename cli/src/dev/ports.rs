@@ -5,11 +5,12 @@ use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 
 use serde::{Deserialize, Serialize};
 
-/// API port of the first node. Its peer, health, web and console ports follow, and each further node's ports are
-/// ten higher.
+/// API port of the first node. Its peer, health, web, console and Vault ports follow, and each further node's ports
+/// are ten higher.
 const FIRST_PORT: u16 = 7443;
 const PORT_STRIDE: u16 = 10;
 const CONSOLE_OFFSET: u16 = 4;
+const VAULT_OFFSET: u16 = 5;
 
 /// The listen addresses of one node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -48,11 +49,14 @@ impl Ports {
     }
 }
 
-/// Chooses an address for each node's console listener. These are not saved, because no other node needs to know them.
-pub(crate) fn console_addresses(nodes: &[Ports]) -> io::Result<Vec<SocketAddr>> {
-    let saved: Vec<SocketAddr> = nodes.iter().copied().flat_map(Ports::addresses).collect();
-    let preferred = |index: usize| nodes.get(index)?.api.port().checked_add(CONSOLE_OFFSET);
-    free_addresses(nodes.len(), preferred, &saved)
+/// Chooses the addresses of each node's console and Vault listeners. They are not saved, because no other node needs
+/// to know them.
+pub(crate) fn console_and_vault_addresses(nodes: &[Ports]) -> io::Result<Vec<(SocketAddr, SocketAddr)>> {
+    let mut taken: Vec<SocketAddr> = nodes.iter().copied().flat_map(Ports::addresses).collect();
+    let preferred = |offset: u16| move |index: usize| nodes.get(index)?.api.port().checked_add(offset);
+    let consoles = free_addresses(nodes.len(), preferred(CONSOLE_OFFSET), &taken)?;
+    taken.extend(&consoles);
+    Ok(consoles.into_iter().zip(free_addresses(nodes.len(), preferred(VAULT_OFFSET), &taken)?).collect())
 }
 
 /// Returns `count` different free loopback addresses that are not in `excluded`, with the preferred ports if possible.
@@ -109,13 +113,14 @@ mod tests {
     }
 
     #[test]
-    fn console_avoids_the_saved_ports() {
+    fn console_and_vault_avoid_the_saved_ports() {
         let mut nodes = Ports::choose(3).expect("chooses");
         let preferred = nodes[0].api.port() + CONSOLE_OFFSET;
         nodes[1].peer.set_port(preferred);
-        let consoles: BTreeSet<_> = console_addresses(&nodes).expect("chooses").into_iter().collect();
-        assert_eq!(consoles.len(), 3);
-        assert!(nodes.into_iter().flat_map(Ports::addresses).all(|address| !consoles.contains(&address)));
+        let pairs = console_and_vault_addresses(&nodes).expect("chooses");
+        let chosen: BTreeSet<_> = pairs.into_iter().flat_map(<[SocketAddr; 2]>::from).collect();
+        assert_eq!(chosen.len(), 6);
+        assert!(nodes.into_iter().flat_map(Ports::addresses).all(|address| !chosen.contains(&address)));
     }
 
     #[test]

@@ -6,6 +6,8 @@ use std::time::{Duration, Instant};
 
 use serde::Serialize;
 
+use super::instructions::VaultEnvironment;
+
 /// Width of the lines below a step's first line.
 const DETAIL_WIDTH: usize = 70;
 
@@ -29,6 +31,14 @@ pub(crate) struct TourReport {
     pub(crate) ok: bool,
     /// Every step that ran, in order.
     pub(crate) steps: Vec<StepReport>,
+}
+
+#[derive(Serialize)]
+struct Document<'a> {
+    #[serde(flatten)]
+    tour: &'a TourReport,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    environment: Option<&'a VaultEnvironment>,
 }
 
 /// Runs steps, and collects and prints their results.
@@ -84,15 +94,18 @@ impl Reporter {
         ok != Some(false)
     }
 
-    /// Prints the summary line or the JSON document, and returns the results.
-    pub(crate) fn finish(self) -> TourReport {
+    /// Prints the summary line or the JSON document, and returns the results. The document has an `environment` only if
+    /// the cluster keeps running.
+    pub(super) fn finish(self, environment: Option<&VaultEnvironment>) -> TourReport {
         let ok = self.steps.iter().all(|step| step.ok != Some(false));
         let passed = self.steps.iter().filter(|step| step.ok == Some(true)).count();
         let total = self.steps.len();
         let elapsed = format_elapsed(self.started.elapsed());
         let tour = TourReport { ok, steps: self.steps };
         match self.report_format {
-            ReportFormat::Json => print_line(&serde_json::to_string(&tour).unwrap_or_default()),
+            ReportFormat::Json => {
+                print_line(&serde_json::to_string(&Document { tour: &tour, environment }).unwrap_or_default());
+            }
             ReportFormat::Lines if ok && passed == total => {
                 print_line(&format!("all {total} steps passed in {elapsed}"))
             }
@@ -161,7 +174,7 @@ mod tests {
         let skipped = async { Ok::<_, String>(StepOutcome::Skipped("one node".to_owned())) };
         assert!(reporter.step("create", passed).await);
         assert!(reporter.step("failover", skipped).await);
-        let tour = reporter.finish();
+        let tour = reporter.finish(None);
         assert!(tour.ok);
         assert_eq!(tour.steps[1].ok, None);
         let json = serde_json::to_value(&tour).expect("encodes");
@@ -174,7 +187,7 @@ mod tests {
         let mut reporter = Reporter::new(ReportFormat::Json);
         let failed = async { Err::<StepOutcome, _>("refused".to_owned()) };
         assert!(!reporter.step("rotate", failed).await);
-        assert!(!reporter.finish().ok);
+        assert!(!reporter.finish(None).ok);
     }
 
     #[test]

@@ -6,7 +6,7 @@ use super::dev_cluster::DevCluster;
 use super::report::Reporter;
 use super::steps::{
     audit, cluster, comply, create, decrypt, drill, encrypt, erase, failover, grant, mask, mesh, mtls, pki, refuse,
-    register, rewrap, rotate, schedule, unseal,
+    register, rewrap, rotate, schedule, unseal, vault,
 };
 
 /// Runs every step. Stops early if one of the first four fails, because the others depend on them. A later failure does
@@ -32,6 +32,7 @@ pub(crate) async fn run(cluster: &mut DevCluster, reporter: &mut Reporter, file:
     reporter.step("drill", drill::run(cluster)).await;
     reporter.step("schedule", schedule::run(cluster)).await;
     reporter.step("pki", pki::run(cluster)).await;
+    reporter.step("vault", vault::run(cluster)).await;
     reporter.step("failover", failover::run(cluster)).await;
     reporter.step("comply", comply::run(cluster)).await;
     reporter.step("audit", audit::run(cluster)).await;

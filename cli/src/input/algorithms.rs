@@ -30,9 +30,30 @@ fn flag_value(algorithm: kms::Algorithm) -> String {
     algorithm_name(algorithm).to_lowercase().replace('_', "-")
 }
 
+/// The value of `--derivation`.
+#[derive(clap::ValueEnum, serde::Deserialize, Clone, Copy, Debug)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum DerivationArg {
+    /// Each context has its own key
+    #[serde(alias = "DERIVATION_DERIVED")]
+    Derived,
+    /// Like derived, and equal plaintexts have equal ciphertexts
+    #[serde(alias = "DERIVATION_CONVERGENT")]
+    Convergent,
+}
+
+impl From<DerivationArg> for kms::Derivation {
+    fn from(derivation: DerivationArg) -> Self {
+        match derivation {
+            DerivationArg::Derived => Self::Derived,
+            DerivationArg::Convergent => Self::Convergent,
+        }
+    }
+}
+
 /// Returns true for RSA algorithms, whose keys are slow to generate.
 pub(crate) fn is_rsa(algorithm: kms::Algorithm) -> bool {
-    algorithm.as_str_name().starts_with("ALGORITHM_RSA_")
+    algorithm.as_str_name().contains("_RSA_")
 }
 
 /// Returns a human-readable description of a key purpose.
@@ -57,7 +78,7 @@ mod tests {
     #[test]
     fn every_algorithm_name_round_trips() {
         let all: Vec<_> = (1..).map_while(|number| kms::Algorithm::try_from(number).ok()).collect();
-        assert_eq!(all.len(), 27);
+        assert_eq!(all.len(), 38);
         for algorithm in all {
             assert_eq!(parse_algorithm(&flag_value(algorithm)), algorithm);
             let from_json =

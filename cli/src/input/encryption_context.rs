@@ -8,6 +8,7 @@ use clap::Args;
 use types::NamespaceName;
 use types::limits::AAD_BYTES_MAX;
 
+use super::values::decode_base64;
 use crate::exit::Exit;
 use crate::failure::Failure;
 
@@ -41,6 +42,23 @@ impl EncryptionContextArgs {
     /// Converts the encryption context to its protobuf form.
     pub(crate) fn wire_context(binding: &AssociatedData) -> BTreeMap<String, String> {
         binding.context.iter().map(|(key, value)| (key.to_owned(), value.to_owned())).collect()
+    }
+}
+
+/// The `--context` option of the commands that use a derived signing key.
+#[derive(Args, Debug)]
+pub(crate) struct DerivationContextArgs {
+    /// For a derived Vault key, the context that Vault's clients send
+    #[arg(long = "context", value_name = "context=BASE64")]
+    derivation_context: Option<String>,
+}
+
+impl DerivationContextArgs {
+    /// Returns the decoded context, which is empty if the option is absent.
+    pub(crate) fn decode(&self) -> Result<Vec<u8>, Failure> {
+        let Some(text) = &self.derivation_context else { return Ok(Vec::new()) };
+        let bytes = text.strip_prefix("context=").and_then(decode_base64).filter(|bytes| !bytes.is_empty());
+        bytes.ok_or_else(|| Failure::new(Exit::Invalid, "`--context` must have the form context=BASE64"))
     }
 }
 

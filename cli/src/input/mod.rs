@@ -10,3 +10,4 @@ pub(crate) mod pagination;
 pub(crate) mod passphrase;
 pub(crate) mod usage_limits;
 pub(crate) mod values;
+pub(crate) mod vault_text;

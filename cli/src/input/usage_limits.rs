@@ -39,6 +39,11 @@ impl UsageArgs {
         Some(to_usage_limits(self.rotate_after_uses, self.rotate_after_bytes))
     }
 
+    /// Returns true for `--rotate-after-uses none`.
+    pub(crate) fn declines_rotation_by_uses(&self) -> bool {
+        self.rotate_after_uses == Some(LimitArg(None))
+    }
+
     /// Returns the hard usage limits. Zero means unlimited.
     pub(crate) fn usage_limit(&self) -> Option<UsageLimits> {
         Some(to_usage_limits(self.max_uses, self.max_bytes))

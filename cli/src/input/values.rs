@@ -15,6 +15,18 @@ pub(crate) fn parse_duration(text: &str) -> Result<Millis, String> {
     text.parse::<Millis>().map_err(|error| error.to_string())
 }
 
+/// Parses the value of a setting that is `on` or `off`.
+///
+/// # Errors
+/// Fails for any other text.
+pub(crate) fn parse_on_off(text: &str) -> Result<bool, String> {
+    match text {
+        "on" => Ok(true),
+        "off" => Ok(false),
+        _ => Err("expected `on` or `off`".to_owned()),
+    }
+}
+
 /// Decodes base64 as common tools print it: in either alphabet, with or without padding, and with any line breaks.
 pub(crate) fn decode_base64(text: &str) -> Option<Vec<u8>> {
     let text = text.split_ascii_whitespace().collect::<String>().replace('-', "+").replace('_', "/");

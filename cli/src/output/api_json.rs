@@ -46,9 +46,10 @@ macro_rules! printable_messages {
 
 // A message that contains a secret needs a view instead. A test checks this list.
 printable_messages! {
-    access: AccessToken, Group, Policy, ScimUser, SignalRecord;
+    access: AccessToken, Group, LoginRole, Policy, ScimUser, SignalRecord;
     ca: AcmeAccount, AcmeKey, Entry, PkiProfile, Revocation;
     cluster: Binding, ClockJump, ClusterLimits, JoinToken, Namespace, Operator, PendingClockJump, WhoAmIResponse;
+    compat: Mount;
     compliance: Exception;
     kms: Alias, Hold, Key, KeyVersion, RotationForecast, Subject;
     security: Canary, Finding, IndicatorList, Response, Rule, Window;

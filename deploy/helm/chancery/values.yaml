@@ -50,6 +50,10 @@ console:
   # The URL at which browsers reach the API port, if that is through a load balancer.
   url: ""
 
+vault:
+  # Serves the Vault-compatible API on port 8200 of the Service (docs/operate/vault.md).
+  enabled: false
+
 # The Service for the API and the console. It leads to the nodes that are ready.
 service:
   type: ClusterIP

@@ -106,6 +106,8 @@ pub struct Key {
     pub rotation_period: Option<Millis>,
     /// When the next scheduled rotation is due.
     pub rotation_due: Option<Time>,
+    /// Whether a migration from Vault has paused the key's rotation.
+    pub is_rotation_paused: bool,
     /// Whether the key can be exported.
     pub is_exportable: bool,
     /// The delay before a destruction takes effect, or `None` if deletion protection prevents it.

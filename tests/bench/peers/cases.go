@@ -24,6 +24,7 @@ var allCases = []benchmarkCase{
 	{name: "Encrypt, 16 in flight on one connection", operation: encrypt, callers: 16, protocol: sharedGRPC, target: 6},
 	{name: "Encrypt, 16 connections", operation: encrypt, callers: 16, target: 5},
 	{name: "Encrypt over HTTP/JSON, 16 connections", operation: encrypt, callers: 16, protocol: httpJSON, target: 4},
+	{name: "Encrypt over the Vault API, 16 connections", operation: encrypt, callers: 16, protocol: vaultAPI, target: 3},
 	{name: "Decrypt", operation: decrypt, callers: 16, protocol: sharedGRPC},
 	{name: "Batch of 100 encryptions", operation: encryptBatch, callers: 16, protocol: sharedGRPC, target: 8},
 	{name: "Sign with P-256", operation: sign, callers: 16, protocol: sharedGRPC},
@@ -70,6 +71,8 @@ const (
 	sharedGRPC
 	// httpJSON gives each caller its own HTTP/1.1 connection and a bearer token, as for Vault.
 	httpJSON
+	// vaultAPI sends Chancery's Vault listener the same requests as Vault, with the same client.
+	vaultAPI
 )
 
 // server is a running server that has the keys, roles and credentials that the cases need.

@@ -22,6 +22,8 @@ type chanceryServer struct {
 	token    string
 	// control is that operator's connection for calls that are not measured.
 	control connection
+	// vaultClient calls the node's Vault listener with that operator's token.
+	vaultClient *vaultServer
 
 	otherConnection connection
 	otherRequest    request
@@ -33,6 +35,8 @@ var chancerySetup = []string{
 	"namespace update default --max-keys 1000000 --dns-suffix " + dnsSuffix,
 	"key create aes",
 	"key create p256 --algorithm ecdsa-p256-sha-256",
+	"mount create transit",
+	"key create transit-aes --algorithm vault-aes-256-gcm --vault-name transit/aes",
 	"pki issuer create bench --subject CN=bench --self-signed",
 	"pki profile create stored --issuer bench --dns-suffix " + dnsSuffix,
 	"operator enroll app --public-key-file app.pub --role key-user --namespace default",
@@ -49,7 +53,7 @@ func startChancery(work *workspace, program, descriptorsPath string) (*chanceryS
 	if err != nil {
 		return nil, err
 	}
-	addresses, err := freeAddresses(3)
+	addresses, err := freeAddresses(4)
 	if err != nil {
 		return nil, err
 	}
@@ -57,9 +61,10 @@ func startChancery(work *workspace, program, descriptorsPath string) (*chanceryS
 	if err != nil {
 		return nil, err
 	}
-	s := &chanceryServer{address: addresses[0], schema: schema}
+	s := &chanceryServer{address: addresses[0], schema: schema, vaultClient: &vaultServer{address: addresses[3]}}
 	command := work.command(program, "server", "--data-dir", "chancery", "--seal", "file",
-		"--api-listen", addresses[0], "--peer-listen", addresses[1], "--health-listen", addresses[2])
+		"--api-listen", addresses[0], "--peer-listen", addresses[1], "--health-listen", addresses[2],
+		"--vault-listen", addresses[3])
 	s.node, err = work.start(strings.Replace(version, "chancery", "Chancery", 1), command, func() error {
 		_, err := os.Stat(work.path("chancery/admin.sock"))
 		return err
@@ -121,8 +126,11 @@ func (s *chanceryServer) authenticate(work *workspace) (err error) {
 	s.otherRequest = s.schema.request(encryptMethod, fields)
 	return work.retry(func() error {
 		response, err := s.call(createTokenMethod, object{"ttl": "3600s"})
-		s.token = response.Token
-		return err
+		if err != nil {
+			return err
+		}
+		s.token, s.vaultClient.tls = response.Token, &tls.Config{RootCAs: s.identity.RootCAs}
+		return nil
 	})
 }
 
@@ -157,6 +165,8 @@ func (s *chanceryServer) connect(c benchmarkCase) ([]connection, error) {
 		return dialEach(c.callers, func() (connection, error) {
 			return dialHTTP(s.address, config, "Authorization: Bearer "+s.token)
 		})
+	case vaultAPI:
+		return s.vaultClient.connect(c)
 	case sharedGRPC:
 		conn, err := dialGRPC(s.address, s.identity)
 		return slices.Repeat([]connection{conn}, c.callers), err

@@ -36,6 +36,13 @@ type chanceryResponse struct {
 }
 
 func (s *chanceryServer) workload(c benchmarkCase) (workload, error) {
+	if c.protocol == vaultAPI {
+		// This opens the control connection only now, because the node closes an idle one.
+		if err := s.vaultClient.useToken(s.token); err != nil {
+			return workload{}, err
+		}
+		return s.vaultClient.workload(c)
+	}
 	switch c.operation {
 	case encrypt:
 		if c.protocol == httpJSON {

@@ -20,7 +20,8 @@ pub(crate) async fn compare(cluster: &Cluster, bench_config: BenchConfig) -> Res
     let single_call =
         Call::Encrypt(wire::EncryptRequest { name: KEY.into(), plaintext: plaintext.clone(), ..Default::default() });
     let item = wire::EncryptItem { plaintext, ..Default::default() };
-    let batch_request = wire::BatchEncryptRequest { name: KEY.into(), items: vec![item; BATCH_SIZE as usize] };
+    let batch_request =
+        wire::BatchEncryptRequest { name: KEY.into(), items: vec![item; BATCH_SIZE as usize], ..Default::default() };
     let batch = || async {
         let response = channel.unary(batch_request.clone()).await?.into_inner();
         let succeeded = response

@@ -16,6 +16,7 @@ use crate::context::Context;
 use crate::failure::Failure;
 use crate::input::encryption_context::EncryptionContextArgs;
 use crate::input::values::namespace_of;
+use crate::input::vault_text;
 use crate::output::Show;
 
 /// Arguments of `data-key`.
@@ -31,7 +32,7 @@ pub(crate) struct DataKeyArgs {
     /// Write the plaintext data key to this new file (mode 0600); if omitted, only the wrapped key is returned
     #[arg(long, value_name = "FILE")]
     plaintext_out: Option<PathBuf>,
-    /// Write the wrapped data key to this file instead of printing it in base64
+    /// Write the wrapped data key to this file instead of printing it in base64, or as vault:vN: text for a Vault key
     #[arg(long, value_name = "FILE")]
     wrapped_out: Option<PathBuf>,
     /// Also return the data key encrypted to this X25519 public key, for `decrypt-response`
@@ -90,6 +91,9 @@ pub(crate) async fn run(args: DataKeyArgs, context: &Context) -> Result<(), Fail
         Some(path) => {
             private_file::write(path, &response.ciphertext)?;
             format!("generated a {}-byte data key, wrapped with {} v{}", args.bytes, args.key, response.version)
+        }
+        None if vault_text::has_prefix(&response.ciphertext) => {
+            String::from_utf8_lossy(&response.ciphertext).into_owned()
         }
         None => ciphertext.clone(),
     };

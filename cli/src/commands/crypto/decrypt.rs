@@ -12,24 +12,25 @@ use clap::Args;
 use types::Reason;
 use types::limits::UNARY_PLAINTEXT_BYTES_MAX;
 
-use super::encrypt::{CipherResultView, InlineData, IoArgs, open_file, stdout_or_buffer};
+use super::encrypt::{CipherResultView, InlineData, IoArgs, explain_vault_format, open_file, stdout_or_buffer};
 use super::recipient::{RECIPIENT_OVERHEAD_BYTES, Recipient, RecipientArgs};
 use super::sign::add_key_hints;
 use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::input::encryption_context::{DECRYPT_HINT, EncryptionContextArgs};
-use crate::input::values::{format_size, key_display_name, short_name};
+use crate::input::values::{format_size, key_display_name, namespace_of, short_name};
+use crate::input::vault_text;
 use crate::output::progress::Progress;
 
 /// Arguments of `decrypt`.
 #[derive(Args, Debug)]
 pub(crate) struct DecryptArgs {
-    /// RSA key (or alias/NAME) that the input was encrypted to; other ciphertexts identify their own key
-    #[arg(long, value_name = "KEY", requires = "only", conflicts_with_all = ["context", "aad_file"])]
+    /// Key (or alias/NAME) of a vault:vN: text or an RSA ciphertext; other ciphertexts identify their own key
+    #[arg(long, value_name = "KEY")]
     key: Option<String>,
-    /// Version of the RSA key
-    #[arg(id = "only", long = "version", value_name = "N", requires = "key",
+    /// Key version of an RSA ciphertext
+    #[arg(id = "only", long = "version", value_name = "N", requires = "key", conflicts_with_all = ["context", "aad_file"],
           value_parser = clap::value_parser!(u32).range(1..))]
     version: Option<u32>,
     #[command(flatten)]
@@ -47,6 +48,11 @@ pub(crate) async fn run(args: DecryptArgs, context: &Context) -> Result<(), Fail
         return decrypt_asymmetric((key.as_str(), version), &recipient, &args.files, context).await;
     }
     let binding = args.binding.to_binding(context.namespace().clone())?;
+    if let Some(key) = &args.key {
+        let result = decrypt_vault_text(key, binding, &recipient, &args.files, context).await;
+        let hint = "check `--key`, and pass the same `--context` that was used to encrypt";
+        return result.map_err(|failure| add_key_hints(failure, key).hint_for(Reason::InvalidCiphertext, hint));
+    }
     let keys = match recipient {
         Recipient::None => KmsKeyProvider::decrypt_only(context.client().await?),
         Recipient::Own(key) => KmsKeyProvider::decrypt_only(context.client().await?).with_recipient_key(key),
@@ -55,7 +61,7 @@ pub(crate) async fn run(args: DecryptArgs, context: &Context) -> Result<(), Fail
     let mut buffer = Zeroizing::new(Vec::new());
     let decrypted =
         decrypt(&args.files, &keys, &binding, stdout_or_buffer(context, &mut buffer)).await.map_err(|failure| {
-            failure
+            explain_vault_format(failure, KEY_REQUIRED)
                 .append_for(Reason::InvalidCiphertext, "nothing was written")
                 .hint_for(Reason::InvalidCiphertext, DECRYPT_HINT)
         })?;
@@ -65,6 +71,8 @@ pub(crate) async fn run(args: DecryptArgs, context: &Context) -> Result<(), Fail
     args.files.print_result(context, CipherResultView { key, version, plaintext_bytes: bytes, data, summary })
 }
 
+/// The error for Vault's text without `--key`.
+pub(crate) const KEY_REQUIRED: &str = "a vault:vN: ciphertext does not identify its key: pass `--key KEY`";
 /// Maximum length of an RSA ciphertext, for a 4,096-bit modulus.
 const RSA_BYTES_MAX: usize = 512;
 /// Maximum length of a ciphertext that a node decrypts: header, plaintext and tag.
@@ -78,10 +86,14 @@ async fn decrypt_asymmetric(
     context: &Context,
 ) -> Result<(), Failure> {
     let name = context.key_or_alias_name(key)?;
+    let ciphertext = files.read_up_to(RSA_BYTES_MAX + 1).await?;
+    if vault_text::has_prefix(&ciphertext) {
+        return Err(Failure::new(Exit::Usage, "a vault:vN: ciphertext contains its version: remove `--version`"));
+    }
     let request = AsymmetricDecryptRequest {
         name: name.clone(),
         version,
-        ciphertext: files.read_up_to(RSA_BYTES_MAX + 1).await?,
+        ciphertext,
         recipient_public_key: recipient.public_key(),
         ..Default::default()
     };
@@ -95,6 +107,27 @@ async fn decrypt_asymmetric(
     write_response((name, version), recipient, output.expose(), files, context)
 }
 
+/// Decrypts one `vault:vN:` text with `key`.
+async fn decrypt_vault_text(
+    key: &str,
+    binding: AssociatedData,
+    recipient: &Recipient,
+    files: &IoArgs,
+    context: &Context,
+) -> Result<(), Failure> {
+    let name = context.key_or_alias_name(key)?;
+    let text = files.read_up_to(vault_text::TEXT_BYTES_MAX).await?;
+    if !vault_text::has_prefix(&text) {
+        let message =
+            "the input is not a vault:vN: text: add `--version` for an RSA ciphertext, or else remove `--key`";
+        return Err(Failure::new(Exit::Usage, message));
+    }
+    let ciphertext = vault_text::to_ciphertext(&text)
+        .ok_or_else(|| Failure::new(Exit::Invalid, "the input must be one ciphertext of the form vault:vN:BASE64"))?;
+    let namespace = namespace_of(&name).unwrap_or_else(|| context.namespace().clone());
+    decrypt_on_node((name, ciphertext), AssociatedData { namespace, ..binding }, recipient, files, context).await
+}
+
 /// Has a node decrypt a ciphertext and encrypt the plaintext to a recipient whose private key is elsewhere.
 async fn decrypt_for_other(
     binding: AssociatedData,
@@ -103,14 +136,29 @@ async fn decrypt_for_other(
     context: &Context,
 ) -> Result<(), Failure> {
     let ciphertext = files.read_up_to(UNARY_BYTES_MAX + 1).await?;
+    if vault_text::has_prefix(&ciphertext) {
+        return Err(Failure::new(Exit::Invalid, KEY_REQUIRED));
+    }
     let header = ciphertext.first_chunk::<HEADER_BYTES>().and_then(|bytes| Header::parse(bytes).ok());
     if header.is_some_and(|header| header.kind != CiphertextKind::Unary) {
         let message = "`--recipient` works only for a single message, and the input is an envelope file or a stream";
         return Err(Failure::new(Exit::Invalid, message)
             .hint("the recipient can decrypt an envelope file with `chancery decrypt --recipient-key PRIVATE_KEY`"));
     }
+    decrypt_on_node((String::new(), ciphertext), binding, recipient, files, context).await
+}
+
+/// Decrypts a single message. `name` is its key, or empty if the ciphertext identifies that.
+async fn decrypt_on_node(
+    (name, ciphertext): (String, Vec<u8>),
+    binding: AssociatedData,
+    recipient: &Recipient,
+    files: &IoArgs,
+    context: &Context,
+) -> Result<(), Failure> {
     let request = DecryptRequest {
-        parent: context.parent(),
+        parent: format!("namespaces/{}", binding.namespace),
+        name,
         ciphertext,
         context: EncryptionContextArgs::wire_context(&binding),
         additional_authenticated_data: binding.aad,
@@ -119,7 +167,8 @@ async fn decrypt_for_other(
     };
     let response = context.client().await?.crypto().decrypt(request).await;
     let response = response.map_err(|error| Failure::from(error).hint_for(Reason::InvalidCiphertext, DECRYPT_HINT))?;
-    write_response((response.key, response.version), recipient, &response.ciphertext_for_recipient, files, context)
+    let output = recipient.output(response.plaintext, response.ciphertext_for_recipient)?;
+    write_response((response.key, response.version), recipient, output.expose(), files, context)
 }
 
 /// Writes the plaintext of a single message, or its encryption to another recipient, and prints the result.

@@ -4,11 +4,17 @@ use std::path::{Path, PathBuf};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use chancery_client::envelope::{EncryptSummary, EnvelopeError, KmsKeyProvider, encrypt, encrypt_to_file};
+use chancery_client::envelope::{
+    AssociatedData, EncryptSummary, EnvelopeError, KmsKeyProvider, encrypt, encrypt_to_file,
+};
 use chancery_client::private_file;
+use chancery_client::proto::kms::v1::{EncryptRequest, EncryptResponse};
 use clap::Args;
 use serde::Serialize;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite};
+use types::Reason;
+use types::limits::UNARY_PLAINTEXT_BYTES_MAX;
+use zeroize::Zeroizing;
 
 use super::sign::add_key_hints;
 use crate::context::Context;
@@ -16,6 +22,7 @@ use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::input::encryption_context::EncryptionContextArgs;
 use crate::input::values::{format_size, namespace_of};
+use crate::input::vault_text;
 use crate::output::progress::Progress;
 use crate::output::{Format, Show, note, write_bytes};
 
@@ -74,7 +81,14 @@ impl Show for CipherResultView {
 pub(crate) async fn run(args: EncryptArgs, context: &Context) -> Result<(), Failure> {
     let key = context.key_or_alias_name(&args.key)?;
     let binding = args.binding.to_binding(namespace_of(&key).unwrap_or_else(|| context.namespace().clone()))?;
-    let (input, total) = args.files.open_input().await?;
+    let (mut rest, total) = args.files.open_input().await?;
+    // The full size is reserved, because reallocation would leave plaintext in freed memory.
+    let mut start = Zeroizing::new(Vec::with_capacity(UNARY_PLAINTEXT_BYTES_MAX + 1));
+    let read = (&mut rest).take(UNARY_PLAINTEXT_BYTES_MAX as u64 + 1).read_to_end(&mut start).await;
+    if read.map_err(|error| read_failure(args.files.input.as_deref(), &error))? <= UNARY_PLAINTEXT_BYTES_MAX {
+        return encrypt_on_node(&args, key, binding, &start, context).await;
+    }
+    let input = start.as_slice().chain(rest);
     let keys = KmsKeyProvider::new(context.client().await?, key.clone());
     let progress = Progress::new(total);
     let mut buffer = Vec::new();
@@ -85,11 +99,49 @@ pub(crate) async fn run(args: EncryptArgs, context: &Context) -> Result<(), Fail
         }
     };
     progress.clear();
-    let EncryptSummary { version, bytes } =
-        encrypted.map_err(|error| add_key_hints(args.files.to_failure(error), &args.key))?;
+    let EncryptSummary { version, bytes } = encrypted.map_err(|error| {
+        let message = "a Vault key cannot encrypt a file of more than 64 KiB: use a native key";
+        explain_vault_format(add_key_hints(args.files.to_failure(error), &args.key), message)
+    })?;
     let summary = format!("{} encrypted with v{version}", format_size(bytes));
     let data = args.files.inline_base64(context, &buffer).map(InlineData::Ciphertext);
     args.files.print_result(context, CipherResultView { key, version, plaintext_bytes: bytes, data, summary })
+}
+
+/// Encrypts a single message. Unlike envelope encryption, this also works with a Vault key.
+async fn encrypt_on_node(
+    args: &EncryptArgs,
+    key: String,
+    binding: AssociatedData,
+    plaintext: &[u8],
+    context: &Context,
+) -> Result<(), Failure> {
+    let request = EncryptRequest {
+        name: key.clone(),
+        plaintext: plaintext.to_vec(),
+        context: EncryptionContextArgs::wire_context(&binding),
+        additional_authenticated_data: binding.aad,
+        ..Default::default()
+    };
+    let response = context.client().await?.crypto().encrypt(request).await;
+    let EncryptResponse { mut ciphertext, version, .. } =
+        response.map_err(|error| add_key_hints(Failure::from(error), &args.key))?;
+    let data = args.files.inline_base64(context, &ciphertext).map(InlineData::Ciphertext);
+    if vault_text::has_prefix(&ciphertext) {
+        ciphertext.push(b'\n');
+    }
+    args.files.write(context, &ciphertext)?;
+    let plaintext_bytes = plaintext.len() as u64;
+    let summary = format!("{} encrypted with v{version}", format_size(plaintext_bytes));
+    args.files.print_result(context, CipherResultView { key, version, plaintext_bytes, data, summary })
+}
+
+/// Replaces the SDK's refusal of Vault's format, which names API calls, with `message`.
+pub(crate) fn explain_vault_format(failure: Failure, message: &str) -> Failure {
+    if failure.reason() == Some(Reason::WrongPurpose) && failure.message().contains("Vault's format") {
+        return Failure::new(Exit::Invalid, message);
+    }
+    failure
 }
 
 impl IoArgs {

@@ -12,7 +12,7 @@ use tokio::io::AsyncReadExt as _;
 use types::limits;
 
 use super::encrypt::{open_file, read_failure};
-use super::sign::{add_key_hints, read_file_or_base64, write_output};
+use super::sign::{HashArgs, Tag, add_key_hints, write_output};
 use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
@@ -42,6 +42,8 @@ pub(crate) struct GenerateArgs {
     /// Write the raw MAC to this file instead of printing it in base64
     #[arg(id = "out", long = "out", value_name = "FILE")]
     output: Option<PathBuf>,
+    #[command(flatten)]
+    hash: HashArgs,
 }
 
 /// Arguments of `mac verify`.
@@ -49,24 +51,26 @@ pub(crate) struct GenerateArgs {
 pub(crate) struct VerifyArgs {
     /// Short name, alias/NAME, or namespaces/NAMESPACE/keys/NAME
     key: String,
-    /// Key version that generated the MAC, as reported by `mac generate`
+    /// Key version that generated the MAC, as reported by `mac generate`; required unless it is vault:vN: text
     #[arg(id = "only", long = "version", value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
-    version: u32,
+    version: Option<u32>,
     /// Read this file (at most 64 KiB) instead of stdin
     #[arg(id = "in", long = "in", value_name = "FILE")]
     input: Option<PathBuf>,
     #[command(flatten)]
     mac: MacInputArgs,
+    #[command(flatten)]
+    hash: HashArgs,
 }
 
 /// Options that supply the MAC to verify.
 #[derive(Args, Debug)]
 #[group(required = true, multiple = false)]
 struct MacInputArgs {
-    /// File with the raw MAC
+    /// File with the raw MAC, or with vault:vN: text
     #[arg(long = "mac", value_name = "FILE")]
     file: Option<PathBuf>,
-    /// The MAC in base64
+    /// The MAC in base64, or as vault:vN: text
     #[arg(long = "mac-base64", value_name = "BASE64", allow_hyphen_values = true)]
     base64: Option<String>,
 }
@@ -103,7 +107,8 @@ async fn generate(args: &GenerateArgs, context: &Context) -> Result<(), Failure>
         private_file::check_replaceable(path)?;
     }
     let message = read_message(args.input.as_ref()).await?;
-    let request = GenerateMacRequest { name, version: args.version.unwrap_or(0), message, ..Default::default() };
+    let (version, hash_function) = (args.version.unwrap_or(0), args.hash.to_wire().into());
+    let request = GenerateMacRequest { name, version, message, hash_function, ..Default::default() };
     let response = context.client().await?.crypto().generate_mac(request).await?;
     let encoded = STANDARD.encode(&response.mac);
     // Report the resolved key name, not an alias: the version number belongs to that key.
@@ -123,10 +128,11 @@ async fn generate(args: &GenerateArgs, context: &Context) -> Result<(), Failure>
 }
 
 async fn verify(args: &VerifyArgs, context: &Context) -> Result<(), Failure> {
-    let (key, version) = (context.key_or_alias_name(&args.key)?, args.version);
-    let mac = read_file_or_base64(args.mac.file.as_deref(), args.mac.base64.as_deref(), "--mac-base64")?;
+    let (key, hash_function) = (context.key_or_alias_name(&args.key)?, args.hash.to_wire().into());
+    let Tag { version, bytes: mac, .. } =
+        Tag::read(args.mac.file.as_deref(), args.mac.base64.as_deref(), "--mac-base64", args.version)?;
     let message = read_message(args.input.as_ref()).await?;
-    let request = VerifyMacRequest { name: key.clone(), version, message, mac, ..Default::default() };
+    let request = VerifyMacRequest { name: key.clone(), version, message, mac, hash_function, ..Default::default() };
     context.client().await?.crypto().verify_mac(request).await?;
     let summary = format!("good MAC by {} v{version}", key_display_name(&key));
     context.print(&MacView { key, version, mac: None, summary })

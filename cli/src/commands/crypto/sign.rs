@@ -4,7 +4,10 @@ use std::path::{Path, PathBuf};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use chancery_client::proto::kms::v1::{SignRequest, SignResponse, SignatureFormat, VerifyRequest, VerifyResponse};
+use chancery_client::proto::kms::v1::{
+    Algorithm, GetKeyRequest, HashFunction, RsaPadding, SignRequest, SignResponse, SignatureFormat, SignatureOptions,
+    VerifyRequest, VerifyResponse,
+};
 use chancery_client::signing::SigningError;
 use chancery_client::{private_file, signing};
 use clap::Args;
@@ -17,7 +20,9 @@ use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::input::algorithms::algorithm_name;
+use crate::input::encryption_context::DerivationContextArgs;
 use crate::input::values::{decode_base64, is_alias, key_display_name, short_name};
+use crate::input::vault_text;
 use crate::output::{Show, note};
 
 /// Options that supply the message or digest to sign or verify.
@@ -49,6 +54,85 @@ const fn wire_format(encoding: Option<SignatureEncoding>) -> SignatureFormat {
     }
 }
 
+/// The `--hash` option.
+#[derive(Args, Debug)]
+pub(crate) struct HashArgs {
+    /// For a Vault key, the hash function [default: that of the key's algorithm, or sha-256 for vault:vN: text]
+    #[arg(long, value_enum, value_name = "HASH")]
+    hash: Option<Hash>,
+}
+
+#[derive(clap::ValueEnum, Clone, Copy, Debug)]
+enum Hash {
+    #[value(name = "sha-1", alias = "sha1")]
+    Sha1,
+    #[value(name = "sha-224", alias = "sha2-224")]
+    Sha224,
+    #[value(name = "sha-256", alias = "sha2-256")]
+    Sha256,
+    #[value(name = "sha-384", alias = "sha2-384")]
+    Sha384,
+    #[value(name = "sha-512", alias = "sha2-512")]
+    Sha512,
+    #[value(name = "sha3-256")]
+    Sha3_256,
+    #[value(name = "sha3-384")]
+    Sha3_384,
+    #[value(name = "sha3-512")]
+    Sha3_512,
+}
+
+impl HashArgs {
+    pub(crate) const fn to_wire(&self) -> HashFunction {
+        match self.hash {
+            None => HashFunction::Unspecified,
+            Some(Hash::Sha1) => HashFunction::Sha1,
+            Some(Hash::Sha224) => HashFunction::Sha224,
+            Some(Hash::Sha256) => HashFunction::Sha256,
+            Some(Hash::Sha384) => HashFunction::Sha384,
+            Some(Hash::Sha512) => HashFunction::Sha512,
+            Some(Hash::Sha3_256) => HashFunction::Sha3256,
+            Some(Hash::Sha3_384) => HashFunction::Sha3384,
+            Some(Hash::Sha3_512) => HashFunction::Sha3512,
+        }
+    }
+}
+
+/// The parameters of a signature that a Vault key takes from the request.
+#[derive(Args, Debug)]
+struct OptionArgs {
+    #[command(flatten)]
+    hash: HashArgs,
+    /// For a Vault RSA key, the padding [default: pss]
+    #[arg(long, value_enum, value_name = "PADDING")]
+    rsa_padding: Option<Padding>,
+    #[command(flatten)]
+    derivation: DerivationContextArgs,
+}
+
+#[derive(clap::ValueEnum, Clone, Copy, Debug)]
+enum Padding {
+    Pss,
+    #[value(alias = "pkcs1v15")]
+    Pkcs1,
+}
+
+impl OptionArgs {
+    fn to_wire(&self) -> Result<SignatureOptions, Failure> {
+        let padding = match self.rsa_padding {
+            None => RsaPadding::Unspecified,
+            Some(Padding::Pss) => RsaPadding::Pss,
+            Some(Padding::Pkcs1) => RsaPadding::Pkcs1,
+        };
+        Ok(SignatureOptions {
+            hash_function: self.hash.to_wire().into(),
+            rsa_padding: padding.into(),
+            derivation_context: self.derivation.decode()?,
+            ..SignatureOptions::default()
+        })
+    }
+}
+
 /// Arguments of `sign`.
 #[derive(Args, Debug)]
 pub(crate) struct SignArgs {
@@ -65,6 +149,8 @@ pub(crate) struct SignArgs {
     /// Encoding of the signature [default: der for ECDSA, raw otherwise]
     #[arg(long, value_enum, value_name = "FORMAT")]
     signature_format: Option<SignatureEncoding>,
+    #[command(flatten)]
+    options: OptionArgs,
 }
 
 /// Arguments of `verify`.
@@ -72,9 +158,9 @@ pub(crate) struct SignArgs {
 pub(crate) struct VerifyArgs {
     /// Short name, alias/NAME, or namespaces/NAMESPACE/keys/NAME
     key: String,
-    /// Key version that created the signature, as reported by `sign`
+    /// Key version that created the signature, as reported by `sign`; required unless it is vault:vN: text
     #[arg(id = "only", long = "version", value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
-    version: u32,
+    version: Option<u32>,
     #[command(flatten)]
     payload: MessageArgs,
     #[command(flatten)]
@@ -82,16 +168,18 @@ pub(crate) struct VerifyArgs {
     /// Encoding of the signature [default: der for ECDSA, raw otherwise]
     #[arg(long, value_enum, value_name = "FORMAT")]
     signature_format: Option<SignatureEncoding>,
+    #[command(flatten)]
+    options: OptionArgs,
 }
 
 /// Options that supply the signature to verify.
 #[derive(Args, Debug)]
 #[group(required = true, multiple = false)]
 pub(crate) struct SignatureArgs {
-    /// File with the raw signature
+    /// File with the raw signature, or with vault:vN: text
     #[arg(long = "signature", value_name = "FILE")]
     file: Option<PathBuf>,
-    /// The signature in base64
+    /// The signature in base64, or as vault:vN: text
     #[arg(long = "signature-base64", value_name = "BASE64", allow_hyphen_values = true)]
     base64: Option<String>,
 }
@@ -122,19 +210,18 @@ pub(crate) async fn run(args: SignArgs, context: &Context) -> Result<(), Failure
         private_file::check_replaceable(path)?;
     }
     let (client, version) = (context.client().await?, args.version.unwrap_or(0));
-    let format = wire_format(args.signature_format);
+    let request = SignRequest {
+        name: key_name,
+        version,
+        signature_format: wire_format(args.signature_format).into(),
+        options: Some(args.options.to_wire()?),
+        ..SignRequest::default()
+    };
     let response: Result<SignResponse, SigningError> = match args.payload.read().await? {
         SigningInput::Digest(digest) => {
-            let request = SignRequest {
-                name: key_name.clone(),
-                version,
-                digest: Some(digest),
-                signature_format: format.into(),
-                ..SignRequest::default()
-            };
-            client.crypto().sign(request).await.map_err(SigningError::from)
+            client.crypto().sign(SignRequest { digest: Some(digest), ..request }).await.map_err(SigningError::from)
         }
-        SigningInput::Message(message) => signing::sign_with_format(&client, &key_name, version, message, format).await,
+        SigningInput::Message(message) => signing::sign_with(&client, request, message).await,
     };
     let response = response.map_err(|error| signing_failure(error, &args.key, &args.payload))?;
     let (version, algorithm) = (response.version, algorithm_name(response.algorithm()));
@@ -157,25 +244,31 @@ pub(crate) async fn run(args: SignArgs, context: &Context) -> Result<(), Failure
 
 /// Verifies the signature of a file, stdin or a digest.
 pub(crate) async fn run_verify(args: VerifyArgs, context: &Context) -> Result<(), Failure> {
-    let (key, version) = (context.key_or_alias_name(&args.key)?, args.version);
-    let signature = args.signature.read()?;
-    let client = context.client().await?;
-    let format = wire_format(args.signature_format);
+    let key = context.key_or_alias_name(&args.key)?;
+    let SignatureArgs { file, base64 } = &args.signature;
+    let Tag { version, bytes, is_vault_text } =
+        Tag::read(file.as_deref(), base64.as_deref(), "--signature-base64", args.version)?;
+    let (client, mut options) = (context.client().await?, args.options.to_wire()?);
+    if is_vault_text && options.hash_function() == HashFunction::Unspecified {
+        // Vault's default is SHA-256 for every curve. A caller that cannot read the key has to pass `--hash`.
+        let algorithm = client.keys().get(GetKeyRequest { name: key.clone() }).await.map(|key| key.algorithm());
+        if matches!(algorithm, Ok(Algorithm::VaultEcdsaP384 | Algorithm::VaultEcdsaP521)) {
+            options.set_hash_function(HashFunction::Sha256);
+        }
+    }
+    let request = VerifyRequest {
+        name: key.clone(),
+        version,
+        signature: bytes,
+        signature_format: wire_format(args.signature_format).into(),
+        options: Some(options),
+        ..VerifyRequest::default()
+    };
     let response: Result<VerifyResponse, SigningError> = match args.payload.read().await? {
         SigningInput::Digest(digest) => {
-            let request = VerifyRequest {
-                name: key.clone(),
-                version,
-                signature,
-                digest: Some(digest),
-                signature_format: format.into(),
-                ..VerifyRequest::default()
-            };
-            client.crypto().verify(request).await.map_err(SigningError::from)
+            client.crypto().verify(VerifyRequest { digest: Some(digest), ..request }).await.map_err(SigningError::from)
         }
-        SigningInput::Message(message) => {
-            signing::verify_with_format(&client, &key, version, message, signature, format).await
-        }
+        SigningInput::Message(message) => signing::verify_with(&client, request, message).await,
     };
     let algorithm =
         algorithm_name(response.map_err(|error| signing_failure(error, &args.key, &args.payload))?.algorithm());
@@ -204,19 +297,39 @@ impl MessageArgs {
     }
 }
 
-impl SignatureArgs {
-    /// Reads the signature into memory.
-    fn read(&self) -> Result<Vec<u8>, Failure> {
-        read_file_or_base64(self.file.as_deref(), self.base64.as_deref(), "--signature-base64")
-    }
+/// A signature or MAC to verify.
+pub(crate) struct Tag {
+    pub(crate) version: u32,
+    pub(crate) bytes: Vec<u8>,
+    is_vault_text: bool,
 }
 
-/// Reads `file` if it is given, and otherwise decodes `base64`. `option` is the flag name used in error messages.
-pub(crate) fn read_file_or_base64(file: Option<&Path>, base64: Option<&str>, option: &str) -> Result<Vec<u8>, Failure> {
-    match (file, base64) {
-        (Some(path), _) => std::fs::read(path).map_err(|error| Failure::from_file_error("read", path, &error)),
-        (None, text) => decode_base64(text.unwrap_or_default())
-            .ok_or_else(|| Failure::new(Exit::Invalid, format!("`{option}` is not valid base64"))),
+impl Tag {
+    /// Reads `file` if it is given, and otherwise `text`, which is the value of the flag `option`. `version` is the
+    /// value of `--version`.
+    pub(crate) fn read(
+        file: Option<&Path>,
+        text: Option<&str>,
+        option: &str,
+        version: Option<u32>,
+    ) -> Result<Self, Failure> {
+        let bytes = match (file, text.unwrap_or_default()) {
+            (Some(path), _) => std::fs::read(path).map_err(|error| Failure::from_file_error("read", path, &error))?,
+            (None, text) if vault_text::has_prefix(text.as_bytes()) => text.into(),
+            (None, text) => decode_base64(text)
+                .ok_or_else(|| Failure::new(Exit::Invalid, format!("`{option}` is not valid base64")))?,
+        };
+        if !vault_text::has_prefix(&bytes) {
+            let message = "`--version` is required: pass the version that was reported with the signature or MAC";
+            let version = version.ok_or_else(|| Failure::new(Exit::Usage, message))?;
+            return Ok(Self { version, bytes, is_vault_text: false });
+        }
+        let (own_version, bytes) = vault_text::decode(&bytes)
+            .ok_or_else(|| Failure::new(Exit::Invalid, "the signature or MAC is not of the form vault:vN:BASE64"))?;
+        if version.is_some_and(|version| version != own_version) {
+            return Err(Failure::new(Exit::Usage, format!("the text is from v{own_version}: remove `--version`")));
+        }
+        Ok(Self { version: own_version, bytes, is_vault_text: true })
     }
 }
 
@@ -244,4 +357,24 @@ pub(crate) fn add_key_hints(failure: Failure, key: &str) -> Failure {
         )
         .or_hint_for(Reason::NotFound, if is_alias(key) { "chancery alias list" } else { "chancery key list" })
         .hint_for(Reason::WrongPurpose, format!("chancery key describe {key}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn version_comes_from_the_flag_or_from_vault_text() {
+        for (text, flag, expected) in [
+            ("AQID", Some(2), Ok(2)),
+            ("AQID", None, Err(Exit::Usage)),
+            ("vault:v3:AQID", None, Ok(3)),
+            ("vault:v3:AQID", Some(3), Ok(3)),
+            ("vault:v3:AQID", Some(2), Err(Exit::Usage)),
+            ("vault:v3", None, Err(Exit::Invalid)),
+        ] {
+            let tag = Tag::read(None, Some(text), "--mac-base64", flag).map_err(|failure| failure.exit());
+            assert_eq!(tag.map(|tag| (tag.version, tag.bytes)), expected.map(|v| (v, vec![1, 2, 3])), "{text}");
+        }
+    }
 }

@@ -90,7 +90,7 @@ async fn read_header_bytes(input: Option<&Path>) -> Result<Vec<u8>, Failure> {
 fn parse_header(bytes: &[u8]) -> Result<Header, Failure> {
     let parsed = bytes.first_chunk::<HEADER_BYTES>().and_then(|bytes| Header::parse(bytes).ok());
     parsed.ok_or_else(|| {
-        let message = "the input has no valid ciphertext header; RSA ciphertexts have none and cannot be identified";
+        let message = "the input has no valid ciphertext header; those of RSA and Vault keys have none";
         Failure::new(Exit::Unverified, message)
     })
 }

@@ -29,7 +29,7 @@ use crate::input::values::{parse_version, short_name};
 use crate::output::Show;
 
 /// IDs of the arguments that configure a new key, and so conflict with `--next-version`.
-const NEW_KEY_ARG_IDS: [&str; 16] = [
+const NEW_KEY_ARG_IDS: [&str; 18] = [
     "algorithm",
     "rotation_period",
     "rotation_jitter",
@@ -46,6 +46,8 @@ const NEW_KEY_ARG_IDS: [&str; 16] = [
     "separators",
     "reveal_first",
     "reveal_last",
+    "vault_name",
+    "derivation",
 ];
 
 /// Arguments of `key import`.
@@ -130,7 +132,8 @@ pub(super) async fn import(args: ImportArgs, context: &Context) -> Result<(), Fa
     let keys = context.client().await?.keys();
     let wrapping_key = context.key_name(&args.wrapping_key)?;
     let version = args.wrapping_version.unwrap_or_default();
-    let wrapping = keys.get_public_key(GetPublicKeyRequest { name: wrapping_key.clone(), version }).await;
+    let request = GetPublicKeyRequest { name: wrapping_key.clone(), version, ..Default::default() };
+    let wrapping = keys.get_public_key(request).await;
     let wrapping = wrapping.map_err(|error| failure_with_versions_hint(error, &args.wrapping_key))?;
     check_wrapping_key(&wrapping, &args.wrapping_key)?;
     let (name, validate_only) = (context.key_name(args.key.name.as_str())?, context.dry_run());
@@ -234,7 +237,7 @@ pub(super) async fn export(args: ExportArgs, context: &Context) -> Result<(), Fa
 
 /// Checks that `key` is a wrapping key. With an ordinary RSA key, any caller allowed to decrypt could read the imported
 /// material.
-fn check_wrapping_key(key: &PublicKey, name: &str) -> Result<(), Failure> {
+pub(crate) fn check_wrapping_key(key: &PublicKey, name: &str) -> Result<(), Failure> {
     match key.algorithm() {
         Algorithm::RsaAesKeyWrap3072Sha256 | Algorithm::RsaAesKeyWrap4096Sha256 => Ok(()),
         other => {

@@ -6,7 +6,7 @@
 pub(crate) mod apply;
 mod forecast;
 pub(crate) mod identify;
-mod import_export;
+pub(crate) mod import_export;
 mod public_key;
 pub(crate) mod receipt;
 pub(crate) mod rewrap_status;
@@ -15,8 +15,9 @@ mod views;
 use chancery_client::Error;
 use chancery_client::api::Keys;
 use chancery_client::proto::kms::v1::{
-    ActivateKeyVersionRequest, CreateKeyRequest, DestroyKeyRequest, DisableKeyRequest, EnableKeyRequest, GetKeyRequest,
-    Key, KeyVersion, ListKeyVersionsRequest, ListKeysRequest, RestoreKeyRequest, RotateKeyRequest, UpdateKeyRequest,
+    ActivateKeyVersionRequest, CreateKeyRequest, Derivation, DestroyKeyRequest, DisableKeyRequest, EnableKeyRequest,
+    GetKeyRequest, Key, KeyVersion, ListKeyVersionsRequest, ListKeysRequest, RestoreKeyRequest, RotateKeyRequest,
+    UpdateKeyRequest,
 };
 use clap::{Args, Subcommand};
 use types::{KeyName, Millis, Reason};
@@ -28,15 +29,15 @@ use crate::commands::key::views::{VersionView, next_rotation_suffix};
 use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
-use crate::input::algorithms::{algorithm_parser, is_rsa, parse_algorithm};
+use crate::input::algorithms::{DerivationArg, algorithm_parser, is_rsa, parse_algorithm};
 use crate::input::encryption_context::parse_key_value;
 use crate::input::masking_settings::MaskingSettingsArgs;
 use crate::input::pagination::{FilterArgs, PAGE_SIZE, fetch_all_pages};
 use crate::input::usage_limits::UsageArgs;
 use crate::input::values::{
-    format_minute, from_wire_time, parse_duration, parse_version, short_name, to_wire_duration,
+    format_minute, from_wire_time, parse_duration, parse_on_off, parse_version, short_name, to_wire_duration,
 };
-use crate::output::List;
+use crate::output::{List, note};
 
 /// Subcommands of `key`.
 #[derive(Subcommand, Debug)]
@@ -67,7 +68,7 @@ pub(crate) enum KeyCommand {
     Destroy(DestroyArgs),
     /// Cancel the scheduled destruction of a key or version, leaving it disabled
     Restore(KeyOrVersionArgs),
-    /// Update a key's rotation schedule, labels, minimum version or deletion settings
+    /// Update a key's rotation schedule, labels, minimum versions, Vault name or deletion settings
     Update(UpdateArgs),
     /// Show the next automatic rotation of one key or of all keys in the namespace, soonest first
     Forecast(forecast::ForecastArgs),
@@ -127,6 +128,12 @@ pub(crate) struct CreateArgs {
     exportable: bool,
     #[command(flatten)]
     masking: MaskingSettingsArgs,
+    /// Name of the key in the Vault-compatible API, such as transit/Orders_v1
+    #[arg(long, value_name = "MOUNT/NAME")]
+    vault_name: Option<String>,
+    /// With a vault-* algorithm, derive a key from the context of each call; cannot be changed later
+    #[arg(long, value_enum, value_name = "MODE")]
+    derivation: Option<DerivationArg>,
 }
 
 /// Arguments of `key rotate`.
@@ -200,7 +207,7 @@ pub(crate) struct UpdateArgs {
 }
 
 /// IDs of all arguments in [`KeyChangeArgs`]. Clap does not add flattened arguments to a group automatically.
-const CHANGE_ARG_IDS: [&str; 12] = [
+const CHANGE_ARG_IDS: [&str; 15] = [
     "rotation_period",
     "no_rotation",
     "rotation_jitter",
@@ -213,6 +220,9 @@ const CHANGE_ARG_IDS: [&str; 12] = [
     "deletion_protection",
     "waiting_period",
     "min_version",
+    "min_encryption_version",
+    "vault_name",
+    "rotation_paused",
 ];
 
 /// Options of `key update`. At least one is required.
@@ -245,6 +255,15 @@ pub(crate) struct KeyChangeArgs {
     /// Lowest usable version; ciphertexts and signatures of lower versions are rejected
     #[arg(long, value_name = "N", value_parser = parse_version)]
     min_version: Option<u32>,
+    /// Lowest version that a call may choose to encrypt, sign or compute a MAC; 0 removes the minimum
+    #[arg(long, value_name = "N")]
+    min_encryption_version: Option<u32>,
+    /// Name of the key in the Vault-compatible API, such as transit/Orders_v1, or `none`
+    #[arg(long, value_name = "MOUNT/NAME")]
+    vault_name: Option<String>,
+    /// Whether the key gets new versions only by import, so that Vault can still decrypt what it encrypts
+    #[arg(long, value_name = "on|off", value_parser = parse_on_off)]
+    rotation_paused: Option<bool>,
 }
 
 /// Runs a `key` subcommand.
@@ -273,13 +292,16 @@ pub(crate) async fn run(command: KeyCommand, context: &Context) -> Result<(), Fa
 }
 
 async fn create(args: CreateArgs, context: &Context) -> Result<(), Failure> {
-    let name = args.name.clone();
+    let (name, declines_rotation) = (args.name.clone(), args.usage.declines_rotation_by_uses());
     let request = CreateKeyRequest { validate_only: context.dry_run(), ..args.into_request(context) };
     let mut client = context.client().await?;
     if is_rsa(request.algorithm()) {
         client = client.with_timeout(context.rsa_timeout());
     }
     let key = client.keys().create(request).await?;
+    if declines_rotation && key.rotate_after.is_some_and(|limits| limits.uses != 0) {
+        note("note: `--rotate-after-uses none` does not apply to a new Vault key, whose random nonces could collide");
+    }
     let summary = format!(
         "created {}/keys/{name} v{}{}",
         context.parent(),
@@ -305,6 +327,8 @@ impl CreateArgs {
             waiting_period: self.waiting_period.map(to_wire_duration),
             exportable: self.exportable,
             masking: self.masking.to_wire(),
+            vault_name: self.vault_name.unwrap_or_default(),
+            derivation: self.derivation.map(Derivation::from).unwrap_or_default().into(),
             ..CreateKeyRequest::default()
         }
     }
@@ -530,6 +554,9 @@ async fn update(args: UpdateArgs, context: &Context) -> Result<(), Failure> {
         deletion_protection,
         waiting_period,
         min_version,
+        min_encryption_version,
+        vault_name,
+        rotation_paused,
     } = args.changes;
     let mut paths: Vec<String> = usage.paths().map(str::to_owned).collect();
     let mut changes = |path: &str, changes: bool| paths.extend(changes.then(|| path.to_owned()));
@@ -539,6 +566,9 @@ async fn update(args: UpdateArgs, context: &Context) -> Result<(), Failure> {
     changes("deletion_protection", deletion_protection.is_some());
     changes("waiting_period", waiting_period.is_some());
     changes("min_version", min_version.is_some());
+    changes("min_encryption_version", min_encryption_version.is_some());
+    changes("vault_name", vault_name.is_some());
+    changes("rotation_paused", rotation_paused.is_some());
     let mut merged_labels = current.labels;
     for label in &removed {
         if merged_labels.remove(label).is_none() {
@@ -556,6 +586,9 @@ async fn update(args: UpdateArgs, context: &Context) -> Result<(), Failure> {
         deletion_protection: deletion_protection.unwrap_or_default(),
         waiting_period: waiting_period.map(to_wire_duration),
         min_version: min_version.unwrap_or_default(),
+        min_encryption_version: min_encryption_version.unwrap_or_default(),
+        vault_name: vault_name.filter(|name| name != "none").unwrap_or_default(),
+        rotation_paused: rotation_paused.unwrap_or_default(),
         force: args.force,
         update_mask: Some(Failure::require_update_mask(paths.clone(), "key update")?),
         etag: current.etag,
@@ -567,6 +600,7 @@ async fn update(args: UpdateArgs, context: &Context) -> Result<(), Failure> {
         response.map_err(|error| Failure::from(error).hint_for(Reason::VersionInUse, version_usage_hint(&args.key)))?;
     let rotation_note = match key.rotation_period {
         _ if !paths.iter().any(|path| path.starts_with("rotat")) => String::new(),
+        _ if key.rotation_paused => "; rotation is paused".to_owned(),
         None if next_rotation_suffix(&key).is_empty() => "; automatic rotation is off".to_owned(),
         _ => next_rotation_suffix(&key),
     };
@@ -576,12 +610,4 @@ async fn update(args: UpdateArgs, context: &Context) -> Result<(), Failure> {
 /// Returns the hint for a version that is still in use: the command that shows what to rewrap first.
 fn version_usage_hint(key: &str) -> String {
     format!("chancery key rewrap-status {key}")
-}
-
-fn parse_on_off(text: &str) -> Result<bool, String> {
-    match text {
-        "on" => Ok(true),
-        "off" => Ok(false),
-        _ => Err("expected `on` or `off`".to_owned()),
-    }
 }

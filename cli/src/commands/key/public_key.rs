@@ -11,6 +11,7 @@ use types::Reason;
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::input::algorithms::algorithm_name;
+use crate::input::encryption_context::DerivationContextArgs;
 use crate::input::values::{key_display_name, parse_version};
 use crate::output::{self, Format, Show};
 
@@ -22,6 +23,8 @@ pub(crate) struct PublicKeyArgs {
     /// Use this version instead of the primary; it may be disabled or destroyed
     #[arg(id = "only", long = "version", value_name = "N", value_parser = parse_version)]
     version: Option<u32>,
+    #[command(flatten)]
+    derivation: DerivationContextArgs,
     /// Output format
     #[arg(long, value_enum, default_value = "pem")]
     format: PublicKeyFormat,
@@ -43,7 +46,11 @@ enum PublicKeyFormat {
 /// Prints or writes a public key.
 pub(super) async fn run(args: PublicKeyArgs, context: &Context) -> Result<(), Failure> {
     let name = context.key_or_alias_name(&args.key)?;
-    let request = GetPublicKeyRequest { name: name.clone(), version: args.version.unwrap_or_default() };
+    let request = GetPublicKeyRequest {
+        name: name.clone(),
+        version: args.version.unwrap_or_default(),
+        derivation_context: args.derivation.decode()?,
+    };
     if let Some(path) = &args.output {
         private_file::check_replaceable(path)?;
     }

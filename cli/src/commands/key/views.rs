@@ -8,7 +8,7 @@ use crate::commands::key::receipt::receipt_text;
 use crate::input::algorithms::{algorithm_name, purpose_description};
 use crate::input::masking_settings::MaskingSettingsArgs;
 use crate::input::values::{format_minute, format_size, from_wire_time, short_name};
-use crate::output::fields::{format_fields, or_dash, table_duration, table_time, yes_no};
+use crate::output::fields::{enum_name, format_fields, or_dash, table_duration, table_time, yes_no};
 use crate::output::{Row, Show, Table, api_json};
 
 impl Row for kms::Key {
@@ -18,12 +18,18 @@ impl Row for kms::Key {
 
     fn add_to(&self, table: &mut Table) {
         table.row([
-            short_name(&self.name).to_owned(),
+            match self.vault_name.as_str() {
+                "" => short_name(&self.name).to_owned(),
+                vault_name => format!("{} ({vault_name})", short_name(&self.name)),
+            },
             algorithm_name(self.algorithm()).replace('_', "-"),
             format!("v{}", self.primary_version),
             state(self),
             rotation_policy(self),
-            ForecastView::from_key(self).map_or_else(|| "-".to_owned(), |forecast| forecast.time()),
+            match ForecastView::from_key(self) {
+                _ if self.rotation_paused => "paused".to_owned(),
+                forecast => forecast.map_or_else(|| "-".to_owned(), |forecast| forecast.time()),
+            },
             table_time(self.create_time.as_ref()),
         ]);
     }
@@ -38,6 +44,7 @@ impl Show for kms::Key {
             ("purpose", purpose_description(self.purpose()).to_owned()),
         ];
         fields.extend(self.masking.iter().flat_map(|masking| MaskingSettingsArgs::from(masking).fields()));
+        fields.extend(vault_fields(self));
         fields.extend([
             ("primary", format!("v{}", self.primary_version)),
             ("rotation policy", rotation_policy(self)),
@@ -60,6 +67,19 @@ impl Show for kms::Key {
             .collect::<Vec<_>>()
             .join("\n")
     }
+}
+
+/// Returns those of the settings for the Vault-compatible API that the key has.
+fn vault_fields(key: &kms::Key) -> impl Iterator<Item = (&'static str, String)> {
+    let (derivation, minimum) = (key.derivation(), key.min_encryption_version);
+    let fields = [
+        (!key.vault_name.is_empty()).then(|| ("vault name", key.vault_name.clone())),
+        (derivation != kms::Derivation::Unspecified)
+            .then(|| ("derivation", enum_name(derivation.as_str_name(), "DERIVATION_"))),
+        (minimum != 0).then(|| ("min encryption version", format!("v{minimum}"))),
+        key.rotation_paused.then(|| ("rotation paused", yes_no(true))),
+    ];
+    fields.into_iter().flatten()
 }
 
 fn labels(key: &kms::Key) -> String {

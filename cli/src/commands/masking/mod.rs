@@ -6,7 +6,7 @@
 mod convert;
 mod csv;
 mod json_lines;
-mod output;
+pub(super) mod output;
 pub(super) mod reader;
 pub(super) mod rules;
 

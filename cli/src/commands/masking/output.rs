@@ -13,7 +13,7 @@ use crate::failure::Failure;
 const MEMORY_BYTES_MAX: usize = 16 * 1_024 * 1_024;
 
 /// Unfinished output. Dropping it discards the data.
-pub(super) enum Output {
+pub(crate) enum Output {
     /// A file with mode 0600 in the directory of `path`, to which it will be renamed.
     File {
         temporary: NamedTempFile,
@@ -24,14 +24,14 @@ pub(super) enum Output {
 
 impl Output {
     /// Prepares to write to `path`, or to stdout if it is `None`.
-    pub(super) fn create(path: Option<&Path>) -> Result<Self, Failure> {
+    pub(crate) fn create(path: Option<&Path>) -> Result<Self, Failure> {
         let Some(path) = path else { return Ok(Self::Stdout(SpooledTempFile::new(MEMORY_BYTES_MAX))) };
         let temporary = NamedTempFile::new_in(directory_of(path))
             .map_err(|error| Failure::from_file_error("write", path, &error))?;
         Ok(Self::File { temporary, path: path.to_owned() })
     }
 
-    pub(super) fn write(&mut self, bytes: &[u8]) -> Result<(), Failure> {
+    pub(crate) fn write(&mut self, bytes: &[u8]) -> Result<(), Failure> {
         match self {
             Self::File { temporary, path } => {
                 temporary.write_all(bytes).map_err(|error| Failure::from_file_error("write", path, &error))
@@ -41,7 +41,7 @@ impl Output {
     }
 
     /// Syncs and renames the file, or copies the data to stdout.
-    pub(super) async fn finish(self) -> Result<(), Failure> {
+    pub(crate) async fn finish(self) -> Result<(), Failure> {
         match self {
             Self::File { temporary, path } => {
                 persist(temporary, &path).map_err(|error| Failure::from_file_error("write", &path, &error))

@@ -1,4 +1,4 @@
-//! Step 20: reads every audit log and verifies it locally against Merkle tree heads: those that each node reports, and
+//! Step 21: reads every audit log and verifies it locally against Merkle tree heads: those that each node reports, and
 //! those committed to Raft.
 
 use std::collections::BTreeMap;

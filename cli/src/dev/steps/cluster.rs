@@ -24,7 +24,7 @@ pub(crate) const AGENT: &str = "dev";
 /// Time limit for each startup phase: a process starting, a node joining, the cluster becoming ready.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(20);
 /// The cluster version that the tour and the console need.
-const VERSION_MIN: u32 = 2;
+const VERSION_MIN: u32 = 4;
 const PORTS_FREE_TIMEOUT: Duration = Duration::from_secs(4);
 
 pub(crate) async fn run(cluster: &mut DevCluster) -> Result<StepOutcome, StepError> {

@@ -1,4 +1,4 @@
-//! Step 19: runs the compliance checks, and shows which ones a development cluster fails.
+//! Step 20: runs the compliance checks, and shows which ones a development cluster fails.
 
 use ::compliance::Status;
 use chancery_client::proto::compliance::v1::GetComplianceStatusRequest;

@@ -1,4 +1,4 @@
-//! Step 18: kills the leader under load. Checks that no acknowledged write is lost, clients see no errors, a new leader
+//! Step 19: kills the leader under load. Checks that no acknowledged write is lost, clients see no errors, a new leader
 //! is elected, and the killed node catches up after a restart.
 
 use std::time::{Duration, Instant};

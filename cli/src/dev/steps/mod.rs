@@ -21,6 +21,7 @@ pub(crate) mod rewrap;
 pub(crate) mod rotate;
 pub(crate) mod schedule;
 pub(crate) mod unseal;
+pub(crate) mod vault;
 
 use chancery_client::proto::kms::v1::{CreateKeyRequest, GetKeyRequest, Key};
 

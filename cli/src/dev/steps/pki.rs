@@ -12,8 +12,8 @@ use super::super::dev_cluster::DevCluster;
 use super::super::report::StepOutcome;
 use super::super::step_error::{StepError, allow_existing};
 
-const NAMESPACE: &str = "intranet";
-const ISSUER: &str = "certificateIssuers/dev";
+pub(super) const NAMESPACE: &str = "intranet";
+pub(super) const ISSUER: &str = "certificateIssuers/dev";
 const DNS_SUFFIX: &str = "intranet.test";
 
 pub(crate) async fn run(cluster: &DevCluster) -> Result<StepOutcome, StepError> {

@@ -11,7 +11,11 @@ metadata:
 spec:
   type: {{ .Values.service.type }}
   selector: {{ $labels }}
-  ports: [{ name: api, port: 7443 }]
+  ports:
+    - { name: api, port: 7443 }
+    {{- if .Values.vault.enabled }}
+    - { name: vault, port: 8200 }
+    {{- end }}
 {{- range until (int .Values.nodes.replicas) }}
 ---
 # Each node has its own Service, whose address outlives the pod. The name from a headless Service would lead to the old
@@ -27,7 +31,7 @@ spec:
 {{- end }}
 {{- if .Values.networkPolicy.enabled }}
 ---
-# Allows the API port from anywhere and the peer port from the nodes. Network policies do not block the kubelet.
+# Allows the API ports from anywhere and the peer port from the nodes. Network policies do not block the kubelet.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata: { name: {{ $name }}, namespace: {{ .Release.Namespace }}, labels: {{ $labels }} }
@@ -36,6 +40,9 @@ spec:
   policyTypes: [Ingress]
   ingress:
     - ports: [{ port: 7443 }]
+    {{- if .Values.vault.enabled }}
+    - ports: [{ port: 8200 }]
+    {{- end }}
     - from: [{ podSelector: { matchLabels: {{ $labels }} } }]
       ports: [{ port: 7444 }]
     {{- with .Values.networkPolicy.metricsFrom }}

@@ -53,6 +53,9 @@ spec:
             - { name: CHANCERY_DATA_DIR, value: /var/lib/chancery/node }
             - { name: CHANCERY_API_ADVERTISE, value: "$(POD_NAME).{{ .Release.Namespace }}.svc:7443" }
             - { name: CHANCERY_PEER_ADVERTISE, value: "$(POD_NAME).{{ .Release.Namespace }}.svc:7444" }
+            {{- if .Values.vault.enabled }}
+            - { name: CHANCERY_VAULT_LISTEN, value: "0.0.0.0:8200" }
+            {{- end }}
             {{- range $variable, $value := dict "AWS_ENDPOINT_URL" .Values.s3.endpoint "AWS_REGION" .Values.s3.region
               "AWS_CA_BUNDLE" .Values.s3.caFile }}
             {{- if $value }}
@@ -67,6 +70,9 @@ spec:
             - { name: api, containerPort: 7443 }
             - { name: peer, containerPort: 7444 }
             - { name: health, containerPort: 7445 }
+            {{- if .Values.vault.enabled }}
+            - { name: vault, containerPort: 8200 }
+            {{- end }}
           # Ready if the node can serve requests: it has joined, and is not sealed, drained or partitioned.
           readinessProbe: { httpGet: { path: /readyz, port: health }, periodSeconds: 3, timeoutSeconds: 3 }
           # Allows one minute, so that a slow disk does not cause a restart.

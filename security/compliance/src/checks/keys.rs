@@ -14,7 +14,7 @@ pub(super) static CHECKS: &[Check] = &[
         id: "key-rotation",
         title: "Encryption keys rotate at least yearly",
         description: "Fails for an enabled symmetric encryption key that has no rotation period, or one over 365 \
-                      days. Masking keys never rotate by themselves and are not examined.",
+                      days, or whose rotation is paused. Masking keys never rotate by themselves and are not examined.",
         remediation: "chancery key update KEY --rotation-period 365d --namespace NAMESPACE",
         rule: key_rotation,
     },
@@ -82,6 +82,9 @@ pub(super) static CHECKS: &[Check] = &[
 fn key_rotation(facts: &Facts) -> Outcome {
     let keys = enabled(facts).filter(|key| key.kind == KeyKind::Encryption);
     Outcome::each("enabled encryption keys", keys, |key| match key.rotation_period {
+        _ if key.is_rotation_paused => {
+            Some((&key.resource, "does not rotate until `chancery migrate vault finish`".to_owned()))
+        }
         None => Some((&key.resource, "has no rotation period".to_owned())),
         Some(period) => (period > YEAR).then(|| (&key.resource, format!("rotates every {period}"))),
     })

@@ -19,6 +19,7 @@ type Change = fn(&mut Facts);
 /// Each row changes compliant facts so that exactly the named check fails.
 const BREAKS: &[(&str, Change)] = &[
     ("key-rotation", |f| f.keys[0].rotation_period = None),
+    ("key-rotation", |f| f.keys[0].is_rotation_paused = true),
     ("key-rotation", |f| f.keys[0].rotation_period = Some(Millis::from_days(366))),
     ("key-rotation-on-time", |f| f.keys[0].rotation_due = Some(days_ago(2))),
     ("key-age", |f| f.keys[0].primary_since = days_ago(731)),
@@ -93,6 +94,7 @@ fn compliant() -> Facts {
         primary_since: days_ago(365),
         rotation_period: Some(Millis::from_days(365)),
         rotation_due: Some(recently),
+        is_rotation_paused: false,
         is_exportable: false,
         waiting_period: Some(Millis::from_days(7)),
         card_reveal: None,

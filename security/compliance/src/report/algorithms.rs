@@ -38,6 +38,7 @@ impl Algorithm {
     pub(super) fn component(&self) -> Value {
         const CIPHER: &[&str] = &["keygen", "encrypt", "decrypt"];
         const SIGNATURE: &[&str] = &["keygen", "sign", "verify"];
+        const BOTH: &[&str] = &["keygen", "encrypt", "decrypt", "sign", "verify"];
         const MAC: &[&str] = &["keygen", "tag"];
         let (primitive, functions, mode, padding, curve) = match self.family {
             Family::Encryption(mode) => ("ae", CIPHER, Some(mode), None, None),
@@ -46,6 +47,7 @@ impl Algorithm {
             Family::CurveSignature(curve) => ("signature", SIGNATURE, None, None, Some(curve)),
             Family::RsaSignature(padding) => ("signature", SIGNATURE, None, Some(padding), None),
             Family::RsaEncryption => ("pke", CIPHER, None, Some("oaep"), None),
+            Family::RsaBoth => ("pke", BOTH, None, Some("other"), None),
             Family::LatticeSignature => ("signature", SIGNATURE, None, None, None),
         };
         json!({
@@ -80,6 +82,8 @@ enum Family {
     /// An RSA signature, with its CycloneDX padding.
     RsaSignature(&'static str),
     RsaEncryption,
+    /// An RSA key that both signs and encrypts, with several paddings.
+    RsaBoth,
     LatticeSignature,
 }
 
@@ -112,6 +116,17 @@ static ALGORITHMS: &[Algorithm] = &[
     row("ML_DSA_44", Family::LatticeSignature, 10_496, 128, 2),
     row("ML_DSA_65", Family::LatticeSignature, 15_616, 192, 3),
     row("ML_DSA_87", Family::LatticeSignature, 20_736, 256, 5),
+    row("VAULT_AES_128_GCM", Family::Encryption("gcm"), 128, 128, 1),
+    row("VAULT_AES_256_GCM", Family::Encryption("gcm"), 256, 256, 5),
+    row("VAULT_CHACHA20_POLY1305", Family::Encryption("other"), 256, 256, 5),
+    row("VAULT_HMAC", Family::Mac, 256, 256, 5),
+    row("VAULT_ED25519", Family::CurveSignature("Ed25519"), 256, 128, 0),
+    row("VAULT_ECDSA_P256", Family::CurveSignature("secp256r1"), 256, 128, 0),
+    row("VAULT_ECDSA_P384", Family::CurveSignature("secp384r1"), 384, 192, 0),
+    row("VAULT_ECDSA_P521", Family::CurveSignature("secp521r1"), 521, 256, 0),
+    row("VAULT_RSA_2048", Family::RsaBoth, 2_048, 112, 0),
+    row("VAULT_RSA_3072", Family::RsaBoth, 3_072, 128, 0),
+    row("VAULT_RSA_4096", Family::RsaBoth, 4_096, 128, 0),
 ];
 
 const fn row(

@@ -81,12 +81,16 @@ fn keys(state: &State) -> Vec<facts::Key> {
                 _ => KeyKind::Other,
             },
             algorithm: key.algorithm.as_str(),
-            is_nist_algorithm: !matches!(key.algorithm, Algorithm::ChaCha20Poly1305 | Algorithm::Aes256Siv),
+            is_nist_algorithm: !matches!(
+                key.algorithm,
+                Algorithm::ChaCha20Poly1305 | Algorithm::VaultChaCha20Poly1305 | Algorithm::Aes256Siv
+            ),
             is_short: matches!(key.algorithm.key_type(), Some(KeyType::Rsa2048)),
             is_enabled,
             primary_since: primary.and_then(|version| version.activated).unwrap_or(key.created),
             rotation_period: key.rotation.map(|rotation| rotation.period),
             rotation_due: key.rotation.map(|rotation| rotation.next_due),
+            is_rotation_paused: key.is_rotation_paused(),
             is_exportable: key.exportable,
             waiting_period: (!key.deletion_protection).then_some(key.waiting_period),
             card_reveal: card_settings.map(|masking| (masking.reveal_first, masking.reveal_last)),

@@ -55,7 +55,8 @@ async fn search_matches_whole_context_across_root_key_rotation() {
         context: context.clone(),
         ..Default::default()
     };
-    let batch = kms::BatchEncryptRequest { name: KEY.into(), items: vec![item(&other), item(&acme)] };
+    let batch =
+        kms::BatchEncryptRequest { name: KEY.into(), items: vec![item(&other), item(&acme)], ..Default::default() };
     client.crypto().batch_encrypt(batch).await.expect("should respond");
     let start = kms::EncryptStreamStart { name: KEY.into(), context: acme.clone(), ..Default::default() };
     let first = kms::EncryptStreamRequest { start: Some(start), ..Default::default() };

@@ -40,7 +40,8 @@ async fn encrypt(cluster: &Cluster, name: &str, items: usize) -> Result<(), toni
         let context = [("id".to_owned(), hex::encode(crypto::entropy::array::<8>()))].into();
         kms::EncryptItem { plaintext: b"x".to_vec(), context, ..Default::default() }
     };
-    let request = kms::BatchEncryptRequest { name: name.into(), items: (0..items).map(item).collect() };
+    let request =
+        kms::BatchEncryptRequest { name: name.into(), items: (0..items).map(item).collect(), ..Default::default() };
     cluster.channel(0).unary(request).await.map(drop)
 }
 

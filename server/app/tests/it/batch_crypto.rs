@@ -38,7 +38,7 @@ fn item(plaintext: &str) -> kms::EncryptItem {
 }
 
 async fn encrypt(client: &Client, name: &str, items: Vec<kms::EncryptItem>) -> Result<Vec<kms::EncryptResult>, Error> {
-    let batch = kms::BatchEncryptRequest { name: name.into(), items };
+    let batch = kms::BatchEncryptRequest { name: name.into(), items, ..Default::default() };
     client.crypto().batch_encrypt(batch).await.map(|response| response.results)
 }
 
@@ -185,7 +185,10 @@ async fn every_key_operation_has_batch_form() {
     assert_eq!(outcomes, [None, Some(Reason::InvalidArgument)]);
 
     let name = create_key(&client, "letters", Algorithm::RsaOaep2048Sha256, 0).await;
-    let public = client.keys().get_public_key(kms::GetPublicKeyRequest { name: name.clone(), version: 0 }).await;
+    let public = client
+        .keys()
+        .get_public_key(kms::GetPublicKeyRequest { name: name.clone(), version: 0, ..Default::default() })
+        .await;
     let public = public.expect("get public key").der;
     let items = messages.iter().map(|message| kms::AsymmetricDecryptItem {
         version: 1,
@@ -233,7 +236,7 @@ async fn data_keys_are_generated_and_rewrapped_in_batches() {
         rewrap_item(&data_keys[1].ciphertext, "b"),
     ];
     let (name, destination_name) = (old.clone(), new.clone());
-    let batch = kms::BatchReEncryptRequest { name, destination_name, items };
+    let batch = kms::BatchReEncryptRequest { name, destination_name, items, ..Default::default() };
     let results = client.crypto().batch_re_encrypt(batch).await.expect("should respond").results;
     assert_eq!(error_reasons(results.clone()), [None, Some(Reason::InvalidCiphertext), None]);
     let rewrapped = results[2].clone().into_result().expect("item should succeed");
@@ -343,7 +346,7 @@ async fn batch_limits_are_enforced_exactly() {
     let raw = cluster.channel(0);
     let batch_of_size = |bytes: usize| {
         let items = vec![kms::EncryptItem { plaintext: vec![7; 60_000], ..Default::default() }; 8];
-        let mut batch = kms::BatchEncryptRequest { name: name.clone(), items };
+        let mut batch = kms::BatchEncryptRequest { name: name.clone(), items, ..Default::default() };
         // Resizing this item does not change the size of either varint length prefix.
         batch.items.push(kms::EncryptItem { plaintext: vec![7; 40_000], ..Default::default() });
         let padding = bytes - batch.encoded_len();
@@ -356,8 +359,10 @@ async fn batch_limits_are_enforced_exactly() {
     let status = raw.unary(batch_of_size(limits::BATCH_BYTES_MAX + 1)).await.expect_err("batch is too large");
     assert!(status.message().contains("524289 bytes, but the limit is 524288"), "{status:?}");
     let oversized = kms::EncryptItem { plaintext: vec![7; limits::REQUEST_BYTES_MAX], ..Default::default() };
-    let status =
-        raw.unary(kms::BatchEncryptRequest { name, items: vec![oversized] }).await.expect_err("request is too large");
+    let status = raw
+        .unary(kms::BatchEncryptRequest { name, items: vec![oversized], ..Default::default() })
+        .await
+        .expect_err("request is too large");
     assert_eq!(status.code(), tonic::Code::OutOfRange, "{status:?}");
     cluster.stop_all().await;
 }
@@ -382,7 +387,7 @@ async fn checksum_mismatch_is_rejected_before_key_use() {
     assert!(error.to_string().starts_with("`plaintext` does not match its CRC32C"), "{error}");
     let mut good = item("x");
     good.add_checksums();
-    let batch = kms::BatchEncryptRequest { name, items: vec![corrupted, good.clone(), good] };
+    let batch = kms::BatchEncryptRequest { name, items: vec![corrupted, good.clone(), good], ..Default::default() };
     let results = raw.unary(batch).await.expect("should respond").into_inner().results;
     assert_eq!(
         error_reasons(results.clone()),

@@ -31,7 +31,7 @@ fn verify_request(name: &str, version: u32, message: &[u8], signature: &[u8]) ->
 }
 
 async fn public_key(client: &Client, name: &str, version: u32) -> kms::PublicKey {
-    let request = kms::GetPublicKeyRequest { name: name.into(), version };
+    let request = kms::GetPublicKeyRequest { name: name.into(), version, ..Default::default() };
     client.keys().get_public_key(request).await.expect("get public key")
 }
 
@@ -45,7 +45,7 @@ async fn call_all_operations(client: &Client, name: &str) -> Vec<(&'static str, 
     let verify_mac = kms::VerifyMacRequest { name: name.into(), version: 1, ..Default::default() };
     let decrypt =
         kms::AsymmetricDecryptRequest { name: name.into(), version: 1, ciphertext: vec![7; 256], ..Default::default() };
-    let public = kms::GetPublicKeyRequest { name: name.into(), version: 0 };
+    let public = kms::GetPublicKeyRequest { name: name.into(), version: 0, ..Default::default() };
     vec![
         ("encrypt", reason(crypto.encrypt(encrypt).await)),
         ("data key", reason(crypto.generate_data_key(data_key).await)),

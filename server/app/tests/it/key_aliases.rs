@@ -148,7 +148,7 @@ async fn call_all_operations(
         kms::VerifyMacRequest { name: name.clone(), version, message, mac: output.mac.clone(), ..Default::default() };
     let decrypt =
         kms::AsymmetricDecryptRequest { name: name.clone(), version, ciphertext: vec![7; 256], ..Default::default() };
-    let public = kms::GetPublicKeyRequest { name: name.clone(), version: 0 };
+    let public = kms::GetPublicKeyRequest { name: name.clone(), version: 0, ..Default::default() };
     vec![
         ("get", key_or_reason(keys.get(kms::GetKeyRequest { name: name.clone() }).await, |key| key.name)),
         ("public key", key_or_reason(keys.get_public_key(public).await, |key| key.name)),

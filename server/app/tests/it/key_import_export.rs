@@ -28,7 +28,7 @@ fn create_request(id: &str, algorithm: Algorithm) -> kms::CreateKeyRequest {
 /// Creates a key that can only unwrap imported keys, and returns its public key.
 async fn create_wrapping_key(client: &Client) -> Vec<u8> {
     client.keys().create(create_request("wrapping", Algorithm::RsaAesKeyWrap3072Sha256)).await.expect("creates");
-    let public = kms::GetPublicKeyRequest { name: WRAPPING_KEY.into(), version: 1 };
+    let public = kms::GetPublicKeyRequest { name: WRAPPING_KEY.into(), version: 1, ..Default::default() };
     client.keys().get_public_key(public).await.expect("get public key").der
 }
 

@@ -229,7 +229,7 @@ async fn pre_active_and_min_version_restrict_use() {
     let first = client.crypto().sign(sign(0)).await.expect("signs").signature;
     let rotate = kms::RotateKeyRequest { name: name.clone(), pre_active: true, ..Default::default() };
     assert_eq!(client.keys().rotate(rotate).await.expect("create pre-active version").primary_version, 1);
-    let public = kms::GetPublicKeyRequest { name: name.clone(), version: 2 };
+    let public = kms::GetPublicKeyRequest { name: name.clone(), version: 2, ..Default::default() };
     let public =
         client.keys().get_public_key(public).await.expect("public key of a pre-active version should be available");
     assert_eq!(public.state(), kms::VersionState::PreActive);

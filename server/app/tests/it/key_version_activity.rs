@@ -137,7 +137,7 @@ async fn forged_input_does_not_count_as_use() {
     let sign = kms::SignRequest { name: signing_key.clone(), message: message.clone(), ..Default::default() };
     let signature = crypto.sign(sign).await.expect("signs").signature;
     let rsa_key = create_key(&client, "letters", kms::Algorithm::RsaOaep2048Sha256).await;
-    let public = kms::GetPublicKeyRequest { name: rsa_key.clone(), version };
+    let public = kms::GetPublicKeyRequest { name: rsa_key.clone(), version, ..Default::default() };
     let public = client.keys().get_public_key(public).await.expect("get public key").der;
     let ciphertext = crypto::asymmetric::oaep_encrypt(&public, &[], &message).expect("encrypts");
     for name in [&mac_key, &signing_key, &rsa_key] {

@@ -20,7 +20,7 @@ pub(crate) async fn create_wrapping_key(client: &Client) -> Vec<u8> {
         ..Default::default()
     };
     client.keys().create(create).await.expect("creates");
-    let public = kms::GetPublicKeyRequest { name: WRAPPING_KEY.into(), version: 1 };
+    let public = kms::GetPublicKeyRequest { name: WRAPPING_KEY.into(), version: 1, ..Default::default() };
     client.keys().get_public_key(public).await.expect("should get the public key").der
 }
 

@@ -40,3 +40,4 @@ mod secret_leaks;
 mod support;
 mod third_party;
 mod usage_limits;
+mod vault_keys;

@@ -172,7 +172,7 @@ async fn use_keys(cluster: &Cluster, scanner: &mut SecretScanner) {
             additional_authenticated_data: AAD.to_vec(),
             ..Default::default()
         };
-        let batch = kms::BatchEncryptRequest { name: name.clone(), items: vec![item; 2] };
+        let batch = kms::BatchEncryptRequest { name: name.clone(), items: vec![item; 2], ..Default::default() };
         client.crypto().batch_encrypt(batch).await.expect("encrypts");
         let random = kms::GenerateRandomRequest { parent: "namespaces/default".into(), length_bytes: 32 };
         scanner.add(

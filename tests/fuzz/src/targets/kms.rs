@@ -72,7 +72,7 @@ pub(super) const IMPORT: Target = Target::new("kms-import", import, || {
     let seeds = pairs().iter().filter_map(|pair| {
         let index = Algorithm::ALL.iter().position(|algorithm| *algorithm == pair.algorithm)?;
         let generated = NewMaterial::generate(pair.algorithm).ok()?;
-        Some([&[index as u8, 1][..], generated.secret.expose()].concat())
+        Some([&[index as u8, 1][..], without_hmac_key(pair.algorithm, &generated)].concat())
     });
     seeds
         .chain([[&[0, 0][..], &[7; 32]].concat(), [&[0, 2][..], jwk].concat(), [&[6, 2][..], P256_JWK].concat()])
@@ -281,8 +281,8 @@ fn pairs() -> &'static [SignatureFixture] {
         let signing = Algorithm::ALL.iter().filter(is_fast).filter(|algorithm| algorithm.signature_scheme().is_ok());
         signing
             .filter_map(|algorithm| {
-                let pair = algorithm.key_type()?.generate().ok()?;
-                let material = KeyMaterial::new(KeyId([1; 16]), 1, *algorithm, pair.private.expose()).ok()?;
+                let pair = NewMaterial::generate(*algorithm).ok()?;
+                let material = KeyMaterial::new(KeyId([1; 16]), 1, *algorithm, pair.secret.expose()).ok()?;
                 let signature = ::kms::sign(&material, MessageOrDigest::Message(MESSAGE)).ok()?;
                 Some(SignatureFixture { algorithm: *algorithm, public: pair.public.clone(), signature })
             })
@@ -318,8 +318,13 @@ fn import(input: &[u8]) {
     let material = KeyMaterial::new(KeyId([1; 16]), 1, algorithm, key.secret.expose()).unwrap();
     assert!(material.matches_public_key(&key.public));
     // Every import format must normalize to the same canonical form.
-    let reimported = read(KeyFormat::default_for(algorithm), key.secret.expose()).unwrap();
-    assert_eq!((reimported.secret.expose(), reimported.public), (key.secret.expose(), key.public));
+    let secret = without_hmac_key(algorithm, &key);
+    let reimported = read(KeyFormat::default_for(algorithm), secret).unwrap();
+    assert_eq!((without_hmac_key(algorithm, &reimported), &reimported.public), (secret, &key.public));
+}
+
+fn without_hmac_key(algorithm: Algorithm, material: &NewMaterial) -> &[u8] {
+    &material.secret.expose()[algorithm.hmac_key_bytes()..]
 }
 
 /// Returns an FF1 masker for the template, or an AES-SIV masker if there is none.

@@ -414,9 +414,8 @@ fn settings(rng: &mut Rng, view: &State, namespace: &NamespaceName, rotation_per
         deletion_protection: rng.chance(5),
         rotation_jitter: jitter(rng, rotation_period),
         usage: usage::policy(rng),
-        labels: types::Labels::default(),
         exportable: rotation_period.is_some_and(|period| period.0 % 2 == 0),
-        masking: None,
+        ..KeySettings::default()
     }
 }
 
@@ -461,9 +460,9 @@ fn change(rng: &mut Rng, rotation_period: Option<Millis>) -> KeyChange {
         waiting_period: rng.chance(20).then(|| Millis(rng.below(3) * 10_000)),
         min_version: rng.chance(20).then(|| u32::try_from(rng.below(4)).unwrap_or(0)),
         force: rng.chance(80),
-        labels: None,
         rotation_jitter: rng.chance(20).then(|| jitter(rng, rotation_period)),
         usage: if rng.chance(40) { usage::change(rng) } else { kms::UsageChange::default() },
+        ..KeyChange::default()
     }
 }
 

@@ -4,6 +4,7 @@ mod in_place;
 mod locked_file;
 mod report;
 mod tree;
+mod vault_lines;
 
 use std::path::PathBuf;
 
@@ -14,7 +15,7 @@ use clap::Args;
 use types::Reason;
 use types::limits::SEGMENT_BYTES;
 
-use super::encrypt::{CipherResultView, InlineData, IoArgs, stdout_or_buffer};
+use super::encrypt::{CipherResultView, InlineData, IoArgs, explain_vault_format, stdout_or_buffer};
 use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
@@ -24,6 +25,9 @@ use crate::output::progress::Progress;
 
 /// Length of the tag of a unary ciphertext or a segment (docs/spec/ciphertext.md).
 const TAG_BYTES: u64 = 16;
+/// The error for a Vault key or Vault's text without `--key`.
+const VAULT_FORMAT: &str =
+    "vault:vN: text needs `--key KEY` with `--in` or stdin, and only such text can move to a Vault key";
 
 /// Arguments of `rewrap`.
 #[derive(Args, Debug)]
@@ -31,6 +35,9 @@ pub(crate) struct RewrapArgs {
     /// Files and directories to rewrap in place; safe to interrupt and to run again
     #[arg(value_name = "PATH", conflicts_with_all = ["in", "out"])]
     paths: Vec<PathBuf>,
+    /// Read one vault:vN: ciphertext of this key (or alias/NAME) per line, and write the new ones in the same form
+    #[arg(long, value_name = "KEY", conflicts_with = "paths")]
+    key: Option<String>,
     /// Re-encrypt with this key (or alias/NAME) instead of the ciphertext's own key; also needs permission to decrypt
     #[arg(long, value_name = "KEY")]
     to: Option<String>,
@@ -57,6 +64,11 @@ pub(crate) async fn run(args: RewrapArgs, context: &Context) -> Result<(), Failu
         let failure = Failure::new(Exit::Usage, format!("`--in` takes a file, and `{directory}` is a directory"));
         return Err(failure.hint(format!("chancery rewrap {directory}")));
     }
+    if let Some(key) = &args.key {
+        let name = context.key_or_alias_name(key)?;
+        let result = vault_lines::run(name, to, &binding, &args.files, context).await;
+        return result.map_err(|failure| failure.hint_for(Reason::NotFound, "chancery key list"));
+    }
     copy(&args.files, &binding, to.as_deref(), context).await
 }
 
@@ -74,8 +86,7 @@ async fn copy(files: &IoArgs, binding: &AssociatedData, to: Option<&str>, contex
     };
     progress.clear();
     let RewrapSummary { source_kind, source_key, source_version, key, version } = rewrapped.map_err(|error| {
-        files
-            .to_failure(error)
+        explain_vault_format(files.to_failure(error), VAULT_FORMAT)
             .append_for(Reason::InvalidCiphertext, "nothing was written")
             .hint_for(Reason::InvalidCiphertext, DECRYPT_HINT)
             .hint_for(Reason::NotFound, "chancery key list")

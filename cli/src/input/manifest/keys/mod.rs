@@ -3,13 +3,13 @@
 
 use std::collections::BTreeMap;
 
-use chancery_client::proto::kms::v1::{Algorithm, CreateKeyRequest, Key, UpdateKeyRequest, UsageLimits};
+use chancery_client::proto::kms::v1::{Algorithm, CreateKeyRequest, Derivation, Key, UpdateKeyRequest, UsageLimits};
 use prost_types::FieldMask;
 use serde::{Deserialize, Deserializer, de::Error as _};
 use types::{KeyName, Millis};
 
 use super::{Change, Changes, DeclaredDuration, check_owner, desired_labels, is_owned_by};
-use crate::input::algorithms::{algorithm_name, parse_algorithm};
+use crate::input::algorithms::{DerivationArg, algorithm_name, parse_algorithm};
 use crate::input::masking_settings::MaskingSettingsArgs;
 use crate::input::usage_limits;
 use crate::input::values::{from_wire_duration, short_name, to_wire_duration};
@@ -40,6 +40,11 @@ pub(crate) struct DeclaredKey {
     min_version: Option<u32>,
     exportable: Option<bool>,
     masking: MaskingSettingsArgs,
+    /// An empty name removes it.
+    vault_name: Option<String>,
+    derivation: Option<DerivationArg>,
+    min_encryption_version: Option<u32>,
+    rotation_paused: Option<bool>,
 }
 
 /// Usage limits for each key version. The value `none` removes a limit.
@@ -151,6 +156,9 @@ impl DeclaredKey {
                 "a new key has only version 1: omit `min_version: {min_version}` until that version exists"
             ));
         }
+        if self.min_encryption_version.is_some_and(|minimum| minimum != 0) {
+            return Err("a new key has only version 1: omit `min_encryption_version` until the key exists".to_owned());
+        }
         let duration = |duration: Option<DeclaredDuration>| {
             duration.filter(|DeclaredDuration(duration)| *duration != Millis::ZERO)
         };
@@ -169,6 +177,9 @@ impl DeclaredKey {
             waiting_period: self.waiting_period.map(|DeclaredDuration(duration)| to_wire_duration(duration)),
             exportable: self.exportable.unwrap_or_default(),
             masking: self.masking.to_wire(),
+            vault_name: self.vault_name.clone().unwrap_or_default(),
+            derivation: self.derivation.map(Derivation::from).unwrap_or_default().into(),
+            rotation_paused: self.rotation_paused.unwrap_or_default(),
             ..CreateKeyRequest::default()
         })))
     }
@@ -198,6 +209,9 @@ impl DeclaredKey {
         if !self.masking.matches(current.masking.as_ref()) {
             return Err("the masking settings cannot be changed: declare a new key with another name".to_owned());
         }
+        if self.derivation.is_some_and(|derivation| Derivation::from(derivation) != current.derivation()) {
+            return Err("the derivation cannot be changed: declare a new key with another name".to_owned());
+        }
         check_owner(&current.labels, owner)?;
         let mut changes = Changes::default();
         let duration = |wire: Option<&prost_types::Duration>| wire.map_or(Millis::ZERO, from_wire_duration);
@@ -208,6 +222,9 @@ impl DeclaredKey {
         changes.diff_duration("waiting_period", duration(current.waiting_period.as_ref()), self.waiting_period);
         changes.diff_value("deletion_protection", current.deletion_protection, self.deletion_protection);
         changes.diff_value("min_version", current.min_version, self.min_version);
+        changes.diff_value("min_encryption_version", current.min_encryption_version, self.min_encryption_version);
+        changes.diff_value("vault_name", current.vault_name.as_str(), self.vault_name.as_deref());
+        changes.diff_value("rotation_paused", current.rotation_paused, self.rotation_paused);
         changes.diff_labels(old_labels, &labels);
         if changes.list.is_empty() {
             return Ok(None);
@@ -231,6 +248,9 @@ impl DeclaredKey {
                 .map(|DeclaredDuration(duration)| to_wire_duration(duration))
                 .or(current.waiting_period),
             min_version: self.min_version.unwrap_or(current.min_version),
+            min_encryption_version: self.min_encryption_version.unwrap_or(current.min_encryption_version),
+            vault_name: self.vault_name.clone().unwrap_or_else(|| current.vault_name.clone()),
+            rotation_paused: self.rotation_paused.unwrap_or(current.rotation_paused),
             update_mask: Some(FieldMask { paths: changes.paths }),
             // Send the etag that was read, so a concurrent change makes the update fail.
             etag: current.etag.clone(),

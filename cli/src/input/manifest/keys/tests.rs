@@ -22,6 +22,9 @@ fn created_key(request: &CreateKeyRequest) -> Key {
         deletion_protection: request.deletion_protection,
         exportable: request.exportable,
         masking: request.masking.clone(),
+        vault_name: request.vault_name.clone(),
+        derivation: request.derivation,
+        rotation_paused: request.rotation_paused,
         waiting_period: request.waiting_period.or(Some(to_wire_duration(Millis::from_days(30)))),
         etag: "r1".into(),
         ..Key::default()
@@ -170,4 +173,18 @@ fn parse_error_identifies_problem() {
         let error = serde_saphyr::from_str::<Manifest>(text).expect_err(text).to_string();
         assert!(error.contains(part), "{text}: {error}");
     }
+}
+
+#[test]
+fn vault_settings_change_only_if_declared() {
+    let file = "keys: {a: {algorithm: vault-aes-256-gcm, vault_name: t/A, derivation: derived, rotation_paused: true}}";
+    let steps = plan(&read(file), PARENT, Vec::new(), false).expect("plan succeeds");
+    let [Step::Create(request)] = steps.as_slice() else { panic!("{steps:?}") };
+    let update = |file: &str| plan(&read(file), PARENT, vec![created_key(request)], false).map(|steps| show(&steps));
+    assert_eq!([update(file), update("keys: {a: {}}")], [Ok(Vec::new()), Ok(Vec::new())]);
+    assert_eq!(
+        update("keys: {a: {vault_name: t/B, rotation_paused: false}}").expect("plan succeeds"),
+        ["~ a vault_name t/A → t/B, rotation_paused true → false"]
+    );
+    assert!(update("keys: {a: {derivation: convergent}}").is_err());
 }

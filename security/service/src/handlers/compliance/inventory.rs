@@ -7,7 +7,7 @@ use ::ca::{Authority, AuthorityState};
 use ::compliance::report::{Algorithm as Description, Asset, CertificateAsset, KeyAsset, KeyState};
 use ::crypto::hash::sha256;
 use ::crypto::wrap::OVERHEAD_BYTES;
-use ::kms::{Algorithm, Key, Origin, VersionState};
+use ::kms::{Algorithm, Key, Origin, Purpose, VersionState};
 use state::State;
 use state::rows::{CertificateIssuerState, Namespace, NamespaceLifecycle};
 use types::{KeyName, NamespaceName};
@@ -108,7 +108,7 @@ fn named_key(state: &State, namespace: &NamespaceName, name: &KeyName, key: &Key
         _ => KeyState::Suspended,
     };
     // An imported HMAC key can have any length.
-    if key.algorithm.mac_hash().is_ok() {
+    if key.algorithm.purpose() == Purpose::Mac {
         asset.bits = primary.and_then(|version| version.wrapped.len().checked_sub(OVERHEAD_BYTES)).map(|len| len * 8);
     }
     (asset.create_time, asset.activate_time) = (Some(key.created), primary.and_then(|version| version.activated));

@@ -2,7 +2,8 @@
 
 use axum::response::Response;
 use proto::kms::v1::{
-    GetKeyRequest, Key, KeyVersion, ListKeyVersionsRequest, ListKeyVersionsResponse, MaskingTemplate, VersionState,
+    Derivation, GetKeyRequest, Key, KeyVersion, ListKeyVersionsRequest, ListKeyVersionsResponse, MaskingTemplate,
+    VersionState,
 };
 use types::Action;
 
@@ -31,7 +32,7 @@ pub(crate) async fn show(context: Context) -> Response {
         .actions(context.access.allows(Action::SearchRecords, namespace).then_some(audit))
         .actions(change(Action::DisableKey, "Disable", "disable").filter(|_| key.enabled))
         .actions(change(Action::EnableKey, "Enable", "enable").filter(|_| !key.enabled))
-        .actions(change(Action::RotateKey, "Rotate", "rotate").map(Link::primary))
+        .actions(change(Action::RotateKey, "Rotate", "rotate").filter(|_| !key.rotation_paused).map(Link::primary))
         .section(Section::new("Details", details(&key)).half().live());
     let (usage, versions) = if allows(Action::ListKeyVersions) {
         usage_and_versions(&context, name).await
@@ -60,9 +61,16 @@ fn details(key: &Key) -> Vec<Part> {
         (0, 0) => String::new(),
         (first, last) => format!("First {first} and last {last} characters"),
     };
+    let derivation = match key.derivation() {
+        Derivation::Unspecified => "",
+        Derivation::Derived => "A key for each context",
+        Derivation::Convergent => "A key for each context, with convergent encryption",
+    };
     let mut parts = vec![Part::facts([
         ("State", state(key)),
         ("Algorithm", Cell::name(algorithm_name(key.algorithm()))),
+        ("Vault name", Cell::name(&key.vault_name)),
+        ("Derivation", Cell::text(derivation)),
         ("Template", Cell::name(template)),
         ("Alphabet", Cell::name(masking.alphabet)),
         ("Separators", Cell::name(masking.separators)),
@@ -78,7 +86,11 @@ fn details(key: &Key) -> Vec<Part> {
         ("Exportable", yes_or_no(key.exportable)),
         ("Key ID", Cell::name(&key.key_id)),
     ])];
-    if !forecast.blocked_reason.is_empty() {
+    if key.rotation_paused {
+        let text = "The key gets new versions only by import, so that Vault can still decrypt what it encrypts. \
+                    Finishing the migration resumes rotation.";
+        parts.push(Part::notice(Tone::Info, "Rotation is paused", text));
+    } else if !forecast.blocked_reason.is_empty() {
         parts.push(Part::notice(Tone::Warning, "Rotation is blocked", capitalize(&forecast.blocked_reason)));
     }
     parts

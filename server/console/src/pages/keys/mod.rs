@@ -56,11 +56,11 @@ pub(crate) fn href(name: &str) -> String {
 fn table(keys: &[Key]) -> Part {
     let rows = keys.iter().map(|key| {
         [
-            Cell::text(short_name(&key.name)).link(href(&key.name)),
+            Cell::text(short_name(&key.name)).link(href(&key.name)).note(&key.vault_name),
             state(key),
             Cell::name(algorithm_name(key.algorithm())),
             Cell::number(u64::from(key.primary_version)),
-            Cell::time(key.next_rotation_time),
+            if key.rotation_paused { Cell::badge(Tone::Info, "paused") } else { Cell::time(key.next_rotation_time) },
             Cell::labels(&key.labels),
         ]
     });

@@ -37,7 +37,8 @@ async fn imported_ca_issues_under_roles_and_keeps_its_revocations() {
     let (admin, requester) = (log_in(&cluster, &native).await, log_in(&cluster, &requester).await);
 
     let role = json!({
-        "allowed_domains": "example.org", "allow_subdomains": "true", "key_type": "ec", "max_ttl": "240h", "no_store": true,
+        "allowed_domains": "example.org", "allow_subdomains": "true", "key_type": "ec", "max_ttl": "240h",
+        "no_store": true,
     });
     assert_eq!(call(&requester, "PUT roles/web_server", &role).await.0, 403);
     let (_, written) = call(&admin, "PUT roles/web_server", &role).await;

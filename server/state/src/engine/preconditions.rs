@@ -1,7 +1,7 @@
 //! Checks a proposal's preconditions (invariant 5). An authorization decision is valid only while the revisions it read
 //! are still current. A revocation at index n therefore applies to every later entry, on every node.
 
-use types::{Preconditions, Reason, Refusal, Revision, Time};
+use types::{Preconditions, Reason, Refusal, Revision, Time, TokenId};
 
 use crate::areas;
 use crate::areas::description::Target;
@@ -39,7 +39,17 @@ pub(crate) fn check(state: &State, proposal: &Proposal, target: &Target<'_>) -> 
     if resource != expected.resource {
         return conflict("the resource has changed");
     }
+    if has_revoked_renewable_token(state, proposal) {
+        return conflict("the caller's token has been revoked");
+    }
     Ok(())
+}
+
+/// Revoking a renewable token changes no revision. Programs log out often, and must not make other changes conflict.
+fn has_revoked_renewable_token(state: &State, proposal: &Proposal) -> bool {
+    let id =
+        proposal.origin.credential.as_ref().and_then(|text| TokenId::from_hex(text.as_str().strip_prefix("token:")?));
+    id.and_then(|id| state.access_token(&id)).is_some_and(|row| row.renewal.is_some() && row.revoked.is_some())
 }
 
 fn conflict(cause: &str) -> Result<(), Refusal> {

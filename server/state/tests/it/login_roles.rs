@@ -10,7 +10,7 @@ use state::{
 use types::limits::{ACCESS_TOKEN_RETENTION, ACCESS_TOKENS_PER_PRINCIPAL_MAX};
 use types::{Authentication, LoginRoleName, Millis, OperatorName, Principal, Reason, SpkiHash, TokenId, UserId};
 
-use crate::common::{Cluster, default_ns, refusal_reason, root};
+use crate::common::{Cluster, default_ns, proposal, refusal_reason, root};
 use crate::journal::{build_journal, open_next_generation, reconcile};
 use crate::signals::{at, cluster_with_issuer, corp, jump_to};
 use crate::trust::revocation_command;
@@ -110,6 +110,24 @@ fn renewal_stops_at_the_maximum_and_a_child_ends_with_its_parent() {
 }
 
 #[test]
+fn logout_makes_only_the_pending_changes_of_that_token_and_its_children_conflict() {
+    let mut cluster = populated();
+    let holder = workload(&cluster);
+    assert_eq!(renewable(&mut cluster, holder.clone(), 9, TokenOrigin::SecretIdLogin(id(SECRET_ID))), None);
+    let pending =
+        [(LOGIN, Some(Reason::Conflict)), (CHILD, Some(Reason::Conflict)), (9, None)].map(|(number, reason)| {
+            let mut pending = proposal(holder.clone(), AccessTokenCommand::Renew { id: id(9), ttl: None }.into());
+            pending.preconditions = Some(cluster.state.preconditions(&pending.command, at(60)));
+            pending.origin.credential = Some(audit::Text::sanitize(&format!("token:{}", id(number))));
+            (pending, reason)
+        });
+    cluster.execute_as(holder, AccessTokenCommand::Logout { id: id(LOGIN) }).reply.expect("logs out");
+    for (pending, expected) in pending {
+        assert_eq!(refusal_reason(cluster.propose(pending).reply), expected);
+    }
+}
+
+#[test]
 fn revoked_secret_id_ends_its_logins_and_cannot_be_imported_again() {
     let mut cluster = populated();
     let revision = cluster.state.global_revision();
@@ -129,7 +147,7 @@ fn quarantine_suspends_every_credential_of_a_login_role() {
     let mut cluster = populated();
     let spiffe_id = workload(&cluster).to_string();
     cluster.execute(revocation_command(&spiffe_id, RevocationAction::Quarantine)).expect("quarantines");
-    assert_eq!(working(&cluster), []);
+    assert!(working(&cluster).is_empty());
     cluster.execute(secret(&cluster, 9, TokenOrigin::FixedToken)).expect("a secret can be replaced meanwhile");
     cluster.execute(revocation_command(&spiffe_id, RevocationAction::ReleaseQuarantine)).expect("releases");
     assert_eq!(working(&cluster), [SECRET_ID, FIXED_TOKEN, LOGIN, CHILD]);

@@ -124,8 +124,11 @@ fn revoke(ctx: &mut ApplyContext<'_>, ids: Vec<TokenId>) -> u64 {
             // A restore ends all of these.
             AccessTokenKind::Login | AccessTokenKind::Created | AccessTokenKind::RoleLogin => {}
         }
+        // A proposal's preconditions include its renewable token itself.
+        if row.renewal.is_none() {
+            ctx.bump_global_revision();
+        }
         ctx.state.put_access_token(id, AccessToken { revoked: Some(ctx.leader_time), ..row });
-        ctx.bump_global_revision();
         count += 1;
     }
     count

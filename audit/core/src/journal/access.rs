@@ -1,7 +1,9 @@
 //! Journal events about users, groups, issuers, policies and ACME accounts.
 
 use serde::{Deserialize, Serialize};
-use types::{GroupName, IssuerName, KeyName, Member, NamespaceName, OperatorName, PolicyName, RiskLevel};
+use types::{
+    GroupName, IssuerName, KeyName, LoginRoleName, Member, NamespaceName, OperatorName, PolicyName, RiskLevel,
+};
 
 /// A reversible change that took access away, or may have. The replicated state stores it in the same form.
 ///
@@ -138,6 +140,16 @@ pub enum AccessEvent {
         id: String,
         /// How many times it has replaced its key, including this time.
         key_changes: u32,
+    },
+    /// A login role was deleted, or changed so that it may accept less.
+    LoginRoleWithdrawn {
+        /// The role.
+        name: LoginRoleName,
+    },
+    /// A secret ID or fixed token of a login role was revoked.
+    LoginSecretRevoked {
+        /// Its public ID.
+        id: String,
     },
 }
 

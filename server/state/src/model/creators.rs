@@ -4,8 +4,10 @@ use ca::Serial;
 use serde::{Deserialize, Serialize};
 use types::{
     AcmeAccountId, AcmeKeyId, AgentName, AttestorName, Binding, CertificateProfileName, EntryName, GroupName,
-    IssuerName, Member, NamespaceName, NodeId, OperatorName, PolicyName, Scope, TokenId, TrustDomain,
+    IssuerName, LoginRoleName, Member, NamespaceName, NodeId, OperatorName, PolicyName, Scope, TokenId, TrustDomain,
 };
+
+use super::AccessTokenKind;
 
 /// Something that gives access, and can outlast its creator's own credential.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
@@ -44,6 +46,10 @@ pub enum AccessItem {
     Certificate(Serial),
     /// The settings of a namespace that decide which names and processes it can claim.
     Namespace(NamespaceName),
+    /// A login role.
+    LoginRole(LoginRoleName),
+    /// A secret ID or fixed token of a login role.
+    LoginSecret(TokenId),
 }
 
 /// The creator of an [`AccessItem`], and the operators that are responsible for it. The lists are sorted, and only grow.
@@ -58,6 +64,15 @@ pub struct Creators {
 }
 
 impl AccessItem {
+    /// Returns the item that a row of the table of access tokens is, unless it ends with another credential.
+    pub(crate) const fn of_token(id: TokenId, kind: AccessTokenKind) -> Option<Self> {
+        match kind {
+            AccessTokenKind::Scim => Some(Self::ScimToken(id)),
+            AccessTokenKind::SecretId | AccessTokenKind::FixedToken => Some(Self::LoginSecret(id)),
+            AccessTokenKind::Login | AccessTokenKind::Created | AccessTokenKind::RoleLogin => None,
+        }
+    }
+
     /// Returns the name that the API uses for this kind of item.
     #[must_use]
     pub const fn kind(&self) -> &'static str {
@@ -79,13 +94,15 @@ impl AccessItem {
             Self::AcmeAccount(..) => "acme-account",
             Self::Certificate(_) => "certificate",
             Self::Namespace(_) => "namespace",
+            Self::LoginRole(_) => "login-role",
+            Self::LoginSecret(_) => "login-secret",
         }
     }
 
     /// Whether it is a secret that its creator received, and that works without the creator's credential.
     #[must_use]
     pub const fn is_secret(&self) -> bool {
-        matches!(self, Self::ScimToken(_) | Self::AcmeKey(..))
+        matches!(self, Self::ScimToken(_) | Self::AcmeKey(..) | Self::LoginSecret(_))
     }
 }
 
@@ -95,7 +112,8 @@ impl std::fmt::Display for AccessItem {
             Self::Operator(name) => write!(f, "operators/{name}"),
             Self::Node(id) => write!(f, "nodes/{}", id.0),
             Self::Issuer(name) => write!(f, "issuers/{name}"),
-            Self::ScimToken(id) => write!(f, "accessTokens/{id}"),
+            Self::LoginRole(name) => write!(f, "loginRoles/{name}"),
+            Self::ScimToken(id) | Self::LoginSecret(id) => write!(f, "accessTokens/{id}"),
             Self::JoinToken(id) => write!(f, "tokens/{id}"),
             Self::GroupMember(group, member) => write!(f, "{member} in groups/{group}"),
             Self::Binding(binding) => write!(f, "{} for {} in {}", binding.role, binding.principal, binding.scope),

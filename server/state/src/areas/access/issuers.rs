@@ -7,7 +7,7 @@ use types::approvals::ApprovalKind;
 use types::limits::ISSUERS_MAX;
 use types::{Action, CredentialKind, IssuerName, Member, Principal, Reason, Refusal, Revision};
 
-use super::{access_tokens, groups, roles, scim, signals};
+use super::{access_tokens, groups, login_roles, roles, scim, signals};
 use crate::areas::checks;
 use crate::areas::context::{ApplyContext, HandlerResult, hex, refuse};
 use crate::areas::description::{Actor, Approval, Description, Impact, Target};
@@ -183,7 +183,8 @@ fn revoke_disallowed(ctx: &mut ApplyContext<'_>, name: &IssuerName, old: &Truste
     revoke(ctx, |grant| {
         let is_login = grant.authentication.kind == CredentialKind::Login;
         let is_kind_kept = if is_login { keeps_logins } else { new.accepts_bearer_jwts };
-        is_user_of(name, grant) && !(keeps_users && is_kind_kept)
+        let is_role_login = matches!(&grant.origin, TokenOrigin::JwtLogin { user, .. } if user.issuer() == name);
+        (is_user_of(name, grant) && !(keeps_users && is_kind_kept)) || (is_role_login && !keeps_users)
     });
 }
 
@@ -194,6 +195,7 @@ fn delete(ctx: &mut ApplyContext<'_>, name: &IssuerName) -> HandlerResult {
     let scim_client = Principal::Issuer(name.clone());
     revoke(ctx, |grant| is_user_of(name, grant) || grant.principal == scim_client);
     groups::remove_issuer(ctx, name);
+    login_roles::remove_issuer(ctx, name);
     scim::remove_issuer(ctx, name);
     signals::remove_issuer(ctx, name);
     ctx.state.remove_issuer(name);

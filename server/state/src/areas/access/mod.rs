@@ -7,6 +7,7 @@ pub(crate) mod credentials;
 pub(crate) mod groups;
 pub(crate) mod issuers;
 pub(crate) mod join_tokens;
+pub(crate) mod login_roles;
 pub(crate) mod mesh;
 pub(crate) mod operators;
 pub(crate) mod policies;

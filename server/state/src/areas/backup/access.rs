@@ -10,12 +10,12 @@ use types::{
     TokenId,
 };
 
-use crate::areas::access::{access_tokens, issuers};
+use crate::areas::access::{access_tokens, issuers, login_roles};
 use crate::areas::acme::accounts::replay_key_change;
 use crate::areas::context::ApplyContext;
 use crate::model::{
-    AccessToken, AcmeAccountStatus, Group, Issuer, IssuerCommand, Operator, PolicySet, Quarantine, QuarantineReason,
-    RevokedItem, ScimAttribute, ScimUser, Signals,
+    AccessToken, AcmeAccountStatus, Group, Issuer, IssuerCommand, LoginRoleCommand, Operator, PolicySet, Quarantine,
+    QuarantineReason, RevokedItem, ScimAttribute, ScimUser, Signals,
 };
 use crate::store::State;
 use crate::store::indexes::scim::issuer_of;
@@ -71,11 +71,10 @@ impl State {
 }
 
 /// Revokes logins and created tokens, and drops discovered keys and posture. Every restore does this, because they are
-/// not journaled and can be obtained again. Unless a journal covers the backup, also revokes SCIM tokens and
-/// quarantines all issuers.
+/// not journaled and can be obtained again. Unless a journal covers the backup, also revokes SCIM tokens and the
+/// secrets of login roles, and quarantines all issuers.
 pub(super) fn reset(ctx: &mut ApplyContext<'_>, has_journal: bool) {
-    let tokens =
-        access_tokens::revoke_matching(ctx, |principal, _| !(has_journal && matches!(principal, Principal::Issuer(_))));
+    let tokens = access_tokens::revoke_where(ctx, |_, grant| !(has_journal && grant.kind().is_long_lived()));
     ctx.audit_count("revoked_tokens", tokens);
     let agents: Vec<_> = ctx.state.posture_table().iter().map(|(name, _)| name.clone()).collect();
     for name in &agents {
@@ -124,7 +123,10 @@ fn replay(ctx: &mut ApplyContext<'_>, event: &AccessEvent) -> Option<bool> {
         AccessEvent::IssuerDeleted { issuer } => {
             issuers::apply(ctx, &IssuerCommand::Delete { name: issuer.clone() }).ok()?;
         }
-        AccessEvent::ScimTokenRevoked { id } => {
+        AccessEvent::LoginRoleWithdrawn { name } => {
+            login_roles::apply(ctx, &LoginRoleCommand::Delete { name: name.clone() }).ok()?;
+        }
+        AccessEvent::ScimTokenRevoked { id } | AccessEvent::LoginSecretRevoked { id } => {
             let id = TokenId::from_hex(id)?;
             let row = ctx.state.access_token(&id).filter(|row| row.revoked.is_none())?.clone();
             ctx.state.put_access_token(id, AccessToken { revoked: Some(ctx.now), ..row });

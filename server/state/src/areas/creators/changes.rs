@@ -5,12 +5,12 @@ use std::collections::BTreeSet;
 use ca::Serial;
 use types::{
     AcmeAccountId, AcmeKeyId, AgentName, AttestorName, Binding, CertificateProfileName, EntryName, GroupName,
-    IssuerName, NamespaceName, NodeId, OperatorName, Principal, Scope, TokenId, TrustDomain,
+    IssuerName, LoginRoleName, NamespaceName, NodeId, OperatorName, Principal, Scope, TokenId, TrustDomain,
 };
 
 use crate::model::{
-    AccessItem, AccessToken, AccessTokenKind, AcmeAccount, AcmeKey, Agent, Attestor, Certificate, CertificateProfile,
-    Federation, Group, Issuer, Namespace, Node, Operator, PolicySet, RoleGrant, Token,
+    AccessItem, AccessToken, AcmeAccount, AcmeKey, Agent, Attestor, Certificate, CertificateProfile, Federation, Group,
+    Issuer, LoginRole, Namespace, Node, Operator, PolicySet, RoleGrant, Token,
 };
 use crate::store::State;
 use crate::store::table::{HotTable, Row, StoredKey, Table};
@@ -29,6 +29,7 @@ pub(crate) struct AccessTables {
     operators: HotTable<OperatorName, Operator>,
     nodes: Table<NodeId, Node>,
     issuers: Table<IssuerName, Issuer>,
+    login_roles: Table<LoginRoleName, LoginRole>,
     access_tokens: HotTable<TokenId, AccessToken>,
     join_tokens: HotTable<TokenId, Token>,
     groups: Table<GroupName, Group>,
@@ -54,6 +55,7 @@ impl AccessTables {
             operators: state.operator_table().clone(),
             nodes: state.node_table().clone(),
             issuers: state.issuer_table().clone(),
+            login_roles: state.login_role_table().clone(),
             access_tokens: state.access_token_table().clone(),
             join_tokens: state.token_table().clone(),
             groups: state.group_table().clone(),
@@ -87,6 +89,7 @@ impl AccessTables {
         changes.add(&self.issuers, state.issuer_table(), Item::Issuer, |old, new| {
             updated(old.set_revision != new.set_revision)
         });
+        changes.add(&self.login_roles, state.login_role_table(), Item::LoginRole, |_, _| updated(true));
         changes.add(&self.join_tokens, state.token_table(), Item::JoinToken, |_, _| None);
         let binding = |binding| Item::Binding(Box::new(binding));
         changes.add(&self.bindings, state.binding_table(), binding, |_, _| updated(true));
@@ -119,8 +122,8 @@ impl AccessTables {
             )
         });
         for (id, old, new) in state.access_token_table().changes_since(&self.access_tokens) {
-            if old.or(new).is_some_and(|row| row.grant.kind() == AccessTokenKind::Scim) {
-                changes.add_row(|| Item::ScimToken(*id), (old, new), |_, _| None);
+            if let Some(item) = old.or(new).and_then(|row| Item::of_token(*id, row.grant.kind())) {
+                changes.add_row(|| item, (old, new), |_, _| None);
             }
         }
         for (group, old, new) in state.group_table().changes_since(&self.groups) {

@@ -46,14 +46,16 @@ pub(crate) fn record(ctx: &mut ApplyContext<'_>, before: &AccessTables, proposal
     }
 }
 
-/// Revokes the SCIM tokens and ACME keys that an operator created itself, and returns their number.
+/// Revokes the SCIM tokens, login secrets and ACME keys that an operator created itself, and returns their number.
 pub(crate) fn revoke_secrets(ctx: &mut ApplyContext<'_>, operator: &OperatorName) -> u64 {
     let is_own = |item: &AccessItem| ctx.state.creators(item).direct.contains(operator);
     let secrets: Vec<AccessItem> = remaining::live_secrets(ctx.state, ctx.now).filter(is_own).collect();
     // The handlers' details describe one item each.
     let detail = std::mem::take(&mut ctx.detail);
     let mut revoke = |item: &AccessItem| match item.clone() {
-        AccessItem::ScimToken(id) => access_tokens::apply(ctx, &AccessTokenCommand::Revoke { id }).is_ok(),
+        AccessItem::ScimToken(id) | AccessItem::LoginSecret(id) => {
+            access_tokens::apply(ctx, &AccessTokenCommand::Revoke { id }).is_ok()
+        }
         AccessItem::AcmeKey(namespace, id) => acme::apply(ctx, &AcmeCommand::DeleteKey { namespace, id }).is_ok(),
         _ => false,
     };
@@ -131,6 +133,7 @@ fn author_of_caller(state: &State, caller: &Principal, mut groups: BTreeSet<Grou
         Principal::Operator(name) => Some(AccessItem::Operator(name.clone())),
         Principal::User(user) => Some(AccessItem::Issuer(user.issuer().clone())),
         Principal::AcmeAccount(namespace, id) => Some(AccessItem::AcmeAccount(namespace.clone(), *id)),
+        Principal::Workload(_) => state.login_role_of(caller).map(|(name, _)| AccessItem::LoginRole(name)),
         _ => None,
     };
     groups.extend(state.groups_of(caller, &BTreeSet::new()));

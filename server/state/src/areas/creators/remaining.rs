@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use types::limits::REMAINING_ACCESS_PER_KIND_MAX;
 use types::{OperatorName, Time};
 
-use crate::model::{AccessItem, AccessTokenKind, AcmeAccountStatus};
+use crate::model::{AccessItem, AcmeAccountStatus};
 use crate::store::State;
 
 /// The result of [`State::remaining_access`].
@@ -58,14 +58,12 @@ impl State {
     }
 }
 
-/// Returns the SCIM tokens and ACME keys that are neither revoked nor expired at `now`.
+/// Returns the SCIM tokens, login secrets and ACME keys that are neither revoked nor expired at `now`.
 pub(super) fn live_secrets(state: &State, now: Time) -> impl Iterator<Item = AccessItem> {
-    let tokens = state.access_token_table().iter().filter(move |(_, row)| {
-        row.grant.kind() == AccessTokenKind::Scim && row.revoked.is_none() && now < row.expires()
-    });
+    let tokens = state.access_token_table().iter().filter(move |(_, row)| row.is_active(now));
     let keys = state.acme_key_table().iter().filter(move |(_, row)| now < row.settings.expires);
     tokens
-        .map(|(id, _)| AccessItem::ScimToken(*id))
+        .filter_map(|(id, row)| AccessItem::of_token(*id, row.grant.kind()))
         .chain(keys.map(|((ns, id), _)| AccessItem::AcmeKey(ns.clone(), *id)))
 }
 
@@ -86,10 +84,11 @@ fn live_items(state: &State, now: Time) -> impl Iterator<Item = AccessItem> {
     let accounts = state.acme_account_table().iter().filter(|(_, row)| row.status == AcmeAccountStatus::Valid);
     let certificates =
         state.certificate_table().iter().filter(move |(_, row)| row.revocation.is_none() && now < row.not_after);
-    let kinds: [Box<dyn Iterator<Item = AccessItem>>; 16] = [
+    let kinds: [Box<dyn Iterator<Item = AccessItem>>; 17] = [
         Box::new(operators.map(|(name, _)| Item::Operator(name.clone()))),
         Box::new(state.node_table().iter().map(|(id, _)| Item::Node(*id))),
         Box::new(state.issuer_table().iter().map(|(name, _)| Item::Issuer(name.clone()))),
+        Box::new(state.login_role_table().iter().map(|(name, _)| Item::LoginRole(name.clone()))),
         Box::new(live_secrets(state, now)),
         Box::new(join_tokens.map(|(id, _)| Item::JoinToken(*id))),
         Box::new(members.map(|(group, member)| Item::GroupMember(group.clone(), member.clone()))),

@@ -118,7 +118,10 @@ fn start(ctx: &mut ApplyContext<'_>, id: FindingId) -> Result<Response, Refusal>
         let added: BTreeSet<ResponseStep> = row.steps.difference(&had_steps).copied().collect();
         if added.contains(&ResponseStep::EndLogins) {
             let subject = row.subject.lowercase();
-            let count = access_tokens::revoke_matching(ctx, |principal, _| principal.lowercase() == subject);
+            // A login role's secrets stay, because a program could not replace them (invariant 14).
+            let count = access_tokens::revoke_where(ctx, |_, grant| {
+                grant.principal.lowercase() == subject && !grant.kind().is_long_lived()
+            });
             ctx.audit_count("revoked_tokens", count);
         }
         // Only these steps change what a node decides (invariant 5). An agent's evidence alone leads to neither, so an

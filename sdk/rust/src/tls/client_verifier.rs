@@ -68,11 +68,11 @@ impl ClientCertVerifier for AnyKeyClientVerifier {
 
     fn verify_tls12_signature(
         &self,
-        _message: &[u8],
-        _leaf: &CertificateDer<'_>,
-        _signature: &DigitallySignedStruct,
+        message: &[u8],
+        leaf: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        HandshakeVerifier::refuse_tls12()
+        self.handshake.verify_tls12(message, leaf, signature)
     }
 
     fn verify_tls13_signature(

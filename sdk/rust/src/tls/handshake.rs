@@ -1,7 +1,7 @@
 //! Logic shared by all verifiers: checking that the peer holds the private key of its certificate.
 
 use rustls::client::danger::HandshakeSignatureValid;
-use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls13_signature};
+use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::CertificateDer;
 use rustls::{CertificateError, DigitallySignedStruct, Error, PeerIncompatible, SignatureScheme};
 use types::SpkiHash;
@@ -29,9 +29,19 @@ impl HandshakeVerifier {
         ca::spki_hash_of_cert(leaf).map_err(|_| CertificateError::BadEncoding.into())
     }
 
-    /// Rejects a TLS 1.2 signature. Our configurations never negotiate TLS 1.2.
+    /// Rejects a TLS 1.2 signature. Connections with a pinned key never negotiate TLS 1.2.
     pub(super) fn refuse_tls12() -> Result<HandshakeSignatureValid, Error> {
         Err(PeerIncompatible::ServerDoesNotSupportTls12Or13.into())
+    }
+
+    /// Verifies a client's signature on the Vault port, which also allows TLS 1.2.
+    pub(super) fn verify_tls12(
+        &self,
+        message: &[u8],
+        leaf: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        verify_tls12_signature(message, leaf, signature, &self.0)
     }
 
     pub(super) fn verify(

@@ -16,6 +16,8 @@ use std::sync::Arc;
 
 use chancery_client::tls::{AnyKeyClientVerifier, server_config};
 use futures::StreamExt as _;
+use futures::future::OptionFuture;
+use kernel::http::HttpApi;
 use kernel::http::memory_budget::MemoryBudget;
 use kernel::node::Node;
 use tokio::net::TcpListener;
@@ -26,36 +28,68 @@ use self::grpc::Router;
 pub(crate) use self::listener::{ApiStream, bind, incoming};
 pub(crate) use self::plain::LimitedListener;
 
-/// Serves gRPC, the JSON API and the console on `listener` until the node stops.
+/// Serves gRPC, the JSON API and the console on `api`, and the Vault-compatible API on `vault`, until the node stops.
+/// The two ports share their certificates, connection limit and memory budget.
 ///
 /// # Errors
 /// Fails if TLS or the routes cannot be set up.
-pub(crate) async fn serve_api(node: &Arc<Node>, listener: TcpListener) -> io::Result<()> {
+pub(crate) async fn serve_api(node: &Arc<Node>, api: TcpListener, vault: Option<TcpListener>) -> io::Result<()> {
     let certificates = Arc::clone(&node.certificates);
     let mut tls = server_config(certificates, AnyKeyClientVerifier::optional()).map_err(io::Error::other)?;
     tls.alpn_protocols.push(b"http/1.1".to_vec());
+    let vault_tls = vault_tls_config(&tls).map_err(io::Error::other)?;
 
     let budget = MemoryBudget::default();
     let json_api = http::router(node, budget.clone()).map_err(io::Error::other)?;
     let json_api = json_api.merge(ca_service::http::pki::router(node));
     let json_api = self::console::mount(node, json_api, budget.clone());
-    let router = Router::for_node(node, FrontEnd::Grpc, budget)?.with_health_and_reflection(node)?;
+    let grpc = Router::for_node(node, FrontEnd::Grpc, budget.clone())?.with_health_and_reflection(node)?;
+    let vault = vault.map(|listener| {
+        let read_crl: vault_api::ReadCrl =
+            |node, issuer, version, is_pem| Box::pin(ca_service::http::pki::read_crl(node, issuer, version, is_pem));
+        let routes = vault_api::router(HttpApi { node: Arc::clone(node), budget }, crate::features::find, read_crl);
+        serve_port(node, listener, Arc::new(vault_tls), Router::empty(), routes)
+    });
+    tokio::join!(serve_port(node, api, Arc::new(tls), grpc, json_api), OptionFuture::from(vault));
+    Ok(())
+}
 
+/// Returns a configuration like that of the API port, which also allows TLS 1.2. The common Java client for Vault
+/// offers no other version once it has a CA file.
+fn vault_tls_config(api: &rustls::ServerConfig) -> Result<rustls::ServerConfig, rustls::Error> {
+    let mut tls = rustls::ServerConfig::builder_with_provider(crypto::tls::web_provider())
+        .with_safe_default_protocol_versions()?
+        .with_client_cert_verifier(AnyKeyClientVerifier::optional())
+        .with_cert_resolver(Arc::clone(&api.cert_resolver));
+    tls.alpn_protocols.clone_from(&api.alpn_protocols);
+    tls.session_storage = Arc::clone(&api.session_storage);
+    tls.send_tls13_tickets = api.send_tls13_tickets;
+    tls.require_ems = true;
+    Ok(tls)
+}
+
+/// Serves `grpc` over HTTP/2, and `routes` over both versions of HTTP, until the node stops.
+async fn serve_port(
+    node: &Arc<Node>,
+    listener: TcpListener,
+    tls: Arc<rustls::ServerConfig>,
+    grpc: Router,
+    routes: axum::Router,
+) {
     let http1_connections = TaskTracker::new();
-    let connections = incoming(listener, Arc::new(tls), &node.limiters.api, &node.supervisor);
+    let connections = incoming(listener, tls, &node.limiters.api, &node.supervisor);
     let http2_connections = connections.filter_map(|connection| {
         std::future::ready(match connection {
             Ok(stream) if !stream.is_http2() => {
-                http1_connections.spawn(http::serve_http1(stream, json_api.clone(), node.stop.child_token()));
+                http1_connections.spawn(http::serve_http1(stream, routes.clone(), node.stop.child_token()));
                 None
             }
             other => Some(other),
         })
     });
-    grpc::connection::serve(http2_connections, router.with_fallback(json_api.clone()), node.stop.clone()).await;
+    grpc::connection::serve(http2_connections, grpc.with_fallback(routes.clone()), node.stop.clone()).await;
     http1_connections.close();
     http1_connections.wait().await;
-    Ok(())
 }
 
 /// Serves gRPC on the admin socket at `path` until the node stops. Its clients have no credentials, so they can call

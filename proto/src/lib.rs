@@ -66,6 +66,15 @@ pub mod compliance {
     }
 }
 
+/// The APIs of other products that a node serves: `chancery.compat.v1`.
+pub mod compat {
+    /// Version 1 of the API.
+    pub mod v1 {
+        #![allow(missing_docs, unreachable_pub, clippy::all, reason = "generated")]
+        include!("gen/chancery.compat.v1.rs");
+    }
+}
+
 /// The audit logs: `chancery.audit.v1`.
 pub mod audit {
     /// Version 1 of the API.

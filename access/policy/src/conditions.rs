@@ -179,7 +179,9 @@ fn advice(path: &str, text: &str) -> Option<String> {
             let roles = || format!("the roles are {}", Role::ALL.map(Role::as_str).join(", "));
             return Role::parse(text).is_none().then(roles);
         }
-        "context.credential" => (CredentialKind::parse(text).is_some(), "use key, x509-svid, jwt-svid, jwt or login"),
+        "context.credential" => {
+            (CredentialKind::parse(text).is_some(), "use key, x509-svid, jwt-svid, jwt, login or login-role")
+        }
         "context.risk" | "context.user.risk" => {
             (RiskLevel::parse(text).is_some_and(|level| level.as_str() == text), "use low, medium or high")
         }

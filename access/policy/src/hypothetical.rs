@@ -118,7 +118,7 @@ pub const fn is_governed(principal: &Principal) -> bool {
 /// Returns whether the action is allowed or denied regardless of roles and policies.
 #[must_use]
 pub fn is_exempt(action: Action) -> bool {
-    matches!(action, Action::Login | Action::RedeemLoginLink)
+    matches!(action, Action::Login | Action::LoginWithRole | Action::RedeemLoginLink)
         || [ANY_AUTHENTICATED, AGENT, JOIN_TOKEN].iter().any(|actions| actions.contains(&action))
 }
 
@@ -240,7 +240,8 @@ fn set(context: &mut Context, action: Action, name: &str, value: &str) -> Result
     match name.split_once('.').map_or((name, None), |(outer, inner)| (outer, Some(inner))) {
         ("source_ip", None) => context.source_ip = Some(value.parse().map_err(|_| "expected an IP address")?),
         ("credential", None) => {
-            context.credential = CredentialKind::parse(value).ok_or("use key, x509-svid, jwt-svid, jwt or login")?;
+            context.credential =
+                CredentialKind::parse(value).ok_or("use key, x509-svid, jwt-svid, jwt, login or login-role")?;
         }
         ("is_token", None) => context.is_token = boolean(value)?,
         ("mfa", None) => context.mfa = boolean(value)?,

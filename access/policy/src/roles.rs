@@ -11,7 +11,7 @@ use crate::request::{Resource, Settings};
 
 /// Actions allowed to every caller with a valid credential.
 pub const ANY_AUTHENTICATED: &[Action] =
-    &[Action::GetBundle, Action::GetApiTls, Action::GetCrl, Action::WhoAmI, Action::Logout];
+    &[Action::GetBundle, Action::GetApiTls, Action::GetCrl, Action::WhoAmI, Action::Logout, Action::RenewAccessToken];
 
 /// The actions that a suspended admin keeps while approval rules are on, so that one admin cannot lock out the other
 /// approvers by suspending them.

@@ -178,6 +178,7 @@ mod tests {
         // offline. A sealed node serves the two seal calls, and it cannot read policies.
         let exceptions: &[Action] = &[
             Action::Login,
+            Action::LoginWithRole,
             Action::RedeemLoginLink,
             Action::BatchWriteEntries,
             Action::OpenGeneration,

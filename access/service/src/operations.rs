@@ -54,6 +54,13 @@ pub(crate) static OPERATIONS: &[Operation] = &[
     mutation::<_, access::RedeemLoginLinkRequest>().http("POST /v1/loginLinks:redeem"),
     query::<_, access::ListAccessTokensRequest>().http("GET /v1/accessTokens"),
     mutation::<_, access::RevokeAccessTokensRequest>().http("POST /v1/accessTokens:revoke"),
+    mutation::<_, access::RenewAccessTokenRequest>().http("POST /v1/accessTokens:renew"),
+    // Login roles
+    mutation::<_, access::SetLoginRoleRequest>().http("PUT /v1/{login_role.name=loginRoles/*} body=login_role"),
+    mutation::<_, access::DeleteLoginRoleRequest>().http("DELETE /v1/{name=loginRoles/*}"),
+    query::<_, access::ListLoginRolesRequest>().http("GET /v1/loginRoles"),
+    mutation::<_, access::CreateLoginSecretRequest>().http("POST /v1/{name=loginRoles/*}:createSecret"),
+    mutation::<_, access::LoginWithRoleRequest>().http("POST /v1/loginRoles:login"),
     // SCIM and security events
     mutation::<_, access::PutUserRequest>().http("POST /v1/{parent=issuers/*}/users:put"),
     mutation::<_, access::DeleteUserRequest>().http("DELETE /v1/{name=issuers/*/users/*}"),

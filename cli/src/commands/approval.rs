@@ -120,7 +120,7 @@ impl ApprovalView {
         if let Some(node) = self.request.get("node").and_then(Value::as_str).and_then(|id| id.parse().ok()) {
             return NodeName(node).to_string();
         }
-        let inner = self.request.get("namespace").and_then(|namespace| namespace.get("name"));
+        let inner = ["namespace", "loginRole"].into_iter().find_map(|field| self.request.get(field)?.get("name"));
         let target = ["name", "binding", "operatorId", "groupId", "parent"]
             .into_iter()
             .find_map(|field| self.request.get(field))

@@ -129,6 +129,10 @@ pub(crate) async fn run(command: IdentityCommand, context: &Context) -> Result<(
 /// Prints a note if no registration entry can produce this SPIFFE ID. The ID may be mistyped, in which case the
 /// identity that the user meant is still trusted.
 async fn warn_if_unregistered(spiffe_id: &str, context: &Context) {
+    // The workload of a login role has no entry, and only admins can list those roles.
+    if spiffe_id.contains(&format!("/ns/{}/login/", context.namespace())) {
+        return;
+    }
     // List the entries whose SPIFFE ID matches this one, treating its variables as wildcards. Also list every entry
     // whose own SPIFFE ID has variables.
     let literals = spiffe_id.split('{').map(|segment| segment.split_once('}').map_or(segment, |(_, rest)| rest));

@@ -9,7 +9,7 @@ use chancery_client::private_file;
 use clap::{Args, ValueEnum};
 use server::config::{
     Config, ConsoleSettings, Listener, LogFormat, LogSettings, PkiSettings, SealKind, SealSettings, Settings,
-    TlsSettings, WebSettings,
+    TlsSettings, VaultSettings, WebSettings,
 };
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
@@ -117,6 +117,9 @@ pub(crate) struct AddressArgs {
     /// Address that serves CRLs and CA certificates over plain HTTP; disabled if omitted
     #[arg(long, value_name = "IP:PORT")]
     pki_listen: Option<SocketAddr>,
+    /// Address that serves the Vault-compatible API over TLS; disabled if omitted
+    #[arg(long, value_name = "IP:PORT")]
+    vault_listen: Option<SocketAddr>,
 }
 
 /// Values of `--seal`.
@@ -264,6 +267,7 @@ impl NodeArgs {
             console_url,
             console_listen,
             pki_listen,
+            vault_listen,
         } = self.ports;
         let kind = self.seal.map(|seal| match seal {
             SealArg::File => SealKind::File,
@@ -280,6 +284,7 @@ impl NodeArgs {
             web: WebSettings { listen: web_listen, issuer: web_issuer, ..WebSettings::default() },
             console: ConsoleSettings { enabled: console_enabled, url: console_url, listen: console_listen },
             pki: PkiSettings { listen: pki_listen },
+            vault: VaultSettings { listen: vault_listen },
             seal: SealSettings { kind, passphrase_file: self.seal_passphrase_file, ..SealSettings::default() },
             ..Settings::default()
         }

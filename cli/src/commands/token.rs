@@ -23,13 +23,13 @@ pub(crate) enum TokenCommand {
     /// Print a short-lived bearer token that acts as the caller
     ///
     /// Send it in the header `Authorization: Bearer TOKEN`, or set CHANCERY_TOKEN. It stops working when the caller's
-    /// credential does, and cannot create tokens. For join tokens, see `cluster token`.
+    /// credential does. It also works as VAULT_TOKEN. For join tokens, see `cluster token`.
     Create {
         /// Lifetime, at most 12h [default: 15m]
         #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
         ttl: Option<Millis>,
     },
-    /// List the current logins, access tokens and SCIM tokens
+    /// List the current logins, access tokens, SCIM tokens and the secrets of login roles
     List(FilterArgs),
     /// Revoke a login or token, or all those of a principal
     Revoke {
@@ -73,7 +73,7 @@ pub(crate) async fn run(command: TokenCommand, context: &Context) -> Result<(), 
     match command {
         TokenCommand::Create { ttl } => {
             let request =
-                CreateAccessTokenRequest { ttl: ttl.map(to_wire_duration), validate_only, request_id: String::new() };
+                CreateAccessTokenRequest { ttl: ttl.map(to_wire_duration), validate_only, ..Default::default() };
             let created = tokens.create(request).await?;
             print_created(&created.name, created.token, created.expire_time.as_ref(), context)
         }

@@ -109,6 +109,7 @@ impl ApprovalKind {
                 Some(Self::Policy)
             }
             Action::CreateGroup | Action::UpdateGroup | Action::DeleteGroup => Some(Self::Policy),
+            Action::SetLoginRole | Action::CreateLoginSecret => Some(Self::Policy),
             _ => None,
         }
     }

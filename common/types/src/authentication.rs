@@ -21,6 +21,8 @@ pub enum CredentialKind {
     Jwt,
     /// An OpenID Connect login.
     Login,
+    /// A login or fixed token of a login role, from cluster version 4.
+    LoginRole,
 }
 
 /// How a caller was authenticated. The default describes an enrolled key.
@@ -47,9 +49,17 @@ pub struct Authentication {
     pub unverified_email: Option<String>,
 }
 
+impl Authentication {
+    /// Returns the authentication of every token of a login role.
+    #[must_use]
+    pub fn login_role() -> Self {
+        Self { kind: CredentialKind::LoginRole, is_token: true, ..Self::default() }
+    }
+}
+
 impl CredentialKind {
     /// Every kind.
-    pub const ALL: [Self; 5] = [Self::Key, Self::X509Svid, Self::JwtSvid, Self::Jwt, Self::Login];
+    pub const ALL: [Self; 6] = [Self::Key, Self::X509Svid, Self::JwtSvid, Self::Jwt, Self::Login, Self::LoginRole];
 
     /// Returns the name that policies see in `context.credential`.
     #[must_use]
@@ -60,6 +70,7 @@ impl CredentialKind {
             Self::JwtSvid => "jwt-svid",
             Self::Jwt => "jwt",
             Self::Login => "login",
+            Self::LoginRole => "login-role",
         }
     }
 

@@ -13,6 +13,8 @@ pub enum FrontEnd {
     AdminSocket,
     /// The web console. It is used only from cluster version 2.
     Console,
+    /// The Vault-compatible API. It is used only from cluster version 4.
+    Vault,
 }
 
 impl FrontEnd {
@@ -24,6 +26,7 @@ impl FrontEnd {
             Self::Http => "http",
             Self::AdminSocket => "admin_socket",
             Self::Console => "console",
+            Self::Vault => "vault",
         }
     }
 }

@@ -43,8 +43,8 @@ pub use member::Member;
 pub use mesh_mode::MeshMode;
 pub use name::{
     AgentName, AliasName, AttestorName, CertificateIssuerName, CertificateProfileName, CheckName, EntryName,
-    ExceptionName, GroupName, HoldName, IndicatorListName, IssuerName, KeyName, NameError, NamespaceName, OperatorName,
-    PolicyName, RuleName, WindowName,
+    ExceptionName, GroupName, HoldName, IndicatorListName, IssuerName, KeyName, LoginRoleName, NameError,
+    NamespaceName, OperatorName, PolicyName, RuleName, WindowName,
 };
 pub use path_prefixes::PathPrefixes;
 pub use posture::{Posture, PostureReport, RiskLevel};

@@ -54,6 +54,22 @@ pub const HMAC_KEY_BYTES_MIN: usize = 16;
 pub const HMAC_KEY_BYTES_MAX: usize = 1_024;
 /// Maximum size of a wrapped key to import. A 4,096-bit RSA JWK is under 4 KiB.
 pub const WRAPPED_KEY_BYTES_MAX: usize = 16 * 1_024;
+/// Maximum size of a plaintext or message for a key with one of Vault's algorithms, whose clients send larger ones.
+pub const VAULT_MESSAGE_BYTES_MAX: usize = 1_024 * 1_024;
+/// Maximum number of numbered versions in one import.
+pub const VAULT_IMPORT_VERSIONS_MAX: usize = 100;
+/// Maximum size of the wrapped versions of one import. A version of a 4,096-bit RSA key takes under 2,500 bytes.
+pub const VAULT_IMPORT_BYTES_MAX: usize = 256 * 1_024;
+/// Maximum length of a key's name in a mount.
+pub const VAULT_NAME_BYTES_MAX: usize = 255;
+/// Maximum number of items in a batch of the Vault-compatible API, which it splits into native batches.
+pub const VAULT_BATCH_ITEMS_MAX: usize = 10_000;
+/// Maximum number of mounts.
+pub const MOUNTS_MAX: usize = 1_000;
+/// Maximum length of a mount's path.
+pub const MOUNT_PATH_BYTES_MAX: usize = 128;
+/// Maximum length of a mount's description.
+pub const MOUNT_DESCRIPTION_BYTES_MAX: usize = 256;
 /// Maximum size of a value to mask.
 pub const MASKING_VALUE_BYTES_MAX: usize = 4 * 1_024;
 /// Maximum size of a masking tweak.
@@ -361,6 +377,12 @@ pub const LEAF_TTL_MAX: Millis = Millis::from_days(398);
 pub const CERTIFICATE_NAMES_MAX: usize = 32;
 /// Maximum number of DNS suffixes in a certificate profile, and of IP ranges.
 pub const PROFILE_RULES_MAX: usize = 32;
+/// Maximum size of the options of a Vault role, which its certificate profile stores.
+pub const VAULT_ROLE_BYTES_MAX: usize = 4 * 1_024;
+/// The longest lifetime of a certificate that skips the inventory.
+pub const UNSTORED_LEAF_TTL_MAX: Millis = Millis::from_days(7);
+/// Maximum number of entries in the CRL of an imported certificate issuer. They are stored in one row.
+pub const IMPORTED_CRL_ENTRIES_MAX: usize = 10_000;
 /// Maximum size of a certificate request or a certificate, in PEM or DER, in a call to `PkiService`.
 pub const CERTIFICATE_FILE_BYTES_MAX: usize = 64 * 1_024;
 /// Lifetime of a self-signed certificate issuer, unless the request sets another.
@@ -764,6 +786,26 @@ pub const SCIM_TOKENS_PER_ISSUER_MAX: usize = 8;
 pub const ACCESS_TOKENS_PER_TENANT_MAX: usize = 5_000;
 /// Maximum number of logins, and of created access tokens.
 pub const ACCESS_TOKENS_MAX: usize = 20_000;
+/// Maximum number of renewable tokens. One more evicts a token of the tenant that has the most.
+pub const RENEWABLE_TOKENS_MAX: usize = 50_000;
+/// Maximum number of login roles.
+pub const LOGIN_ROLES_MAX: usize = 5_000;
+/// Default lifetime beyond which the login of a login role cannot be renewed.
+pub const LOGIN_ROLE_MAX_TTL_DEFAULT: Millis = Millis::from_hours(24);
+/// Maximum lifetime of the logins, secret IDs and fixed tokens of a login role.
+pub const LOGIN_ROLE_TTL_MAX: Millis = Millis::from_days(730);
+/// Maximum length of an auth path, a role ID, a role's Vault name or a secret ID.
+pub const LOGIN_ROLE_TEXT_BYTES_MAX: usize = 256;
+/// Maximum number of audiences, of required claims, of service accounts and of IP ranges in a login role.
+pub const LOGIN_ROLE_LIST_ITEMS_MAX: usize = 256;
+/// Maximum total size of a login role's conditions for JWTs.
+pub const LOGIN_ROLE_CONDITIONS_BYTES_MAX: usize = 16 * 1_024;
+/// Default lifetime of a secret ID or fixed token.
+pub const LOGIN_SECRET_TTL_DEFAULT: Millis = Millis::from_days(365);
+/// Maximum number of secret IDs, and of fixed tokens, of one login role.
+pub const LOGIN_SECRETS_PER_ROLE_MAX: usize = 1_000;
+/// Minimum length of an imported secret ID.
+pub const SECRET_ID_BYTES_MIN: usize = 16;
 
 // SCIM and security events.
 

@@ -165,6 +165,10 @@ name! {
     IssuerName, "issuer"
 }
 name! {
+    /// The name in `loginRoles/{name}`. A login role lets programs log in without an agent.
+    LoginRoleName, "login role"
+}
+name! {
     /// The name in `policies/{name}` or `namespaces/{ns}/policies/{name}`. A policy is one Cedar file.
     PolicyName, "policy"
 }

@@ -201,7 +201,7 @@ impl Algorithm {
     pub fn supports(self, purpose: Purpose) -> bool {
         match purpose {
             Purpose::Mac if self.is_vault() => true,
-            Purpose::EncryptDecrypt if self.is_vault() && self.is_slow_to_generate() => true,
+            Purpose::EncryptDecrypt if self.is_vault() && self.is_rsa() => true,
             _ => self.purpose() == purpose,
         }
     }
@@ -254,6 +254,10 @@ impl Algorithm {
     /// Returns whether key generation is slow enough to run in the background. This is true for RSA.
     #[must_use]
     pub const fn is_slow_to_generate(self) -> bool {
+        self.is_rsa()
+    }
+
+    const fn is_rsa(self) -> bool {
         matches!(self.key_type(), Some(KeyType::Rsa2048 | KeyType::Rsa3072 | KeyType::Rsa4096))
     }
 

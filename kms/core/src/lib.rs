@@ -16,8 +16,8 @@
 //! - Responses that are encrypted to a recipient (`docs/spec/data-plane.md`): [`recipient_key`].
 //!
 //! This crate does not authorize callers, store keys or read the clock. Only [`generate`], [`recipient_key`],
-//! [`vault`] encryption, signing, import and export use randomness, and `apply` calls none of them. All other functions take the time, salts and key
-//! material as arguments.
+//! [`vault`] encryption, signing, import and export use randomness, and `apply` calls none of them. All other
+//! functions take the time, salts and key material as arguments.
 #![deny(clippy::disallowed_methods, clippy::disallowed_types)]
 
 pub mod activity;
@@ -64,7 +64,7 @@ pub use generate::{KeyGenerationError, NewMaterial};
 pub use header::{Ciphertext, CiphertextKind, EnvelopeFormat, HEADER_BYTES, Header, SALT_BYTES, Suite};
 pub use import_export::{KeyFormat, Recipient, unwrap_import, wrap_export};
 pub use key::Key;
-pub use mac::{generate_mac, generate_mac_with, verify_mac, verify_mac_with};
+pub use mac::{generate_mac, verify_mac};
 pub use material::KeyMaterial;
 pub use recipient_key::{RecipientKey, RecipientPublicKey};
 pub use refusals::check_message_len;

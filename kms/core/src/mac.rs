@@ -5,19 +5,12 @@ use types::{Reason, Refusal};
 
 use crate::{KeyMaterial, refusals};
 
-/// Computes the full-length HMAC tag of a message with the algorithm's hash function.
+/// Computes the full-length HMAC tag of a message. `hash` defaults to the algorithm's hash function.
 ///
 /// # Errors
-/// Returns `LimitExceeded` if the message is too long, and `WrongPurpose` if the key is not a MAC key.
-pub fn generate_mac(material: &KeyMaterial, message: &[u8]) -> Result<Vec<u8>, Refusal> {
-    generate_mac_with(material, None, message)
-}
-
-/// Like [`generate_mac`], with the hash function that the request chose.
-///
-/// # Errors
-/// Also returns `InvalidArgument` if the algorithm fixes another hash function.
-pub fn generate_mac_with(material: &KeyMaterial, hash: Option<AnyHash>, message: &[u8]) -> Result<Vec<u8>, Refusal> {
+/// Returns `LimitExceeded` if the message is too long, `WrongPurpose` if the key cannot compute MACs, and
+/// `InvalidArgument` if the algorithm fixes another hash function.
+pub fn generate_mac(material: &KeyMaterial, hash: Option<AnyHash>, message: &[u8]) -> Result<Vec<u8>, Refusal> {
     let algorithm = material.algorithm();
     refusals::check_message_len(algorithm, message)?;
     let own = algorithm.mac_hash()?;
@@ -32,21 +25,8 @@ pub fn generate_mac_with(material: &KeyMaterial, hash: Option<AnyHash>, message:
 ///
 /// # Errors
 /// Returns `InvalidSignature` if the tag does not match. Otherwise fails like [`generate_mac`].
-pub fn verify_mac(material: &KeyMaterial, message: &[u8], tag: &[u8]) -> Result<(), Refusal> {
-    verify_mac_with(material, None, message, tag)
-}
-
-/// Like [`verify_mac`], with the hash function that the request chose.
-///
-/// # Errors
-/// Also fails like [`generate_mac_with`].
-pub fn verify_mac_with(
-    material: &KeyMaterial,
-    hash: Option<AnyHash>,
-    message: &[u8],
-    tag: &[u8],
-) -> Result<(), Refusal> {
-    if crypto::constant_time::eq(&generate_mac_with(material, hash, message)?, tag) {
+pub fn verify_mac(material: &KeyMaterial, hash: Option<AnyHash>, message: &[u8], tag: &[u8]) -> Result<(), Refusal> {
+    if crypto::constant_time::eq(&generate_mac(material, hash, message)?, tag) {
         return Ok(());
     }
     Err(Refusal::new(Reason::InvalidSignature, "the MAC is not valid for this message and key version"))
@@ -70,18 +50,18 @@ mod tests {
             [(Algorithm::HmacSha256, 32), (Algorithm::HmacSha384, 48), (Algorithm::HmacSha512, 64)]
         {
             let key = material(algorithm);
-            let tag = generate_mac(&key, b"message").expect("generate_mac should succeed");
+            let tag = generate_mac(&key, None, b"message").expect("generate_mac should succeed");
             assert_eq!(tag.len(), bytes);
-            assert_eq!(verify_mac(&key, b"message", &tag), Ok(()));
+            assert_eq!(verify_mac(&key, None, b"message", &tag), Ok(()));
             for (message, tag) in [(&b"massage"[..], &tag[..]), (b"message", &tag[..bytes - 1]), (b"message", &[])] {
-                let refusal = verify_mac(&key, message, tag).expect_err("verify_mac should fail");
+                let refusal = verify_mac(&key, None, message, tag).expect_err("verify_mac should fail");
                 assert_eq!(refusal.reason, Reason::InvalidSignature);
             }
         }
         let aes = material(Algorithm::Aes256Gcm);
-        assert_eq!(generate_mac(&aes, b"m").expect_err("AES").reason, Reason::WrongPurpose);
+        assert_eq!(generate_mac(&aes, None, b"m").expect_err("AES").reason, Reason::WrongPurpose);
         let long = vec![0; UNARY_PLAINTEXT_BYTES_MAX + 1];
-        let refusal = generate_mac(&material(Algorithm::HmacSha256), &long).expect_err("message is too long");
+        let refusal = generate_mac(&material(Algorithm::HmacSha256), None, &long).expect_err("message is too long");
         assert_eq!(refusal.reason, Reason::LimitExceeded);
     }
 }

@@ -274,7 +274,7 @@ mod tests {
             } else {
                 assert!(asymmetric_decrypt(&material, message).is_err_and(is_wrong_purpose), "{algorithm}");
             }
-            let mac = crate::generate_mac(&material, message);
+            let mac = crate::generate_mac(&material, None, message);
             assert_eq!(mac.is_ok(), algorithm.supports(Purpose::Mac), "{algorithm}");
             let namespace = NamespaceName::default_namespace();
             let context = crate::EncryptionContext::EMPTY;

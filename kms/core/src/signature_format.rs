@@ -57,9 +57,8 @@ impl SignatureFormat {
             (Self::Raw, SignatureScheme::EcdsaP256) => Ok(Some(32)),
             (Self::Raw, SignatureScheme::EcdsaP384) => Ok(Some(48)),
             (Self::Raw, SignatureScheme::EcdsaP521) => Ok(Some(66)),
-            (Self::Der, SignatureScheme::EcdsaP256 | SignatureScheme::EcdsaP384 | SignatureScheme::EcdsaP521) | (Self::Default | Self::Raw, _) => {
-                Ok(None)
-            }
+            (Self::Der, SignatureScheme::EcdsaP256 | SignatureScheme::EcdsaP384 | SignatureScheme::EcdsaP521)
+            | (Self::Default | Self::Raw, _) => Ok(None),
             (Self::Der, _) => Err(refusals::invalid_argument(format!(
                 "{algorithm} signatures have no DER format; omit the signature format"
             ))),

@@ -292,7 +292,9 @@ pub(crate) fn parse_format(wire: i32, algorithm: Algorithm) -> Result<KeyFormat,
         Ok(wire::KeyFormat::Raw) => Ok(KeyFormat::Raw),
         Ok(wire::KeyFormat::Pkcs8) => Ok(KeyFormat::Pkcs8),
         Ok(wire::KeyFormat::Jwk) => Ok(KeyFormat::Jwk),
-        Ok(wire::KeyFormat::VaultVersions) | Err(_) => Err(Refusal::new(Reason::InvalidArgument, format!("unknown key format {wire}"))),
+        Ok(wire::KeyFormat::VaultVersions) | Err(_) => {
+            Err(Refusal::new(Reason::InvalidArgument, format!("unknown key format {wire}")))
+        }
     }
 }
 
@@ -357,24 +359,22 @@ pub fn parse_key_settings(request: &wire::CreateKeyRequest) -> Result<KeySetting
         Ok(wire::Derivation::Unspecified) => Derivation::None,
         Ok(wire::Derivation::Derived) => Derivation::Derived,
         Ok(wire::Derivation::Convergent) => Derivation::Convergent,
-        Err(_) => return Err(Refusal::new(Reason::InvalidArgument, format!("unknown derivation {}", request.derivation))),
+        Err(_) => {
+            return Err(Refusal::new(Reason::InvalidArgument, format!("unknown derivation {}", request.derivation)));
+        }
     };
-    let (mut rotate_after, usage_limit) =
-        (parse_usage_limits(request.rotate_after.as_ref()), parse_usage_limits(request.usage_limit.as_ref()));
-    // Random nonces must not collide. Convergent ones are not random, and a rotation would break lookups by ciphertext.
-    let has_random_nonces = derivation != Derivation::Convergent
-        && parse_algorithm(request.algorithm).is_ok_and(|algorithm| matches!(algorithm.primitive(), kms::Primitive::VaultEncrypt(_)));
-    if has_random_nonces && usage_limit.uses.is_none_or(|limit| limit > kms::vault::ROTATE_AFTER_USES) {
-        rotate_after.uses.get_or_insert(kms::vault::ROTATE_AFTER_USES);
-    }
     Ok(KeySettings {
-        vault: VaultSettings { derivation, rotation_paused: request.rotation_paused, ..VaultSettings::default() }.into_stored(),
+        vault: VaultSettings { derivation, rotation_paused: request.rotation_paused, ..VaultSettings::default() }
+            .into_stored(),
         rotation_period: parse_rotation_period(request.rotation_period.as_ref())?,
         labels: Labels::new(&request.labels)?,
         deletion_protection: request.deletion_protection,
         waiting_period: parse_waiting_period(request.waiting_period.as_ref())?,
         rotation_jitter: parse_rotation_jitter(request.rotation_jitter.as_ref())?.unwrap_or_default(),
-        usage: UsagePolicy { rotate_after, usage_limit },
+        usage: UsagePolicy {
+            rotate_after: parse_usage_limits(request.rotate_after.as_ref()),
+            usage_limit: parse_usage_limits(request.usage_limit.as_ref()),
+        },
         exportable: request.exportable,
         masking: request.masking.as_ref().map(parse_masking).transpose()?,
     })

@@ -627,6 +627,553 @@ crate::rpc::method!(
     Unary, "/chancery.access.v1.IssuerService/CreateScimToken", CreateScimTokenRequest,
     CreateScimTokenResponse
 );
+/// A login, a created access token or a SCIM token, without its secret.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct AccessToken {
+    /// Resource name: `accessTokens/{id}`.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// `login`, `token`, `scim`, or `link` for the token of a login link that has not been used yet. For a login role,
+    /// `role-login`, `secret-id` or `fixed-token`.
+    #[prost(string, tag = "2")]
+    pub kind: ::prost::alloc::string::String,
+    /// The principal that the token authenticates.
+    #[prost(string, tag = "3")]
+    pub principal: ::prost::alloc::string::String,
+    /// For the kinds `token` and `link`, the credential that created it: `key`, `x509-svid`, `jwt-svid`, `jwt`,
+    /// `login` or `login-role`.
+    #[prost(string, tag = "4")]
+    pub credential: ::prost::alloc::string::String,
+    /// Whether the user's issuer reported multi-factor authentication.
+    #[prost(bool, tag = "5")]
+    pub mfa: bool,
+    /// Time when the token was created.
+    #[prost(message, optional, tag = "6")]
+    pub create_time: ::core::option::Option<::prost_types::Timestamp>,
+    /// Time when the token expires.
+    #[prost(message, optional, tag = "7")]
+    pub expire_time: ::core::option::Option<::prost_types::Timestamp>,
+}
+/// Request for `TokenService.GetLoginOptions`.
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct GetLoginOptionsRequest {}
+/// Response for `TokenService.GetLoginOptions`.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct GetLoginOptionsResponse {
+    /// The issuers that allow logins, ordered by name.
+    #[prost(message, repeated, tag = "1")]
+    pub issuers: ::prost::alloc::vec::Vec<LoginOption>,
+    /// The audience that a bearer JWT or JWT-SVID needs for this cluster: `urn:chancery:{cluster id}`.
+    #[prost(string, tag = "2")]
+    pub audience: ::prost::alloc::string::String,
+}
+/// An issuer at which people can log in.
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct LoginOption {
+    /// Resource name: `issuers/{name}`.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// The issuer's URL, for OpenID Connect Discovery.
+    #[prost(string, tag = "2")]
+    pub url: ::prost::alloc::string::String,
+    /// The ID of the public OAuth 2.0 client.
+    #[prost(string, tag = "3")]
+    pub client_id: ::prost::alloc::string::String,
+    /// The scopes to request, starting with `openid`.
+    #[prost(string, repeated, tag = "4")]
+    pub scopes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// DER-encoded CA certificates that authenticate the issuer's HTTPS server. If empty, use the system's CAs.
+    #[prost(bytes = "vec", repeated, tag = "5")]
+    pub ca_certificates: ::prost::alloc::vec::Vec<::prost::alloc::vec::Vec<u8>>,
+    /// The `client_secret` to send to the issuer, if it requires one.
+    #[prost(string, tag = "6")]
+    pub public_client_secret: ::prost::alloc::string::String,
+}
+/// Request for `TokenService.Login`.
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct LoginRequest {
+    /// Required. The ID token. Its `iss` claim selects the issuer, and its audience must be that issuer's client ID.
+    #[prost(string, tag = "1")]
+    pub id_token: ::prost::alloc::string::String,
+    /// Optional idempotency key, a UUIDv7 (AIP-155). A retry with the same ID returns the same login.
+    #[prost(string, tag = "2")]
+    pub request_id: ::prost::alloc::string::String,
+    /// If true, validates the request but changes nothing (AIP-163).
+    #[prost(bool, tag = "3")]
+    pub validate_only: bool,
+    /// The access token that came with the ID token. It is used only to read claims that the ID token lacks from the
+    /// issuer's UserInfo endpoint, and is not stored.
+    #[prost(string, tag = "4")]
+    pub access_token: ::prost::alloc::string::String,
+}
+/// Response for `TokenService.Login`.
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct LoginResponse {
+    /// The secret token. The cluster stores only its hash. Empty if `validate_only` was set.
+    #[prost(string, tag = "1")]
+    pub token: ::prost::alloc::string::String,
+    /// Resource name of the login: `accessTokens/{id}`.
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    /// Time when the login expires.
+    #[prost(message, optional, tag = "3")]
+    pub expire_time: ::core::option::Option<::prost_types::Timestamp>,
+    /// The user: `users/{issuer}/{name}`.
+    #[prost(string, tag = "4")]
+    pub principal: ::prost::alloc::string::String,
+}
+/// Request for `TokenService.Logout`.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct LogoutRequest {
+    /// Optional idempotency key, a UUIDv7 (AIP-155).
+    #[prost(string, tag = "1")]
+    pub request_id: ::prost::alloc::string::String,
+    /// If true, validates the request but changes nothing (AIP-163).
+    #[prost(bool, tag = "2")]
+    pub validate_only: bool,
+}
+/// Response for `TokenService.Logout`.
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct LogoutResponse {}
+/// Request for `TokenService.CreateAccessToken`.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct CreateAccessTokenRequest {
+    /// Lifetime of the token, at most 12 hours. Defaults to 15 minutes. It is shortened if the caller's credential expires
+    /// earlier.
+    #[prost(message, optional, tag = "1")]
+    pub ttl: ::core::option::Option<::prost_types::Duration>,
+    /// Optional idempotency key, a UUIDv7 (AIP-155). A retry with the same ID and credential returns the same token.
+    #[prost(string, tag = "2")]
+    pub request_id: ::prost::alloc::string::String,
+    /// If true, validates the request but changes nothing (AIP-163).
+    #[prost(bool, tag = "3")]
+    pub validate_only: bool,
+    /// If set, the token can be renewed up to this lifetime, from `ttl` to 12 hours, which policies see as the TTL. The
+    /// caller may then be a token, unless that is a child token itself. Needs cluster version 4.
+    #[prost(message, optional, tag = "4")]
+    pub max_ttl: ::core::option::Option<::prost_types::Duration>,
+}
+/// Request for `TokenService.RenewAccessToken`.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct RenewAccessTokenRequest {
+    /// The new lifetime, counted from now. Defaults to the token's first lifetime.
+    #[prost(message, optional, tag = "1")]
+    pub ttl: ::core::option::Option<::prost_types::Duration>,
+    /// Optional idempotency key, a UUIDv7 (AIP-155). A retry with the same ID does not repeat the change.
+    #[prost(string, tag = "2")]
+    pub request_id: ::prost::alloc::string::String,
+    /// If true, validates the request but changes nothing (AIP-163).
+    #[prost(bool, tag = "3")]
+    pub validate_only: bool,
+}
+/// Response for `TokenService.CreateAccessToken`.
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct CreateAccessTokenResponse {
+    /// The secret token. The cluster stores only its hash. Empty if `validate_only` was set.
+    #[prost(string, tag = "1")]
+    pub token: ::prost::alloc::string::String,
+    /// Resource name of the token: `accessTokens/{id}`.
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    /// Time when the token expires.
+    #[prost(message, optional, tag = "3")]
+    pub expire_time: ::core::option::Option<::prost_types::Timestamp>,
+    /// The principal that the token authenticates.
+    #[prost(string, tag = "4")]
+    pub principal: ::prost::alloc::string::String,
+}
+/// Request for `TokenService.CreateLoginLink`.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct CreateLoginLinkRequest {
+    /// Lifetime of the session, counted from now, at most 12 hours. Defaults to 1 hour. It is shortened if the caller's
+    /// credential expires earlier.
+    #[prost(message, optional, tag = "1")]
+    pub ttl: ::core::option::Option<::prost_types::Duration>,
+    /// Optional idempotency key, a UUIDv7 (AIP-155). A retry with the same ID and credential returns the same code.
+    #[prost(string, tag = "2")]
+    pub request_id: ::prost::alloc::string::String,
+    /// If true, validates the request but changes nothing (AIP-163).
+    #[prost(bool, tag = "3")]
+    pub validate_only: bool,
+}
+/// Response for `TokenService.CreateLoginLink`. The link is the console's URL, followed by `link#` and the code.
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct CreateLoginLinkResponse {
+    /// The secret code. The cluster stores only its hash. Empty if `validate_only` was set.
+    #[prost(string, tag = "1")]
+    pub code: ::prost::alloc::string::String,
+    /// Resource name of the session: `accessTokens/{id}`.
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    /// Time when the code expires.
+    #[prost(message, optional, tag = "3")]
+    pub expire_time: ::core::option::Option<::prost_types::Timestamp>,
+    /// Time when the session expires.
+    #[prost(message, optional, tag = "4")]
+    pub session_expire_time: ::core::option::Option<::prost_types::Timestamp>,
+    /// The console's URL in the responding node's configuration, ending in `/console/`. If it is empty, the console is at
+    /// `/console/` on the API port.
+    #[prost(string, tag = "5")]
+    pub console_url: ::prost::alloc::string::String,
+    /// The `host:port` that the responding node advertises for its API.
+    #[prost(string, tag = "6")]
+    pub api_address: ::prost::alloc::string::String,
+}
+/// Request for `TokenService.RedeemLoginLink`.
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct RedeemLoginLinkRequest {
+    /// Required. The code of a login link.
+    #[prost(string, tag = "1")]
+    pub code: ::prost::alloc::string::String,
+    /// Optional. At least 16 random bytes that a retry must repeat. Without them a retry fails, because the request ID
+    /// is in the audit log and so proves nothing.
+    #[prost(bytes = "vec", tag = "2")]
+    pub retry_secret: ::prost::alloc::vec::Vec<u8>,
+    /// Optional idempotency key, a UUIDv7 (AIP-155). A retry with the same ID returns the same token.
+    #[prost(string, tag = "3")]
+    pub request_id: ::prost::alloc::string::String,
+    /// If true, validates the request but changes nothing (AIP-163).
+    #[prost(bool, tag = "4")]
+    pub validate_only: bool,
+}
+/// Response for `TokenService.RedeemLoginLink`.
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct RedeemLoginLinkResponse {
+    /// The secret token. Empty if `validate_only` was set.
+    #[prost(string, tag = "1")]
+    pub token: ::prost::alloc::string::String,
+    /// Resource name of the token: `accessTokens/{id}`.
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    /// Time when the token expires.
+    #[prost(message, optional, tag = "3")]
+    pub expire_time: ::core::option::Option<::prost_types::Timestamp>,
+    /// The principal that created the link.
+    #[prost(string, tag = "4")]
+    pub principal: ::prost::alloc::string::String,
+}
+/// Request for `TokenService.ListAccessTokens`.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct ListAccessTokensRequest {
+    /// Maximum number of results. Defaults to 100. Values above 1,000 are reduced to 1,000.
+    #[prost(int32, tag = "1")]
+    pub page_size: i32,
+    /// `next_page_token` from the previous response. Empty for the first page.
+    #[prost(string, tag = "2")]
+    pub page_token: ::prost::alloc::string::String,
+    /// Optional filter on the fields of the results, in a subset of AIP-160 syntax (docs/spec/filter.md).
+    #[prost(string, tag = "3")]
+    pub filter: ::prost::alloc::string::String,
+}
+/// Response for `TokenService.ListAccessTokens`.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct ListAccessTokensResponse {
+    /// Logins and tokens, ordered by name.
+    #[prost(message, repeated, tag = "1")]
+    pub access_tokens: ::prost::alloc::vec::Vec<AccessToken>,
+    /// Token for the next page. Empty on the last page. A page can be short or empty without being the last.
+    #[prost(string, tag = "2")]
+    pub next_page_token: ::prost::alloc::string::String,
+}
+/// Request for `TokenService.RevokeAccessTokens`. Set exactly one of `name` and `principal`.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct RevokeAccessTokensRequest {
+    /// The login or token to revoke: `accessTokens/{id}`.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// The principal whose logins and tokens to revoke, such as `users/corp/alice`.
+    #[prost(string, tag = "2")]
+    pub principal: ::prost::alloc::string::String,
+    /// Optional idempotency key, a UUIDv7 (AIP-155). A retry with the same ID does not repeat the change.
+    #[prost(string, tag = "3")]
+    pub request_id: ::prost::alloc::string::String,
+    /// If true, validates the request but changes nothing (AIP-163).
+    #[prost(bool, tag = "4")]
+    pub validate_only: bool,
+}
+/// Response for `TokenService.RevokeAccessTokens`.
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct RevokeAccessTokensResponse {
+    /// The number of logins and tokens that were revoked.
+    #[prost(uint64, tag = "1")]
+    pub revoked_count: u64,
+}
+crate::rpc::method!(
+    Unary, "/chancery.access.v1.TokenService/GetLoginOptions", GetLoginOptionsRequest,
+    GetLoginOptionsResponse
+);
+crate::rpc::method!(
+    Unary, "/chancery.access.v1.TokenService/Login", LoginRequest, LoginResponse
+);
+crate::rpc::method!(
+    Unary, "/chancery.access.v1.TokenService/Logout", LogoutRequest, LogoutResponse
+);
+crate::rpc::method!(
+    Unary, "/chancery.access.v1.TokenService/CreateAccessToken",
+    CreateAccessTokenRequest, CreateAccessTokenResponse
+);
+crate::rpc::method!(
+    Unary, "/chancery.access.v1.TokenService/RenewAccessToken", RenewAccessTokenRequest,
+    AccessToken
+);
+crate::rpc::method!(
+    Unary, "/chancery.access.v1.TokenService/CreateLoginLink", CreateLoginLinkRequest,
+    CreateLoginLinkResponse
+);
+crate::rpc::method!(
+    Unary, "/chancery.access.v1.TokenService/RedeemLoginLink", RedeemLoginLinkRequest,
+    RedeemLoginLinkResponse
+);
+crate::rpc::method!(
+    Unary, "/chancery.access.v1.TokenService/ListAccessTokens", ListAccessTokensRequest,
+    ListAccessTokensResponse
+);
+crate::rpc::method!(
+    Unary, "/chancery.access.v1.TokenService/RevokeAccessTokens",
+    RevokeAccessTokensRequest, RevokeAccessTokensResponse
+);
+/// A login role. Set `role_id` for AppRole, `issuer` for JWTs, or neither for a role that has only fixed tokens.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct LoginRole {
+    /// Resource name: `loginRoles/{name}`.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// Required. The namespace that the role's workload belongs to: `namespaces/{ns}`. Immutable.
+    #[prost(string, tag = "2")]
+    pub namespace: ::prost::alloc::string::String,
+    /// Output only. The principal to grant roles to: `spiffe://{trust domain}/ns/{ns}/login/{name}`.
+    #[prost(string, tag = "3")]
+    pub spiffe_id: ::prost::alloc::string::String,
+    /// The path of the auth method, without `auth/`, such as `approle`. A Vault namespace is a prefix, as in
+    /// `team-a/approle`. Defaults to `approle`, `kubernetes` or `jwt`.
+    #[prost(string, tag = "4")]
+    pub auth_path: ::prost::alloc::string::String,
+    /// The AppRole role ID. It is not a secret, and is unique within `auth_path`.
+    #[prost(string, tag = "5")]
+    pub role_id: ::prost::alloc::string::String,
+    /// The trusted issuer whose JWTs log in: `issuers/{name}`. Its own required claims apply too. Needs `required_claims`
+    /// or `service_accounts`.
+    #[prost(string, tag = "6")]
+    pub issuer: ::prost::alloc::string::String,
+    /// The `role` that a login with a JWT names. Case is ignored, and it is unique within `auth_path`. Defaults to the
+    /// role's own name.
+    #[prost(string, tag = "7")]
+    pub vault_name: ::prost::alloc::string::String,
+    /// If true, a login with a JWT that names no role uses this one.
+    #[prost(bool, tag = "8")]
+    pub is_default: bool,
+    /// The JWT must have one of these audiences. If empty, it must have none, or with `service_accounts` that of the
+    /// Kubernetes API server.
+    #[prost(string, repeated, tag = "9")]
+    pub audiences: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Conditions that the JWT must all meet. Each is `NAME=PATTERN`, in which `*` matches any text. If the claim is a
+    /// list, one of its items must match. `||` separates alternatives. Claims are named as for an issuer.
+    #[prost(string, repeated, tag = "10")]
+    pub required_claims: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The JWT must be a token of one of these Kubernetes service accounts. Each is `NAMESPACE/NAME`, in which `*` matches
+    /// any text.
+    #[prost(string, repeated, tag = "11")]
+    pub service_accounts: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// If true, also accepts legacy service account tokens, which never expire, and projected tokens that the kubelet has
+    /// already replaced. Deleting them in Kubernetes does not revoke them here. Needs `service_accounts`.
+    #[prost(bool, tag = "12")]
+    pub allow_long_lived_tokens: bool,
+    /// Lifetime of a login, and of each renewal. Defaults to 1 hour, or `token_max_ttl` if that is shorter.
+    #[prost(message, optional, tag = "13")]
+    pub token_ttl: ::core::option::Option<::prost_types::Duration>,
+    /// Lifetime beyond which a login cannot be renewed, at most 730 days. Defaults to 24 hours, or `token_ttl` if that is
+    /// longer.
+    #[prost(message, optional, tag = "14")]
+    pub token_max_ttl: ::core::option::Option<::prost_types::Duration>,
+    /// The client addresses, such as `10.1.0.0/16`, from which the role's secret IDs and tokens work. If empty, all.
+    #[prost(string, repeated, tag = "15")]
+    pub allowed_ip_ranges: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Output only. Time when the role was last set.
+    #[prost(message, optional, tag = "16")]
+    pub update_time: ::core::option::Option<::prost_types::Timestamp>,
+    /// Opaque value for optimistic concurrency control (AIP-154).
+    #[prost(string, tag = "17")]
+    pub etag: ::prost::alloc::string::String,
+}
+/// Request for `LoginRoleService.SetLoginRole`.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct SetLoginRoleRequest {
+    /// Required. Role to create or replace. If its `etag` is set and the role has changed, the call fails with
+    /// PRECONDITION_FAILED.
+    #[prost(message, optional, tag = "1")]
+    pub login_role: ::core::option::Option<LoginRole>,
+    /// Optional idempotency key, a UUIDv7 (AIP-155). A retry with the same ID does not repeat the change.
+    #[prost(string, tag = "2")]
+    pub request_id: ::prost::alloc::string::String,
+    /// If true, validates the request but changes nothing (AIP-163).
+    #[prost(bool, tag = "3")]
+    pub validate_only: bool,
+}
+/// Request for `LoginRoleService.DeleteLoginRole`.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct DeleteLoginRoleRequest {
+    /// Resource name: `loginRoles/{name}`.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// If set, the call fails with PRECONDITION_FAILED unless this matches the resource's current etag (AIP-154).
+    #[prost(string, tag = "2")]
+    pub etag: ::prost::alloc::string::String,
+    /// Optional idempotency key, a UUIDv7 (AIP-155). A retry with the same ID does not repeat the change.
+    #[prost(string, tag = "3")]
+    pub request_id: ::prost::alloc::string::String,
+    /// If true, validates the request but changes nothing (AIP-163).
+    #[prost(bool, tag = "4")]
+    pub validate_only: bool,
+}
+/// Response for `LoginRoleService.DeleteLoginRole`.
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct DeleteLoginRoleResponse {}
+/// Request for `LoginRoleService.ListLoginRoles`.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct ListLoginRolesRequest {
+    /// Maximum number of results. Defaults to 100. Values above 1,000 are reduced to 1,000.
+    #[prost(int32, tag = "1")]
+    pub page_size: i32,
+    /// `next_page_token` from the previous response. Empty for the first page.
+    #[prost(string, tag = "2")]
+    pub page_token: ::prost::alloc::string::String,
+    /// Optional filter on the fields of the results, in a subset of AIP-160 syntax (docs/spec/filter.md).
+    #[prost(string, tag = "3")]
+    pub filter: ::prost::alloc::string::String,
+}
+/// Response for `LoginRoleService.ListLoginRoles`.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct ListLoginRolesResponse {
+    /// Login roles, ordered by name.
+    #[prost(message, repeated, tag = "1")]
+    pub login_roles: ::prost::alloc::vec::Vec<LoginRole>,
+    /// Token for the next page. Empty on the last page. A page can be short or empty without being the last.
+    #[prost(string, tag = "2")]
+    pub next_page_token: ::prost::alloc::string::String,
+}
+/// Request for `LoginRoleService.CreateLoginSecret`.
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct CreateLoginSecretRequest {
+    /// The login role: `loginRoles/{name}`.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// If true, creates a bearer token that needs no login. Otherwise creates a secret ID, which needs a `role_id`.
+    #[prost(bool, tag = "2")]
+    pub fixed_token: bool,
+    /// An existing secret ID to import, of 16 to 256 bytes. If empty, the cluster generates the secret.
+    #[prost(string, tag = "3")]
+    pub secret_id: ::prost::alloc::string::String,
+    /// Lifetime of the secret, at most 730 days. Defaults to 365 days.
+    #[prost(message, optional, tag = "4")]
+    pub ttl: ::core::option::Option<::prost_types::Duration>,
+    /// Optional idempotency key, a UUIDv7 (AIP-155). A retry with the same ID and credential returns the same secret.
+    #[prost(string, tag = "5")]
+    pub request_id: ::prost::alloc::string::String,
+    /// If true, validates the request but changes nothing (AIP-163).
+    #[prost(bool, tag = "6")]
+    pub validate_only: bool,
+}
+/// Response for `LoginRoleService.CreateLoginSecret`.
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct CreateLoginSecretResponse {
+    /// The secret ID or token. The cluster stores only its hash. Empty if it was imported, or `validate_only` was set.
+    #[prost(string, tag = "1")]
+    pub secret: ::prost::alloc::string::String,
+    /// Resource name of the secret: `accessTokens/{id}`.
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    /// Time when the secret expires.
+    #[prost(message, optional, tag = "3")]
+    pub expire_time: ::core::option::Option<::prost_types::Timestamp>,
+}
+/// Request for `LoginRoleService.LoginWithRole`. Set exactly one of `secret_id` and `jwt`.
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct LoginWithRoleRequest {
+    /// Required. The role's `auth_path`.
+    #[prost(string, tag = "1")]
+    pub auth_path: ::prost::alloc::string::String,
+    /// With a secret ID, the role's `role_id`. With a JWT, its `vault_name`, or empty for the default role.
+    #[prost(string, tag = "2")]
+    pub role: ::prost::alloc::string::String,
+    /// A secret ID of the role.
+    #[prost(string, tag = "3")]
+    pub secret_id: ::prost::alloc::string::String,
+    /// A JWT of the role's issuer. It can be used until it expires.
+    #[prost(string, tag = "4")]
+    pub jwt: ::prost::alloc::string::String,
+    /// Optional idempotency key, a UUIDv7 (AIP-155). A retry with the same ID and credential returns the same login.
+    #[prost(string, tag = "5")]
+    pub request_id: ::prost::alloc::string::String,
+    /// If true, validates the request but changes nothing (AIP-163).
+    #[prost(bool, tag = "6")]
+    pub validate_only: bool,
+}
+crate::rpc::method!(
+    Unary, "/chancery.access.v1.LoginRoleService/SetLoginRole", SetLoginRoleRequest,
+    LoginRole
+);
+crate::rpc::method!(
+    Unary, "/chancery.access.v1.LoginRoleService/DeleteLoginRole",
+    DeleteLoginRoleRequest, DeleteLoginRoleResponse
+);
+crate::rpc::method!(
+    Unary, "/chancery.access.v1.LoginRoleService/ListLoginRoles", ListLoginRolesRequest,
+    ListLoginRolesResponse
+);
+crate::rpc::method!(
+    Unary, "/chancery.access.v1.LoginRoleService/CreateLoginSecret",
+    CreateLoginSecretRequest, CreateLoginSecretResponse
+);
+crate::rpc::method!(
+    Unary, "/chancery.access.v1.LoginRoleService/LoginWithRole", LoginWithRoleRequest,
+    LoginResponse
+);
 /// Request for `MeshService.ReportPosture`.
 #[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, ::prost::Message)]
@@ -1227,318 +1774,6 @@ crate::rpc::method!(
     Unary, "/chancery.access.v1.SignalService/ListSignals", ListSignalsRequest,
     ListSignalsResponse
 );
-/// A login, a created access token or a SCIM token, without its secret.
-#[derive(Debug)]
-#[derive(Clone, PartialEq, Eq, ::prost::Message)]
-#[prost(skip_debug)]
-pub struct AccessToken {
-    /// Resource name: `accessTokens/{id}`.
-    #[prost(string, tag = "1")]
-    pub name: ::prost::alloc::string::String,
-    /// `login`, `token`, `scim`, or `link` for the token of a login link that has not been used yet.
-    #[prost(string, tag = "2")]
-    pub kind: ::prost::alloc::string::String,
-    /// The principal that the token authenticates.
-    #[prost(string, tag = "3")]
-    pub principal: ::prost::alloc::string::String,
-    /// For the kinds `token` and `link`, the credential that created it: `key`, `x509-svid`, `jwt-svid`, `jwt`
-    /// or `login`.
-    #[prost(string, tag = "4")]
-    pub credential: ::prost::alloc::string::String,
-    /// Whether the user's issuer reported multi-factor authentication.
-    #[prost(bool, tag = "5")]
-    pub mfa: bool,
-    /// Time when the token was created.
-    #[prost(message, optional, tag = "6")]
-    pub create_time: ::core::option::Option<::prost_types::Timestamp>,
-    /// Time when the token expires.
-    #[prost(message, optional, tag = "7")]
-    pub expire_time: ::core::option::Option<::prost_types::Timestamp>,
-}
-/// Request for `TokenService.GetLoginOptions`.
-#[derive(Debug)]
-#[derive(Clone, Copy, PartialEq, Eq, ::prost::Message)]
-#[prost(skip_debug)]
-pub struct GetLoginOptionsRequest {}
-/// Response for `TokenService.GetLoginOptions`.
-#[derive(Debug)]
-#[derive(Clone, PartialEq, ::prost::Message)]
-#[prost(skip_debug)]
-pub struct GetLoginOptionsResponse {
-    /// The issuers that allow logins, ordered by name.
-    #[prost(message, repeated, tag = "1")]
-    pub issuers: ::prost::alloc::vec::Vec<LoginOption>,
-    /// The audience that a bearer JWT or JWT-SVID needs for this cluster: `urn:chancery:{cluster id}`.
-    #[prost(string, tag = "2")]
-    pub audience: ::prost::alloc::string::String,
-}
-/// An issuer at which people can log in.
-#[derive(Clone, PartialEq, Eq, ::prost::Message)]
-#[prost(skip_debug)]
-pub struct LoginOption {
-    /// Resource name: `issuers/{name}`.
-    #[prost(string, tag = "1")]
-    pub name: ::prost::alloc::string::String,
-    /// The issuer's URL, for OpenID Connect Discovery.
-    #[prost(string, tag = "2")]
-    pub url: ::prost::alloc::string::String,
-    /// The ID of the public OAuth 2.0 client.
-    #[prost(string, tag = "3")]
-    pub client_id: ::prost::alloc::string::String,
-    /// The scopes to request, starting with `openid`.
-    #[prost(string, repeated, tag = "4")]
-    pub scopes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// DER-encoded CA certificates that authenticate the issuer's HTTPS server. If empty, use the system's CAs.
-    #[prost(bytes = "vec", repeated, tag = "5")]
-    pub ca_certificates: ::prost::alloc::vec::Vec<::prost::alloc::vec::Vec<u8>>,
-    /// The `client_secret` to send to the issuer, if it requires one.
-    #[prost(string, tag = "6")]
-    pub public_client_secret: ::prost::alloc::string::String,
-}
-/// Request for `TokenService.Login`.
-#[derive(Clone, PartialEq, Eq, ::prost::Message)]
-#[prost(skip_debug)]
-pub struct LoginRequest {
-    /// Required. The ID token. Its `iss` claim selects the issuer, and its audience must be that issuer's client ID.
-    #[prost(string, tag = "1")]
-    pub id_token: ::prost::alloc::string::String,
-    /// Optional idempotency key, a UUIDv7 (AIP-155). A retry with the same ID returns the same login.
-    #[prost(string, tag = "2")]
-    pub request_id: ::prost::alloc::string::String,
-    /// If true, validates the request but changes nothing (AIP-163).
-    #[prost(bool, tag = "3")]
-    pub validate_only: bool,
-    /// The access token that came with the ID token. It is used only to read claims that the ID token lacks from the
-    /// issuer's UserInfo endpoint, and is not stored.
-    #[prost(string, tag = "4")]
-    pub access_token: ::prost::alloc::string::String,
-}
-/// Response for `TokenService.Login`.
-#[derive(Clone, PartialEq, Eq, ::prost::Message)]
-#[prost(skip_debug)]
-pub struct LoginResponse {
-    /// The secret token. The cluster stores only its hash. Empty if `validate_only` was set.
-    #[prost(string, tag = "1")]
-    pub token: ::prost::alloc::string::String,
-    /// Resource name of the login: `accessTokens/{id}`.
-    #[prost(string, tag = "2")]
-    pub name: ::prost::alloc::string::String,
-    /// Time when the login expires.
-    #[prost(message, optional, tag = "3")]
-    pub expire_time: ::core::option::Option<::prost_types::Timestamp>,
-    /// The user: `users/{issuer}/{name}`.
-    #[prost(string, tag = "4")]
-    pub principal: ::prost::alloc::string::String,
-}
-/// Request for `TokenService.Logout`.
-#[derive(Debug)]
-#[derive(Clone, PartialEq, Eq, ::prost::Message)]
-#[prost(skip_debug)]
-pub struct LogoutRequest {
-    /// Optional idempotency key, a UUIDv7 (AIP-155).
-    #[prost(string, tag = "1")]
-    pub request_id: ::prost::alloc::string::String,
-    /// If true, validates the request but changes nothing (AIP-163).
-    #[prost(bool, tag = "2")]
-    pub validate_only: bool,
-}
-/// Response for `TokenService.Logout`.
-#[derive(Debug)]
-#[derive(Clone, Copy, PartialEq, Eq, ::prost::Message)]
-#[prost(skip_debug)]
-pub struct LogoutResponse {}
-/// Request for `TokenService.CreateAccessToken`.
-#[derive(Debug)]
-#[derive(Clone, PartialEq, Eq, ::prost::Message)]
-#[prost(skip_debug)]
-pub struct CreateAccessTokenRequest {
-    /// Lifetime of the token, at most 12 hours. Defaults to 15 minutes. It is shortened if the caller's credential expires
-    /// earlier.
-    #[prost(message, optional, tag = "1")]
-    pub ttl: ::core::option::Option<::prost_types::Duration>,
-    /// Optional idempotency key, a UUIDv7 (AIP-155). A retry with the same ID and credential returns the same token.
-    #[prost(string, tag = "2")]
-    pub request_id: ::prost::alloc::string::String,
-    /// If true, validates the request but changes nothing (AIP-163).
-    #[prost(bool, tag = "3")]
-    pub validate_only: bool,
-}
-/// Response for `TokenService.CreateAccessToken`.
-#[derive(Clone, PartialEq, Eq, ::prost::Message)]
-#[prost(skip_debug)]
-pub struct CreateAccessTokenResponse {
-    /// The secret token. The cluster stores only its hash. Empty if `validate_only` was set.
-    #[prost(string, tag = "1")]
-    pub token: ::prost::alloc::string::String,
-    /// Resource name of the token: `accessTokens/{id}`.
-    #[prost(string, tag = "2")]
-    pub name: ::prost::alloc::string::String,
-    /// Time when the token expires.
-    #[prost(message, optional, tag = "3")]
-    pub expire_time: ::core::option::Option<::prost_types::Timestamp>,
-    /// The principal that the token authenticates.
-    #[prost(string, tag = "4")]
-    pub principal: ::prost::alloc::string::String,
-}
-/// Request for `TokenService.CreateLoginLink`.
-#[derive(Debug)]
-#[derive(Clone, PartialEq, Eq, ::prost::Message)]
-#[prost(skip_debug)]
-pub struct CreateLoginLinkRequest {
-    /// Lifetime of the session, counted from now, at most 12 hours. Defaults to 1 hour. It is shortened if the caller's
-    /// credential expires earlier.
-    #[prost(message, optional, tag = "1")]
-    pub ttl: ::core::option::Option<::prost_types::Duration>,
-    /// Optional idempotency key, a UUIDv7 (AIP-155). A retry with the same ID and credential returns the same code.
-    #[prost(string, tag = "2")]
-    pub request_id: ::prost::alloc::string::String,
-    /// If true, validates the request but changes nothing (AIP-163).
-    #[prost(bool, tag = "3")]
-    pub validate_only: bool,
-}
-/// Response for `TokenService.CreateLoginLink`. The link is the console's URL, followed by `link#` and the code.
-#[derive(Clone, PartialEq, Eq, ::prost::Message)]
-#[prost(skip_debug)]
-pub struct CreateLoginLinkResponse {
-    /// The secret code. The cluster stores only its hash. Empty if `validate_only` was set.
-    #[prost(string, tag = "1")]
-    pub code: ::prost::alloc::string::String,
-    /// Resource name of the session: `accessTokens/{id}`.
-    #[prost(string, tag = "2")]
-    pub name: ::prost::alloc::string::String,
-    /// Time when the code expires.
-    #[prost(message, optional, tag = "3")]
-    pub expire_time: ::core::option::Option<::prost_types::Timestamp>,
-    /// Time when the session expires.
-    #[prost(message, optional, tag = "4")]
-    pub session_expire_time: ::core::option::Option<::prost_types::Timestamp>,
-    /// The console's URL in the responding node's configuration, ending in `/console/`. If it is empty, the console is at
-    /// `/console/` on the API port.
-    #[prost(string, tag = "5")]
-    pub console_url: ::prost::alloc::string::String,
-    /// The `host:port` that the responding node advertises for its API.
-    #[prost(string, tag = "6")]
-    pub api_address: ::prost::alloc::string::String,
-}
-/// Request for `TokenService.RedeemLoginLink`.
-#[derive(Clone, PartialEq, Eq, ::prost::Message)]
-#[prost(skip_debug)]
-pub struct RedeemLoginLinkRequest {
-    /// Required. The code of a login link.
-    #[prost(string, tag = "1")]
-    pub code: ::prost::alloc::string::String,
-    /// Optional. At least 16 random bytes that a retry must repeat. Without them a retry fails, because the request ID
-    /// is in the audit log and so proves nothing.
-    #[prost(bytes = "vec", tag = "2")]
-    pub retry_secret: ::prost::alloc::vec::Vec<u8>,
-    /// Optional idempotency key, a UUIDv7 (AIP-155). A retry with the same ID returns the same token.
-    #[prost(string, tag = "3")]
-    pub request_id: ::prost::alloc::string::String,
-    /// If true, validates the request but changes nothing (AIP-163).
-    #[prost(bool, tag = "4")]
-    pub validate_only: bool,
-}
-/// Response for `TokenService.RedeemLoginLink`.
-#[derive(Clone, PartialEq, Eq, ::prost::Message)]
-#[prost(skip_debug)]
-pub struct RedeemLoginLinkResponse {
-    /// The secret token. Empty if `validate_only` was set.
-    #[prost(string, tag = "1")]
-    pub token: ::prost::alloc::string::String,
-    /// Resource name of the token: `accessTokens/{id}`.
-    #[prost(string, tag = "2")]
-    pub name: ::prost::alloc::string::String,
-    /// Time when the token expires.
-    #[prost(message, optional, tag = "3")]
-    pub expire_time: ::core::option::Option<::prost_types::Timestamp>,
-    /// The principal that created the link.
-    #[prost(string, tag = "4")]
-    pub principal: ::prost::alloc::string::String,
-}
-/// Request for `TokenService.ListAccessTokens`.
-#[derive(Debug)]
-#[derive(Clone, PartialEq, Eq, ::prost::Message)]
-#[prost(skip_debug)]
-pub struct ListAccessTokensRequest {
-    /// Maximum number of results. Defaults to 100. Values above 1,000 are reduced to 1,000.
-    #[prost(int32, tag = "1")]
-    pub page_size: i32,
-    /// `next_page_token` from the previous response. Empty for the first page.
-    #[prost(string, tag = "2")]
-    pub page_token: ::prost::alloc::string::String,
-    /// Optional filter on the fields of the results, in a subset of AIP-160 syntax (docs/spec/filter.md).
-    #[prost(string, tag = "3")]
-    pub filter: ::prost::alloc::string::String,
-}
-/// Response for `TokenService.ListAccessTokens`.
-#[derive(Debug)]
-#[derive(Clone, PartialEq, ::prost::Message)]
-#[prost(skip_debug)]
-pub struct ListAccessTokensResponse {
-    /// Logins and tokens, ordered by name.
-    #[prost(message, repeated, tag = "1")]
-    pub access_tokens: ::prost::alloc::vec::Vec<AccessToken>,
-    /// Token for the next page. Empty on the last page. A page can be short or empty without being the last.
-    #[prost(string, tag = "2")]
-    pub next_page_token: ::prost::alloc::string::String,
-}
-/// Request for `TokenService.RevokeAccessTokens`. Set exactly one of `name` and `principal`.
-#[derive(Debug)]
-#[derive(Clone, PartialEq, Eq, ::prost::Message)]
-#[prost(skip_debug)]
-pub struct RevokeAccessTokensRequest {
-    /// The login or token to revoke: `accessTokens/{id}`.
-    #[prost(string, tag = "1")]
-    pub name: ::prost::alloc::string::String,
-    /// The principal whose logins and tokens to revoke, such as `users/corp/alice`.
-    #[prost(string, tag = "2")]
-    pub principal: ::prost::alloc::string::String,
-    /// Optional idempotency key, a UUIDv7 (AIP-155). A retry with the same ID does not repeat the change.
-    #[prost(string, tag = "3")]
-    pub request_id: ::prost::alloc::string::String,
-    /// If true, validates the request but changes nothing (AIP-163).
-    #[prost(bool, tag = "4")]
-    pub validate_only: bool,
-}
-/// Response for `TokenService.RevokeAccessTokens`.
-#[derive(Debug)]
-#[derive(Clone, Copy, PartialEq, Eq, ::prost::Message)]
-#[prost(skip_debug)]
-pub struct RevokeAccessTokensResponse {
-    /// The number of logins and tokens that were revoked.
-    #[prost(uint64, tag = "1")]
-    pub revoked_count: u64,
-}
-crate::rpc::method!(
-    Unary, "/chancery.access.v1.TokenService/GetLoginOptions", GetLoginOptionsRequest,
-    GetLoginOptionsResponse
-);
-crate::rpc::method!(
-    Unary, "/chancery.access.v1.TokenService/Login", LoginRequest, LoginResponse
-);
-crate::rpc::method!(
-    Unary, "/chancery.access.v1.TokenService/Logout", LogoutRequest, LogoutResponse
-);
-crate::rpc::method!(
-    Unary, "/chancery.access.v1.TokenService/CreateAccessToken",
-    CreateAccessTokenRequest, CreateAccessTokenResponse
-);
-crate::rpc::method!(
-    Unary, "/chancery.access.v1.TokenService/CreateLoginLink", CreateLoginLinkRequest,
-    CreateLoginLinkResponse
-);
-crate::rpc::method!(
-    Unary, "/chancery.access.v1.TokenService/RedeemLoginLink", RedeemLoginLinkRequest,
-    RedeemLoginLinkResponse
-);
-crate::rpc::method!(
-    Unary, "/chancery.access.v1.TokenService/ListAccessTokens", ListAccessTokensRequest,
-    ListAccessTokensResponse
-);
-crate::rpc::method!(
-    Unary, "/chancery.access.v1.TokenService/RevokeAccessTokens",
-    RevokeAccessTokensRequest, RevokeAccessTokensResponse
-);
 /// Redacts fields marked `debug_redact`, showing at most their length.
 impl ::core::fmt::Debug for Issuer {
     fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
@@ -1576,17 +1811,6 @@ impl ::core::fmt::Debug for CreateScimTokenResponse {
             .field("token", &::core::format_args!("<{} bytes>", self.token.len()))
             .field("name", &self.name)
             .field("expire_time", &self.expire_time)
-            .finish()
-    }
-}
-/// Redacts fields marked `debug_redact`, showing at most their length.
-impl ::core::fmt::Debug for ReceiveSecurityEventRequest {
-    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-        f.debug_struct("ReceiveSecurityEventRequest")
-            .field("issuer", &self.issuer)
-            .field("token", &::core::format_args!("<{} bytes>", self.token.len()))
-            .field("request_id", &self.request_id)
-            .field("validate_only", &self.validate_only)
             .finish()
     }
 }
@@ -1668,6 +1892,53 @@ impl ::core::fmt::Debug for RedeemLoginLinkResponse {
             .field("name", &self.name)
             .field("expire_time", &self.expire_time)
             .field("principal", &self.principal)
+            .finish()
+    }
+}
+/// Redacts fields marked `debug_redact`, showing at most their length.
+impl ::core::fmt::Debug for CreateLoginSecretRequest {
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        f.debug_struct("CreateLoginSecretRequest")
+            .field("name", &self.name)
+            .field("fixed_token", &self.fixed_token)
+            .field("secret_id", &::core::format_args!("<{} bytes>", self.secret_id.len()))
+            .field("ttl", &self.ttl)
+            .field("request_id", &self.request_id)
+            .field("validate_only", &self.validate_only)
+            .finish()
+    }
+}
+/// Redacts fields marked `debug_redact`, showing at most their length.
+impl ::core::fmt::Debug for CreateLoginSecretResponse {
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        f.debug_struct("CreateLoginSecretResponse")
+            .field("secret", &::core::format_args!("<{} bytes>", self.secret.len()))
+            .field("name", &self.name)
+            .field("expire_time", &self.expire_time)
+            .finish()
+    }
+}
+/// Redacts fields marked `debug_redact`, showing at most their length.
+impl ::core::fmt::Debug for LoginWithRoleRequest {
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        f.debug_struct("LoginWithRoleRequest")
+            .field("auth_path", &self.auth_path)
+            .field("role", &self.role)
+            .field("secret_id", &::core::format_args!("<{} bytes>", self.secret_id.len()))
+            .field("jwt", &::core::format_args!("<{} bytes>", self.jwt.len()))
+            .field("request_id", &self.request_id)
+            .field("validate_only", &self.validate_only)
+            .finish()
+    }
+}
+/// Redacts fields marked `debug_redact`, showing at most their length.
+impl ::core::fmt::Debug for ReceiveSecurityEventRequest {
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        f.debug_struct("ReceiveSecurityEventRequest")
+            .field("issuer", &self.issuer)
+            .field("token", &::core::format_args!("<{} bytes>", self.token.len()))
+            .field("request_id", &self.request_id)
+            .field("validate_only", &self.validate_only)
             .finish()
     }
 }

@@ -2117,7 +2117,7 @@ pub struct CertificateIssuerVersion {
 #[derive(Clone, PartialEq, ::prost::Message)]
 #[prost(skip_debug)]
 pub struct CreateCertificateIssuerRequest {
-    /// Required. Issuer to create, with its `name` and `subject`.
+    /// Required. Issuer to create, with its `name` and `subject`. With `imported`, set `key_type` instead of `subject`.
     #[prost(message, optional, tag = "1")]
     pub issuer: ::core::option::Option<CertificateIssuer>,
     /// If true, the new version is an active, self-signed root instead of a pending one.
@@ -2132,6 +2132,24 @@ pub struct CreateCertificateIssuerRequest {
     /// If true, validates the request but changes nothing (AIP-163).
     #[prost(bool, tag = "5")]
     pub validate_only: bool,
+    /// An existing CA that becomes the active version. Needs cluster version 4.
+    #[prost(message, optional, tag = "6")]
+    pub imported: ::core::option::Option<ImportedCa>,
+}
+/// A CA that has signed certificates elsewhere.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct ImportedCa {
+    /// Required. Its private key, wrapped as for `KeyService.ImportKey`. The wrapping key may be in any namespace.
+    #[prost(message, optional, tag = "1")]
+    pub private_key: ::core::option::Option<super::super::kms::v1::WrappedKey>,
+    /// Required. Its chain, as in `ImportCertificateChainRequest.files`.
+    #[prost(bytes = "vec", repeated, tag = "2")]
+    pub files: ::prost::alloc::vec::Vec<::prost::alloc::vec::Vec<u8>>,
+    /// Required. Its current and complete CRL, in PEM or DER, with at most 10,000 entries. The issuer's CRLs keep them.
+    #[prost(bytes = "vec", tag = "3")]
+    pub crl: ::prost::alloc::vec::Vec<u8>,
 }
 /// Request for `PkiService.UpdateCertificateIssuer`.
 #[derive(Debug)]
@@ -2330,6 +2348,24 @@ pub struct PkiProfile {
     /// Attributes of every certificate's subject apart from its common name, such as `OU=Payments,O=Example`.
     #[prost(string, tag = "12")]
     pub subject: ::prost::alloc::string::String,
+    /// If not empty, each DNS name must also match one of these. `*` matches any characters, including dots, so
+    /// `*.example.org` allows only the subdomains. This field and the next four need cluster version 4.
+    #[prost(string, repeated, tag = "13")]
+    pub dns_patterns: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Smallest accepted RSA modulus or elliptic curve, in bits. Requires `key_types` to have only RSA or only ECDSA.
+    #[prost(uint32, tag = "14")]
+    pub min_key_bits: u32,
+    /// If true, `CreateCertificate` does not store certificates with a lifetime of at most 7 days. Any node signs them
+    /// without a write, and a retry signs another. They are audited, and can be revoked only by presenting them.
+    #[prost(bool, tag = "15")]
+    pub skip_inventory: bool,
+    /// Name of the profile as a role of the Vault-compatible API. Defaults to the profile's own name.
+    #[prost(string, tag = "16")]
+    pub vault_name: ::prost::alloc::string::String,
+    /// The role's options as JSON, at most 4 KiB, which that API returns. Clear this when you change another field, so
+    /// that it reports the profile's rules instead.
+    #[prost(string, tag = "17")]
+    pub vault_settings: ::prost::alloc::string::String,
     /// Opaque value that changes with the resource. Send it in a request to detect concurrent changes (AIP-154).
     #[prost(string, tag = "11")]
     pub etag: ::prost::alloc::string::String,
@@ -2414,6 +2450,7 @@ pub struct ListCertificateProfilesResponse {
 }
 /// A certificate in the inventory. It is removed at most 30 days after it expires.
 #[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
 pub struct Certificate {
     /// Resource name: `namespaces/{ns}/certificates/{serial}`.
     #[prost(string, tag = "1")]
@@ -2461,16 +2498,18 @@ pub struct Certificate {
     /// Whether the namespace has an unrevoked certificate for the same names that expires later.
     #[prost(bool, tag = "15")]
     pub renewed: bool,
+    /// The generated private key as PKCS#8 DER, in the response to a request with `generated_key_type`. It is not stored.
+    #[prost(bytes = "vec", tag = "16")]
+    pub private_key: ::prost::alloc::vec::Vec<u8>,
 }
 /// Request for `PkiService.CreateCertificate`.
-#[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, ::prost::Message)]
-#[prost(skip_debug)]
 pub struct CreateCertificateRequest {
     /// Resource name of the profile: `namespaces/{ns}/certificateProfiles/{profile}`.
     #[prost(string, tag = "1")]
     pub profile: ::prost::alloc::string::String,
-    /// Required. PKCS#10 certificate signing request, in PEM or DER. Only its public key and its names are used.
+    /// PKCS#10 certificate signing request, in PEM or DER. Only its public key and its names are used. Set either this or
+    /// `generated_key_type`.
     #[prost(bytes = "vec", tag = "2")]
     pub csr: ::prost::alloc::vec::Vec<u8>,
     /// DNS names. If there are none and no `ip_addresses`, the names are the CSR's subject alternative names, or else its
@@ -2490,6 +2529,12 @@ pub struct CreateCertificateRequest {
     /// If true, validates the request but changes nothing (AIP-163).
     #[prost(bool, tag = "7")]
     pub validate_only: bool,
+    /// Type of a key that the cluster generates and returns once. A retry with the same `request_id` fails with CONFLICT.
+    #[prost(enumeration = "CertificateKeyType", tag = "8")]
+    pub generated_key_type: i32,
+    /// Size of that key: 2,048 (the default), 3,072 or 4,096 for RSA, and 256 (the default), 384 or 521 for ECDSA.
+    #[prost(uint32, tag = "9")]
+    pub generated_key_bits: u32,
 }
 /// Request for `PkiService.GetCertificate`.
 #[derive(Debug)]
@@ -3027,6 +3072,29 @@ impl ::core::fmt::Debug for ReadAcmeResourceRequest {
         f.debug_struct("ReadAcmeResourceRequest")
             .field("url", &self.url)
             .field("jws", &::core::format_args!("<{} bytes>", self.jws.len()))
+            .finish()
+    }
+}
+/// Redacts fields marked `debug_redact`, showing at most their length.
+impl ::core::fmt::Debug for Certificate {
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        f.debug_struct("Certificate")
+            .field("name", &self.name)
+            .field("serial", &self.serial)
+            .field("names", &self.names)
+            .field("state", &self.state)
+            .field("profile", &self.profile)
+            .field("issuer", &self.issuer)
+            .field("issuer_version", &self.issuer_version)
+            .field("requester", &self.requester)
+            .field("create_time", &self.create_time)
+            .field("expire_time", &self.expire_time)
+            .field("revoke_time", &self.revoke_time)
+            .field("revocation_reason", &self.revocation_reason)
+            .field("certificate", &self.certificate)
+            .field("chain", &self.chain)
+            .field("renewed", &self.renewed)
+            .field("private_key", &::core::format_args!("<{} bytes>", self.private_key.len()))
             .finish()
     }
 }

@@ -382,7 +382,8 @@ pub struct RemainingAccess {
 #[prost(skip_debug)]
 pub struct RemainingItem {
     /// One of `operator`, `node`, `issuer`, `scim-token`, `acme-key`, `join-token`, `group-member`, `role`, `policy`,
-    /// `attestor`, `agent`, `federation`, `namespace`, `entry`, `certificate-profile`, `acme-account` and `certificate`.
+    /// `attestor`, `agent`, `federation`, `namespace`, `entry`, `certificate-profile`, `acme-account`, `certificate`,
+    /// `login-role` and `login-secret`.
     #[prost(string, tag = "1")]
     pub kind: ::prost::alloc::string::String,
     /// Its resource name, a certificate's serial number, or a description of a group member or role binding.
@@ -459,7 +460,8 @@ pub struct RevokeOperatorRequest {
     /// If set, the call fails with PRECONDITION_FAILED unless this matches the resource's current etag (AIP-154).
     #[prost(string, tag = "4")]
     pub etag: ::prost::alloc::string::String,
-    /// If true, also revokes the SCIM tokens and deletes the ACME keys that the operator created. Needs cluster version 4.
+    /// If true, also revokes the SCIM tokens, secret IDs and fixed tokens, and deletes the ACME keys, that the operator
+    /// created. Needs cluster version 4.
     #[prost(bool, tag = "5")]
     pub revoke_secrets: bool,
 }
@@ -1331,7 +1333,7 @@ pub struct WhoAmIResponse {
     /// The groups that the caller is a member of, as `groups/{name}`.
     #[prost(string, repeated, tag = "4")]
     pub groups: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// The kind of credential, as policies see it: `key`, `x509-svid`, `jwt-svid`, `jwt` or `login`.
+    /// The kind of credential, as policies see it: `key`, `x509-svid`, `jwt-svid`, `jwt`, `login` or `login-role`.
     #[prost(string, tag = "5")]
     pub credential: ::prost::alloc::string::String,
     /// Whether the caller presented an access token that was created from that credential.

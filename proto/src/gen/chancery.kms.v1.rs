@@ -88,6 +88,18 @@ pub struct Key {
     /// How the key masks values. Set only for masking keys. Immutable.
     #[prost(message, optional, tag = "27")]
     pub masking: ::core::option::Option<MaskingSettings>,
+    /// The key's name in the Vault-compatible API, with the path of its mount, such as `transit/Orders_v1`.
+    #[prost(string, tag = "28")]
+    pub vault_name: ::prost::alloc::string::String,
+    /// Whether each operation uses a key that is derived from its context. Immutable.
+    #[prost(enumeration = "Derivation", tag = "29")]
+    pub derivation: i32,
+    /// Lowest version that a request may choose for encrypting, signing or computing a MAC. Zero means no minimum.
+    #[prost(uint32, tag = "30")]
+    pub min_encryption_version: u32,
+    /// If true, the key gets new versions only by import, or after a node was compromised.
+    #[prost(bool, tag = "31")]
+    pub rotation_paused: bool,
 }
 /// How a key masks values (docs/spec/masking.md).
 #[derive(Clone, PartialEq, Eq, ::prost::Message)]
@@ -329,6 +341,15 @@ pub struct CreateKeyRequest {
     /// `rotation_period` or `rotate_after`.
     #[prost(message, optional, tag = "14")]
     pub masking: ::core::option::Option<MaskingSettings>,
+    /// See `Key.vault_name`. The mount must be a transit mount of the key's namespace.
+    #[prost(string, tag = "15")]
+    pub vault_name: ::prost::alloc::string::String,
+    /// See `Key.derivation`. Only for VAULT algorithms.
+    #[prost(enumeration = "Derivation", tag = "16")]
+    pub derivation: i32,
+    /// See `Key.rotation_paused`.
+    #[prost(bool, tag = "17")]
+    pub rotation_paused: bool,
 }
 /// Key material wrapped for import with the PKCS#11 mechanism CKM_RSA_AES_KEY_WRAP (docs/spec/import.md).
 #[derive(Clone, PartialEq, Eq, ::prost::Message)]
@@ -345,7 +366,7 @@ pub struct WrappedKey {
     #[prost(enumeration = "KeyFormat", tag = "3")]
     pub format: i32,
     /// An ephemeral AES-256 key encrypted with RSAES-OAEP (SHA-256), followed by the key material wrapped with AES-KWP
-    /// (RFC 5649) under that key. At most 16 KiB.
+    /// (RFC 5649) under that key. At most 16 KiB, or 256 KiB for VAULT_VERSIONS.
     ///
     /// The value can be imported more than once, so keep it secret until the wrapping key version is disabled or
     /// destroyed.
@@ -525,8 +546,9 @@ pub struct UpdateKeyRequest {
     #[prost(bool, tag = "5")]
     pub validate_only: bool,
     /// Required. Fields to update (AIP-134): one or more of `rotation_period`, `rotation_jitter`, `rotate_after.uses`,
-    /// `rotate_after.bytes`, `usage_limit.uses`, `usage_limit.bytes`, `labels`, `deletion_protection`, `waiting_period`
-    /// and `min_version`. The paths `rotate_after` and `usage_limit` select both of their subfields.
+    /// `rotate_after.bytes`, `usage_limit.uses`, `usage_limit.bytes`, `labels`, `deletion_protection`, `waiting_period`,
+    /// `min_version`, `vault_name`, `min_encryption_version` and `rotation_paused`. The paths `rotate_after` and
+    /// `usage_limit` select both of their subfields.
     #[prost(message, optional, tag = "6")]
     pub update_mask: ::core::option::Option<::prost_types::FieldMask>,
     /// New labels, which replace all existing labels.
@@ -558,6 +580,15 @@ pub struct UpdateKeyRequest {
     /// with VERSION_IN_USE.
     #[prost(bool, tag = "14")]
     pub force: bool,
+    /// See `Key.vault_name`. Empty removes the name.
+    #[prost(string, tag = "15")]
+    pub vault_name: ::prost::alloc::string::String,
+    /// See `Key.min_encryption_version`. At most the primary version.
+    #[prost(uint32, tag = "16")]
+    pub min_encryption_version: u32,
+    /// See `Key.rotation_paused`.
+    #[prost(bool, tag = "17")]
+    pub rotation_paused: bool,
 }
 /// Request for `KeyService.RotateKey`.
 #[derive(Debug)]
@@ -692,6 +723,10 @@ pub struct DestroyKeyRequest {
     /// If true, skips the check for recent use, which otherwise fails with VERSION_IN_USE.
     #[prost(bool, tag = "7")]
     pub force: bool,
+    /// If true, disables the whole key in the same change. Otherwise it must be disabled first. Needs `force`, and is not
+    /// allowed with `version` or `erase_now`.
+    #[prost(bool, tag = "8")]
+    pub disable: bool,
 }
 /// Request for `KeyService.GetPublicKey`.
 #[derive(Debug)]
@@ -704,6 +739,9 @@ pub struct GetPublicKeyRequest {
     /// Version whose public key to return. Zero selects the primary version.
     #[prost(uint32, tag = "2")]
     pub version: u32,
+    /// Required for a derived key, and not allowed for others: the context from which the key pair is derived.
+    #[prost(bytes = "vec", tag = "3")]
+    pub derivation_context: ::prost::alloc::vec::Vec<u8>,
 }
 /// The public key of an asymmetric key version.
 #[derive(Clone, PartialEq, Eq, ::prost::Message)]
@@ -915,6 +953,28 @@ pub enum Algorithm {
     MlDsa65 = 26,
     /// Post-quantum signatures with ML-DSA-87 (FIPS 204), NIST security category 5. Signs messages only, not digests.
     MlDsa87 = 27,
+    /// Vault's `aes128-gcm96`. All VAULT algorithms use Vault's formats, and also compute MACs (docs/spec/keys.md).
+    VaultAes128Gcm = 28,
+    /// Vault's `aes256-gcm96`.
+    VaultAes256Gcm = 29,
+    /// Vault's `chacha20-poly1305`.
+    VaultChacha20Poly1305 = 30,
+    /// Vault's `hmac`.
+    VaultHmac = 31,
+    /// Vault's `ed25519`.
+    VaultEd25519 = 32,
+    /// Vault's `ecdsa-p256`.
+    VaultEcdsaP256 = 33,
+    /// Vault's `ecdsa-p384`.
+    VaultEcdsaP384 = 34,
+    /// Vault's `ecdsa-p521`.
+    VaultEcdsaP521 = 35,
+    /// Vault's `rsa-2048`, which both signs and encrypts.
+    VaultRsa2048 = 36,
+    /// Vault's `rsa-3072`, which both signs and encrypts.
+    VaultRsa3072 = 37,
+    /// Vault's `rsa-4096`, which both signs and encrypts.
+    VaultRsa4096 = 38,
 }
 impl Algorithm {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -951,6 +1011,17 @@ impl Algorithm {
             Self::MlDsa44 => "ALGORITHM_ML_DSA_44",
             Self::MlDsa65 => "ALGORITHM_ML_DSA_65",
             Self::MlDsa87 => "ALGORITHM_ML_DSA_87",
+            Self::VaultAes128Gcm => "ALGORITHM_VAULT_AES_128_GCM",
+            Self::VaultAes256Gcm => "ALGORITHM_VAULT_AES_256_GCM",
+            Self::VaultChacha20Poly1305 => "ALGORITHM_VAULT_CHACHA20_POLY1305",
+            Self::VaultHmac => "ALGORITHM_VAULT_HMAC",
+            Self::VaultEd25519 => "ALGORITHM_VAULT_ED25519",
+            Self::VaultEcdsaP256 => "ALGORITHM_VAULT_ECDSA_P256",
+            Self::VaultEcdsaP384 => "ALGORITHM_VAULT_ECDSA_P384",
+            Self::VaultEcdsaP521 => "ALGORITHM_VAULT_ECDSA_P521",
+            Self::VaultRsa2048 => "ALGORITHM_VAULT_RSA_2048",
+            Self::VaultRsa3072 => "ALGORITHM_VAULT_RSA_3072",
+            Self::VaultRsa4096 => "ALGORITHM_VAULT_RSA_4096",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -988,6 +1059,17 @@ impl Algorithm {
             "ALGORITHM_ML_DSA_44" => Some(Self::MlDsa44),
             "ALGORITHM_ML_DSA_65" => Some(Self::MlDsa65),
             "ALGORITHM_ML_DSA_87" => Some(Self::MlDsa87),
+            "ALGORITHM_VAULT_AES_128_GCM" => Some(Self::VaultAes128Gcm),
+            "ALGORITHM_VAULT_AES_256_GCM" => Some(Self::VaultAes256Gcm),
+            "ALGORITHM_VAULT_CHACHA20_POLY1305" => Some(Self::VaultChacha20Poly1305),
+            "ALGORITHM_VAULT_HMAC" => Some(Self::VaultHmac),
+            "ALGORITHM_VAULT_ED25519" => Some(Self::VaultEd25519),
+            "ALGORITHM_VAULT_ECDSA_P256" => Some(Self::VaultEcdsaP256),
+            "ALGORITHM_VAULT_ECDSA_P384" => Some(Self::VaultEcdsaP384),
+            "ALGORITHM_VAULT_ECDSA_P521" => Some(Self::VaultEcdsaP521),
+            "ALGORITHM_VAULT_RSA_2048" => Some(Self::VaultRsa2048),
+            "ALGORITHM_VAULT_RSA_3072" => Some(Self::VaultRsa3072),
+            "ALGORITHM_VAULT_RSA_4096" => Some(Self::VaultRsa4096),
             _ => None,
         }
     }
@@ -1047,6 +1129,39 @@ impl Purpose {
             }
             "PURPOSE_DETERMINISTIC_ENCRYPTION" => Some(Self::DeterministicEncryption),
             "PURPOSE_TOKENIZATION" => Some(Self::Tokenization),
+            _ => None,
+        }
+    }
+}
+/// How a key with a VAULT algorithm uses the context of a request (docs/spec/keys.md).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum Derivation {
+    /// The key is used directly, and takes no context.
+    Unspecified = 0,
+    /// Each context has its own key. For symmetric encryption and Ed25519.
+    Derived = 1,
+    /// Like DERIVED, and equal plaintexts have equal ciphertexts. For symmetric encryption.
+    Convergent = 2,
+}
+impl Derivation {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "DERIVATION_UNSPECIFIED",
+            Self::Derived => "DERIVATION_DERIVED",
+            Self::Convergent => "DERIVATION_CONVERGENT",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "DERIVATION_UNSPECIFIED" => Some(Self::Unspecified),
+            "DERIVATION_DERIVED" => Some(Self::Derived),
+            "DERIVATION_CONVERGENT" => Some(Self::Convergent),
             _ => None,
         }
     }
@@ -1141,6 +1256,9 @@ pub enum KeyFormat {
     Pkcs8 = 2,
     /// A JSON Web Key (RFC 7517) that includes the private members.
     Jwk = 3,
+    /// Numbered versions of a key with a VAULT algorithm, with their HMAC keys (docs/spec/import.md). Their numbers must
+    /// be higher than those that the key already has, and the last becomes the primary version.
+    VaultVersions = 4,
 }
 impl KeyFormat {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -1153,6 +1271,7 @@ impl KeyFormat {
             Self::Raw => "KEY_FORMAT_RAW",
             Self::Pkcs8 => "KEY_FORMAT_PKCS8",
             Self::Jwk => "KEY_FORMAT_JWK",
+            Self::VaultVersions => "KEY_FORMAT_VAULT_VERSIONS",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -1162,6 +1281,7 @@ impl KeyFormat {
             "KEY_FORMAT_RAW" => Some(Self::Raw),
             "KEY_FORMAT_PKCS8" => Some(Self::Pkcs8),
             "KEY_FORMAT_JWK" => Some(Self::Jwk),
+            "KEY_FORMAT_VAULT_VERSIONS" => Some(Self::VaultVersions),
             _ => None,
         }
     }
@@ -1383,6 +1503,9 @@ pub struct EncryptRequest {
     /// Optional CRC32C checksum of `additional_authenticated_data`.
     #[prost(fixed32, optional, tag = "6")]
     pub additional_authenticated_data_crc32c: ::core::option::Option<u32>,
+    /// Key version to use. Zero selects the primary version. Only keys with a VAULT algorithm can use another one.
+    #[prost(uint32, tag = "7")]
+    pub version: u32,
 }
 /// Response for `CryptoService.Encrypt`.
 #[derive(Debug)]
@@ -1430,6 +1553,10 @@ pub struct DecryptRequest {
     /// field and returns the plaintext, so upgrade the cluster first.
     #[prost(bytes = "vec", tag = "7")]
     pub recipient_public_key: ::prost::alloc::vec::Vec<u8>,
+    /// Key or alias in `parent` that the ciphertext must belong to. Required for a ciphertext in Vault's format, which does
+    /// not identify its key.
+    #[prost(string, tag = "8")]
+    pub name: ::prost::alloc::string::String,
 }
 /// Response for `CryptoService.Decrypt`.
 #[derive(Clone, PartialEq, Eq, ::prost::Message)]
@@ -1482,6 +1609,9 @@ pub struct GenerateDataKeyRequest {
     /// Optional X25519 public key to encrypt the response's plaintext to. See `DecryptRequest.recipient_public_key`.
     #[prost(bytes = "vec", tag = "7")]
     pub recipient_public_key: ::prost::alloc::vec::Vec<u8>,
+    /// Key version to use. Zero selects the primary version. Only keys with a VAULT algorithm can use another one.
+    #[prost(uint32, tag = "8")]
+    pub version: u32,
 }
 /// Response for `CryptoService.GenerateDataKey`.
 #[derive(Clone, PartialEq, Eq, ::prost::Message)]
@@ -1549,6 +1679,12 @@ pub struct ReEncryptRequest {
     /// Optional CRC32C checksum of `destination_additional_authenticated_data`.
     #[prost(fixed32, optional, tag = "10")]
     pub destination_additional_authenticated_data_crc32c: ::core::option::Option<u32>,
+    /// Key version to use. Zero selects the primary version. Only keys with a VAULT algorithm can use another one.
+    #[prost(uint32, tag = "11")]
+    pub destination_version: u32,
+    /// See `DecryptRequest.name`.
+    #[prost(string, tag = "12")]
+    pub source_name: ::prost::alloc::string::String,
 }
 /// Response for `CryptoService.ReEncrypt`.
 #[derive(Debug)]
@@ -1573,6 +1709,24 @@ pub struct ReEncryptResponse {
     /// Key of the original ciphertext: `namespaces/{ns}/keys/{key}`.
     #[prost(string, tag = "6")]
     pub source_key: ::prost::alloc::string::String,
+}
+/// The parameters of a signature that a key with a VAULT algorithm takes from the request. Other keys accept only the
+/// values that their algorithm fixes.
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+pub struct SignatureOptions {
+    /// Hash function. Not for Ed25519.
+    #[prost(enumeration = "HashFunction", tag = "1")]
+    pub hash_function: i32,
+    /// Padding. Only for RSA.
+    #[prost(enumeration = "RsaPadding", tag = "2")]
+    pub rsa_padding: i32,
+    /// Length of the PSS salt in bytes, or -1 for the longest possible. By default it is as long as the hash, and Verify
+    /// also accepts the longest.
+    #[prost(sint32, tag = "3")]
+    pub pss_salt_length: i32,
+    /// Required for a derived key, and not allowed for others: the context from which the key pair is derived.
+    #[prost(bytes = "vec", tag = "4")]
+    pub derivation_context: ::prost::alloc::vec::Vec<u8>,
 }
 /// Request for `CryptoService.Sign`.
 #[derive(Clone, PartialEq, Eq, ::prost::Message)]
@@ -1600,6 +1754,9 @@ pub struct SignRequest {
     /// Encoding of the signature.
     #[prost(enumeration = "SignatureFormat", tag = "7")]
     pub signature_format: i32,
+    /// For keys with a VAULT algorithm, how the signature is computed.
+    #[prost(message, optional, tag = "8")]
+    pub options: ::core::option::Option<SignatureOptions>,
 }
 /// Response for `CryptoService.Sign`.
 #[derive(Clone, PartialEq, Eq, ::prost::Message)]
@@ -1621,6 +1778,9 @@ pub struct SignResponse {
     /// CRC32C checksum of `signature`.
     #[prost(fixed32, optional, tag = "5")]
     pub signature_crc32c: ::core::option::Option<u32>,
+    /// For a derived key, the public key of the context, as a DER SubjectPublicKeyInfo.
+    #[prost(bytes = "vec", tag = "6")]
+    pub derived_public_key: ::prost::alloc::vec::Vec<u8>,
 }
 /// Request for `CryptoService.Verify`.
 #[derive(Clone, PartialEq, Eq, ::prost::Message)]
@@ -1654,6 +1814,9 @@ pub struct VerifyRequest {
     /// Encoding of the signature.
     #[prost(enumeration = "SignatureFormat", tag = "9")]
     pub signature_format: i32,
+    /// For keys with a VAULT algorithm, how the signature is computed.
+    #[prost(message, optional, tag = "10")]
+    pub options: ::core::option::Option<SignatureOptions>,
 }
 /// Response for `CryptoService.Verify`, returned only if the signature is valid.
 #[derive(Clone, Copy, PartialEq, Eq, ::prost::Message)]
@@ -1678,6 +1841,9 @@ pub struct GenerateMacRequest {
     /// Optional CRC32C checksum of `message`.
     #[prost(fixed32, optional, tag = "4")]
     pub message_crc32c: ::core::option::Option<u32>,
+    /// Hash function of the HMAC. Only keys with a VAULT algorithm can use another one than that of their algorithm.
+    #[prost(enumeration = "HashFunction", tag = "5")]
+    pub hash_function: i32,
 }
 /// Response for `CryptoService.GenerateMac`.
 #[derive(Clone, PartialEq, Eq, ::prost::Message)]
@@ -1719,6 +1885,9 @@ pub struct VerifyMacRequest {
     /// Optional CRC32C checksum of `mac`.
     #[prost(fixed32, optional, tag = "6")]
     pub mac_crc32c: ::core::option::Option<u32>,
+    /// Hash function of the HMAC. Only keys with a VAULT algorithm can use another one than that of their algorithm.
+    #[prost(enumeration = "HashFunction", tag = "7")]
+    pub hash_function: i32,
 }
 /// Response for `CryptoService.VerifyMac`, returned only if the MAC is valid.
 #[derive(Debug)]
@@ -1787,6 +1956,9 @@ pub struct BatchEncryptRequest {
     /// Inputs, at most 200. The encoded request must not exceed 512 KiB.
     #[prost(message, repeated, tag = "2")]
     pub items: ::prost::alloc::vec::Vec<EncryptItem>,
+    /// Key version to use. Zero selects the primary version. Only keys with a VAULT algorithm can use another one.
+    #[prost(uint32, tag = "3")]
+    pub version: u32,
 }
 /// One input of BatchEncrypt.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1995,6 +2167,9 @@ pub struct BatchReEncryptRequest {
     /// Inputs, at most 200. The encoded request must not exceed 512 KiB.
     #[prost(message, repeated, tag = "3")]
     pub items: ::prost::alloc::vec::Vec<ReEncryptItem>,
+    /// Key version to use. Zero selects the primary version. Only keys with a VAULT algorithm can use another one.
+    #[prost(uint32, tag = "4")]
+    pub destination_version: u32,
 }
 /// One input of BatchReEncrypt.
 #[derive(Debug)]
@@ -2096,6 +2271,9 @@ pub struct SignItem {
     /// Encoding of the signature.
     #[prost(enumeration = "SignatureFormat", tag = "5")]
     pub signature_format: i32,
+    /// For keys with a VAULT algorithm, how the signature is computed.
+    #[prost(message, optional, tag = "6")]
+    pub options: ::core::option::Option<SignatureOptions>,
 }
 /// Response for `CryptoService.BatchSign`.
 #[derive(Debug)]
@@ -2167,6 +2345,9 @@ pub struct VerifyItem {
     /// Encoding of the signature.
     #[prost(enumeration = "SignatureFormat", tag = "8")]
     pub signature_format: i32,
+    /// For keys with a VAULT algorithm, how the signature is computed.
+    #[prost(message, optional, tag = "9")]
+    pub options: ::core::option::Option<SignatureOptions>,
 }
 /// Response for `CryptoService.BatchVerify`.
 #[derive(Debug)]
@@ -2222,6 +2403,9 @@ pub struct GenerateMacItem {
     /// Optional CRC32C checksum of `message`.
     #[prost(fixed32, optional, tag = "2")]
     pub message_crc32c: ::core::option::Option<u32>,
+    /// Hash function of the HMAC. Only keys with a VAULT algorithm can use another one than that of their algorithm.
+    #[prost(enumeration = "HashFunction", tag = "3")]
+    pub hash_function: i32,
 }
 /// Response for `CryptoService.BatchGenerateMacs`.
 #[derive(Debug)]
@@ -2283,6 +2467,9 @@ pub struct VerifyMacItem {
     /// Optional CRC32C checksum of `mac`.
     #[prost(fixed32, optional, tag = "5")]
     pub mac_crc32c: ::core::option::Option<u32>,
+    /// Hash function of the HMAC. Only keys with a VAULT algorithm can use another one than that of their algorithm.
+    #[prost(enumeration = "HashFunction", tag = "6")]
+    pub hash_function: i32,
 }
 /// Response for `CryptoService.BatchVerifyMacs`.
 #[derive(Debug)]
@@ -2531,6 +2718,96 @@ impl SignatureFormat {
             "SIGNATURE_FORMAT_UNSPECIFIED" => Some(Self::Unspecified),
             "SIGNATURE_FORMAT_DER" => Some(Self::Der),
             "SIGNATURE_FORMAT_RAW" => Some(Self::Raw),
+            _ => None,
+        }
+    }
+}
+/// A hash function for a signature or a MAC.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum HashFunction {
+    /// Defaults to the hash function of the key's algorithm (docs/spec/keys.md).
+    Unspecified = 0,
+    /// SHA-1. It can compute MACs and verify signatures, but cannot sign.
+    Sha1 = 1,
+    /// SHA-224. Not for RSA.
+    Sha224 = 2,
+    /// SHA-256.
+    Sha256 = 3,
+    /// SHA-384.
+    Sha384 = 4,
+    /// SHA-512.
+    Sha512 = 5,
+    /// SHA3-256. Not for RSA.
+    Sha3256 = 6,
+    /// SHA3-384. Not for RSA.
+    Sha3384 = 7,
+    /// SHA3-512. Not for RSA.
+    Sha3512 = 8,
+}
+impl HashFunction {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "HASH_FUNCTION_UNSPECIFIED",
+            Self::Sha1 => "HASH_FUNCTION_SHA_1",
+            Self::Sha224 => "HASH_FUNCTION_SHA_224",
+            Self::Sha256 => "HASH_FUNCTION_SHA_256",
+            Self::Sha384 => "HASH_FUNCTION_SHA_384",
+            Self::Sha512 => "HASH_FUNCTION_SHA_512",
+            Self::Sha3256 => "HASH_FUNCTION_SHA3_256",
+            Self::Sha3384 => "HASH_FUNCTION_SHA3_384",
+            Self::Sha3512 => "HASH_FUNCTION_SHA3_512",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "HASH_FUNCTION_UNSPECIFIED" => Some(Self::Unspecified),
+            "HASH_FUNCTION_SHA_1" => Some(Self::Sha1),
+            "HASH_FUNCTION_SHA_224" => Some(Self::Sha224),
+            "HASH_FUNCTION_SHA_256" => Some(Self::Sha256),
+            "HASH_FUNCTION_SHA_384" => Some(Self::Sha384),
+            "HASH_FUNCTION_SHA_512" => Some(Self::Sha512),
+            "HASH_FUNCTION_SHA3_256" => Some(Self::Sha3256),
+            "HASH_FUNCTION_SHA3_384" => Some(Self::Sha3384),
+            "HASH_FUNCTION_SHA3_512" => Some(Self::Sha3512),
+            _ => None,
+        }
+    }
+}
+/// The padding of an RSA signature (RFC 8017).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum RsaPadding {
+    /// Defaults to the padding of the key's algorithm, which is PSS for the VAULT algorithms.
+    Unspecified = 0,
+    /// RSASSA-PSS.
+    Pss = 1,
+    /// RSASSA-PKCS1-v1_5.
+    Pkcs1 = 2,
+}
+impl RsaPadding {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "RSA_PADDING_UNSPECIFIED",
+            Self::Pss => "RSA_PADDING_PSS",
+            Self::Pkcs1 => "RSA_PADDING_PKCS1",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "RSA_PADDING_UNSPECIFIED" => Some(Self::Unspecified),
+            "RSA_PADDING_PSS" => Some(Self::Pss),
+            "RSA_PADDING_PKCS1" => Some(Self::Pkcs1),
             _ => None,
         }
     }
@@ -3228,6 +3505,7 @@ impl ::core::fmt::Debug for EncryptRequest {
             .field("additional_authenticated_data", &self.additional_authenticated_data)
             .field("plaintext_crc32c", &::core::format_args!("<redacted>"))
             .field("additional_authenticated_data_crc32c", &self.additional_authenticated_data_crc32c)
+            .field("version", &self.version)
             .finish()
     }
 }
@@ -3267,6 +3545,7 @@ impl ::core::fmt::Debug for SignRequest {
             .field("message_crc32c", &::core::format_args!("<redacted>"))
             .field("digest_crc32c", &self.digest_crc32c)
             .field("signature_format", &self.signature_format)
+            .field("options", &self.options)
             .finish()
     }
 }
@@ -3283,6 +3562,7 @@ impl ::core::fmt::Debug for VerifyRequest {
             .field("digest_crc32c", &self.digest_crc32c)
             .field("signature_crc32c", &self.signature_crc32c)
             .field("signature_format", &self.signature_format)
+            .field("options", &self.options)
             .finish()
     }
 }
@@ -3294,6 +3574,7 @@ impl ::core::fmt::Debug for GenerateMacRequest {
             .field("version", &self.version)
             .field("message", &::core::format_args!("<{} bytes>", self.message.len()))
             .field("message_crc32c", &::core::format_args!("<redacted>"))
+            .field("hash_function", &self.hash_function)
             .finish()
     }
 }
@@ -3318,6 +3599,7 @@ impl ::core::fmt::Debug for VerifyMacRequest {
             .field("mac", &::core::format_args!("<{} bytes>", self.mac.len()))
             .field("message_crc32c", &::core::format_args!("<redacted>"))
             .field("mac_crc32c", &::core::format_args!("<redacted>"))
+            .field("hash_function", &self.hash_function)
             .finish()
     }
 }
@@ -3352,6 +3634,7 @@ impl ::core::fmt::Debug for SignItem {
             .field("message_crc32c", &::core::format_args!("<redacted>"))
             .field("digest_crc32c", &self.digest_crc32c)
             .field("signature_format", &self.signature_format)
+            .field("options", &self.options)
             .finish()
     }
 }
@@ -3367,6 +3650,7 @@ impl ::core::fmt::Debug for VerifyItem {
             .field("digest_crc32c", &self.digest_crc32c)
             .field("signature_crc32c", &self.signature_crc32c)
             .field("signature_format", &self.signature_format)
+            .field("options", &self.options)
             .finish()
     }
 }
@@ -3376,6 +3660,7 @@ impl ::core::fmt::Debug for GenerateMacItem {
         f.debug_struct("GenerateMacItem")
             .field("message", &::core::format_args!("<{} bytes>", self.message.len()))
             .field("message_crc32c", &::core::format_args!("<redacted>"))
+            .field("hash_function", &self.hash_function)
             .finish()
     }
 }
@@ -3388,6 +3673,7 @@ impl ::core::fmt::Debug for VerifyMacItem {
             .field("mac", &::core::format_args!("<{} bytes>", self.mac.len()))
             .field("message_crc32c", &::core::format_args!("<redacted>"))
             .field("mac_crc32c", &::core::format_args!("<redacted>"))
+            .field("hash_function", &self.hash_function)
             .finish()
     }
 }

@@ -29,6 +29,7 @@ pub mod seal_shares;
 pub mod signing;
 pub mod tls;
 pub mod trust;
+pub mod vault_role;
 pub mod workload;
 
 mod address;

@@ -13,6 +13,7 @@ pub(crate) static FEATURES: &[&dyn Feature] = &[
         enforcement: |unsealed| Box::pin(access_service::mesh_agents::cluster_status(unsealed)),
     },
     &audit_service::AuditFeature,
+    &vault_api::VaultFeature,
 ];
 
 /// Returns every operation of the public API.

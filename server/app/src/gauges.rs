@@ -119,20 +119,25 @@ fn state_expiries(state: &State, node: NodeId, now: Time) -> Vec<Expiry> {
             add("attestor_roots", name.to_string(), last_expiry(&machines.roots));
         }
     }
-    for (issuer, at) in scim_token_expiries(state) {
-        add("scim_token", issuer, Some(at));
+    for ((kind, holder), at) in long_lived_token_expiries(state) {
+        add(kind, holder, Some(at));
     }
     expiries
 }
 
-/// Returns when each issuer's last SCIM token expires. Expired tokens count, so that an alert outlasts the expiry.
-fn scim_token_expiries(state: &State) -> BTreeMap<String, Time> {
+/// Returns when each issuer's last SCIM token expires, and each login role's last secret ID and last fixed token.
+/// Expired tokens count, so that an alert outlasts the expiry.
+fn long_lived_token_expiries(state: &State) -> BTreeMap<(&'static str, String), Time> {
     let mut expiries = BTreeMap::new();
     for (_, token) in state.active_access_tokens(Time::EPOCH, None, usize::MAX).items {
-        if let (AccessTokenKind::Scim, Principal::Issuer(issuer)) = (token.grant.kind(), &token.grant.principal) {
-            let latest = expiries.entry(issuer.to_string()).or_insert(Time::EPOCH);
-            *latest = token.expires().max(*latest);
-        }
+        let key = match (token.grant.kind(), &token.grant.principal) {
+            (AccessTokenKind::Scim, Principal::Issuer(issuer)) => ("scim_token", issuer.to_string()),
+            (AccessTokenKind::SecretId, workload) => ("secret_id", workload.to_string()),
+            (AccessTokenKind::FixedToken, workload) => ("fixed_token", workload.to_string()),
+            _ => continue,
+        };
+        let latest = expiries.entry(key).or_insert(Time::EPOCH);
+        *latest = token.expires().max(*latest);
     }
     expiries
 }

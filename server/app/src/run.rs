@@ -98,6 +98,7 @@ async fn run_node(mut config: Config, join_token: Option<String>, stop: Cancella
     };
     let console = config.console.listen.map(|address| frontend::bind("console", address)).transpose()?;
     let pki = config.pki_listen.map(|address| frontend::bind("pki", address)).transpose()?;
+    let vault = config.vault_listen.map(|address| frontend::bind("vault", address)).transpose()?;
     // Login links need the real port if it was chosen automatically.
     config.console.listen = console.as_ref().map(TcpListener::local_addr).transpose()?;
     let api_address = advertised_address("api", config.api.advertise.as_ref(), &api)?;
@@ -110,6 +111,7 @@ async fn run_node(mut config: Config, join_token: Option<String>, stop: Cancella
         "web": web_address,
         "console": config.console.listen,
         "pki": pki.as_ref().map(TcpListener::local_addr).transpose()?,
+        "vault": vault.as_ref().map(TcpListener::local_addr).transpose()?,
     });
     data_dir.write_json(ADDRESSES_FILE, &addresses)?;
     let phase = membership.map_or(Phase::Empty, |membership| initial_phase(&data_dir, membership));
@@ -135,7 +137,7 @@ async fn run_node(mut config: Config, join_token: Option<String>, stop: Cancella
     tokio::spawn(node.supervisor.supervise("shutdown", stop_gracefully(stop, Arc::clone(&node))));
     tokio::spawn(node.supervisor.supervise("reload", forward_hangups(hangups, Arc::clone(&node))));
     node.spawn_finite("trace export", crate::trace_export::run(Arc::clone(&node)));
-    let serving = serve(Arc::clone(&node), api, health, web, console, pki);
+    let serving = serve(Arc::clone(&node), (api, vault), health, web, console, pki);
     let startup = join_and_unseal(&node, join_token);
     tokio::pin!(serving);
     let served = tokio::select! {
@@ -256,7 +258,7 @@ async fn close(node: &Node) -> Result<(), RunError> {
 
 async fn serve(
     node: Arc<Node>,
-    api: TcpListener,
+    api: (TcpListener, Option<TcpListener>),
     health_listener: TcpListener,
     web_listener: Option<TcpListener>,
     console_listener: Option<TcpListener>,
@@ -286,9 +288,9 @@ async fn serve(
         .map(drop)
 }
 
-async fn serve_api(node: Arc<Node>, listener: TcpListener) -> Result<(), RunError> {
+async fn serve_api(node: Arc<Node>, (api, vault): (TcpListener, Option<TcpListener>)) -> Result<(), RunError> {
     tokio::select! {
-        served = frontend::serve_api(&node, listener) => served?,
+        served = frontend::serve_api(&node, api, vault) => served?,
         () = supplied::reload(&node) => {}
     }
     Ok(())

@@ -24,6 +24,7 @@ mod s3;
 mod signals;
 mod tls;
 mod traces;
+mod vault;
 mod web;
 
 use std::net::SocketAddr;
@@ -54,6 +55,7 @@ pub use self::console::{ConsoleConfig, ConsoleSettings};
 pub use self::kubernetes::{KubernetesConfig, KubernetesSettings};
 pub use self::pki::PkiSettings;
 pub use self::raft::{RaftConfig, RaftSettings};
+pub use self::vault::VaultSettings;
 
 /// Logs Chancery at `info`, and dependencies only for warnings or errors.
 const LOG_LEVEL_DEFAULT: &str = "info,openraft=error,chunked_wal=warn,raft_log=warn,sled=warn";
@@ -88,6 +90,8 @@ pub struct Settings {
     pub console: ConsoleSettings,
     /// The plain HTTP listener for CRLs and CA certificates.
     pub pki: PkiSettings,
+    /// The Vault-compatible API.
+    pub vault: VaultSettings,
     /// The seal that protects the root key on this node's disk.
     pub seal: SealSettings,
     /// The audit log.
@@ -205,6 +209,8 @@ pub struct Config {
     pub console: ConsoleConfig,
     /// The address that serves CRLs and CA certificates over plain HTTP, if any.
     pub pki_listen: Option<SocketAddr>,
+    /// The address of the Vault-compatible API, if it is enabled.
+    pub vault_listen: Option<SocketAddr>,
     /// The seal type for a node that has no seal yet. There is no default: `init` or the joined cluster decides.
     pub seal: Option<SealKind>,
     /// File from which the passphrase seal reads its passphrase at startup.
@@ -446,6 +452,7 @@ impl Settings {
                 ..WebSettings::from_variables(&lookup)
             },
             pki: PkiSettings { listen: parse_variable("CHANCERY_PKI_LISTEN", lookup("CHANCERY_PKI_LISTEN"))? },
+            vault: VaultSettings { listen: parse_variable("CHANCERY_VAULT_LISTEN", lookup("CHANCERY_VAULT_LISTEN"))? },
             console: ConsoleSettings {
                 enabled: lookup("CHANCERY_CONSOLE_ENABLED").map(|text| parse_console_enabled(&text)).transpose()?,
                 url: lookup("CHANCERY_CONSOLE_URL"),
@@ -505,6 +512,7 @@ impl Settings {
             web,
             console,
             pki,
+            vault,
             seal,
             audit,
             backup,
@@ -528,6 +536,7 @@ impl Settings {
             web: web.overridden_by(overrides.web),
             console: console.overridden_by(overrides.console),
             pki: PkiSettings { listen: overrides.pki.listen.or(pki.listen) },
+            vault: VaultSettings { listen: overrides.vault.listen.or(vault.listen) },
             seal: SealSettings {
                 kind: overrides.seal.kind.or(seal.kind),
                 passphrase_file: overrides.seal.passphrase_file.or(seal.passphrase_file),
@@ -670,6 +679,7 @@ impl Config {
             web,
             console,
             pki,
+            vault,
             seal,
             audit,
             backup,
@@ -715,6 +725,7 @@ impl Config {
             web: web.resolve().map_err(ConfigError::Web)?,
             console: console.resolve().map_err(ConfigError::Console)?,
             pki_listen: pki.listen,
+            vault_listen: vault.listen,
             seal: kind,
             passphrase_file: seal.passphrase_file,
             hsm,
@@ -810,6 +821,7 @@ mod tests {
             web,
             console,
             pki,
+            vault,
             seal,
             audit,
             backup,
@@ -826,7 +838,7 @@ mod tests {
         assert!(web.listen.is_some() && web.issuer.is_some() && web.certificate.is_some() && web.authorities.is_some());
         assert!(console.enabled.is_some() && console.url.is_some() && console.listen.is_some());
         assert!(console.resolve().is_ok());
-        assert!(pki.listen.is_some());
+        assert!(pki.listen.is_some() && vault.listen.is_some());
         assert!(raft.heartbeat_interval.is_some() && raft.election_timeout.is_some() && raft.disk_timeout.is_some());
         assert_eq!(raft.resolve(), RaftSettings::default().resolve());
         assert!(tracing.sample_ratio.is_some() && tracing.headers_file.is_some() && tracing.ca_file.is_some());

@@ -84,15 +84,17 @@ pub use model::{AcmeChange, AcmeCommand, AcmeFailure};
 pub use model::{CertificateCommand, CertificateIssuerCommand, CertificateProfileCommand, SignedCertificate};
 pub use model::{ClusterLimits, ComplianceCommand, DetectionCommand, FindingCommand, FindingId, ResponseCommand};
 pub use model::{CompromiseCommand, KeyReplacement, ReplacedKey};
-pub use model::{HoldCommand, SubjectCommand};
-pub use model::{LoginLink, ScimAttribute, ScimGroupChange, ScimUserChange, SecurityEvent, SignalChange};
+pub use model::{HoldCommand, ImportedMaterial, MountCommand, SubjectCommand};
+pub use model::{
+    LoginLink, LoginRoleCommand, ScimAttribute, ScimGroupChange, ScimUserChange, SecurityEvent, SignalChange,
+};
 pub use queries::page::Page;
 pub use store::snapshot::{SnapshotError, read_snapshot, write_snapshot};
 pub use store::{State, codec};
 
 /// The rows of the state's tables. They have their own module because many share a name with an API message.
 pub mod rows {
-    pub use crate::model::{AccessItem, Creators};
+    pub use crate::model::{AccessItem, Creators, Mount, MountKind, MountSettings};
     pub use crate::model::{
         AccessToken, ActivityCoverage, ActivityCursor, Admission, Agent, Alias, ApiRoot, ApiTls, ApprovalRules,
         Attestor, AuditLog, AuditSink, ClockJump, CloseCause, ClosedLog, Cluster, Destruction, ErasureReport,
@@ -109,9 +111,10 @@ pub mod rows {
     pub use crate::model::{Authored, Finding, Resolution, Response, ResponseState, SecuritySettings, SourceReport};
     pub use crate::model::{
         Certificate, CertificateIssuer, CertificateIssuerKey, CertificateIssuerSettings, CertificateIssuerState,
-        CertificateIssuerVersion, CertificateProfile, CertificateRevocation,
+        CertificateIssuerVersion, CertificateProfile, CertificateRevocation, ImportedCrl,
     };
     pub use crate::model::{CheckStatus, ComplianceException};
     pub use crate::model::{CompromiseRecovery, CompromiseStep, PreviousClusterKey};
     pub use crate::model::{Hold, Subject, SubjectState};
+    pub use crate::model::{LoginJwts, LoginMethod, LoginRole, LoginRoleSettings, Renewal};
 }

@@ -49,6 +49,7 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
     ("ca-service", BELOW_FEATURES),
     ("access-service", BELOW_FEATURES),
     ("audit-service", BELOW_FEATURES),
+    ("vault-api", BELOW_FEATURES),
     ("security-service", BELOW_FEATURES),
     ("security-service", &["detect", "compliance"]),
     ("cluster-service", BELOW_FEATURES),
@@ -60,6 +61,7 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
             "ca-service",
             "access-service",
             "audit-service",
+            "vault-api",
             "security-service",
             "cluster-service",
             "console",
@@ -68,7 +70,7 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
     ("agent", &["daemon", "client", "proto", "policy", "ca", "crypto", "types"]),
     ("kubernetes", &["daemon", "client", "proto", "types"]),
     ("cli", &["server", "agent", "kubernetes", "detect", "compliance"]),
-    ("cli", &["client", "proto", "policy", "audit", "crypto", "types"]),
+    ("cli", &["client", "proto", "kms", "policy", "audit", "crypto", "types"]),
 ];
 
 /// Additional dependencies allowed in tests.

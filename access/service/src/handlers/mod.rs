@@ -5,6 +5,7 @@ mod evaluation;
 pub(crate) mod groups;
 pub(crate) mod issuers;
 mod login_links;
+mod login_roles;
 mod mesh;
 pub(crate) mod namespaces;
 pub(crate) mod operators;

@@ -233,7 +233,7 @@ fn verify_rest(file: &str, from: usize) -> VerifiedJournal {
 fn access_events_match_the_vectors_in_the_spec() {
     let spec = include_str!("../../../../docs/spec/revocation-journal.md");
     let vectors: Vec<&str> = spec.lines().filter(|text| text.starts_with(r#"{"access":"#)).collect();
-    assert_eq!(vectors.len(), 19, "one for each event");
+    assert_eq!(vectors.len(), 21, "one for each event");
     let (mark, _) = line(JournalPosition::START, 1, JournalEvent::Mark).to_body();
     for vector in vectors {
         let parsed = parse_body(&mark.replace(r#"{"mark":{}}"#, vector)).expect(vector);

@@ -155,7 +155,9 @@ fn activity_of(action: Action, method: &'static str) -> Activity {
     match action.kind() {
         ActionKind::Read => Activity::Read,
         ActionKind::Use => Activity::Other(method),
-        ActionKind::Mutate if matches!(action, Action::Login | Action::RedeemLoginLink | Action::Logout) => {
+        ActionKind::Mutate
+            if matches!(action, Action::Login | Action::LoginWithRole | Action::RedeemLoginLink | Action::Logout) =>
+        {
             Activity::Other(method)
         }
         ActionKind::Mutate if starts_with(&["Create", "Import", "Enroll", "Redeem", "Attest", "Grant", "Init"]) => {

@@ -140,17 +140,20 @@ impl JwtConditions {
         let account = single(claims, "sub").and_then(|sub| sub.strip_prefix("system:serviceaccount:")?.split_once(':'));
         let mut patterns = self.service_accounts.iter().filter_map(|pattern| pattern.split_once('/'));
         account.is_some_and(|(namespace, name)| {
-            patterns.any(|(namespaces, names)| matches(namespaces, namespace) && matches(names, name))
+            patterns.any(|(namespaces, names)| matches_pattern(namespaces, namespace) && matches_pattern(names, name))
         })
     }
 }
 
 fn is_met(condition: &str, claims: &Claims) -> bool {
     let mut alternatives = condition.split(OR).filter_map(|alternative| alternative.split_once('='));
-    alternatives.any(|(name, pattern)| claims.get(name).into_iter().flatten().any(|value| matches(pattern, value)))
+    alternatives
+        .any(|(name, pattern)| claims.get(name).into_iter().flatten().any(|value| matches_pattern(pattern, value)))
 }
 
-fn matches(pattern: &str, text: &str) -> bool {
+/// Returns whether `text` matches `pattern`, in which `*` stands for any text. Only a star matches the `*` of a wildcard
+/// name, so a pattern that matches such a name also matches every host that it covers.
+pub(crate) fn matches_pattern(pattern: &str, text: &str) -> bool {
     let mut parts = pattern.split('*');
     let Some(rest) = parts.next().and_then(|first| text.strip_prefix(first)) else { return false };
     let Some(last) = parts.next_back() else { return rest.is_empty() };
@@ -174,7 +177,7 @@ mod tests {
             ("a*b*b", "ab", false),
             ("repo:*:ref:*", "repo:acme/app:ref:main", true),
         ] {
-            assert_eq!(matches(pattern, text), expected, "{pattern} {text}");
+            assert_eq!(matches_pattern(pattern, text), expected, "{pattern} {text}");
         }
     }
 }

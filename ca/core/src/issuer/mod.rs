@@ -2,6 +2,7 @@
 //! a user (`docs/spec/authentication.md`).
 
 mod claims;
+pub(crate) mod conditions;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,6 +16,7 @@ use types::limits::{
 };
 use types::{Authentication, CredentialKind, IssuerName, Millis, Reason, Refusal, Time, UserId};
 
+pub use self::conditions::JwtConditions;
 use crate::JwtKey;
 use crate::attest::{TokenIssuer, is_email_verified};
 use crate::bundle::jwks;

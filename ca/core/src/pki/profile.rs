@@ -10,6 +10,7 @@ use types::limits::{
 use types::{Millis, Reason, Refusal};
 
 use super::{CertificateName, IpRange, Subject, invalid};
+use crate::issuer::conditions::matches_pattern;
 use crate::parsed::KeyKind;
 use crate::{DnsName, RequestedKey};
 
@@ -259,15 +260,6 @@ fn is_pattern(text: &str) -> bool {
 
 const fn is_role_name_byte(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.')
-}
-
-/// Matches the parts between the pattern's stars from left to right. Only a star matches the `*` of a wildcard name,
-/// so the pattern also matches every host that the wildcard covers.
-fn matches_pattern(pattern: &str, name: &str) -> bool {
-    let mut parts = pattern.split('*');
-    let Some(rest) = parts.next().and_then(|first| name.strip_prefix(first)) else { return false };
-    let Some(last) = parts.next_back() else { return rest.is_empty() };
-    parts.try_fold(rest, |rest, part| Some(rest.split_once(part)?.1)).is_some_and(|rest| rest.ends_with(last))
 }
 
 fn repeats<T: Ord>(items: &[T]) -> bool {

@@ -87,6 +87,8 @@ pub(crate) struct ReviewView {
     outdated_policies: Vec<String>,
     quarantined_issuers: Vec<String>,
     scim_tokens_revoked: bool,
+    /// Whether the secret IDs and fixed tokens of login roles were revoked, if there were any.
+    login_secrets_revoked: bool,
 }
 
 impl ReviewView {
@@ -102,12 +104,18 @@ impl ReviewView {
             outdated_policies: policies.collect(),
             quarantined_issuers: review.quarantined_issuers.iter().map(|name| format!("issuers/{name}")).collect(),
             scim_tokens_revoked: !is_covered && !review.quarantined_issuers.is_empty(),
+            login_secrets_revoked: !is_covered,
         }
     }
 
     /// Returns the steps in the order in which to take them.
     pub(crate) fn lines(&self) -> Vec<String> {
         let mut lines = vec!["all logins and access tokens have ended".to_owned()];
+        if self.login_secrets_revoked {
+            lines.push(
+                "any secret IDs and fixed tokens have ended: create new ones with `chancery login-role`".to_owned(),
+            );
+        }
         if self.scim_tokens_revoked {
             lines.push("all SCIM tokens have ended: run `chancery issuer create-scim-token NAME`".to_owned());
         }

@@ -19,7 +19,7 @@ use crate::output::{Show, Table, counted, note, printable};
 
 /// What to tell an admin who has started a recovery.
 pub(super) const STARTED_NOTE: &str = "the cluster is replacing its secrets, and has revoked all logins, access \
-    tokens, SCIM tokens, join tokens and ACME keys; before you pin clients again, follow \
+    tokens, secret IDs, SCIM tokens, join tokens and ACME keys; before you pin clients again, follow \
     `chancery cluster recovery status`";
 
 /// How to keep the attacker from getting the new keys, in order. The cluster cannot tell whether this was done.
@@ -38,7 +38,7 @@ const TO_REDISTRIBUTE: [&str; 7] = [
     "the audit verifier key, to auditors; keep the old one for earlier checkpoints, receipts and reports",
     "the new chain of each certificate issuer, to those who trust it; have them distrust the old one",
     "the new public keys of signing and asymmetric encryption keys",
-    "new SCIM tokens, access tokens, join tokens and ACME keys",
+    "new SCIM tokens, secret IDs, access tokens, join tokens and ACME keys",
     "new TLS keys, credentials for S3 and audit sinks, and other secrets in the node's configuration",
 ];
 

@@ -56,7 +56,8 @@ pub(crate) enum OperatorCommand {
     Revoke {
         /// Short name, or operators/NAME
         operator: String,
-        /// Also revoke the SCIM tokens and ACME keys that the operator created; their clients then need new ones
+        /// Also revoke the SCIM tokens, ACME keys, secret IDs and fixed tokens that the operator created; their clients
+        /// then need new ones
         #[arg(long)]
         revoke_secrets: bool,
     },

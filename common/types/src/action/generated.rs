@@ -273,4 +273,14 @@ actions! {
     FinishRecovery = "RecoveryService"."FinishRecovery", Mutate, Some(2);
     AdvanceRecovery = "RecoveryService"."AdvanceRecovery", Mutate, Some(2);
     AcceptGap = "AuditService"."AcceptGap", Mutate, Some(4);
+    CreateMount = "MountService"."CreateMount", Mutate, Some(4);
+    ListMounts = "MountService"."ListMounts", Read, Some(4);
+    UpdateMount = "MountService"."UpdateMount", Mutate, Some(4);
+    DeleteMount = "MountService"."DeleteMount", Mutate, Some(4);
+    SetLoginRole = "LoginRoleService"."SetLoginRole", Mutate, Some(4);
+    DeleteLoginRole = "LoginRoleService"."DeleteLoginRole", Mutate, Some(4);
+    ListLoginRoles = "LoginRoleService"."ListLoginRoles", Read, Some(4);
+    CreateLoginSecret = "LoginRoleService"."CreateLoginSecret", Mutate, Some(4);
+    LoginWithRole = "LoginRoleService"."LoginWithRole", Mutate, Some(4);
+    RenewAccessToken = "TokenService"."RenewAccessToken", Mutate, Some(4);
 }

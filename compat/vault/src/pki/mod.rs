@@ -51,6 +51,7 @@ pub(crate) async fn handle(
         (Write, ["issue", role] | ["issuer", _, "issue", role]) => issue::issue(call, engine, role).await,
         (Write, ["sign", role] | ["issuer", _, "sign", role]) => issue::sign(call, engine, role).await,
         (Write, ["revoke"]) => certificates::revoke(call, engine).await,
+        (_, ["cert", "delta-crl"]) => Err(advice(&["crl", "delta"])),
         (Read, ["cert", serial, form @ ..]) if matches!(form, [] | ["raw"] | ["raw", "pem"]) => {
             certificates::read(call, engine, serial, form).await
         }

@@ -100,11 +100,8 @@ impl Items<Value> {
         let Some(references) = references else {
             return results.pop().unwrap_or(Ok(Value::Null)).map(Reply::Data);
         };
-        let status = if results.iter().all(Result::is_ok) {
-            StatusCode::OK
-        } else {
-            status(results.iter().any(Result::is_ok))
-        };
+        let status =
+            if results.iter().all(Result::is_ok) { StatusCode::OK } else { status(results.iter().any(Result::is_ok)) };
         let to_json = |(result, reference): (Result<Value, Error>, String)| {
             let (mut item, error) = result.map_or_else(|error| (failed.clone(), Some(error)), |item| (item, None));
             if let Some(members) = item.as_object_mut() {
@@ -141,7 +138,8 @@ async fn run_batch<N: NativeItem>(
             }
         };
         let (chunks, bytes) = (by_version.entry(version).or_default(), item.encoded_len());
-        let has_room = |chunk: &mut Chunk<N>| chunk.items.len() < BATCH_ITEMS_MAX && chunk.bytes + bytes <= CHUNK_BYTES_MAX;
+        let has_room =
+            |chunk: &mut Chunk<N>| chunk.items.len() < BATCH_ITEMS_MAX && chunk.bytes + bytes <= CHUNK_BYTES_MAX;
         let mut chunk = chunks.pop_if(has_room).unwrap_or_else(empty);
         chunk.positions.push(position);
         chunk.items.push(item);
@@ -160,7 +158,8 @@ async fn run_batch<N: NativeItem>(
             };
             match responses {
                 Ok(responses) => {
-                    results.extend(positions.into_iter().zip(responses.into_iter().map(|one| one.map_err(Error::from))));
+                    results
+                        .extend(positions.into_iter().zip(responses.into_iter().map(|one| one.map_err(Error::from))));
                 }
                 Err(refusal) => {
                     // A key version that cannot be used fails only the items that chose it.

@@ -116,7 +116,11 @@ impl Binding {
     fn read(fields: &mut Fields) -> Result<Self, Error> {
         check_padding(fields, "padding_scheme")?;
         let (context, associated_data) = (fields.bytes("context")?, fields.bytes("associated_data")?);
-        Ok(Self { context: context.unwrap_or_default(), associated_data: associated_data.unwrap_or_default(), version: 0 })
+        Ok(Self {
+            context: context.unwrap_or_default(),
+            associated_data: associated_data.unwrap_or_default(),
+            version: 0,
+        })
     }
 
     fn for_encryption(fields: &mut Fields) -> Result<Self, Error> {

@@ -5,7 +5,7 @@ use kms::vault::{self, Derivation, VaultName};
 use proto::kms::v1 as wire;
 use state::State;
 use state::rows::Mount;
-use types::{Action, AliasName, KeyId, KeyName, Reason, Refusal};
+use types::{Action, KeyId, Reason, Refusal};
 
 use crate::call::Call;
 use crate::reply::Error;
@@ -46,16 +46,10 @@ impl<'a> KeyPath<'a> {
         }
     }
 
-    /// Looks for a key with this Vault name, then for an alias, and then for a key that has no Vault name.
     fn resolve(&self, state: &State) -> Option<Key> {
         let (namespace, name) = (&self.mount.namespace, self.name.key_name());
         let named = state.key_by_vault_name(&self.name).map(|(name, key)| (name.clone(), key));
-        let (name, key) = named.or_else(|| {
-            let alias = state.alias(namespace, &AliasName::parse(name).ok()?);
-            let name = alias.map(|alias| alias.key.clone()).or_else(|| KeyName::parse(name).ok())?;
-            let key = state.key(namespace, &name).filter(|key| alias.is_some() || key.vault_name().is_none())?;
-            (key.destroyed.is_none() && key.scheduled_destruction.is_none()).then_some((name, key))
-        })?;
+        let (name, key) = named.or_else(|| state.key_by_native_name(namespace, name))?;
         Some(Key {
             name: format!("namespaces/{namespace}/keys/{name}"),
             id: key.id,

@@ -37,7 +37,8 @@ pub(super) async fn read(call: &mut Call<'_>, path: KeyPath<'_>) -> Result<Reply
 pub(super) async fn create(call: &mut Call<'_>, path: KeyPath<'_>) -> Result<Reply, Error> {
     let fields = &mut call.fields;
     let (is_derived, is_convergent) = (fields.bool("derived")?, fields.bool("convergent_encryption")?);
-    let mut request = new_key(fields.string("type")?.as_deref(), is_derived == Some(true), is_convergent == Some(true))?;
+    let mut request =
+        new_key(fields.string("type")?.as_deref(), is_derived == Some(true), is_convergent == Some(true))?;
     request.exportable = read_exportable(fields)? == Some(true);
     request.rotation_period = read_rotation_period(fields)?.flatten();
     for name in ["managed_key_name", "managed_key_id"] {
@@ -125,7 +126,7 @@ pub(super) async fn delete(call: &mut Call<'_>, path: KeyPath<'_>) -> Result<Rep
 }
 
 /// Serves `config/keys`, which says whether encrypting with an unknown key creates it.
-pub(super) async fn upsert(call: &mut Call<'_>, mount_path: &str, mount: &Mount) -> Result<Reply, Error> {
+pub(super) async fn configure_mount(call: &mut Call<'_>, mount_path: &str, mount: &Mount) -> Result<Reply, Error> {
     let mut create_on_encrypt = mount.settings.create_on_encrypt;
     match call.fields.bool("disable_upsert")?.filter(|_| call.method == Method::Write) {
         Some(is_disabled) => {
@@ -174,7 +175,8 @@ pub(super) async fn create_named(
         key_id = format!("{key_id}-{}", hex::encode(crypto::entropy::array::<4>()));
     }
     drop(state);
-    let request = wire::CreateKeyRequest { parent: parent(path.mount), key_id, vault_name: path.name.path.clone(), ..request };
+    let request =
+        wire::CreateKeyRequest { parent: parent(path.mount), key_id, vault_name: path.name.path.clone(), ..request };
     match call.invoke::<wire::Key>(Action::CreateKey, request).await {
         Ok(_) => path.find(call).await,
         Err(refusal) if refusal.reason == Reason::AlreadyExists => path.find(call).await.map_err(|_| refusal.into()),
@@ -242,7 +244,8 @@ async fn describe(call: &mut Call<'_>, path: &KeyPath<'_>, key: &Key, context: &
         more.push(("key_size", bytes.into()));
     } else {
         let newest = state.all_versions(&row.id).rev().take_while(|(number, _)| *number >= row.min_version);
-        let newest: Vec<_> = newest.take(VERSIONS_SHOWN_MAX).filter(|(_, row)| row.state == VersionState::Enabled).collect();
+        let newest: Vec<_> =
+            newest.take(VERSIONS_SHOWN_MAX).filter(|(_, row)| row.state == VersionState::Enabled).collect();
         more.push(("keys", describe_versions(call, key, &newest, context).await?.into()));
     }
     if !row.enabled {
@@ -264,7 +267,8 @@ async fn describe_versions(
     let created = |row: &KeyVersion| row.activated.unwrap_or(row.created);
     let name = match key.algorithm.key_type() {
         None => {
-            let describe = |(number, row): &(u32, &KeyVersion)| (number.to_string(), created(row).as_unix_seconds().into());
+            let describe =
+                |(number, row): &(u32, &KeyVersion)| (number.to_string(), created(row).as_unix_seconds().into());
             return Ok(versions.iter().rev().map(describe).collect());
         }
         Some(KeyType::P256) => "P-256".to_owned(),

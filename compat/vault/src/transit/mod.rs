@@ -48,8 +48,10 @@ pub(crate) async fn handle(
         (Method::Delete, ["keys", name]) => Box::pin(keys::delete(call, key(name)?)).await,
         (Method::Write, ["keys", name, "config"]) => Box::pin(keys::configure(call, key(name)?)).await,
         (Method::Write, ["keys", name, "rotate"]) => Box::pin(keys::rotate(call, key(name)?)).await,
-        (Method::Read | Method::Write, ["config", "keys"]) => Box::pin(keys::upsert(call, mount_path, mount)).await,
-        _ => Err(Box::pin(call.refuse_route(unsupported(rest))).await),
+        (Method::Read | Method::Write, ["config", "keys"]) => {
+            Box::pin(keys::configure_mount(call, mount_path, mount)).await
+        }
+        _ => Err(unsupported(rest)),
     }
 }
 

@@ -32,24 +32,35 @@ const HASHES: [(&str, HashFunction, i32); 8] = [
 pub(super) async fn sign(call: &mut Call<'_>, path: KeyPath<'_>, hash: &[&str]) -> Result<Reply, Error> {
     let parameters = Parameters::read(&mut call.fields, hash)?;
     let version = call.fields.number("key_version")?.unwrap_or(0);
-    let items = Items::read(call, Input::read)?;
+    let is_batch = call.fields.has("batch_input");
+    let items = Items::read(call, |fields| Input::read(fields, is_batch))?;
     let key = path.find(call).await?;
     let public_key_name = if items.is_batch() { "publickey" } else { "public_key" };
     let items = items.map(|input| {
         let (message, digest, options) = parameters.to_native(&key, input, true);
-        (version, wire::SignItem { message, digest, options, signature_format: parameters.format.into(), ..Default::default() })
+        (
+            version,
+            wire::SignItem {
+                message,
+                digest,
+                options,
+                signature_format: parameters.format.into(),
+                ..Default::default()
+            },
+        )
     });
-    let results = items.run(call, &key).await?.map(|wire::SignResponse { signature, version, derived_public_key, .. }| {
-        let encoded = match parameters.format {
-            SignatureFormat::Raw => URL_SAFE_NO_PAD.encode(signature),
-            _ => encode_base64(&signature),
-        };
-        let mut data = json!({ "signature": vault::format(version, &encoded), "key_version": version });
-        if let Some(members) = data.as_object_mut().filter(|_| key.is_derived) {
-            members.insert(public_key_name.to_owned(), ed25519_public_key(&derived_public_key).into());
-        }
-        data
-    });
+    let results =
+        items.run(call, &key).await?.map(|wire::SignResponse { signature, version, derived_public_key, .. }| {
+            let encoded = match parameters.format {
+                SignatureFormat::Raw => URL_SAFE_NO_PAD.encode(signature),
+                _ => encode_base64(&signature),
+            };
+            let mut data = json!({ "signature": vault::format(version, &encoded), "key_version": version });
+            if let Some(members) = data.as_object_mut().filter(|_| key.is_derived) {
+                members.insert(public_key_name.to_owned(), ed25519_public_key(&derived_public_key).into());
+            }
+            data
+        });
     results.reply(&json!({ "key_version": 0 }), |_| StatusCode::OK)
 }
 
@@ -70,6 +81,7 @@ pub(super) async fn hmac(call: &mut Call<'_>, path: KeyPath<'_>, hash: &[&str]) 
 
 pub(super) async fn verify(call: &mut Call<'_>, path: KeyPath<'_>, hash: &[&str]) -> Result<Reply, Error> {
     let parameters = Parameters::read(&mut call.fields, hash)?;
+    let is_batch = call.fields.has("batch_input");
     let items = Items::read(call, |fields| {
         let (is_hmac, text) = match (fields.string("signature")?, fields.string("hmac")?) {
             (Some(signature), None) => (false, signature),
@@ -78,10 +90,11 @@ pub(super) async fn verify(call: &mut Call<'_>, path: KeyPath<'_>, hash: &[&str]
         };
         let is_url_safe = !is_hmac && parameters.format == SignatureFormat::Raw;
         let decode = |(version, text): (u32, &str)| {
-            Some((version, if is_url_safe { URL_SAFE_NO_PAD.decode(text).ok() } else { decode_base64(text) }?))
+            let bytes = if is_url_safe { URL_SAFE_NO_PAD.decode(text.trim_end()).ok() } else { decode_base64(text) };
+            Some((version, bytes?))
         };
         let invalid = || Error::invalid("invalid signature or HMAC: it must be `vault:vN:` and base64");
-        Ok((is_hmac, vault::parse(&text).and_then(decode).ok_or_else(invalid)?, Input::read(fields)?))
+        Ok((is_hmac, vault::parse(&text).and_then(decode).ok_or_else(invalid)?, Input::read(fields, is_batch)?))
     })?;
     let is_hmac = items.iter().any(|(is_hmac, ..)| *is_hmac);
     if items.iter().any(|(other, ..)| *other != is_hmac) {
@@ -98,7 +111,18 @@ pub(super) async fn verify(call: &mut Call<'_>, path: KeyPath<'_>, hash: &[&str]
         let items = items.map(|(_, (version, signature), input)| {
             let (message, digest, options) = parameters.to_native(&key, input, false);
             let signature_format = parameters.format.into();
-            (0, wire::VerifyItem { version, message, digest, signature, signature_format, options, ..Default::default() })
+            (
+                0,
+                wire::VerifyItem {
+                    version,
+                    message,
+                    digest,
+                    signature,
+                    signature_format,
+                    options,
+                    ..Default::default()
+                },
+            )
         });
         items.run(call, &key).await?.map(drop)
     };
@@ -135,9 +159,16 @@ struct Input {
 }
 
 impl Input {
-    fn read(fields: &mut Fields) -> Result<Self, Error> {
+    /// Unless `input` is required, a missing one is empty.
+    fn read(fields: &mut Fields, is_required: bool) -> Result<Self, Error> {
         fields.refuse("signature_context", "only pure Ed25519 is available, so omit it")?;
-        Ok(Self { bytes: fields.bytes("input")?.unwrap_or_default(), context: fields.bytes("context")?.unwrap_or_default() })
+        if is_required && !fields.has("input") {
+            return Err(Error::invalid("missing input"));
+        }
+        Ok(Self {
+            bytes: fields.bytes("input")?.unwrap_or_default(),
+            context: fields.bytes("context")?.unwrap_or_default(),
+        })
     }
 }
 
@@ -194,7 +225,11 @@ impl Parameters {
         if key.is_derived {
             options.derivation_context = input.context;
         }
-        if self.is_prehashed { (Vec::new(), Some(input.bytes), Some(options)) } else { (input.bytes, None, Some(options)) }
+        if self.is_prehashed {
+            (Vec::new(), Some(input.bytes), Some(options))
+        } else {
+            (input.bytes, None, Some(options))
+        }
     }
 }
 

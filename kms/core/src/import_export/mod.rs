@@ -150,7 +150,11 @@ impl NewMaterial {
                 Err(refusals::invalid_argument(message))
             }
             _ if algorithm.hmac_key_bytes() == 0 => Ok(Self { secret, public, origin }),
-            _ => Ok(Self { secret: with_new_hmac_key(algorithm, secret.expose()).map_err(lock_failure)?, public, origin }),
+            _ => Ok(Self {
+                secret: with_new_hmac_key(algorithm, secret.expose()).map_err(lock_failure)?,
+                public,
+                origin,
+            }),
         }
     }
 }

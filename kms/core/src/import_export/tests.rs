@@ -48,9 +48,10 @@ fn export_then_import_round_trips() {
             continue;
         }
         let imported = imported.expect("opens");
+        // A separate HMAC key is not exported.
         assert_eq!(
-            (imported.secret.expose(), &imported.public),
-            (generated.secret.expose(), &generated.public),
+            (&imported.secret.expose()[algorithm.hmac_key_bytes()..], &imported.public),
+            (material.expose(), &generated.public),
             "{algorithm}"
         );
         assert_eq!((generated.origin, imported.origin), (Origin::Generated, ORIGIN), "{algorithm}");
@@ -102,8 +103,9 @@ fn imported_secret_must_have_valid_length() {
         let Some((min, bytes)) = algorithm.secret_lengths().map(|lengths| lengths.into_inner()) else { continue };
         let secret: Vec<u8> = (0..=u8::MAX).cycle().take(bytes).collect();
         for secret in [&secret[..min], &secret] {
-            assert_eq!(read(algorithm, KeyFormat::Raw, secret).expect("reads").secret.expose(), secret, "{algorithm}");
-            assert!(KeyMaterial::new(KeyId([1; 16]), 1, algorithm, secret).is_ok(), "{algorithm}");
+            let imported = read(algorithm, KeyFormat::Raw, secret).expect("reads");
+            let material = KeyMaterial::new(KeyId([1; 16]), 1, algorithm, imported.secret.expose());
+            assert_eq!(material.expect("valid length").expose(), secret, "{algorithm}");
         }
         // A trailing newline is a common mistake.
         assert_refused(algorithm, KeyFormat::Raw, &[&secret[..], b"\n"].concat(), &format!("got {}", bytes + 1));

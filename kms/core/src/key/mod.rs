@@ -10,7 +10,7 @@ use types::{KeyId, Labels, Millis, Reason, Refusal, Revision, Time};
 
 use crate::masking::MaskingSettings;
 use crate::rotation::PrimaryVersion;
-use crate::vault::VaultSettings;
+use crate::vault::{ROTATE_AFTER_USES, VaultSettings};
 use crate::{
     Algorithm, KeyChange, KeySettings, KeyVersion, MinPeriods, Purpose, Rotation, RotationCause, ScheduledDestruction,
     Usage, UsageLevel, UsagePolicy, VersionState, VersionUsage, WrappedMaterial, destruction, refusals,
@@ -102,13 +102,18 @@ impl Key {
             deletion_protection,
             waiting_period,
             rotation_jitter,
-            usage,
+            mut usage,
             exportable,
             masking,
             vault,
         } = settings;
         labels.check()?;
-        vault.iter().try_for_each(|vault| vault.derivation.check(algorithm))?;
+        let derivation = vault.as_ref().map(|vault| vault.derivation).unwrap_or_default();
+        derivation.check(algorithm)?;
+        if vault::check_nonce_limit(algorithm, derivation, usage).is_err() {
+            usage.rotate_after.uses.get_or_insert(ROTATE_AFTER_USES);
+        }
+        vault::check_nonce_limit(algorithm, derivation, usage)?;
         if exportable && algorithm.purpose() == Purpose::Import {
             let message = "a wrapping key cannot be exportable: exporting it would expose every key imported under it";
             return Err(refusals::invalid_argument(message));
@@ -298,6 +303,7 @@ impl Key {
             return Err(refusals::invalid_argument(message));
         }
         let usage = self.usage.with_change(usage, self.algorithm)?;
+        vault::check_nonce_limit(self.algorithm, self.derivation(), usage)?;
         let is_automatic = rotation_period.flatten().is_some() || !usage.rotate_after.is_unlimited();
         check_automatic_rotation(self.algorithm, is_automatic)?;
         if rotation_period.is_some() || rotation_jitter.is_some() {
@@ -423,6 +429,7 @@ impl Key {
             let message = "this key version is treated as having reached its usage limit because its usage before the restore is unknown: rotate the key";
             return Err(Refusal::new(Reason::UsageExhausted, message));
         }
+        self.check_nonces_remain(used)?;
         used.grant(&self.usage, min_amount, nodes, now)
     }
 
@@ -437,7 +444,8 @@ impl Key {
     #[must_use]
     pub fn is_usage_rotation_due(&self, used: Option<&VersionUsage>) -> bool {
         let granted = used.map(|used| used.granted).unwrap_or_default();
-        let can_rotate = self.enabled && !self.is_rotation_paused() && self.masking.is_none() && self.next_version().is_ok();
+        let can_rotate =
+            self.enabled && !self.is_rotation_paused() && self.masking.is_none() && self.next_version().is_ok();
         can_rotate && (self.is_exhausted_by_restore(self.primary) || self.usage.is_rotation_due(granted))
     }
 
@@ -475,7 +483,9 @@ impl Key {
     /// paused, or has reached the maximum number of versions.
     #[must_use]
     pub fn next_rotation_time(&self) -> Option<Time> {
-        self.rotation.filter(|_| self.enabled && !self.is_rotation_paused() && self.next_version().is_ok()).map(|rotation| rotation.next_due)
+        self.rotation
+            .filter(|_| self.enabled && !self.is_rotation_paused() && self.next_version().is_ok())
+            .map(|rotation| rotation.next_due)
     }
 
     /// Returns whether a scheduled rotation is due.

@@ -4,8 +4,10 @@ use types::limits::KEY_VERSIONS_MAX;
 use types::{Reason, Refusal, Time};
 
 use super::{ChangeStamp, Key};
-use crate::vault::{Derivation, VaultName, VaultSettings};
-use crate::{KeyVersion, Origin, RotationCause, WrappedMaterial, refusals};
+use crate::vault::{Derivation, RANDOM_NONCES_MAX, ROTATE_AFTER_USES, VaultName, VaultSettings};
+use crate::{
+    Algorithm, KeyVersion, Origin, Primitive, RotationCause, UsagePolicy, VersionUsage, WrappedMaterial, refusals,
+};
 
 impl Key {
     /// Returns how the key uses the context of a request.
@@ -58,24 +60,27 @@ impl Key {
     }
 
     /// Adds a version under its own number, and makes it the primary. `active_since` is when it became the primary in
-    /// the system that it comes from, from which the rotation period counts.
+    /// the system that it comes from, from which the rotation period counts. `newest` is the highest number of a version
+    /// that the key has.
+    ///
+    /// A restore from backup skips numbers. While rotation is paused, the other system chooses them, so they stay free.
     ///
     /// # Errors
     /// Returns `PreconditionFailed` unless the number is higher than all earlier ones, and `LimitExceeded` if the key
     /// has too many versions. Also fails if [`Key::check_usable`] fails.
     pub fn import_version(
         &mut self,
-        number: u32,
+        (number, newest): (u32, u32),
         active_since: Time,
         material: WrappedMaterial,
         stamp: ChangeStamp,
     ) -> Result<KeyVersion, Refusal> {
         self.check_usable()?;
         self.next_version()?;
-        if number <= self.last_version {
+        let last_used = if self.is_rotation_paused() { newest } else { self.last_version };
+        if number <= last_used {
             let message = format!(
-                "cannot import version {number}: the key has used the numbers up to {}, and never reuses one",
-                self.last_version
+                "cannot import version {number}: the key has used the numbers up to {last_used}, and never reuses one"
             );
             return Err(Refusal::new(Reason::PreconditionFailed, message));
         }
@@ -84,10 +89,21 @@ impl Key {
         }
         let cause = if self.version_count == 0 { RotationCause::Created } else { RotationCause::Operator };
         let activated = active_since.min(stamp.now);
-        (self.last_version, self.revision) = (number, stamp.revision);
+        (self.last_version, self.revision) = (self.last_version.max(number), stamp.revision);
         self.version_count = self.version_count.saturating_add(1);
         self.set_primary(number, activated);
         Ok(KeyVersion { activated: Some(activated), ..KeyVersion::new(cause, material, stamp.now, stamp.revision) })
+    }
+
+    /// Refuses more quota for a version whose random nonces could collide. It can get that far although the key rotates,
+    /// if rotation is paused or requests choose the version. A usage limit would do the same, but would also stop the key
+    /// after a restore from backup.
+    pub(super) fn check_nonces_remain(&self, used: &VersionUsage) -> Result<(), Refusal> {
+        if !has_random_nonces(self.algorithm, self.derivation()) || used.granted.uses < RANDOM_NONCES_MAX {
+            return Ok(());
+        }
+        let message = "this key version has been used 2^32 times, and its nonces could repeat: use a newer version";
+        Err(Refusal::new(Reason::UsageExhausted, message))
     }
 
     /// Refuses a generated version while rotation is paused.
@@ -107,7 +123,8 @@ impl Key {
         rotation_paused: Option<bool>,
     ) -> Result<Option<Box<VaultSettings>>, Refusal> {
         if min_encryption_version.is_some_and(|min| min > self.primary) {
-            let message = format!("the minimum encryption version can be at most the primary version, {}", self.primary);
+            let message =
+                format!("the minimum encryption version can be at most the primary version, {}", self.primary);
             return Err(refusals::invalid_argument(message));
         }
         let updated = VaultSettings {
@@ -118,4 +135,23 @@ impl Key {
         };
         Ok(updated.into_stored())
     }
+}
+
+/// Checks that a key with random nonces counts its uses, and rotates or stops in time.
+pub(super) fn check_nonce_limit(
+    algorithm: Algorithm,
+    derivation: Derivation,
+    usage: UsagePolicy,
+) -> Result<(), Refusal> {
+    let mut limits = usage.rotate_after.uses.into_iter().chain(usage.usage_limit.uses);
+    if !has_random_nonces(algorithm, derivation) || limits.any(|uses| uses <= ROTATE_AFTER_USES) {
+        return Ok(());
+    }
+    Err(refusals::invalid_argument(format!(
+        "{algorithm} keys have random nonces, so they must rotate after at most {ROTATE_AFTER_USES} uses"
+    )))
+}
+
+fn has_random_nonces(algorithm: Algorithm, derivation: Derivation) -> bool {
+    matches!(algorithm.primitive(), Primitive::VaultEncrypt(_)) && derivation != Derivation::Convergent
 }

@@ -180,7 +180,7 @@ fn token_separates_the_tweak_from_the_value() {
 #[test]
 fn only_masking_keys_mask() {
     for &algorithm in Algorithm::ALL {
-        let key = material(algorithm, &vec![1; algorithm.secret_bytes().unwrap_or(32)]);
+        let key = material(algorithm, &vec![1; algorithm.hmac_key_bytes() + algorithm.secret_bytes().unwrap_or(32)]);
         let reason = Masker::new(&key, &with_template(Template::UsSsn), "").err().map(|refusal| refusal.reason);
         assert_eq!(reason, (!algorithm.purpose().is_masking()).then_some(Reason::WrongPurpose), "{algorithm}");
     }

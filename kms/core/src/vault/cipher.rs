@@ -165,7 +165,8 @@ pub fn derive_key_pair(material: &KeyMaterial, context: &[u8]) -> Result<(KeyMat
     let derive = || {
         let secret = kdf::hkdf_sha256(asymmetric::ed25519_seed_and_public(material.expose()).ok()?.expose(), context);
         let pair = asymmetric::ed25519_from_seed(secret.expose().get(..32)?).ok()?;
-        let derived = KeyMaterial::new(material.key_id(), material.version(), Algorithm::Ed25519, pair.private.expose());
+        let derived =
+            KeyMaterial::new(material.key_id(), material.version(), Algorithm::Ed25519, pair.private.expose());
         Some((derived.ok()?, pair.public))
     };
     derive().ok_or_else(refusals::unusable_key)

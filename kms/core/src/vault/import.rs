@@ -41,18 +41,24 @@ impl CheckedVersion {
     /// # Errors
     /// Returns `Internal` if no memory can be locked.
     pub fn material(&self) -> Result<NewMaterial, Refusal> {
-        Ok(NewMaterial { secret: lock_secret(self.material.expose())?, public: self.public.clone(), origin: self.origin })
+        Ok(NewMaterial {
+            secret: lock_secret(self.material.expose())?,
+            public: self.public.clone(),
+            origin: self.origin,
+        })
     }
 }
 
 /// Encodes versions for wrapping. A value of 64 KiB or more is encoded as empty, which the import refuses.
 #[must_use]
 pub fn encode_versions(versions: &[ImportedVersion]) -> SecretBytes {
-    let mut out = SecretBytes::with_capacity(versions.iter().map(|one| 16 + one.hmac_key.len() + one.secret.len()).sum());
+    let mut out =
+        SecretBytes::with_capacity(versions.iter().map(|one| 16 + one.hmac_key.len() + one.secret.len()).sum());
     for ImportedVersion { number, created, hmac_key, secret } in versions {
         out.extend_from_slice(&number.to_be_bytes());
         out.extend_from_slice(&created.0.to_be_bytes());
-        let values = [hmac_key, secret].map(|value| u16::try_from(value.len()).map_or((0, &[][..]), |len| (len, value.expose())));
+        let values = [hmac_key, secret]
+            .map(|value| u16::try_from(value.len()).map_or((0, &[][..]), |len| (len, value.expose())));
         values.iter().for_each(|(len, _)| out.extend_from_slice(&len.to_be_bytes()));
         values.iter().for_each(|(_, value)| out.extend_from_slice(value));
     }
@@ -98,7 +104,9 @@ pub fn unwrap_versions(
     }
     let (encoded, origin) = unwrap_secret(wrapping, wrapped, VAULT_IMPORT_BYTES_MAX)?;
     let versions = decode_versions(encoded.expose()).ok_or_else(|| {
-        refusals::invalid_argument(format!("the key is truncated, or has more than {VAULT_IMPORT_VERSIONS_MAX} versions"))
+        refusals::invalid_argument(format!(
+            "the key is truncated, or has more than {VAULT_IMPORT_VERSIONS_MAX} versions"
+        ))
     })?;
     versions.iter().map(|version| version.check(algorithm, origin)).collect()
 }
@@ -106,9 +114,12 @@ pub fn unwrap_versions(
 impl ImportedVersion {
     pub(super) fn check(&self, algorithm: Algorithm, origin: Origin) -> Result<CheckedVersion, Refusal> {
         let (number, hmac_key_bytes) = (self.number, algorithm.hmac_key_bytes());
-        let in_version = |refusal: Refusal| Refusal::new(refusal.reason, format!("version {number}: {}", refusal.message));
+        let in_version =
+            |refusal: Refusal| Refusal::new(refusal.reason, format!("version {number}: {}", refusal.message));
         if self.hmac_key.len() != hmac_key_bytes {
-            return Err(in_version(refusals::invalid_argument(format!("its HMAC key must have {hmac_key_bytes} bytes"))));
+            return Err(in_version(refusals::invalid_argument(format!(
+                "its HMAC key must have {hmac_key_bytes} bytes"
+            ))));
         }
         let parsed = NewMaterial::parse(algorithm, KeyFormat::default_for(algorithm), &self.secret, origin);
         let NewMaterial { secret, public, origin } = parsed.map_err(in_version)?;

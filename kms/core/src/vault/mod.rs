@@ -16,8 +16,10 @@ pub use self::cipher::{Binding, CONTEXT_KEY, VaultCipher, ciphertext_version, de
 pub use self::import::{CheckedVersion, ImportedVersion, decode_versions, encode_versions, unwrap_versions};
 use crate::{Algorithm, Primitive, refusals};
 
-/// The default usage at which a key with random nonces rotates: half the limit in NIST SP 800-38D §8.3.
-pub const ROTATE_AFTER_USES: u64 = 1 << 31;
+/// The most encryptions with random nonces under one key version (NIST SP 800-38D §8.3).
+pub const RANDOM_NONCES_MAX: u64 = 1 << 32;
+/// The usage at which a key with random nonces rotates at the latest.
+pub const ROTATE_AFTER_USES: u64 = RANDOM_NONCES_MAX / 2;
 
 const TYPES: [(Algorithm, &str); 11] = [
     (Algorithm::VaultAes128Gcm, "aes128-gcm96"),

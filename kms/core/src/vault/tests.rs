@@ -35,7 +35,8 @@ impl Recorded {
         let mut lines = block.lines().map(|line| line.split(' ').collect::<Vec<_>>());
         let header = lines.next().expect("has a key");
         let algorithm = parse_type(header[0]).expect("known type");
-        let derivation = [Derivation::Derived, Derivation::Convergent].into_iter().find(|one| one.as_str() == header[1]);
+        let derivation =
+            [Derivation::Derived, Derivation::Convergent].into_iter().find(|one| one.as_str() == header[1]);
         let secret = |index| SecretBytes::from_vec(STANDARD.decode(header.get(index).unwrap_or(&"")).expect("base64"));
         let version = ImportedVersion { number: 1, created: Time::EPOCH, secret: secret(2), hmac_key: secret(3) };
         let version = decode_versions(encode_versions(&[version]).expose()).expect("decodes").remove(0);
@@ -112,7 +113,7 @@ fn recorded_hmacs_are_reproduced() {
     assert_eq!(all.len(), 16);
     for one in all {
         for (name, text) in one.outputs("hmac") {
-            assert_eq!(crate::generate_mac_with(&one.material, hash(name), MESSAGE), Ok(payload(text)), "{text}");
+            assert_eq!(crate::generate_mac(&one.material, hash(name), MESSAGE), Ok(payload(text)), "{text}");
         }
     }
 }
@@ -132,13 +133,17 @@ fn recorded_signatures_verify_and_new_ones_too() {
             let derived = is_derived.then(|| derive_key_pair(&one.material, CONTEXT).expect("derives"));
             let (material, public) = derived.as_ref().map_or((&one.material, &one.public), |(a, b)| (a, b));
             let algorithm = one.key.algorithm;
-            let verify = |message, bytes: &[u8]| options.verify(algorithm, public, MessageOrDigest::Message(message), bytes);
+            let verify =
+                |message, bytes: &[u8]| options.verify(algorithm, public, MessageOrDigest::Message(message), bytes);
             assert_eq!(verify(MESSAGE, &payload(text)), Ok(()), "{algorithm} {options:?}");
             assert!(verify(b"massage", &payload(text)).is_err(), "{algorithm} {options:?}");
             match options.sign(material, MessageOrDigest::Message(MESSAGE)) {
                 Ok(signature) => {
                     let raw = SignatureFormat::Raw.encode(algorithm, signature).expect("encodes");
-                    assert_eq!(verify(MESSAGE, &SignatureFormat::Raw.decode(algorithm, &raw).expect("decodes")), Ok(()));
+                    assert_eq!(
+                        verify(MESSAGE, &SignatureFormat::Raw.decode(algorithm, &raw).expect("decodes")),
+                        Ok(())
+                    );
                     assert_ne!(options.hash, Some(AnyHash::Sha1));
                 }
                 Err(_) => assert_eq!(options.hash, Some(AnyHash::Sha1)),
@@ -166,7 +171,12 @@ fn a_context_that_is_not_bound_is_refused() {
 #[test]
 fn truncated_or_mismatched_versions_are_refused() {
     let bytes = |len| SecretBytes::from_vec(vec![7; len]);
-    let version = |secret, hmac_key| ImportedVersion { number: 3, created: Time(5), secret: bytes(secret), hmac_key: bytes(hmac_key) };
+    let version = |secret, hmac_key| ImportedVersion {
+        number: 3,
+        created: Time(5),
+        secret: bytes(secret),
+        hmac_key: bytes(hmac_key),
+    };
     let encoded = encode_versions(&[version(32, 32)]);
     assert!((0..encoded.len()).all(|len| decode_versions(&encoded.expose()[..len]).is_none()));
     for (secret, hmac_key, is_valid) in [(32, 32, true), (16, 32, false), (32, 0, false)] {
@@ -180,5 +190,44 @@ fn every_text_has_a_valid_native_name() {
     for text in ["", "_", "9a.b", "é", &"a-".repeat(200)] {
         assert!(KeyName::parse(&format!("{}-12345678", native_name(text))).is_ok(), "{text}");
         assert!(KeyName::parse(&native_name(text)).is_ok(), "{text}");
+    }
+}
+
+#[test]
+fn a_restore_does_not_block_the_versions_of_a_migration() {
+    let stamp = ChangeStamp { now: Time::EPOCH, revision: Revision::NONE };
+    for rotation_paused in [true, false] {
+        let mut key = Recorded::all().remove(0).key;
+        key.vault = VaultSettings { rotation_paused, ..VaultSettings::default() }.into_stored();
+        key.skip_lost_versions(1, Revision::NONE);
+        let mut import =
+            |number| key.import_version((number, 1), Time::EPOCH, WrappedMaterial::symmetric(vec![0]), stamp);
+        assert!(import(1).is_err());
+        assert_eq!(import(2).is_ok(), rotation_paused);
+        assert_eq!(key.next_version(), Ok(types::limits::KEY_VERSION_STEP));
+    }
+}
+
+#[test]
+fn random_nonces_are_limited_whatever_the_settings() {
+    let mut key = Recorded::all().remove(0).key;
+    let version = crate::KeyVersion::new(
+        crate::RotationCause::Created,
+        WrappedMaterial::symmetric(vec![0]),
+        Time::EPOCH,
+        Revision::NONE,
+    );
+    assert_eq!(key.usage.rotate_after.uses, Some(ROTATE_AFTER_USES));
+    let periods = MinPeriods { rotation: Millis::ZERO, waiting_period: Millis::ZERO };
+    let unlimited = crate::UsageChange::from_policy(crate::UsagePolicy::default());
+    assert!(
+        key.update(crate::KeyChange { usage: unlimited, ..Default::default() }, periods, &version, Revision::NONE)
+            .is_err()
+    );
+    for (uses, is_granted) in [(RANDOM_NONCES_MAX - 1, true), (RANDOM_NONCES_MAX, false)] {
+        let granted = crate::Usage { uses, bytes: 0 };
+        let mut used = crate::VersionUsage { granted, since: Time::EPOCH, last_grant_time: Time::EPOCH, blocks: 1 };
+        let one = crate::Usage { uses: 1, bytes: 1 };
+        assert_eq!(key.grant_quota((1, &version), &mut used, (one, 1), Time::EPOCH).is_ok(), is_granted);
     }
 }

@@ -39,13 +39,59 @@ service! {
     Issuers in access, from issuers;
     /// Creates or replaces an issuer. A change to how its users are identified ends their logins and access tokens.
     mutate set(SetIssuerRequest) -> Issuer;
-    /// Deletes an issuer with its logins, access tokens, SCIM tokens, provisioned users and group mappings.
+    /// Deletes an issuer with its logins, access tokens, SCIM tokens, login roles, provisioned users and group mappings.
     mutate delete(DeleteIssuerRequest) -> DeleteIssuerResponse;
     /// Lists issuers, ordered by name.
     read list(ListIssuersRequest) -> ListIssuersResponse;
     /// Creates a bearer token with which an issuer sends SCIM requests. Several can exist at once, for rotation.
     /// `TokenService` lists and revokes them.
     mutate create_scim_token(CreateScimTokenRequest) -> CreateScimTokenResponse;
+}
+
+service! {
+    /// Issues and revokes the bearer tokens that start with `chy_`. Send one as `Authorization: Bearer TOKEN`.
+    Tokens in access, from tokens;
+    /// Returns what a client needs to log in or to request a JWT for this cluster. Needs no authentication.
+    read login_options(GetLoginOptionsRequest) -> GetLoginOptionsResponse;
+    /// Exchanges an OpenID Connect ID token for a login. Needs no other credential. Fails with TOKEN_REJECTED unless the
+    /// ID token is valid, at most 10 minutes old and unused.
+    mutate login(LoginRequest) -> LoginResponse;
+    /// Revokes the login or access token that authenticates this call. The tokens created from a login end with it. A
+    /// retry after a lost response fails with CREDENTIAL_REJECTED.
+    mutate logout(LogoutRequest) -> LogoutResponse;
+    /// Creates a token that acts as the caller. It stops working when the caller's credential does, and can create
+    /// only child tokens, with `max_ttl`.
+    mutate create(CreateAccessTokenRequest) -> CreateAccessTokenResponse;
+    /// Extends the renewable token that authenticates this call, up to its maximum lifetime. It never shortens it.
+    mutate renew(RenewAccessTokenRequest) -> AccessToken;
+    /// Creates a one-time code that logs a browser in to the console as the caller. The session is an access token, and
+    /// policies see this call as `CreateAccessToken`.
+    mutate create_login_link(CreateLoginLinkRequest) -> CreateLoginLinkResponse;
+    /// Exchanges a one-time code for its access token. Needs no other credential. Fails with TOKEN_REJECTED unless the
+    /// code is valid, at most 5 minutes old and unused.
+    mutate redeem_login_link(RedeemLoginLinkRequest) -> RedeemLoginLinkResponse;
+    /// Lists the logins, access tokens and SCIM tokens that have not expired or been revoked, ordered by name.
+    read list(ListAccessTokensRequest) -> ListAccessTokensResponse;
+    /// Revokes one login or token, or all those of a principal. Responds once no node accepts them.
+    mutate revoke(RevokeAccessTokensRequest) -> RevokeAccessTokensResponse;
+}
+
+service! {
+    /// Manages login roles. A login role lets a program act as a workload of a namespace, by presenting an AppRole secret
+    /// ID, a trusted issuer's JWT or a fixed token. Needs cluster version 4.
+    LoginRoles in access, from login_roles;
+    /// Creates or replaces a login role. A change that could refuse an earlier login ends the role's logins.
+    mutate set(SetLoginRoleRequest) -> LoginRole;
+    /// Deletes a login role with its secret IDs, fixed tokens and logins. Its SPIFFE ID keeps its role bindings.
+    mutate delete(DeleteLoginRoleRequest) -> DeleteLoginRoleResponse;
+    /// Lists login roles, ordered by name.
+    read list(ListLoginRolesRequest) -> ListLoginRolesResponse;
+    /// Creates a secret ID or a fixed token. `TokenService` lists and revokes them. Fails with ALREADY_EXISTS if an
+    /// imported secret ID was imported before, even if it was revoked.
+    mutate create_secret(CreateLoginSecretRequest) -> CreateLoginSecretResponse;
+    /// Exchanges a secret ID or a JWT for a renewable login. Needs no other credential. Fails with TOKEN_REJECTED, whatever
+    /// the cause.
+    mutate login(LoginWithRoleRequest) -> LoginResponse;
 }
 
 service! {
@@ -208,32 +254,6 @@ service! {
 }
 
 service! {
-    /// Issues and revokes the bearer tokens that start with `chy_`. Send one as `Authorization: Bearer TOKEN`.
-    Tokens in access, from tokens;
-    /// Returns what a client needs to log in or to request a JWT for this cluster. Needs no authentication.
-    read login_options(GetLoginOptionsRequest) -> GetLoginOptionsResponse;
-    /// Exchanges an OpenID Connect ID token for a login. Needs no other credential. Fails with TOKEN_REJECTED unless the
-    /// ID token is valid, at most 10 minutes old and unused.
-    mutate login(LoginRequest) -> LoginResponse;
-    /// Revokes the login or access token that authenticates this call. The tokens created from a login end with it. A
-    /// retry after a lost response fails with CREDENTIAL_REJECTED.
-    mutate logout(LogoutRequest) -> LogoutResponse;
-    /// Creates a token that acts as the caller. It stops working when the caller's credential does, and cannot create
-    /// tokens.
-    mutate create(CreateAccessTokenRequest) -> CreateAccessTokenResponse;
-    /// Creates a one-time code that logs a browser in to the console as the caller. The session is an access token, and
-    /// policies see this call as `CreateAccessToken`.
-    mutate create_login_link(CreateLoginLinkRequest) -> CreateLoginLinkResponse;
-    /// Exchanges a one-time code for its access token. Needs no other credential. Fails with TOKEN_REJECTED unless the
-    /// code is valid, at most 5 minutes old and unused.
-    mutate redeem_login_link(RedeemLoginLinkRequest) -> RedeemLoginLinkResponse;
-    /// Lists the logins, access tokens and SCIM tokens that have not expired or been revoked, ordered by name.
-    read list(ListAccessTokensRequest) -> ListAccessTokensResponse;
-    /// Revokes one login or token, or all those of a principal. Responds once no node accepts them.
-    mutate revoke(RevokeAccessTokensRequest) -> RevokeAccessTokensResponse;
-}
-
-service! {
     /// Reads the audit logs, which are append-only Merkle trees (RFC 6962).
     ///
     /// The `cluster` log records changes. Each node records its other calls in the log `node-{n}`. Every node stores
@@ -296,11 +316,73 @@ service! {
 }
 
 service! {
+    /// Manages the lifecycle of keys, key versions and aliases.
+    ///
+    /// A change that restricts the use of a key succeeds only once no node can serve the previous state. Until then the call
+    /// fails with PROPAGATION_PENDING or JOURNAL_PENDING, although the change is committed. Retry with the same
+    /// `request_id`.
+    Keys in kms, from keys;
+    /// Creates a key and generates its first version. Fails with ALREADY_EXISTS if the name is in use.
+    mutate create(CreateKeyRequest) -> Key;
+    /// Lists the keys in a namespace, ordered by name.
+    read list(ListKeysRequest) -> ListKeysResponse;
+    /// Returns the metadata of a key.
+    read get(GetKeyRequest) -> Key;
+    /// Lists the versions of a key, newest first.
+    read list_versions(ListKeyVersionsRequest) -> ListKeyVersionsResponse;
+    /// Updates the key settings that `update_mask` names.
+    mutate update(UpdateKeyRequest) -> Key;
+    /// Generates a new version and makes it the primary version, unless `pre_active` is set. Older versions can still
+    /// decrypt and verify.
+    mutate rotate(RotateKeyRequest) -> Key;
+    /// Enables a disabled key or key version.
+    mutate enable(EnableKeyRequest) -> Key;
+    /// Disables a key or key version. Cryptographic operations with it then fail with KEY_DISABLED.
+    mutate disable(DisableKeyRequest) -> Key;
+    /// Schedules a key or key version for permanent destruction after the key's waiting period. Until then it cannot be
+    /// used, and RestoreKey cancels the destruction. If the waiting period is zero, it is destroyed immediately and the
+    /// response contains the receipt.
+    ///
+    /// Fails with PRECONDITION_FAILED if the target is still enabled or the key has deletion protection, and with
+    /// VERSION_IN_USE if it may have been used in the last 7 days. See docs/spec/destroy.md.
+    mutate destroy(DestroyKeyRequest) -> Key;
+    /// Returns the public key of an asymmetric key version, even if the version is disabled or destroyed.
+    read get_public_key(GetPublicKeyRequest) -> PublicKey;
+    /// Creates an alias for a key. A namespace can have at most 1,000 aliases.
+    mutate create_alias(CreateAliasRequest) -> Alias;
+    /// Atomically points an alias to another key. Once the call succeeds, no node resolves the alias to the previous key.
+    mutate update_alias(UpdateAliasRequest) -> Alias;
+    /// Deletes an alias. The key is not affected.
+    mutate delete_alias(DeleteAliasRequest) -> DeleteAliasResponse;
+    /// Returns an alias and the key that it points to.
+    read get_alias(GetAliasRequest) -> Alias;
+    /// Lists the aliases in a namespace, ordered by name.
+    read list_aliases(ListAliasesRequest) -> ListAliasesResponse;
+    /// Makes a pre-active version the primary version. Fails with PRECONDITION_FAILED if the version is not pre-active or
+    /// is older than the primary version.
+    mutate activate(ActivateKeyVersionRequest) -> Key;
+    /// Cancels the scheduled destruction of a key or key version, and leaves it disabled.
+    mutate restore(RestoreKeyRequest) -> Key;
+    /// Creates a key whose first version is imported key material (docs/spec/import.md). The material must be wrapped with
+    /// a key whose purpose is IMPORT. Requires the `admin` role.
+    ///
+    /// Fails with INVALID_CIPHERTEXT if the material cannot be unwrapped, and with INVALID_ARGUMENT if it does not match
+    /// the algorithm.
+    mutate import(ImportKeyRequest) -> Key;
+    /// Adds imported key material to a key as a new version and makes it the primary version, unless `pre_active` is set.
+    /// Requires the `admin` role. Fails with PRECONDITION_FAILED if the key was not created by ImportKey.
+    mutate import_version(ImportKeyVersionRequest) -> Key;
+    /// Returns an enabled version of an exportable key, wrapped with the recipient's RSA public key. Requires the `admin`
+    /// role.
+    mutate export_version(ExportKeyVersionRequest) -> ExportKeyVersionResponse;
+}
+
+service! {
     /// Issues, lists and revokes ordinary X.509 certificates. Their issuers are not in the SPIFFE bundle, and neither nodes
     /// nor agents accept these certificates as credentials.
     Pki in ca, from pki;
     /// Creates an issuer and generates its key. The issuer signs nothing until a chain for its certificate signing request
-    /// (CSR) is imported, unless it is self-signed.
+    /// (CSR) is imported, unless it is self-signed. With `imported`, it continues an existing CA instead.
     mutate create_issuer(CreateCertificateIssuerRequest) -> CertificateIssuer;
     /// Updates the issuer fields that `update_mask` names.
     mutate update_issuer(UpdateCertificateIssuerRequest) -> CertificateIssuer;
@@ -326,7 +408,8 @@ service! {
     read get_profile(GetCertificateProfileRequest) -> PkiProfile;
     /// Lists the profiles in a namespace, ordered by name.
     read list_profiles(ListCertificateProfilesRequest) -> ListCertificateProfilesResponse;
-    /// Issues a certificate and adds it to the inventory. A dry run returns no certificate and no serial number.
+    /// Issues a certificate, and adds it to the inventory unless its profile skips that. A dry run returns no certificate
+    /// and no serial number.
     mutate create_certificate(CreateCertificateRequest) -> Certificate;
     /// Returns a certificate with its chain.
     read get_certificate(GetCertificateRequest) -> Certificate;
@@ -479,68 +562,6 @@ service! {
 }
 
 service! {
-    /// Manages the lifecycle of keys, key versions and aliases.
-    ///
-    /// A change that restricts the use of a key succeeds only once no node can serve the previous state. Until then the call
-    /// fails with PROPAGATION_PENDING or JOURNAL_PENDING, although the change is committed. Retry with the same
-    /// `request_id`.
-    Keys in kms, from keys;
-    /// Creates a key and generates its first version. Fails with ALREADY_EXISTS if the name is in use.
-    mutate create(CreateKeyRequest) -> Key;
-    /// Lists the keys in a namespace, ordered by name.
-    read list(ListKeysRequest) -> ListKeysResponse;
-    /// Returns the metadata of a key.
-    read get(GetKeyRequest) -> Key;
-    /// Lists the versions of a key, newest first.
-    read list_versions(ListKeyVersionsRequest) -> ListKeyVersionsResponse;
-    /// Updates the key settings that `update_mask` names.
-    mutate update(UpdateKeyRequest) -> Key;
-    /// Generates a new version and makes it the primary version, unless `pre_active` is set. Older versions can still
-    /// decrypt and verify.
-    mutate rotate(RotateKeyRequest) -> Key;
-    /// Enables a disabled key or key version.
-    mutate enable(EnableKeyRequest) -> Key;
-    /// Disables a key or key version. Cryptographic operations with it then fail with KEY_DISABLED.
-    mutate disable(DisableKeyRequest) -> Key;
-    /// Schedules a key or key version for permanent destruction after the key's waiting period. Until then it cannot be
-    /// used, and RestoreKey cancels the destruction. If the waiting period is zero, it is destroyed immediately and the
-    /// response contains the receipt.
-    ///
-    /// Fails with PRECONDITION_FAILED if the target is still enabled or the key has deletion protection, and with
-    /// VERSION_IN_USE if it may have been used in the last 7 days. See docs/spec/destroy.md.
-    mutate destroy(DestroyKeyRequest) -> Key;
-    /// Returns the public key of an asymmetric key version, even if the version is disabled or destroyed.
-    read get_public_key(GetPublicKeyRequest) -> PublicKey;
-    /// Creates an alias for a key. A namespace can have at most 1,000 aliases.
-    mutate create_alias(CreateAliasRequest) -> Alias;
-    /// Atomically points an alias to another key. Once the call succeeds, no node resolves the alias to the previous key.
-    mutate update_alias(UpdateAliasRequest) -> Alias;
-    /// Deletes an alias. The key is not affected.
-    mutate delete_alias(DeleteAliasRequest) -> DeleteAliasResponse;
-    /// Returns an alias and the key that it points to.
-    read get_alias(GetAliasRequest) -> Alias;
-    /// Lists the aliases in a namespace, ordered by name.
-    read list_aliases(ListAliasesRequest) -> ListAliasesResponse;
-    /// Makes a pre-active version the primary version. Fails with PRECONDITION_FAILED if the version is not pre-active or
-    /// is older than the primary version.
-    mutate activate(ActivateKeyVersionRequest) -> Key;
-    /// Cancels the scheduled destruction of a key or key version, and leaves it disabled.
-    mutate restore(RestoreKeyRequest) -> Key;
-    /// Creates a key whose first version is imported key material (docs/spec/import.md). The material must be wrapped with
-    /// a key whose purpose is IMPORT. Requires the `admin` role.
-    ///
-    /// Fails with INVALID_CIPHERTEXT if the material cannot be unwrapped, and with INVALID_ARGUMENT if it does not match
-    /// the algorithm.
-    mutate import(ImportKeyRequest) -> Key;
-    /// Adds imported key material to a key as a new version and makes it the primary version, unless `pre_active` is set.
-    /// Requires the `admin` role. Fails with PRECONDITION_FAILED if the key was not created by ImportKey.
-    mutate import_version(ImportKeyVersionRequest) -> Key;
-    /// Returns an enabled version of an exportable key, wrapped with the recipient's RSA public key. Requires the `admin`
-    /// role.
-    mutate export_version(ExportKeyVersionRequest) -> ExportKeyVersionResponse;
-}
-
-service! {
     /// Manages namespaces. Each namespace has its own key-encryption key, SPIFFE ID path, policies and quotas.
     Namespaces in cluster, from namespaces;
     /// Creates a namespace and generates its key-encryption key. Fails with ALREADY_EXISTS if the name is in use,
@@ -577,6 +598,20 @@ service! {
     /// Stops using the previous cluster keys and API root for good. Clients that pin them are told to pin again.
     /// Fails with PRECONDITION_FAILED while steps remain.
     mutate finish(FinishRecoveryRequest) -> CompromiseRecovery;
+}
+
+service! {
+    /// Manages mounts. A mount maps a path of the Vault-compatible API to a namespace (docs/reference/vault-api.md). It
+    /// grants no access: each call is authorized as the native operation. Needs cluster version 4.
+    Mounts in compat, from mounts;
+    /// Creates a mount. Fails with ALREADY_EXISTS if its path equals, contains or is inside that of another mount.
+    mutate create(CreateMountRequest) -> Mount;
+    /// Lists all mounts.
+    read list(ListMountsRequest) -> ListMountsResponse;
+    /// Changes the settings of a mount.
+    mutate update(UpdateMountRequest) -> Mount;
+    /// Deletes a mount. Its keys stay in their namespace, and lose their Vault names.
+    mutate delete(DeleteMountRequest) -> DeleteMountResponse;
 }
 
 service! {

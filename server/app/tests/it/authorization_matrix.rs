@@ -66,6 +66,7 @@ const REQUESTS: &str = concat!(
     include_str!("../../../../audit/service/tests/authz-requests.txt"),
     include_str!("../../../../security/service/tests/authz-requests.txt"),
     include_str!("../../../../server/cluster/tests/authz-requests.txt"),
+    include_str!("../../../../compat/vault/tests/authz-requests.txt"),
 );
 
 /// A row of `authz-requests.txt`.

@@ -9,7 +9,7 @@ use std::sync::{Arc, OnceLock};
 
 use crypto::{LockedSecret, Secret, SecretBytes};
 use kms::wrapping::{self, MaterialWrapContext, RootWrapContext};
-use kms::{Algorithm, CheckValue, KeyMaterial, KeyUnwrapError, NewMaterial, WrappedMaterial};
+use kms::{Algorithm, KeyMaterial, KeyUnwrapError, NewMaterial, WrappedMaterial};
 use parking_lot::RwLock;
 use types::{ClusterId, NamespaceName, NodeId, Reason, Refusal, RootId, TokenId, limits};
 
@@ -252,7 +252,7 @@ impl Keyring {
             ),
             public: material.public.clone(),
             origin: material.origin,
-            check_value: CheckValue::from_secret(binding.algorithm, material.secret.expose()),
+            check_value: material.check_value(binding.algorithm),
         };
         match pregenerated {
             Some(pregenerated) => Ok(wrap(pregenerated)),

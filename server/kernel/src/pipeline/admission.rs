@@ -114,7 +114,9 @@ pub(super) fn record_bytes(event: &Event) -> u64 {
 
 /// Returns whether the call uses an RSA or ML-DSA private key. Both count toward the limit on RSA operations.
 fn uses_slow_private_key(state: &StateView, action: Action, target: &Target) -> bool {
-    matches!(action, Action::Sign | Action::BatchSign | Action::AsymmetricDecrypt | Action::BatchAsymmetricDecrypt)
+    use Action as A;
+    let is_decryption = matches!(action, A::Decrypt | A::BatchDecrypt | A::ReEncrypt | A::BatchReEncrypt);
+    (is_decryption || matches!(action, A::Sign | A::BatchSign | A::AsymmetricDecrypt | A::BatchAsymmetricDecrypt))
         && target.key().is_ok_and(|(namespace, name)| {
             state.key(&namespace, &name).is_some_and(|key| key.algorithm.is_slow_to_use())
         })

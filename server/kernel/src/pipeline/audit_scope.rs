@@ -111,6 +111,7 @@ pub(crate) fn count_authn_failure(
     });
     let kind = match (action, token) {
         (Action::Login, _) => "id_token",
+        (Action::LoginWithRole, _) => "login_role",
         (Action::ReceiveSecurityEvent, _) => "security_event",
         (_, Some(_)) => "bearer",
         (_, None) => "other",

@@ -128,6 +128,12 @@ impl Caller {
         Self { authentication: grant.authentication.clone(), token: Some(id), is_from_message: true, ..caller }
     }
 
+    /// Returns the caller of a login with a login role, whose secret ID or JWT has been verified.
+    pub fn for_login_role(principal: Principal, credential: Text, credentials: &Credentials) -> Self {
+        let caller = Self::new(principal, Some(credential), credentials);
+        Self { authentication: Authentication::login_role(), is_from_message: true, ..caller }
+    }
+
     /// Returns the caller of a security event whose signature has been verified.
     pub fn for_issuer(name: IssuerName, credentials: &Credentials) -> Self {
         let authentication = Authentication { kind: CredentialKind::Jwt, ..Authentication::default() };
@@ -262,7 +268,7 @@ impl Credentials {
             bearer: (!request.bearer_token.is_empty()).then(|| Arc::new(Bearer::new(&request.bearer_token))),
             source: request.source.parse().ok(),
             // Requests from the admin socket are never forwarded, so another node cannot claim one.
-            front_end: [FrontEnd::Http, FrontEnd::Console]
+            front_end: [FrontEnd::Http, FrontEnd::Console, FrontEnd::Vault]
                 .into_iter()
                 .find(|front_end| front_end.as_str() == request.front_end)
                 .unwrap_or(FrontEnd::Grpc),
@@ -277,7 +283,7 @@ impl Credentials {
 pub fn authenticate(state: &StateView, credentials: &Credentials) -> Result<Caller, Refusal> {
     let now = effective_time(state);
     if let Some(bearer) = &credentials.bearer {
-        return match bearer.identify(state, now) {
+        return match bearer.identify(state, credentials.source, now) {
             Some((holder, None)) => Ok(Caller::for_bearer(holder, credentials)),
             Some((_, Some(_))) | None => Err(bearer_rejected()),
         };
@@ -301,7 +307,7 @@ pub fn authenticate(state: &StateView, credentials: &Credentials) -> Result<Call
 pub(crate) fn identify_rejected(state: &StateView, credentials: &Credentials) -> Option<(Caller, &'static str)> {
     let now = effective_time(state);
     if let Some(bearer) = &credentials.bearer {
-        let (holder, cause) = bearer.identify(state, now)?;
+        let (holder, cause) = bearer.identify(state, credentials.source, now)?;
         return Some((Caller::for_bearer(holder, credentials), cause?));
     }
     let spki = credentials.spki?;

@@ -130,6 +130,8 @@ pub fn decide(authorizer: &Authorizer, state: &State, request: &Request) -> Deci
         _ if ANY_AUTHENTICATED.contains(&request.action) => built_in(ANY_AUTHENTICATED),
         // Only a verified ID token authenticates the caller of this action.
         Principal::User(_) if request.action == Action::Login => built_in(&[Action::Login]),
+        // Only a login role's secret ID or JWT authenticates the caller of this action.
+        Principal::Workload(_) if request.action == Action::LoginWithRole => built_in(&[Action::LoginWithRole]),
         // Only a valid code authenticates the caller of this action, and creating the link was authorized.
         _ if request.action == Action::RedeemLoginLink => built_in(&[Action::RedeemLoginLink]),
         Principal::Node(_) => built_in(NODE),
@@ -217,7 +219,10 @@ fn check_all(
                 detail = detail.text("cause", "raised_risk");
             }
             let has_own_target = may_reach_target && matches!(caller.principal, Principal::Agent(_));
-            return (Err(denial::refusal(state, &request, &access.target, &decision, has_own_target)), detail);
+            return (
+                Err(denial::refusal(state, (&request, caller.front_end), &access.target, &decision, has_own_target)),
+                detail,
+            );
         }
         first_detail.get_or_insert_with(|| audit_detail(&request, &decision));
         if accesses.len() > 1 {
@@ -305,7 +310,11 @@ fn check_token_restrictions(caller: &Caller, action: Action) -> Result<(), Refus
     if caller.authentication.is_token
         && matches!(
             action,
-            Action::EnrollOperator | Action::RenewOperator | Action::CreateJoinToken | Action::CreateAcmeKey
+            Action::EnrollOperator
+                | Action::RenewOperator
+                | Action::CreateJoinToken
+                | Action::CreateAcmeKey
+                | Action::CreateLoginSecret
         )
     {
         let text = "an access token cannot create or extend other credentials: use the credential that created it";

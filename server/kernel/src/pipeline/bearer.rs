@@ -4,6 +4,7 @@
 //! A JWT's signature is verified once for each connection and set of keys. Expiry and revocation are checked on every
 //! call.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use audit::Text;
@@ -129,12 +130,25 @@ impl Bearer {
         &self.text
     }
 
-    /// Returns the holder of an authentic credential. If the credential has expired or been revoked, also returns that
-    /// cause, and the caller must reject it.
-    pub(super) fn identify(&self, state: &State, now: Time) -> Option<(Holder, Option<&'static str>)> {
+    /// Returns the ID in a login or access token, without verifying it.
+    pub const fn token_id(&self) -> Option<TokenId> {
+        match &self.form {
+            Form::Token { id, .. } => Some(*id),
+            Form::Jwt(_) | Form::Malformed => None,
+        }
+    }
+
+    /// Returns the holder of an authentic credential. If the credential has expired, was revoked or does not work from
+    /// `source`, also returns that cause, and the caller must reject it.
+    pub(super) fn identify(
+        &self,
+        state: &State,
+        source: Option<SocketAddr>,
+        now: Time,
+    ) -> Option<(Holder, Option<&'static str>)> {
         match &self.form {
             Form::Token { id, secret_hash } => {
-                let row = state.access_token(id)?;
+                let row = state.access_token(id).filter(|row| row.grant.kind() != AccessTokenKind::SecretId)?;
                 let (grant, is_login) = (&row.grant, row.grant.kind() == AccessTokenKind::Login);
                 if !crypto::constant_time::eq(&grant.secret_hash, secret_hash) {
                     return None;
@@ -147,7 +161,9 @@ impl Bearer {
                     token: Some(*id),
                     origin: is_login.then_some(TokenOrigin::Login(*id)),
                 };
-                Some((holder, state.access_token_rejection(row, now)))
+                let is_misplaced = grant.authentication.kind == CredentialKind::LoginRole
+                    && !state.login_role_allows(&grant.principal, source.map(|source| source.ip()));
+                Some((holder, state.access_token_rejection(row, now).or(is_misplaced.then_some("wrong_address"))))
             }
             Form::Jwt(jwt) => {
                 let holder = self.verify_cached(state, jwt, now)?;

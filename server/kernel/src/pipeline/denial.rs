@@ -3,7 +3,7 @@
 
 use policy::{Decision, Request, Settings};
 use state::State;
-use types::{Action, Binding, NamespaceName, Principal, Reason, Refusal, Scope};
+use types::{Action, Binding, FrontEnd, NamespaceName, Principal, Reason, Refusal, Scope};
 
 use super::target::Target;
 
@@ -13,7 +13,7 @@ const ADVICE: &str = "`chancery whoami` lists your roles, and an admin grants on
 /// or on an entry that it delivers.
 pub(crate) fn refusal(
     state: &State,
-    request: &Request,
+    (request, front_end): (&Request, FrontEnd),
     target: &Target,
     decision: &Decision,
     has_own_target: bool,
@@ -57,6 +57,13 @@ pub(crate) fn refusal(
             ),
             None => format!("permission denied: no role or policy allows you to call {name}; {ADVICE}"),
         });
+    }
+    // That API chooses the action and the target by what exists, so the error can name neither.
+    if front_end == FrontEnd::Vault && !is_visible {
+        return denied(
+            "permission denied: no role or policy allows this call; an admin grants a role with `chancery role grant`"
+                .to_owned(),
+        );
     }
     if let Some(scope) = scope_to_report(action, target) {
         return denied(format!("you have no role that allows {name} in {scope}: {ADVICE}"));

@@ -1,7 +1,7 @@
 //! Verifies ID tokens, and explains to the audit log why a JWT that a trusted issuer signed was rejected.
 
 use audit::{Detail, Event, Text};
-use ca::issuer::{JwtRejection, TrustedIssuer, VerifiedUser};
+use ca::issuer::{JwtRejection, TrustedIssuer, UnverifiedJwt, VerifiedUser};
 use serde_json::{Map, Value};
 use state::State;
 use types::id::LOGIN_NONCE_PREFIX;
@@ -42,6 +42,12 @@ pub(super) fn describe_rejected(state: &State, action: Action, token: &str) -> O
     let (claims, hash) = issuer.signed_claims(token)?;
     let rejection = match action {
         Action::Login => verify_login(state, name, issuer, token, None).err()?,
+        Action::LoginWithRole => match UnverifiedJwt::parse(token)?.expires {
+            Some(expires) if effective_time(state) < expires => {
+                "the requested login role does not accept the token".into()
+            }
+            _ => JwtRejection::new("expired", "the token has expired or has no `exp`"),
+        },
         Action::ReceiveSecurityEvent => match &issuer.signals_audience {
             Some(audience) => issuer.verify_event(token, audience).err()?,
             None => JwtRejection::from("the issuer has no signals audience"),

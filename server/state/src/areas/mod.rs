@@ -25,6 +25,7 @@ pub(crate) mod description;
 pub(crate) mod identity;
 pub(crate) mod keys;
 mod memory;
+mod mounts;
 mod namespaces;
 mod pki;
 mod seal;
@@ -127,6 +128,8 @@ routes! {
     Certificate => pki::certificates,
     Acme => acme,
     Compromise => compromise,
+    Mount => mounts,
+    LoginRole => access::login_roles,
 }
 
 #[cfg(test)]

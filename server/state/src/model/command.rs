@@ -11,8 +11,9 @@ use super::{
     AuditCommand, AuthorityCommand, CertificateCommand, CertificateIssuerCommand, CertificateProfileCommand,
     ClusterCommand, ComplianceCommand, CompromiseCommand, DetectionCommand, EntryCommand, FederationCommand,
     FindingCommand, GroupCommand, HoldCommand, IdempotencyKey, IssuerCommand, JoinTokenCommand, KeyCommand,
-    NamespaceCommand, NodeCommand, OperatorCommand, PeerUnsealCommand, PolicyCommand, PostureCommand, ResponseCommand,
-    RevocationCommand, RoleCommand, RootKeyCommand, ScimCommand, SignalCommand, SubjectCommand, UsageCommand,
+    LoginRoleCommand, MountCommand, NamespaceCommand, NodeCommand, OperatorCommand, PeerUnsealCommand, PolicyCommand,
+    PostureCommand, ResponseCommand, RevocationCommand, RoleCommand, RootKeyCommand, ScimCommand, SignalCommand,
+    SubjectCommand, UsageCommand,
 };
 
 /// An entry of the replicated log, as passed to `apply`.
@@ -169,6 +170,10 @@ commands! {
     Acme(AcmeCommand),
     /// Recovery from a compromised node.
     Compromise(CompromiseCommand),
+    /// The mounts of the Vault-compatible API.
+    Mount(MountCommand),
+    /// Login roles.
+    LoginRole(LoginRoleCommand),
 }
 
 /// The result of an accepted command. Together with the applied state, it is enough to respond to the caller and to

@@ -108,12 +108,59 @@ pub enum KeyCommand {
         /// The version, or `None` for the whole key.
         version: Option<u32>,
     },
+    /// Creates a key from imported versions, which keep their numbers.
+    Import {
+        /// Namespace of the key.
+        namespace: NamespaceName,
+        /// Key name.
+        name: KeyName,
+        /// ID of the key.
+        id: KeyId,
+        /// The key's algorithm.
+        algorithm: Algorithm,
+        /// Settings that can be changed later.
+        settings: kms::KeySettings,
+        /// The versions, in ascending order.
+        versions: Vec<ImportedMaterial>,
+    },
+    /// Adds imported versions under their own numbers. The last becomes the primary.
+    ImportVersions {
+        /// Namespace of the key.
+        namespace: NamespaceName,
+        /// Key name.
+        name: KeyName,
+        /// The versions, in ascending order.
+        versions: Vec<ImportedMaterial>,
+    },
+    /// Disables a key and schedules its destruction, even if it is in use.
+    DisableAndDestroy {
+        /// Namespace of the key.
+        namespace: NamespaceName,
+        /// Key name.
+        name: KeyName,
+    },
+}
+
+/// A version that is imported under its own number.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct ImportedMaterial {
+    /// The version number.
+    pub number: u32,
+    /// When the version became the primary in the system that it comes from.
+    pub active_since: Time,
+    /// Its material, with the secret wrapped under the namespace's key.
+    pub material: kms::WrappedMaterial,
 }
 
 impl KeyCommand {
     pub(super) fn min_version(&self) -> u32 {
         match self {
-            Self::Create { settings, .. } if settings.masking.is_some() => 2,
+            Self::Import { .. } | Self::ImportVersions { .. } | Self::DisableAndDestroy { .. } => 4,
+            Self::Create { settings, .. } if settings.vault.is_some() => 4,
+            Self::Update { change, .. } if change.changes_vault_settings() => 4,
+            Self::Create { algorithm, settings, .. } if settings.masking.is_some() => {
+                algorithm_version(*algorithm).max(2)
+            }
             Self::Create { algorithm, .. } => algorithm_version(*algorithm),
             Self::AddVersion { cause: RotationCause::Compromise, .. } => 2,
             Self::Update { .. }
@@ -158,6 +205,17 @@ const fn algorithm_version(algorithm: Algorithm) -> u32 {
         | Algorithm::MlDsa44
         | Algorithm::MlDsa65
         | Algorithm::MlDsa87 => 2,
+        Algorithm::VaultAes128Gcm
+        | Algorithm::VaultAes256Gcm
+        | Algorithm::VaultChaCha20Poly1305
+        | Algorithm::VaultHmac
+        | Algorithm::VaultEd25519
+        | Algorithm::VaultEcdsaP256
+        | Algorithm::VaultEcdsaP384
+        | Algorithm::VaultEcdsaP521
+        | Algorithm::VaultRsa2048
+        | Algorithm::VaultRsa3072
+        | Algorithm::VaultRsa4096 => 4,
     }
 }
 

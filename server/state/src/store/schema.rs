@@ -9,14 +9,14 @@ use types::detection::Window;
 use types::{
     AcmeAccountId, AcmeKeyId, AcmeOrderId, AgentName, AliasName, AttestorName, Binding, CertificateIssuerName,
     CertificateProfileName, CheckName, EntryName, ExceptionName, GroupName, HoldName, IndicatorListName, IssuerName,
-    KeyId, KeyName, NamespaceName, NodeId, OperatorName, PostureReport, Principal, RequestId, Revision, RuleName,
-    Scope, SpkiHash, SubjectHash, TokenId, TrustDomain, WindowName,
+    KeyId, KeyName, LoginRoleName, NamespaceName, NodeId, OperatorName, PostureReport, Principal, RequestId, Revision,
+    RuleName, Scope, SpkiHash, SubjectHash, TokenId, TrustDomain, WindowName,
 };
 
 use super::codec::{DecodeError, decode_row};
 use super::indexes::Indexes;
 use super::table::{AnyTable, HotTable, Table};
-use crate::model::{AccessItem, Creators};
+use crate::model::{AccessItem, Creators, LoginRole, Mount};
 use crate::model::{
     AccessToken, AcmeAccount, AcmeKey, AcmeOrder, ActivityCoverage, ActivityCursor, Agent, Alias, ApiTls,
     ApprovalRules, Attestor, AuditLog, AuditSink, Authored, Certificate, CertificateIssuer, CertificateProfile,
@@ -188,7 +188,7 @@ tables! {
     43 group_table: Table<GroupName, Group>, custom(State::put_group);
     44 issuer_table: Table<IssuerName, Issuer>, plain(put_issuer, remove_issuer);
     /// Logins, and the tokens that principals and issuers use as bearer credentials.
-    45 access_token_table: HotTable<TokenId, AccessToken>, plain(put_access_token, remove_access_token);
+    45 access_token_table: HotTable<TokenId, AccessToken>, custom(State::put_access_token);
     /// Keyed by issuer and SCIM ID.
     46 scim_user_table: Table<(IssuerName, String), ScimUser>, custom(State::put_scim_user);
     /// Keyed by issuer and SCIM ID.
@@ -222,6 +222,11 @@ tables! {
     67 compromise_row: HotTable<(), CompromiseRecovery>, single(put_compromise);
     /// Empty before cluster version 4.
     68 creator_table: HotTable<AccessItem, Creators>, plain(put_creators, remove_creators);
+    /// Keyed by path.
+    69 mount_table: HotTable<String, Mount>, plain(put_mount, remove_mount);
+    70 login_role_table: Table<LoginRoleName, LoginRole>, custom(State::put_login_role);
+    /// Keyed by the ID of the issuer key.
+    71 imported_crl_table: Table<SpkiHash, crate::model::ImportedCrl>, plain(put_imported_crl, remove_imported_crl);
 }
 
 const _: () = {

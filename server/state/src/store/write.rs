@@ -6,16 +6,17 @@ use std::sync::Arc;
 use ca::Serial;
 use kms::key::ChangeStamp;
 use types::{
-    AcmeOrderId, AgentName, AliasName, Binding, EntryName, GroupName, IssuerName, KeyId, KeyName, NamespaceName,
-    NodeId, OperatorName, Principal, RequestId, Revision, SpkiHash, SubjectHash, TokenId,
+    AcmeOrderId, AgentName, AliasName, Binding, EntryName, GroupName, IssuerName, KeyId, KeyName, LoginRoleName,
+    NamespaceName, NodeId, OperatorName, Principal, RequestId, Revision, SpkiHash, SubjectHash, TokenId,
 };
 
 use super::State;
 use super::indexes::edit::{decrement, increment, set_item};
 use super::indexes::memory::key_bytes;
 use crate::model::{
-    AcmeOrder, Agent, Alias, Certificate, Destruction, Finding, FindingId, Group, IdempotencyRecord, LastUse,
-    Namespace, Node, Operator, Progress, Response, RoleGrant, ScimGroup, ScimUser, Signals, Subject, Token, VersionKey,
+    AccessToken, AcmeOrder, Agent, Alias, Certificate, Destruction, Finding, FindingId, Group, IdempotencyRecord,
+    LastUse, LoginRole, Namespace, Node, Operator, Progress, Response, RoleGrant, ScimGroup, ScimUser, Signals,
+    Subject, Token, VersionKey,
 };
 
 impl State {
@@ -100,6 +101,32 @@ impl State {
         }
     }
 
+    pub(crate) fn put_access_token(&mut self, id: TokenId, row: AccessToken) {
+        self.remove_access_token(&id);
+        self.indexes.access_tokens.set(id, &row, true);
+        self.access_token_table.put(id, row);
+    }
+
+    pub(crate) fn remove_access_token(&mut self, id: &TokenId) {
+        if let Some(old) = self.access_token_table.remove(id) {
+            self.indexes.access_tokens.set(*id, &old, false);
+        }
+    }
+
+    pub(crate) fn put_login_role(&mut self, name: LoginRoleName, row: LoginRole) {
+        self.remove_login_role(&name);
+        for selector in row.settings.selectors() {
+            self.indexes.login_role_selectors.insert(selector, name.clone());
+        }
+        self.login_role_table.put(name, row);
+    }
+
+    pub(crate) fn remove_login_role(&mut self, name: &LoginRoleName) {
+        for selector in self.login_role_table.remove(name).map(|old| old.settings.selectors()).unwrap_or_default() {
+            self.indexes.login_role_selectors.remove(&selector);
+        }
+    }
+
     pub(crate) fn put_key(&mut self, namespace: NamespaceName, name: KeyName, row: kms::Key) {
         let row_key = (namespace, name);
         let old = self.key_table.get(&row_key);
@@ -147,6 +174,7 @@ impl State {
     pub(crate) fn take_keys(&mut self, other: Self) {
         self.key_table = other.key_table;
         self.indexes.key_ids = other.indexes.key_ids;
+        self.indexes.vault_names = other.indexes.vault_names;
         self.indexes.rotations = other.indexes.rotations;
         self.indexes.key_destructions = other.indexes.key_destructions;
         self.indexes.destroyed_keys = other.indexes.destroyed_keys;

@@ -19,6 +19,7 @@ const REVIEWED: &str = concat!(
     include_str!("../../../../audit/service/tests/approvals.txt"),
     include_str!("../../../../security/service/tests/approvals.txt"),
     include_str!("../../../../server/cluster/tests/approvals.txt"),
+    include_str!("../../../../compat/vault/tests/approvals.txt"),
 );
 
 /// `every_endpoint_has_an_action` checks that the actions match the RPCs.

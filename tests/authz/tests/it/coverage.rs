@@ -11,7 +11,8 @@ use prost_types::FileDescriptorSet;
 use types::Action;
 use types::action::ActionKind;
 
-/// The exceptions are called by agents and joining nodes for themselves, by identity providers, or by the console.
+/// The exceptions are called by agents and joining nodes for themselves, by identity providers, by the console, or by
+/// the Vault-compatible API for its clients.
 #[test]
 fn every_mutation_has_a_cli_command() {
     let is_mutation = |name: &str| Action::parse(name).is_some_and(|action| action.kind() == ActionKind::Mutate);
@@ -26,6 +27,7 @@ fn every_mutation_has_a_cli_command() {
         AgentService.Attest
         AgentService.RedeemToken
         ClusterService.RedeemNodeToken
+        LoginRoleService.LoginWithRole
         MeshService.ReportPosture
         ScimService.DeleteScimGroup
         ScimService.DeleteUser
@@ -33,6 +35,7 @@ fn every_mutation_has_a_cli_command() {
         ScimService.PutUser
         SignalService.ReceiveSecurityEvent
         TokenService.RedeemLoginLink
+        TokenService.RenewAccessToken
     "#]]
     .assert_eq(&rpcs_unused_in("cli/src/commands", is_mutation));
 }

@@ -36,13 +36,14 @@ fn mutations_support_request_id_and_dry_run() {
 }
 
 /// The exceptions: audit records are listed by index and have a separate search, and there are only a few authorities
-/// per voter.
+/// per voter and at most 1,000 mounts.
 #[test]
 fn unbounded_lists_support_paging_and_filters() {
     expect![[r#"
         PolicyService.ListPolicies page_size page_token filter next_page_token
         AuthorityService.ListAuthorities page_size page_token filter next_page_token
         AuditService.ListRecords page_token filter next_page_token
+        MountService.ListMounts page_size page_token filter next_page_token
     "#]]
     .assert_eq(&conventions::missing_list_fields().unwrap());
 }
@@ -54,10 +55,10 @@ fn mutations_accept_resource_etags() {
         GroupService.CreateGroup etag
         AgentService.Attest etag
         AgentService.RedeemToken etag
-        OperatorService.EnrollOperator etag
         KeyService.CreateKey etag
         KeyService.CreateAlias etag
         KeyService.ImportKey etag
+        OperatorService.EnrollOperator etag
     "#]]
     .assert_eq(&conventions::missing_etags().unwrap());
 }

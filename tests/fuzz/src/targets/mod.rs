@@ -25,6 +25,7 @@ mod server;
 mod server_config;
 mod state;
 mod types;
+mod vault;
 
 use serde_json::Value;
 
@@ -59,6 +60,7 @@ pub const ALL: &[Target] = &[
     ca::TEXT,
     pki::CHAIN,
     pki::REQUEST,
+    pki::CRL,
     pki::TEXT,
     attest::TOKEN,
     attest::CLAIMS,
@@ -99,6 +101,10 @@ pub const ALL: &[Target] = &[
     cli::KEYS,
     cli::ENTRIES,
     cli::SPIRE,
+    vault::BACKUP,
+    vault::POLICY,
+    vault::TEXT,
+    vault::VERSIONS,
     data_set::DATA_SET,
     raft::PAYLOAD,
     raft::MESSAGE,

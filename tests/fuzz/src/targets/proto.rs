@@ -71,7 +71,8 @@ messages! {
     access: ApplyPoliciesRequest ListPoliciesRequest CreateGroupRequest UpdateGroupRequest DeleteGroupRequest GetGroupRequest
         ListGroupsRequest EvaluatePoliciesRequest SetIssuerRequest DeleteIssuerRequest ListIssuersRequest CreateScimTokenRequest
         GetLoginOptionsRequest LoginRequest LogoutRequest CreateAccessTokenRequest ListAccessTokensRequest RevokeAccessTokensRequest
-        CreateLoginLinkRequest RedeemLoginLinkRequest
+        CreateLoginLinkRequest RedeemLoginLinkRequest RenewAccessTokenRequest
+        SetLoginRoleRequest DeleteLoginRoleRequest ListLoginRolesRequest CreateLoginSecretRequest LoginWithRoleRequest
         PutUserRequest DeleteUserRequest ListUsersRequest PutScimGroupRequest DeleteScimGroupRequest ListScimGroupsRequest
         ReceiveSecurityEventRequest SetRiskRequest ListSignalsRequest
         ReportPostureRequest WatchMeshRequest WatchMeshResponse ReportTrafficRequest GetPolicyStatusRequest;

@@ -284,6 +284,12 @@ async fn plan_role(plan: &mut Plan<'_>, method: &Method, name: &str, existing: &
     if !is_role_changed && (!missing.is_empty() || !policies.is_empty()) {
         item.action = Action::Update;
     }
+    if current.is_some() {
+        let warning = |(role, scope): &(String, String)| {
+            format!("it gets `{role}` on {scope}: if you revoked that here, change Vault's policy too")
+        };
+        item.warnings.extend(missing.iter().map(warning));
+    }
     plan.add(item, async move {
         let (client, principal) = (&migration.client, role.spiffe_id.clone());
         if is_role_changed {

@@ -113,7 +113,19 @@ pub(super) async fn plan(plan: &mut Plan<'_>, engine: &mut Engine, is_selected: 
         let is_shadowing = existing.is_none()
             && (by_id.get(name.as_str()).is_some_and(|key| key.vault_name.is_empty() && is_native(key))
                 || aliases.iter().any(|alias| short_name(&alias.name) == name));
+        let plain = native_name(&name);
+        let earlier = [format!("{plain}-{}", short_hash(&format!("{local_mount}/{name}"))), plain];
+        let deleted = earlier.iter().filter_map(|id| by_id.get(id.as_str())).find(|key| {
+            key.labels.get(MOUNT_LABEL) == engine.label.as_ref()
+                && key.destroy_time.or(key.scheduled_destroy_time).is_some()
+        });
+        let deleted = deleted.filter(|_| existing.is_none());
         let step = source.and_then(|source| {
+            if let Some(key) = deleted {
+                let message =
+                    format!("it was imported as {} and then deleted here: restore that, or exclude it", key.name);
+                return Err(Failure::new(Exit::Conflict, message));
+            }
             if is_shadowing {
                 let message = format!("the name is taken by a key or alias in {parent}, which Vault's clients can use");
                 return Err(Failure::new(Exit::Conflict, message));
@@ -192,13 +204,13 @@ impl SourceKey {
         }
     }
 
-    /// Returns the fields in which the settings of `key` differ.
+    /// Returns the fields of `key` that should follow Vault's. A restriction that was added here stays.
     pub(super) fn changed_settings(&self, key: &Key) -> Vec<&'static str> {
         let wanted = self.settings();
         let fields = [
-            ("min_version", wanted.min_version != key.min_version),
-            ("min_encryption_version", wanted.min_encryption_version != key.min_encryption_version),
-            ("deletion_protection", wanted.deletion_protection != key.deletion_protection),
+            ("min_version", wanted.min_version > key.min_version),
+            ("min_encryption_version", wanted.min_encryption_version > key.min_encryption_version),
+            ("deletion_protection", wanted.deletion_protection && !key.deletion_protection),
             ("rotation_period", wanted.rotation_period != key.rotation_period),
         ];
         fields.into_iter().filter_map(|(field, differs)| differs.then_some(field)).collect()
@@ -291,15 +303,23 @@ fn plan_key<'a>(
     if let Some(key) = existing {
         source.check_is_source_of(key)?;
         if !key.rotation_paused {
-            (item.action, item.detail) = (Action::Unchanged, "finished, so it no longer follows Vault".to_owned());
             if latest > key.primary_version {
-                item.warnings.push(format!("Vault has since created v{latest}, which is not imported"));
+                let message = format!("the servers have diverged: Vault created v{latest} after `finish`");
+                return Err(Failure::new(Exit::Conflict, message));
             }
-            return Ok(Step { item, change: None, makes_exportable: false });
+            (item.action, item.detail) = (Action::Unchanged, "finished, so it no longer follows Vault".to_owned());
+            let key = key.clone();
+            let compare =
+                async move { compare_versions(&migration.client, &key, &source.read_backup(migration).await?).await };
+            return Ok(Step { item, change: Some(compare.boxed_local()), makes_exportable: false });
         }
         if key.primary_version > latest {
             let message = format!("the servers have diverged: v{} exists only here", key.primary_version);
             return Err(Failure::new(Exit::Conflict, message));
+        }
+        if key.min_version > settings.min_version || key.min_encryption_version > settings.min_encryption_version {
+            item.warnings
+                .push("its minimum version is higher here, and stays: `chancery key update` lowers it".to_owned());
         }
         let new_versions = (latest > key.primary_version).then(|| version_range(key.primary_version + 1, latest));
         let fields = source.changed_settings(key).into_iter().map(str::to_owned);

@@ -108,7 +108,7 @@ fn vault_key<'a>(context: &'a QueryContext<'_>, (ns, key): (&NamespaceName, &Key
     context.state.key(ns, key).filter(|key| key.algorithm.is_vault())
 }
 
-/// Checks the version that a request chose to encrypt with. Zero and `None` mean the primary version.
+/// Checks the version that a request chose to encrypt with. Zero means the primary version, and gives `None`.
 fn chosen_version(
     context: &QueryContext<'_>,
     key: (&NamespaceName, &KeyName),
@@ -126,8 +126,8 @@ fn chosen_version(
     Ok(Some(version))
 }
 
-/// Encrypts each item under the key's primary version, or the chosen one. Also returns a context with the state that was used, which may
-/// be newer than the caller's.
+/// Encrypts each item under the key's primary version, or the chosen one. Also returns a context with the state that was
+/// used, which may be newer than the caller's.
 async fn encrypt_items<'a>(
     context: &QueryContext<'a>,
     key_use: KeyUse<'_>,
@@ -144,7 +144,8 @@ async fn encrypt_items<'a>(
         Ok(item)
     };
     let items = items.into_iter().map(|item| item.and_then(check)).collect();
-    let (current, items) = consume_per_item(context, key_use, items, |item: &PlaintextItem| item.plaintext.len()).await?;
+    let (current, items) =
+        consume_per_item(context, key_use, items, |item: &PlaintextItem| item.plaintext.len()).await?;
     let encrypted = {
         let (mut materials, mut pseudonyms) =
             (MaterialCache::new(&current, key_use.key), ContextPseudonyms::new(&current));
@@ -359,7 +360,15 @@ async fn re_encrypt(
     };
     let plaintexts = decrypt_items(context, (ns, source), map_items(items, check).await).await?;
     let mut pseudonyms = ContextPseudonyms::new(context);
-    let to_item = |(version, (plaintext, source_data, associated_data))| {
+    let convergent = vault_key(context, (ns, source))
+        .filter(|key| key.derivation() == vault::Derivation::Convergent && (ns, source) == (&to_ns, &to_key));
+    let unchanged_version = convergent.map(|key| version.unwrap_or(key.primary));
+    let to_item = |(version, (plaintext, source_data, associated_data)): (u32, (_, AssociatedData, _))| {
+        if unchanged_version == Some(version) && !source_data.aad.is_empty() {
+            let text =
+                "removing the associated data of a convergent ciphertext would reuse its nonce: rotate the key first";
+            return Err(Refusal::new(Reason::InvalidArgument, text));
+        }
         let source_pseudonym = pseudonyms.pseudonym(source_data)?;
         Ok(PlaintextItem { plaintext, associated_data, source_version: Some(version), source_pseudonym })
     };
@@ -435,7 +444,8 @@ pub(crate) fn is_version_missing(state: &StateView, ciphertext: &[u8]) -> bool {
 
 /// Like [`is_version_missing`], for a request that may also name the key in `name`.
 fn is_named_version_missing(state: &StateView, name: &str, ciphertext: &[u8]) -> bool {
-    is_version_missing(state, ciphertext) || is_key_or_version_missing(state, name, vault::ciphertext_version(ciphertext))
+    is_version_missing(state, ciphertext)
+        || is_key_or_version_missing(state, name, vault::ciphertext_version(ciphertext))
 }
 
 /// Returns the target of a request that names its key in `name`, or else identifies it by the ciphertext.
@@ -662,7 +672,9 @@ impl Query<KmsFeature> for wire::ReEncryptRequest {
             destination_additional_authenticated_data: self.destination_additional_authenticated_data,
             ..Default::default()
         };
-        re_encrypt(context, (&ns, &source), (&self.destination_name, self.destination_version), vec![Ok(item)]).await?.into_single()
+        re_encrypt(context, (&ns, &source), (&self.destination_name, self.destination_version), vec![Ok(item)])
+            .await?
+            .into_single()
     }
 }
 

@@ -241,7 +241,9 @@ pub(crate) fn checked_context(key: &Key, context: Vec<u8>) -> Result<Option<Vec<
         (false, 0) => return Ok(None),
         (true, 1..=CONTEXT_TEXT_BYTES_MAX) => return Ok(Some(context)),
         (false, _) => "the key is not a derived key pair: omit the derivation context".to_owned(),
-        (true, _) => format!("missing 'context' for key derivation: this key needs 1 to {CONTEXT_TEXT_BYTES_MAX} bytes"),
+        (true, _) => {
+            format!("missing 'context' for key derivation: this key needs 1 to {CONTEXT_TEXT_BYTES_MAX} bytes")
+        }
     };
     Err(Refusal::new(Reason::InvalidArgument, text))
 }
@@ -292,7 +294,14 @@ async fn sign(
     let signatures = run_key_operation(&current, action, (&ns, &key), items, operation).await?;
     let (key, algorithm) = (kms::key_name(&ns, &key), kms::algorithm_to_wire(algorithm).into());
     let to_output = |(version, (input_hmac, signature, derived_public_key))| ItemOutput {
-        response: wire::SignResponse { signature, version, algorithm, key: key.clone(), signature_crc32c: None, derived_public_key },
+        response: wire::SignResponse {
+            signature,
+            version,
+            algorithm,
+            key: key.clone(),
+            signature_crc32c: None,
+            derived_public_key,
+        },
         record: audit_item(version, Some(input_hmac)),
     };
     Ok(to_batch_output(signatures.into_iter().map(|item| item.map(to_output)).collect()))
@@ -311,7 +320,12 @@ async fn verify(
         let row = find_key(&context.state, &ns, &key)?;
         let (options, derivation) = signature_options(row, item.options)?;
         let check = |public: &[u8]| {
-            options.verify(row.algorithm, public, input.as_sign_input(), &format.decode(row.algorithm, &item.signature)?)
+            options.verify(
+                row.algorithm,
+                public,
+                input.as_sign_input(),
+                &format.decode(row.algorithm, &item.signature)?,
+            )
         };
         if let Some(derivation) = derivation {
             let check = |material: &KeyMaterial| check(&derive_key_pair(material, &derivation)?.1);
@@ -352,7 +366,7 @@ async fn generate_macs(
     let (mut materials, name) = (MaterialCache::new(&current, (&ns, &key)), kms::key_name(&ns, &key));
     let operation = |(version, (message, hash)): (u32, (SecretBytes, Option<AnyHash>))| {
         let material = materials.get(version)?;
-        let mac = ::kms::generate_mac_with(&material, hash, message.expose())?;
+        let mac = ::kms::generate_mac(&material, hash, message.expose())?;
         let input_hmac = input_pseudonym(&current, material.key_id(), b"message", message.expose())?;
         let response = wire::GenerateMacResponse { mac, version, key: name.clone(), mac_crc32c: None };
         Ok(ItemOutput { response, record: audit_item(version, Some(input_hmac)) })
@@ -370,7 +384,7 @@ async fn verify_macs(
         let version = require_explicit_version(context, (&ns, &key), item.version)?;
         let message = SecretBytes::from_vec(item.message);
         let hash = hash_function(item.hash_function)?;
-        let check = |material: &KeyMaterial| ::kms::verify_mac_with(material, hash, message.expose(), &item.mac);
+        let check = |material: &KeyMaterial| ::kms::verify_mac(material, hash, message.expose(), &item.mac);
         let material = materials.get_for_input(version, |material| check(material).is_ok())?;
         check(&material)?;
         let input_hmac = input_pseudonym(context, material.key_id(), b"message", message.expose())?;
@@ -443,7 +457,8 @@ impl Query<KmsFeature> for wire::VerifyRequest {
     async fn execute(self, context: &QueryContext<'_>) -> Result<(wire::VerifyResponse, Detail), Refusal> {
         self.verify_checksums()?;
         let Self { version, message, digest, signature, signature_format, options, .. } = self;
-        let item = wire::VerifyItem { version, message, digest, signature, signature_format, options, ..Default::default() };
+        let item =
+            wire::VerifyItem { version, message, digest, signature, signature_format, options, ..Default::default() };
         verify(context, vec![Ok(item)]).await?.into_single()
     }
 }

@@ -29,7 +29,9 @@ use types::approvals::{ApprovalKind, change_bytes};
 use types::limits::VAULT_IMPORT_BYTES_MAX;
 use types::{Action, KeyId, KeyName, NamespaceName, Principal, Reason, Refusal, RequestId, Revision};
 
-use super::{added_version_response, check_key_etag, find_key, into_pre_active, key_settings, prepared_material, target};
+use super::{
+    added_version_response, check_key_etag, find_key, into_pre_active, key_settings, prepared_material, target,
+};
 use crate::handlers::crypto::key_material::{material_in, require_version, usable_version_in};
 use crate::handlers::crypto::key_usage::reauthorize;
 use crate::handlers::crypto::signing::{check_version_exists, is_key_or_version_missing, run_key_operation};
@@ -161,10 +163,7 @@ fn invalid(message: &str) -> Refusal {
     Refusal::new(Reason::InvalidArgument, message)
 }
 
-fn import_to_prepared(
-    unsealed: &UnsealedNode,
-    material: Result<Prepared, Refusal>,
-) -> Result<Prepared, ExecuteError> {
+fn import_to_prepared(unsealed: &UnsealedNode, material: Result<Prepared, Refusal>) -> Result<Prepared, ExecuteError> {
     match material {
         Err(refusal) if refusal.reason == Reason::NoQuorum && !unsealed.is_leader() => Err(ExecuteError::NotLeader),
         material => material.map_err(ExecuteError::Refused),
@@ -194,7 +193,9 @@ async fn unwrap_imported(
         let task = tokio::task::spawn_blocking(move || {
             let _permit = permit;
             Ok(match format {
-                Some(format) => Prepared::new(Arc::new(::kms::unwrap_import(&wrapping_material, &wrapped, algorithm, format)?)),
+                Some(format) => {
+                    Prepared::new(Arc::new(::kms::unwrap_import(&wrapping_material, &wrapped, algorithm, format)?))
+                }
                 None => Prepared::new(unwrap_versions(&wrapping_material, &wrapped, algorithm)?),
             })
         });
@@ -215,7 +216,8 @@ fn wrap_versions(
     let row = context.state.namespace(namespace).ok_or_else(|| Refusal::not_found("namespace", namespace))?;
     let wrap = |version: &CheckedVersion| {
         let binding = MaterialWrapContext { namespace, key_id, version: version.number, algorithm };
-        let material = context.keyring.wrap_material(namespace_kek(context.state, row), binding, Some(&version.material()?))?;
+        let material =
+            context.keyring.wrap_material(namespace_kek(context.state, row), binding, Some(&version.material()?))?;
         Ok(ImportedMaterial { number: version.number, active_since: version.created, material })
     };
     versions.iter().map(wrap).collect()
@@ -223,7 +225,8 @@ fn wrap_versions(
 
 /// Returns the cost of unwrapping `material`, and of checking as many RSA keys as fit in it.
 fn import_cost(material: Option<&wire::WrappedKey>) -> Cost {
-    let bytes = material.filter(|key| key.format() == wire::KeyFormat::VaultVersions).map_or(0, |key| key.wrapped_key.len());
+    let bytes =
+        material.filter(|key| key.format() == wire::KeyFormat::VaultVersions).map_or(0, |key| key.wrapped_key.len());
     Cost { rsa_operations: 1 + bytes.min(VAULT_IMPORT_BYTES_MAX) as u64 / 2_500, ..Cost::default() }
 }
 

@@ -161,7 +161,10 @@ impl Mutation<KmsFeature> for wire::UpdateKeyRequest {
         let is_paused = change.rotation_paused.unwrap_or(key.is_some_and(::kms::Key::is_rotation_paused));
         Settings {
             labels: change.labels.or_else(|| key.map(|key| key.labels.clone())),
-            rotation_period: change.rotation_period.unwrap_or_else(|| Some(key?.rotation.as_ref()?.period)).filter(|_| !is_paused),
+            rotation_period: change
+                .rotation_period
+                .unwrap_or_else(|| Some(key?.rotation.as_ref()?.period))
+                .filter(|_| !is_paused),
             exportable: key.is_some_and(|key| key.exportable),
             ..Settings::default()
         }
@@ -402,8 +405,13 @@ impl Query<KmsFeature> for wire::GetPublicKeyRequest {
             }
             None => row.public.clone(),
         };
-        let public =
-            kms::public_key(kms::effective_version_state(&context.state, &ns, row), name, key.algorithm, number, public)?;
+        let public = kms::public_key(
+            kms::effective_version_state(&context.state, &ns, row),
+            name,
+            key.algorithm,
+            number,
+            public,
+        )?;
         Ok((public, Detail::new().count("version", u64::from(number))))
     }
 }

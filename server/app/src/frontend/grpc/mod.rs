@@ -81,6 +81,11 @@ enum MethodKind {
 }
 
 impl Router {
+    /// Creates a router without gRPC methods.
+    pub(super) fn empty() -> Self {
+        Self { methods: HashMap::new(), fallback: None, budget: MemoryBudget::default(), recognize: Box::new(|_| None) }
+    }
+
     /// Creates a router for every operation of the registry.
     ///
     /// # Errors

@@ -380,6 +380,14 @@ impl Cluster {
         (address, ca::spki_hash(&self.identity_key(index).spki_der()))
     }
 
+    /// Like [`Self::channel`], for the port of the Vault-compatible API.
+    pub(crate) fn vault_channel(&self, index: usize) -> Channel {
+        let address = Address::parse(&format!("127.0.0.1:{}", self.nodes[index].ports[4])).expect("parse address");
+        let verifier = PinnedServerVerifier::new(PinSet::new([self.api_endpoint(index).1]));
+        let tls = tls::client_config(&self.operator, verifier).expect("build TLS config");
+        tls::channel(Connector::new(address, Arc::new(tls))).expect("build channel")
+    }
+
     /// Returns the URL of `path` on a node's web port.
     pub(crate) fn web_url(&self, index: usize, path: &str) -> String {
         format!("https://localhost:{}{path}", self.nodes[index].ports[3])

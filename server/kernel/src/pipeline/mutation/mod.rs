@@ -31,7 +31,7 @@ pub struct MutationContext<'a> {
     pub caller: &'a Caller,
     /// The ID that is the same in every retry of the request.
     pub request_id: RequestId,
-    /// The result of [`Mutation::prepare`]. Empty for most requests.
+    /// The result of [`Mutation::prepare`]. Empty for most requests, and for the response to a retry or a dry run.
     pub prepared: Prepared,
 }
 

@@ -18,7 +18,7 @@ use crate::store::State;
 /// Why a recovery does not rotate a key.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ManualRotation {
-    /// Values that were masked with different versions do not match.
+    /// Values that were masked, or encrypted convergently, with different versions do not match.
     Masking,
     /// Its material comes from outside the cluster.
     Imported,
@@ -47,7 +47,7 @@ impl State {
     #[must_use]
     pub fn manual_rotation_reason(&self, key: &Key) -> Option<ManualRotation> {
         let primary = self.key_version(&key.id, key.primary)?;
-        if key.masking.is_some() {
+        if key.masking.is_some() || key.derivation() == kms::vault::Derivation::Convergent {
             Some(ManualRotation::Masking)
         } else if key.rotation.is_some() || !key.usage.rotate_after.is_unlimited() {
             None
@@ -115,6 +115,9 @@ pub(crate) fn check_not_exposed(state: &State, command: &Command) -> Result<(), 
             | KeyCommand::AddVersion { material, .. }
             | KeyCommand::AddPreActiveVersion { material, .. },
         ) => state.is_exposed(&material.wrapped),
+        Command::Key(KeyCommand::Import { versions, .. } | KeyCommand::ImportVersions { versions, .. }) => {
+            versions.iter().any(|version| state.is_exposed(&version.material.wrapped))
+        }
         Command::Subject(SubjectCommand::Create { keys, .. } | SubjectCommand::CreateOnFirstUse { keys, .. }) => {
             keys.iter().any(|(_, key)| state.is_exposed(&key.wrapped))
         }

@@ -10,7 +10,7 @@ use types::{AliasName, KeyId, KeyName, NamespaceName, NodeId, Reason, Refusal, R
 
 use super::activity::check_not_in_use;
 use super::erasure::{ErasureStatus, begin_receipt};
-use super::lifecycle::{at, find_key, find_version, min_periods};
+use super::lifecycle::{at, find_key, find_version, min_periods, set_enabled};
 use crate::areas::access::roles;
 use crate::areas::checks;
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
@@ -234,6 +234,23 @@ pub(crate) fn destroy(
     Ok(Reply::Done)
 }
 
+/// Like [`destroy`] with `force`, for a whole key that may still be enabled.
+pub(crate) fn disable_and_destroy(
+    ctx: &mut ApplyContext<'_>,
+    namespace: &NamespaceName,
+    name: &KeyName,
+) -> HandlerResult {
+    let key = find_key(ctx, namespace, name)?;
+    if key.is_protected() {
+        return Err(kms::destruction::deletion_protected());
+    }
+    check_versions(ctx, name, &Key { enabled: false, ..key.clone() })?;
+    if key.destroyed.is_none() {
+        set_enabled(ctx, namespace, name, None, false)?;
+    }
+    destroy(ctx, (namespace, name, None), false, true)
+}
+
 /// Executes a scheduled destruction that the leader found due, or removes an old tombstone. A clock jump, deletion
 /// protection or a restore quarantine blocks the destruction.
 pub(crate) fn execute_due(
@@ -302,7 +319,15 @@ pub(crate) fn restore(
     let (mut key, at) = (find_key(ctx, namespace, name)?, at(ctx));
     ctx.state.check_not_closed(namespace)?;
     match version {
-        None => key.restore(at)?,
+        None => {
+            key.restore(at)?;
+            // Another key may have taken the name in the meantime.
+            if let Some(vault) = &mut key.vault
+                && let Some(lost) = vault.name.take_if(|name| ctx.state.key_by_vault_name(name).is_some())
+            {
+                ctx.audit_text_change("vault_name", &lost.path, "");
+            }
+        }
         Some(number) => {
             let mut row = find_version(ctx, &key, number)?;
             row.restore(number, at)?;

@@ -4,14 +4,14 @@ use kms::key::ChangeStamp;
 use kms::{
     Algorithm, Key, KeyChange, KeySettings, KeyVersion, MinPeriods, Origin, RotationCause, UsagePolicy, WrappedMaterial,
 };
-use types::limits::{DESTROYED_KEY_RETENTION, KEY_RECORDS_MAX, KEYS_MAX, VERSIONS_MAX};
+use types::limits::{DESTROYED_KEY_RETENTION, KEY_RECORDS_MAX, KEYS_MAX, VAULT_IMPORT_VERSIONS_MAX, VERSIONS_MAX};
 use types::{KeyId, KeyName, NamespaceName, Reason, Refusal};
 
 use super::activity::check_not_in_use;
 use crate::areas::checks;
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
 use crate::areas::values::Values;
-use crate::model::{Reply, RevokedItem, VERSION_JOURNAL_INTERVAL};
+use crate::model::{ImportedMaterial, Reply, RevokedItem, VERSION_JOURNAL_INTERVAL};
 use crate::store::indexes::memory::key_bytes;
 
 /// Parameters of a new key.
@@ -35,7 +35,90 @@ pub(crate) fn create(
     name: &KeyName,
     new: NewKey<'_>,
 ) -> HandlerResult {
-    let NewKey { id, algorithm, settings, material } = new;
+    let (key, version) = new_key(ctx, namespace, name, &new)?;
+    let number = key.primary;
+    ctx.audit_changes(&Values::new(), &values(&key));
+    write(ctx, namespace, name, key, Some((number, version)));
+    ctx.audit_count("version", u64::from(number));
+    ctx.audit_text("algorithm", new.algorithm.as_str());
+    audit_origin(ctx, new.material.origin);
+    Ok(Reply::Version(number))
+}
+
+/// Creates a key with numbered versions. `new` has the material of the first.
+pub(crate) fn import(
+    ctx: &mut ApplyContext<'_>,
+    namespace: &NamespaceName,
+    name: &KeyName,
+    new: NewKey<'_>,
+    versions: &[ImportedMaterial],
+) -> HandlerResult {
+    let (mut key, _) = new_key(ctx, namespace, name, &new)?;
+    key.discard_first_version();
+    let settings = values(&key);
+    let reply = add_imported(ctx, namespace, name, key, versions)?;
+    ctx.audit_changes(&Values::new(), &settings);
+    ctx.audit_text("algorithm", new.algorithm.as_str());
+    Ok(reply)
+}
+
+pub(crate) fn import_versions(
+    ctx: &mut ApplyContext<'_>,
+    namespace: &NamespaceName,
+    name: &KeyName,
+    versions: &[ImportedMaterial],
+) -> HandlerResult {
+    let key = find_key(ctx, namespace, name)?;
+    ctx.state.check_usable(namespace)?;
+    check_origin(ctx, name, &key, first_material(versions)?)?;
+    add_imported(ctx, namespace, name, key, versions)
+}
+
+/// Returns the material of the first imported version, after checking their number.
+pub(crate) fn first_material(versions: &[ImportedMaterial]) -> Result<&WrappedMaterial, Refusal> {
+    match versions.first().filter(|_| versions.len() <= VAULT_IMPORT_VERSIONS_MAX) {
+        Some(first) => Ok(&first.material),
+        None => refuse(Reason::InvalidArgument, format!("an import needs 1 to {VAULT_IMPORT_VERSIONS_MAX} versions")),
+    }
+}
+
+/// Adds all versions or none. The last import that is accepted can exceed the quota on versions.
+fn add_imported(
+    ctx: &mut ApplyContext<'_>,
+    namespace: &NamespaceName,
+    name: &KeyName,
+    mut key: Key,
+    versions: &[ImportedMaterial],
+) -> HandlerResult {
+    checks::version_capacity(ctx.state, RotationCause::Operator, VERSIONS_MAX)?;
+    checks::quota(ctx.state, namespace, checks::Quota::Versions)?;
+    let (id, before, mut rows) = (key.id, key.last_version, Vec::new());
+    let mut newest = ctx.state.all_versions(&id).next_back().map_or(0, |(number, _)| number);
+    for ImportedMaterial { number, active_since, material } in versions {
+        checks::material(key.algorithm, material)?;
+        rows.push((*number, key.import_version((*number, newest), *active_since, material.clone(), at(ctx))?));
+        newest = *number;
+    }
+    let last = key.last_version;
+    if last / VERSION_JOURNAL_INTERVAL > before / VERSION_JOURNAL_INTERVAL {
+        ctx.add_to_journal(RevokedItem::VersionReached { key: id, last });
+    }
+    rows.into_iter().for_each(|(number, row)| ctx.state.put_version((id, number), row));
+    write(ctx, namespace, name, key, None);
+    ctx.audit_count("version", u64::from(newest));
+    ctx.audit_count("versions", versions.len() as u64);
+    audit_origin(ctx, first_material(versions)?.origin);
+    Ok(Reply::Version(newest))
+}
+
+/// Checks that a key can be created, and returns its row and that of version 1.
+fn new_key(
+    ctx: &ApplyContext<'_>,
+    namespace: &NamespaceName,
+    name: &KeyName,
+    new: &NewKey<'_>,
+) -> Result<(Key, KeyVersion), Refusal> {
+    let &NewKey { id, algorithm, settings, material } = new;
     let min_periods = min_periods(ctx, namespace)?;
     ctx.state.check_not_closed(namespace)?;
     if let Some(at) = ctx.state.key(namespace, name).and_then(|key| key.destroyed) {
@@ -56,14 +139,10 @@ pub(crate) fn create(
     let used = usize::try_from(ctx.state.key_and_entry_counts(namespace).0).unwrap_or(usize::MAX);
     checks::fair_share(ctx.state, "keys", used, KEY_RECORDS_MAX.saturating_sub(ctx.state.key_table().len()))?;
     checks::material(algorithm, material)?;
-    let (key, version) = Key::create(id, algorithm, settings.clone(), min_periods, material.clone(), at(ctx))?;
-    let number = key.primary;
-    ctx.audit_changes(&Values::new(), &values(&key));
-    write(ctx, namespace, name, key, Some((number, version)));
-    ctx.audit_count("version", u64::from(number));
-    ctx.audit_text("algorithm", algorithm.as_str());
-    audit_origin(ctx, material.origin);
-    Ok(Reply::Version(number))
+    if let Some(vault_name) = settings.vault.as_ref().and_then(|vault| vault.name.as_ref()) {
+        ctx.state.check_new_vault_name((namespace, name), vault_name)?;
+    }
+    Key::create(id, algorithm, settings.clone(), min_periods, material.clone(), at(ctx))
 }
 
 pub(crate) fn update(
@@ -79,6 +158,11 @@ pub(crate) fn update(
     let usage = ctx.state.usage(&key.id, key.primary).copied();
     let level = key.usage_level(usage.as_ref());
     let (old_values, old_labels, old_bytes) = (values(&key), key.labels.clone(), key_bytes(&key));
+    if let Some(Some(vault_name)) = &change.vault_name
+        && key.vault_name() != Some(vault_name)
+    {
+        ctx.state.check_new_vault_name((namespace, name), vault_name)?;
+    }
     key.update(change.clone(), min_periods, &primary, ctx.revision)?;
     if key_bytes(&key) > old_bytes {
         ctx.state.check_memory(namespace)?;
@@ -154,12 +238,12 @@ pub(crate) fn add_pre_active(
     Ok(Reply::Version(number))
 }
 
-/// Refuses imported material for a key that the cluster generated. A key's origin is that of version 1, whose row is
-/// kept even after that version is destroyed.
+/// Refuses imported material for a key that the cluster generated. A key's origin is that of its first version, whose
+/// row is kept even after that version is destroyed.
 fn check_origin(ctx: &ApplyContext<'_>, name: &KeyName, key: &Key, material: &WrappedMaterial) -> Result<(), Refusal> {
     let is_imported = |origin: Origin| matches!(origin, Origin::Imported { .. });
-    if !is_imported(material.origin) || ctx.state.key_version(&key.id, 1).is_some_and(|first| is_imported(first.origin))
-    {
+    let first = ctx.state.all_versions(&key.id).next();
+    if !is_imported(material.origin) || first.is_some_and(|(_, first)| is_imported(first.origin)) {
         return Ok(());
     }
     let message = format!(
@@ -299,5 +383,9 @@ fn values(key: &Key) -> Values {
         )
         .count("reveal_first", masking.map(|masking| u64::from(masking.reveal_first)))
         .count("reveal_last", masking.map(|masking| u64::from(masking.reveal_last)))
+        .text("vault_name", key.vault_name().map_or("", |name| name.path.as_str()))
+        .text("derivation", key.derivation().as_str())
+        .count("min_encryption_version", key.vault.as_ref().map(|vault| u64::from(vault.min_encryption_version)))
+        .list("rotation_paused", key.is_rotation_paused().then_some("on"))
         .labels(&key.labels)
 }

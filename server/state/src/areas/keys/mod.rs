@@ -27,6 +27,22 @@ pub(crate) fn describe(command: &KeyCommand) -> Description<'_> {
             let (action, approval) = by_origin(material, Action::CreateKey, Action::ImportKey);
             Description::new(action, target(namespace, name, None), Actor::Caller, approval, Impact::GROWS)
         }
+        KeyCommand::Import { namespace, name, .. } | KeyCommand::ImportVersions { namespace, name, .. } => {
+            let is_new = matches!(command, KeyCommand::Import { .. });
+            let action = if is_new { Action::ImportKey } else { Action::ImportKeyVersion };
+            let approval = Approval::Always(ApprovalKind::Import);
+            Description::new(action, target(namespace, name, None), Actor::Caller, approval, Impact::GROWS)
+        }
+        KeyCommand::DisableAndDestroy { namespace, name } => {
+            let approval = Approval::Always(ApprovalKind::Destroy);
+            Description::new(
+                Action::DestroyKey,
+                target(namespace, name, None),
+                Actor::Caller,
+                approval,
+                Impact::REVOKES,
+            )
+        }
         KeyCommand::Update { namespace, name, change } => {
             let revokes_access = change.may_restrict_use();
             // Changing deletion protection does not count as growing the state, so that it works on a full disk.
@@ -81,6 +97,20 @@ pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &KeyCommand) -> Handler
         KeyCommand::Create { namespace, name, id, algorithm, settings, material } => {
             lifecycle::create(ctx, namespace, name, NewKey { id: *id, algorithm: *algorithm, settings, material })
         }
+        KeyCommand::Import { namespace, name, id, algorithm, settings, versions } => {
+            let material = lifecycle::first_material(versions)?;
+            lifecycle::import(
+                ctx,
+                namespace,
+                name,
+                NewKey { id: *id, algorithm: *algorithm, settings, material },
+                versions,
+            )
+        }
+        KeyCommand::ImportVersions { namespace, name, versions } => {
+            lifecycle::import_versions(ctx, namespace, name, versions)
+        }
+        KeyCommand::DisableAndDestroy { namespace, name } => destruction::disable_and_destroy(ctx, namespace, name),
         KeyCommand::Update { namespace, name, change } => lifecycle::update(ctx, namespace, name, change),
         KeyCommand::AddVersion { namespace, name, expected_last_version, cause, material } => {
             let version = NewVersion { expected_last_version: *expected_last_version, cause: *cause, material };

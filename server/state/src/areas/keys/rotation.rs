@@ -129,6 +129,7 @@ impl State {
             key.check_usable().and_then(|()| key.next_version().map(drop)).and_then(|()| self.check_usable(namespace));
         match allowed.and_then(|()| self.check_rotation_memory(namespace)) {
             Err(refusal) => Some(refusal.message),
+            Ok(()) if key.is_rotation_paused() => Some("rotation is paused until `chancery migrate vault finish`".to_owned()),
             Ok(()) if cause == RotationCause::Schedule && self.pending_clock_jump().is_some() => Some(
                 "cluster time jumped forward: scheduled rotations are paused until most nodes' clocks have agreed for a while"
                     .to_owned(),

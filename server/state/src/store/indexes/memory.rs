@@ -47,9 +47,11 @@ pub(crate) fn key_bytes(key: &kms::Key) -> u64 {
         None if key.algorithm.is_slow_to_use() => 3_072,
         None => 384,
     };
-    let versions = (key.version_count as usize).saturating_mul(VERSION_BYTES.saturating_add(material));
+    let versions = (key.version_count as usize)
+        .saturating_mul(VERSION_BYTES.saturating_add(material).saturating_add(key.algorithm.hmac_key_bytes()));
     let masking = key.masking.as_ref().map_or(0, |settings| encode(settings).len().saturating_mul(4));
-    sum([KEY_BYTES, versions, masking, labels_bytes(&key.labels)])
+    let vault = key.vault_name().map_or(0, |name| name.path.len().saturating_add(ITEM_BYTES).saturating_mul(2));
+    sum([KEY_BYTES, versions, masking, vault, labels_bytes(&key.labels)])
 }
 
 /// Returns the size of a registration entry.

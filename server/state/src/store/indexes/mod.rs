@@ -1,6 +1,7 @@
 //! Secondary indexes derived from the tables. They are never stored or hashed. The snapshot reader rebuilds them by
 //! writing rows through the same functions as `apply`.
 
+mod access_tokens;
 pub(crate) mod certificates;
 mod dns_suffixes;
 pub(super) mod edit;
@@ -16,10 +17,11 @@ use ca::Parent;
 use imbl::{OrdMap, OrdSet};
 use kms::{ScheduledDestruction, UsageLevel, VersionUsage};
 use types::{
-    AcmeOrderId, AgentName, AttestorName, Binding, EntryName, GroupName, KeyId, KeyName, Member, Millis, NamespaceName,
-    PathPrefixes, Principal, RequestId, Revision, Role, Scope, SpkiHash, Time, TokenId,
+    AcmeOrderId, AgentName, AttestorName, Binding, EntryName, GroupName, KeyId, KeyName, LoginRoleName, Member, Millis,
+    NamespaceName, PathPrefixes, Principal, RequestId, Revision, Role, Scope, SpkiHash, Time, TokenId,
 };
 
+use self::access_tokens::AccessTokenIndex;
 use self::certificates::CertificateIndex;
 use self::dns_suffixes::SuffixIndex;
 use self::edit::{decrement, edit_set, increment, set_item};
@@ -57,6 +59,8 @@ indexes! {
     spkis: OrdMap<SpkiHash, Principal>,
     /// The namespace and name for each key ID.
     key_ids: OrdMap<KeyId, (NamespaceName, KeyName)>,
+    /// The key that has each name in a mount, unless it is destroyed or scheduled for destruction.
+    vault_names: OrdMap<kms::vault::VaultName, KeyId>,
     /// Enabled keys with a rotation schedule, ordered by due time. They are grouped by namespace so that closed
     /// namespaces can be skipped.
     rotations: OrdMap<NamespaceName, OrdSet<(Time, KeyName)>>,
@@ -101,6 +105,10 @@ indexes! {
     findings: FindingIndex,
     /// Join tokens, ordered by expiry.
     token_expiries: OrdSet<(Time, TokenId)>,
+    /// Logins and access tokens.
+    access_tokens: AccessTokenIndex,
+    /// Login roles, by the auth path and the role that a login names.
+    login_role_selectors: OrdMap<(String, String), LoginRoleName>,
     /// Registration entries by parent. Each parent has its own map, so that an agent's stream compares only its entries.
     entries_by_parent: OrdMap<Parent, ParentEntries>,
     /// The sum of [`ca::EntrySpec::delivered_bytes`] for each parent and namespace.
@@ -124,7 +132,7 @@ indexes! {
     /// Number of entries with each SVID TTL.
     svid_ttls: OrdMap<Millis, u64>,
     /// Idempotency records by principal.
-    request_shares: RequestShares,
+    request_shares: RequestShares<RequestId>,
     /// Request ID horizons, lowest first.
     horizons: OrdSet<(RequestId, Principal)>,
     /// The active responses of each subject, with users in lowercase.
@@ -184,6 +192,11 @@ impl Indexes {
             for _ in self.later_versions.range((new.id, 0_u32)..=(new.id, u32::MAX)) {
                 increment(&mut self.version_counts, namespace);
             }
+        }
+        let (old_name, new_name) = (old.and_then(kms::Key::active_vault_name), new.active_vault_name());
+        if old_name != new_name {
+            old_name.map(|name| self.vault_names.remove(name));
+            new_name.map(|name| self.vault_names.insert(name.clone(), new.id));
         }
         let (was_due, is_due) = (old.and_then(kms::Key::next_rotation_time), new.next_rotation_time());
         if was_due != is_due {

@@ -21,7 +21,7 @@ use crate::support::{Cluster, ClusterSpec, Node, SecretScanner, wait_until};
 /// searched in [`crate::secret_leaks`].
 const LOG_LEVEL: &str = "warn,server=trace,kernel=trace,config=trace,audit_store=trace,kms_service=trace,\
     ca_service=trace,access_service=trace,audit_service=trace,security_service=trace,cluster_service=trace,\
-    daemon=trace,raft=trace,cli=trace,raft_log=warn";
+    vault_api=trace,daemon=trace,raft=trace,cli=trace,raft_log=warn";
 const PASSPHRASE: &str = "passphrase of lives 3c71a90e";
 const MESSAGE: &[u8] = b"a message of lives 8d24f6b5";
 

@@ -1,0 +1,53 @@
+//! The Vault-compatible API (`docs/reference/vault-api.md`).
+//!
+//! It decodes Vault's HTTP protocol, calls native operations, and encodes their responses. It has no authorization or
+//! audit of its own, so roles, policies, limits and detection apply unchanged. It reads the replicated state only to
+//! resolve names, and to complete a response that a native call has authorized.
+//!
+//! - `router` reads a request into a `Call`, and passes it to `sys`, `auth`, `transit` or `pki`.
+//! - `fields` reads the loosely typed parameters, and `reply` writes responses and errors.
+//! - `mounts` is `MountService`, which maps paths to namespaces.
+
+mod auth;
+mod call;
+mod fields;
+mod mounts;
+mod pki;
+mod reply;
+mod router;
+mod sys;
+mod transit;
+
+use std::sync::Arc;
+
+use kernel::Feature;
+use kernel::common::locals::Locals;
+use kernel::node::Node;
+use kernel::node::unsealed::UnsealedNode;
+use kernel::pipeline::operation::{Operation, mutation, query};
+use prometheus_client::registry::Registry;
+use proto::compat::v1 as wire;
+
+pub use self::pki::ReadCrl;
+pub use self::router::{FindOperation, router};
+
+/// The mounts of the Vault-compatible API.
+#[derive(Debug)]
+pub struct VaultFeature;
+
+static OPERATIONS: &[Operation] = &[
+    mutation::<_, wire::CreateMountRequest>().http("POST /v1/mounts"),
+    query::<_, wire::ListMountsRequest>().http("GET /v1/mounts"),
+    mutation::<_, wire::UpdateMountRequest>().http("POST /v1/mounts:update"),
+    mutation::<_, wire::DeleteMountRequest>().http("POST /v1/mounts:delete"),
+];
+
+impl Feature for VaultFeature {
+    fn operations(&self) -> &'static [Operation] {
+        OPERATIONS
+    }
+
+    fn register_metrics(&self, _locals: &Locals, _registry: &mut Registry) {}
+
+    fn spawn_controllers(&self, _node: &Arc<Node>, _unsealed: &Arc<UnsealedNode>) {}
+}

@@ -1,5 +1,6 @@
 //! One request to the Vault-compatible API, and the native calls that it makes.
 
+use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -9,13 +10,19 @@ use kernel::node::Node;
 use kernel::node::unsealed::StateView;
 use kernel::pipeline::authn::Credentials;
 use kernel::pipeline::context::RequestContext;
+use kernel::pipeline::operation::Operation;
 use prost::Message;
 use proto::cluster::v1::{WhoAmIRequest, WhoAmIResponse};
-use types::{Action, Reason, Refusal};
+use types::{Action, CertificateIssuerName, Reason, Refusal};
 
 use crate::fields::Fields;
-use crate::pki::ReadCrl;
-use crate::router::FindOperation;
+
+/// Returns the native operation with the name `Service.Method`.
+pub type FindOperation = fn(&str) -> Option<&'static Operation>;
+
+/// Returns the CRL of one version of an issuer, as PEM if the last argument is true, and otherwise as DER.
+pub type ReadCrl =
+    fn(Arc<Node>, CertificateIssuerName, u32, bool) -> Pin<Box<dyn Future<Output = Result<Vec<u8>, Refusal>> + Send>>;
 
 /// What a request does. Vault treats PUT and POST alike.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -26,7 +26,7 @@ impl Fields {
     /// Returns about how many bytes of memory a request body takes once it is parsed. The caller is not authorized yet,
     /// and a small value takes a hundred times its encoding, so this fails if there are more than a full batch needs.
     pub(crate) fn parsed_size(body: &[u8]) -> Result<usize, Error> {
-        let values = body.iter().filter(|byte| matches!(byte, b',' | b'[' | b'{')).count();
+        let values = body.iter().filter(|byte| matches!(byte, b',' | b'[' | b'{' | b'&')).count();
         if values > VALUES_MAX {
             return Err(Error::invalid(format!("the JSON body has more than {VALUES_MAX} values: split the request")));
         }
@@ -104,7 +104,7 @@ impl Fields {
         let parse = |text: String| {
             let duration = match text.parse() {
                 Ok(seconds) => std::time::Duration::try_from_secs_f64(seconds).ok(),
-                Err(_) => humantime::parse_duration(&text).ok(),
+                Err(_) => text.parse().ok().map(Millis::to_std),
             };
             let millis = duration.and_then(|duration| duration.as_secs().checked_mul(1_000));
             millis.map(Millis).ok_or_else(|| wrong_type(name, "a duration such as 3600 or `24h`"))

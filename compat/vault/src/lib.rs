@@ -28,8 +28,8 @@ use kernel::pipeline::operation::{Operation, mutation, query};
 use prometheus_client::registry::Registry;
 use proto::compat::v1 as wire;
 
-pub use self::pki::ReadCrl;
-pub use self::router::{FindOperation, router};
+pub use self::call::{FindOperation, ReadCrl};
+pub use self::router::router;
 
 /// The mounts of the Vault-compatible API.
 #[derive(Debug)]

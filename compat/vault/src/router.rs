@@ -9,21 +9,19 @@ use axum::response::{IntoResponse as _, Response};
 use http::header::{CACHE_CONTROL, CONTENT_TYPE, RETRY_AFTER, X_CONTENT_TYPE_OPTIONS};
 use http::request::Parts;
 use http::{HeaderValue, StatusCode};
-use kernel::http::{ApiConnection, HttpApi};
-use kernel::pipeline::operation::Operation;
+use kernel::http::{ApiConnection, HttpApi, has_media_type, is_from_web_page};
+use kernel::pipeline::authn::Credentials;
 use percent_encoding::percent_decode_str;
 use state::rows::MountKind;
 use types::limits::REQUEST_TIMEOUT;
 use types::{Action, FrontEnd};
 
-use crate::call::{Call, Method, token_context};
+use crate::call::{Call, FindOperation, Method, ReadCrl, token_context};
 use crate::fields::Fields;
-use crate::pki::ReadCrl;
 use crate::reply::{Encoded, Error, Reply};
 use crate::{auth, pki, sys, transit};
 
-/// Returns the native operation with the name `Service.Method`.
-pub type FindOperation = fn(&str) -> Option<&'static Operation>;
+const FORM: &str = "application/x-www-form-urlencoded";
 
 /// Returns the routes of the Vault listener.
 pub fn router(http: HttpApi, find_operation: FindOperation, read_crl: ReadCrl) -> Router {
@@ -55,7 +53,11 @@ impl VaultApi {
     async fn handle(&self, request: Request) -> Result<Encoded, Error> {
         let (head, body) = request.into_parts();
         let HttpApi { node, budget } = &self.http;
-        let connection = ApiConnection::credentials(&head.extensions, FrontEnd::Vault);
+        let mut connection = ApiConnection::credentials(&head.extensions, FrontEnd::Vault);
+        if is_from_web_page(&head.headers) {
+            // A browser presents its client certificate for any page.
+            connection = Credentials { source: connection.source, ..Credentials::anonymous(FrontEnd::Vault) };
+        }
         let context = token_context(&connection, &head.headers);
         let credentials = context.credentials.clone();
         let (source, recognize) = (credentials.source, || credentials.recognize(node));
@@ -106,10 +108,18 @@ fn method_and_fields(head: &Parts, body: &[u8]) -> Result<(Method, Fields), Erro
         return Err(Error::invalid("response wrapping is not supported: send the request without a wrap TTL"));
     }
     let method = match head.method.as_str() {
+        // curl labels JSON as a form too.
+        "POST" | "PUT" if has_media_type(&head.headers, FORM) && is_form(body) => {
+            return Ok((Method::Write, Fields::from_query(&String::from_utf8_lossy(body))));
+        }
         "POST" | "PUT" => return Ok((Method::Write, Fields::from_body(body)?)),
         "GET" | "HEAD" => Method::Read,
         "LIST" => Method::List,
         "DELETE" => Method::Delete,
+        "PATCH" => {
+            let message = "unsupported operation: PATCH is not supported, so write all fields with POST";
+            return Err(Error::new(StatusCode::METHOD_NOT_ALLOWED, message));
+        }
         _ => return Err(Error::unsupported_method()),
     };
     let mut fields = Fields::from_query(head.uri.query().unwrap_or_default());
@@ -117,13 +127,16 @@ fn method_and_fields(head: &Parts, body: &[u8]) -> Result<(Method, Fields), Erro
     Ok((if is_list { Method::List } else { method }, fields))
 }
 
+fn is_form(body: &[u8]) -> bool {
+    body.contains(&b'=') && !matches!(body.trim_ascii_start().first(), Some(b'{' | b'['))
+}
+
 async fn route(call: &mut Call<'_>, path: &str) -> Result<Reply, Error> {
     let segments: Vec<&str> = path.split('/').collect();
     // No mount has these segments, so a path that has one before any mount is in the Vault namespace before it.
     let system = segments.iter().position(|segment| matches!(*segment, "sys" | "auth"));
     let system = system.map(|position| segments.split_at(position));
-    let has_mount = |call: &Call<'_>| call.state().is_ok_and(|state| state.mount_of(path).is_some());
-    let system = system.filter(|_| !has_mount(call));
+    // The routes that need no token must not depend on which mounts exist.
     if let Some((_, ["sys", name])) = system
         && let Some(reply) = sys::status(call, name)
     {
@@ -131,9 +144,15 @@ async fn route(call: &mut Call<'_>, path: &str) -> Result<Reply, Error> {
     }
     // An earlier build could not read the audit records of this front end.
     call.node.accept_request(Action::ListMounts)?;
-    let result = match system {
+    if let Some((namespace, ["auth", rest @ ..])) = system
+        && rest.contains(&"login")
+    {
+        return Box::pin(auth::handle(call, &namespace.join("/"), rest)).await;
+    }
+    let has_mount = |call: &Call<'_>| call.state().is_ok_and(|state| state.mount_of(path).is_some());
+    let result = match system.filter(|_| !has_mount(call)) {
         Some((namespace, ["sys", rest @ ..])) => Box::pin(sys::handle(call, &namespace.join("/"), rest)).await,
-        Some((namespace, [_, rest @ ..])) => return Box::pin(auth::handle(call, &namespace.join("/"), rest)).await,
+        Some((namespace, [_, rest @ ..])) => Box::pin(auth::handle(call, &namespace.join("/"), rest)).await,
         _ => route_to_mount(call, path).await,
     };
     // Only a known caller may learn what is wrong, or that the mount exists. This also limits and audits the attempt.

@@ -96,7 +96,7 @@ def _key_size(d):
 
 
 def _certificates(d):
-    if "1m" in d.sent("ttl") and _refuses(d, "5m") or _refuses(d, "cannot issue `localhost`"):
+    if _refuses(d, "cannot issue `localhost`"):
         return True
     if "/sign/" in d.path and _refuses(d, "invalid DNS name `(192.0.2`|bad name)"):
         return True

@@ -26,6 +26,7 @@ from harness.vault_differential import HASHES, SALTED, Comparison, keep_length, 
 REFERENCE = tools.REPOSITORY / "docs/reference/vault-api.md"
 DOMAIN = "apps.example.org"
 WEB_ROLE = {"allowed_domains": DOMAIN, "allow_subdomains": True, "max_ttl": "72h", "key_type": "ec"}
+FORM = "application/x-www-form-urlencoded"
 TEXT = b64("4111 1111 1111 1111")
 
 # Set by `setUpModule`. `nodes` are the nodes' Vault listeners, and `admin` is a load balancer in front of them. All
@@ -43,6 +44,7 @@ def setUpModule():
     cluster = Cluster(vault_api=True).__enter__()
     unittest.addModuleCleanup(lambda: cluster.__exit__(None, VaultTest.failure, None))
     cluster.form()
+    cluster.add_history()
     ca_file, token = cluster.write("ca.pem", cluster.cli("ca", "root")), cluster.cli("token", "create", "--ttl", "2h")
     nodes = [Server(node.vault, ca_file, token.strip()) for node in cluster.nodes]
     admin = Server(LoadBalancer(cluster, *nodes).address, ca_file, token.strip())
@@ -197,7 +199,7 @@ class Clients(VaultTest):
         directory = admin.new_directory()
         for name, value in login.items():
             (directory / name).write_text(value)
-        template = '{{ with pkiCert "pki/issue/web" "common_name=agent.%s" "ttl=1h" }}{{ .Cert }}{{ .Key }}{{ end }}'
+        template = '{{ with pkiCert "pki/issue/web" "common_name=agent.%s" "ttl=30s" }}{{ .Cert }}{{ .Key }}{{ end }}'
         method = {"type": "approle", "config": {f"{name}_file_path": name for name in login}}
         config = {
             "auto_auth": {"method": [method], "sinks": [{"sink": {"type": "file", "config": {"path": "token"}}}]},
@@ -211,6 +213,7 @@ class Clients(VaultTest):
         certificate = self.assert_certificate(pem, f"agent.{DOMAIN}")
         self.assertEqual(run("openssl", "pkey", "-pubout", input=pem).strip(), x509(certificate, "-pubkey"))
         wait_for("a renewal", lambda: "renewed auth token" in agent.log.read_text())
+        wait_for("a new certificate", lambda: (directory / "tls.pem").read_text() != pem)
         self.assertTrue(admin.using((directory / "token").read_text()).read("auth/token/lookup-self")["renewable"])
         self.assertNotIn("[ERROR]", agent.log.read_text())
 
@@ -480,6 +483,8 @@ class LiveMove(VaultTest):
         vault.write("legacy/keys/orders/rotate")
         self.wait_for_jobs(application, "Vault")
         self.assertRaisesRegex(CommandFailed, "exited with 7", migrate, vault, "verify", "legacy/orders")
+        newer = vault.write("legacy/encrypt/orders", plaintext=TEXT)
+        self.assertIn("has not been imported", admin.send("POST", "legacy/decrypt/orders", newer)[1]["errors"][0])
         again = migrate(vault, "apply", "--namespace", "moved", "--yes")
         changed = [path for path, item in again.items() if item["action"] in ("create", "update")]
         self.assertEqual(changed, ["legacy/orders"])
@@ -519,6 +524,30 @@ class LiveMove(VaultTest):
         for name in KEYS:
             new.write(f"legacy/keys/{name}/config", min_decryption_version=2)
         self.assert_usable(new, archived)
+
+    def test_migrated_role_keeps_its_access(self):
+        vault = start_vault(cluster)
+        vault.write("sys/mounts/jobs", type="transit")
+        old = vault.write("jobs/encrypt/Rows", plaintext=TEXT)["ciphertext"]
+        rules = [f'path "jobs/{path}" {{ capabilities = ["update"] }}' for path in ("rewrap/*", "random")]
+        vault.write("sys/policies/acl/rewrapper", policy="\n".join(rules))
+        vault.write("sys/auth/batch", type="approle")
+        vault.write("auth/batch/role/rewrapper", token_policies="rewrapper")
+        self.assertRaisesRegex(CommandFailed, "--yes", migrate, vault, "apply")
+        self.assertNotIn("jobs/", admin.read("sys/mounts"))
+        role = migrate(vault, "apply", "--namespace", "jobs", "--yes")["auth/batch/rewrapper"]["target"]
+        role_id = vault.read("auth/batch/role/rewrapper/role-id")["role_id"]
+        secret_id = cluster.cli("login-role", "create-secret-id", role).strip()
+        job = nodes[0].using(admin.write("auth/batch/login", role_id=role_id, secret_id=secret_id)["client_token"])
+        job.write("jobs/rewrap/Rows", ciphertext=old)
+        job.write("jobs/rewrap/Later", ciphertext=nodes[0].write("jobs/encrypt/Later", plaintext=TEXT)["ciphertext"])
+        self.assertEqual(job.send("POST", "jobs/decrypt/Rows", {"ciphertext": old})[0], 403)
+        _, reply = job.send("POST", "jobs/random", b"bytes=3&format=hex", {"Content-Type": FORM})
+        self.assertRegex(reply["data"]["random_bytes"], "^[0-9a-f]{6}$")
+
+        migrate(vault, "finish", "jobs/Rows")
+        vault.write("jobs/keys/Rows/rotate")
+        self.assertRaises(CommandFailed, migrate, vault, "apply", "jobs/Rows", "--yes")
 
     def rotate_all(self, server):
         for name in KEYS:

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 use std::ops::Range;
 
 use rustls::pki_types::CertificateDer;
-use types::limits::{LEAF_TTL_MIN, SVID_BACKDATE};
+use types::limits::SVID_BACKDATE;
 use types::{Millis, Reason, Refusal, Time};
 
 use super::der::{self, CertificateFields};
@@ -75,11 +75,9 @@ pub fn check_issuance(chain: &Chain, request: &LeafRequest<'_>) -> Result<Range<
     chain.check_usages(&profile.usages)?;
     chain.check_subject(profile)?;
     let ttl = request.ttl.unwrap_or(profile.default_ttl);
-    if !(LEAF_TTL_MIN..=profile.max_ttl).contains(&ttl) {
+    if !(Millis::from_secs(1)..=profile.max_ttl).contains(&ttl) {
         let max_ttl = profile.max_ttl;
-        return Err(invalid(format!(
-            "the lifetime must be between {LEAF_TTL_MIN} and the profile's maximum, {max_ttl}"
-        )));
+        return Err(invalid(format!("the lifetime must be between 1s and the profile's maximum, {max_ttl}")));
     }
     let whole_seconds = |time: Time| Time(time.as_unix_seconds() * 1_000);
     let chain_start = chain.parse()?.iter().map(|certificate| certificate.validity.start).max().unwrap_or_default();

@@ -267,6 +267,8 @@ fn lifetime_is_limited_by_the_profile_and_the_chain() {
     let (long, short) = (chain("issuer policy root"), chain("short policy root"));
     let default = sign(&long, "example.org", None).expect("issues");
     assert_eq!((default.not_before, default.not_after), (NOW.before(SVID_BACKDATE), NOW.after(Millis::from_days(90))));
+    let brief = Millis::from_secs(30);
+    assert_eq!(sign(&long, "example.org", Some(brief)).expect("issues").not_after, NOW.after(brief));
     let longest = sign(&long, "example.org", Some(LEAF_TTL_MAX)).expect("issues");
     assert_eq!(longest.not_after.after(Millis::from_secs(1)).since(longest.not_before), LEAF_TTL_MAX);
     let reason = |chain: &Chain, days: u64| {

@@ -1,20 +1,13 @@
 //! The CA certificates and the CRL of a mount. Like the files under `/pki/`, they are public and are not audited.
 
-use std::pin::Pin;
 use std::sync::Arc;
 
 use kernel::common::clock::ClockReading;
-use kernel::node::Node;
 use serde_json::json;
-use types::{CertificateIssuerName, Refusal};
 
 use super::{CERTIFICATE_DER, CERTIFICATE_PEM, Engine, to_pem};
 use crate::call::Call;
 use crate::reply::{Error, Reply};
-
-/// Returns the CRL of one version of an issuer, as PEM if the last argument is true, and otherwise as DER.
-pub type ReadCrl =
-    fn(Arc<Node>, CertificateIssuerName, u32, bool) -> Pin<Box<dyn Future<Output = Result<Vec<u8>, Refusal>> + Send>>;
 
 /// What a public route returns.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -11,7 +11,6 @@ mod roles;
 use state::rows::Mount;
 use types::{CertificateIssuerName, Reason, Refusal};
 
-pub use self::issuer::ReadCrl;
 use crate::call::{Call, Method};
 use crate::fields::encode_base64;
 use crate::reply::{Error, Reply};

@@ -18,6 +18,9 @@ use crate::reply::{Error, Reply};
 /// The most bytes of items in one native batch, which leaves room for the framing and the key's name.
 const CHUNK_BYTES_MAX: usize = BATCH_BYTES_MAX - 4_096;
 
+/// The most key versions that the items of a batch may choose. Each needs its own native call.
+const CHOSEN_VERSIONS_MAX: usize = 500;
+
 /// The items of a request, each with its result so far.
 pub(super) struct Items<T> {
     results: Vec<Result<T, Error>>,
@@ -130,7 +133,11 @@ async fn run_batch<N: NativeItem>(
     let empty = || Chunk { positions: Vec::new(), items: Vec::new(), bytes: 0 };
     let (mut results, mut by_version) = (BTreeMap::new(), BTreeMap::<u32, Vec<Chunk<N>>>::new());
     for (position, item) in items.into_iter().enumerate() {
-        let (version, item) = match item {
+        let has_room =
+            |(version, _): &(u32, N)| by_version.len() < CHOSEN_VERSIONS_MAX || by_version.contains_key(version);
+        let too_many =
+            || Error::invalid(format!("the batch has more than {CHOSEN_VERSIONS_MAX} key versions: split it"));
+        let (version, item) = match item.and_then(|item| Some(item).filter(has_room).ok_or_else(too_many)) {
             Ok(item) => item,
             Err(error) => {
                 results.insert(position, Err(error));

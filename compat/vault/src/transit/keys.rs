@@ -175,8 +175,10 @@ pub(super) async fn create_named(
         key_id = format!("{key_id}-{}", hex::encode(crypto::entropy::array::<4>()));
     }
     drop(state);
-    let request =
-        wire::CreateKeyRequest { parent: parent(path.mount), key_id, vault_name: path.name.path.clone(), ..request };
+    let (vault_name, parent) = (path.name.path.clone(), parent(path.mount));
+    let mount_path = vault_name.rsplit_once('/').map_or("", |(mount_path, _)| mount_path);
+    let labels = [(vault::MOUNT_LABEL.to_owned(), vault::unique_name(mount_path))].into();
+    let request = wire::CreateKeyRequest { parent, key_id, vault_name, labels, ..request };
     match call.invoke::<wire::Key>(Action::CreateKey, request).await {
         Ok(_) => path.find(call).await,
         Err(refusal) if refusal.reason == Reason::AlreadyExists => path.find(call).await.map_err(|_| refusal.into()),

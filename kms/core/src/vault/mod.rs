@@ -16,6 +16,10 @@ pub use self::cipher::{Binding, CONTEXT_KEY, VaultCipher, ciphertext_version, de
 pub use self::import::{CheckedVersion, ImportedVersion, decode_versions, encode_versions, unwrap_versions};
 use crate::{Algorithm, Primitive, refusals};
 
+/// The label of the keys that were imported into a mount or created in it, so that a role can cover them all. Its value
+/// is the [`unique_name`] of the mount's path.
+pub const MOUNT_LABEL: &str = "vault-mount";
+
 /// The most encryptions with random nonces under one key version (NIST SP 800-38D §8.3).
 pub const RANDOM_NONCES_MAX: u64 = 1 << 32;
 /// The usage at which a key with random nonces rotates at the latest.
@@ -157,6 +161,20 @@ pub fn native_name(text: &str) -> String {
     }
     name.truncate(54);
     name.trim_end_matches('-').to_owned()
+}
+
+/// Returns `text` if it is a valid resource name, and otherwise a name that is made from it and ends with its hash.
+#[must_use]
+pub fn unique_name(text: &str) -> String {
+    let name = native_name(text);
+    if name == text { name } else { format!("{name}-{}", short_hash(text)) }
+}
+
+/// Returns eight hexadecimal digits that make a name from `text` unique.
+#[must_use]
+pub fn short_hash(text: &str) -> String {
+    let [a, b, c, d, ..] = crypto::hash::sha256(text.as_bytes());
+    format!("{:08x}", u32::from_be_bytes([a, b, c, d]))
 }
 
 /// Returns `vault:vN:` followed by `base64`, which is how Vault writes a ciphertext, signature or MAC.

@@ -1,3 +1,5 @@
+//! Tests against keys, ciphertexts and signatures that Vault made.
+
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use crypto::SecretBytes;
@@ -219,7 +221,8 @@ fn random_nonces_are_limited_whatever_the_settings() {
     );
     assert_eq!(key.usage.rotate_after.uses, Some(ROTATE_AFTER_USES));
     let periods = MinPeriods { rotation: Millis::ZERO, waiting_period: Millis::ZERO };
-    let unlimited = crate::UsageChange::from_policy(crate::UsagePolicy::default());
+    let mut unlimited = crate::UsageChange::default();
+    unlimited.rotate_after.uses = Some(None);
     assert!(
         key.update(crate::KeyChange { usage: unlimited, ..Default::default() }, periods, &version, Revision::NONE)
             .is_err()

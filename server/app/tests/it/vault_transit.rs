@@ -75,6 +75,8 @@ async fn both_apis_use_both_kinds_of_key() {
         assert_eq!(written["batch_results"][n]["key_version"], 2 - n % 2);
         assert!(read["batch_results"][n]["plaintext"] == plaintext(n), "item {n}");
     }
+    let key = admin.must("KeyService.GetKey", &json!({"name": "namespaces/default/keys/rows"})).await;
+    assert_eq!(key["labels"], json!({"vault-mount": "transit"}));
     vault.write("transit/keys/rows/config", json!({"min_encryption_version": "2"})).await;
     assert_eq!(vault.send("PUT", "transit/encrypt/rows", json!({"plaintext": "", "key_version": 1})).await.0, 400);
     cluster.stop_all().await;
@@ -112,6 +114,10 @@ async fn a_denied_caller_cannot_tell_which_keys_exist() {
     // Without a token, a malformed request does not show whether its mount exists.
     let malformed = async |path| anonymous.send("PUT", path, json!({})).await;
     assert_eq!(malformed("transit/encrypt/Aes").await, malformed("missing/encrypt/Aes").await);
+    for (method, route) in [("GET", "sys/leader"), ("PUT", "auth/x/login"), ("GET", "auth/x"), ("GET", "sys/x")] {
+        let send = async |mount| anonymous.send(method, &format!("{mount}/{route}"), json!({})).await;
+        assert_eq!(send("transit").await, send("missing").await, "{route}");
+    }
     let (status, response) = owner_token.send("PUT", "transit/encrypt/mine", json!({"x": vec![0; 70_000]})).await;
     assert!(status == 400 && text(&response["errors"][0]).contains("values"), "{response}");
 

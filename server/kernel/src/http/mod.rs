@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use axum::body::Body;
 use futures::FutureExt as _;
-use http::header::CONTENT_TYPE;
+use http::header::{CONTENT_TYPE, ORIGIN};
 use http::{HeaderMap, StatusCode};
 use http_body_util::BodyExt as _;
 use types::limits::{JSON_REQUEST_BYTES_MAX, REQUEST_BYTES_MAX, UNAUTHENTICATED_JSON_BYTES_MAX};
@@ -24,6 +24,13 @@ use crate::pipeline::mutation::{self, Mutation};
 
 /// The media type of JSON.
 pub const JSON: &str = "application/json";
+
+/// Returns whether a web page caused the request. Browsers send `Origin` with every method but GET and HEAD, and
+/// `Sec-Fetch-Site: none` only if the user entered the address. Pages cannot remove either header.
+#[must_use]
+pub fn is_from_web_page(headers: &HeaderMap) -> bool {
+    headers.contains_key(ORIGIN) || headers.get("sec-fetch-site").is_some_and(|site| site != "none")
+}
 
 /// The state of the HTTP routes on the API port.
 pub struct HttpApi {

@@ -173,6 +173,11 @@ fn narrowing_a_role_or_its_issuer_ends_its_logins() {
     set(&mut cluster, role(&["pay/b"]));
     assert!(!works(&cluster.state, 1));
 
+    log_in(&mut cluster, 3);
+    let principal = Principal::User(UserId::new(corp(), "job").expect("valid name"));
+    cluster.execute(AccessTokenCommand::RevokeAll { principal }).expect("revokes the user's tokens");
+    assert!(!works(&cluster.state, 3));
+
     log_in(&mut cluster, 2);
     let mut issuer = Box::new(cluster.state.issuer(&corp()).expect("exists").issuer.clone());
     issuer.required_claims.push("org=acme".to_owned());

@@ -336,6 +336,15 @@ fn revocation_is_permanent_and_limited_to_the_namespace() {
 }
 
 #[test]
+fn shared_suffix_does_not_allow_revoking_with_another_namespaces_issuer() {
+    let mut cluster = cluster_at(4);
+    run(&mut cluster, create_namespace("other", 21, "example.org")).expect("created");
+    let presented = || Some(signed(2, "a.example.org", 90));
+    assert_eq!(run(&mut cluster, revoke("other", 2, presented())), Err(Reason::OutsideNamespace));
+    run(&mut cluster, revoke("pay", 2, presented())).expect("revoked");
+}
+
+#[test]
 fn inventory_size_is_limited_per_namespace() {
     let mut cluster = cluster();
     for number in 0..2 {

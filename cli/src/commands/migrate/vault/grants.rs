@@ -3,13 +3,13 @@
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
 
+use kms::vault::MOUNT_LABEL;
 use kms::{Algorithm, Purpose};
 use types::{KeyName, Labels, NamespaceName, Role, Scope};
 
 use super::Migration;
 use super::acl::{self, ANY, Rule};
 use super::plan::Plan;
-use super::transit::MOUNT_LABEL;
 use crate::commands::migrate::report::{Action, Item};
 use crate::exit::Exit;
 use crate::failure::Failure;
@@ -21,7 +21,7 @@ const OPERATIONS: [(&str, &str, Purpose, &[&str]); 8] = [
     ("encrypt", "update", Purpose::EncryptDecrypt, &["Encrypt"]),
     ("datakey/plaintext", "update", Purpose::EncryptDecrypt, &["GenerateDataKey"]),
     ("decrypt", "update", Purpose::EncryptDecrypt, &["Decrypt"]),
-    ("rewrap", "update", Purpose::EncryptDecrypt, &["ReEncrypt"]),
+    ("rewrap", "update", Purpose::EncryptDecrypt, &["ReEncrypt", "Encrypt"]),
     ("sign", "update", Purpose::SignVerify, &["Sign"]),
     // Every one of Vault's key types supports MACs.
     ("hmac", "update", Purpose::Mac, &["GenerateMac"]),
@@ -147,6 +147,18 @@ pub(super) fn translate(rules: &[Rule], engines: &[Engine]) -> Translation {
                 }
             }
         }
+        if label.is_some()
+            && allows(format!("{mount}/random"), "update") | allows(format!("{mount}/random/{ANY}"), "update")
+        {
+            let scope = Scope::Namespace(namespace.clone());
+            grants.push(Grant { scope, roles: Vec::new(), actions: vec!["GenerateRandom"], profile: None });
+        }
+        // A role that lists keys would show all those of the namespace.
+        if label.is_some() && allows(format!("{mount}/keys/"), "list") | allows(format!("{mount}/keys"), "list") {
+            warnings.push(format!(
+                "listing keys in `{mount}` does not translate: permit `ListKeys` in a policy if it is needed"
+            ));
+        }
         for (role, profile) in profiles {
             if allows(format!("{mount}/issue/{role}"), "update") | allows(format!("{mount}/sign/{role}"), "update") {
                 let (scope, profile) = (Scope::Namespace(namespace.clone()), Some(profile.clone()));
@@ -216,7 +228,7 @@ pub(super) fn cedar_policy(grants: &[Grant], namespace: &NamespaceName, spiffe_i
                 "resource == Namespace::\"{namespace}\")\n\
                  when {{ context.settings has profile && context.settings.profile == {profile:?} }}"
             ),
-            (_, None) => continue,
+            (_, None) => format!("resource == Namespace::\"{namespace}\")"),
         };
         let actions = actions.join(", ");
         let _infallible =
@@ -238,7 +250,8 @@ impl Grant {
             }
         }
         let rest = OPERATIONS.iter().filter(|(name, ..)| allowed.contains(name));
-        let actions: Vec<_> = rest.flat_map(|(.., actions)| actions.iter().copied()).collect();
+        let mut actions: Vec<_> = rest.flat_map(|(.., actions)| actions.iter().copied()).collect();
+        actions.retain(|action| *action != "Encrypt" || !roles.contains(&Role::KeyEncrypter));
         (!roles.is_empty() || !actions.is_empty()).then_some(Self { scope, roles, actions, profile: None })
     }
 }
@@ -300,12 +313,27 @@ mod tests {
             expect![[r#"
                 key-encrypter, key-signer, key-verifier, ReEncrypt on namespaces/pay/keys/aes
                 key-verifier, Sign on namespaces/pay/keys/ec
+                GenerateRandom on namespaces/pay
                 --
                 permit (principal == Workload::"spiffe://td/a", action in [Action::"ReEncrypt"], resource == Key::"pay/aes");
                 permit (principal == Workload::"spiffe://td/a", action in [Action::"Sign"], resource == Key::"pay/ec");
+                permit (principal == Workload::"spiffe://td/a", action in [Action::"GenerateRandom"], resource == Namespace::"pay");
                 --
                 creating or changing keys in `t` does not translate: grant `key-admin` if it is needed
                 `t/decrypt/aes` does not translate, because it has `denied_parameters`"#]],
+        );
+    }
+
+    #[test]
+    fn rewrap_needs_encrypt_and_listing_is_reported() {
+        check(
+            "t/rewrap/aes t/keys=list",
+            expect![[r#"
+                ReEncrypt, Encrypt on namespaces/pay/keys/aes
+                --
+                permit (principal == Workload::"spiffe://td/a", action in [Action::"ReEncrypt", Action::"Encrypt"], resource == Key::"pay/aes");
+                --
+                listing keys in `t` does not translate: permit `ListKeys` in a policy if it is needed"#]],
         );
     }
 

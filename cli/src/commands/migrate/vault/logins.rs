@@ -11,6 +11,7 @@ use chancery_client::proto::access::v1::{
 use chancery_client::proto::cluster::v1::{Binding, GrantRoleRequest, ListBindingsRequest};
 use ipnet::IpNet;
 use kms::Algorithm;
+use kms::vault::unique_name;
 use prost_types::Duration;
 use serde_json::{Value, json};
 use types::NamespaceName;
@@ -18,7 +19,6 @@ use types::NamespaceName;
 use super::client::Data;
 use super::grants::{self, Translation};
 use super::plan::{Plan, action_for, optional};
-use super::unique_name;
 use crate::commands::migrate::report::{Action, Item};
 use crate::exit::Exit;
 use crate::failure::Failure;
@@ -246,9 +246,13 @@ async fn plan_role(plan: &mut Plan<'_>, method: &Method, name: &str, existing: &
     let mut item = Item::new("login-role", &path, action_for(current, &role), grants::describe(&grants));
     (item.target, item.warnings) = (role.name.clone(), warnings);
     if current.is_none() && role.issuer.is_empty() {
+        let (ttl, expiry) = match source.number("secret_id_ttl") {
+            seconds @ 1..=TOKEN_SECONDS_MAX => (format!("{seconds}s"), ""),
+            _ => ("730d".to_owned(), ", and replace it within that time"),
+        };
         item.warnings.push(format!(
             "Vault does not reveal secret IDs: import each with \
-             `chancery login-role create-secret-id {id} --import FILE`"
+             `chancery login-role create-secret-id {id} --import FILE --ttl {ttl}`{expiry}"
         ));
     }
     if current.is_none() && !role.service_accounts.is_empty() {

@@ -25,6 +25,7 @@ use std::io::IsTerminal as _;
 
 use chancery_client::Client;
 use clap::{Args, Subcommand};
+use kms::vault::unique_name;
 use types::NamespaceName;
 
 use self::client::Vault;
@@ -129,19 +130,14 @@ async fn apply(migration: &Migration, is_confirmed: bool) -> Result<Report, Fail
     let Plan { steps, key_namespaces, .. } = Plan::build(migration).await?;
     let exposed: Vec<&str> =
         steps.iter().filter(|step| step.makes_exportable).map(|step| step.item.path.as_str()).collect();
-    let is_confirmed = is_confirmed || exposed.is_empty() || confirm(&exposed).await?;
+    if !is_confirmed && !exposed.is_empty() {
+        confirm(&exposed).await?;
+    }
     let progress = Progress::items(steps.iter().filter(|step| step.change.is_some()).count() as u64, "steps");
     let mut items = Vec::new();
-    for Step { mut item, change, makes_exportable } in steps {
+    for Step { mut item, change, .. } in steps {
         if let Some(change) = change {
-            let result = if makes_exportable && !is_confirmed {
-                let message =
-                    "the key must be made exportable in Vault, which Vault cannot undo: pass `--yes` to allow it";
-                Err(Failure::new(Exit::Usage, message))
-            } else {
-                change.await
-            };
-            if let Err(failure) = result {
+            if let Err(failure) = change.await {
                 item.fail(&failure);
             }
             progress.advance();
@@ -155,10 +151,11 @@ async fn apply(migration: &Migration, is_confirmed: bool) -> Result<Report, Fail
     Ok(Report(items))
 }
 
-/// Asks whether these keys may be made exportable. Returns false without a terminal, and fails if the user declines.
-async fn confirm(keys: &[&str]) -> Result<bool, Failure> {
+/// Asks whether these keys may be made exportable. Fails without a terminal, or if the user declines.
+async fn confirm(keys: &[&str]) -> Result<(), Failure> {
     if !std::io::stdin().is_terminal() {
-        return Ok(false);
+        let message = "keys must be made exportable in Vault, which Vault cannot undo: pass `--yes` to allow it";
+        return Err(Failure::new(Exit::Usage, message));
     }
     keys.iter().for_each(|key| note(&format!("  {}", printable(key))));
     note(&format!(
@@ -168,17 +165,7 @@ async fn confirm(keys: &[&str]) -> Result<bool, Failure> {
     ));
     // On another thread, so that Ctrl-C still ends the command.
     match tokio::task::spawn_blocking(|| std::io::stdin().lines().next()).await {
-        Ok(Some(Ok(answer))) if answer.trim() == "yes" => Ok(true),
+        Ok(Some(Ok(answer))) if answer.trim() == "yes" => Ok(()),
         _ => Err(Failure::new(Exit::Failed, "not confirmed; nothing was changed")),
     }
-}
-
-/// Returns `text` if it is a valid resource name, and otherwise a name that is made from it and ends with its hash.
-fn unique_name(text: &str) -> String {
-    let name = kms::vault::native_name(text);
-    if name == text { name } else { format!("{name}-{}", short_hash(text)) }
-}
-
-fn short_hash(text: &str) -> String {
-    format!("{:.8}", hex::encode(crypto::hash::sha256(text.as_bytes())))
 }

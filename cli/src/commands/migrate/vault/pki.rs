@@ -162,6 +162,13 @@ async fn plan_revocations(
     };
     let mut item = Item::new("pki-issuer", path, Action::Unchanged, "");
     item.target.clone_from(&issuer.name);
+    let urls = migration.vault.read(&format!("{path}/config/urls")).await.unwrap_or_default();
+    if issuer.url.is_empty() && !urls.list("crl_distribution_points").is_empty() {
+        let name = short_name(&issuer.name);
+        item.warnings.push(format!(
+            "Vault's certificates name a CRL, and new ones do not: run `chancery pki issuer update {name} --url URL`"
+        ));
+    }
     if ca.is_empty() || !issuer.versions.iter().any(|version| version.chain.first() == ca.first()) {
         item.detail = format!("`{}` is not Vault's CA, so Vault must keep serving its own CRL", issuer.subject);
         plan.note(item);

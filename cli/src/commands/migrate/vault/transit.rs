@@ -11,7 +11,7 @@ use chancery_client::proto::kms::v1::{
 use chancery_client::{Client, Error, Reason, key_wrap};
 use futures::{FutureExt as _, StreamExt as _};
 use kms::Algorithm;
-use kms::vault::{Derivation, ImportedVersion, encode_versions, native_name};
+use kms::vault::{Derivation, ImportedVersion, MOUNT_LABEL, encode_versions, native_name, short_hash, unique_name};
 use serde_json::json;
 use types::limits::VAULT_IMPORT_VERSIONS_MAX;
 use types::{KeyName, NamespaceName};
@@ -20,7 +20,7 @@ use super::backup::{self, Backup};
 use super::client::Data;
 use super::grants::{Engine, EngineKey};
 use super::plan::{Plan, Step, mask, optional};
-use super::{CONCURRENCY, Migration, short_hash, unique_name};
+use super::{CONCURRENCY, Migration};
 use crate::commands::migrate::report::{Action, Item};
 use crate::exit::Exit;
 use crate::failure::Failure;
@@ -29,8 +29,9 @@ use crate::input::pagination::{PAGE_SIZE, fetch_all_pages};
 use crate::input::values::{from_wire_duration, short_name};
 use crate::output::note;
 
-/// The label that marks an imported key. Its value names the mount.
-pub(super) const MOUNT_LABEL: &str = "vault-mount";
+/// The label that tells an imported key from one that was created in the mount.
+const IMPORTED_LABEL: &str = "vault-imported";
+const RENAME: &str = "give that key another name with `chancery key update KEY --vault-name MOUNT/NAME`";
 const WRAPPING_KEY: &str = "vault-migration";
 const WRAPPING_ALGORITHM: api::Algorithm = api::Algorithm::RsaAesKeyWrap3072Sha256;
 const APPROVAL_POLL_INTERVAL: Duration = Duration::from_secs(5);
@@ -117,6 +118,7 @@ pub(super) async fn plan(plan: &mut Plan<'_>, engine: &mut Engine, is_selected: 
         let earlier = [format!("{plain}-{}", short_hash(&format!("{local_mount}/{name}"))), plain];
         let deleted = earlier.iter().filter_map(|id| by_id.get(id.as_str())).find(|key| {
             key.labels.get(MOUNT_LABEL) == engine.label.as_ref()
+                && key.labels.contains_key(IMPORTED_LABEL)
                 && key.destroy_time.or(key.scheduled_destroy_time).is_some()
         });
         let deleted = deleted.filter(|_| existing.is_none());
@@ -127,7 +129,7 @@ pub(super) async fn plan(plan: &mut Plan<'_>, engine: &mut Engine, is_selected: 
                 return Err(Failure::new(Exit::Conflict, message));
             }
             if is_shadowing {
-                let message = format!("the name is taken by a key or alias in {parent}, which Vault's clients can use");
+                let message = format!("the name is taken by a key or alias in {parent}: delete the alias, or {RENAME}");
                 return Err(Failure::new(Exit::Conflict, message));
             }
             let new_key = engine_key(&name, &target, source.algorithm).filter(|_| existing.is_none());
@@ -219,14 +221,12 @@ impl SourceKey {
     /// Checks, as far as is possible without key material, that `key` was imported from this key.
     pub(super) fn check_is_source_of(&self, key: &Key) -> Result<(), Failure> {
         let is_same_kind = key.algorithm() == self.api_algorithm() && key.derivation() == self.api_derivation();
-        let reason = if key.labels.get(MOUNT_LABEL) != Some(&self.label) {
-            format!("which lacks the label {MOUNT_LABEL}={} of an imported key", self.label)
-        } else if !is_same_kind || !self.is_exportable() {
-            "which was imported from another key".to_owned()
-        } else {
+        let is_imported = key.labels.get(MOUNT_LABEL) == Some(&self.label) && key.labels.contains_key(IMPORTED_LABEL);
+        if is_imported && is_same_kind && self.is_exportable() {
             return Ok(());
-        };
-        Err(Failure::new(Exit::Conflict, format!("the name is taken by {}, {reason}", key.name)))
+        }
+        let message = format!("the name is taken by {}, which was not imported from this key: {RENAME}", key.name);
+        Err(Failure::new(Exit::Conflict, message))
     }
 
     pub(super) async fn read_backup(&self, migration: &Migration) -> Result<Backup, Failure> {
@@ -339,7 +339,7 @@ fn plan_key<'a>(
         algorithm: source.api_algorithm().into(),
         derivation: source.api_derivation().into(),
         vault_name: migration.local_path(&source.path()),
-        labels: [(MOUNT_LABEL.to_owned(), source.label.clone())].into(),
+        labels: [(MOUNT_LABEL.to_owned(), source.label.clone()), (IMPORTED_LABEL.to_owned(), "true".to_owned())].into(),
         deletion_protection: settings.deletion_protection,
         rotation_period: settings.rotation_period,
         rotation_paused: true,

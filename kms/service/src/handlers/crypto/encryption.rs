@@ -289,7 +289,12 @@ async fn decrypt_items<T: Send + 'static>(
     }
     let parse = |item: CiphertextItem<T>| {
         let binding = item.1.vault_binding(row)?;
-        Ok((vault::ciphertext_version(&item.0).ok_or_else(invalid_ciphertext)?, (binding, item)))
+        let version = vault::ciphertext_version(&item.0).ok_or_else(invalid_ciphertext)?;
+        if version > row.primary && row.is_rotation_paused() {
+            let message = format!("version {version} has not been imported: run `chancery migrate vault apply`");
+            return Err(Refusal::new(Reason::InvalidCiphertext, message));
+        }
+        Ok((version, (binding, item)))
     };
     let items = map_items(items, parse).await;
     let decrypt = |material: &KeyMaterial, (binding, (ciphertext, data, kept)): (vault::Binding, CiphertextItem<T>)| {

@@ -17,11 +17,11 @@ use axum::middleware::{Next, from_fn};
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::get;
 use bytes::Bytes;
-use http::header::{CACHE_CONTROL, CONTENT_TYPE, ORIGIN, X_CONTENT_TYPE_OPTIONS};
-use http::{HeaderMap, HeaderValue, Method, StatusCode};
+use http::header::{CACHE_CONTROL, CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS};
+use http::{HeaderValue, Method, StatusCode};
 use kernel::http::error::HttpError;
 use kernel::http::memory_budget::MemoryBudget;
-use kernel::http::{ApiConnection, HttpApi, JSON, has_media_type, too_large};
+use kernel::http::{ApiConnection, HttpApi, JSON, has_media_type, is_from_web_page, too_large};
 use kernel::node::Node;
 use kernel::pipeline::context::RequestContext;
 use types::limits::{REQUEST_BYTES_MAX, REQUEST_TIMEOUT};
@@ -74,12 +74,6 @@ async fn guard_against_browsers(request: Request, next: Next) -> Response {
     response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
     response.headers_mut().insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     response
-}
-
-/// Returns whether a web page caused the request. Browsers send `Origin` with every method but GET and HEAD, and
-/// `Sec-Fetch-Site: none` only if the user entered the address. Pages cannot remove either header.
-fn is_from_web_page(headers: &HeaderMap) -> bool {
-    headers.contains_key(ORIGIN) || headers.get("sec-fetch-site").is_some_and(|site| site != "none")
 }
 
 async fn serve_openapi(State(api): State<Arc<JsonApi>>) -> Response {

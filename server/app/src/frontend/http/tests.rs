@@ -153,7 +153,8 @@ fn requests_from_web_pages_are_detected() {
         ("sec-fetch-site", "none", false),
         ("user-agent", "curl", false),
     ] {
-        let headers = HeaderMap::from_iter([(http::HeaderName::from_static(name), HeaderValue::from_static(value))]);
+        let headers =
+            http::HeaderMap::from_iter([(http::HeaderName::from_static(name), HeaderValue::from_static(value))]);
         assert_eq!(is_from_web_page(&headers), expected, "{name}: {value}");
     }
 }

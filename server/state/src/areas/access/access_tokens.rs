@@ -77,7 +77,9 @@ pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &AccessTokenCommand) ->
             (holder, revoke(ctx, ids))
         }
         AccessTokenCommand::RevokeAll { principal } => {
-            (principal.clone(), revoke_where(ctx, |_, grant| grant.principal == *principal))
+            let has_logged_in = |origin: &TokenOrigin| matches!((origin, principal), (TokenOrigin::JwtLogin { user, .. }, Principal::User(it)) if user == it);
+            let count = revoke_where(ctx, |_, grant| grant.principal == *principal || has_logged_in(&grant.origin));
+            (principal.clone(), count)
         }
     };
     ctx.audit_text("holder", &principal.to_string());
@@ -331,6 +333,11 @@ fn create_renewable(ctx: &mut ApplyContext<'_>, id: TokenId, grant: &TokenGrant,
     let is_workload = matches!(grant.principal, Principal::Workload(_));
     let evicted = if !is_workload && shares.counts(&grant.principal) >= ACCESS_TOKENS_PER_PRINCIPAL_MAX as u64 {
         shares.lowest_id(&grant.principal)
+    } else if !is_workload
+        && let Some(candidate) =
+            shares.eviction_candidate_at_limit(&grant.principal, ACCESS_TOKENS_PER_TENANT_MAX as u64)
+    {
+        Some(candidate)
     } else if shares.total() >= RENEWABLE_TOKENS_MAX {
         shares.eviction_candidate_by_tenant()
     } else {

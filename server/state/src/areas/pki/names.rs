@@ -71,6 +71,11 @@ impl State {
         if self.imported_crl_table().contains(issuer_key) && users.iter().eq([&namespace]) {
             return Ok(());
         }
+        if self.version() >= 4 && !users.is_empty() && !users.contains(namespace) {
+            let message =
+                format!("`{namespace}` has no profile of the certificate's issuer: revoke it where one exists");
+            return Err(Refusal::new(Reason::OutsideNamespace, message));
+        }
         // Many namespaces can have a `/0` range, so it is no evidence about a certificate from another's issuer.
         let counts = |range: &&IpRange| !range.is_any() || self.version() < 4 || users.contains(namespace);
         let profiles = self.certificate_profiles(namespace, None, usize::MAX).items;

@@ -69,7 +69,17 @@ impl<Id: Copy + Ord> RequestShares<Id> {
     /// Like [`Self::eviction_candidate`], within the tenant that has the most records. Ties go to the tenant that sorts
     /// last, and to its principal that sorts first.
     pub(crate) fn eviction_candidate_by_tenant(&self) -> Option<(Id, Principal)> {
-        let (_, tenant) = self.tenant_ranking.get_max()?;
+        self.eviction_candidate_in(&self.tenant_ranking.get_max()?.1)
+    }
+
+    /// Returns the eviction candidate in the tenant of `principal`, if that tenant has at least `limit` records.
+    pub(crate) fn eviction_candidate_at_limit(&self, principal: &Principal, limit: u64) -> Option<(Id, Principal)> {
+        let tenant = tenant_of(principal);
+        self.tenant_counts.get(&tenant).filter(|count| **count >= limit)?;
+        self.eviction_candidate_in(&tenant)
+    }
+
+    fn eviction_candidate_in(&self, tenant: &Tenant) -> Option<(Id, Principal)> {
         // No principal has this many records, so any principal will do as the rest of the bound.
         let from = (Arc::clone(tenant), Reverse(u64::MAX), Principal::Unauthenticated);
         self.lowest_id(&self.ranking_in_tenant.range(from..).next()?.2)

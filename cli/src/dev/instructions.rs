@@ -4,11 +4,11 @@ use chancery_client::credentials::CredentialsDir;
 use chancery_client::private_file;
 use chancery_client::proto::access::v1::CreateAccessTokenRequest;
 use chancery_client::tls::Identity;
-use serde::Serialize;
 use types::limits::ACCESS_TOKEN_TTL_MAX;
 use zeroize::Zeroizing;
 
 use super::dev_cluster::{DevCluster, DevPrincipal};
+use super::report::VaultEnvironment;
 use super::step_error::StepError;
 use super::steps::KEY;
 use crate::input::values;
@@ -17,16 +17,6 @@ use crate::output::fields::certificate_pem;
 const CA_FILE: &str = "ca.pem";
 /// The admin's certificate and private key, in one file as curl accepts them.
 const CLIENT_FILE: &str = "admin.pem";
-
-/// The environment variables that point Vault's clients at the cluster. It has a secret, so it is not `Debug`.
-#[derive(Serialize)]
-#[serde(rename_all = "SCREAMING_SNAKE_CASE")]
-#[expect(clippy::struct_field_names, reason = "the fields have the names of the variables")]
-pub(super) struct VaultEnvironment {
-    vault_addr: String,
-    vault_cacert: String,
-    vault_token: String,
-}
 
 /// Writes the files that curl and Vault's clients need, and creates an admin token for those clients.
 pub(super) async fn prepare(cluster: &DevCluster) -> Result<VaultEnvironment, StepError> {

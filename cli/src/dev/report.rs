@@ -6,10 +6,18 @@ use std::time::{Duration, Instant};
 
 use serde::Serialize;
 
-use super::instructions::VaultEnvironment;
-
 /// Width of the lines below a step's first line.
 const DETAIL_WIDTH: usize = 70;
+
+/// The environment variables that point Vault's clients at the cluster. It has a secret, so it is not `Debug`.
+#[derive(Serialize)]
+#[serde(rename_all = "SCREAMING_SNAKE_CASE")]
+#[expect(clippy::struct_field_names, reason = "the fields have the names of the variables")]
+pub(super) struct VaultEnvironment {
+    pub(super) vault_addr: String,
+    pub(super) vault_cacert: String,
+    pub(super) vault_token: String,
+}
 
 /// The result of one tour step.
 #[derive(Clone, Debug, Serialize)]

@@ -133,7 +133,7 @@ impl Token {
     }
 }
 
-/// Acts on the token in the field `token`, as that token. Whoever has it could send it in the header instead.
+/// Acts on the token in the field `token`, as that token. A caller that has it could send it in the header instead.
 async fn on_other_token(call: &mut Call<'_>, verb: &str) -> Result<Reply, Error> {
     call.check_token().await?;
     match call.fields.string("token")? {

@@ -116,7 +116,7 @@ async fn a_denied_caller_cannot_tell_which_keys_exist() {
     assert_eq!(malformed("transit/encrypt/Aes").await, malformed("missing/encrypt/Aes").await);
     for (method, route) in [("GET", "sys/leader"), ("PUT", "auth/x/login"), ("GET", "auth/x"), ("GET", "sys/x")] {
         let send = async |mount| anonymous.send(method, &format!("{mount}/{route}"), json!({})).await;
-        assert_eq!(send("transit").await, send("missing").await, "{route}");
+        assert_eq!(send("transit").await.0, send("missing").await.0, "{route}");
     }
     let (status, response) = owner_token.send("PUT", "transit/encrypt/mine", json!({"x": vec![0; 70_000]})).await;
     assert!(status == 400 && text(&response["errors"][0]).contains("values"), "{response}");

@@ -5,11 +5,11 @@ use std::fmt::Write as _;
 
 use kms::vault::MOUNT_LABEL;
 use kms::{Algorithm, Purpose};
-use types::{KeyName, Labels, NamespaceName, Role, Scope};
+use types::{Labels, NamespaceName, Role, Scope};
 
 use super::Migration;
 use super::acl::{self, ANY, Rule};
-use super::plan::Plan;
+use super::plan::{Engine, Plan};
 use crate::commands::migrate::report::{Action, Item};
 use crate::exit::Exit;
 use crate::failure::Failure;
@@ -38,26 +38,6 @@ const ROLES: [(Role, &[&str], &[&str]); 5] = [
     (Role::KeySigner, &["sign", "hmac"], &["keys"]),
     (Role::KeyVerifier, &["verify"], &["keys"]),
 ];
-
-/// A mount of Vault that exists here or is planned.
-pub(super) struct Engine {
-    /// The path in Vault.
-    pub(super) path: String,
-    pub(super) namespace: NamespaceName,
-    /// For transit, the value of the label that its imported keys have.
-    pub(super) label: Option<String>,
-    pub(super) keys: Vec<EngineKey>,
-    /// For PKI, each role's name in Vault and the name of its profile.
-    pub(super) profiles: Vec<(String, String)>,
-}
-
-/// A key that is imported or planned.
-pub(super) struct EngineKey {
-    /// The name in Vault.
-    pub(super) name: String,
-    pub(super) id: KeyName,
-    pub(super) algorithm: Algorithm,
-}
 
 /// What a set of policies allows on one key, on all imported keys of a mount, or with one certificate profile.
 pub(super) struct Grant {
@@ -259,7 +239,9 @@ impl Grant {
 #[cfg(test)]
 mod tests {
     use expect_test::{Expect, expect};
+    use types::KeyName;
 
+    use super::super::plan::EngineKey;
     use super::*;
 
     fn check(policy: &str, expected: Expect) {

@@ -13,6 +13,7 @@
 pub(crate) mod acl;
 pub(crate) mod backup;
 mod client;
+mod compare;
 mod grants;
 mod logins;
 mod pki;

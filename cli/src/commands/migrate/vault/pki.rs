@@ -11,8 +11,7 @@ use chancery_client::proto::compat::v1::Mount;
 use chancery_client::vault_role::{Destination, Role, profile_name};
 
 use super::Migration;
-use super::grants::Engine;
-use super::plan::{Plan, action_for, mask, optional};
+use super::plan::{Engine, Plan, action_for, mask, optional};
 use crate::commands::migrate::report::{Action, Item};
 use crate::exit::Exit;
 use crate::failure::Failure;

@@ -18,8 +18,7 @@ use types::{KeyName, NamespaceName};
 
 use super::backup::{self, Backup};
 use super::client::Data;
-use super::grants::{Engine, EngineKey};
-use super::plan::{Plan, Step, mask, optional};
+use super::plan::{Engine, EngineKey, Plan, Step, mask, optional};
 use super::{CONCURRENCY, Migration};
 use crate::commands::migrate::report::{Action, Item};
 use crate::exit::Exit;

@@ -180,6 +180,6 @@ async fn route_to_mount(call: &mut Call<'_>, path: &str) -> Result<Reply, Error>
     drop(state);
     match &mount.kind {
         MountKind::Transit => transit::handle(call, mount_path, &mount, &rest).await,
-        MountKind::Pki(issuer) => Box::pin(pki::handle(call, mount_path, &mount, issuer, &rest)).await,
+        MountKind::Pki(issuer) => Box::pin(pki::handle(call, &mount, issuer, &rest)).await,
     }
 }

@@ -29,7 +29,6 @@ struct Engine<'a> {
 /// Serves the path `rest` below a PKI mount.
 pub(crate) async fn handle(
     call: &mut Call<'_>,
-    _mount_path: &str,
     mount: &Mount,
     issuer: &CertificateIssuerName,
     rest: &[&str],

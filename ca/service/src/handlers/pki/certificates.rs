@@ -117,7 +117,7 @@ fn revoke(state: &State, request: &wire::RevokeCertificateRequest) -> Result<Com
         (false, true) => (resource_name::serial(&request.serial)?, None),
         (true, false) => {
             let presented = verify_presented(state, &request.certificate)?;
-            // An imported CA may have counted its serial numbers from 1, like another one.
+            // Imported CAs can have sequential serial numbers, so two issuers may have used the same one.
             if state
                 .certificate(&namespace, &presented.serial)
                 .is_some_and(|row| row.issuer_key != presented.issuer_key)

@@ -107,7 +107,7 @@ indexes! {
     token_expiries: OrdSet<(Time, TokenId)>,
     /// Logins and access tokens.
     access_tokens: AccessTokenIndex,
-    /// Login roles, by the auth path and the role that a login names.
+    /// Login roles by auth path, such as `approle`, and by role ID or JWT role name.
     login_role_selectors: OrdMap<(String, String), LoginRoleName>,
     /// Registration entries by parent. Each parent has its own map, so that an agent's stream compares only its entries.
     entries_by_parent: OrdMap<Parent, ParentEntries>,

@@ -173,8 +173,9 @@ bench-fleet:
 	$(if $(CHANCERY_BENCH_BIN),,$(BUILD) --bin bench --package bench)
 	$(or $(CHANCERY_BENCH_BIN),$(BUILT)/bench) --fleet $(FLEET_ARGS)
 
-# Compares one node with Vault, and writes the first table and the chart of docs/BENCHMARKS.md, which also describes the
-# variables. Requires Go. Installs Vault under target/ with micromamba, unless VAULT_BIN is set.
+# Compares one node with Vault, and with SPIRE if SPIRE_SERVER_BIN is set. SPIRE_AGENT_BIN adds the agents. Writes the
+# first table and the chart of docs/BENCHMARKS.md, which also describes the variables. Requires Go. Installs Vault under
+# target/ with micromamba, unless VAULT_BIN is set.
 VAULT_VERSION = 2.0.1
 VAULT_PREFIX = $(CURDIR)/target/tools/vault-$(VAULT_VERSION)
 VAULT_BIN ?= $(VAULT_PREFIX)/bin/vault
@@ -183,7 +184,8 @@ bench-peers: $(VAULT_BIN)
 	GOMODCACHE=$(CURDIR)/target/acceptance/go/mod GOCACHE=$(CURDIR)/target/acceptance/go/cache CGO_ENABLED=0 \
 		go -C tests/bench/peers build -modcacherw -buildvcs=false -o $(CURDIR)/target/tools/peers
 	target/tools/peers -repository . -chancery $(abspath $(or $(CHANCERY_BIN),target/dist/chancery)) \
-		-vault $(abspath $(VAULT_BIN)) $(if $(SPIRE_SERVER_BIN),-spire-server $(abspath $(SPIRE_SERVER_BIN))) $(PEERS_ARGS)
+		-vault $(abspath $(VAULT_BIN)) $(if $(SPIRE_SERVER_BIN),-spire-server $(abspath $(SPIRE_SERVER_BIN))) \
+		$(if $(SPIRE_AGENT_BIN),-spire-agent $(abspath $(SPIRE_AGENT_BIN))) $(PEERS_ARGS)
 
 $(VAULT_PREFIX)/bin/vault:
 	micromamba create --quiet --yes --prefix $(VAULT_PREFIX) -c conda-forge vault=$(VAULT_VERSION)

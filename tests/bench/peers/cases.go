@@ -33,6 +33,8 @@ var allCases = []benchmarkCase{
 	// A namespace's inventory holds 20,000 certificates.
 	{name: "Stored certificates", operation: issueStored, callers: 16, protocol: sharedGRPC, callsMax: 18_000},
 	{name: "Create keys, one at a time", operation: createKey, callers: 1},
+	{name: "X.509-SVIDs, 16 connections, against SPIRE", operation: issueSVID, callers: 16},
+	{name: "From an entry to its workload, against SPIRE", operation: deliverSVID},
 }
 
 const (
@@ -60,6 +62,9 @@ const (
 	issue
 	issueStored
 	createKey
+	// issueSVID needs SPIRE's server. deliverSVID also needs its agent, and is not a load.
+	issueSVID
+	deliverSVID
 )
 
 type protocol int

@@ -6,6 +6,7 @@ import (
 	"crypto"
 	"crypto/tls"
 	"crypto/x509"
+	"fmt"
 	"os"
 	"slices"
 	"strings"
@@ -13,6 +14,7 @@ import (
 
 type chanceryServer struct {
 	node    *process
+	program string
 	address string
 	schema  schema
 	// rootsPEM has the API root, the trust bundle and the certificate issuer.
@@ -24,6 +26,8 @@ type chanceryServer struct {
 	control connection
 	// vaultClient calls the node's Vault listener with that operator's token.
 	vaultClient *vaultServer
+	// agentIdentity authenticates the load generator as an agent.
+	agentIdentity *tls.Config
 
 	otherConnection connection
 	otherRequest    request
@@ -33,7 +37,8 @@ type chanceryServer struct {
 var chancerySetup = []string{
 	"init --data-dir chancery --trust-domain example.org --dangerous-unencrypted-key",
 	"namespace update default --max-keys 1000000 --dns-suffix " + dnsSuffix,
-	"key create aes",
+	// A key named aes would take the name transit/aes.
+	"key create gcm",
 	"key create p256 --algorithm ecdsa-p256-sha-256",
 	"mount create transit",
 	"key create transit-aes --algorithm vault-aes-256-gcm --vault-name transit/aes",
@@ -61,7 +66,8 @@ func startChancery(work *workspace, program, descriptorsPath string) (*chanceryS
 	if err != nil {
 		return nil, err
 	}
-	s := &chanceryServer{address: addresses[0], schema: schema, vaultClient: &vaultServer{address: addresses[3]}}
+	s := &chanceryServer{program: program, address: addresses[0], schema: schema,
+		vaultClient: &vaultServer{address: addresses[3]}}
 	command := work.command(program, "server", "--data-dir", "chancery", "--seal", "file",
 		"--api-listen", addresses[0], "--peer-listen", addresses[1], "--health-listen", addresses[2],
 		"--vault-listen", addresses[3])
@@ -143,8 +149,12 @@ func (s *chanceryServer) connectOperator(credentialsDir string) (*tls.Config, co
 	if err != nil {
 		return nil, nil, err
 	}
-	// The node identifies an operator by the public key alone.
-	certificate, err := selfSign(key.(crypto.Signer))
+	return s.connectKey(key.(crypto.Signer))
+}
+
+func (s *chanceryServer) connectKey(key crypto.Signer) (*tls.Config, connection, error) {
+	// The node identifies an operator or an agent by the public key alone.
+	certificate, err := selfSign(key)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -159,6 +169,9 @@ func (s *chanceryServer) connectOperator(credentialsDir string) (*tls.Config, co
 func (s *chanceryServer) process() *process { return s.node }
 
 func (s *chanceryServer) connect(c benchmarkCase) ([]connection, error) {
+	if c.operation == issueSVID {
+		return dialEach(c.callers, func() (connection, error) { return dialGRPC(s.address, s.agentIdentity) })
+	}
 	switch c.protocol {
 	case httpJSON:
 		config := &tls.Config{RootCAs: s.identity.RootCAs}
@@ -180,3 +193,40 @@ func (s *chanceryServer) otherTenant() (connection, request) {
 }
 
 func (s *chanceryServer) finishTurn() error { return nil }
+
+func (s *chanceryServer) enrollGenerator(work *workspace) error {
+	token, err := s.joinToken(work, generatorAgent)
+	if err != nil {
+		return err
+	}
+	var conn connection
+	if s.agentIdentity, conn, err = s.connectKey(must(newCertificateRequest()).key); err != nil {
+		return err
+	}
+	defer conn.Close()
+	if _, err := conn.call(s.schema.request(redeemTokenMethod, object{"token": token})); err != nil {
+		return err
+	}
+	return s.createEntry(generatorAgent, generatorAgent)
+}
+
+func (s *chanceryServer) agentCommand(work *workspace) ([]string, string, error) {
+	token, err := s.joinToken(work, hostAgent)
+	if err == nil {
+		err = os.WriteFile(work.path("agent.token"), []byte(token), 0o600)
+	}
+	socket := work.path("agent.sock")
+	command := []string{s.program, "agent", "run", "--data-dir", "agent", "--socket", socket, "--join", "agent.token"}
+	return command, socket, err
+}
+
+func (s *chanceryServer) joinToken(work *workspace, agent string) (string, error) {
+	return work.run(s.program, "cluster", "token", "create", "--for=agent", "--agent", agent, "--identity", "admin")
+}
+
+func (s *chanceryServer) createEntry(agent, name string) error {
+	entry := object{"path": entryPath + name, "parent_agent": "agents/" + agent, "dns_names": []string{dnsName},
+		"selectors": []string{fmt.Sprint("unix:uid:", os.Geteuid())}}
+	_, err := s.call(createEntryMethod, object{"parent": namespace, "entry_id": name, "entry": entry})
+	return err
+}

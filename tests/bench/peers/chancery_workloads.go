@@ -20,10 +20,13 @@ const (
 	getPublicKeyMethod      = "/chancery.kms.v1.KeyService/GetPublicKey"
 	issueCertificateMethod  = "/chancery.ca.v1.SvidService/IssueCertificate"
 	createCertificateMethod = "/chancery.ca.v1.PkiService/CreateCertificate"
+	issueSVIDMethod         = "/chancery.ca.v1.SvidService/IssueX509Svid"
+	createEntryMethod       = "/chancery.ca.v1.EntryService/CreateEntry"
+	redeemTokenMethod       = "/chancery.ca.v1.AgentService/RedeemToken"
 	createTokenMethod       = "/chancery.access.v1.TokenService/CreateAccessToken"
 
 	namespace  = "namespaces/default"
-	aesKey     = namespace + "/keys/aes"
+	aesKey     = namespace + "/keys/gcm"
 	signingKey = namespace + "/keys/p256"
 )
 
@@ -65,13 +68,11 @@ func (s *chanceryServer) workload(c benchmarkCase) (workload, error) {
 		csr, err := newCertificateRequest()
 		fields := object{"parent": namespace, "profile": "CERTIFICATE_PROFILE_SERVER", "dns_names": []string{dnsName},
 			"ttl": "3600s", "csr": csr.der}
-		return s.repeated(issueCertificateMethod, fields, contains(dnsName, 1),
-			func(r chanceryResponse) (string, error) {
-				if len(r.Chain) == 0 {
-					return "", errors.New("the chain is empty")
-				}
-				return csr.verify(r.Chain[0], s.rootsPEM)
-			}), err
+		return s.repeated(issueCertificateMethod, fields, contains(dnsName, 1), s.verifyChain(csr)), err
+	case issueSVID:
+		csr, err := newCertificateRequest()
+		fields := object{"entry": namespace + "/entries/" + generatorAgent, "csr": csr.der}
+		return s.repeated(issueSVIDMethod, fields, hasGeneratorSVID, s.verifyChain(csr)), err
 	case issueStored:
 		csr, err := newCertificateRequest()
 		fields := object{"profile": namespace + "/certificateProfiles/stored", "dns_names": []string{dnsName},
@@ -146,6 +147,15 @@ func (s *chanceryServer) repeated(
 		}
 		return verify(decoded)
 	}}
+}
+
+func (s *chanceryServer) verifyChain(csr certificateRequest) func(chanceryResponse) (string, error) {
+	return func(r chanceryResponse) (string, error) {
+		if len(r.Chain) == 0 {
+			return "", errors.New("the chain is empty")
+		}
+		return csr.verify(r.Chain[0], s.rootsPEM)
+	}
 }
 
 func (s *chanceryServer) verifyCiphertext(ciphertext []byte) (string, error) {

@@ -48,8 +48,8 @@ func chart(comparisons []comparison) string {
 	line(`  font-family="sans-serif" font-size="12" fill="#222">`)
 	line(`<rect width="100%%" height="100%%" fill="white"/>`)
 	line(`<text x="12" y="24" font-size="15" font-weight="bold">Chancery relative to its peers</text>`)
-	line(`<text x="12" y="44">Right of 1× is better. Dark bars: against Vault with its file audit device. ` +
-		`Light bars: against Vault without one.</text>`)
+	line(`<text x="12" y="44">Right of 1× is better. Dark bars: against SPIRE, or Vault with its file audit ` +
+		`device. Light bars: against Vault without one.</text>`)
 	for power := lowest; power <= highest; power++ {
 		ratio, color := math.Exp2(power), "#ddd"
 		if power == 0 {

@@ -13,6 +13,7 @@ import (
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials"
+	"google.golang.org/grpc/credentials/insecure"
 )
 
 // windowBytes is the Go SDK's flow control window.
@@ -42,6 +43,13 @@ func dialGRPC(address string, config *tls.Config) (connection, error) {
 	client, err := grpc.NewClient("passthrough:///"+address, grpc.WithNoProxy(),
 		grpc.WithStaticStreamWindowSize(windowBytes), grpc.WithStaticConnWindowSize(windowBytes),
 		grpc.WithTransportCredentials(credentials.NewTLS(config)),
+		grpc.WithDefaultCallOptions(grpc.ForceCodec(bytesCodec{})))
+	return grpcConnection{client}, err
+}
+
+// dialSocket connects to a Unix socket, without TLS.
+func dialSocket(path string) (grpcConnection, error) {
+	client, err := grpc.NewClient("unix://"+path, grpc.WithTransportCredentials(insecure.NewCredentials()),
 		grpc.WithDefaultCallOptions(grpc.ForceCodec(bytesCodec{})))
 	return grpcConnection{client}, err
 }

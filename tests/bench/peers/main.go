@@ -22,7 +22,8 @@ import (
 var (
 	chanceryPath = flag.String("chancery", "", "path of the chancery binary")
 	vaultPath    = flag.String("vault", "", "path of the vault binary")
-	spirePath    = flag.String("spire-server", "", "path of a spire-server binary, to measure its idle memory too")
+	spirePath    = flag.String("spire-server", "", "path of a spire-server binary, to compare with SPIRE too")
+	spireAgent   = flag.String("spire-agent", "", "path of a spire-agent binary, to compare the agents too")
 	repository   = flag.String("repository", "../../..", "path of the Chancery repository")
 	rounds       = flag.Int("rounds", 3, "number of turns that each server gets in each case")
 	turnLength   = flag.Duration("turn", 1500*time.Millisecond, "length of a turn")
@@ -45,6 +46,9 @@ func main() {
 func run(ctx context.Context) error {
 	if *chanceryPath == "" || *vaultPath == "" || *rounds < 1 {
 		return errors.New("-chancery and -vault are required, and -rounds must be positive")
+	}
+	if *spireAgent != "" && *spirePath == "" {
+		return errors.New("-spire-agent (SPIRE_AGENT_BIN) requires -spire-server (SPIRE_SERVER_BIN)")
 	}
 	cases, err := selectCases(*only)
 	if err != nil {
@@ -71,12 +75,12 @@ func run(ctx context.Context) error {
 		return err
 	}
 	processes := []*process{chancery.process(), vault.process()}
+	var spire *spireServer
 	if *spirePath != "" {
-		spire, err := startSpire(work, *spirePath)
-		if err != nil {
+		if spire, err = startSpire(work, *spirePath, *spireAgent); err != nil {
 			return err
 		}
-		processes = append(processes, spire)
+		processes = append(processes, spire.process())
 	}
 
 	report := report{date: time.Now().UTC()}
@@ -90,11 +94,22 @@ func run(ctx context.Context) error {
 	}
 	for _, c := range cases {
 		log.Print(c.name)
-		results, err := runCase(ctx, c, []server{chancery, vault, unaudited})
+		var results []turns
+		switch c.operation {
+		case issueSVID:
+			results, err = runSVIDCase(work, c, chancery, spire)
+		case deliverSVID:
+			report.deliveryName = c.name
+			report.deliveries, err = runDeliveryCase(work, chancery, spire)
+		default:
+			results, err = runCase(ctx, c, []server{chancery, vault, unaudited})
+		}
 		if err != nil {
 			return fmt.Errorf("%s: %w", c.name, err)
 		}
-		report.rows = append(report.rows, row{c, results[0], results[1], results[2]})
+		if results != nil {
+			report.rows = append(report.rows, row{c, results})
+		}
 	}
 
 	fmt.Printf("%s\n%s", report.summary(), report.details())
@@ -117,12 +132,13 @@ func selectCases(pattern string) ([]benchmarkCase, error) {
 	}
 	var selected []benchmarkCase
 	for _, c := range allCases {
-		if filter.MatchString(c.name) {
+		lacksBinary := c.operation == issueSVID && *spirePath == "" || c.operation == deliverSVID && *spireAgent == ""
+		if filter.MatchString(c.name) && !lacksBinary {
 			selected = append(selected, c)
 		}
 	}
 	if len(selected) == 0 {
-		return nil, fmt.Errorf("-only: no case matches %q", pattern)
+		return nil, fmt.Errorf("-only: no case that these binaries can run matches %q", pattern)
 	}
 	return selected, nil
 }

@@ -7,6 +7,7 @@ import (
 	"os"
 	"path/filepath"
 	"runtime"
+	"slices"
 	"strings"
 	"time"
 )
@@ -22,6 +23,9 @@ type report struct {
 	// products has Chancery first, then Vault, then any others.
 	products []product
 	rows     []row
+	// deliveries has Chancery's agent and then SPIRE's, if the case deliveryName ran.
+	deliveries   []delivery
+	deliveryName string
 }
 
 type product struct {
@@ -31,7 +35,8 @@ type product struct {
 
 type row struct {
 	benchmarkCase
-	chancery, vault, unauditedVault turns
+	// servers has Chancery first, then SPIRE, or Vault with and without an audit device.
+	servers []turns
 }
 
 // comparison is one line of the summary table and of the chart.
@@ -95,13 +100,26 @@ func (r report) details() string {
 	text.WriteString("| Work | Server | Calls/s (range) | p99, ms | Server CPU, µs/call | Generator CPU, µs/call " +
 		"| Resident MiB |\n|---|---|--:|--:|--:|--:|--:|\n")
 	for _, row := range r.rows {
-		writeDetails(text, row.name, "Chancery", row.chancery)
-		writeDetails(text, "", "Vault", row.vault)
-		writeDetails(text, "", "Vault, no audit", row.unauditedVault)
+		writeDetails(text, row.name, "Chancery", row.servers[0])
+		if row.operation == issueSVID {
+			writeDetails(text, "", "SPIRE", row.servers[1])
+			continue
+		}
+		writeDetails(text, "", "Vault", row.servers[1])
+		writeDetails(text, "", "Vault, no audit", row.servers[2])
 	}
 	text.WriteString("\n| Idle server | Resident MiB | Of which anonymous |\n|---|--:|--:|\n")
 	for _, p := range r.products {
 		fmt.Fprintf(text, "| %s | %.0f | %.0f |\n", p.version, p.idleMemory.resident, p.idleMemory.anonymous)
+	}
+	if r.deliveries != nil {
+		text.WriteString("\n| Agent | From an entry to its workload (range) | Resident MiB | Of which anonymous |\n" +
+			"|---|--:|--:|--:|\n")
+	}
+	for _, d := range r.deliveries {
+		fmt.Fprintf(text, "| %s | %s (%s to %s) | %.0f | %.0f |\n", d.version, milliseconds(d.median()),
+			milliseconds(d.latencies[0]), milliseconds(d.latencies[len(d.latencies)-1]),
+			d.idleMemory.resident, d.idleMemory.anonymous)
 	}
 	return text.String()
 }
@@ -109,9 +127,12 @@ func (r report) details() string {
 func (r report) comparisons() []comparison {
 	var all []comparison
 	for _, row := range r.rows {
-		ours, theirs := row.chancery.rate(), row.vault.rate()
+		ours, theirs := row.servers[0].rate(), row.servers[1].rate()
 		c := comparison{name: row.name, chancery: thousands(ours) + "/s", peer: thousands(theirs) + "/s",
-			ratio: ours / theirs, unauditedRatio: ours / row.unauditedVault.rate()}
+			ratio: ours / theirs}
+		if row.operation != issueSVID {
+			c.unauditedRatio = ours / row.servers[2].rate()
+		}
 		if row.target > 0 {
 			c.target, c.meetsTarget = fmt.Sprintf("%g×", row.target), c.ratio >= row.target
 		}
@@ -120,11 +141,16 @@ func (r report) comparisons() []comparison {
 			all = append(all, compareOtherTenant(row))
 		}
 	}
+	if r.deliveries != nil {
+		ours, theirs := r.deliveries[0], r.deliveries[1]
+		all = append(all, comparison{name: r.deliveryName, chancery: milliseconds(ours.median()),
+			peer: milliseconds(theirs.median()), ratio: theirs.median().Seconds() / ours.median().Seconds()},
+			compareMemory("Agent memory, against SPIRE", ours.product, theirs.product))
+	}
 	ours := r.products[0].idleMemory.resident
 	for i, peer := range r.products[1:] {
 		name, _, _ := strings.Cut(peer.version, " ")
-		c := comparison{name: "Idle memory, against " + name, chancery: fmt.Sprintf("%.0f MiB", ours),
-			peer: fmt.Sprintf("%.0f MiB", peer.idleMemory.resident), ratio: peer.idleMemory.resident / ours}
+		c := compareMemory("Idle memory, against "+name, r.products[0], peer)
 		if i == 0 {
 			c.target, c.meetsTarget = fmt.Sprintf("%d MiB", idleMemoryTargetMiB), ours <= idleMemoryTargetMiB
 		}
@@ -137,18 +163,27 @@ func (r report) comparisons() []comparison {
 func (r report) otherLoad() float64 {
 	var all turns
 	for _, row := range r.rows {
-		all = append(append(append(all, row.chancery...), row.vault...), row.unauditedVault...)
+		all = append(all, slices.Concat(row.servers...)...)
+	}
+	if all == nil {
+		return 0
 	}
 	return all.median(func(t turn) float64 { return t.otherLoad })
 }
 
+func compareMemory(name string, chancery, peer product) comparison {
+	ours, theirs := chancery.idleMemory.resident, peer.idleMemory.resident
+	return comparison{name: name, chancery: fmt.Sprintf("%.0f MiB", ours), peer: fmt.Sprintf("%.0f MiB", theirs),
+		ratio: theirs / ours}
+}
+
 func compareOtherTenant(row row) comparison {
-	ours, theirs := row.chancery.otherTenantP99(), row.vault.otherTenantP99()
+	ours, theirs := row.servers[0].otherTenantP99(), row.servers[1].otherTenantP99()
 	format := func(d time.Duration) string { return fmt.Sprintf("%.1f ms", d.Seconds()*1e3) }
 	return comparison{
 		name: "p99 of those encryptions, by another tenant", chancery: format(ours), peer: format(theirs),
 		ratio:          theirs.Seconds() / ours.Seconds(),
-		unauditedRatio: row.unauditedVault.otherTenantP99().Seconds() / ours.Seconds(),
+		unauditedRatio: row.servers[2].otherTenantP99().Seconds() / ours.Seconds(),
 		target:         fmt.Sprintf("%d ms", otherTenantP99Target.Milliseconds()),
 		meetsTarget:    ours < otherTenantP99Target,
 	}
@@ -193,6 +228,8 @@ func formatRatio(ratio float64) string {
 	}
 	return fmt.Sprintf("%.1f×", float64(int(ratio*10))/10)
 }
+
+func milliseconds(d time.Duration) string { return thousands(d.Seconds()*1e3) + " ms" }
 
 // thousands rounds a value and separates its thousands with commas.
 func thousands(value float64) string {

@@ -39,6 +39,8 @@ pub struct Config {
     pub deliveries: Vec<FileDelivery>,
     /// The kubelet of this host. If `None`, entries with `k8s` selectors do not match.
     pub kubelet: Option<KubeletConfig>,
+    /// The socket of this host's Docker daemon. If `None`, entries with `docker` selectors do not match.
+    pub docker: Option<PathBuf>,
     /// The rate limits for workloads.
     pub limits: Limits,
     /// Authorization of traffic between services.
@@ -58,6 +60,8 @@ pub struct ServeConfig {
     pub deliveries: Vec<FileDelivery>,
     /// The kubelet of this host, used for `k8s` selectors.
     pub kubelet: Option<KubeletConfig>,
+    /// The socket of this host's Docker daemon, used for `docker` selectors.
+    pub docker: Option<PathBuf>,
     /// The cache that preserves state across restarts.
     pub cache: Option<Arc<Cache>>,
     /// The rate limits for workloads.
@@ -78,6 +82,7 @@ impl ServeConfig {
             socket_path,
             deliveries: Vec::new(),
             kubelet: None,
+            docker: None,
             cache: None,
             limits: Limits::default(),
             mesh: MeshConfig::default(),
@@ -100,7 +105,7 @@ pub struct Attestation {
     pub evidence: Evidence,
 }
 
-/// Files that prove the identity of a machine. They are read on every use, because platforms rotate them.
+/// What proves the identity of a machine. It is read on every use, because platforms rotate it.
 #[derive(Clone, Debug)]
 pub enum Evidence {
     /// The path of a file that contains a JWT from an identity provider.
@@ -112,6 +117,8 @@ pub enum Evidence {
         /// The path of the private key.
         key: PathBuf,
     },
+    /// The identity document of this Amazon EC2 instance, from the metadata service at this `HOST:PORT`.
+    AwsInstance(String),
 }
 
 /// The configuration for delivering an SVID to one program as files.

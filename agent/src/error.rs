@@ -56,6 +56,14 @@ pub enum AgentError {
         /// The reason it is unusable.
         reason: String,
     },
+    /// The instance metadata service did not return the identity document.
+    #[error("cannot get the instance identity document from `{address}`: {reason}")]
+    InstanceMetadata {
+        /// The address of the service.
+        address: String,
+        /// What failed.
+        reason: String,
+    },
     /// The cluster rejected the attestation evidence.
     #[error("attestor `{attestor}` rejected this agent's evidence: see the node's debug log for the reason")]
     AttestationRejected {

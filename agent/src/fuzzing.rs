@@ -7,6 +7,7 @@ use crate::upstream::mesh::MeshUpdateBuilder;
 use crate::upstream::wire;
 
 pub use crate::attest::cgroup::parse_pod_uid;
+pub use crate::attest::docker::parse_container;
 pub use crate::attest::kubelet::parse_pods;
 pub use crate::endpoints::ext_authz::path::{normalize_extended_path, normalize_path, other_readings};
 pub use daemon::h2_authority_fix::rewrite_connection;

@@ -68,8 +68,17 @@ pub async fn serve<U: Upstream>(
     config: ServeConfig,
     shutdown: impl Future<Output = ()> + Send,
 ) -> Result<(), AgentError> {
-    let ServeConfig { socket_path, deliveries, kubelet, cache, limits, mesh: mesh_config, posture, metrics_listen } =
-        config;
+    let ServeConfig {
+        socket_path,
+        deliveries,
+        kubelet,
+        docker,
+        cache,
+        limits,
+        mesh: mesh_config,
+        posture,
+        metrics_listen,
+    } = config;
     peer::check_kernel_support().map_err(AgentError::Kernel)?;
     let sockets = 1 + usize::from(mesh_config.forward_auth_socket.is_some());
     let limiter = connection_limiter("workload socket", sockets)?;
@@ -102,7 +111,7 @@ pub async fn serve<U: Upstream>(
         tasks.spawn(supervisor.supervise("traffic reporting", reporter));
     }
     let (kubelet_tx, is_kubelet_available) = watch::channel(kubelet.is_none());
-    let attestor = ProcessAttestor::new(kubelet);
+    let attestor = ProcessAttestor::new(kubelet, docker);
     if let Some(pods) = attestor.pods() {
         tasks.spawn(supervisor.supervise("kubelet monitor", pods.monitor(kubelet_tx)));
     }
@@ -203,6 +212,7 @@ async fn run_inner(mut config: Config, mut shutdown: BoxFuture<'_, ()>) -> Resul
         socket_path: config.socket_path,
         deliveries: config.deliveries,
         kubelet: config.kubelet,
+        docker: config.docker,
         cache: Some(Arc::clone(enrollment.cache())),
         limits: config.limits,
         mesh: config.mesh,

@@ -1,9 +1,10 @@
-//! Test fixtures: a host with a certificate from an external CA, and a cluster that never responds.
+//! Test fixtures: a host with a certificate from an external CA, an HTTP server, and a cluster that never responds.
 
 use std::net::Ipv4Addr;
 
 use ca::{Authority, DnsName, Issuer, NodeSigningRequest, Serial, Step};
 use crypto::sign::P256Signer;
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use types::{Millis, NodeId, TrustDomain};
 
 use crate::common::clock;
@@ -45,6 +46,20 @@ impl Host {
         let issued = Issuer::new(&authority, &signer, now).expect("create issuer").issue_node(&request).expect("signs");
         Self { root, certificate: issued.certificate.into_der(), key }
     }
+}
+
+/// Reads an HTTP request without a body, and sends the status and body that `respond` returns for its text.
+pub(crate) async fn answer_http(
+    mut stream: impl AsyncRead + AsyncWrite + Unpin,
+    respond: impl FnOnce(&str) -> (u16, &'static str),
+) {
+    let mut request = String::new();
+    while !request.ends_with("\r\n\r\n") {
+        request.push(stream.read_u8().await.expect("reads").into());
+    }
+    let (status, body) = respond(&request);
+    let response = format!("HTTP/1.1 {status} -\r\ncontent-length: {}\r\n\r\n{body}", body.len());
+    stream.write_all(response.as_bytes()).await.expect("writes");
 }
 
 /// An upstream whose calls never complete.

@@ -1,7 +1,8 @@
 # Envoy as a gateway. It asks the local agent about every request, and forwards it over mutual TLS to the `reports` or
 # the `orders` service. See docs/operate/mesh.md.
 
-node: { id: gateway, cluster: shop }
+# Envoy's SPIFFE validator would ignore ACCEPT_UNTRUSTED below, so this asks the agent for plain lists of CAs.
+node: { id: gateway, cluster: shop, metadata: { disable_spiffe_cert_validation: true } }
 
 static_resources:
   listeners:

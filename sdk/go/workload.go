@@ -3,8 +3,10 @@
 package chancery
 
 import (
+	"bytes"
 	"context"
 	"crypto/tls"
+	"crypto/x509"
 	"fmt"
 	"slices"
 	"sync"
@@ -100,6 +102,7 @@ func (w *workloadIdentity) apply(update *workloadapi.X509Context) error {
 	if err != nil {
 		return err
 	}
+	bundle = x509bundle.FromX509Authorities(bundle.TrustDomain(), slices.DeleteFunc(bundle.X509Authorities(), isExternal))
 	server, err := spiffeid.FromPath(svid.ID.TrustDomain(), "/chancery/server")
 	if err != nil {
 		return err
@@ -110,6 +113,12 @@ func (w *workloadIdentity) apply(update *workloadapi.X509Context) error {
 		w.tls.ServerName, w.tls.MinVersion = serverName, tls.VersionTLS13
 	}
 	return nil
+}
+
+// isExternal reports whether a root is another issuer's, which must not be able to impersonate a node. Only the
+// cluster's own roots can contain the name attribute O=Chancery (docs/spec/identities.md §15).
+func isExternal(root *x509.Certificate) bool {
+	return !bytes.Contains(root.Raw, []byte("\x06\x03\x55\x04\x0a\x0c\x08Chancery"))
 }
 
 func (w *workloadIdentity) notify() {

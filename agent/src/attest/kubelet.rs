@@ -1,4 +1,4 @@
-//! Derives `k8s` selectors (namespace, service account, pod and container names, labels) from the local kubelet.
+//! Derives `k8s` selectors (namespace, service account, names, labels, owners and images) from the local kubelet.
 //!
 //! The kubelet's pod list is cached, so a burst of processes causes one request. It is also fetched periodically, so
 //! that the agent's health shows whether new pods can be identified.
@@ -44,9 +44,16 @@ struct CachedPods {
 /// The selectors in a pod list.
 #[derive(Default, Debug)]
 struct PodSelectors {
-    containers_by_id: BTreeMap<String, BTreeSet<Selector>>,
+    /// The selectors of each container's pod, and its own.
+    containers_by_id: BTreeMap<String, (Arc<BTreeSet<Selector>>, BTreeSet<Selector>)>,
     /// The selectors that all containers of a pod have.
-    pods_by_uid: BTreeMap<String, BTreeSet<Selector>>,
+    pods_by_uid: BTreeMap<String, Arc<BTreeSet<Selector>>>,
+}
+
+impl PodSelectors {
+    fn of_container(&self, id: &str) -> Option<BTreeSet<Selector>> {
+        self.containers_by_id.get(id).map(|(of_pod, own)| of_pod.union(own).cloned().collect())
+    }
 }
 
 impl PodCache {
@@ -65,13 +72,13 @@ impl PodCache {
                 self.refresh().await;
             }
         }
-        self.cached().selectors.containers_by_id.get(id).cloned()
+        self.cached().selectors.of_container(id)
     }
 
     /// Returns the selectors of a pod in the cached list. The kubelet lists a pod before it starts, but a container
     /// only once its `postStart` hook has finished and its siblings have started.
     pub(crate) fn pod_selectors(&self, uid: &str) -> Option<BTreeSet<Selector>> {
-        self.cached().selectors.pods_by_uid.get(uid).cloned()
+        self.cached().selectors.pods_by_uid.get(uid).map(|selectors| BTreeSet::clone(selectors))
     }
 
     /// Fetches the pod list periodically, and reports whether the last of these requests succeeded.
@@ -152,6 +159,16 @@ struct Metadata {
     labels: BTreeMap<String, String>,
     #[serde(default)]
     uid: String,
+    #[serde(default, rename = "ownerReferences")]
+    owners: Vec<Owner>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Owner {
+    kind: String,
+    name: String,
+    uid: String,
 }
 
 #[derive(Deserialize)]
@@ -159,6 +176,8 @@ struct Metadata {
 struct Spec {
     #[serde(default)]
     service_account_name: String,
+    #[serde(default)]
+    node_name: String,
 }
 
 #[derive(Default, Deserialize)]
@@ -175,6 +194,17 @@ struct Container {
     /// `containerd://{id}`. Empty until the container has started.
     #[serde(rename = "containerID", default)]
     id: String,
+    #[serde(default)]
+    image: String,
+    #[serde(rename = "imageID", default)]
+    image_id: String,
+}
+
+impl Container {
+    /// Returns a selector of the kind `kind` for the name of the image, and one for its ID.
+    fn images(&self, kind: &str) -> [String; 2] {
+        [&self.image, &self.image_id].map(|image| format!("k8s:{kind}:{image}"))
+    }
 }
 
 /// Parses a Kubernetes core/v1 PodList into selectors. Values that are not valid in a selector are omitted.
@@ -183,33 +213,42 @@ fn parse_pod_list(list: &[u8]) -> serde_json::Result<PodSelectors> {
     let mut parsed = PodSelectors::default();
     for Pod { metadata, spec, status } in items {
         let labels = metadata.labels.iter().map(|(key, value)| format!("k8s:label:{key}:{value}"));
-        let pod_selectors: BTreeSet<Selector> = [
+        let owners = metadata.owners.iter().flat_map(|Owner { kind, name, uid }| {
+            [format!("k8s:pod-owner:{kind}:{name}"), format!("k8s:pod-owner-uid:{kind}:{uid}")]
+        });
+        let Status { container_statuses, init_container_statuses, ephemeral_container_statuses } = status;
+        let images = container_statuses.iter().flat_map(|container| container.images("pod-image"));
+        let init_images = init_container_statuses.iter().flat_map(|container| container.images("pod-init-image"));
+        let names = [
             format!("k8s:ns:{}", metadata.namespace),
             format!("k8s:sa:{}", spec.service_account_name),
             format!("k8s:pod:{}", metadata.name),
-        ]
-        .into_iter()
-        .chain(labels)
-        .filter_map(|text| Selector::parse(&text).ok())
-        .collect();
-        let Status { container_statuses, init_container_statuses, ephemeral_container_statuses } = status;
-        let statuses =
-            container_statuses.into_iter().chain(init_container_statuses).chain(ephemeral_container_statuses);
-        for Container { name, id } in statuses {
-            let Some((_, id)) = id.split_once("://") else { continue };
-            let mut selectors = pod_selectors.clone();
-            selectors.extend(Selector::parse(&format!("k8s:container:{name}")).ok());
-            parsed.containers_by_id.insert(id.to_owned(), selectors);
+            format!("k8s:pod-uid:{}", metadata.uid),
+            format!("k8s:node-name:{}", spec.node_name),
+        ];
+        let texts = names.into_iter().chain(labels).chain(owners).chain(images).chain(init_images);
+        let pod_selectors = Arc::new(valid_selectors(texts));
+        for container in container_statuses.iter().chain(&init_container_statuses).chain(&ephemeral_container_statuses)
+        {
+            let Some((_, id)) = container.id.split_once("://") else { continue };
+            let own =
+                container.images("container-image").into_iter().chain([format!("k8s:container:{}", container.name)]);
+            parsed.containers_by_id.insert(id.to_owned(), (Arc::clone(&pod_selectors), valid_selectors(own)));
         }
         parsed.pods_by_uid.insert(metadata.uid, pod_selectors);
     }
     Ok(parsed)
 }
 
+fn valid_selectors(texts: impl Iterator<Item = String>) -> BTreeSet<Selector> {
+    texts.filter_map(|text| Selector::parse(&text).ok()).collect()
+}
+
 /// Fuzzing entry point: parses a pod list into selectors by container ID.
 #[must_use]
 pub fn parse_pods(list: &[u8]) -> Option<BTreeMap<String, BTreeSet<Selector>>> {
-    parse_pod_list(list).ok().map(|parsed| parsed.containers_by_id)
+    let parsed = parse_pod_list(list).ok()?;
+    parsed.containers_by_id.keys().map(|id| Some((id.clone(), parsed.of_container(id)?))).collect()
 }
 
 #[cfg(test)]
@@ -370,24 +409,35 @@ mod tests {
         let pods = PodCache::new(server.settings.clone());
         assert_eq!((pods.container_selectors(CONTAINER).await, pods.pod_selectors("3c-4d")), (None, None));
         let selectors: Vec<_> = pods.pod_selectors("1a-2b").expect("listed").iter().map(ToString::to_string).collect();
-        assert_eq!(selectors, ["k8s:ns:pay", "k8s:pod:api-7d4", "k8s:sa:api"]);
+        assert_eq!(selectors, ["k8s:ns:pay", "k8s:pod-uid:1a-2b", "k8s:pod:api-7d4", "k8s:sa:api"]);
     }
 
     #[test]
     fn containers_inherit_pod_selectors() {
         let list = r#"{"kind":"PodList","items":[
-            {"metadata":{"name":"api-7d4","namespace":"pay","labels":{"app.kubernetes.io/name":"api","note":""}},
+            {"metadata":{"name":"api-7d4","namespace":"pay","labels":{"app.kubernetes.io/name":"api","note":""},
+                         "ownerReferences":[{"kind":"ReplicaSet","name":"api","uid":"3c"}]},
              "spec":{"serviceAccountName":"api","nodeName":"n1"},
-             "status":{"containerStatuses":[{"name":"app","containerID":"containerd://0f"},{"name":"waiting"}],
-                       "initContainerStatuses":[{"name":"setup","containerID":"containerd://1e"}]}},
+             "status":{"containerStatuses":[{"name":"waiting","image":"proxy:2"},
+                         {"name":"app","containerID":"containerd://0f","image":"api:1","imageID":"api@sha256:5e"}],
+                       "initContainerStatuses":[{"name":"setup","containerID":"containerd://1e","image":"setup:3"}]}},
             {"metadata":{"name":"new","namespace":"pay"},"spec":{}}]}"#;
         let parsed = parse_pods(list.as_bytes()).expect("parse pod list");
         assert_eq!(parsed.keys().collect::<Vec<_>>(), ["0f", "1e"]);
         let selectors: Vec<_> = parsed["0f"].iter().map(ToString::to_string).collect();
         let expected = [
+            "k8s:container-image:api:1",
+            "k8s:container-image:api@sha256:5e",
             "k8s:container:app",
             "k8s:label:app.kubernetes.io/name:api",
+            "k8s:node-name:n1",
             "k8s:ns:pay",
+            "k8s:pod-image:api:1",
+            "k8s:pod-image:api@sha256:5e",
+            "k8s:pod-image:proxy:2",
+            "k8s:pod-init-image:setup:3",
+            "k8s:pod-owner-uid:ReplicaSet:3c",
+            "k8s:pod-owner:ReplicaSet:api",
             "k8s:pod:api-7d4",
             "k8s:sa:api",
         ];

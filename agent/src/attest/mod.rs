@@ -1,12 +1,14 @@
 //! Workload attestation: derives a process's selectors from the kernel.
 //!
-//! Selectors cover the uid, the gid and supplementary groups, the path and SHA-256 of the executable, and the systemd
+//! Selectors cover the user and its groups, the path and SHA-256 of the executable, and the systemd
 //! unit, container or pod. A property that cannot be read yields no selector, so entries that require it do not match.
 //!
 //! Processes with the same uid can trace each other or pass sockets to each other, so path and hash selectors do not
 //! protect against an attacker with the same uid. See `docs/spec/workload-api.md`.
 
+pub(crate) mod accounts;
 pub(crate) mod cgroup;
+pub(crate) mod docker;
 mod executable_hashes;
 pub(crate) mod kubelet;
 pub(crate) mod peer;
@@ -17,7 +19,7 @@ use std::fs::File;
 use std::io;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::MetadataExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use ca::Selector;
@@ -50,6 +52,10 @@ pub(crate) struct AttestOptions {
     pub(crate) hash_executable: bool,
     /// Whether to look up the pod in the kubelet.
     pub(crate) lookup_pod: bool,
+    /// Whether to look up the container in the Docker daemon.
+    pub(crate) lookup_container: bool,
+    /// Whether to look up the names of the user and its groups.
+    pub(crate) lookup_accounts: bool,
 }
 
 /// The result of attesting a process.
@@ -61,7 +67,7 @@ pub(crate) struct AttestResult {
     pub(crate) unknown: Vec<String>,
     /// The UID of the pod in the process's cgroup path.
     pod_uid: Option<String>,
-    /// Whether the process is in a pod's container that the kubelet has not listed yet, so more selectors will follow.
+    /// Whether the kubelet or Docker has yet to describe the process's container, so more selectors will follow.
     pub(crate) is_container_pending: bool,
 }
 
@@ -76,10 +82,12 @@ pub(crate) struct ProcessAttestor {
     uid_hash_permits: Arc<UidLimiter>,
     /// `None` if no kubelet is configured.
     pods: Option<Arc<PodCache>>,
+    /// The socket of the Docker daemon, if one is configured.
+    docker: Option<Arc<Path>>,
 }
 
 impl ProcessAttestor {
-    pub(crate) fn new(kubelet: Option<KubeletConfig>) -> Self {
+    pub(crate) fn new(kubelet: Option<KubeletConfig>, docker: Option<PathBuf>) -> Self {
         let pods = kubelet.map(|kubelet| Arc::new(PodCache::new(kubelet)));
         let (hash_permits, uid_hash_permits) = (Semaphore::new(EXECUTABLE_HASHING_MAX), UidLimiter::new(1));
         Self {
@@ -88,6 +96,7 @@ impl ProcessAttestor {
             hash_permits: Arc::new(hash_permits),
             uid_hash_permits: Arc::new(uid_hash_permits),
             pods,
+            docker: docker.map(Arc::from),
         }
     }
 
@@ -115,9 +124,10 @@ impl ProcessAttestor {
         // The container ID was read while the process was alive, and a container never moves to another pod.
         let container =
             selectors.iter().find_map(|selector| selector.to_string().strip_prefix("container:id:").map(str::to_owned));
-        if let (true, Some(pods), Some(container)) = (options.lookup_pod, &self.pods, container) {
-            let listed = pods.container_selectors(&container).await;
-            peer.set_pod_pending(listed.is_none());
+        let mut is_incomplete = false;
+        if let (true, Some(pods), Some(container)) = (options.lookup_pod, &self.pods, &container) {
+            let listed = pods.container_selectors(container).await;
+            is_incomplete = listed.is_none();
             if listed.is_none() {
                 unknown.push("k8s: the kubelet has not listed this container".to_owned());
                 is_container_pending = pod_uid.is_some();
@@ -125,6 +135,25 @@ impl ProcessAttestor {
             selectors.extend(listed.or_else(|| pods.pod_selectors(pod_uid.as_deref()?)).unwrap_or_default());
         } else if options.lookup_pod && self.pods.is_none() {
             unknown.push("k8s: the agent was started without --kubelet".to_owned());
+        }
+        if let (true, Some(socket), Some(container)) = (options.lookup_container, &self.docker, &container) {
+            let described = peer.docker_selectors().get_or_try_init(|| docker::container_selectors(socket, container));
+            match described.await {
+                Ok(described) => selectors.extend(described.iter().cloned()),
+                Err(reason) => {
+                    unknown.push(format!("docker: `{}`: {reason}", socket.display()));
+                    (is_incomplete, is_container_pending) = (true, true);
+                }
+            }
+        } else if options.lookup_container && self.docker.is_none() {
+            unknown.push("docker: the agent was started without --docker".to_owned());
+        } else if options.lookup_container {
+            unknown.push(
+                "docker: the process is in no container, or in one whose cgroup parent is not a slice".to_owned(),
+            );
+        }
+        if options.lookup_pod || options.lookup_container {
+            peer.set_container_pending(is_incomplete);
         }
         Ok(AttestResult { selectors, unknown, pod_uid, is_container_pending })
     }
@@ -185,8 +214,11 @@ fn collect_selectors(
     if status.uid != peer.uid() {
         return Err(AttestError::Changed);
     }
-    let mut selectors: BTreeSet<_> = status.groups.into_iter().map(Selector::UnixGid).collect();
-    selectors.insert(Selector::UnixUid(status.uid));
+    let mut selectors: BTreeSet<_> = status.groups.iter().copied().map(Selector::UnixGid).collect();
+    selectors.extend([Selector::UnixUid(status.uid), Selector::UnixGid(status.gid)]);
+    if options.lookup_accounts {
+        selectors.extend(accounts::selectors(status.uid, status.gid, &status.groups));
+    }
     let cgroups = std::fs::read_to_string(proc.join("cgroup")).unwrap_or_default();
     selectors.extend(cgroup::parse_selector(&cgroups));
     let pod_uid = cgroup::parse_pod_uid(&cgroups);
@@ -294,8 +326,10 @@ fn selector_path(text: &str) -> Option<String> {
 struct Credentials {
     /// The effective uid.
     uid: u32,
-    /// The effective gid and the supplementary groups.
-    groups: BTreeSet<u32>,
+    /// The effective gid.
+    gid: u32,
+    /// The supplementary groups.
+    groups: Vec<u32>,
 }
 
 impl Credentials {
@@ -304,10 +338,8 @@ impl Credentials {
         // `Name:` line, but cannot use it to forge these fields, because the kernel escapes line breaks in the name.
         let field = |name: &str| status.lines().find_map(|line| line.strip_prefix(name));
         let effective = |name: &str| field(name)?.split_whitespace().nth(1)?.parse::<u32>().ok();
-        let mut groups: BTreeSet<u32> =
-            field("Groups:")?.split_whitespace().map(str::parse).collect::<Result<_, _>>().ok()?;
-        groups.insert(effective("Gid:")?);
-        Some(Self { uid: effective("Uid:")?, groups })
+        let groups = field("Groups:")?.split_whitespace().map(str::parse).collect::<Result<_, _>>().ok()?;
+        Some(Self { uid: effective("Uid:")?, gid: effective("Gid:")?, groups })
     }
 }
 
@@ -328,9 +360,9 @@ mod tests {
     #[tokio::test]
     async fn attests_current_process() {
         let (_other, peer) = connected_peer();
-        let attestor = ProcessAttestor::new(None);
+        let attestor = ProcessAttestor::new(None, None);
         let selectors = attestor
-            .attest(&peer, AttestOptions { hash_executable: true, lookup_pod: true })
+            .attest(&peer, AttestOptions { hash_executable: true, lookup_pod: true, ..AttestOptions::default() })
             .await
             .expect("attested")
             .selectors;
@@ -351,10 +383,10 @@ mod tests {
     #[tokio::test]
     async fn waiting_for_uid_permit_holds_no_global_permit() {
         let (_other, peer) = connected_peer();
-        let attestor = ProcessAttestor::new(None);
+        let attestor = ProcessAttestor::new(None, None);
         let held_permit = attestor.uid_hash_permits.acquire(peer.uid()).await;
         let mut attestation =
-            std::pin::pin!(attestor.attest(&peer, AttestOptions { hash_executable: true, lookup_pod: false }));
+            std::pin::pin!(attestor.attest(&peer, AttestOptions { hash_executable: true, ..AttestOptions::default() }));
         while attestor.uid_hash_permits.demand(peer.uid()) < 2 {
             assert!(futures::poll!(&mut attestation).is_pending());
             tokio::task::yield_now().await;
@@ -368,7 +400,7 @@ mod tests {
     #[tokio::test]
     async fn rejects_process_started_after_connection() {
         let mut child = std::process::Command::new("sleep").arg("600").spawn().expect("spawn child");
-        let attestor = ProcessAttestor::new(None);
+        let attestor = ProcessAttestor::new(None, None);
         let in_time = attestor.attest(&Arc::new(Peer::from_child(&child)), AttestOptions::default()).await;
         let reused =
             attestor.attest(&Arc::new(Peer::from_child(&child).accepted_at_boot()), AttestOptions::default()).await;
@@ -405,7 +437,7 @@ mod tests {
     fn parses_status_strictly() {
         let status = "Name:\tx\nUid:\t1\t1000\t2\t3\nGid:\t4\t50\t6\t7\nGroups:\t8 50 9 \n";
         let credentials = Credentials::parse(status).expect("parses");
-        assert_eq!(credentials, Credentials { uid: 1000, groups: [8, 9, 50].into() });
+        assert_eq!(credentials, Credentials { uid: 1000, gid: 50, groups: vec![8, 50, 9] });
         for malformed in
             ["", "Uid:\t1\nGid:\t1\t1\nGroups:\n", "Uid:\t1\t1\nGid:\t1\t1\n", "Uid:\t1\t-1\nGid:\t1\t1\nGroups:\n"]
         {

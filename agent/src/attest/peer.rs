@@ -8,18 +8,21 @@
 //! reused since the caller connected, so attestation also rejects a process that started after the connection was
 //! accepted.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::UnixStream as StdUnixStream;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use ca::Selector;
 use nix::sys::socket::{getsockopt, sockopt};
 use rustix::event::{PollFd, PollFlags, Timespec};
 use rustix::process::{Pid, PidfdFlags, pidfd_open};
 use rustix::time::{ClockId, clock_gettime};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
+use tokio::sync::OnceCell;
 
 /// A device and inode pair, which identifies a file while it is open or being executed.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -42,8 +45,10 @@ pub(crate) struct Peer {
     path: OnceLock<String>,
     /// The executable at the first attestation. Later attestations fail if the process runs a different one.
     program: OnceLock<FileId>,
+    /// The `docker` selectors of its container.
+    docker_selectors: OnceCell<BTreeSet<Selector>>,
     /// Whether the process runs in a container that the kubelet did not list at the last lookup.
-    is_pod_pending: AtomicBool,
+    is_container_pending: AtomicBool,
 }
 
 impl Peer {
@@ -58,8 +63,9 @@ impl Peer {
     }
 
     fn new(PeerInfo { pid, uid, gid, pidfd, accepted_at }: PeerInfo) -> io::Result<Self> {
-        let (path, program, is_pod_pending) = (OnceLock::new(), OnceLock::new(), AtomicBool::new(false));
-        Ok(Self { pid, uid, gid, pidfd: register_pidfd(pidfd)?, accepted_at, path, program, is_pod_pending })
+        let (path, program, is_container_pending) = (OnceLock::new(), OnceLock::new(), AtomicBool::new(false));
+        let (pidfd, docker_selectors) = (register_pidfd(pidfd)?, OnceCell::new());
+        Ok(Self { pid, uid, gid, pidfd, accepted_at, path, program, docker_selectors, is_container_pending })
     }
 
     /// Returns the process ID, which is meaningful only while [`Peer::is_alive`] is true.
@@ -88,6 +94,11 @@ impl Peer {
         &self.path
     }
 
+    /// Returns the `docker` selectors, which are remembered so that a restart of the daemon takes no identity away.
+    pub(crate) fn docker_selectors(&self) -> &OnceCell<BTreeSet<Selector>> {
+        &self.docker_selectors
+    }
+
     /// Returns whether the process is still running. A pidfd becomes readable when its process exits.
     pub(crate) fn is_alive(&self) -> bool {
         let mut fds = [PollFd::new(self.pidfd.get_ref(), PollFlags::IN)];
@@ -106,14 +117,14 @@ impl Peer {
         }
     }
 
-    /// Records whether the kubelet has yet to list the process's container.
-    pub(crate) fn set_pod_pending(&self, pending: bool) {
-        self.is_pod_pending.store(pending, Ordering::Relaxed);
+    /// Records whether the kubelet or Docker has yet to describe the process's container.
+    pub(crate) fn set_container_pending(&self, pending: bool) {
+        self.is_container_pending.store(pending, Ordering::Relaxed);
     }
 
     /// Returns whether attesting again may yield pod selectors.
-    pub(crate) fn is_pod_pending(&self) -> bool {
-        self.is_pod_pending.load(Ordering::Relaxed)
+    pub(crate) fn is_container_pending(&self) -> bool {
+        self.is_container_pending.load(Ordering::Relaxed)
     }
 
     /// Returns whether `program` is the executable seen at the first attestation. The first call records it and returns

@@ -54,16 +54,27 @@ impl WorkloadContext {
         peer: &Arc<Peer>,
         snapshot: &'a Snapshot,
     ) -> Result<Vec<MatchedEntry<'a>>, Status> {
+        let matched = self.attest_and_match_any(peer, snapshot).await?;
+        if matched.is_empty() { Err(Status::permission_denied("no identity issued")) } else { Ok(matched) }
+    }
+
+    /// Like [`Self::attest_and_match`], but also succeeds if no entry matches.
+    pub(crate) async fn attest_and_match_any<'a>(
+        &self,
+        peer: &Arc<Peer>,
+        snapshot: &'a Snapshot,
+    ) -> Result<Vec<MatchedEntry<'a>>, Status> {
         let mut attested =
             self.attestor.attest(peer, snapshot.attest_options()).await.map_err(|error| attest_error_status(&error))?;
         attested.selectors.extend(snapshot.node_selectors().iter().cloned());
-        match_entries(snapshot, &attested.selectors).map_err(|denied| {
+        let matched = match_entries(snapshot, &attested.selectors);
+        if matched.is_empty() {
             self.mismatches.report(peer.pid(), &attested, snapshot);
             if attested.is_container_pending {
-                return retry_later("the kubelet has not listed this container yet; try again");
+                return Err(retry_later("the kubelet or Docker has not listed this container yet; try again"));
             }
-            denied
-        })
+        }
+        Ok(matched)
     }
 }
 

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use ca::{Bundle, Identity, Pattern, Selector};
-use tonic::Status;
 use types::limits::IDENTITIES_PER_PROCESS_MAX;
 
 use crate::upstream::{Registration, Snapshot, Workload};
@@ -18,23 +17,28 @@ pub(crate) struct MatchedEntry<'a> {
 }
 
 /// Returns the registration entries that match `selectors`, oldest first. If more match than the per-process limit
-/// allows, the newest are dropped, so adding an entry never takes an identity from a running workload.
-///
-/// # Errors
-/// Returns `PermissionDenied` if no entry matches.
-pub(crate) fn match_entries<'a>(
-    snapshot: &'a Snapshot,
-    selectors: &BTreeSet<Selector>,
-) -> Result<Vec<MatchedEntry<'a>>, Status> {
+/// allows, the newest are dropped, so adding an entry never takes an identity from a running workload. The entries that
+/// a namespace has imported from SPIRE are ordered among themselves as in SPIRE.
+pub(crate) fn match_entries<'a>(snapshot: &'a Snapshot, selectors: &BTreeSet<Selector>) -> Vec<MatchedEntry<'a>> {
     let mut matched: Vec<_> =
         snapshot.candidates(selectors).filter_map(|entry| match_entry(snapshot, entry, selectors)).collect();
-    if matched.is_empty() {
-        return Err(Status::permission_denied("no identity issued"));
-    }
     for dropped in matched.drain(IDENTITIES_PER_PROCESS_MAX.min(matched.len())..) {
         tracing::warn!(entry = %dropped.entry.name, "ignoring an entry because the process matches too many; use narrower selectors");
     }
-    Ok(matched)
+    matched
+}
+
+/// Returns the entries with their hints, which must be unique (Workload API §5.2.1). As in SPIRE, an entry whose hint an
+/// earlier one has is left out. If that one is in another namespace, which must not be able to take an identity away,
+/// the entry only loses its hint.
+pub(crate) fn with_unique_hints<'a, 'b>(matched: &'b [MatchedEntry<'a>]) -> Vec<(&'b MatchedEntry<'a>, String)> {
+    let (mut hints, mut namespaced) = (BTreeSet::new(), BTreeSet::new());
+    let unique = matched.iter().filter_map(|item| {
+        let hint = &item.entry.spec.hint;
+        let is_kept = hint.is_empty() || namespaced.insert((item.workload.namespace(), hint));
+        is_kept.then(|| (item, if hints.insert(hint) { hint.clone() } else { String::new() }))
+    });
+    unique.collect()
 }
 
 fn match_entry<'a>(

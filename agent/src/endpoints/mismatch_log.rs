@@ -21,7 +21,9 @@ impl MismatchLog {
         if !self.should_log(&attested.selectors, Instant::now()) {
             return;
         }
-        let selectors: Vec<_> = attested.selectors.iter().map(ToString::to_string).collect();
+        // A container's environment may hold secrets.
+        let texts = attested.selectors.iter().map(ToString::to_string);
+        let selectors: Vec<_> = texts.filter(|text| !text.starts_with("docker:env:")).collect();
         let reason = explain(snapshot, &attested.selectors);
         tracing::warn!(pid, ?selectors, unknown = ?attested.unknown, reason, "no entry matches the caller");
     }

@@ -57,7 +57,7 @@ impl ProxyAttestation {
         }
         let matched = context.attest_and_match(process, snapshot).await.unwrap_or_default();
         let destinations: Arc<[Destination]> = matched.iter().filter_map(Destination::from_match).collect();
-        let is_incomplete = destinations.is_empty() || process.is_pod_pending();
+        let is_incomplete = destinations.is_empty() || process.is_container_pending();
         let ttl = if is_incomplete { PROXY_ATTESTATION_RETRY } else { PROXY_ATTESTATION_TTL };
         *last = Some(Attested {
             snapshot: Arc::downgrade(snapshot),

@@ -15,8 +15,10 @@ pub(crate) trait ResponseBuilder: Send + 'static {
     type Message: Send + 'static;
     /// Whether the messages contain X.509-SVIDs, which the cluster must sign first.
     const NEEDS_CERTIFICATES: bool;
+    /// Whether a process that matches no entry is refused.
+    const NEEDS_IDENTITY: bool = true;
 
-    /// Builds a message with the full state for a process. `matched` is never empty.
+    /// Builds a message with the full state for a process.
     ///
     /// # Errors
     /// Returns the status with which to close the stream.

@@ -7,15 +7,18 @@
 //! - `spiffe://td`: the bundle of that trust domain.
 //! - `ALL`: every bundle available to the process, each valid only for its own trust domain.
 //!
-//! Envoy does not send the Workload API security header, so it is not required here.
+//! Envoy does not send the Workload API security header, so it is not required here. As with SPIRE, a
+//! process without an identity can get the local bundle.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ca::Bundle;
 use crypto::hash;
 use futures::StreamExt;
 use futures::stream::BoxStream;
 use prost::Message as _;
 use prost_types::Any;
+use prost_types::value::Kind;
 use proto::envoy as wire;
 use proto::envoy::secret_discovery_service_server::SecretDiscoveryService;
 use tonic::{Request, Response, Status, Streaming};
@@ -38,8 +41,20 @@ const DEFAULT_SVID: &str = "default";
 const LOCAL_BUNDLE: &str = "ROOTCA";
 const ALL_BUNDLES: &str = "ALL";
 
-/// Encoded secrets by name.
-type Secrets = BTreeMap<String, Vec<u8>>;
+/// The key in Envoy's node metadata that asks for bundles as plain lists of CAs, as it does for SPIRE.
+const PLAIN_BUNDLES_KEY: &str = "disable_spiffe_cert_validation";
+
+/// The names and encodings of secrets, in SPIRE's order: the local bundle, federated bundles, then SVIDs.
+type Secrets = Vec<(String, Vec<u8>)>;
+
+/// What an Envoy has asked for.
+struct Subscription {
+    names: ResourceNames,
+    /// Whether a bundle is a plain list of CAs instead of a configuration of Envoy's SPIFFE validator.
+    has_plain_bundles: bool,
+    /// Whether one name that the process cannot have fails the request.
+    needs_every_name: bool,
+}
 
 /// The resource names that an Envoy has subscribed to.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -49,13 +64,15 @@ enum ResourceNames {
 }
 
 impl ResourceNames {
-    fn from_list(names: Vec<String>) -> Self {
+    fn from_list(mut names: Vec<String>) -> Self {
+        names.retain(|name| !name.is_empty());
         if names.is_empty() { Self::All } else { Self::Only(names.into_iter().collect()) }
     }
 
+    /// A wildcard does not include the aliases, which would repeat secrets.
     fn contains(&self, name: &str) -> bool {
         match self {
-            Self::All => true,
+            Self::All => ![DEFAULT_SVID, LOCAL_BUNDLE, ALL_BUNDLES].contains(&name),
             Self::Only(names) => names.contains(name),
         }
     }
@@ -65,9 +82,10 @@ impl ResourceNames {
     }
 }
 
-impl ResponseBuilder for ResourceNames {
+impl ResponseBuilder for Subscription {
     type Message = Secrets;
     const NEEDS_CERTIFICATES: bool = true;
+    const NEEDS_IDENTITY: bool = false;
 
     fn build(
         &self,
@@ -75,32 +93,58 @@ impl ResponseBuilder for ResourceNames {
         view: &View,
         snapshot: &Snapshot,
     ) -> Result<BuildResult<Secrets>, Status> {
-        let (mut secrets, mut failure) = (Secrets::new(), None);
+        let (mut secrets, mut failure) = (self.bundle_secrets(matched, snapshot), None);
+        let has = |secrets: &Secrets, name: &str| secrets.iter().any(|(other, _)| other == name);
         for (index, entry_match) in matched.iter().enumerate() {
             let id = entry_match.identity.spiffe_id.to_string();
             let names = [Some(id.as_str()), (index == 0).then_some(DEFAULT_SVID)];
-            for name in names.into_iter().flatten().filter(|name| self.contains(name)) {
+            for name in names.into_iter().flatten().filter(|name| self.names.contains(name)) {
                 match view.svid_status(&entry_match.workload) {
+                    _ if has(&secrets, name) => {}
                     SvidStatus::Pending => return Ok(BuildResult::Pending),
                     SvidStatus::Failed(error) => failure = Some(error),
                     SvidStatus::Ready(svid) | SvidStatus::Replacing(svid) => {
-                        secrets.insert(name.to_owned(), svid_secret(name, svid));
+                        secrets.push((name.to_owned(), svid_secret(name, svid)));
                     }
                 }
             }
         }
-        secrets.extend(bundle_secrets(matched, snapshot).into_iter().filter(|(name, _)| self.contains(name)));
-        match failure {
-            _ if !secrets.is_empty() => {
-                let mut digest = MessageDigest::new();
-                digest.add_map(&secrets);
-                Ok(BuildResult::Ready { message: secrets, digest: digest.finish() })
-            }
-            Some(error) => Err(upstream_status(error)),
-            None => Err(Status::permission_denied(
-                "no SVID or bundle with the requested names is available to this process",
-            )),
+        let missing: Vec<String> = match &self.names {
+            ResourceNames::All => Vec::new(),
+            ResourceNames::Only(names) => names
+                .iter()
+                .filter(|name| !has(&secrets, name))
+                .take(16)
+                .map(|name| format!("\"{name:.256}\""))
+                .collect(),
+        };
+        if secrets.is_empty() || (self.needs_every_name && !missing.is_empty()) {
+            let message = format!("workload is not authorized for the requested identities [{}]", missing.join(" "));
+            return Err(failure.map_or_else(|| Status::invalid_argument(message), |error| upstream_status(error)));
         }
+        let mut digest = MessageDigest::new();
+        secrets.iter().for_each(|(_, secret)| digest.add_field(secret));
+        Ok(BuildResult::Ready { message: secrets, digest: digest.finish() })
+    }
+}
+
+impl Subscription {
+    /// Returns the requested secrets among the bundles that are available to the process.
+    fn bundle_secrets(&self, matched: &[MatchedEntry<'_>], snapshot: &Snapshot) -> Secrets {
+        let local = snapshot.bundle();
+        let federated = federated_bundles(matched, snapshot).into_iter().filter(|bundle| !bundle.roots.is_empty());
+        let mut all: Vec<&Bundle> = federated.clone().chain([local]).collect();
+        all.sort_by_key(|bundle| &bundle.trust_domain);
+        let by_id = |bundle: &Bundle| bundle.trust_domain.id().to_string();
+        let named =
+            [(by_id(local), vec![local]), (LOCAL_BUNDLE.to_owned(), vec![local]), (ALL_BUNDLES.to_owned(), all)];
+        let named = named.into_iter().chain(federated.map(|bundle| (by_id(bundle), vec![bundle])));
+        let secrets = named.filter(|(name, _)| self.names.contains(name)).map(|(name, bundles)| {
+            let context = validation_context(&bundles, self.has_plain_bundles && name != ALL_BUNDLES);
+            let secret = wire::Secret { name: name.clone(), tls_certificate: None, validation_context: Some(context) };
+            (name, secret.encode_to_vec())
+        });
+        secrets.collect()
     }
 }
 
@@ -111,40 +155,38 @@ fn svid_secret(name: &str, svid: &Svid) -> Vec<u8> {
     wire::Secret { name: name.to_owned(), tls_certificate: Some(pair), validation_context: None }.encode_to_vec()
 }
 
-/// Returns a secret for each bundle available to the process, and the combined `ALL` secret.
-fn bundle_secrets(matched: &[MatchedEntry<'_>], snapshot: &Snapshot) -> Secrets {
-    let local = snapshot.bundle();
-    let source = |pem: String| Some(wire::DataSource { inline_bytes: pem.into_bytes() });
-    let (mut secrets, mut trust_domains) = (Secrets::new(), Vec::new());
-    let mut insert = |name: String, context: wire::CertificateValidationContext| {
-        let secret = wire::Secret { name: name.clone(), tls_certificate: None, validation_context: Some(context) };
-        secrets.insert(name, secret.encode_to_vec());
-    };
-    let federated = federated_bundles(matched, snapshot).into_iter().filter(|bundle| !bundle.roots.is_empty());
-    for bundle in std::iter::once(local).chain(federated) {
-        let context = wire::CertificateValidationContext {
-            trusted_ca: source(bundle.roots_pem()),
-            custom_validator_config: None,
-        };
-        if bundle.trust_domain == local.trust_domain {
-            insert(LOCAL_BUNDLE.to_owned(), context.clone());
-        }
-        insert(bundle.trust_domain.id().to_string(), context);
-        let name = bundle.trust_domain.to_string();
-        trust_domains.push(wire::SpiffeTrustDomain { name, trust_bundle: source(bundle.roots_pem()) });
+fn validation_context(bundles: &[&Bundle], is_plain: bool) -> wire::CertificateValidationContext {
+    let roots = |bundle: &Bundle| wire::DataSource { inline_bytes: bundle.roots_pem().into_bytes() };
+    if is_plain {
+        let trusted_ca = bundles.first().map(|bundle| roots(bundle));
+        return wire::CertificateValidationContext { trusted_ca, custom_validator_config: None };
     }
-    let config = wire::SpiffeCertValidatorConfig { trust_domains };
+    let to_domain = |bundle: &&Bundle| wire::SpiffeTrustDomain {
+        name: bundle.trust_domain.to_string(),
+        trust_bundle: Some(roots(bundle)),
+    };
+    let config = wire::SpiffeCertValidatorConfig { trust_domains: bundles.iter().map(to_domain).collect() };
     let typed_config = Some(Any { type_url: VALIDATOR_TYPE_URL.to_owned(), value: config.encode_to_vec() });
     let validator = wire::TypedExtensionConfig { name: VALIDATOR_NAME.to_owned(), typed_config };
-    let context = wire::CertificateValidationContext { trusted_ca: None, custom_validator_config: Some(validator) };
-    insert(ALL_BUNDLES.to_owned(), context);
-    secrets
+    wire::CertificateValidationContext { trusted_ca: None, custom_validator_config: Some(validator) }
+}
+
+fn has_plain_bundles(node: &wire::Node) -> bool {
+    match node.metadata.as_ref().and_then(|metadata| metadata.fields.get(PLAIN_BUNDLES_KEY)?.kind.as_ref()) {
+        Some(Kind::BoolValue(is_set)) => *is_set,
+        Some(Kind::StringValue(text)) => ["1", "t", "true"].contains(&text.to_ascii_lowercase().as_str()),
+        _ => false,
+    }
 }
 
 /// An xDS protocol variant: state-of-the-world or delta.
 trait Protocol: Default + Send + 'static {
     type Request: Send + 'static;
     type Response: Send + 'static;
+    /// See [`Subscription::needs_every_name`].
+    const NEEDS_EVERY_NAME: bool;
+
+    fn node(request: &Self::Request) -> Option<&wire::Node>;
 
     /// Updates the subscription from a request and classifies the request.
     fn handle_request(&mut self, request: Self::Request) -> Result<RequestKind, Status>;
@@ -184,6 +226,11 @@ struct Delta {
 impl Protocol for StateOfTheWorld {
     type Request = wire::DiscoveryRequest;
     type Response = wire::DiscoveryResponse;
+    const NEEDS_EVERY_NAME: bool = true;
+
+    fn node(request: &Self::Request) -> Option<&wire::Node> {
+        request.node.as_ref()
+    }
 
     fn handle_request(&mut self, request: Self::Request) -> Result<RequestKind, Status> {
         check_type(&request.type_url)?;
@@ -206,10 +253,10 @@ impl Protocol for StateOfTheWorld {
 
     fn build_response(&mut self, secrets: Secrets) -> Self::Response {
         self.nonce += 1;
-        let version = secrets.values().map(|secret| version(secret)).collect::<String>();
+        let version = secrets.iter().map(|(_, secret)| version(secret)).collect::<String>();
         wire::DiscoveryResponse {
             version_info: self::version(version.as_bytes()),
-            resources: secrets.into_values().map(to_any).collect(),
+            resources: secrets.into_iter().map(|(_, secret)| to_any(secret)).collect(),
             type_url: SECRET_TYPE_URL.to_owned(),
             nonce: self.nonce.to_string(),
         }
@@ -219,6 +266,11 @@ impl Protocol for StateOfTheWorld {
 impl Protocol for Delta {
     type Request = wire::DeltaDiscoveryRequest;
     type Response = wire::DeltaDiscoveryResponse;
+    const NEEDS_EVERY_NAME: bool = false;
+
+    fn node(request: &Self::Request) -> Option<&wire::Node> {
+        request.node.as_ref()
+    }
 
     fn handle_request(&mut self, request: Self::Request) -> Result<RequestKind, Status> {
         check_type(&request.type_url)?;
@@ -250,8 +302,8 @@ impl Protocol for Delta {
 
     fn build_response(&mut self, secrets: Secrets) -> Self::Response {
         self.nonce += 1;
-        let removed = self.client_versions.keys().filter(|name| !secrets.contains_key(*name)).cloned().collect();
         let versions: BTreeMap<_, _> = secrets.iter().map(|(name, secret)| (name.clone(), version(secret))).collect();
+        let removed = self.client_versions.keys().filter(|name| !versions.contains_key(*name)).cloned().collect();
         let is_new = |(name, _): &(String, Vec<u8>)| self.client_versions.get(name) != versions.get(name);
         let resources = secrets.into_iter().filter(is_new).map(|(name, secret)| {
             let version = versions.get(&name).cloned().unwrap_or_default();
@@ -296,19 +348,21 @@ fn version(secret: &[u8]) -> String {
 struct SdsStream<P: Protocol> {
     requests: Streaming<P::Request>,
     protocol: P,
-    updates: UpdateStream<ResourceNames>,
+    updates: UpdateStream<Subscription>,
+    has_plain_bundles: bool,
     can_send: bool,
 }
 
 impl<P: Protocol> SdsStream<P> {
     async fn next(&mut self) -> Result<Option<P::Response>, Status> {
         loop {
-            let Self { requests, protocol, updates, can_send } = self;
+            let Self { requests, protocol, updates, has_plain_bundles: is_plain, can_send } = self;
             let update = async { if *can_send { updates.next().await } else { Err(updates.closed().await) } };
             tokio::select! {
                 biased;
                 request = requests.message() => {
                     let Some(request) = request? else { return Ok(None) };
+                    *is_plain = P::node(&request).map_or(*is_plain, has_plain_bundles);
                     match protocol.handle_request(request)? {
                         RequestKind::Stale => {}
                         RequestKind::Ack => *can_send = true,
@@ -320,7 +374,8 @@ impl<P: Protocol> SdsStream<P> {
                         RequestKind::Subscribe(names) => {
                             updates.admit()?;
                             *can_send = !names.is_empty();
-                            updates.reset(names);
+                            let (has_plain_bundles, needs_every_name) = (*is_plain, P::NEEDS_EVERY_NAME);
+                            updates.reset(Subscription { names, has_plain_bundles, needs_every_name });
                         }
                     }
                 }
@@ -344,11 +399,21 @@ impl SdsService {
     }
 
     fn open_stream<P: Protocol>(&self, request: Request<Streaming<P::Request>>) -> StreamResult<P::Response> {
-        let no_names = ResourceNames::Only(BTreeSet::new());
+        let nothing = Subscription {
+            names: ResourceNames::Only(BTreeSet::new()),
+            has_plain_bundles: false,
+            needs_every_name: false,
+        };
         let peer = request_peer(&request)?;
         self.context.admit(&peer)?;
-        let updates = UpdateStream::new(self.context.clone(), peer, no_names);
-        let stream = SdsStream { requests: request.into_inner(), protocol: P::default(), updates, can_send: false };
+        let updates = UpdateStream::new(self.context.clone(), peer, nothing);
+        let stream = SdsStream {
+            requests: request.into_inner(),
+            protocol: P::default(),
+            updates,
+            has_plain_bundles: false,
+            can_send: false,
+        };
         let responses = futures::stream::unfold(Some(stream), |stream| async move {
             let mut stream = stream?;
             match stream.next().await {
@@ -388,10 +453,14 @@ impl SecretDiscoveryService for SdsService {
         let (peer, request) = (request_peer(&request)?, request.into_inner());
         self.context.admit(&peer)?;
         check_type(&request.type_url)?;
-        let secrets = UpdateStream::new(self.context.clone(), peer, ResourceNames::from_list(request.resource_names))
-            .next()
-            .await?;
-        Ok(Response::new(StateOfTheWorld::default().build_response(secrets)))
+        let subscription = Subscription {
+            names: ResourceNames::from_list(request.resource_names),
+            has_plain_bundles: request.node.as_ref().is_some_and(has_plain_bundles),
+            needs_every_name: true,
+        };
+        let secrets = UpdateStream::new(self.context.clone(), peer, subscription).next().await?;
+        let resources = secrets.into_iter().map(|(_, secret)| to_any(secret)).collect();
+        Ok(Response::new(wire::DiscoveryResponse { resources, type_url: request.type_url, ..Default::default() }))
     }
 }
 

@@ -88,7 +88,7 @@ impl<C: ResponseBuilder> UpdateStream<C> {
             let view = tokio::select! {
                 biased;
                 status = wait_for_close(&self.context, &self.peer, &self.subscription) => return Err(status),
-                () = tokio::time::sleep(self.pod_retry_delay), if self.peer.is_pod_pending() => {
+                () = tokio::time::sleep(self.pod_retry_delay), if self.peer.is_container_pending() => {
                     self.pod_retry_delay = (self.pod_retry_delay * 2).min(POD_RETRY_MAX);
                     self.views.reset();
                     continue;
@@ -104,8 +104,12 @@ impl<C: ResponseBuilder> UpdateStream<C> {
     /// Attests the process and builds its message. Returns `None` if the message is incomplete or unchanged.
     async fn build_update(&mut self, view: &View) -> Result<Option<C::Message>, Status> {
         let snapshot = require_snapshot(view)?;
-        let matched = self.context.attest_and_match(&self.peer, snapshot).await?;
-        if C::NEEDS_CERTIFICATES {
+        let matched = if C::NEEDS_IDENTITY {
+            self.context.attest_and_match(&self.peer, snapshot).await?
+        } else {
+            self.context.attest_and_match_any(&self.peer, snapshot).await?
+        };
+        if C::NEEDS_CERTIFICATES && !matched.is_empty() {
             let workloads = matched.iter().map(|entry_match| entry_match.workload.clone()).collect();
             let requested = self.context.svid_requests.send(workloads).await;
             requested.map_err(|_| retry_later("the agent is stopping"))?;
@@ -180,7 +184,7 @@ mod tests {
             view,
             svid_requests: mpsc::channel(1).0,
             subscribers: Arc::new(Subscribers::default()),
-            attestor: ProcessAttestor::new(None),
+            attestor: ProcessAttestor::new(None, None),
             mismatches: Arc::default(),
             rate_limits: Arc::default(),
             mesh: None,
@@ -211,7 +215,7 @@ mod tests {
         let builds = Arc::new(AtomicUsize::new(0));
         let (_sender, mut updates) = stream_for(&child, CountingBuilder(Arc::clone(&builds)));
         for (is_pending, expected) in [(false, 1), (true, 3), (false, 3)] {
-            updates.peer.set_pod_pending(is_pending);
+            updates.peer.set_container_pending(is_pending);
             let result = tokio::time::timeout(POD_RETRY_INITIAL * 4, updates.wait_for_next()).await;
             assert!(result.is_err(), "no message should be produced");
             assert_eq!(

@@ -54,7 +54,7 @@ struct StoredBundle<'a> {
     sequence: u64,
     refresh_hint: Millis,
     roots: Cow<'a, [Vec<u8>]>,
-    /// A JWK set.
+    /// A bundle document without roots.
     jwt_keys: String,
 }
 
@@ -71,13 +71,12 @@ struct StoredSvid<'a> {
 /// Loads the cached state, if there is a usable one.
 pub(crate) fn load(cache: &Cache) -> Option<CachedState> {
     cache.load(CacheFile::State, |plaintext| {
-        // The path prefixes follow the state. Earlier builds neither write nor read them.
+        // The path prefixes and the external authorities follow the state. Earlier builds neither write nor read them.
         let (stored, rest) = postcard::take_from_bytes::<StoredState<'_>>(plaintext).ok()?;
-        stored.into_cached_state(if rest.is_empty() {
-            PathPrefixes::default()
-        } else {
-            postcard::from_bytes(rest).ok()?
-        })
+        let (path_prefixes, rest) =
+            if rest.is_empty() { (PathPrefixes::default(), rest) } else { postcard::take_from_bytes(rest).ok()? };
+        let external = if rest.is_empty() { None } else { Some(postcard::from_bytes(rest).ok()?) };
+        stored.into_cached_state(path_prefixes, external)
     })
 }
 
@@ -104,7 +103,9 @@ pub(crate) async fn save_now(cache: &Arc<Cache>, view: Arc<View>) {
 /// Writes `view` to the cache, unless it has no snapshot.
 fn save(cache: &Cache, view: &View) -> Result<(), String> {
     let Some(snapshot) = &view.snapshot else { return Ok(()) };
-    let stored = (StoredState::from_view(snapshot, view), snapshot.trust_policy().revocations.path_prefixes());
+    let external = StoredBundle::from_bundle(snapshot.trust().external());
+    let stored =
+        (StoredState::from_view(snapshot, view), snapshot.trust_policy().revocations.path_prefixes(), external);
     cache.save(CacheFile::State, &encode(&stored)?)
 }
 
@@ -125,7 +126,7 @@ impl<'a> StoredState<'a> {
         let trust_policy = snapshot.trust_policy();
         Self {
             entries: snapshot.registrations().iter().map(entry).collect(),
-            bundle: StoredBundle::from_bundle(snapshot.bundle()),
+            bundle: StoredBundle::from_bundle(snapshot.trust().own()),
             tainted: StoredBundle::from_bundle(snapshot.trust().tainted()),
             federated: trust_policy.federated.values().map(StoredBundle::from_bundle).collect(),
             revocations: trust_policy
@@ -144,12 +145,14 @@ impl<'a> StoredState<'a> {
         }
     }
 
-    fn into_cached_state(self, path_prefixes: PathPrefixes) -> Option<CachedState> {
+    fn into_cached_state(self, path_prefixes: PathPrefixes, external: Option<StoredBundle<'_>>) -> Option<CachedState> {
         let entry = |entry: StoredEntry<'_>| {
             let (name, spec) = (entry.name.into_owned().into(), entry.spec.into_owned());
             Arc::new(Registration { name, created: entry.created, spec })
         };
-        let trust = Arc::new(Trust::new(self.bundle.into_bundle()?, self.tainted.into_bundle()?));
+        let trust = Trust::new(self.bundle.into_bundle()?, self.tainted.into_bundle()?);
+        let trust =
+            Arc::new(external.and_then(StoredBundle::into_bundle).into_iter().fold(trust, Trust::with_external));
         let federated = self.federated.into_iter().filter_map(StoredBundle::into_bundle);
         let to_revocation = |(namespace, target, max_sequence)| Revocation { namespace, target, max_sequence };
         let revocations: RevocationSet = self.revocations.into_iter().map(to_revocation).collect();
@@ -173,7 +176,7 @@ impl<'a> StoredBundle<'a> {
             sequence: bundle.sequence,
             refresh_hint: bundle.refresh_hint,
             roots: Cow::Borrowed(&bundle.roots),
-            jwt_keys: bundle.jwt_jwks_json(),
+            jwt_keys: Bundle { roots: Vec::new(), ..bundle.clone() }.to_json().unwrap_or_default(),
         }
     }
 

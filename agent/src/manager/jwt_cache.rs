@@ -64,7 +64,7 @@ impl<U: Upstream> JwtSvidCache<U> {
         snapshot: &Snapshot,
         admit: impl FnOnce() -> Result<(), Refusal> + Send,
     ) -> Result<IssuedJwt, UpstreamError> {
-        let (trust, bundle) = (snapshot.trust(), snapshot.bundle());
+        let (trust, bundle) = (snapshot.trust(), snapshot.trust().own());
         let cached = self.cached.lock().get(workload, audience, clock::now());
         let verify = |token: &IssuedJwt, bundle: &Bundle| {
             verify_token(token, spiffe_id, audience, bundle, &snapshot.trust_policy().revocations)

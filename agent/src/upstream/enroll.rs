@@ -259,7 +259,7 @@ fn provisional_profile(attestation: &Attestation, endpoints: &[Address]) -> Prof
 
 /// Presents the evidence and returns the agent name that the cluster assigns.
 async fn attest(client: &Client, attestation: &Attestation, identity: &Identity) -> Result<String, AgentError> {
-    let request = node_attestation::build_request(attestation, identity.spki())?;
+    let request = node_attestation::build_request(attestation, identity.spki()).await?;
     match client.agents().attest(request).await {
         Ok(agent) => Ok(agent.name),
         Err(error) if error.reason() == Some(Reason::TokenRejected) => {

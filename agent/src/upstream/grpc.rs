@@ -119,7 +119,12 @@ impl Upstream for GrpcUpstream {
     async fn acknowledge(&self, progress: BundleProgress) -> Result<(), UpstreamError> {
         let BundleProgress { sequence, replaced } = progress;
         let request_id = chancery_client::api::request_id();
-        let request = AckBundleRequest { sequence, replacement_pending: !replaced, request_id };
+        let request = AckBundleRequest {
+            sequence,
+            replacement_pending: !replaced,
+            request_id,
+            supports_external_authorities: true,
+        };
         let response = self.client().await.agents().ack_bundle(request).await;
         response.map(drop).map_err(|error| to_upstream_error(&error))
     }

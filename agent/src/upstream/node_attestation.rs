@@ -1,13 +1,18 @@
-//! Builds node attestation requests from the files that the platform provides.
+//! Builds node attestation requests from the evidence that the platform provides.
 
 use std::path::Path;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use ca::attest::proof_bytes;
 use chancery_client::pki_file::{self, PkiFile};
-use proto::ca::v1::{AttestRequest, X509Pop};
+use hyper::{Request, StatusCode};
+use proto::ca::v1::{AttestRequest, AwsInstance, X509Pop};
 use rustls::SignatureScheme as S;
+use tokio::net::TcpStream;
 use types::SpkiHash;
 
+use crate::common::local_http;
 use crate::config::{Attestation, Evidence};
 use crate::error::AgentError;
 
@@ -24,8 +29,8 @@ const SCHEMES: &[S] = &[
 /// Reads the evidence and builds the attestation request for the agent key `spki`.
 ///
 /// # Errors
-/// Fails if a file cannot be read or has invalid content.
-pub(crate) fn build_request(attestation: &Attestation, spki: SpkiHash) -> Result<AttestRequest, AgentError> {
+/// Fails if the evidence cannot be read or has invalid content.
+pub(crate) async fn build_request(attestation: &Attestation, spki: SpkiHash) -> Result<AttestRequest, AgentError> {
     let base = AttestRequest { attestor: format!("attestors/{}", attestation.attestor), ..AttestRequest::default() };
     match &attestation.evidence {
         Evidence::Token(path) => {
@@ -43,7 +48,33 @@ pub(crate) fn build_request(attestation: &Attestation, spki: SpkiHash) -> Result
             let chain = certificates.iter().map(|certificate| certificate.to_vec()).collect();
             Ok(AttestRequest { x509_pop: Some(X509Pop { chain, signature }), ..base })
         }
+        Evidence::AwsInstance(address) => {
+            let instance = aws_instance(address).await;
+            let instance =
+                instance.map_err(|reason| AgentError::InstanceMetadata { address: address.clone(), reason })?;
+            Ok(AttestRequest { aws_instance: Some(instance), ..base })
+        }
     }
+}
+
+/// Fetches the instance identity document and its signature with version 2 of the metadata protocol (`IMDSv2`).
+async fn aws_instance(address: &str) -> Result<AwsInstance, String> {
+    let send = |request: hyper::http::request::Builder| async move {
+        match local_http::send(TcpStream::connect(address), request.header("host", address)).await? {
+            (StatusCode::OK, body) => Ok(body.to_vec()),
+            (status, _) => Err(format!("HTTP status {status}")),
+        }
+    };
+    let request = Request::put("/latest/api/token").header("x-aws-ec2-metadata-token-ttl-seconds", "60");
+    let token = send(request.header("content-length", "0")).await?;
+    let get = |name: &str| {
+        let request = Request::get(format!("/latest/dynamic/instance-identity/{name}"));
+        send(request.header("x-aws-ec2-metadata-token", token.as_slice()))
+    };
+    let (document, mut signature) = (get("document").await?, get("rsa2048").await?);
+    signature.retain(|byte| !byte.is_ascii_whitespace());
+    let signature = STANDARD.decode(signature).map_err(|_| "the signature is not in Base64")?;
+    Ok(AwsInstance { document, signature })
 }
 
 fn evidence_error(path: &Path, reason: &dyn std::fmt::Display) -> AgentError {
@@ -61,7 +92,39 @@ mod tests {
 
     use super::*;
     use crate::common::clock;
-    use crate::testkit::Host;
+    use crate::testkit::{Host, answer_http};
+
+    #[tokio::test]
+    async fn instance_identity_is_fetched_with_a_session_token() {
+        fn respond(request: &str) -> (u16, &'static str) {
+            let has_token = request.contains("x-aws-ec2-metadata-token: session\r\n");
+            match request.split(" HTTP/").next().unwrap_or_default() {
+                "PUT /latest/api/token" if request.contains("x-aws-ec2-metadata-token-ttl-seconds: ") => {
+                    (200, "session")
+                }
+                "GET /latest/dynamic/instance-identity/document" if has_token => (200, "{\n}\n"),
+                "GET /latest/dynamic/instance-identity/rsa2048" if has_token => (200, "c2ln\nbmVk"),
+                _ => (401, ""),
+            }
+        }
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("binds");
+        let attestation = Attestation {
+            attestor: AttestorName::parse("aws").expect("valid name"),
+            cluster_id: ClusterId([7; 16]),
+            cluster_key_hash: SpkiHash([0; 32]),
+            evidence: Evidence::AwsInstance(listener.local_addr().expect("bound").to_string()),
+        };
+        tokio::spawn(async move {
+            answer_http(listener.accept().await.expect("accepts").0, |_| (403, "disabled")).await;
+            while let Ok((stream, _)) = listener.accept().await {
+                answer_http(stream, respond).await;
+            }
+        });
+        let build = || build_request(&attestation, SpkiHash([9; 32]));
+        assert!(build().await.is_err_and(|error| error.to_string().contains("403")));
+        let expected = AwsInstance { document: b"{\n}\n".to_vec(), signature: b"signed".to_vec() };
+        assert_eq!(build().await.expect("fetches").aws_instance, Some(expected));
+    }
 
     /// Verifies the request with the same code as the cluster.
     #[test]
@@ -85,8 +148,10 @@ mod tests {
         let attest_with = |signer: &P256Signer| {
             let text = pem::encode(&pem::Pem::new("PRIVATE KEY", signer.to_pkcs8().expose()));
             chancery_client::private_file::write(&key, text.as_bytes()).expect("writes");
-            let proof =
-                build_request(&attestation, spki).expect("reads").x509_pop.expect("machine proof should be set");
+            let proof = futures::executor::block_on(build_request(&attestation, spki))
+                .expect("reads")
+                .x509_pop
+                .expect("machine proof should be set");
             let evidence = ca::Evidence::Machine { chain: &proof.chain, signature: &proof.signature };
             let attested = attestor.attest(&evidence, &AgentCandidate { cluster, spki }, clock::now());
             attested.map(|attested| attested.agent.to_string())

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use ca::{Bundle, EntrySpec, Identity, Pattern, Selector, TemplateValues};
 use types::{MeshMode, Time};
 
-use crate::attest::AttestOptions;
+use crate::attest::{AttestOptions, accounts};
 use crate::upstream::trust::{Trust, TrustPolicy};
 
 /// A registration entry that this agent serves.
@@ -70,6 +70,7 @@ impl Snapshot {
     #[must_use]
     pub fn new(mut registrations: Vec<Arc<Registration>>, trust: Arc<Trust>) -> Self {
         registrations.sort_by(|a, b| (a.created, &a.name).cmp(&(b.created, &b.name)));
+        order_imported(&mut registrations);
         let by_name = registrations.iter().enumerate().map(|(index, entry)| (Arc::clone(&entry.name), index)).collect();
         let attest_options = required_attest_options(registrations.iter().flat_map(|entry| &entry.spec.selectors));
         let mut entry_counts: BTreeMap<&Selector, usize> = BTreeMap::new();
@@ -138,7 +139,7 @@ impl Snapshot {
         identity.filter(|identity| !self.trust_policy.revocations.is_quarantined(&identity.spiffe_id))
     }
 
-    /// Returns the bundle of the local trust domain.
+    /// Returns the bundle of the local trust domain, with its external authorities.
     #[must_use]
     pub fn bundle(&self) -> &Bundle {
         self.trust.bundle()
@@ -177,8 +178,34 @@ fn exact_selectors(entry: &Registration) -> impl Iterator<Item = &Selector> {
     })
 }
 
-fn required_attest_options<'a>(mut patterns: impl Iterator<Item = &'a Pattern> + Clone) -> AttestOptions {
-    let is_hash = |pattern: &Pattern| matches!(pattern, Pattern::Literal(Selector::UnixSha256(_)));
-    let pod = patterns.clone().any(|pattern| pattern.to_string().starts_with("k8s:"));
-    AttestOptions { hash_executable: patterns.any(is_hash), lookup_pod: pod }
+/// Orders the entries of each namespace that came from SPIRE among themselves as SPIRE does, by their ID there, so that
+/// a workload keeps its default identity whenever its entries were imported.
+fn order_imported(registrations: &mut [Arc<Registration>]) {
+    let mut imported = BTreeMap::<String, (Vec<usize>, Vec<Arc<Registration>>)>::new();
+    for (position, entry) in registrations.iter().enumerate() {
+        if let Some((namespace, _)) = entry.name.split_once("/entries/spire-") {
+            let (positions, entries) = imported.entry(namespace.to_owned()).or_default();
+            positions.push(position);
+            entries.push(Arc::clone(entry));
+        }
+    }
+    for (positions, mut entries) in imported.into_values() {
+        entries.sort_by(|a, b| a.name.cmp(&b.name));
+        for (position, entry) in positions.into_iter().zip(entries) {
+            if let Some(slot) = registrations.get_mut(position) {
+                *slot = entry;
+            }
+        }
+    }
+}
+
+fn required_attest_options<'a>(patterns: impl Iterator<Item = &'a Pattern>) -> AttestOptions {
+    let mut options = AttestOptions::default();
+    for text in patterns.map(ToString::to_string) {
+        options.hash_executable |= text.starts_with("unix:sha256:");
+        options.lookup_pod |= text.starts_with("k8s:");
+        options.lookup_container |= text.starts_with("docker:");
+        options.lookup_accounts |= accounts::PREFIXES.iter().any(|prefix| text.starts_with(prefix));
+    }
+    options
 }

@@ -5,23 +5,34 @@ use std::collections::BTreeMap;
 use ca::{Bundle, Bundles, RevocationSet};
 use types::{NamespaceName, SpiffeId, TrustDomain};
 
-/// The bundle of the local trust domain, and the subset of its authorities that are tainted (possibly compromised).
+/// The bundle of the local trust domain, and which of its authorities are external or tainted (possibly compromised).
 #[derive(Clone, Debug)]
 pub struct Trust {
+    /// `own`, then `external`.
     bundle: Bundle,
+    own: Bundle,
+    /// The authorities of another issuer in this trust domain.
+    external: Bundle,
     /// The authorities whose keys may be compromised. SVIDs that they signed are replaced.
     tainted: Bundle,
-    /// `bundle` and `tainted`, prepared for verification.
+    /// `own` and `tainted`, prepared for verification.
     anchors: Bundles,
     tainted_anchors: Bundles,
 }
 
 impl Trust {
-    /// Creates the trust state from a bundle and its tainted subset.
+    /// Creates the trust state from the cluster's own authorities and their tainted subset.
     #[must_use]
     pub fn new(bundle: Bundle, tainted: Bundle) -> Self {
         let [anchors, tainted_anchors] = [&bundle, &tainted].map(|bundle| Bundles::new([bundle.clone()]));
-        Self { bundle, tainted, anchors, tainted_anchors }
+        let (own, external) = (bundle.clone(), Bundle::empty(bundle.trust_domain.clone()));
+        Self { bundle, own, external, tainted, anchors, tainted_anchors }
+    }
+
+    /// Sets the external authorities.
+    #[must_use]
+    pub fn with_external(self, external: Bundle) -> Self {
+        Self { bundle: self.own.clone().with_external(&external), external, ..self }
     }
 
     /// Returns the bundle. It includes tainted authorities until all SVIDs that they signed have been replaced.
@@ -30,6 +41,15 @@ impl Trust {
         &self.bundle
     }
 
+    pub(crate) fn own(&self) -> &Bundle {
+        &self.own
+    }
+
+    pub(crate) fn external(&self) -> &Bundle {
+        &self.external
+    }
+
+    /// Returns the cluster's own roots.
     pub(crate) fn anchors(&self) -> &Bundles {
         &self.anchors
     }

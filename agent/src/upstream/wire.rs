@@ -94,7 +94,10 @@ impl SnapshotBuilder {
             let revocations = RevocationSet::from_iter(revocations).with_path_prefixes(path_prefixes.into());
             self.trust_policy = Arc::new(TrustPolicy { revocations, unparsed_revocations, federated });
         }
-        // Node selectors arrive with the first snapshot and do not change while the agent is enrolled.
+        // Attested values do not change while the agent is enrolled, and older nodes send them only once.
+        if !message.incremental {
+            self.node_selectors.retain(|selector| selector.agent_group().is_none());
+        }
         self.node_selectors.extend(message.node_selectors.iter().filter_map(|text| Selector::parse(text).ok()));
         let local_trust = self.local_trust.clone().ok_or_else(|| invalid_response("the snapshot has no bundle"))?;
         let snapshot = Snapshot::new(self.entries.values().cloned().collect(), local_trust).with_shared(message.shared);
@@ -176,7 +179,12 @@ fn parse_local_trust(message: wire::Bundle) -> Result<Trust, UpstreamError> {
         jwt_keys: points.into_iter().map(JwtKey::from_point).collect(),
     };
     let tainted = bundle(message.tainted_x509_authorities, message.tainted_jwt_authorities);
-    Ok(Trust::new(bundle(message.x509_authorities, message.jwt_authorities), tainted))
+    let trust = Trust::new(bundle(message.x509_authorities, message.jwt_authorities), tainted);
+    if message.external_document.is_empty() {
+        return Ok(trust);
+    }
+    let external = Bundle::from_json(trust_domain, &message.external_document);
+    Ok(trust.with_external(external.map_err(|error| invalid_response(&format!("external authorities: {error}")))?))
 }
 
 fn parse_entry(entry: wire::Entry) -> Result<Registration, Refusal> {
@@ -274,6 +282,21 @@ mod tests {
         assert_eq!(names(&mut builder, removal), Some(vec!["11".to_owned()]));
         // Entries that are absent from a full snapshot are removed.
         assert_eq!(names(&mut builder, full_snapshot(vec![entry("unix:gid:333")])), Some(vec!["12".to_owned()]));
+    }
+
+    #[test]
+    fn full_snapshot_replaces_the_groups_but_keeps_attested_values() {
+        let mut builder = SnapshotBuilder::default();
+        for (incremental, sent, expected) in [
+            (false, &["node:zone:a", "agent:group:web"][..], &["agent:group:web", "node:zone:a"][..]),
+            (true, &[], &["agent:group:web", "node:zone:a"]),
+            (false, &[], &["node:zone:a"]),
+        ] {
+            let node_selectors = sent.iter().map(|text| (*text).to_owned()).collect();
+            let message = WatchResponse { incremental, node_selectors, ..full_snapshot(Vec::new()) };
+            let snapshot = builder.apply(message).expect("valid message").expect("complete snapshot");
+            assert_eq!(snapshot.node_selectors().iter().map(ToString::to_string).collect::<Vec<_>>(), expected);
+        }
     }
 
     #[test]

@@ -47,7 +47,7 @@ pub mod verify;
 
 pub use attest::{AgentCandidate, AttestedAgent, Attestor, Evidence, TrustSource};
 pub use authority::{Authority, AuthorityState, Step};
-pub use bundle::{Bundle, Bundles, JwtKey, certificate_pem};
+pub use bundle::{Bundle, Bundles, JwtKey, certificate_pem, is_external_id_allowed};
 pub use csr::{RequestedKey, certificate_request};
 pub use dns::{DnsName, SPIFFE_SERVER_NAME};
 pub use entry::{Entry, EntrySpec, Identity, NamespaceGrant, Parent};

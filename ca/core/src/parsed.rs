@@ -37,7 +37,12 @@ pub(crate) mod attribute {
 /// for other key types.
 pub(crate) fn rsa_numbers(der: &[u8]) -> Option<(Vec<u8>, Vec<u8>)> {
     let (_, certificate) = X509Certificate::from_der(der).ok()?;
-    let PublicKey::RSA(key) = certificate.public_key().parsed().ok()? else { return None };
+    rsa_key_numbers(certificate.public_key())
+}
+
+/// Like [`rsa_numbers`], for a public key.
+pub(crate) fn rsa_key_numbers(spki: &SubjectPublicKeyInfo<'_>) -> Option<(Vec<u8>, Vec<u8>)> {
+    let PublicKey::RSA(key) = spki.parsed().ok()? else { return None };
     let [modulus, exponent] = [key.modulus, key.exponent].map(|number| number.strip_prefix(&[0]).unwrap_or(number));
     Some((modulus.to_vec(), exponent.to_vec()))
 }

@@ -5,7 +5,7 @@
 
 use serde::{Deserialize, Serialize};
 use types::limits::SELECTOR_BYTES_MAX;
-use types::{Reason, Refusal};
+use types::{GroupName, Reason, Refusal};
 
 use crate::template::{is_valid_value, is_variable_name};
 
@@ -15,14 +15,14 @@ use crate::template::{is_valid_value, is_variable_name};
 pub enum Selector {
     /// `unix:uid:1000`: the effective user ID.
     UnixUid(u32),
-    /// `unix:gid:1000`: the effective group ID.
+    /// `unix:gid:1000`: the effective group ID, or a supplementary one.
     UnixGid(u32),
     /// `unix:path:/usr/bin/app`: the absolute path of the executable.
     UnixPath(String),
     /// `unix:sha256:{64 hex digits}`: the SHA-256 of the executable.
     UnixSha256([u8; 32]),
-    /// A property reported by the process's manager, such as `systemd:unit:nginx.service`, `container:id:…` or
-    /// `k8s:ns:pay`. Holds the full selector text.
+    /// Any other property of a process, such as `systemd:unit:nginx.service`, `unix:user:nginx` or `k8s:ns:pay`, or the
+    /// group of its agent. Holds the full selector text.
     Managed(String),
     /// `node:zone:eu-1`: a value that an attestor verified when the host's agent enrolled.
     Node {
@@ -33,23 +33,55 @@ pub enum Selector {
     },
 }
 
-/// A validator for a selector value, and a description of the expected format for error messages.
-type ValueFormat = (fn(&str) -> bool, &'static str);
+/// A kind of `Selector::Managed`.
+struct ManagedKind {
+    prefix: &'static str,
+    /// The cluster version that introduced it.
+    since: u32,
+    /// Whether a process has at most one value, or one for each label key, so that a variable can stand for it.
+    is_single: bool,
+    is_valid: fn(&str) -> bool,
+    /// The expected format, for error messages.
+    format: &'static str,
+}
 
-/// The prefix and value format of each kind of `Selector::Managed`. A process has at most one selector of each kind,
-/// except that it has one label selector per label key.
-const MANAGED_SELECTORS: [(&str, ValueFormat); 7] = [
-    ("systemd:unit:", (is_service_name, "a systemd service, such as `nginx.service`")),
-    ("container:id:", (is_container_id, "a container ID of 64 hexadecimal digits")),
-    ("k8s:ns:", (is_valid_value, "a Kubernetes namespace")),
-    ("k8s:sa:", (is_valid_value, "a service account")),
-    ("k8s:pod:", (is_valid_value, "a pod name")),
-    ("k8s:container:", (is_valid_value, "a container name")),
-    (LABEL_PREFIX, (is_label, "a pod label in the form `KEY:VALUE`")),
+const fn single(prefix: &'static str, since: u32, is_valid: fn(&str) -> bool, format: &'static str) -> ManagedKind {
+    ManagedKind { prefix, since, is_single: true, is_valid, format }
+}
+
+const fn multiple(prefix: &'static str, since: u32, is_valid: fn(&str) -> bool, format: &'static str) -> ManagedKind {
+    ManagedKind { prefix, since, is_single: false, is_valid, format }
+}
+
+static MANAGED_KINDS: [ManagedKind; 23] = [
+    single("systemd:unit:", 1, is_service_name, "a systemd service, such as `nginx.service`"),
+    single("container:id:", 1, is_container_id, "a container ID of 64 hexadecimal digits"),
+    single("k8s:ns:", 1, is_valid_value, "a Kubernetes namespace"),
+    single("k8s:sa:", 1, is_valid_value, "a service account"),
+    single("k8s:pod:", 1, is_valid_value, "a pod name"),
+    single("k8s:container:", 1, is_valid_value, "a container name"),
+    single("k8s:label:", 1, is_label, "a pod label in the form `KEY:VALUE`"),
+    single("k8s:pod-uid:", 5, is_valid_value, "a pod's UID"),
+    single("k8s:node-name:", 5, is_valid_value, "a node name"),
+    multiple("k8s:container-image:", 5, is_text, "an image name or ID"),
+    multiple("k8s:pod-image:", 5, is_text, "an image name or ID"),
+    multiple("k8s:pod-init-image:", 5, is_text, "an image name or ID"),
+    multiple("k8s:pod-owner:", 5, is_pair, "`KIND:NAME`"),
+    multiple("k8s:pod-owner-uid:", 5, is_pair, "`KIND:UID`"),
+    single("docker:label:", 5, is_pair, "a container label in the form `KEY:VALUE`"),
+    multiple("docker:env:", 5, is_text, "an environment variable in the form `NAME=VALUE`"),
+    single("docker:image_id:", 5, is_text, "the image name that the container was created from"),
+    single("unix:user:", 5, is_text, "a user name"),
+    single("unix:group:", 5, is_text, "a group name"),
+    single("unix:primary_gid:", 5, is_number, "a decimal number"),
+    multiple("unix:supplementary_group:", 5, is_text, "a group name"),
+    multiple("unix:supplementary_gid:", 5, is_number, "a decimal number"),
+    multiple(AGENT_GROUP_PREFIX, 5, is_group_name, "the name of a group of agents"),
 ];
 
-/// Prefix of pod label selectors.
-pub(crate) const LABEL_PREFIX: &str = "k8s:label:";
+/// The prefixes that a label's key and value follow.
+pub(crate) const LABEL_PREFIXES: [&str; 2] = ["k8s:label:", "docker:label:"];
+const AGENT_GROUP_PREFIX: &str = "agent:group:";
 
 impl Selector {
     /// Parses the text form.
@@ -74,17 +106,17 @@ impl Selector {
                 invalid_selector(text, "use `node:VARIABLE:VALUE`, with a variable of the agent's attestor")
             });
         }
-        if let Some((kind, (is_valid, hint))) = MANAGED_SELECTORS.iter().find(|(kind, _)| text.starts_with(kind)) {
-            let value = text.strip_prefix(kind).filter(|value| is_valid(value));
+        if let Some(ManagedKind { prefix, is_valid, format, .. }) = managed_kind(text) {
+            let value = text.strip_prefix(prefix).filter(|value| is_valid(value));
             return value
                 .map(|_| Self::Managed(text.to_owned()))
-                .ok_or_else(|| invalid_selector(text, &format!("`{kind}` must be followed by {hint}")));
+                .ok_or_else(|| invalid_selector(text, &format!("`{prefix}` must be followed by {format}")));
         }
         let (kind, value) = text.strip_prefix("unix:").and_then(|rest| rest.split_once(':')).ok_or_else(|| {
             invalid_selector(
                 text,
-                "use `unix:uid:N`, `unix:gid:N`, `unix:path:/…`, `unix:sha256:…`, `systemd:unit:…`, `container:id:…`, `k8s:…` \
-                 or `node:VARIABLE:VALUE`",
+                "use one that docs/spec/identities.md lists, such as `unix:uid:N`, `unix:user:NAME`, `unix:path:/…`, \
+                 `systemd:unit:…`, `k8s:sa:…` or `docker:label:KEY:VALUE`",
             )
         })?;
         match kind {
@@ -99,7 +131,10 @@ impl Selector {
             "sha256" => types::SpkiHash::from_hex(value)
                 .map(|hash| Self::UnixSha256(hash.0))
                 .ok_or_else(|| invalid_selector(text, "the SHA-256 hash must be 64 hexadecimal digits")),
-            _ => Err(invalid_selector(text, "`unix:` must be followed by `uid`, `gid`, `path` or `sha256`")),
+            _ => Err(invalid_selector(
+                text,
+                "`unix:` must be followed by a property such as `uid`, `user`, `gid`, `path` or `sha256`",
+            )),
         }
     }
 
@@ -107,9 +142,69 @@ impl Selector {
     #[must_use]
     pub fn kind(&self) -> String {
         let text = self.to_string();
-        let segments = if text.starts_with(LABEL_PREFIX) { 3 } else { 2 };
+        let segments = if LABEL_PREFIXES.iter().any(|prefix| text.starts_with(prefix)) { 3 } else { 2 };
         text.split(':').take(segments).collect::<Vec<_>>().join(":")
     }
+
+    /// Returns whether this is a `Managed` selector of which a process can have several, such as an image.
+    #[must_use]
+    pub fn is_multivalued(&self) -> bool {
+        matches!(self, Self::Managed(text) if !allows_variable(text))
+    }
+
+    /// Returns the selector that every process has on the agents in a group.
+    #[must_use]
+    pub fn for_agent_group(group: &GroupName) -> Self {
+        Self::Managed(format!("{AGENT_GROUP_PREFIX}{group}"))
+    }
+
+    /// Returns the group whose agents this selects, if it is an `agent:group` selector.
+    #[must_use]
+    pub fn agent_group(&self) -> Option<GroupName> {
+        let Self::Managed(text) = self else { return None };
+        GroupName::parse(text.strip_prefix(AGENT_GROUP_PREFIX)?).ok()
+    }
+
+    /// Checks that selectors or patterns in text form can be used at a cluster version.
+    ///
+    /// # Errors
+    /// Returns `InvalidArgument`, as a build that does not know the selector does.
+    pub fn check_version(texts: &[String], version: u32) -> Result<(), Refusal> {
+        texts.iter().try_for_each(|text| match managed_kind(text).filter(|kind| kind.since > version) {
+            Some(ManagedKind { since, .. }) => Err(invalid_selector(
+                text,
+                &format!("it needs cluster version {since}: run `chancery cluster upgrade`"),
+            )),
+            None => Ok(()),
+        })
+    }
+}
+
+/// Returns whether a pattern of a `Selector::Managed` may have a variable.
+pub(crate) fn allows_variable(pattern: &str) -> bool {
+    managed_kind(pattern).is_some_and(|kind| kind.is_single)
+}
+
+fn managed_kind(text: &str) -> Option<&'static ManagedKind> {
+    MANAGED_KINDS.iter().find(|kind| text.starts_with(kind.prefix))
+}
+
+/// Returns true for any printable text without braces, which mark variables.
+fn is_text(text: &str) -> bool {
+    !text.is_empty() && !text.chars().any(|c| c.is_control() || matches!(c, '{' | '}'))
+}
+
+/// Returns true for `KEY:VALUE`. The value may be empty.
+fn is_pair(text: &str) -> bool {
+    is_text(text) && text.split_once(':').is_some_and(|(key, _)| !key.is_empty())
+}
+
+fn is_number(text: &str) -> bool {
+    parse_number(text).is_some()
+}
+
+fn is_group_name(text: &str) -> bool {
+    GroupName::parse(text).is_ok()
 }
 
 /// Returns true for a valid systemd service name. Braces are excluded because they mark variables.
@@ -207,6 +302,9 @@ mod tests {
             &container,
             "systemd:unit:app@blue.service",
             "k8s:ns:pay",
+            "unix:user:svc$",
+            "docker:label:com.example.empty:",
+            "k8s:container-image:registry.example/api@sha256:0f",
             "k8s:label:app.kubernetes.io/name:api",
         ] {
             assert_eq!(Selector::parse(good).expect(good).to_string(), good);
@@ -222,7 +320,10 @@ mod tests {
             "unix:uid:4294967296",
             "unix:uid: 1",
             "UNIX:uid:1",
-            "unix:user:bob",
+            "unix:user:",
+            "unix:supplementary_gid:01",
+            "docker:label:app",
+            "agent:group:Web",
             "k8s:ns:",
             "k8s:ns:a/b",
             "k8s:node:a",

@@ -1,11 +1,11 @@
 //! Selector patterns: the selectors of a registration entry, which may contain a variable.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 use types::{Reason, Refusal};
 
-use crate::selector::LABEL_PREFIX;
+use crate::selector::{LABEL_PREFIXES, allows_variable};
 use crate::{Selector, Template, TemplateValues};
 
 /// A selector that a process must have, either literal or with one variable.
@@ -31,10 +31,14 @@ impl Pattern {
         match (variables, Selector::parse(&example)?) {
             (0, selector) => Ok(Self::Literal(selector)),
             (1, Selector::UnixUid(_) | Selector::UnixPath(_) | Selector::Node { .. }) => Ok(Self::Templated(template)),
-            (1, Selector::Managed(_)) if !has_variable_in_label_key(&template) => Ok(Self::Templated(template)),
+            (1, Selector::Managed(_)) if allows_variable(text) && !has_variable_in_label_key(&template) => {
+                Ok(Self::Templated(template))
+            }
             (1, _) => {
-                let message =
-                    format!("`{template}`: variables are not allowed in unix:gid, unix:sha256 or a label key");
+                let message = format!(
+                    "`{template}`: a variable cannot stand for a hash, a label key, or a property with several values \
+                     such as unix:gid"
+                );
                 Err(Refusal::new(Reason::InvalidArgument, message))
             }
             _ => {
@@ -54,21 +58,20 @@ impl Pattern {
         }
     }
 
-    /// Checks a `node:` pattern against the attested attributes of the agent's machine. `values` are the variable
+    /// Checks a `node:` or `agent:group:` pattern against the selectors of the agent's host. `values` are the variable
     /// values that the agent reports.
     ///
     /// Any other well-formed pattern passes, because the cluster cannot verify what an agent reports about a process.
     #[must_use]
-    pub fn matches_node(&self, values: &TemplateValues, node: &BTreeMap<String, String>) -> bool {
+    pub fn matches_node(&self, values: &TemplateValues, node: &BTreeSet<Selector>) -> bool {
         let filled = match self {
             Self::Literal(selector) => Ok(selector.clone()),
             Self::Templated(template) => template.fill(values).and_then(|text| Selector::parse(&text)),
         };
-        match filled {
-            Ok(Selector::Node { variable, value }) => node.get(&variable) == Some(&value),
-            Ok(_) => true,
-            Err(_) => false,
-        }
+        filled.is_ok_and(|selector| {
+            let is_of_host = matches!(selector, Selector::Node { .. }) || selector.agent_group().is_some();
+            !is_of_host || node.contains(&selector)
+        })
     }
 
     /// Matches all patterns against a process's attested selectors and returns the variable values. Returns `None` if a
@@ -94,7 +97,7 @@ impl Pattern {
 /// per key.
 fn has_variable_in_label_key(template: &Template) -> bool {
     let before = template.as_str().split('{').next().unwrap_or_default();
-    before.strip_prefix(LABEL_PREFIX).is_some_and(|key| !key.contains(':'))
+    LABEL_PREFIXES.iter().filter_map(|prefix| before.strip_prefix(prefix)).any(|key| !key.contains(':'))
 }
 
 impl From<Selector> for Pattern {
@@ -133,6 +136,8 @@ impl From<Pattern> for String {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+
     use super::*;
 
     fn patterns(texts: &[&str]) -> BTreeSet<Pattern> {
@@ -151,7 +156,7 @@ mod tests {
 
     #[test]
     fn node_patterns_are_checked_against_node_attributes() {
-        let node = BTreeMap::from([("zone".to_owned(), "eu-1".to_owned())]);
+        let node = ["node:zone:eu-1", "agent:group:web"].map(|text| Selector::parse(text).expect("valid")).into();
         let is_match = |text: &str, zone: &str| {
             let values = TemplateValues::new(BTreeMap::from([("zone".to_owned(), zone.to_owned())])).expect("values");
             Pattern::parse(text).expect("valid pattern").matches_node(&values, &node)
@@ -160,6 +165,8 @@ mod tests {
             is_match("node:zone:eu-1", "eu-2")
                 && is_match("node:zone:{zone}", "eu-1")
                 && is_match("unix:uid:7", "eu-1")
+                && is_match("agent:group:web", "eu-1")
+                && !is_match("agent:group:db", "eu-1")
         );
         assert!(
             !is_match("node:zone:eu-2", "eu-1")
@@ -223,6 +230,9 @@ mod tests {
             "unix:sha256:{hash}",
             "k8s:label:{key}:api",
             "k8s:{kind}:api",
+            "docker:env:PASSWORD={secret}",
+            "docker:label:{key}:api",
+            "agent:group:a{group}",
             "{all}",
             "unix:{kind}:1",
             "unix:path:{path}",

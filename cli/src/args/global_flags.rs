@@ -192,6 +192,8 @@ const RULES: &[(&[&str], &[Flags])] = &[
     (&["login-role create"], &[CONNECT, OUTPUT, NAMESPACE, CHANGE]),
     (&["login-role list", "login-role describe"], &[CONNECT, OUTPUT, READ]),
     (&["bundle"], &[CONNECT, OUTPUT, LOCAL_READ]),
+    (&["bundle external"], &[CONNECT, OUTPUT, CHANGE]),
+    (&["bundle external describe"], &[CONNECT, OUTPUT, READ]),
     (&["pki"], &[CONNECT, OUTPUT, NAMESPACE, CHANGE]),
     (
         &[
@@ -212,9 +214,9 @@ const RULES: &[(&[&str], &[Flags])] = &[
         &[CONNECT, OUTPUT, READ],
     ),
     (&["migrate"], &[CONNECT, OUTPUT]),
-    (&["migrate vault plan"], &[CONNECT, OUTPUT, NAMESPACE]),
-    (&["migrate vault apply"], &[CONNECT, OUTPUT, NAMESPACE, CHANGE]),
-    (&["migrate vault finish"], &[CONNECT, OUTPUT, CHANGE]),
+    (&["migrate vault plan", "migrate spire plan"], &[CONNECT, OUTPUT, NAMESPACE]),
+    (&["migrate vault apply", "migrate spire apply"], &[CONNECT, OUTPUT, NAMESPACE, CHANGE]),
+    (&["migrate vault finish", "migrate spire finish"], &[CONNECT, OUTPUT, CHANGE]),
     (&["security"], &[CONNECT, OUTPUT]),
     (&["security graph"], &[CONNECT, OUTPUT, NAMESPACE]),
     (&["seal", "backup"], &[CONNECT, OUTPUT]),

@@ -102,7 +102,7 @@ pub(crate) enum Command {
     /// Manage legal holds, which block the erasure of subjects
     #[command(subcommand)]
     Hold(crate::commands::hold::HoldCommand),
-    /// Move keys and roles here from Vault or OpenBao
+    /// Move here from Vault, OpenBao or SPIRE
     #[command(subcommand)]
     Migrate(crate::commands::migrate::MigrateCommand),
     /// Manage namespaces (tenants)
@@ -181,7 +181,7 @@ pub(crate) enum Command {
     /// Issue ordinary certificates under your company's root, with an inventory, CRLs and ACME
     #[command(subcommand)]
     Pki(crate::commands::pki::PkiCommand),
-    /// Show the trust bundle that workloads use to verify SVIDs
+    /// Show the trust bundle that workloads use to verify SVIDs, and manage its external authorities
     #[command(subcommand)]
     Bundle(ca::BundleCommand),
     /// Manage the identity providers, CI systems and Kubernetes clusters whose JWTs are trusted

@@ -5,8 +5,8 @@ use std::path::PathBuf;
 use chancery_client::pki_file::PkiFile;
 use chancery_client::proto::ca::v1::attestor::TrustSource;
 use chancery_client::proto::ca::v1::{
-    Attestor, DeleteAttestorRequest, KubernetesTokens, ListAttestorsRequest, SetAttestorRequest, TokenIssuer,
-    X509PopRoots,
+    Attestor, AwsSigners, DeleteAttestorRequest, KubernetesTokens, ListAttestorsRequest, SetAttestorRequest,
+    TokenIssuer, X509PopRoots,
 };
 use clap::{ArgGroup, Args, Subcommand};
 use serde::Serialize;
@@ -36,7 +36,7 @@ pub(crate) enum AttestorCommand {
 
 /// Arguments of `attestor set`.
 #[derive(Args, Debug)]
-#[command(group(ArgGroup::new("trust_source").args(["issuer", "kubernetes", "roots"]).required(true)))]
+#[command(group(ArgGroup::new("trust_source").args(["issuer", "kubernetes", "roots", "aws_certificates"]).required(true)))]
 pub(crate) struct SetArgs {
     /// Name of the attestor
     attestor: AttestorName,
@@ -47,14 +47,17 @@ pub(crate) struct SetArgs {
     #[arg(long, requires = "audience")]
     kubernetes: bool,
     /// Audience that the JWTs must have; choose a value that no other service uses
-    #[arg(long, value_name = "NAME", conflicts_with = "roots")]
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["roots", "aws_certificates"])]
     audience: Option<String>,
     /// File with the issuer's JWK set; if omitted, the cluster fetches the keys from the issuer every five minutes
-    #[arg(long, value_name = "FILE", conflicts_with_all = ["kubernetes", "roots"])]
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["kubernetes", "roots", "aws_certificates"])]
     jwks: Option<PathBuf>,
     /// Trust machine certificates issued by the CAs in this file (PEM or DER)
     #[arg(long, value_name = "FILE")]
     roots: Option<PathBuf>,
+    /// Trust the identity documents of EC2 instances; the file has AWS's RSA-2048 certificate of each region (PEM)
+    #[arg(long, value_name = "FILE")]
+    aws_certificates: Option<PathBuf>,
     /// Condition that an agent must meet: NAME=VALUE, with one {variable} for the part that differs between machines;
     /// may be repeated, and all must match
     #[arg(long = "condition", value_name = "CONDITION", required = true)]
@@ -79,6 +82,9 @@ pub(crate) struct AttestorView {
     kubernetes: Option<KubernetesView>,
     /// Number of trusted root certificates.
     roots: usize,
+    /// Number of AWS's certificates.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    aws_certificates: Option<usize>,
     conditions: Vec<String>,
     agent_id: String,
     allowed_namespaces: Vec<String>,
@@ -109,12 +115,17 @@ impl From<TokenIssuer> for IssuerView {
 impl From<Attestor> for AttestorView {
     fn from(wire: Attestor) -> Self {
         let status = enum_name(wire.status().as_str_name(), "ATTESTOR_STATUS_");
+        let mut aws_certificates = None;
         let (issuer, kubernetes, roots) = match wire.trust_source {
             Some(TrustSource::Issuer(source)) => (Some(IssuerView::from(source)), None, 0),
             Some(TrustSource::Kubernetes(KubernetesTokens { audience })) => {
                 (None, Some(KubernetesView { audience }), 0)
             }
             Some(TrustSource::Roots(source)) => (None, None, source.certificates.len()),
+            Some(TrustSource::Aws(source)) => {
+                aws_certificates = Some(source.certificates.len());
+                (None, None, 0)
+            }
             None => (None, None, 0),
         };
         Self {
@@ -124,6 +135,7 @@ impl From<Attestor> for AttestorView {
             issuer,
             kubernetes,
             roots,
+            aws_certificates,
             conditions: wire.conditions,
             agent_id: wire.agent_id,
             allowed_namespaces: wire.allowed_namespaces,
@@ -143,6 +155,7 @@ impl Row for AttestorView {
         let trust_source = match (&self.issuer, &self.kubernetes) {
             (Some(issuer), _) => issuer.issuer.clone(),
             (None, Some(_)) => "Kubernetes TokenReview".to_owned(),
+            (None, None) if self.aws_certificates.is_some() => "AWS instance identity".to_owned(),
             (None, None) => format!("{} root CAs", self.roots),
         };
         table.row([
@@ -182,8 +195,12 @@ pub(crate) async fn run(command: AttestorCommand, context: &Context) -> Result<(
 }
 
 async fn set(args: SetArgs, context: &Context) -> Result<(), Failure> {
-    let evidence_flags =
-        if args.roots.is_some() { "--evidence-cert FILE --evidence-key FILE" } else { "--evidence-token FILE" };
+    let trust_source = load_trust_source(&args)?;
+    let evidence_flags = match trust_source {
+        TrustSource::Roots(_) => "--evidence-cert FILE --evidence-key FILE",
+        TrustSource::Aws(_) => "--evidence-aws",
+        TrustSource::Issuer(_) | TrustSource::Kubernetes(_) => "--evidence-token FILE",
+    };
     let namespaces =
         if args.allowed_namespaces.is_empty() { vec![context.namespace().clone()] } else { args.allowed_namespaces };
     let attestor = Attestor {
@@ -191,7 +208,7 @@ async fn set(args: SetArgs, context: &Context) -> Result<(), Failure> {
         conditions: args.conditions,
         agent_id: args.agent,
         allowed_namespaces: namespaces.iter().map(|name| format!("namespaces/{name}")).collect(),
-        trust_source: Some(load_trust_source(args.kubernetes, args.issuer, args.audience, args.jwks, args.roots)?),
+        trust_source: Some(trust_source),
         ..Attestor::default()
     };
     let request = SetAttestorRequest {
@@ -217,25 +234,18 @@ async fn set(args: SetArgs, context: &Context) -> Result<(), Failure> {
     Ok(())
 }
 
-fn load_trust_source(
-    kubernetes: bool,
-    issuer: Option<String>,
-    audience: Option<String>,
-    jwks: Option<PathBuf>,
-    roots: Option<PathBuf>,
-) -> Result<TrustSource, Failure> {
-    match (issuer, audience, jwks, roots) {
-        (Some(issuer), Some(audience), jwks, _) => {
-            let use_discovery = jwks.is_none();
-            let jwks = jwks.as_deref().map(crate::input::jwks_file::read).transpose()?.unwrap_or_default();
+fn load_trust_source(args: &SetArgs) -> Result<TrustSource, Failure> {
+    let read = |path| PkiFile::open(path)?.parse(crypto::pki_file::certificates);
+    match (args.issuer.clone(), args.audience.clone(), args.roots.as_deref(), args.aws_certificates.as_deref()) {
+        (Some(issuer), Some(audience), ..) => {
+            let use_discovery = args.jwks.is_none();
+            let jwks = args.jwks.as_deref().map(crate::input::jwks_file::read).transpose()?.unwrap_or_default();
             Ok(TrustSource::Issuer(TokenIssuer { issuer, audience, jwks, use_discovery }))
         }
-        (_, Some(audience), ..) if kubernetes => Ok(TrustSource::Kubernetes(KubernetesTokens { audience })),
-        (_, _, _, Some(path)) => {
-            let certificates = PkiFile::open(&path)?.parse(crypto::pki_file::certificates)?;
-            Ok(TrustSource::Roots(X509PopRoots { certificates }))
-        }
+        (_, Some(audience), ..) if args.kubernetes => Ok(TrustSource::Kubernetes(KubernetesTokens { audience })),
+        (_, _, Some(path), _) => Ok(TrustSource::Roots(X509PopRoots { certificates: read(path)? })),
+        (_, _, _, Some(path)) => Ok(TrustSource::Aws(AwsSigners { certificates: read(path)? })),
         _ => Err(Failure::new(Exit::Usage, "the attestor needs a JWT issuer or root certificates to trust")
-            .hint("--issuer URL, --kubernetes, or --roots FILE")),
+            .hint("--issuer URL, --kubernetes, --roots FILE or --aws-certificates FILE")),
     }
 }

@@ -169,7 +169,10 @@ pub(crate) async fn run(command: FederationCommand, context: &Context) -> Result
     }
 }
 
-async fn fetch_relationships(federations: &Federations, args: &FilterArgs) -> Result<Vec<Relationship>, Failure> {
+pub(crate) async fn fetch_relationships(
+    federations: &Federations,
+    args: &FilterArgs,
+) -> Result<Vec<Relationship>, Failure> {
     let fetch = async |page_token| {
         let request = ListRelationshipsRequest { page_size: PAGE_SIZE, page_token, filter: args.filter.clone() };
         federations.list(request).await.map(|page| (page.relationships, page.next_page_token))

@@ -52,10 +52,12 @@ pub fn spire_entries(
         has_all_namespaces: true,
         prefixes: [("/billing".to_owned(), namespace.clone())].into_iter().collect(),
         parents: [("spiffe://example.org/web".to_owned(), "agents/web-1".to_owned())].into(),
+        groups: std::collections::BTreeMap::new(),
+        is_live: false,
         now: Time(1_000),
     };
     let mut steps = Vec::new();
-    for item in map(&Export::parse(text).ok()?, &destination) {
+    for item in map(&Export::parse(text).ok()?.entries, &destination) {
         let Mapping::Entry(entry) = item.mapping else { continue };
         let current = existing.iter().find(|current| short_name(&current.name) == entry.name);
         steps.extend(entry.plan(current.cloned()).ok()?);

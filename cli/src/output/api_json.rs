@@ -47,7 +47,7 @@ macro_rules! printable_messages {
 // A message that contains a secret needs a view instead. A test checks this list.
 printable_messages! {
     access: AccessToken, Group, LoginRole, Policy, ScimUser, SignalRecord;
-    ca: AcmeAccount, AcmeKey, Entry, PkiProfile, Revocation;
+    ca: AcmeAccount, AcmeKey, Entry, ExternalAuthorities, PkiProfile, Revocation;
     cluster: Binding, ClockJump, ClusterLimits, JoinToken, Namespace, Operator, PendingClockJump, WhoAmIResponse;
     compat: Mount;
     compliance: Exception;

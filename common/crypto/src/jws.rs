@@ -3,8 +3,9 @@
 
 use aws_lc_rs::signature::{
     ECDSA_P256_SHA256_FIXED, ECDSA_P384_SHA384_FIXED, ECDSA_P521_SHA512_FIXED, ED25519, EcdsaVerificationAlgorithm,
-    RSA_PKCS1_2048_8192_SHA256, RSA_PKCS1_2048_8192_SHA384, RSA_PKCS1_2048_8192_SHA512, RSA_PSS_2048_8192_SHA256,
-    RSA_PSS_2048_8192_SHA384, RSA_PSS_2048_8192_SHA512, RsaParameters, RsaPublicKeyComponents, UnparsedPublicKey,
+    ParsedPublicKey, RSA_PKCS1_2048_8192_SHA256, RSA_PKCS1_2048_8192_SHA384, RSA_PKCS1_2048_8192_SHA512,
+    RSA_PSS_2048_8192_SHA256, RSA_PSS_2048_8192_SHA384, RSA_PSS_2048_8192_SHA512, RsaParameters,
+    RsaPublicKeyComponents, UnparsedPublicKey,
 };
 
 use crate::VerificationError;
@@ -81,6 +82,18 @@ impl PublicKey {
         match self {
             Self::Rsa { modulus, .. } => (256..=1_024).contains(&modulus.len()),
             _ => true,
+        }
+    }
+
+    /// Whether the key has a supported size and, for ECDSA, is a point on its curve.
+    #[must_use]
+    pub fn is_valid(&self) -> bool {
+        match self {
+            Self::P256(point) => ParsedPublicKey::new(&ECDSA_P256_SHA256_FIXED, point).is_ok(),
+            Self::P384(point) => ParsedPublicKey::new(&ECDSA_P384_SHA384_FIXED, point).is_ok(),
+            Self::P521(point) => ParsedPublicKey::new(&ECDSA_P521_SHA512_FIXED, point).is_ok(),
+            Self::Ed25519(_) => true,
+            Self::Rsa { exponent, .. } => self.has_supported_size() && (1..=4).contains(&exponent.len()),
         }
     }
 

@@ -74,7 +74,7 @@ impl P256Signer {
     /// Returns the public key as a 91-byte DER SubjectPublicKeyInfo.
     #[must_use]
     pub fn spki_der(&self) -> Vec<u8> {
-        [&SPKI_PREFIX, self.pair.public_key().as_ref()].concat()
+        p256_spki(self.pair.public_key().as_ref())
     }
 }
 
@@ -82,6 +82,12 @@ impl std::fmt::Debug for P256Signer {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("P256Signer(redacted)")
     }
+}
+
+/// Returns the DER SubjectPublicKeyInfo of an uncompressed P-256 point.
+#[must_use]
+pub fn p256_spki(point: &[u8]) -> Vec<u8> {
+    [&SPKI_PREFIX, point].concat()
 }
 
 /// Verifies a DER signature against a DER SubjectPublicKeyInfo. ECDSA signatures are malleable, so never use one as an

@@ -32,7 +32,7 @@ pub enum ApprovalKind {
     Seal,
     /// A node is removed from the cluster.
     RemoveNode,
-    /// The cluster's policies, its trusted issuers or its groups change.
+    /// The cluster's policies, its trusted issuers, its external authorities or its groups change.
     Policy,
 }
 
@@ -109,7 +109,7 @@ impl ApprovalKind {
                 Some(Self::Policy)
             }
             Action::CreateGroup | Action::UpdateGroup | Action::DeleteGroup => Some(Self::Policy),
-            Action::SetLoginRole | Action::CreateLoginSecret => Some(Self::Policy),
+            Action::SetLoginRole | Action::CreateLoginSecret | Action::SetExternalAuthorities => Some(Self::Policy),
             _ => None,
         }
     }

@@ -356,8 +356,14 @@ pub const API_ROOT_LIFETIME: Millis = Millis::from_days(3_653);
 pub const API_CERTIFICATE_TTL: Millis = Millis::from_hours(24);
 /// Maximum number of extra DNS names and IP addresses, such as a load balancer's, in every node's serving certificates.
 pub const API_NAMES_MAX: usize = 16;
-/// Maximum number of roots in a bundle.
+/// Maximum number of the cluster's own roots in its bundle.
 pub const BUNDLE_ROOTS_MAX: usize = 16;
+/// Maximum number of external X.509 roots in the bundle, and of external JWT keys.
+pub const EXTERNAL_AUTHORITIES_MAX: usize = 32;
+/// Maximum length of the ID of an external JWT key.
+pub const EXTERNAL_KEY_ID_BYTES_MAX: usize = 128;
+/// How long after its last report the sync of the external authorities counts as stopped. It reports every 45 s.
+pub const EXTERNAL_SYNC_TIMEOUT: Millis = Millis::from_secs(180);
 /// The `spiffe_refresh_hint` of the cluster's own bundle.
 pub const BUNDLE_REFRESH_HINT: Millis = Millis::from_secs(300);
 /// Maximum length of a peer's certificate chain. Chancery's own peers present one certificate.

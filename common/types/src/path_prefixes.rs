@@ -36,9 +36,19 @@ impl PathPrefixes {
     /// variable matches no prefix, so the result holds for all values.
     #[must_use]
     pub fn assignee(&self, path: &str) -> Option<&NamespaceName> {
+        self.find(path).map(|(_, namespace)| namespace)
+    }
+
+    /// Returns the assigned prefix of `path`.
+    #[must_use]
+    pub fn prefix_of(&self, path: &str) -> Option<&String> {
+        self.find(path).map(|(prefix, _)| prefix)
+    }
+
+    fn find(&self, path: &str) -> Option<(&String, &NamespaceName)> {
         let owners = self.0.as_ref()?;
         let ends = path.match_indices('/').map(|(end, _)| end).skip(1).chain([path.len()]);
-        ends.take_while(|end| *end <= PATH_PREFIX_BYTES_MAX).find_map(|end| owners.get(path.get(..end)?))
+        ends.take_while(|end| *end <= PATH_PREFIX_BYTES_MAX).find_map(|end| owners.get_key_value(path.get(..end)?))
     }
 
     /// Iterates over the prefixes and their namespaces, ordered by prefix.

@@ -398,6 +398,9 @@ pub struct Agent {
     /// Time of the last posture report. Policies ignore a report that is more than an hour old.
     #[prost(message, optional, tag = "13")]
     pub posture_time: ::core::option::Option<::prost_types::Timestamp>,
+    /// Whether the agent is too old to give its workloads the external authorities in the bundle that it acknowledged.
+    #[prost(bool, tag = "14")]
+    pub lacks_external_authorities: bool,
 }
 /// The state of a host (docs/operate/posture.md). Each text has at most 64 ASCII characters, and is empty if unknown.
 #[derive(Debug)]
@@ -450,7 +453,7 @@ pub struct Attestor {
     #[prost(string, tag = "10")]
     pub fetch_error: ::prost::alloc::string::String,
     /// Required. How evidence is verified.
-    #[prost(oneof = "attestor::TrustSource", tags = "2, 3, 11")]
+    #[prost(oneof = "attestor::TrustSource", tags = "2, 3, 11, 12")]
     pub trust_source: ::core::option::Option<attestor::TrustSource>,
 }
 /// Nested message and enum types in `Attestor`.
@@ -469,6 +472,9 @@ pub mod attestor {
         /// version 2.
         #[prost(message, tag = "11")]
         Kubernetes(super::KubernetesTokens),
+        /// Accepts the identity documents of Amazon EC2 instances, each once. Needs cluster version 5.
+        #[prost(message, tag = "12")]
+        Aws(super::AwsSigners),
     }
 }
 /// An OpenID Connect issuer whose tokens an attestor accepts.
@@ -497,6 +503,15 @@ pub struct KubernetesTokens {
     /// Audience that the tokens must have. Use an audience that no other service uses.
     #[prost(string, tag = "1")]
     pub audience: ::prost::alloc::string::String,
+}
+/// The certificates with which AWS signs instance identity documents.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct AwsSigners {
+    /// The DER-encoded RSA-2048 certificate of each region in use.
+    #[prost(bytes = "vec", repeated, tag = "1")]
+    pub certificates: ::prost::alloc::vec::Vec<::prost::alloc::vec::Vec<u8>>,
 }
 /// The trust anchors for X.509 proof-of-possession attestation.
 #[derive(Debug)]
@@ -589,6 +604,20 @@ pub struct AttestRequest {
     /// Optional idempotency key, a UUIDv7 (AIP-155). A retry with the same ID does not repeat the change.
     #[prost(string, tag = "4")]
     pub request_id: ::prost::alloc::string::String,
+    /// Evidence for an attestor with `aws`. If set, `token` is ignored.
+    #[prost(message, optional, tag = "5")]
+    pub aws_instance: ::core::option::Option<AwsInstance>,
+}
+/// The identity of an Amazon EC2 instance, from its metadata service.
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct AwsInstance {
+    /// The instance identity document, in JSON.
+    #[prost(bytes = "vec", tag = "1")]
+    pub document: ::prost::alloc::vec::Vec<u8>,
+    /// Its RSA-2048 signature: PKCS#7 in BER.
+    #[prost(bytes = "vec", tag = "2")]
+    pub signature: ::prost::alloc::vec::Vec<u8>,
 }
 /// Proof of possession of the private key of an X.509 certificate.
 #[derive(Debug)]
@@ -715,8 +744,8 @@ pub struct WatchResponse {
     /// Resource names of entries that the agent no longer serves.
     #[prost(string, repeated, tag = "6")]
     pub removed_entries: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Selectors that apply to every workload on the agent's host, as `node:{variable}:{value}`. Set only in the last
-    /// message of the first update.
+    /// Selectors that apply to every workload on the agent's host, as `node:{variable}:{value}` or `agent:group:{name}`.
+    /// Set only in the last message of an update that is not incremental.
     #[prost(string, repeated, tag = "7")]
     pub node_selectors: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// If true, `revocations` and `federated_bundles` in this update replace the agent's cached lists.
@@ -767,6 +796,9 @@ pub struct AckBundleRequest {
     /// it has replaced them.
     #[prost(bool, tag = "3")]
     pub replacement_pending: bool,
+    /// Whether the agent reads `Bundle.external_document`. Older agents do not.
+    #[prost(bool, tag = "4")]
+    pub supports_external_authorities: bool,
 }
 /// Response for `AgentService.AckBundle`.
 #[derive(Debug)]
@@ -901,10 +933,10 @@ pub struct Bundle {
     /// How often consumers should check for a new bundle.
     #[prost(message, optional, tag = "3")]
     pub refresh_hint: ::core::option::Option<::prost_types::Duration>,
-    /// DER-encoded CA certificates that verify X.509-SVIDs.
+    /// DER-encoded CA certificates that verify the cluster's own X.509-SVIDs.
     #[prost(bytes = "vec", repeated, tag = "4")]
     pub x509_authorities: ::prost::alloc::vec::Vec<::prost::alloc::vec::Vec<u8>>,
-    /// SPIFFE bundle document, in JSON.
+    /// SPIFFE bundle document, in JSON. It includes the external authorities.
     #[prost(string, tag = "5")]
     pub document: ::prost::alloc::string::String,
     /// Public keys that verify JWT-SVIDs, as uncompressed P-256 points. The key ID of each is its RFC 7638 thumbprint.
@@ -916,7 +948,115 @@ pub struct Bundle {
     /// Members of `jwt_authorities` that may be compromised.
     #[prost(bytes = "vec", repeated, tag = "8")]
     pub tainted_jwt_authorities: ::prost::alloc::vec::Vec<::prost::alloc::vec::Vec<u8>>,
+    /// SPIFFE bundle document with only the external authorities. Empty if there are none.
+    #[prost(string, tag = "9")]
+    pub external_document: ::prost::alloc::string::String,
 }
+/// The roots and JWT keys of another issuer in the cluster's trust domain.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct ExternalAuthorities {
+    /// The authorities, as a SPIFFE bundle document in JSON.
+    #[prost(string, tag = "1")]
+    pub document: ::prost::alloc::string::String,
+    /// The name of each: `x509:` and the SHA-256 of a root, or `jwt:` and the ID and hash of a JWT key.
+    #[prost(string, repeated, tag = "2")]
+    pub authorities: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Time when the last of the roots expires.
+    #[prost(message, optional, tag = "3")]
+    pub expire_time: ::core::option::Option<::prost_types::Timestamp>,
+    /// Whether their SVIDs can call this API.
+    #[prost(bool, tag = "4")]
+    pub api_access: bool,
+    /// The principal that keeps both issuers' bundles in step. Empty if the authorities are set manually.
+    #[prost(string, tag = "5")]
+    pub synchronized_by: ::prost::alloc::string::String,
+    /// Time of its last report.
+    #[prost(message, optional, tag = "6")]
+    pub sync_time: ::core::option::Option<::prost_types::Timestamp>,
+    /// Whether that report is more than 3 minutes old.
+    #[prost(bool, tag = "7")]
+    pub sync_stopped: bool,
+    /// The highest `acknowledged_sequence` that it has reported.
+    #[prost(uint64, tag = "8")]
+    pub acknowledged_sequence: u64,
+    /// Time when the authorities last changed.
+    #[prost(message, optional, tag = "9")]
+    pub update_time: ::core::option::Option<::prost_types::Timestamp>,
+    /// Opaque value for optimistic concurrency control (AIP-154). A report of the sync does not change it.
+    #[prost(string, tag = "10")]
+    pub etag: ::prost::alloc::string::String,
+}
+/// Request for `BundleService.GetExternalAuthorities`.
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct GetExternalAuthoritiesRequest {}
+/// Request for `BundleService.SetExternalAuthorities`.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct SetExternalAuthoritiesRequest {
+    /// The other issuer's SPIFFE bundle document, at most 64 KiB. It replaces the authorities and ends any sync. The
+    /// cluster's own authorities in it are ignored. If empty, the authorities do not change.
+    #[prost(string, tag = "1")]
+    pub document: ::prost::alloc::string::String,
+    /// If true, the caller becomes the principal that can call `SyncExternalAuthorities`. Not allowed with `document`.
+    #[prost(bool, tag = "2")]
+    pub synchronize: bool,
+    /// Whether the SVIDs of external authorities can call this API. If absent, this does not change. At first they cannot.
+    #[prost(bool, optional, tag = "3")]
+    pub api_access: ::core::option::Option<bool>,
+    /// Optional idempotency key, a UUIDv7 (AIP-155). A retry with the same ID does not repeat the change.
+    #[prost(string, tag = "4")]
+    pub request_id: ::prost::alloc::string::String,
+    /// If true, validates the request but changes nothing (AIP-163).
+    #[prost(bool, tag = "5")]
+    pub validate_only: bool,
+    /// If set, the call fails with PRECONDITION_FAILED unless this matches the resource's current etag (AIP-154).
+    #[prost(string, tag = "6")]
+    pub etag: ::prost::alloc::string::String,
+}
+/// Request for `BundleService.SyncExternalAuthorities`.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct SyncExternalAuthoritiesRequest {
+    /// Required. The other issuer's SPIFFE bundle document, at most 64 KiB.
+    #[prost(string, tag = "1")]
+    pub document: ::prost::alloc::string::String,
+    /// The `sequence` of the latest `Bundle` whose authorities the other issuer has given to its workloads. A CA of this
+    /// cluster signs only once its root is in such a bundle.
+    #[prost(uint64, tag = "2")]
+    pub acknowledged_sequence: u64,
+    /// Optional idempotency key, a UUIDv7 (AIP-155). A retry with the same ID does not repeat the change.
+    #[prost(string, tag = "3")]
+    pub request_id: ::prost::alloc::string::String,
+    /// If true, validates the request but changes nothing (AIP-163).
+    #[prost(bool, tag = "4")]
+    pub validate_only: bool,
+}
+/// Request for `BundleService.DeleteExternalAuthorities`.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct DeleteExternalAuthoritiesRequest {
+    /// Optional idempotency key, a UUIDv7 (AIP-155). A retry with the same ID does not repeat the change.
+    #[prost(string, tag = "1")]
+    pub request_id: ::prost::alloc::string::String,
+    /// If true, validates the request but changes nothing (AIP-163).
+    #[prost(bool, tag = "2")]
+    pub validate_only: bool,
+    /// If set, the call fails with PRECONDITION_FAILED unless this matches the resource's current etag (AIP-154).
+    #[prost(string, tag = "3")]
+    pub etag: ::prost::alloc::string::String,
+}
+/// Response for `BundleService.DeleteExternalAuthorities`.
+#[derive(Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct DeleteExternalAuthoritiesResponse {}
 /// A CA that belongs to one voter. Its private keys are stored only on that node.
 #[derive(Clone, PartialEq, Eq, ::prost::Message)]
 pub struct Authority {
@@ -1370,6 +1510,22 @@ crate::rpc::method!(
 );
 crate::rpc::method!(
     Unary, "/chancery.ca.v1.BundleService/GetBundle", GetBundleRequest, Bundle
+);
+crate::rpc::method!(
+    Unary, "/chancery.ca.v1.BundleService/GetExternalAuthorities",
+    GetExternalAuthoritiesRequest, ExternalAuthorities
+);
+crate::rpc::method!(
+    Unary, "/chancery.ca.v1.BundleService/SetExternalAuthorities",
+    SetExternalAuthoritiesRequest, ExternalAuthorities
+);
+crate::rpc::method!(
+    Unary, "/chancery.ca.v1.BundleService/SyncExternalAuthorities",
+    SyncExternalAuthoritiesRequest, ExternalAuthorities
+);
+crate::rpc::method!(
+    Unary, "/chancery.ca.v1.BundleService/DeleteExternalAuthorities",
+    DeleteExternalAuthoritiesRequest, DeleteExternalAuthoritiesResponse
 );
 crate::rpc::method!(
     Unary, "/chancery.ca.v1.AuthorityService/ListAuthorities", ListAuthoritiesRequest,
@@ -2950,6 +3106,16 @@ impl ::core::fmt::Debug for AttestRequest {
             .field("token", &::core::format_args!("<{} bytes>", self.token.len()))
             .field("x509_pop", &self.x509_pop)
             .field("request_id", &self.request_id)
+            .field("aws_instance", &self.aws_instance)
+            .finish()
+    }
+}
+/// Redacts fields marked `debug_redact`, showing at most their length.
+impl ::core::fmt::Debug for AwsInstance {
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        f.debug_struct("AwsInstance")
+            .field("document", &self.document)
+            .field("signature", &::core::format_args!("<{} bytes>", self.signature.len()))
             .finish()
     }
 }

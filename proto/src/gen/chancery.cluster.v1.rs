@@ -383,7 +383,7 @@ pub struct RemainingAccess {
 pub struct RemainingItem {
     /// One of `operator`, `node`, `issuer`, `scim-token`, `acme-key`, `join-token`, `group-member`, `role`, `policy`,
     /// `attestor`, `agent`, `federation`, `namespace`, `entry`, `certificate-profile`, `acme-account`, `certificate`,
-    /// `login-role` and `login-secret`.
+    /// `login-role`, `login-secret` and `external-authorities`.
     #[prost(string, tag = "1")]
     pub kind: ::prost::alloc::string::String,
     /// Its resource name, a certificate's serial number, or a description of a group member or role binding.

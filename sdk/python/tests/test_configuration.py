@@ -9,7 +9,7 @@ from unittest.mock import patch
 
 from chancery import Client, Error, _wire
 from chancery._client import _parse_addresses
-from chancery._workload import WorkloadIdentity
+from chancery._workload import WorkloadIdentity, _to_pem
 
 
 class Configuration(unittest.TestCase):
@@ -57,16 +57,19 @@ class Configuration(unittest.TestCase):
 
     def test_default_identity_is_never_replaced_by_another(self):
         identity = WorkloadIdentity("/agent.sock", None)
+        own, external = b"\x30\x0f\x06\x03\x55\x04\x0a\x0c\x08Chancery", b"\x30\x00"
+        bundle = own + external
 
         def deliver(*names):
             response = _wire.X509SVIDResponse()
             for name in names:
                 der = b"\x04\x01" + name.encode()
-                response.svids.add(spiffe_id=f"spiffe://td/{name}", x509_svid=der, x509_svid_key=der, bundle=der)
+                response.svids.add(spiffe_id=f"spiffe://td/{name}", x509_svid=der, x509_svid_key=der, bundle=bundle)
             identity._update(response)
             return identity._credential
 
         first = deliver("a")
+        self.assertEqual(first.tls.roots, _to_pem("CERTIFICATE", own), "an external root must not verify a node")
         self.assertEqual(deliver("b", "a"), first)
         self.assertIsNone(deliver("b"))
         self.assertEqual(deliver("a"), first)

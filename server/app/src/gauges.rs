@@ -54,7 +54,14 @@ pub(crate) fn scrape(node: &Node) -> Result<String, std::fmt::Error> {
         expiries.extend(state_expiries(&state, unsealed.node, effective_time(&state)));
     } else {
         let (leader, lease) = (&node.metrics.leader, &node.metrics.lease);
-        for gauge in [leader, lease, &health.has_leader, &health.replication_lag, &health.journal_enabled] {
+        for gauge in [
+            leader,
+            lease,
+            &health.has_leader,
+            &health.replication_lag,
+            &health.journal_enabled,
+            &health.external_sync_stopped,
+        ] {
             gauge.set(0);
         }
     }
@@ -81,6 +88,7 @@ fn sample_cluster(metrics: &Metrics, unsealed: &UnsealedNode, state: &StateView)
     health.tenant_memory_bytes.set(to_i64(state.total_memory()));
     health.tenant_memory_limit_bytes.set(i64::from(state.limits().memory_mib) << 20);
     health.recovery_unfinished.set(i64::from(state.unfinished_recovery().is_some()));
+    health.external_sync_stopped.set(i64::from(state.external_sync_warning(effective_time(state)).is_some()));
     for (kind, count) in [
         ("federation", state.federations().filter(|(_, row)| row.fetch_error.is_some()).count()),
         ("issuer", state.issuers().filter(|(_, row)| row.fetch_error.is_some()).count()),
@@ -114,6 +122,10 @@ fn state_expiries(state: &State, node: NodeId, now: Time) -> Vec<Expiry> {
         let bundle = parse_bundle(name, &row.document).ok();
         add("federated_bundle", name.to_string(), bundle.and_then(|bundle| last_expiry(&bundle.roots)));
     }
+    // SPIRE's roots are short-lived, so their expiry means nothing while a sync replaces them.
+    let sync = state.external_authorities().and_then(|row| row.sync.as_ref());
+    let external = state.external_bundle().filter(|_| sync.is_none_or(|sync| sync.is_stopped(now)));
+    add("external_authority", String::new(), external.and_then(|bundle| last_expiry(&bundle.roots)));
     for (name, row) in state.attestors() {
         if let TrustSource::Roots(machines) = &row.attestor.trust_source {
             add("attestor_roots", name.to_string(), last_expiry(&machines.roots));

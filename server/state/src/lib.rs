@@ -84,7 +84,9 @@ pub use model::{AcmeChange, AcmeCommand, AcmeFailure};
 pub use model::{CertificateCommand, CertificateIssuerCommand, CertificateProfileCommand, SignedCertificate};
 pub use model::{ClusterLimits, ComplianceCommand, DetectionCommand, FindingCommand, FindingId, ResponseCommand};
 pub use model::{CompromiseCommand, KeyReplacement, ReplacedKey};
-pub use model::{HoldCommand, ImportedMaterial, MountCommand, SubjectCommand};
+pub use model::{
+    ExternalAuthoritiesCommand, ExternalSource, HoldCommand, ImportedMaterial, MountCommand, SubjectCommand,
+};
 pub use model::{
     LoginLink, LoginRoleCommand, ScimAttribute, ScimGroupChange, ScimUserChange, SecurityEvent, SignalChange,
 };
@@ -115,6 +117,6 @@ pub mod rows {
     };
     pub use crate::model::{CheckStatus, ComplianceException};
     pub use crate::model::{CompromiseRecovery, CompromiseStep, PreviousClusterKey};
-    pub use crate::model::{Hold, Subject, SubjectState};
+    pub use crate::model::{ExternalAuthorities, ExternalSync, Hold, Subject, SubjectState};
     pub use crate::model::{LoginJwts, LoginMethod, LoginRole, LoginRoleSettings, Renewal};
 }

@@ -41,6 +41,7 @@ struct ClusterState {
     entries: Vec<(Arc<str>, Entry)>,
     /// Each authority with its X.509 signing key and its JWT signing key.
     authorities: Vec<(Authority, P256Signer, P256Signer)>,
+    external: Option<Bundle>,
     sequence: u64,
     acknowledged: Vec<u64>,
     /// Bundle sequence numbers that the agent acknowledged while it still had SVIDs to replace.
@@ -78,6 +79,7 @@ impl Cluster {
             state: Arc::new(Mutex::new(ClusterState {
                 entries: Vec::new(),
                 authorities: Vec::new(),
+                external: None,
                 sequence: 0,
                 acknowledged: Vec::new(),
                 replacing: Vec::new(),
@@ -119,6 +121,18 @@ impl Cluster {
             authority.advance(Step::Activate, now(), cluster.state.sequence).expect("active");
             cluster.state.authorities.push((authority, signer, jwt_signer));
         });
+    }
+
+    /// Replaces the external authorities.
+    pub fn set_external(&self, external: Option<Bundle>) {
+        self.change(|cluster| {
+            cluster.state.sequence += 1;
+            cluster.state.external = external;
+        });
+    }
+
+    pub fn external(&self) -> Option<Bundle> {
+        self.state.lock().external.clone()
     }
 
     /// Marks the oldest authority as tainted, as if its key were compromised.
@@ -291,8 +305,8 @@ impl Cluster {
         let tainted = authorities.filter(|authority| authority.state == ca::AuthorityState::Tainted);
         let tainted = Bundle::from_authorities(self.trust_domain.clone(), state.sequence, tainted);
         let registrations = state.entries.iter().map(|(name, entry)| Arc::new(registration(name, entry))).collect();
-        Snapshot::new(registrations, Arc::new(Trust::new(bundle, tainted)))
-            .with_trust_policy(Arc::clone(&state.trust_policy))
+        let trust = state.external.iter().cloned().fold(Trust::new(bundle, tainted), Trust::with_external);
+        Snapshot::new(registrations, Arc::new(trust)).with_trust_policy(Arc::clone(&state.trust_policy))
     }
 
     fn sign(&self, workload: &Workload, csr: &[u8]) -> Result<IssuedCertificate, UpstreamError> {

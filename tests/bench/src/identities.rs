@@ -312,6 +312,7 @@ fn config(dir: &Path, token: &str, deliveries: Vec<FileDelivery>) -> Result<agen
         cluster_key_hash: None,
         deliveries,
         kubelet: None,
+        docker: None,
         limits: agent::Limits::default(),
         mesh: agent::MeshConfig::default(),
         posture: agent::PostureConfig::default(),

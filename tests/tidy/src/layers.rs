@@ -70,7 +70,7 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
     ("agent", &["daemon", "client", "proto", "policy", "ca", "crypto", "types"]),
     ("kubernetes", &["daemon", "client", "proto", "types"]),
     ("cli", &["server", "agent", "kubernetes", "detect", "compliance"]),
-    ("cli", &["client", "proto", "kms", "policy", "audit", "crypto", "types"]),
+    ("cli", &["client", "proto", "ca", "kms", "policy", "audit", "crypto", "types"]),
 ];
 
 /// Additional dependencies allowed in tests.

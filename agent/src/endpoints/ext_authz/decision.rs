@@ -39,6 +39,8 @@ pub(super) struct HttpCheck<'a> {
     pub(super) target: &'a str,
     /// The values of the `Authorization` header, joined with commas.
     pub(super) authorization: &'a str,
+    /// The values of the `x-forwarded-client-cert` header, joined with commas.
+    pub(super) forwarded_certificates: &'a str,
 }
 
 /// The credentials whose signatures have been verified.
@@ -112,17 +114,20 @@ pub(super) fn decide(
     now: Time,
 ) -> Verdict {
     let certificate = decode_certificate(check.certificate).map(|der| (crypto::hash::sha256(&der), der));
+    let forwarded = check.http.map_or("", |http| http.forwarded_certificates);
     let peer = match &certificate {
-        Some((hash, der)) => verify_certificate(der, *hash, snapshot, &caches.peers, now),
+        Some((hash, der)) => verify_certificate(der, *hash, forwarded, snapshot, &caches.peers, now),
         None if check.certificate.is_empty() => Err("no_certificate"),
         None => Err("invalid_certificate"),
     };
+    // Detection looks for the issuance of each recorded certificate, which the cluster has not seen for an external one.
+    let is_external = peer.as_ref().is_ok_and(|peer| peer.local.as_ref().is_some_and(|svid| svid.is_external));
     let mut record = TrafficRecord {
         destination: destination.id.clone(),
         namespace: destination.namespace.clone(),
         peer: peer.as_ref().ok().map(|peer| peer.id.clone()),
         peer_address: check.address.map(|address| address.to_canonical()),
-        certificate_sha256: certificate.map(|(hash, _)| hash),
+        certificate_sha256: certificate.map(|(hash, _)| hash).filter(|_| !is_external),
         user: None,
         http: check.http.map(|http| normalize_request(http, destination.mode)),
         port: check.port,

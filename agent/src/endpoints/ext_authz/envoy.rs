@@ -9,7 +9,7 @@ use tonic::codegen::http::StatusCode;
 use tonic::{Code, Request, Response, Status};
 
 use super::decision::{Check, HttpCheck};
-use super::{Answer, BEARER_CHALLENGE, DESTINATION_KEY, Enforcer, join_values};
+use super::{Answer, BEARER_CHALLENGE, DESTINATION_KEY, Enforcer, FORWARDED_CERTIFICATES, join_values};
 use crate::endpoints::proxy::ProxyAttestation;
 use crate::endpoints::socket::call_tracking::request_peer;
 
@@ -27,7 +27,8 @@ impl Authorization for AuthorizationService {
         let attributes = request.into_inner().attributes.unwrap_or_default();
         let (client, listener) = (attributes.source.unwrap_or_default(), attributes.destination.unwrap_or_default());
         let http = attributes.request.and_then(|request| request.http);
-        let authorization = http.as_ref().map(authorization_header).unwrap_or_default();
+        let [authorization, forwarded_certificates] = ["authorization", FORWARDED_CERTIFICATES]
+            .map(|name| http.as_ref().map(|http| header(http, name)).unwrap_or_default());
         let destination = attributes.context_extensions.get(DESTINATION_KEY).unwrap_or(&listener.principal);
         let check = Check {
             destination: Some(destination.as_str()).filter(|id| !id.is_empty()),
@@ -38,6 +39,7 @@ impl Authorization for AuthorizationService {
                 method: &http.method,
                 target: &http.path,
                 authorization: &authorization,
+                forwarded_certificates: &forwarded_certificates,
             }),
         };
         let answer = self.0.check(&process, &attestation, &check).await?;
@@ -49,9 +51,9 @@ fn socket_address(peer: &wire::Peer) -> Option<&wire::SocketAddress> {
     peer.address.as_ref()?.socket_address.as_ref()
 }
 
-fn authorization_header(http: &wire::HttpRequest) -> String {
-    let raw = http.header_map.iter().flat_map(|map| &map.headers).filter(|header| header.key == "authorization");
-    let joined = http.headers.get("authorization").map(String::as_bytes);
+fn header(http: &wire::HttpRequest, name: &str) -> String {
+    let raw = http.header_map.iter().flat_map(|map| &map.headers).filter(|header| header.key == name);
+    let joined = http.headers.get(name).map(String::as_bytes);
     join_values(raw.map(|header| header.raw_value.as_slice()).chain(joined))
 }
 

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use axum::body::Body;
 use daemon::{ConnectionLimiter, LimitedStream};
 use hyper::body::Incoming;
-use hyper::header::{AUTHORIZATION, HeaderMap, HeaderValue, WWW_AUTHENTICATE};
+use hyper::header::{HeaderMap, HeaderValue, WWW_AUTHENTICATE};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Request, Response, StatusCode};
@@ -19,7 +19,7 @@ use tonic::{Code, Status};
 use types::limits::{CONNECTION_IDLE_TIMEOUT, MESH_CHECK_BYTES_MAX};
 
 use super::decision::{Check, HttpCheck};
-use super::{Answer, BEARER_CHALLENGE, DESTINATION_KEY, Enforcer, join_values};
+use super::{Answer, BEARER_CHALLENGE, DESTINATION_KEY, Enforcer, FORWARDED_CERTIFICATES, join_values};
 use crate::endpoints::socket::Socket;
 use crate::endpoints::socket::call_tracking::ConnectionInfo;
 
@@ -50,11 +50,13 @@ async fn serve_connection(stream: LimitedStream<UnixStream>, info: ConnectionInf
 
 async fn check_request(enforcer: &Enforcer, info: &ConnectionInfo, headers: &HeaderMap) -> Result<Answer, Status> {
     let missing = || Status::invalid_argument("set the headers `x-forwarded-method` and `x-forwarded-uri`");
-    let authorization = join_values(headers.get_all(AUTHORIZATION).iter().map(HeaderValue::as_bytes));
+    let [authorization, forwarded_certificates] = ["authorization", FORWARDED_CERTIFICATES]
+        .map(|name| join_values(headers.get_all(name).iter().map(HeaderValue::as_bytes)));
     let http = HttpCheck {
         method: single_header(headers, "x-forwarded-method")?.ok_or_else(missing)?,
         target: single_header(headers, "x-forwarded-uri")?.ok_or_else(missing)?,
         authorization: &authorization,
+        forwarded_certificates: &forwarded_certificates,
     };
     let check = Check {
         destination: single_header(headers, DESTINATION_KEY)?,

@@ -37,6 +37,8 @@ const PEER_HEADER: &str = "x-chancery-peer";
 const USER_HEADER: &str = "x-chancery-user";
 /// The forward-auth header, and the Envoy context extension, in which a proxy names the destination.
 const DESTINATION_KEY: &str = "x-chancery-destination";
+/// The header in which a proxy can pass the client's certificate chain, in Envoy's format.
+const FORWARDED_CERTIFICATES: &str = "x-forwarded-client-cert";
 /// The `WWW-Authenticate` value of a 401 response (RFC 6750 §3).
 const BEARER_CHALLENGE: &str = "Bearer error=\"invalid_token\"";
 /// The ASCII characters that are percent-encoded in [`USER_HEADER`]. HTTP would drop a trailing space, and treats a

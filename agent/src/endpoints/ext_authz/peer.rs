@@ -6,6 +6,7 @@ use std::sync::Arc;
 use ca::{Bundles, PeerRefusal, Serial};
 use percent_encoding::percent_decode_str;
 use rustls::pki_types::CertificateDer;
+use types::limits::PEER_CHAIN_MAX;
 use types::{AgentName, SpiffeId, Time};
 
 use super::cache::VerificationCache;
@@ -21,8 +22,11 @@ pub(super) struct VerifiedPeer {
     pub(super) local: Option<LocalSvid>,
 }
 
-/// The properties of an SVID that this cluster issued.
+/// The properties of an SVID of the cluster's trust domain.
+#[derive(Default)]
 pub(super) struct LocalSvid {
+    /// Whether an external authority issued it. It then has none of the other properties.
+    pub(super) is_external: bool,
     pub(super) serial: Option<Serial>,
     /// The agent that delivered it.
     pub(super) agent: Option<AgentName>,
@@ -36,13 +40,15 @@ pub(super) fn decode_certificate(escaped_pem: &str) -> Option<Vec<u8>> {
     pem::parse(text).ok().map(pem::Pem::into_contents)
 }
 
-/// Verifies the leaf certificate `der`, whose SHA-256 is `hash`.
+/// Verifies the leaf certificate `der`, whose SHA-256 is `hash`. `forwarded` is the request's
+/// `x-forwarded-client-cert` header, which may supply intermediate certificates of other issuers.
 ///
 /// # Errors
 /// Returns the reason for the audit record.
 pub(super) fn verify_certificate(
     der: &[u8],
     hash: [u8; 32],
+    forwarded: &str,
     snapshot: &Arc<Snapshot>,
     cache: &PeerCache,
     now: Time,
@@ -57,13 +63,24 @@ pub(super) fn verify_certificate(
     let verified = match ca::verify_peer(&chain, snapshot.trust().anchors(), at) {
         Ok(id) => {
             let is_tainted = ca::verify_peer(&chain, snapshot.trust().tainted_anchors(), at).is_ok();
-            let local =
-                LocalSvid { serial: Serial::from_certificate(der), agent: ca::delivering_agent(der), is_tainted };
+            let local = LocalSvid {
+                serial: Serial::from_certificate(der),
+                agent: ca::delivering_agent(der),
+                is_tainted,
+                is_external: false,
+            };
             Ok((id, Some(local)))
         }
         Err(PeerRefusal::UnknownTrustDomain(trust_domain)) => {
             let bundle = snapshot.trust_policy().federated.get(&trust_domain).ok_or("foreign_trust_domain")?;
-            ca::verify_peer(&chain, &Bundles::from(bundle.clone()), at).map(|id| (id, None))
+            ca::verify_peer(&with_intermediates(der, forwarded), &Bundles::from(bundle.clone()), at)
+                .map(|id| (id, None))
+        }
+        Err(PeerRefusal::Untrusted(..)) => {
+            let anchors = snapshot.trust().external().unexpired_anchors(at);
+            let verified = ca::verify_peer(&with_intermediates(der, forwarded), &anchors, at);
+            let id = verified.ok().filter(ca::is_external_id_allowed).ok_or("invalid_certificate")?;
+            Ok((id, Some(LocalSvid { is_external: true, ..LocalSvid::default() })))
         }
         Err(refusal) => Err(refusal),
     };
@@ -75,4 +92,13 @@ pub(super) fn verify_certificate(
     let peer = Arc::new(VerifiedPeer { id, validity, local });
     cache.insert(snapshot, hash, Arc::clone(&peer));
     Ok(peer)
+}
+
+/// Returns the leaf, followed by the other certificates in the last `Chain` of an `x-forwarded-client-cert` header.
+/// The client may have forged the header, which is harmless because the path is verified.
+fn with_intermediates<'a>(leaf: &'a [u8], forwarded: &str) -> Vec<CertificateDer<'a>> {
+    let escaped = forwarded.rsplit_once("Chain=\"").and_then(|(_, rest)| rest.split('"').next()).unwrap_or_default();
+    let blocks = pem::parse_many(percent_decode_str(escaped).collect::<Vec<u8>>()).unwrap_or_default();
+    let others = blocks.into_iter().map(pem::Pem::into_contents).filter(|der| der != leaf).map(CertificateDer::from);
+    std::iter::once(CertificateDer::from(leaf)).chain(others).take(PEER_CHAIN_MAX).collect()
 }

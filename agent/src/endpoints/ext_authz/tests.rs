@@ -187,7 +187,12 @@ impl World {
 
     /// Decides `METHOD TARGET`, or a TCP connection if `request` is empty, in both modes.
     fn check(&self, certificate: &str, request: &str, authorization: &str) -> Summary {
-        let http = request.split_once(' ').map(|(method, target)| HttpCheck { method, target, authorization });
+        let http = request.split_once(' ').map(|(method, target)| HttpCheck {
+            method,
+            target,
+            authorization,
+            forwarded_certificates: "",
+        });
         let Verdict { record, denial } = self.decide(MeshMode::Enforce, certificate, http);
         let monitored = self.decide(MeshMode::Monitor, certificate, http).record.outcome;
         assert_eq!(record.outcome, if denial.is_some() { TrafficOutcome::Deny } else { TrafficOutcome::Allow });
@@ -227,8 +232,15 @@ fn extended_path_needs_the_opt_in_and_cannot_avoid_a_forbid() {
         ("/projects/..;/admin", false, "ambiguous_request"),
         ("/projects/..%2Fadmin", false, "ambiguous_request"),
     ] {
-        let decide =
-            |mode| world.decide(mode, &svid, Some(HttpCheck { method: "GET", target, authorization: "" })).record;
+        let decide = |mode| {
+            world
+                .decide(
+                    mode,
+                    &svid,
+                    Some(HttpCheck { method: "GET", target, authorization: "", forwarded_certificates: "" }),
+                )
+                .record
+        };
         assert_eq!(decide(MeshMode::Enforce).reason, "ambiguous_request", "{target}");
         let record = decide(MeshMode::EnforceExtendedPaths);
         assert_eq!(record.outcome, if is_allowed { TrafficOutcome::Allow } else { TrafficOutcome::Deny }, "{target}");
@@ -319,6 +331,45 @@ fn foreign_peer_needs_federation_and_has_no_posture() {
     assert_eq!(world.check(&svid, "", ""), denied_if_enforcing(403, "no_permit"), "it claims a local agent");
 }
 
+/// Returns the certificate of another issuer that has this name in the test data.
+fn external_certificate(name: &str) -> Vec<u8> {
+    let all = include_str!("../../../../ca/core/src/bundle/testdata/external.pem");
+    pem::parse(all.split_once(&format!("# {name}\n")).expect("exists").1).expect("PEM").into_contents()
+}
+
+#[test]
+fn external_peer_is_only_a_workload_and_can_be_quarantined() {
+    const GATEWAY: &str = "spiffe://td/ns/shop/gateway";
+    let mut world = World::new();
+    let escaped = |name: &str| ca::certificate_pem(&external_certificate(name)).replace('\n', "%0A");
+    let (svid, invalid) = (escaped(GATEWAY), always_denied(403, "invalid_certificate"));
+    let empty = Bundle::empty(world.ca.trust_domain.clone());
+    let external = Bundle { roots: vec![external_certificate("root")], ..empty.clone() };
+    let trust = Trust::new(world.ca.bundle(), empty).with_external(external);
+    world.snapshot = Arc::new(Snapshot::new(Vec::new(), Arc::new(trust)));
+    assert_eq!(world.read(&svid), allowed("read"));
+    let has_hash = |svid: &str| world.decide(MeshMode::Enforce, svid, None).record.certificate_sha256.is_some();
+    assert!(!has_hash(&svid) && has_hash(&world.ca.certificate()), "only ours is compared with the issuance records");
+    assert_eq!(world.read(&escaped("spiffe://td/chancery/server")), invalid);
+    let foreign = escaped("spiffe://test.chancery/ns/default/api");
+    assert_eq!(world.read(&foreign), always_denied(403, "foreign_trust_domain"));
+
+    let leaf = escaped("under the intermediate");
+    assert_eq!(world.read(&leaf), invalid, "without the intermediate");
+    for (intermediate, is_allowed) in [("forged intermediate", false), ("intermediate", true)] {
+        let header = format!("Hash=0f;Chain=\"{leaf}{}\";URI={GATEWAY}", escaped(intermediate));
+        let http = HttpCheck { method: "GET", target: "/orders/1", authorization: "", forwarded_certificates: &header };
+        assert_eq!(world.decide(MeshMode::Enforce, &leaf, Some(http)).denial.is_none(), is_allowed);
+    }
+
+    let target = RevocationTarget::parse(GATEWAY).expect("valid target");
+    world.set_policy(vec![MeshChange::Revocations(shop(), vec![(target, None)])]);
+    assert_eq!(world.read(&svid), always_denied(403, "quarantined"));
+    world.set_policy(Vec::new());
+    world.snapshot = snapshot(&world.ca, false, None);
+    assert_eq!(world.read(&svid), invalid, "the authority was removed");
+}
+
 #[test]
 fn end_user_belongs_to_the_issuer_whose_key_signed_and_follows_its_rules() {
     let (mut world, staging) = (World::new(), Ca::new("td"));
@@ -332,7 +383,7 @@ fn end_user_belongs_to_the_issuer_whose_key_signed_and_follows_its_rules() {
     let name = IssuerName::parse("staging").expect("valid name");
     world.set_policy(vec![MeshChange::Issuer(name, Some(Box::new(issuer)))]);
     let user = |authorization: &str| {
-        let http = HttpCheck { method: "POST", target: "/orders/", authorization };
+        let http = HttpCheck { method: "POST", target: "/orders/", authorization, forwarded_certificates: "" };
         world.decide(MeshMode::Enforce, &svid, Some(http)).record.user.map(|user| user.to_string())
     };
     assert_eq!(user(&staging.bearer(ISSUER_URL, "Shop")).as_deref(), Some("staging/shop"));

@@ -7,13 +7,15 @@ use std::ffi::CString;
 use ca::Selector;
 use nix::unistd::{Uid, User, getgrouplist};
 
+use crate::attest::accounts;
+
 /// A user account on this host.
 #[derive(Clone, Debug)]
 pub(super) struct Account {
     pub(super) uid: u32,
     /// The primary group.
     pub(super) gid: u32,
-    groups: BTreeSet<u32>,
+    selectors: BTreeSet<Selector>,
 }
 
 impl Account {
@@ -22,7 +24,7 @@ impl Account {
         if let Some((uid, gid)) = text.split_once(':') {
             let number = |text: &str| text.parse().map_err(|_| format!("`{text}` is not a number: expected uid:gid"));
             let (uid, gid) = (number(uid)?, number(gid)?);
-            return Ok(Self { uid, gid, groups: [gid].into() });
+            return Ok(Self::new(uid, gid, &[]));
         }
         let result = match text.parse() {
             Ok(uid) => User::from_uid(Uid::from_raw(uid)),
@@ -33,14 +35,21 @@ impl Account {
             format!("no user `{text}` exists on this host; use uid:gid for a user without an account")
         })?;
         let groups = CString::new(user.name).ok().and_then(|name| getgrouplist(&name, user.gid).ok());
-        let groups = groups.unwrap_or_default().into_iter().map(nix::unistd::Gid::as_raw);
-        Ok(Self { uid: user.uid.as_raw(), gid: user.gid.as_raw(), groups: groups.chain([user.gid.as_raw()]).collect() })
+        let groups: Vec<u32> = groups.unwrap_or_default().into_iter().map(nix::unistd::Gid::as_raw).collect();
+        Ok(Self::new(user.uid.as_raw(), user.gid.as_raw(), &groups))
     }
 
     /// Returns the selectors that all processes of this user share. Entries that also select an executable therefore
     /// never match a file delivery.
     pub(super) fn selectors(&self) -> BTreeSet<Selector> {
-        self.groups.iter().copied().map(Selector::UnixGid).chain([Selector::UnixUid(self.uid)]).collect()
+        self.selectors.clone()
+    }
+
+    fn new(uid: u32, gid: u32, supplementary: &[u32]) -> Self {
+        let mut selectors: BTreeSet<_> = supplementary.iter().copied().map(Selector::UnixGid).collect();
+        selectors.extend([Selector::UnixUid(uid), Selector::UnixGid(gid)]);
+        selectors.extend(accounts::selectors(uid, gid, supplementary));
+        Self { uid, gid, selectors }
     }
 }
 
@@ -54,7 +63,9 @@ mod tests {
             (Account::lookup("root").expect("should exist"), Account::lookup("0").expect("should exist"));
         assert_eq!((root.uid, root.gid, root.selectors()), (0, 0, by_uid.selectors()));
         let numeric = Account::lookup("4001:4002").expect("uid:gid should need no account");
-        assert_eq!(numeric.selectors(), [Selector::UnixUid(4001), Selector::UnixGid(4002)].into());
+        let parse = |text: &str| Selector::parse(text).expect("valid selector");
+        assert_eq!(numeric.selectors(), ["unix:uid:4001", "unix:gid:4002", "unix:primary_gid:4002"].map(parse).into());
+        assert!(root.selectors().contains(&parse("unix:user:root")));
         for invalid in ["", "no such user", "1:", "a:b"] {
             assert!(Account::lookup(invalid).is_err(), "{invalid}");
         }

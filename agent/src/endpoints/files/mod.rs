@@ -100,7 +100,7 @@ impl FileWriter {
         let Some(snapshot) = &view.snapshot else { return Ok(None) };
         let mut selectors = self.account.selectors();
         selectors.extend(snapshot.node_selectors().iter().cloned());
-        let matched = match_entries(snapshot, &selectors).unwrap_or_default();
+        let matched = match_entries(snapshot, &selectors);
         let Some(selected) = matched.iter().find(|entry_match| self.is_selected(entry_match)) else {
             self.remove_files()?;
             return Ok(Some(BundleProgress { sequence: snapshot.bundle().sequence, replaced: true }));

@@ -1,11 +1,11 @@
 //! The `SpiffeWorkloadAPI` gRPC service. Each call checks the security header and then attests the caller. WIT-SVID
-//! calls return `Unimplemented`.
+//! calls return `Unimplemented`. Replies and errors are worded as SPIRE's, because clients compare them.
 
 pub(super) mod responses;
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use ca::jwt::AGENT_CLAIM;
 use futures::StreamExt;
 use futures::stream::BoxStream;
 use prost_types::value::Kind;
@@ -20,7 +20,7 @@ use self::responses::{JwtBundlesBuilder, X509BundlesBuilder, X509SvidBuilder};
 use crate::attest::peer::Peer;
 use crate::common::clock;
 use crate::endpoints::context::{WorkloadContext, require_snapshot};
-use crate::endpoints::matching::{MatchedEntry, federated_bundles};
+use crate::endpoints::matching::{MatchedEntry, federated_bundles, with_unique_hints};
 use crate::endpoints::response_builder::ResponseBuilder;
 use crate::endpoints::socket::call_tracking::request_peer;
 use crate::endpoints::status::{retry_later, upstream_status};
@@ -68,26 +68,28 @@ impl<U: Upstream> WorkloadApi<U> {
         self.context.admit(peer)?;
         // Ignore empty audience values (JWT-SVID §3.2).
         let audience: Vec<String> = request.audience.into_iter().filter(|item| !item.is_empty()).collect();
+        if audience.is_empty() {
+            return Err(Status::invalid_argument("audience must be specified"));
+        }
         ca::jwt::check_audience(&audience).map_err(|refusal| Status::invalid_argument(refusal.message))?;
         let requested_id = Some(request.spiffe_id).filter(|id| !id.is_empty()).map(|id| SpiffeId::parse(&id));
         let requested_id = requested_id
             .transpose()
-            .map_err(|reason| Status::invalid_argument(format!("`spiffe_id` is not a valid SPIFFE ID: {reason}")))?;
+            .map_err(|reason| Status::invalid_argument(format!("invalid requested SPIFFE ID: {reason}")))?;
         let _permit = self.context.jwt_limiter.acquire(peer.uid()).await;
         let view = Arc::clone(&self.context.view.borrow());
         let snapshot = require_snapshot(&view)?;
         let matched = self.context.attest_and_match(peer, snapshot).await?;
         let is_requested =
-            |item: &&MatchedEntry<'_>| requested_id.as_ref().is_none_or(|id| *id == item.identity.spiffe_id);
-        let (mut svids, mut failure, mut hints) = (Vec::new(), None, BTreeSet::new());
-        for item in matched.iter().filter(is_requested) {
-            let hint = &item.entry.spec.hint;
+            |item: &MatchedEntry<'_>| requested_id.as_ref().is_none_or(|id| *id == item.identity.spiffe_id);
+        let (mut svids, mut failure) = (Vec::new(), None);
+        for (item, hint) in with_unique_hints(&matched).into_iter().filter(|(item, _)| is_requested(item)) {
             let admit = || self.context.rate_limits.admit_jwt(peer.uid(), &item.identity.spiffe_id, &audience);
             match self.jwt_svids.get(&item.workload, &item.identity.spiffe_id, &audience, snapshot, admit).await {
                 Ok(token) => svids.push(wire::Jwtsvid {
                     spiffe_id: item.identity.spiffe_id.to_string(),
                     svid: token.token,
-                    hint: if hints.insert(hint) { hint.clone() } else { String::new() },
+                    hint,
                 }),
                 // A partial response could make another identity the default.
                 Err(error @ UpstreamError::RateLimited(_)) => return Err(upstream_status(&error)),
@@ -107,30 +109,43 @@ impl<U: Upstream> WorkloadApi<U> {
         request: wire::ValidateJwtsvidRequest,
     ) -> Result<wire::ValidateJwtsvidResponse, Status> {
         self.context.admit(peer)?;
-        for (value, field) in
-            [(&request.svid, "`svid` (the token)"), (&request.audience, "`audience` (the expected recipient)")]
-        {
+        for (value, field) in [(&request.audience, "audience"), (&request.svid, "svid")] {
             if value.is_empty() {
-                return Err(Status::invalid_argument(format!("{field} is missing")));
+                return Err(Status::invalid_argument(format!("{field} must be specified")));
             }
         }
         let _permit = self.context.jwt_limiter.acquire(peer.uid()).await;
         let view = Arc::clone(&self.context.view.borrow());
         let snapshot = require_snapshot(&view)?;
-        let matched = self.context.attest_and_match(peer, snapshot).await?;
+        let matched = self.context.attest_and_match_any(peer, snapshot).await?;
         let mut bundles = federated_bundles(&matched, snapshot);
         bundles.push(snapshot.bundle());
-        let verified = ca::jwt::verify(&request.svid, &request.audience, &bundles, clock::now());
+        let now = clock::now();
+        let verified = ca::jwt::verify(&request.svid, &request.audience, &bundles, now);
         let svid = verified.map_err(|reason| Status::invalid_argument(reason.to_string()))?;
-        if snapshot.trust_policy().revocations.covers(&svid.spiffe_id, svid.serial().as_ref()) {
+        let is_local = svid.spiffe_id.trust_domain() == &snapshot.bundle().trust_domain;
+        let external = snapshot.trust().external();
+        let is_external = !external.jwt_keys.is_empty()
+            && ca::jwt::verify(&request.svid, &request.audience, &[external], now).is_ok();
+        if is_external && !ca::is_external_id_allowed(&svid.spiffe_id) {
+            return Err(Status::invalid_argument("an external authority cannot issue this SPIFFE ID"));
+        }
+        if snapshot.trust_policy().revocations.covers(&svid.spiffe_id, svid.serial().filter(|_| !is_external).as_ref())
+        {
             return Err(Status::invalid_argument("the JWT-SVID is revoked or its identity is quarantined"));
         }
-        if svid.spiffe_id.trust_domain() == &snapshot.bundle().trust_domain
-            && snapshot.trust_policy().has_unparsed_revocation(&svid.spiffe_id)
-        {
+        if is_local && snapshot.trust_policy().has_unparsed_revocation(&svid.spiffe_id) {
             return Err(retry_later("this agent cannot parse a revocation that may apply to the JWT-SVID; upgrade it"));
         }
-        let claims = Some(to_struct(svid.claims));
+        let mut claims = svid.claims;
+        // Another trust domain is trusted only for the identity, and an external authority cannot name our agents.
+        claims.retain(|name, _| {
+            if is_local { !is_external || name != AGENT_CLAIM } else { ["sub", "exp", "aud"].contains(&name.as_str()) }
+        });
+        if let Some(audience @ Json::String(_)) = claims.get_mut("aud") {
+            *audience = Json::Array(vec![audience.take()]);
+        }
+        let claims = Some(to_struct(claims));
         Ok(wire::ValidateJwtsvidResponse { spiffe_id: svid.spiffe_id.to_string(), claims })
     }
 }
@@ -141,11 +156,8 @@ type StreamResult<M> = Result<Response<Stream<M>>, Status>;
 /// Checks the security header and returns the calling process.
 fn caller<T>(request: &Request<T>) -> Result<Arc<Peer>, Status> {
     let mut values = request.metadata().get_all(SECURITY_HEADER).iter();
-    let (Some(value), None) = (values.next(), values.next()) else {
-        return Err(Status::invalid_argument(format!("send the metadata `{SECURITY_HEADER}: true` exactly once")));
-    };
-    if value.as_bytes() != b"true" {
-        return Err(Status::invalid_argument(format!("the metadata `{SECURITY_HEADER}` must be `true`")));
+    if values.next().is_none_or(|value| value != "true") || values.next().is_some() {
+        return Err(Status::invalid_argument("security header missing from request"));
     }
     request_peer(request)
 }
@@ -208,7 +220,7 @@ impl<U: Upstream> SpiffeWorkloadApi for WorkloadApi<U> {
     }
 }
 
-/// Converts JWT claims, without filtering, to the `google.protobuf.Struct` that the Workload API returns.
+/// Converts JWT claims to the `google.protobuf.Struct` that the Workload API returns.
 fn to_struct(claims: Map<String, Json>) -> Struct {
     Struct { fields: claims.into_iter().map(|(name, claim)| (name, to_value(claim))).collect() }
 }

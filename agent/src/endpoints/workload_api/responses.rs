@@ -1,11 +1,11 @@
 //! Builds the messages of the Workload API's streaming calls. Performs no I/O.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use proto::workload as wire;
 use tonic::Status;
 
-use crate::endpoints::matching::{MatchedEntry, federated_bundles};
+use crate::endpoints::matching::{MatchedEntry, federated_bundles, with_unique_hints};
 use crate::endpoints::response_builder::{BuildResult, MessageDigest, ResponseBuilder};
 use crate::endpoints::status::upstream_status;
 use crate::manager::svid::Svid;
@@ -45,18 +45,13 @@ impl ResponseBuilder for X509SvidBuilder {
         let mut digest = MessageDigest::new();
         digest.add_field(&bundle);
         digest.add_map(&federated_bundles);
-        let mut hints = BTreeSet::new();
         let mut svids = Vec::new();
         let mut failure = None;
-        for entry_match in matched {
+        for (entry_match, hint) in with_unique_hints(matched) {
             match view.svid_status(&entry_match.workload) {
                 SvidStatus::Pending => return Ok(BuildResult::Pending),
                 SvidStatus::Failed(error) => failure = Some(error),
                 SvidStatus::Ready(svid) | SvidStatus::Replacing(svid) => {
-                    // Non-empty hints must be unique (Workload API §5.2.1). If several entries have the same hint, only
-                    // the oldest keeps it.
-                    let hint = &entry_match.entry.spec.hint;
-                    let hint = if hints.insert(hint) { hint.clone() } else { String::new() };
                     let svid = x509_svid(svid, &bundle, hint);
                     digest.add_field(&svid.x509_svid);
                     digest.add_field(svid.hint.as_bytes());

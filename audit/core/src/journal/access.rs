@@ -1,4 +1,4 @@
-//! Journal events about users, groups, issuers, policies and ACME accounts.
+//! Journal events about users, groups, issuers, policies, ACME accounts and external authorities.
 
 use serde::{Deserialize, Serialize};
 use types::{
@@ -151,6 +151,17 @@ pub enum AccessEvent {
         /// Its public ID.
         id: String,
     },
+    /// An external authority was removed from the bundle.
+    ExternalAuthorityRemoved {
+        /// `x509:` and the SHA-256 of a root, or `jwt:` and the ID and hash of a JWT key.
+        name: String,
+    },
+    /// The SVIDs of external authorities can no longer call the API.
+    ExternalApiDisabled,
+    /// A principal can no longer synchronize the external authorities.
+    ExternalSyncEnded,
+    /// All external authorities were removed.
+    ExternalAuthoritiesDeleted,
 }
 
 impl AccessEvent {

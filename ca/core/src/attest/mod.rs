@@ -1,8 +1,9 @@
 //! Node attestation: lets an agent enroll without a join token by presenting an OIDC token, a Kubernetes service
-//! account token or a machine certificate.
+//! account token, a machine certificate or an AWS instance identity document.
 //!
 //! Each kind of evidence has its own module, which implements [`EvidenceVerifier`].
 
+mod aws;
 mod kubernetes;
 mod token;
 mod x509;
@@ -13,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use types::limits::{ATTESTOR_CONDITIONS_MAX, ATTESTOR_TRUST_BYTES_MAX, SPIFFE_ID_BYTES_MAX};
 use types::{AgentName, ClusterId, NamespaceName, Reason, Refusal, SpkiHash, Time};
 
+pub use aws::AwsSigners;
 pub use kubernetes::KubernetesTokens;
 pub use token::TokenIssuer;
 pub(crate) use token::{claim_values, find_claim, is_email_verified};
@@ -63,6 +65,13 @@ pub enum Evidence<'a> {
         /// A signature over [`proof_bytes`] by the leaf's key.
         signature: &'a [u8],
     },
+    /// The identity document of an Amazon EC2 instance. It never changes or expires, and is not bound to the agent's key.
+    AwsInstance {
+        /// The document in JSON, as the metadata service returns it.
+        document: &'a [u8],
+        /// AWS's RSA-2048 signature: PKCS#7 in BER.
+        signature: &'a [u8],
+    },
 }
 
 /// The source of evidence that an attestor trusts.
@@ -74,6 +83,8 @@ pub enum TrustSource {
     Roots(MachineRoots),
     /// A Kubernetes API server, which reviews service account tokens. Since cluster version 2.
     Kubernetes(KubernetesTokens),
+    /// AWS, which signs the identity documents of EC2 instances. Since cluster version 5.
+    Aws(AwsSigners),
 }
 
 /// A rule that defines which unauthenticated clients may enroll as agents.
@@ -114,6 +125,12 @@ impl Attestor {
         if self.conditions.is_empty() {
             return invalid(
                 "an attestor needs at least one condition, or anyone known to the issuer could enroll".to_owned(),
+            );
+        }
+        let is_account = |condition: &String| condition.starts_with("accountId=") && !condition.contains('{');
+        if matches!(self.trust_source, TrustSource::Aws(_)) && !self.conditions.iter().any(is_account) {
+            return invalid(
+                "add the condition `accountId=ID`, or the instances of any AWS account could enroll".to_owned(),
             );
         }
         let mut bound_variables = BTreeSet::new();
@@ -170,6 +187,7 @@ impl Attestor {
             TrustSource::Issuer(issuer) => issuer,
             TrustSource::Roots(roots) => roots,
             TrustSource::Kubernetes(tokens) => tokens,
+            TrustSource::Aws(signers) => signers,
         }
     }
 }

@@ -279,3 +279,28 @@ fn discovery_requires_https_and_matching_issuer() {
     );
     assert!(ours.keys_url(&discovery_document("https://ci.example/other/")).is_err() && ours.keys_url("{}").is_err());
 }
+
+#[test]
+fn instance_document_needs_its_signature_and_an_account() {
+    let blocks = pem::parse_many(include_str!("testdata/aws.pem")).expect("PEM");
+    let (certificate, signature) = (blocks[0].contents(), blocks[1].contents());
+    let document = "{\n  \"accountId\" : \"123456789012\",\n  \"billingProducts\" : null,\n  \"instanceId\" : \
+                    \"i-0123456789abcdef0\",\n  \"region\" : \"eu-west-1\"\n}";
+    let source = || TrustSource::Aws(AwsSigners { certificates: vec![certificate.to_vec()] });
+    let attest = |account: &str, document: &str, signature: &[u8]| {
+        let attestor = attestor(source(), &[account, "instanceId={id}"], "{id}");
+        assert_eq!(attestor.check(), Ok(()));
+        let evidence = Evidence::AwsInstance { document: document.as_bytes(), signature };
+        attestor.attest(&evidence, &CANDIDATE, NOW).map(|attested| attested.agent.to_string())
+    };
+    let account = "accountId=123456789012";
+    assert_eq!(attest(account, document, signature).as_deref(), Ok("i-0123456789abcdef0"));
+    assert!(attest("accountId=1", document, signature).is_err());
+    assert!(attest(account, &document.replace("i-0", "i-1"), signature).is_err());
+    // The last six bytes end the indefinite lengths, and the RSA signature precedes them.
+    let mut forged = signature.to_vec();
+    forged[signature.len() - 7] ^= 1;
+    assert!(attest(account, document, &forged).is_err_and(|reason| reason.contains("signed")));
+    assert!((0..signature.len()).all(|length| attest(account, document, &signature[..length]).is_err()));
+    assert!(attestor(source(), &["accountId={account}"], "a{account}").check().is_err());
+}

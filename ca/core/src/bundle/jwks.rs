@@ -7,6 +7,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use crypto::jws::PublicKey;
 use serde::{Deserialize, Serialize};
+use serde_json::ser::{PrettyFormatter, Serializer};
 use types::limits::{BUNDLE_REFRESH_HINT, MESSAGE_BYTES_MAX};
 use types::{Millis, TrustDomain};
 
@@ -37,7 +38,7 @@ struct BundleMap {
 #[derive(Serialize)]
 struct Jwk {
     kty: &'static str,
-    #[serde(rename = "use")]
+    #[serde(rename = "use", skip_serializing_if = "str::is_empty")]
     usage: &'static str,
     #[serde(skip_serializing_if = "Option::is_none")]
     kid: Option<String>,
@@ -124,9 +125,20 @@ pub(crate) fn write_map<'a>(bundles: impl IntoIterator<Item = &'a Bundle>) -> St
     serde_json::to_string_pretty(&BundleMap { trust_domains }).unwrap_or_else(|_| r#"{"trust_domains":{}}"#.to_owned())
 }
 
+/// Encodes the JWT keys as SPIRE's agent does: without `use`, and indented by four spaces.
 pub(crate) fn write_jwt(bundle: &Bundle) -> String {
-    let set = KeySet { keys: bundle.jwt_keys.iter().map(to_jwt_jwk).collect() };
-    serde_json::to_string(&set).unwrap_or_else(|_| r#"{"keys":[]}"#.to_owned())
+    let set = KeySet { keys: bundle.jwt_keys.iter().map(|key| Jwk { usage: "", ..to_jwt_jwk(key) }).collect() };
+    let mut json = Vec::new();
+    let written = set.serialize(&mut Serializer::with_formatter(&mut json, PrettyFormatter::with_indent(b"    ")));
+    written.ok().and_then(|()| String::from_utf8(json).ok()).unwrap_or_else(|| r#"{"keys":[]}"#.to_owned())
+}
+
+/// Returns how many keys of a bundle document are for X.509-SVIDs or JWT-SVIDs, whether or not they are usable.
+pub(crate) fn count_authorities(json: &str) -> usize {
+    let keys = serde_json::from_str::<ParsedDocument>(json).map(|document| document.keys).unwrap_or_default();
+    keys.iter()
+        .filter(|key| matches!(key.get("use").and_then(|usage| usage.as_str()), Some(X509_SVID | JWT_SVID)))
+        .count()
 }
 
 /// Encodes the JWT keys for OpenID Connect relying parties, which expect `use` to be `sig` (RFC 7517 §4.2).

@@ -1,6 +1,7 @@
 //! Trust bundles. A bundle holds the X.509 roots and JWT keys of one trust domain. It always carries that domain's name
-//! and is never merged with another bundle (SPIFFE Trust Domain and Bundle §3; Federation §7.3).
+//! and is never merged with another domain's bundle (SPIFFE Trust Domain and Bundle §3; Federation §7.3).
 
+mod external;
 pub(crate) mod jwks;
 
 use std::collections::BTreeMap;
@@ -9,8 +10,10 @@ use crypto::jws::PublicKey;
 use rustls::pki_types::{CertificateDer, TrustAnchor};
 use types::limits::BUNDLE_REFRESH_HINT;
 use types::{Millis, TrustDomain};
+use x509_parser::prelude::{FromDer as _, SubjectPublicKeyInfo};
 
-use crate::parsed::ParsedCertificate;
+pub use self::external::is_external_id_allowed;
+use crate::parsed::{KeyKind, ParsedCertificate, key_kind, rsa_key_numbers};
 use crate::{Authority, CaError, jwt};
 
 /// The roots and JWT keys of one trust domain at one sequence number.
@@ -44,9 +47,30 @@ impl JwtKey {
     pub fn from_point(point: Vec<u8>) -> Self {
         Self { key_id: jwt::key_id(&point), key: PublicKey::P256(point) }
     }
+
+    /// Parses a DER SubjectPublicKeyInfo. Returns `None` unless the key is RSA, P-256, P-384 or P-521.
+    #[must_use]
+    pub fn from_spki(key_id: &str, der: &[u8]) -> Option<Self> {
+        let (_, spki) = SubjectPublicKeyInfo::from_der(der).ok()?;
+        let point = spki.subject_public_key.data.to_vec();
+        let key = match key_kind(&spki) {
+            KeyKind::P256 => PublicKey::P256(point),
+            KeyKind::P384 => PublicKey::P384(point),
+            KeyKind::P521 => PublicKey::P521(point),
+            KeyKind::Rsa => rsa_key_numbers(&spki).map(|(modulus, exponent)| PublicKey::Rsa { modulus, exponent })?,
+            KeyKind::RsaPss | KeyKind::Ed25519 | KeyKind::Other => return None,
+        };
+        Some(Self { key_id: key_id.to_owned(), key })
+    }
 }
 
 impl Bundle {
+    /// Returns a bundle that trusts nothing.
+    #[must_use]
+    pub const fn empty(trust_domain: TrustDomain) -> Self {
+        Self { trust_domain, sequence: 0, refresh_hint: BUNDLE_REFRESH_HINT, roots: Vec::new(), jwt_keys: Vec::new() }
+    }
+
     /// Builds the cluster's own bundle from all authorities that are published and not yet retired, oldest first.
     #[must_use]
     pub fn from_authorities<'a>(
@@ -82,6 +106,7 @@ impl Bundle {
     }
 
     /// Encodes only the JWT keys as a plain JWK set (RFC 7517 §5), as the Workload API serves them to relying parties.
+    /// The keys have no `use`, because JWT libraries skip a key whose use is not `sig`.
     #[must_use]
     pub fn jwt_jwks_json(&self) -> String {
         jwks::write_jwt(self)

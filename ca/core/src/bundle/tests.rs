@@ -45,7 +45,8 @@ fn p38_jwt_keys_have_ids_and_separate_set() {
     assert_eq!(names, ["kty", "use", "kid", "crv", "x", "y"]);
     assert_eq!((&key["use"], key["kid"].as_str()), (&json!("jwt-svid"), Some(bundle.jwt_keys[0].key_id.as_str())));
     let jwt_set: Value = serde_json::from_str(&bundle.jwt_jwks_json()).expect("JSON");
-    assert_eq!(jwt_set, json!({"keys": [key]}), "a plain JWK set with only the JWT keys");
+    let plain = json!({"kty": "EC", "kid": key["kid"], "crv": "P-256", "x": key["x"], "y": key["y"]});
+    assert_eq!(jwt_set, json!({"keys": [plain]}), "a plain JWK set with only the JWT keys, without `use`");
 }
 
 #[test]

@@ -19,7 +19,7 @@ use crate::issue::check_can_sign;
 use crate::{Bundle, CaError, Identity, JwtKey, NamespaceGrant, Serial};
 
 /// The private claim that names the agent to which a JWT-SVID was issued.
-const AGENT_CLAIM: &str = "chancery_agent";
+pub const AGENT_CLAIM: &str = "chancery_agent";
 
 /// A request to issue a JWT-SVID.
 #[derive(Clone, Copy, Debug)]

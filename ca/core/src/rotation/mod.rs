@@ -55,6 +55,9 @@ pub struct RotationContext<'a> {
     /// How often federated trust domains fetch the bundle, or zero if there are none. While another authority is
     /// active, a new root must be in the bundle for three of these intervals before it signs.
     pub federation_refresh_interval: Millis,
+    /// The sequence number of the latest bundle whose roots the external issuer has given to its workloads, or `None`
+    /// if no sync reports that.
+    pub external_sequence: Option<u64>,
 }
 
 /// Returns all actions that are due, in the order in which to propose them. A successor is activated before its
@@ -92,7 +95,9 @@ pub fn due_actions(now: Time, authorities: &[Authority], context: RotationContex
 /// - The root has been in the bundle for the largest TTL in use, and every agent that may hold an unexpired SVID has
 ///   acknowledged it.
 ///
-/// If no authority is active, because the previous ones were tainted or lost, the agents' acknowledgments alone
+/// If a sync carries the roots to an external issuer, that issuer must have the root too.
+///
+/// If no authority is active, because the previous ones were tainted or lost, these acknowledgments alone
 /// suffice. After [`EMERGENCY_ACK_TIMEOUT`] in that state, the authority is activated even without them, because one
 /// unresponsive agent would otherwise let SVIDs expire everywhere (ADR 0014).
 ///
@@ -111,6 +116,17 @@ pub fn check_activation(
     if now >= authority.signing_deadline() {
         return not_ready(format!(
             "authority `{}` is too close to expiry to be activated; its voter will generate a new one",
+            authority.key
+        ));
+    }
+    let any_active = authorities.iter().any(|other| other.state == AuthorityState::Active);
+    let last_deactivated = authorities.iter().filter_map(|other| other.deactivated).max().unwrap_or(Time::EPOCH);
+    if !any_active && now >= published.max(last_deactivated).after(EMERGENCY_ACK_TIMEOUT) {
+        return Ok(());
+    }
+    if context.external_sequence.is_some_and(|sequence| sequence < authority.published_sequence) {
+        return not_ready(format!(
+            "authority `{}` is waiting for the sync to give its root to the external issuer",
             authority.key
         ));
     }
@@ -138,11 +154,6 @@ pub fn check_activation(
         return Ok(());
     }
     let propagated_at = propagation_time(published, context);
-    let any_active = authorities.iter().any(|other| other.state == AuthorityState::Active);
-    let last_deactivated = authorities.iter().filter_map(|other| other.deactivated).max().unwrap_or(Time::EPOCH);
-    if !any_active && now >= published.max(last_deactivated).after(EMERGENCY_ACK_TIMEOUT) {
-        return Ok(());
-    }
     if now < propagated_at && any_active {
         return not_ready(format!(
             "authority `{}` must be in the bundle until {propagated_at} before it signs",

@@ -52,7 +52,13 @@ fn due(now: Time, authorities: &[Authority], voters: &[u64], holders: &[SvidHold
     due_actions(
         now,
         authorities,
-        RotationContext { voters: &voters, holders, svid_ttl_max, federation_refresh_interval },
+        RotationContext {
+            voters: &voters,
+            holders,
+            svid_ttl_max,
+            federation_refresh_interval,
+            external_sequence: None,
+        },
     )
 }
 
@@ -115,6 +121,7 @@ fn p57_activation_waits_three_federation_refreshes() {
             holders: &[UP_TO_DATE],
             svid_ttl_max: minutes(1),
             federation_refresh_interval,
+            external_sequence: None,
         };
         check_activation(NOW.after(after), &records[1], &records, context).is_ok()
     };
@@ -280,8 +287,13 @@ impl Model {
         loop {
             let voters = self.voters.clone();
             let (svid_ttl_max, federation_refresh_interval) = (SVID_TTL_DEFAULT, Millis::ZERO);
-            let context =
-                RotationContext { voters: &voters, holders: &holders, svid_ttl_max, federation_refresh_interval };
+            let context = RotationContext {
+                voters: &voters,
+                holders: &holders,
+                svid_ttl_max,
+                federation_refresh_interval,
+                external_sequence: None,
+            };
             let due = due_actions(self.now, &self.authorities, context);
             if due.is_empty() {
                 break;
@@ -445,4 +457,23 @@ proptest! {
             model.tick(Millis(quarters * HOUR.0 / 4));
         }
     }
+}
+
+#[test]
+fn activation_waits_for_the_external_issuer_unless_no_authority_can_sign() {
+    let minutes = |count: u64| Millis::from_secs(count * 60);
+    let may_activate = |records: &[Authority], sequence: u64, after: Millis| {
+        let context = RotationContext {
+            voters: &[NodeId(1)].into(),
+            holders: &[],
+            svid_ttl_max: minutes(1),
+            federation_refresh_interval: Millis::ZERO,
+            external_sequence: Some(sequence),
+        };
+        check_activation(NOW.after(after), &records[0], records, context).is_ok()
+    };
+    let records = [published(2, 2, NOW), active(1, 1, NOW)];
+    let needed = records[0].published_sequence;
+    assert!(may_activate(&records, needed, minutes(60)) && !may_activate(&records, needed - 1, minutes(60)));
+    assert!(!may_activate(&records[..1], 0, minutes(1)) && may_activate(&records[..1], 0, EMERGENCY_ACK_TIMEOUT));
 }

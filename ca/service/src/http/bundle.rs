@@ -43,13 +43,16 @@ async fn discovery(Shared(node): Shared<Arc<Node>>) -> Response {
     let Some(issuer) = &node.config.web.issuer else {
         return (StatusCode::NOT_FOUND, "no issuer is configured\n").into_response();
     };
+    // External authorities can have other kinds of keys.
+    let has_external = node.unsealed().is_ok_and(|unsealed| unsealed.state().external_authorities().is_some());
+    let algorithms: &[&str] = if has_external { &["ES256", "ES384", "RS256"] } else { &["ES256"] };
     let document = json!({
         "issuer": issuer,
         "jwks_uri": format!("{issuer}/keys"),
         "authorization_endpoint": "",
         "response_types_supported": ["id_token"],
         "subject_types_supported": ["public"],
-        "id_token_signing_alg_values_supported": ["ES256"],
+        "id_token_signing_alg_values_supported": algorithms,
     });
     json_response(document.to_string())
 }
@@ -63,7 +66,7 @@ fn bundle_response(node: &Node, render: impl FnOnce(&Bundle) -> Option<String>) 
         .accept_request(Action::GetBundle)
         .ok()
         .filter(|unsealed| unsealed.lease.check(ClockReading::now()).is_ok());
-    let bundle = unsealed.and_then(|unsealed| unsealed.state().bundle());
+    let bundle = unsealed.and_then(|unsealed| unsealed.state().published_bundle());
     match bundle.as_ref().and_then(render) {
         Some(document) => json_response(document),
         None => (StatusCode::SERVICE_UNAVAILABLE, "this node cannot serve a current bundle: try another node\n")

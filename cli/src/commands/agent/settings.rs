@@ -48,6 +48,12 @@ pub(super) struct Settings {
     /// PEM file with the private key for --evidence-cert
     #[arg(long, value_name = "FILE")]
     evidence_key: Option<PathBuf>,
+    /// Attest with the identity document of this Amazon EC2 instance, from its metadata service
+    #[arg(long)]
+    evidence_aws: bool,
+    /// Socket of this host's Docker daemon, for entries with `docker` selectors: /var/run/docker.sock
+    #[arg(long, value_name = "PATH")]
+    docker: Option<PathBuf>,
     /// URL of this host's kubelet, for entries with pod selectors: https://NODE:10250
     #[arg(long, value_name = "URL")]
     kubelet: Option<String>,
@@ -93,6 +99,8 @@ impl Settings {
             evidence_token: self.evidence_token.or(file.evidence_token),
             evidence_cert: self.evidence_cert.or(file.evidence_cert),
             evidence_key: self.evidence_key.or(file.evidence_key),
+            evidence_aws: self.evidence_aws || file.evidence_aws,
+            docker: self.docker.or(file.docker),
             kubelet: self.kubelet.or(file.kubelet),
             kubelet_ca: self.kubelet_ca.or(file.kubelet_ca),
             kubelet_token: self.kubelet_token.or(file.kubelet_token),
@@ -112,11 +120,16 @@ impl Settings {
 
     /// Checks that the settings are consistent and applies the defaults. Does not read the join token.
     pub(super) fn into_config(self) -> Result<agent::Config, Failure> {
-        let evidence = match (self.evidence_token, self.evidence_cert, self.evidence_key) {
-            (None, None, None) => None,
-            (Some(token), None, None) => Some(agent::Evidence::Token(token)),
-            (None, Some(chain), Some(key)) => Some(agent::Evidence::Machine { chain, key }),
-            _ => return Err(usage("set either `--evidence-token`, or both `--evidence-cert` and `--evidence-key`")),
+        let evidence = match (self.evidence_token, self.evidence_cert, self.evidence_key, self.evidence_aws) {
+            (None, None, None, false) => None,
+            (None, None, None, true) => Some(agent::Evidence::AwsInstance(instance_metadata_address()?)),
+            (Some(token), None, None, false) => Some(agent::Evidence::Token(token)),
+            (None, Some(chain), Some(key), false) => Some(agent::Evidence::Machine { chain, key }),
+            _ => {
+                return Err(usage(
+                    "set `--evidence-token`, `--evidence-aws`, or both `--evidence-cert` and `--evidence-key`",
+                ));
+            }
         };
         let cluster_key_hash = self.cluster_key.as_deref().map(parse_key_hash).transpose().map_err(usage)?;
         let attestation = match (self.attestor, self.cluster, cluster_key_hash, evidence) {
@@ -129,8 +142,8 @@ impl Settings {
             }),
             _ => {
                 return Err(usage(
-                    "attestation needs `--attestor`, `--cluster`, `--cluster-key`, and `--evidence-token` or \
-                     `--evidence-cert`",
+                    "attestation needs `--attestor`, `--cluster`, `--cluster-key`, and `--evidence-token`, \
+                     `--evidence-cert` or `--evidence-aws`",
                 ));
             }
         };
@@ -163,6 +176,7 @@ impl Settings {
             cluster_key_hash,
             deliveries: self.program,
             kubelet,
+            docker: self.docker,
             limits: self.limits,
             mesh: self.mesh,
             posture: self.posture,
@@ -178,6 +192,16 @@ impl Settings {
         let text = std::fs::read_to_string(path).map_err(|error| invalid(&error))?;
         toml::from_str(&text).map_err(|error| invalid(&error.to_string().trim_end()))
     }
+}
+
+/// Returns the `HOST:PORT` of the instance metadata service, from the variable that AWS's own tools read.
+fn instance_metadata_address() -> Result<String, Failure> {
+    const VARIABLE: &str = "AWS_EC2_METADATA_SERVICE_ENDPOINT";
+    let url = std::env::var(VARIABLE).unwrap_or_else(|_| "http://169.254.169.254".to_owned());
+    let host = url.strip_prefix("http://").map(|rest| rest.trim_end_matches('/')).filter(|host| !host.contains('/'));
+    let host = host.ok_or_else(|| usage(format!("{VARIABLE} must look like http://HOST[:PORT]")))?;
+    let has_port = host.contains(':') && !host.ends_with(']');
+    Ok(if has_port { host.to_owned() } else { format!("{host}:80") })
 }
 
 fn usage(message: impl Into<String>) -> Failure {
@@ -207,6 +231,8 @@ mod tests {
             (format!("{attestor} evidence_cert='c' evidence_key='k'"), true),
             (format!("{attestor} evidence_cert='c'"), false),
             (format!("{attestor} evidence_cert='c' evidence_key='k' evidence_token='t'"), false),
+            (format!("{attestor} evidence_aws=true"), true),
+            (format!("{attestor} evidence_aws=true evidence_token='t'"), false),
             (attestor, false),
             (format!("cluster_key='{}'", "0".repeat(64)), true),
             ("attestor='k8s' evidence_token='t'".to_owned(), false),

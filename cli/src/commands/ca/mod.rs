@@ -1,5 +1,6 @@
 //! `chancery ca` and `chancery bundle`.
 
+mod bundle;
 mod issue;
 mod root;
 
@@ -7,19 +8,17 @@ use std::time::{Duration, Instant};
 
 use chancery_client::api::Authorities;
 use chancery_client::proto::ca::v1::{
-    Authority, AuthorityState, Bundle, GetBundleRequest, ListAuthoritiesRequest, RotateAuthoritiesRequest,
-    TaintAuthorityRequest,
+    Authority, AuthorityState, ListAuthoritiesRequest, RotateAuthoritiesRequest, TaintAuthorityRequest,
 };
-use clap::{Args, Subcommand, ValueEnum};
+use clap::{Args, Subcommand};
 use serde::Serialize;
-use serde_json::{Value, json};
 use types::Millis;
 
+pub(crate) use self::bundle::{BundleCommand, run_bundle};
 use crate::context::Context;
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::input::values::{parse_duration, parse_node_id};
-use crate::output::fields::certificate_pem;
 use crate::output::fields::{or_dash, rfc3339, table_time};
 use crate::output::progress::Spinner;
 use crate::output::{Format, List, Row, Table, print_line};
@@ -63,26 +62,6 @@ pub(crate) struct WaitArgs {
     /// How long to wait for completion, or 0s to return immediately; the operation continues either way
     #[arg(long, value_name = "DURATION", default_value = "10m", value_parser = parse_duration)]
     wait: Millis,
-}
-
-/// Subcommands of `bundle`.
-#[derive(Subcommand, Debug)]
-pub(crate) enum BundleCommand {
-    /// Print the trust bundle
-    Show {
-        /// Output format: pem for the CA certificates, spiffe for the bundle document
-        #[arg(long, value_name = "FORMAT", default_value = "pem")]
-        format: BundleFormat,
-    },
-}
-
-/// Output format of a trust bundle.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
-pub(crate) enum BundleFormat {
-    /// CA certificates in PEM
-    Pem,
-    /// SPIFFE bundle document in JSON
-    Spiffe,
 }
 
 #[derive(Serialize)]
@@ -289,28 +268,6 @@ async fn wait_for_completion(
     }
     let tracked = latest.into_iter().filter(|candidate| affected.iter().any(|target| target.name == candidate.name));
     context.print(&List(tracked.map(AuthorityView::from).collect()))
-}
-
-/// Runs a `bundle` subcommand.
-pub(crate) async fn run_bundle(command: BundleCommand, context: &Context) -> Result<(), Failure> {
-    let BundleCommand::Show { format } = command;
-    let bundle = context.client().await?.bundles().get(GetBundleRequest {}).await?;
-    let view = json!({
-        "trust_domain": bundle.trust_domain,
-        "sequence": bundle.sequence,
-        "x509_authorities": bundle.x509_authorities.iter().map(|der| certificate_pem(der)).collect::<Vec<_>>(),
-        "document": serde_json::from_str::<Value>(&bundle.document).unwrap_or_default(),
-    });
-    context.print_as(&view, &render(&bundle, format))
-}
-
-fn render(bundle: &Bundle, format: BundleFormat) -> String {
-    match format {
-        BundleFormat::Spiffe => bundle.document.clone(),
-        BundleFormat::Pem => {
-            bundle.x509_authorities.iter().map(|der| certificate_pem(der)).collect::<String>().trim_end().to_owned()
-        }
-    }
 }
 
 #[cfg(test)]

@@ -45,7 +45,7 @@ pub(super) async fn run(args: ApplyArgs, context: &Context) -> Result<(), Failur
 }
 
 /// Validates all steps, then applies them unless this is a dry run. A validation error changes nothing.
-pub(super) async fn validate_and_apply(
+pub(crate) async fn validate_and_apply(
     client: &Client,
     namespace: &NamespaceName,
     steps: &[Step],

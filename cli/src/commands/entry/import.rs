@@ -48,25 +48,34 @@ type Outcomes = BTreeMap<String, Result<AppliedStep, Problem>>;
 
 pub(super) async fn run(args: ImportArgs, context: &Context) -> Result<(), Failure> {
     let ImportArgs { from: Source::Spire, file, parents: parent_flags } = args;
-    let mut parents = BTreeMap::new();
-    for (id, agent) in parent_flags {
-        if parents.insert(id.clone(), agent).is_some() {
-            let message = format!("`--parent` names `{id}` twice, but an entry has one parent");
-            return Err(Failure::new(Exit::Usage, message).hint("name one agent, or agents/- for all"));
-        }
-    }
+    let parents = collect_parents(parent_flags)?;
     let export = Export::parse(&read_text(&file)?).map_err(|reason| {
         Failure::new(Exit::Invalid, format!("cannot read `{}`: {}", file.display(), printable(&reason)))
             .hint("spire-server entry show -output json")
     })?;
     let client = context.client().await?;
-    let destination = fetch_destination(&client, context.explicit_namespace(), parents).await?;
-    let items = spire::map(&export, &destination);
+    let namespaces = fetch_namespaces(&client, context.explicit_namespace()).await?;
+    let has_all_namespaces = context.explicit_namespace().is_none();
+    let destination = Destination { has_all_namespaces, ..destination(&client, &namespaces, parents).await? };
+    let items = spire::map(&export.entries, &destination);
     let known_ids: BTreeSet<&String> = items.iter().flat_map(|item| [&item.parent_id, &item.spiffe_id]).collect();
     for id in destination.parents.keys().filter(|id| !known_ids.contains(id)) {
         note(&format!("warning: `--parent` names `{id}`, which is not in the file"));
     }
+    let report = ImportReport(import(&client, items, context.dry_run()).await?);
+    context.print(&report)?;
+    match report.count("skip") {
+        0 => Ok(()),
+        skipped => {
+            let rest = if context.dry_run() { "this was a dry run" } else { "any others were imported" };
+            let message = format!("skipped {skipped} of {} entries; {rest}", report.0.len());
+            Err(Failure::new(Exit::Invalid, message).hint("apply the listed fixes, and run the command again"))
+        }
+    }
+}
 
+/// Imports the mapped entries that the cluster accepts, and returns the result for each of `items`, in order.
+pub(crate) async fn import(client: &Client, items: Vec<Item>, dry_run: bool) -> Result<Vec<ItemView>, Failure> {
     let mut by_namespace: BTreeMap<&NamespaceName, Vec<&MappedEntry>> = BTreeMap::new();
     for item in &items {
         if let Mapping::Entry(entry) = &item.mapping {
@@ -75,7 +84,7 @@ pub(super) async fn run(args: ImportArgs, context: &Context) -> Result<(), Failu
     }
     let mut outcomes = Outcomes::new();
     for (namespace, entries) in by_namespace {
-        match import_namespace(&client, namespace, &entries, context.dry_run()).await {
+        match import_namespace(client, namespace, &entries, dry_run).await {
             Ok(results) => outcomes.extend(results),
             // The failure is specific to this namespace, so continue with the others.
             Err(failure) if matches!(failure.exit(), Exit::Denied | Exit::Invalid | Exit::NotFound) => {
@@ -88,56 +97,67 @@ pub(super) async fn run(args: ImportArgs, context: &Context) -> Result<(), Failu
             }
         }
     }
-
-    let report = ImportReport(items.into_iter().map(|item| ItemView::new(item, &mut outcomes)).collect());
-    context.print(&report)?;
-    match report.count("skip") {
-        0 => Ok(()),
-        skipped => {
-            let rest = if context.dry_run() { "this was a dry run" } else { "any others were imported" };
-            let message = format!("skipped {skipped} of {} entries; {rest}", report.0.len());
-            Err(Failure::new(Exit::Invalid, message).hint("apply the listed fixes, and run the command again"))
-        }
-    }
+    Ok(items.into_iter().map(|item| ItemView::new(item, &mut outcomes)).collect())
 }
 
-fn parse_parent(text: &str) -> Result<(String, String), String> {
+/// Collects the values of `--parent`.
+pub(crate) fn collect_parents(flags: Vec<(String, String)>) -> Result<BTreeMap<String, String>, Failure> {
+    let mut parents = BTreeMap::new();
+    for (id, agent) in flags {
+        if parents.insert(id.clone(), agent).is_some() {
+            let message = format!("`--parent` names `{id}` twice, but an entry has one parent");
+            return Err(Failure::new(Exit::Usage, message).hint("name one agent, or agents/- for all"));
+        }
+    }
+    Ok(parents)
+}
+
+pub(crate) fn parse_parent(text: &str) -> Result<(String, String), String> {
     let (id, agent) =
         text.split_once('=').ok_or("expected SPIRE_ID=AGENT, as in spiffe://example.org/db=agents/db-1")?;
     Ok((SpiffeId::parse(id).map_err(|error| error.to_string())?.to_string(), parse_parent_agent(agent)?))
 }
 
-/// Fetches the trust domain, and the path prefixes of the `selected` namespace or else of all.
-async fn fetch_destination(
+/// Fetches the `selected` namespace, or else all.
+pub(crate) async fn fetch_namespaces(
     client: &Client,
     selected: Option<&NamespaceName>,
-    parents: BTreeMap<String, String>,
-) -> Result<Destination, Failure> {
+) -> Result<Vec<Namespace>, Failure> {
     let api = client.namespaces();
     let fetch = async |page_token| {
         let request = ListNamespacesRequest { page_size: PAGE_SIZE, page_token, filter: String::new() };
         api.list(request).await.map(|page| (page.namespaces, page.next_page_token))
     };
-    let rows: Vec<Namespace> = match selected {
+    Ok(match selected {
         Some(name) => vec![api.get(GetNamespaceRequest { name: format!("namespaces/{name}") }).await?],
         None => fetch_all_pages(fetch).await.map_err(|error| {
             Failure::from(error).hint_for(Reason::PermissionDenied, "import one namespace with `--namespace NAME`")
         })?,
-    };
+    })
+}
+
+/// Describes a cluster that has exactly the namespaces `rows`.
+pub(crate) async fn destination(
+    client: &Client,
+    rows: &[Namespace],
+    parents: BTreeMap<String, String>,
+) -> Result<Destination, Failure> {
     let (mut namespaces, mut prefixes) = (BTreeSet::new(), BTreeMap::new());
     for row in rows {
         let name = NamespaceName::parse(short_name(&row.name));
         let name = name.map_err(|error| Failure::new(Exit::Failed, error.to_string()))?;
-        prefixes.extend(row.path_prefixes.into_iter().map(|prefix| (prefix, name.clone())));
+        prefixes.extend(row.path_prefixes.iter().map(|prefix| (prefix.clone(), name.clone())));
         namespaces.insert(name);
     }
     let trust_domain = TrustDomain::parse(&client.bundles().get(GetBundleRequest {}).await?.trust_domain);
     Ok(Destination {
         trust_domain: trust_domain.map_err(|error| Failure::new(Exit::Failed, error.to_string()))?,
         namespaces,
-        has_all_namespaces: selected.is_none(),
+        has_all_namespaces: true,
         prefixes: prefixes.into(),
         parents,
+        groups: BTreeMap::new(),
+        is_live: false,
         now: now(),
     })
 }
@@ -220,17 +240,13 @@ impl ImportReport {
 impl Show for ImportReport {
     fn text(&self) -> String {
         let mut lines = Vec::new();
-        for ItemView { spire_id, spiffe_id, action, name, changes, warnings, problems } in &self.0 {
+        for view @ ItemView { spire_id, spiffe_id, action, name, warnings, .. } in &self.0 {
             if *action == "unchanged" && warnings.is_empty() {
                 continue;
             }
             lines.push(format!("{action:<9}  {spiffe_id}  {}", name.as_ref().unwrap_or(spire_id)));
-            lines.extend(changes.iter().map(|Change { field, from, to }| format!("  {field} {from} → {to}")));
+            lines.extend(view.details().iter().map(|line| format!("  {line}")));
             lines.extend(warnings.iter().map(|warning| format!("  warning: {warning}")));
-            for Problem { reason, fix } in problems {
-                lines.push(format!("  {reason}"));
-                lines.extend(fix.iter().map(|fix| format!("    try: {fix}")));
-            }
         }
         let (changed, unchanged) = (self.count("create") + self.count("update"), self.count("unchanged"));
         lines.push(format!("{changed} changed, {unchanged} unchanged, {} skipped", self.count("skip")));
@@ -240,19 +256,30 @@ impl Show for ImportReport {
 
 /// The result for one of SPIRE's entries.
 #[derive(Serialize)]
-struct ItemView {
+pub(crate) struct ItemView {
     spire_id: String,
-    spiffe_id: String,
+    pub(crate) spiffe_id: String,
     /// `create`, `update`, `unchanged`, `alias` or `skip`.
-    action: &'static str,
+    pub(crate) action: &'static str,
     /// The resource name, if the entry is imported.
-    name: Option<String>,
+    pub(crate) name: Option<String>,
     changes: Vec<Change>,
-    warnings: Vec<String>,
+    pub(crate) warnings: Vec<String>,
     problems: Vec<Problem>,
 }
 
 impl ItemView {
+    /// Returns a line for each change, each problem and each fix.
+    pub(crate) fn details(&self) -> Vec<String> {
+        let mut lines: Vec<_> =
+            self.changes.iter().map(|Change { field, from, to }| format!("{field} {from} → {to}")).collect();
+        for Problem { reason, fix } in &self.problems {
+            lines.push(reason.clone());
+            lines.extend(fix.iter().map(|fix| format!("  try: {fix}")));
+        }
+        lines
+    }
+
     fn new(Item { spire_id, spiffe_id, mapping, .. }: Item, outcomes: &mut Outcomes) -> Self {
         let (changes, warnings, problems) = (Vec::new(), Vec::new(), Vec::new());
         let skipped = Self { spire_id, spiffe_id, action: "skip", name: None, changes, warnings, problems };

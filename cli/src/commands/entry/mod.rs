@@ -1,7 +1,7 @@
 //! `chancery entry`: manages workload registration entries. Entries are validated by the server.
 
-mod apply;
-mod import;
+pub(crate) mod apply;
+pub(crate) mod import;
 mod prune;
 mod views;
 
@@ -241,7 +241,11 @@ pub(crate) async fn fetch_entries(args: &FilterArgs, context: &Context) -> Resul
     fetch_entries_of(&context.client().await?, context.namespace(), &args.filter).await
 }
 
-async fn fetch_entries_of(client: &Client, namespace: &NamespaceName, filter: &str) -> Result<Vec<Entry>, Failure> {
+pub(crate) async fn fetch_entries_of(
+    client: &Client,
+    namespace: &NamespaceName,
+    filter: &str,
+) -> Result<Vec<Entry>, Failure> {
     let entries = client.entries();
     let fetch = async |page_token| {
         let request = ListEntriesRequest {

@@ -14,7 +14,12 @@ use crate::output::{Show, counted, printable};
 pub(super) enum Action {
     Create,
     Update,
+    Delete,
     Unchanged,
+    /// The resource waits for something that the user has to do.
+    Pending,
+    /// A host whose workloads can be switched.
+    Ready,
     /// A policy, which is not stored here but has an equivalent.
     Translate,
     Verified,
@@ -29,7 +34,7 @@ pub(super) enum Action {
 pub(super) struct Item {
     /// The resource's path at the source.
     pub(super) path: String,
-    kind: &'static str,
+    pub(super) kind: &'static str,
     pub(super) action: Action,
     /// The resource name here, or empty if there is none.
     pub(super) target: String,
@@ -69,27 +74,32 @@ impl Item {
 
 impl Report {
     /// Fails with the exit code of the first item that failed, if any.
-    pub(super) fn check(&self) -> Result<(), Failure> {
+    pub(super) fn check(&self, hint: &str) -> Result<(), Failure> {
         let exits: Vec<Exit> = self.0.iter().filter_map(|item| item.exit).collect();
         let Some(exit) = exits.first() else { return Ok(()) };
         let message = format!("{} of {} failed", exits.len(), counted(self.0.len() as u64, "item"));
-        Err(Failure::new(*exit, message).hint("fix what is listed and run the command again, or pass `--exclude PATH`"))
+        Err(Failure::new(*exit, message).hint(hint))
+    }
+}
+
+impl Show for Item {
+    fn text(&self) -> String {
+        let Self { path, kind, action, target, detail, warnings, .. } = self;
+        let target = if target.is_empty() { String::new() } else { format!(" → {target}") };
+        let mut lines = vec![format!("{:<9}  {kind} {path}{target}", action.name())];
+        lines.extend(detail.lines().map(|line| format!("{:13}{line}", "")));
+        lines.extend(warnings.iter().map(|warning| format!("{:13}warning: {warning}", "")));
+        lines.iter().map(|line| printable(line)).collect::<Vec<_>>().join("\n")
     }
 }
 
 impl Show for Report {
     fn text(&self) -> String {
-        let (mut lines, mut counts) = (Vec::new(), BTreeMap::<Action, u64>::new());
-        for Item { path, kind, action, target, detail, warnings, .. } in &self.0 {
-            *counts.entry(*action).or_default() += 1;
-            let target = if target.is_empty() { String::new() } else { format!(" → {target}") };
-            lines.push(format!("{:<9}  {kind} {path}{target}", action.name()));
-            lines.extend(detail.lines().map(|line| format!("{:13}{line}", "")));
-            lines.extend(warnings.iter().map(|warning| format!("{:13}warning: {warning}", "")));
-        }
+        let mut counts = BTreeMap::<Action, u64>::new();
+        self.0.iter().for_each(|item| *counts.entry(item.action).or_default() += 1);
         let counts: Vec<_> = counts.iter().map(|(action, count)| format!("{}: {count}", action.name())).collect();
-        lines.push(if counts.is_empty() { "none".to_owned() } else { counts.join(", ") });
-        lines.iter().map(|line| printable(line)).collect::<Vec<_>>().join("\n")
+        let summary = if counts.is_empty() { "none".to_owned() } else { counts.join(", ") };
+        self.0.iter().map(Show::text).chain([summary]).collect::<Vec<_>>().join("\n")
     }
 }
 

@@ -283,4 +283,8 @@ actions! {
     CreateLoginSecret = "LoginRoleService"."CreateLoginSecret", Mutate, Some(4);
     LoginWithRole = "LoginRoleService"."LoginWithRole", Mutate, Some(4);
     RenewAccessToken = "TokenService"."RenewAccessToken", Mutate, Some(4);
+    GetExternalAuthorities = "BundleService"."GetExternalAuthorities", Read, Some(5);
+    SetExternalAuthorities = "BundleService"."SetExternalAuthorities", Mutate, Some(5);
+    SyncExternalAuthorities = "BundleService"."SyncExternalAuthorities", Mutate, Some(5);
+    DeleteExternalAuthorities = "BundleService"."DeleteExternalAuthorities", Mutate, Some(5);
 }

@@ -99,8 +99,10 @@ class WorkloadIdentity:
         if svid is None:
             self._publish(None, f"it does not issue {self._spiffe_id or 'an identity'} to this process")
             return
-        # Federated bundles are left out, because another trust domain must not be able to impersonate a node.
-        roots, chain = _to_pem("CERTIFICATE", svid.bundle), _to_pem("CERTIFICATE", svid.x509_svid)
+        # Federated bundles are left out, because another trust domain must not be able to impersonate a node. So are
+        # external roots: only the cluster's own can contain O=Chancery (docs/spec/identities.md §15).
+        own = b"".join(root for root in _split_der(svid.bundle) if b"\x06\x03\x55\x04\x0a\x0c\x08Chancery" in root)
+        roots, chain = _to_pem("CERTIFICATE", own), _to_pem("CERTIFICATE", svid.x509_svid)
         # Keep this ID, or another tenant could replace it by making an older entry match this process.
         self._spiffe_id = svid.spiffe_id
         self._publish(Credential(Tls(roots, _to_pem("PRIVATE KEY", svid.x509_svid_key), chain, SERVER_NAME)), "")

@@ -180,10 +180,20 @@ service! {
 }
 
 service! {
-    /// Serves the trust bundle to any authenticated caller.
+    /// Serves the trust bundle to any authenticated caller, and manages the external authorities in it: the roots and JWT
+    /// keys of another issuer in the same trust domain (docs/spec/identities.md §15). Those need cluster version 5.
     Bundles in ca, from bundles;
     /// Returns the trust bundle of the cluster's trust domain.
     read get(GetBundleRequest) -> Bundle;
+    /// Returns the external authorities. All fields are empty if there are none.
+    read get_external(GetExternalAuthoritiesRequest) -> ExternalAuthorities;
+    /// Sets the external authorities or their settings.
+    mutate set_external(SetExternalAuthoritiesRequest) -> ExternalAuthorities;
+    /// Replaces the external authorities, and reports which of ours the other issuer has. Only the principal in
+    /// `synchronized_by` can call it, and must do so every minute.
+    mutate sync_external(SyncExternalAuthoritiesRequest) -> ExternalAuthorities;
+    /// Removes all external authorities, and ends their sync.
+    mutate delete_external(DeleteExternalAuthoritiesRequest) -> DeleteExternalAuthoritiesResponse;
 }
 
 service! {

@@ -35,12 +35,12 @@ pub(crate) async fn own_bundle(client: &Client) -> ca::Bundle {
 }
 
 /// Returns a TLS configuration that trusts the X.509 authorities of the client's cluster.
-async fn tls_trusting(client: &Client) -> Arc<ClientConfig> {
+pub(crate) async fn tls_trusting(client: &Client) -> Arc<ClientConfig> {
     let roots = own_bundle(client).await.x509_authorities.into_iter().map(CertificateDer::from);
     https::tls_from_roots(roots).expect("build TLS config")
 }
 
-async fn fetch_json(url: &str, tls: &Arc<ClientConfig>) -> Option<serde_json::Value> {
+pub(crate) async fn fetch_json(url: &str, tls: &Arc<ClientConfig>) -> Option<serde_json::Value> {
     let response =
         https::get(GetRequest { url, tls: Arc::clone(tls), bearer_token: None, max_bytes: 65_536 }).await.ok()?;
     serde_json::from_slice(&response.body).ok().filter(|_| response.status == 200)

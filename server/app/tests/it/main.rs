@@ -21,6 +21,7 @@ mod console;
 mod detector;
 mod disk_full;
 mod dry_run_paging_etags;
+mod external_authorities;
 mod federation;
 mod findings;
 mod http_api;

@@ -9,10 +9,13 @@ use chancery_client::{Client, ResponseStream};
 use crypto::sign::P256Signer;
 use proto::ca::v1 as ca;
 use proto::cluster::v1 as cluster;
+use serde_json::json;
 use types::Reason;
 use types::limits::{AUDIENCE_BYTES_MAX, AUDIENCES_MAX};
 
+use crate::support::json_client::JsonClient;
 use crate::support::{Cluster, now, reason, wait_until};
+use crate::svid_revocation::Workload;
 
 const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -367,6 +370,25 @@ async fn tainted_authority_stops_signing_and_is_removed() {
         .await;
     while !watch.bundle.tainted_x509_authorities.is_empty() {
         watch.next().await;
+    }
+    nodes.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn only_an_agent_in_the_selected_group_is_issued_an_svid() {
+    let nodes = Cluster::form(1).await;
+    let (client, admin) = (nodes.client().await, JsonClient::admin(&nodes));
+    let agent = enroll_agent(&nodes, &client, "edge", &["default"]).await;
+    admin.must("GroupService.CreateGroup", &json!({"groupId": "web"})).await;
+    let selectors = vec!["unix:uid:1".to_owned(), "agent:group:web".to_owned()];
+    client.entries().create(entry("default", "api", selectors)).await.expect("registers");
+    for (change, is_member) in [("addMembers", true), ("removeMembers", false)] {
+        admin.must("GroupService.UpdateGroup", &json!({"name": "groups/web", change: ["agents/edge"]})).await;
+        let issued = reason(Workload::issue(&agent).await);
+        assert_eq!(issued, if is_member { Ok(()) } else { Err(Some(Reason::PermissionDenied)) });
+        let mut watch = agent.agents().watch(ca::WatchRequest::default()).await.expect("opens");
+        let first = watch.next().await.expect("streams").expect("has a first message");
+        assert_eq!(first.node_selectors == ["agent:group:web"], is_member);
     }
     nodes.stop_all().await;
 }

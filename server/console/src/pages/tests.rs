@@ -10,10 +10,10 @@ use http::{HeaderMap, Request, StatusCode};
 use parking_lot::Mutex;
 use prost::Message;
 use proto::ca::v1::{
-    Certificate, CertificateIssuer, CertificateState, ListCertificateIssuersResponse, ListCertificatesRequest,
-    ListCertificatesResponse, RevocationReason, RevokeCertificateRequest,
+    Certificate, CertificateIssuer, CertificateState, ExternalAuthorities, ListCertificateIssuersResponse,
+    ListCertificatesRequest, ListCertificatesResponse, RevocationReason, RevokeCertificateRequest,
 };
-use proto::cluster::v1::{Binding, WhoAmIResponse};
+use proto::cluster::v1::{Binding, ClusterStatus, WhoAmIResponse};
 use proto::compliance::v1::{CheckEvidence, CheckResult, ComplianceStatus, CreateExceptionRequest};
 use proto::kms::v1::{
     CreateKeyRequest, Hold, Key, ListHoldsResponse, ListKeysRequest, ListKeysResponse, ListSubjectsResponse,
@@ -227,6 +227,21 @@ async fn subjects_page_shows_counts_and_holds() {
     let html = admin.get("/console/subjects?ns=pay").await.html;
     assert!(["12,345", "All subjects", "alert(1)", "No erasures"].iter().all(|text| html.contains(text)));
     assert!(!html.contains("<script>"));
+}
+
+#[tokio::test]
+async fn overview_shows_external_authorities_only_if_there_are_any() {
+    let admin = Browser::with_role("admin", "cluster");
+    let set_version =
+        |state_version| admin.reply(Action::GetClusterStatus, &ClusterStatus { state_version, ..Default::default() });
+    set_version(5);
+    assert!(!admin.get("/console/").await.html.contains("External authorities"));
+    let external = ExternalAuthorities { etag: "r1".to_owned(), sync_stopped: true, ..Default::default() };
+    admin.reply(Action::GetExternalAuthorities, &external);
+    assert!(admin.get("/console/").await.html.contains("The sync has stopped"));
+    set_version(4);
+    admin.get("/console/").await;
+    assert!(!admin.actions().contains(&Action::GetExternalAuthorities));
 }
 
 #[tokio::test]

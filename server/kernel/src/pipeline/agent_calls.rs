@@ -24,8 +24,7 @@ pub fn check_node_selectors(
     values: &TemplateValues,
 ) -> Result<(), Refusal> {
     let Principal::Agent(agent) = &caller.principal else { return Ok(()) };
-    let admission = state.agent(agent).and_then(|row| row.admission.as_ref());
-    let node_values = admission.map(|admission| admission.values.clone()).unwrap_or_default();
+    let node_selectors = state.node_selectors(agent);
     let namespace_selectors = state.namespace(ns).map(|row| row.settings.selectors.as_slice()).unwrap_or_default();
     let namespace_selectors = namespace_selectors.iter().filter_map(|text| Pattern::parse(text).ok());
     if entry
@@ -34,7 +33,7 @@ pub fn check_node_selectors(
         .iter()
         .cloned()
         .chain(namespace_selectors)
-        .all(|selector| selector.matches_node(values, &node_values))
+        .all(|selector| selector.matches_node(values, &node_selectors))
     {
         return Ok(());
     }

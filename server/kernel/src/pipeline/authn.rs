@@ -85,11 +85,14 @@ impl Caller {
         Self { spki: Some(spki), ..Self::new(principal, Some(credential), credentials) }
     }
 
-    fn for_svid(VerifiedSvid { id, serial, agent }: VerifiedSvid, spki: SpkiHash, credentials: &Credentials) -> Self {
+    fn for_svid(svid: VerifiedSvid, spki: SpkiHash, credentials: &Credentials) -> Self {
+        let VerifiedSvid { id, serial, agent, is_external } = svid;
         let mut caller = Self::for_key(Principal::Workload(id), spki, credentials);
         caller.authentication = Authentication { kind: CredentialKind::X509Svid, agent, ..Authentication::default() };
         if let Some(serial) = serial {
             caller.credential = Some(credentials.certificates.svid_credential(serial));
+        } else if is_external {
+            caller.credential = Some(credentials.certificates.external_credential());
         }
         caller
     }
@@ -147,7 +150,7 @@ impl Caller {
     }
 
     /// Returns the origin of an access token that the caller creates, and when the caller's credential expires. Returns
-    /// `None` for agents and access tokens, which cannot create any.
+    /// `None` for agents, access tokens and external SVIDs, which cannot create any.
     pub fn token_origin(&self, state: &State) -> Option<(TokenOrigin, Time)> {
         match (self.spki, &self.principal) {
             (None, _) => self.origin.clone().zip(self.expires),
@@ -297,8 +300,9 @@ pub fn authenticate(state: &StateView, credentials: &Credentials) -> Result<Call
         Err(CredentialError::Unknown) => {}
         Err(CredentialError::Revoked | CredentialError::Expired) => return Err(rejected()),
     }
-    let svid = credentials.certificates.svid(now, state.bundle_sequence(), || untainted_roots(state));
-    let svid = svid.filter(|svid| svid_rejection(state, svid).is_none()).ok_or_else(rejected)?;
+    let svid = verified_svid(state, credentials, now)
+        .filter(|svid| svid_rejection(state, svid).is_none())
+        .ok_or_else(rejected)?;
     Ok(Caller::for_svid(svid, spki, credentials))
 }
 
@@ -319,12 +323,16 @@ pub(crate) fn identify_rejected(state: &StateView, credentials: &Credentials) ->
         };
         return Some((Caller::for_key(holder.clone(), spki, credentials), cause));
     }
-    let (certificates, roots) = (&credentials.certificates, || untainted_roots(state));
-    let (cause, svid) = match certificates.svid(now, state.bundle_sequence(), roots) {
+    let (cause, svid) = match verified_svid(state, credentials, now) {
         Some(svid) => (svid_rejection(state, &svid)?, svid),
-        None => ("expired", certificates.expired_svid(now, roots)?),
+        None => ("expired", credentials.certificates.expired_svid(now, || untainted_roots(state))?),
     };
     Some((Caller::for_svid(svid, spki, credentials), cause))
+}
+
+fn verified_svid(state: &StateView, credentials: &Credentials, now: Time) -> Option<VerifiedSvid> {
+    let (own, external) = (|| untainted_roots(state), || state.external_api_bundle());
+    credentials.certificates.svid(now, state.bundle_sequence(), own, external)
 }
 
 /// Returns why an SVID with a valid chain is not accepted.

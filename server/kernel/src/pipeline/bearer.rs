@@ -167,10 +167,11 @@ impl Bearer {
             }
             Form::Jwt(jwt) => {
                 let holder = self.verify_cached(state, jwt, now)?;
-                let rejection = if now >= holder.expires {
-                    Some("expired")
-                } else {
-                    state.origin_rejection(&holder.principal, &holder.authentication, holder.origin.as_ref()?, now)
+                let rejection = match (&holder.principal, &holder.origin) {
+                    _ if now >= holder.expires => Some("expired"),
+                    (principal, Some(origin)) => state.origin_rejection(principal, &holder.authentication, origin, now),
+                    (Principal::Workload(external), None) => state.svid_rejection(external, None),
+                    (_, None) => return None,
                 };
                 Some((holder, rejection))
             }
@@ -218,9 +219,9 @@ impl Bearer {
         let subject = jwt.subject.as_deref().and_then(|subject| SpiffeId::parse(subject).ok());
         if let Some(id) = subject.filter(|id| Some(id.trust_domain()) == state.trust_domain()) {
             let mut untainted = state.authorities().filter(|authority| authority.state != AuthorityState::Tainted);
-            let signer = untainted
-                .find(|authority| Some(JwtKey::from_point(authority.jwt_key.clone()).key_id) == jwt.key_id)
-                .ok_or("the JWT-SVID is not signed by a trusted authority")?;
+            let signer =
+                untainted.find(|authority| Some(JwtKey::from_point(authority.jwt_key.clone()).key_id) == jwt.key_id);
+            let Some(signer) = signer else { return self.verify_external(state, &audience, time) };
             let bundle = Bundle::from_authorities(id.trust_domain().clone(), 0, [signer]);
             let svid = ca::jwt::verify(&self.text, &audience, &[&bundle], time).map_err(|error| error.to_string())?;
             let serial = svid.serial().ok_or("the JWT-SVID has no serial number")?;
@@ -244,6 +245,24 @@ impl Bearer {
             expires: user.expires,
             token: None,
             origin: Some(TokenOrigin::Jwt { key_id: user.key_id }),
+        })
+    }
+
+    /// Verifies a JWT-SVID of an external authority. Its other claims are ignored, so that it cannot name an agent.
+    fn verify_external(&self, state: &State, audience: &str, time: Time) -> Result<Holder, String> {
+        let bundle = state.external_api_bundle().ok_or("the JWT-SVID is not signed by a trusted authority")?;
+        let svid = ca::jwt::verify(&self.text, audience, &[&bundle], time).map_err(|error| error.to_string())?;
+        if !ca::is_external_id_allowed(&svid.spiffe_id) {
+            return Err("an external authority cannot issue this SPIFFE ID".to_owned());
+        }
+        let (signed, _) = self.text.rsplit_once('.').unwrap_or_default();
+        Ok(Holder {
+            principal: Principal::Workload(svid.spiffe_id),
+            authentication: Authentication { kind: CredentialKind::JwtSvid, ..Authentication::default() },
+            credential: Text::sanitize(&format!("external-jwt-svid:{:.32}", hex::encode(sha256(signed.as_bytes())))),
+            expires: svid.expires,
+            token: None,
+            origin: None,
         })
     }
 }

@@ -28,13 +28,15 @@ pub struct PeerCertificates {
     pub(super) bearer_cache: BearerCache,
 }
 
-/// The identity in a leaf certificate that chains to one of our roots.
+/// The identity in a leaf certificate that chains to a root in our bundle.
 #[derive(Clone, Debug)]
 pub struct VerifiedSvid {
     pub(crate) id: SpiffeId,
     pub(crate) serial: Option<Serial>,
     /// The agent that delivered the SVID.
     pub agent: Option<AgentName>,
+    /// Whether an external authority issued it. It then has neither a serial number nor an agent.
+    pub(crate) is_external: bool,
 }
 
 /// The inputs that a cached verification result depends on.
@@ -69,15 +71,32 @@ impl PeerCertificates {
         self.svid_credential.get_or_init(|| Text::sanitize(&format!("svid:{}", serial.to_hex()))).clone()
     }
 
-    /// Verifies the chain at `now` and returns its SVID. `bundle_sequence` identifies `roots`, which is called only on
-    /// a cache miss.
-    pub fn svid(&self, now: Time, bundle_sequence: u64, roots: impl FnOnce() -> Bundles) -> Option<VerifiedSvid> {
+    /// Returns the name of a leaf from an external authority in audit records.
+    pub(crate) fn external_credential(&self) -> Text {
+        let hash = || hex::encode(crypto::hash::sha256(self.chain.first().map_or(&[], |leaf| leaf)));
+        self.svid_credential.get_or_init(|| Text::sanitize(&format!("external-svid:{:.32}", hash()))).clone()
+    }
+
+    /// Verifies the chain at `now` and returns its SVID. `bundle_sequence` identifies our own `roots` and the `external`
+    /// ones, which are called only on a cache miss.
+    pub fn svid(
+        &self,
+        now: Time,
+        bundle_sequence: u64,
+        roots: impl FnOnce() -> Bundles,
+        external: impl FnOnce() -> Option<Bundle>,
+    ) -> Option<VerifiedSvid> {
         let cache_key = CacheKey { bundle_sequence, unix_seconds: now.as_unix_seconds() };
         let cached = || self.cached.lock();
         if let Some((_, svid)) = cached().as_ref().filter(|(cached_key, _)| *cached_key == cache_key) {
             return svid.clone();
         }
         let svid = ca::verify_peer(&self.chain, &roots(), now).ok().map(|id| self.with_serial(id));
+        let svid = svid.or_else(|| {
+            let id = ca::verify_peer(&self.chain, &external()?.unexpired_anchors(now), now).ok();
+            let id = id.filter(ca::is_external_id_allowed)?;
+            Some(VerifiedSvid { id, serial: None, agent: None, is_external: true })
+        });
         *cached() = Some((cache_key, svid.clone()));
         svid
     }
@@ -104,7 +123,7 @@ impl PeerCertificates {
     fn with_serial(&self, id: SpiffeId) -> VerifiedSvid {
         let leaf = self.chain.first();
         let serial = leaf.and_then(|leaf| Serial::from_certificate(leaf));
-        VerifiedSvid { id, serial, agent: leaf.and_then(|leaf| ca::delivering_agent(leaf)) }
+        VerifiedSvid { id, serial, agent: leaf.and_then(|leaf| ca::delivering_agent(leaf)), is_external: false }
     }
 }
 
@@ -117,10 +136,11 @@ mod tests {
         let certificates = PeerCertificates::default();
         let is_verified = |(millis, sequence)| {
             let mut verified = false;
-            certificates.svid(Time(millis), sequence, || {
+            let roots = || {
                 verified = true;
                 Bundles::new(None)
-            });
+            };
+            certificates.svid(Time(millis), sequence, roots, || None);
             verified
         };
         let calls = [(1_000, 7), (1_999, 7), (2_000, 7), (2_000, 8), (2_000, 7), (1_999, 7)];

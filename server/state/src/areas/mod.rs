@@ -130,6 +130,7 @@ routes! {
     Compromise => compromise,
     Mount => mounts,
     LoginRole => access::login_roles,
+    ExternalAuthorities => identity::external_authorities,
 }
 
 #[cfg(test)]

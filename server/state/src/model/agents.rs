@@ -34,6 +34,9 @@ pub enum AgentCommand {
         sequence: u64,
         /// Whether the agent has replaced every SVID signed by an authority that this bundle marks as tainted.
         tainted_replaced: bool,
+        /// Whether the bundle has external authorities that the agent is too old to deliver.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        lacks_external: bool,
     },
     /// Removes an agent that has been silent for long enough.
     Prune {
@@ -45,6 +48,7 @@ pub enum AgentCommand {
 impl AgentCommand {
     pub(super) fn min_version(&self) -> u32 {
         match self {
+            Self::AckBundle { lacks_external: true, .. } => 5,
             Self::RedeemToken { .. } | Self::Revoke { .. } | Self::AckBundle { .. } | Self::Prune { .. } => 1,
         }
     }
@@ -82,4 +86,7 @@ pub struct Agent {
     pub admission: Option<Admission>,
     /// Index of the log entry that last changed the agent's status. Bundle acknowledgments do not update it.
     pub revision: Revision,
+    /// Whether the last bundle that the agent acknowledged has external authorities that it is too old to deliver.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub lacks_external: bool,
 }

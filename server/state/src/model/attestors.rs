@@ -69,6 +69,7 @@ fn trust_source_version(source: &ca::TrustSource) -> u32 {
     match source {
         ca::TrustSource::Issuer(_) | ca::TrustSource::Roots(_) => 1,
         ca::TrustSource::Kubernetes(_) => 2,
+        ca::TrustSource::Aws(_) => 5,
     }
 }
 

@@ -9,11 +9,11 @@ use types::{AgentName, NodeId, Preconditions, Principal, Revision, Time};
 use super::{
     AccessTokenCommand, AcmeCommand, AgentCommand, AliasCommand, ApiTlsCommand, ApprovalCommand, AttestorCommand,
     AuditCommand, AuthorityCommand, CertificateCommand, CertificateIssuerCommand, CertificateProfileCommand,
-    ClusterCommand, ComplianceCommand, CompromiseCommand, DetectionCommand, EntryCommand, FederationCommand,
-    FindingCommand, GroupCommand, HoldCommand, IdempotencyKey, IssuerCommand, JoinTokenCommand, KeyCommand,
-    LoginRoleCommand, MountCommand, NamespaceCommand, NodeCommand, OperatorCommand, PeerUnsealCommand, PolicyCommand,
-    PostureCommand, ResponseCommand, RevocationCommand, RoleCommand, RootKeyCommand, ScimCommand, SignalCommand,
-    SubjectCommand, UsageCommand,
+    ClusterCommand, ComplianceCommand, CompromiseCommand, DetectionCommand, EntryCommand, ExternalAuthoritiesCommand,
+    FederationCommand, FindingCommand, GroupCommand, HoldCommand, IdempotencyKey, IssuerCommand, JoinTokenCommand,
+    KeyCommand, LoginRoleCommand, MountCommand, NamespaceCommand, NodeCommand, OperatorCommand, PeerUnsealCommand,
+    PolicyCommand, PostureCommand, ResponseCommand, RevocationCommand, RoleCommand, RootKeyCommand, ScimCommand,
+    SignalCommand, SubjectCommand, UsageCommand,
 };
 
 /// An entry of the replicated log, as passed to `apply`.
@@ -174,6 +174,8 @@ commands! {
     Mount(MountCommand),
     /// Login roles.
     LoginRole(LoginRoleCommand),
+    /// The authorities of another issuer in the same trust domain.
+    ExternalAuthorities(ExternalAuthoritiesCommand),
 }
 
 /// The result of an accepted command. Together with the applied state, it is enough to respond to the caller and to

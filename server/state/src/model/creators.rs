@@ -50,6 +50,8 @@ pub enum AccessItem {
     LoginRole(LoginRoleName),
     /// A secret ID or fixed token of a login role.
     LoginSecret(TokenId),
+    /// The external authorities.
+    ExternalAuthorities,
 }
 
 /// The creator of an [`AccessItem`], and the operators that are responsible for it. The lists are sorted, and only grow.
@@ -96,6 +98,7 @@ impl AccessItem {
             Self::Namespace(_) => "namespace",
             Self::LoginRole(_) => "login-role",
             Self::LoginSecret(_) => "login-secret",
+            Self::ExternalAuthorities => "external-authorities",
         }
     }
 
@@ -128,6 +131,7 @@ impl std::fmt::Display for AccessItem {
             Self::AcmeAccount(namespace, id) => write!(f, "namespaces/{namespace}/acmeAccounts/{id}"),
             Self::Certificate(serial) => f.write_str(&serial.to_hex()),
             Self::Namespace(name) => write!(f, "namespaces/{name}"),
+            Self::ExternalAuthorities => f.write_str("externalAuthorities"),
         }
     }
 }

@@ -16,7 +16,7 @@ use types::{
 use super::codec::{DecodeError, decode_row};
 use super::indexes::Indexes;
 use super::table::{AnyTable, HotTable, Table};
-use crate::model::{AccessItem, Creators, LoginRole, Mount};
+use crate::model::{AccessItem, Creators, ExternalAuthorities, LoginRole, Mount};
 use crate::model::{
     AccessToken, AcmeAccount, AcmeKey, AcmeOrder, ActivityCoverage, ActivityCursor, Agent, Alias, ApiTls,
     ApprovalRules, Attestor, AuditLog, AuditSink, Authored, Certificate, CertificateIssuer, CertificateProfile,
@@ -227,6 +227,8 @@ tables! {
     70 login_role_table: Table<LoginRoleName, LoginRole>, custom(State::put_login_role);
     /// Keyed by the ID of the issuer key.
     71 imported_crl_table: Table<SpkiHash, crate::model::ImportedCrl>, plain(put_imported_crl, remove_imported_crl);
+    72 external_authorities_row: Table<(), ExternalAuthorities>,
+        single(put_external_authorities, remove_external_authorities);
 }
 
 const _: () = {

@@ -28,14 +28,14 @@ fn operator_name(name: &str) -> OperatorName {
 }
 
 /// A cluster with two additional admins, `alice` and `bob`, who have real signing keys.
-struct ApprovalFixture {
-    cluster: Cluster,
+pub(crate) struct ApprovalFixture {
+    pub(crate) cluster: Cluster,
     signers: BTreeMap<&'static str, P256Signer>,
 }
 
 impl ApprovalFixture {
     /// Requires `count` approvals for every kind of guarded operation.
-    fn with_threshold(count: u32) -> Self {
+    pub(crate) fn with_threshold(count: u32) -> Self {
         Self::with_rules(uniform_rules(count))
     }
 
@@ -62,7 +62,7 @@ impl ApprovalFixture {
     }
 
     /// Proposes `command` as the first operator, with `request` as the request bytes.
-    fn send(&mut self, action: Action, request: &[u8], command: Command) -> Result<Reply, Refusal> {
+    pub(crate) fn send(&mut self, action: Action, request: &[u8], command: Command) -> Result<Reply, Refusal> {
         let number = u16::try_from(self.cluster.index).expect("index fits in u16");
         let proposal = self.build_proposal(number, action, request, command);
         let precheck = self.cluster.state.check_approved(&proposal);
@@ -79,14 +79,14 @@ impl ApprovalFixture {
         Proposal { preconditions, request, ..proposal(root(), command) }
     }
 
-    fn request_approval(&mut self, action: Action, request: &[u8]) -> Revision {
+    pub(crate) fn request_approval(&mut self, action: Action, request: &[u8]) -> Revision {
         match self.cluster.execute(ApprovalCommand::Request { action, request: request.to_vec() }) {
             Ok(Reply::Approval(approval_id)) => approval_id,
             other => unreachable!("{other:?}"),
         }
     }
 
-    fn approve(&mut self, name: &'static str, approval: Revision) -> Result<Reply, Refusal> {
+    pub(crate) fn approve(&mut self, name: &'static str, approval: Revision) -> Result<Reply, Refusal> {
         let change = self.cluster.state.approval(approval).map_or([0; 32], |row| row.change_hash);
         let cluster = self.cluster.state.cluster().expect("formed").id;
         let signer = self.signers.get(name).expect("known admin");

@@ -39,7 +39,9 @@ fn store_keys(cluster: &mut Cluster, revision: Revision, keys: &str) -> Result<(
 fn stored_keys(cluster: &Cluster) -> &str {
     match &cluster.state.attestor(&name()).expect("row exists").attestor.trust_source {
         TrustSource::Issuer(issuer) => &issuer.keys,
-        TrustSource::Roots(_) | TrustSource::Kubernetes(_) => unreachable!("attestor was configured with an issuer"),
+        TrustSource::Roots(_) | TrustSource::Kubernetes(_) | TrustSource::Aws(_) => {
+            unreachable!("attestor was configured with an issuer")
+        }
     }
 }
 

@@ -17,6 +17,7 @@ mod destroy;
 mod detection;
 mod divergence;
 mod entries;
+mod external_authorities;
 mod findings;
 mod joining;
 mod journal;

@@ -117,7 +117,11 @@ fn restore(backup: &State, lost: &State) -> Cluster {
 }
 
 /// Checks that the result of `change` is in effect after a restore, and that it would not be without replay.
-fn check(mut cluster: Cluster, change: impl FnOnce(&mut Cluster), is_in_effect: impl Fn(&Cluster) -> bool) -> Cluster {
+pub(crate) fn check(
+    mut cluster: Cluster,
+    change: impl FnOnce(&mut Cluster),
+    is_in_effect: impl Fn(&Cluster) -> bool,
+) -> Cluster {
     let backup = cluster.state.clone();
     change(&mut cluster);
     assert!(!is_in_effect(&restore(&backup, &backup)), "in effect without replay");

@@ -30,6 +30,7 @@ fn config(dir: &Path) -> Config {
         socket_path: dir.join("agent.sock"),
         deliveries: Vec::new(),
         kubelet: None,
+        docker: None,
         limits: agent::Limits::default(),
         // The fake node has no `MeshService`. The agent must serve SVIDs although those calls fail.
         mesh: agent::MeshConfig { enabled: true, ..agent::MeshConfig::default() },
@@ -154,12 +155,15 @@ async fn client_reconnects_and_keeps_spiffe_id() {
     restarted.stop().await;
 }
 
-/// The SVIDs and their keys are restored from the encrypted cache in the data directory.
+/// The SVIDs, their keys and the external roots are restored from the encrypted cache in the data directory.
 #[tokio::test]
 async fn restart_during_outage_serves_same_svids() {
     let (node, dir) = (node().await, tempfile::tempdir().expect("create temp dir"));
+    let external = Cluster::new().bundle();
+    node.cluster.set_external(Some(external.clone()));
     let agent = start(dir.path(), Some(node.token()));
     let before = agent.wait_for_svid(dir.path()).await;
+    assert_eq!(before.bundle, node.cluster.bundle().with_external(&external).roots_der());
     agent.stop().await;
     node.stop().await;
     let cache_file = std::fs::read(dir.path().join("data/cache.sealed")).expect("should exist");

@@ -142,6 +142,7 @@ impl Node {
 
     fn state(&self) -> ca_wire::WatchResponse {
         let bundle = self.cluster.bundle();
+        let external = self.cluster.external().map(|external| external.to_json().expect("encodes"));
         let entries = self.cluster.entries();
         ca_wire::WatchResponse {
             entries: entries.iter().map(|(name, entry)| wire_entry(name, entry)).collect(),
@@ -151,6 +152,7 @@ impl Node {
                 refresh_hint: None,
                 x509_authorities: bundle.roots,
                 jwt_authorities: jwt_points(&bundle.jwt_keys),
+                external_document: external.unwrap_or_default(),
                 ..Default::default()
             }),
             ..ca_wire::WatchResponse::default()

@@ -309,6 +309,33 @@ fn certificate(secret: &wire::Secret) -> Vec<u8> {
         .inline_bytes
 }
 
+/// Returns the roots in PEM of each trust domain in a secret for Envoy's SPIFFE validator.
+fn validator_roots(secret: wire::Secret) -> Vec<(String, Vec<u8>)> {
+    let config = secret.validation_context.and_then(|context| context.custom_validator_config?.typed_config);
+    let config = config.expect("validator config should be set").value;
+    let domains = wire::SpiffeCertValidatorConfig::decode(config.as_slice()).expect("decodes").trust_domains;
+    domains.into_iter().map(|domain| (domain.name, domain.trust_bundle.expect("has roots").inline_bytes)).collect()
+}
+
+#[tokio::test]
+async fn sds_and_files_deliver_external_roots_until_removed() {
+    let (cluster, dir) = (Cluster::new(), tempfile::tempdir().expect("create temp dir"));
+    cluster.register("api", &[own_uid()], 1, "");
+    let deliveries = vec![delivery(dir.path())];
+    let agent = RunningAgent::start_with(cluster.clone(), |config| ServeConfig { deliveries, ..config }).await;
+    let client = sds(&agent).await;
+    for external in [Some(Cluster::new().bundle()), None] {
+        let expected = external.iter().fold(cluster.bundle(), ca::Bundle::with_external).roots_pem().into_bytes();
+        cluster.set_external(external);
+        let is_written = || std::fs::read(dir.path().join("files/bundle.pem")).ok().filter(|pem| *pem == expected);
+        eventually("the new bundle file", || std::future::ready(is_written())).await;
+        let request = wire::DiscoveryRequest { resource_names: vec!["ROOTCA".to_owned()], ..Default::default() };
+        let resources = client.unary(request).await.expect("responds").into_inner().resources;
+        assert_eq!(validator_roots(secret(&resources[0])), [("test.chancery".to_owned(), expected)]);
+    }
+    agent.stop().await;
+}
+
 #[tokio::test]
 async fn sds_streams_requested_secrets_after_ack() {
     let cluster = Cluster::new();
@@ -338,25 +365,31 @@ async fn sds_streams_requested_secrets_after_ack() {
     requests.send(request(&["ROOTCA", "spiffe://test.chancery"], &second.nonce)).await.expect("sent");
     let bundles =
         soon("bundles", responses.message()).await.expect("stream should not fail").expect("should exist").resources;
-    let roots =
-        |any| secret(any).validation_context.and_then(|context| context.trusted_ca).expect("roots").inline_bytes;
-    assert_eq!(bundles.iter().map(roots).collect::<Vec<_>>(), vec![cluster.bundle().roots_pem().into_bytes(); 2]);
+    let expected = ("test.chancery".to_owned(), cluster.bundle().roots_pem().into_bytes());
+    assert_eq!(bundles.iter().map(secret).flat_map(validator_roots).collect::<Vec<_>>(), vec![expected; 2]);
+    requests.send(request(&["ROOTCA", "default"], "3")).await.expect("sent");
+    soon("the SVID", responses.message()).await.expect("stream should not fail");
     cluster.delete("api");
-    requests.send(request(&["ROOTCA", "spiffe://test.chancery"], "3")).await.expect("sent");
+    requests.send(request(&["ROOTCA", "default"], "4")).await.expect("sent");
     assert_eq!(
         soon("the stream closes", responses.message()).await.expect_err("soon should fail").code(),
-        tonic::Code::PermissionDenied
+        tonic::Code::InvalidArgument
     );
+    let without_identity = crate::channel(&agent.socket()).await.unary(request(&[], "")).await.expect("responds");
+    let names: Vec<_> = without_identity.get_ref().resources.iter().map(|any| secret(any).name).collect();
+    assert_eq!(names, ["spiffe://test.chancery"]);
     agent.stop().await;
 }
 
 #[tokio::test]
-async fn sds_fetch_returns_svid_and_bundle() {
+async fn sds_fetch_returns_svid_and_plain_bundle() {
     let cluster = Cluster::new();
     cluster.register("api", &[own_uid()], 1, "");
     let agent = RunningAgent::start(cluster.clone()).await;
     let resource_names = vec!["default".to_owned(), "ROOTCA".to_owned()];
-    let fetch_request = wire::DiscoveryRequest { resource_names, ..wire::DiscoveryRequest::default() };
+    let fields = [("disable_spiffe_cert_validation".to_owned(), true.into())].into();
+    let node = Some(wire::Node { metadata: Some(prost_types::Struct { fields }) });
+    let fetch_request = wire::DiscoveryRequest { resource_names, node, ..wire::DiscoveryRequest::default() };
     let response = sds(&agent).await.unary(fetch_request).await.expect("should respond").into_inner();
     let secrets: Vec<_> = response.resources.iter().map(secret).collect();
     let [trust, svid] = secrets.as_slice() else { panic!("{} secrets", secrets.len()) };
@@ -396,7 +429,7 @@ async fn sds_delta_sends_only_changes() {
         response.resources.iter().map(|resource| resource.name.clone()).collect::<Vec<_>>()
     };
     let first = next().await;
-    assert_eq!(resource_names(&first), ["ALL", "ROOTCA", &id]);
+    assert_eq!(resource_names(&first), ["ROOTCA", "ALL", &id]);
     let ack = |response: &wire::DeltaDiscoveryResponse| wire::DeltaDiscoveryRequest {
         response_nonce: response.nonce.clone(),
         ..wire::DeltaDiscoveryRequest::default()
@@ -408,12 +441,9 @@ async fn sds_delta_sends_only_changes() {
     requests.send(ack(&first)).await.expect("sent");
     let second = next().await;
     assert_eq!((resource_names(&second), second.removed_resources.len()), (names(&["ALL"]), 0));
-    let all = second.resources[0].resource.as_ref().map(secret).and_then(|secret| secret.validation_context);
-    let config =
-        all.and_then(|context| context.custom_validator_config?.typed_config).expect("validator config should be set");
-    let config = wire::SpiffeCertValidatorConfig::decode(config.value.as_slice()).expect("decode validator config");
-    let domains: Vec<_> = config.trust_domains.iter().map(|domain| domain.name.as_str()).collect();
-    assert_eq!(domains, ["test.chancery", "other.example"]);
+    let all = validator_roots(secret(second.resources[0].resource.as_ref().expect("has a secret")));
+    let domains: Vec<_> = all.iter().map(|(name, _)| name).collect();
+    assert_eq!(domains, ["other.example", "test.chancery"]);
 
     let unsubscribe = wire::DeltaDiscoveryRequest {
         resource_names_subscribe: names(&["ROOTCA"]),
@@ -426,7 +456,7 @@ async fn sds_delta_sends_only_changes() {
         wire::DiscoveryRequest { resource_names: names(&["nothing"]), ..wire::DiscoveryRequest::default() };
     assert_eq!(
         client.unary(fetch_request).await.expect_err("fetch_secrets should fail").code(),
-        tonic::Code::PermissionDenied
+        tonic::Code::InvalidArgument
     );
     agent.stop().await;
 }

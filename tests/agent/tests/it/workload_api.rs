@@ -5,10 +5,14 @@ use std::time::Duration;
 
 use agent::upstream::UpstreamError;
 use agent_tests::{Cluster, RunningAgent, UnreachableUpstream, eventually, now, own_hash, own_path, own_uid, soon};
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use ca::{Bundles, Revocation, RevocationTarget, Selector};
+use crypto::sign::P256Signer;
 use proto::rpc::{RpcChannel as _, Streaming};
 use proto::workload as wire;
 use rustls::pki_types::CertificateDer;
+use serde_json::json;
 use tonic::codegen::http;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Status};
@@ -61,7 +65,8 @@ async fn bundles(agent: &RunningAgent) -> Streaming<wire::X509BundlesResponse> {
 #[tokio::test]
 async fn p73_p80_svid_is_complete_and_consistent() {
     let cluster = Cluster::new();
-    cluster.register_with("api", &[own_uid(), own_path(), own_hash()], 1, "main", &["api.test.example"]);
+    let group = Selector::parse(&format!("unix:primary_gid:{}", rustix::process::getegid().as_raw())).expect("valid");
+    cluster.register_with("api", &[own_uid(), own_path(), own_hash(), group], 1, "main", &["api.test.example"]);
     let agent = RunningAgent::start(cluster.clone()).await;
     let message = next(&mut svids(&agent).await.expect("opens")).await.expect("receive SVID");
     let [svid] = message.svids.as_slice() else { panic!("{} svids", message.svids.len()) };
@@ -197,7 +202,8 @@ fn token_request(audience: &[&str], spiffe_id: &str) -> Request<wire::JwtsvidReq
 async fn p72_p77_issues_jwts_for_all_or_requested_identity() {
     let cluster = Cluster::new();
     cluster.register("a", &[own_uid()], 1, "x");
-    cluster.register("b", &[own_uid()], 2, "x");
+    cluster.register("b", &[own_uid()], 2, "y");
+    cluster.register("same-hint", &[own_uid()], 3, "x");
     cluster.register("elsewhere", &[Selector::UnixUid(1)], 3, "");
     let agent = RunningAgent::start(cluster.clone()).await;
     drop(svids(&agent).await.expect("open SVID stream"));
@@ -206,7 +212,7 @@ async fn p72_p77_issues_jwts_for_all_or_requested_identity() {
         client.unary(token_request(&["db", ""], "")).await.expect("fetch_jwtsvid should succeed").into_inner().svids;
     let actual: Vec<_> = all.iter().map(|svid| (svid.spiffe_id.as_str(), svid.hint.as_str())).collect();
     let (a, b) = ("spiffe://test.chancery/ns/default/a", "spiffe://test.chancery/ns/default/b");
-    assert_eq!(actual, [(a, "x"), (b, "")]);
+    assert_eq!(actual, [(a, "x"), (b, "y")]);
     let single =
         client.unary(token_request(&["db"], b)).await.expect("fetch_jwtsvid should succeed").into_inner().svids;
     assert_eq!(single[0].svid, all[1].svid, "the token should be cached");
@@ -263,7 +269,7 @@ async fn p40_p78_p79_validates_jwt_against_bundle_keys() {
         let document = &message.bundles["spiffe://test.chancery"];
         let set: serde_json::Value = serde_json::from_slice(document).expect("JSON");
         let keys = set["keys"].as_array().expect("parse JWK set").clone();
-        assert!(keys.iter().all(|key| key["use"] == "jwt-svid" && key["kid"].is_string() && key["x5c"].is_null()));
+        assert!(keys.iter().all(|key| key["use"].is_null() && key["kid"].is_string() && key["x5c"].is_null()));
         keys.len()
     };
     assert_eq!(keys(soon("bundles", stream.message()).await.expect("opens").expect("first message")), 1);
@@ -272,6 +278,57 @@ async fn p40_p78_p79_validates_jwt_against_bundle_keys() {
         keys(soon("bundles", stream.message()).await.expect("stream should not fail").expect("second message")),
         2
     );
+}
+
+/// Returns a JWT-SVID for the audience `db`, signed by `key` with the key ID `other`.
+fn external_token(key: &P256Signer, path: &str) -> String {
+    let (subject, expires) = (format!("spiffe://test.chancery{path}"), now().as_unix_seconds() + 300);
+    let claims = json!({"sub": subject, "aud": "db", "exp": expires, ca::jwt::AGENT_CLAIM: "edge"});
+    let parts = [json!({"alg": "ES256", "kid": "other"}), claims];
+    let signed = parts.map(|part| URL_SAFE_NO_PAD.encode(part.to_string())).join(".");
+    format!("{signed}.{}", URL_SAFE_NO_PAD.encode(crypto::jws::sign_es256(key, signed.as_bytes())))
+}
+
+#[tokio::test]
+async fn external_jwt_is_only_a_workloads_and_is_valid_until_withdrawn() {
+    let (cluster, key, dir) = (Cluster::new(), P256Signer::generate(), tempfile::tempdir().expect("create temp dir"));
+    let jwt_keys = vec![ca::JwtKey::from_spki("other", &key.spki_der()).expect("valid key")];
+    let external = ca::Bundle { jwt_keys, ..Cluster::new().bundle() };
+    cluster.register("a", &[own_uid()], 1, "");
+    cluster.set_external(Some(external.clone()));
+    let with_cache = |config| {
+        let cache = agent::Cache::new(dir.path().join("cache"), &crypto::SecretBytes::from_vec(vec![1; 32]));
+        agent::ServeConfig { cache: Some(cache.into()), ..config }
+    };
+    let validate = async |agent: &RunningAgent, path: &str| {
+        let request = wire::ValidateJwtsvidRequest { audience: "db".to_owned(), svid: external_token(&key, path) };
+        let response = client(agent).await.unary(with_header(request)).await.map_err(|status| status.code())?;
+        Ok::<_, Code>(
+            response.into_inner().claims.expect("has claims").fields.into_keys().collect::<Vec<_>>().join(" "),
+        )
+    };
+    let check = async |agent: RunningAgent| {
+        drop(svids(&agent).await.expect("opens"));
+        assert_eq!(validate(&agent, "/ns/default/b").await.as_deref(), Ok("aud exp sub"));
+        assert_eq!(validate(&agent, "/chancery/server").await, Err(Code::InvalidArgument));
+        let stream = client(&agent).await.server_streaming(with_header(wire::JwtBundlesRequest {})).await;
+        let first = stream.expect("opens").into_inner().message().await.expect("streams").expect("first message");
+        let expected = cluster.bundle().with_external(&external).jwt_jwks_json();
+        assert_eq!(first.bundles["spiffe://test.chancery"], expected.into_bytes());
+        agent.stop().await;
+    };
+    check(RunningAgent::start_with(cluster.clone(), with_cache).await).await;
+    check(RunningAgent::start_with(UnreachableUpstream, with_cache).await).await;
+
+    let agent = RunningAgent::start(cluster.clone()).await;
+    let target = RevocationTarget::parse(&cluster.id("b").to_string()).expect("valid SPIFFE ID");
+    let namespace = NamespaceName::default_namespace();
+    cluster.set_trust_policy([Revocation { namespace, target, max_sequence: None }], []);
+    let is_rejected = async |path: &str| (validate(&agent, path).await == Err(Code::InvalidArgument)).then_some(());
+    eventually("the quarantine", || is_rejected("/ns/default/b")).await;
+    validate(&agent, "/ns/default/c").await.expect("not quarantined");
+    cluster.set_external(None);
+    eventually("the removal", || is_rejected("/ns/default/c")).await;
 }
 
 /// The token is correctly signed and unexpired, so only the revocation can cause the rejection.
@@ -342,7 +399,8 @@ async fn p74_oldest_entry_keeps_duplicate_hint() {
     let agent = RunningAgent::start(cluster).await;
     let message = next(&mut svids(&agent).await.expect("opens")).await.expect("should be present");
     let hints: Vec<_> = message.svids.iter().map(|svid| svid.hint.as_str()).collect();
-    assert_eq!(hints, ["x", "y", "", "", ""]);
+    assert_eq!(hints, ["x", "y", "", ""]);
+    assert!(ids(&message)[0].ends_with("/a"));
 }
 
 #[tokio::test]

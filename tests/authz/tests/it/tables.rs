@@ -48,13 +48,14 @@ fn unbounded_lists_support_paging_and_filters() {
     .assert_eq(&conventions::missing_list_fields().unwrap());
 }
 
-/// The exceptions create a resource, so the caller cannot have its etag yet.
+/// The exceptions create a resource, so the caller cannot have its etag yet, or do not change the etag.
 #[test]
 fn mutations_accept_resource_etags() {
     expect![[r#"
         GroupService.CreateGroup etag
         AgentService.Attest etag
         AgentService.RedeemToken etag
+        BundleService.SyncExternalAuthorities etag
         KeyService.CreateKey etag
         KeyService.CreateAlias etag
         KeyService.ImportKey etag

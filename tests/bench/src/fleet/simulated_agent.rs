@@ -275,7 +275,7 @@ impl Agent {
         match kind {
             Report::Bundle => {
                 let sequence = self.bundle_sequence.load(SeqCst);
-                let request = AckBundleRequest { sequence, replacement_pending: false, request_id: request_id() };
+                let request = AckBundleRequest { sequence, request_id: request_id(), ..Default::default() };
                 call(channel.unary(request)).await.map(drop)
             }
             Report::Posture => {

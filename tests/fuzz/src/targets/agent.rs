@@ -1,4 +1,4 @@
-//! Fuzz targets for input that an agent receives from unprivileged processes, the kubelet and the cluster.
+//! Fuzz targets for input that an agent receives from unprivileged processes, the kubelet, Docker and the cluster.
 
 use prost::Message as _;
 use serde_json::Value;
@@ -54,6 +54,12 @@ pub(super) const PODS: Target = Target::new("agent-pods", pods, || text_seeds(&[
     .tokens(&[b"://", b":", b"/", b"\"labels\":{", b"\"containerID\":", b"\\u003a", b"null", b"[[[["])
     .spare_bytes(4 << 20);
 
+/// Docker's description of the container `0f`. Anyone who can create a container controls its labels and environment.
+pub(super) const CONTAINER: Target = Target::new("agent-container", container, || {
+    text_seeds(&[r#"{"Id":"0f","Config":{"Image":"api:1","Env":["A=b"],"Labels":{"app":"api","a:b":""}}}"#])
+})
+.tokens(&[b":", b"\"Labels\":{", b"\"Env\":[", b"{a}", b"\\u003a", b"\\n", b"null", b"[[[["]);
+
 /// The target of an HTTP request between services, which the client chooses.
 pub(super) const PATH: Target =
     Target::new("agent-path", path, || text_seeds(&["/a/./b/..//%63af%c3%a9/100%25/?q=/..", "/a/..;/%252e%2Fb"]))
@@ -73,10 +79,11 @@ pub(super) const CGROUP: Target = Target::new("agent-cgroup", cgroup, || {
 .bytes_max(600);
 
 const POD_LIST: &str = r#"{"kind":"PodList","items":[
-{"metadata":{"name":"api-7d4","namespace":"pay","labels":{"app.kubernetes.io/name":"api","a:b":"c"}},
- "spec":{"serviceAccountName":"api"},
- "status":{"containerStatuses":[{"name":"app","containerID":"containerd://0f"},{"name":"waiting"}],
-  "initContainerStatuses":[{"name":"setup","containerID":"containerd://1e"}]}},
+{"metadata":{"name":"api-7d4","namespace":"pay","labels":{"app.kubernetes.io/name":"api","a:b":"c"},
+  "uid":"1a","ownerReferences":[{"kind":"ReplicaSet","name":"api","uid":"2b"}]},
+ "spec":{"serviceAccountName":"api","nodeName":"n1"},
+ "status":{"containerStatuses":[{"name":"app","containerID":"containerd://0f","image":"api:1"},{"name":"waiting"}],
+  "initContainerStatuses":[{"name":"setup","containerID":"containerd://1e","imageID":"setup@sha256:3c"}]}},
 {"metadata":{"name":"web","namespace":"shop"},"spec":{},
  "status":{"ephemeralContainerStatuses":[{"name":"debug","containerID":"cri-o://0e"}]}}]}"#;
 
@@ -157,16 +164,60 @@ fn find_containers<'a>(pod: &'a Value, id: &str) -> Vec<(&'a Value, &'a Value)> 
 
 fn selector_matches(selector: &str, pod: &Value, container: &Value) -> bool {
     let metadata = json_field(pod, "metadata", 0);
+    let has_image = |container: &Value, image: &str| {
+        json_field(container, "image", 2) == image || json_field(container, "imageID", 3) == image
+    };
+    let statuses =
+        |kind: &str, position| json_elements(json_field(json_field(pod, "status", 2), kind, position)).iter();
+    let has_owner = |field: &str, position, pair: &str| {
+        json_elements(json_field(metadata, "ownerReferences", 4)).iter().any(|owner| {
+            let parts = [json_field(owner, "kind", 0), json_field(owner, field, position)];
+            parts.map(|part| part.as_str().unwrap_or_default()).join(":") == pair
+        })
+    };
+    match selector.splitn(3, ':').collect::<Vec<_>>()[..] {
+        ["k8s", "container-image", image] => return has_image(container, image),
+        ["k8s", "pod-image", image] => return statuses("containerStatuses", 0).any(|any| has_image(any, image)),
+        ["k8s", "pod-init-image", image] => {
+            return statuses("initContainerStatuses", 1).any(|any| has_image(any, image));
+        }
+        ["k8s", "pod-owner", pair] => return has_owner("name", 1, pair),
+        ["k8s", "pod-owner-uid", pair] => return has_owner("uid", 2, pair),
+        _ => {}
+    }
     let parts: Vec<&str> = selector.split(':').collect();
     let (actual, value) = match parts[..] {
         ["k8s", "pod", value] => (json_field(metadata, "name", 0), value),
         ["k8s", "ns", value] => (json_field(metadata, "namespace", 1), value),
         ["k8s", "label", key, value] => (&json_field(metadata, "labels", 2)[key], value),
         ["k8s", "sa", value] => (json_field(json_field(pod, "spec", 1), "serviceAccountName", 0), value),
+        ["k8s", "pod-uid", value] => (json_field(metadata, "uid", 3), value),
+        ["k8s", "node-name", value] => (json_field(json_field(pod, "spec", 1), "nodeName", 1), value),
         ["k8s", "container", value] => (json_field(container, "name", 0), value),
         _ => return false,
     };
     actual.as_str() == Some(value)
+}
+
+fn container(input: &[u8]) {
+    let Some(selectors) = ::agent::fuzzing::parse_container(input, "0f") else { return };
+    let Ok(json) = serde_json::from_slice::<Value>(input) else { return };
+    assert!(selectors.is_empty() || json_field(&json, "Id", 0) == "0f", "selectors of another container");
+    let config = json_field(&json, "Config", 1);
+    for selector in selectors.iter().map(ToString::to_string) {
+        let is_match = match selector.splitn(3, ':').collect::<Vec<_>>()[..] {
+            ["docker", "image_id", image] => json_field(config, "Image", 0) == image,
+            ["docker", "env", variable] => {
+                json_elements(json_field(config, "Env", 1)).iter().any(|any| any == variable)
+            }
+            // Each key has one value, because a variable can stand for it.
+            ["docker", "label", pair] => {
+                pair.split_once(':').is_some_and(|(key, value)| json_field(config, "Labels", 2)[key] == value)
+            }
+            _ => false,
+        };
+        assert!(is_match, "the container does not have `{selector}`");
+    }
 }
 
 fn path(input: &[u8]) {

@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 use std::sync::OnceLock;
 
-use ::ca::attest::{MachineRoots, TokenIssuer, proof_bytes};
+use ::ca::attest::{AwsSigners, MachineRoots, TokenIssuer, proof_bytes};
 use ::ca::{AgentCandidate, Attestor, Evidence, Template, TrustSource};
 use ::types::limits::JWT_LEEWAY;
 use ::types::{ClusterId, SpkiHash, Time};
 use base64::Engine as _;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use serde_json::Value;
 
 use super::ca::{DER_TOKENS, NOW, ca_fixture, jwt_bundle};
@@ -52,6 +52,15 @@ pub(super) const MACHINE: Target = Target::new("ca-attest-machine", machine, || 
 })
 .tokens(DER_TOKENS);
 
+/// An AWS instance identity document followed by its PKCS#7 signature.
+pub(super) const AWS: Target = Target::new("ca-attest-aws", aws, || {
+    let (document, signature) = (AWS_DOCUMENT.as_bytes(), &aws_block("CMS"));
+    let valid = Evidence::AwsInstance { document, signature };
+    aws_attestor().attest(&valid, &APPLICANT, NOW).expect("seed should pass attestation");
+    vec![join_chunks(&[document, signature])]
+})
+.tokens(DER_TOKENS);
+
 /// An issuer's OIDC discovery document.
 pub(super) const DISCOVERY: Target = Target::new("ca-issuer-discovery", discovery, || {
     text_seeds(&[
@@ -74,6 +83,8 @@ const APPLICANT: AgentCandidate = AgentCandidate { cluster: ClusterId([7; 16]), 
 const ISSUER: &str = "https://k8s";
 const AUDIENCE: &str = "chancery";
 const VALID_CLAIMS: &str = r#"{"iss":"https://k8s","aud":["chancery"],"exp":1795358300,"sub":"agent","kubernetes.io":{"node":{"uid":"3f-9a"}}}"#;
+const AWS_DOCUMENT: &str = "{\n  \"accountId\" : \"123456789012\",\n  \"billingProducts\" : null,\n  \"instanceId\" : \
+                            \"i-0123456789abcdef0\",\n  \"region\" : \"eu-west-1\"\n}";
 
 /// An issuer's JWK set and one JWT that it signed.
 struct IssuerFixture {
@@ -197,6 +208,25 @@ fn machine(input: &[u8]) {
             attestor.attest(&evidence, &applicant, now).is_err(),
             "accepted evidence for another applicant or outside its validity period"
         );
+    }
+}
+
+/// Returns the content of a PEM block: the signer's certificate, or its signature over [`AWS_DOCUMENT`].
+fn aws_block(label: &str) -> Vec<u8> {
+    let lines = include_str!("../../../../ca/core/src/attest/testdata/aws.pem").lines();
+    let rest = lines.skip_while(|line| *line != format!("-----BEGIN {label}-----")).skip(1);
+    STANDARD.decode(rest.take_while(|line| !line.starts_with('-')).collect::<String>()).unwrap()
+}
+
+fn aws_attestor() -> Attestor {
+    attestor(TrustSource::Aws(AwsSigners { certificates: vec![aws_block("CERTIFICATE")] }), &["instanceId={node}"])
+}
+
+fn aws(input: &[u8]) {
+    let (document, rest) = split_chunk(input);
+    let evidence = Evidence::AwsInstance { document, signature: split_chunk(rest).0 };
+    if aws_attestor().attest(&evidence, &APPLICANT, NOW).is_ok() {
+        assert_eq!(document, AWS_DOCUMENT.as_bytes(), "accepted a forged document");
     }
 }
 

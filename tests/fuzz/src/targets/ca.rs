@@ -2,12 +2,13 @@
 
 use std::sync::OnceLock;
 
+use ::ca::pki::{IssuerKey, IssuerKeyType, Subject};
 use ::ca::{
     Authority, Bundle, Bundles, DnsName, Entry, EntrySpec, Issuer, JwtKey, NamespaceGrant, Parent, Pattern,
     RequestedKey, Selector, Serial, Step, SvidSigningRequest, TemplateValues, certificate_request, generate_authority,
     self_signed, verify_peer,
 };
-use ::types::{NamespaceName, NodeId, Revision, Time, TrustDomain};
+use ::types::{Millis, NamespaceName, NodeId, Revision, Time, TrustDomain};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 
@@ -35,6 +36,19 @@ pub(super) const BUNDLE: Target = Target::new("ca-bundle", bundle, || {
     vec![ca_fixture().bundle.to_json().unwrap().into_bytes(), br#"{"keys":[]}"#.to_vec(), br#"{"keys":[{"kty":"EC","use":"x509-svid","x5c":[""]}],"spiffe_sequence":18446744073709551615,"spiffe_refresh_hint":18446744073709551615}"#.to_vec()]
 })
 .tokens(&[b"\"spiffe_refresh_hint\":", b"\"spiffe_sequence\":", b"\"x5c\":[", b"\"use\":\"x509-svid\"", b"\"kty\":\"EC\"", b"[[[[", b"{\"a\":"]);
+
+/// The bundle of another issuer in our trust domain, which also has our authorities.
+pub(super) const EXTERNAL_BUNDLE: Target = Target::new("ca-external-bundle", external_bundle, || {
+    let key = IssuerKey::from_pkcs8(IssuerKeyType::EcdsaP256, test_signer().to_pkcs8().expose()).unwrap();
+    let (subject, serial) = (Subject::parse("CN=Other").unwrap(), Serial::from_random([3; 32]));
+    let roots = key.self_signed(&subject, serial, Millis::from_days(365), NOW).unwrap().certificates().to_vec();
+    let jwt_keys = vec![JwtKey::from_spki("other", key.spki_der()).unwrap()];
+    let own = Bundle { roots: ca_fixture().bundle.roots.clone(), ..jwt_bundle() };
+    let document = own.with_external(&Bundle { roots, jwt_keys, ..jwt_bundle() }).to_json().unwrap();
+    Bundle::parse_external(&jwt_bundle().trust_domain, &document).expect("seed should be accepted");
+    vec![document.into_bytes()]
+})
+.tokens(&[b"\"x5c\":[", b"\"use\":\"x509-svid\"", b"\"use\":\"jwt-svid\"", b"\"kid\":", b"\"kty\":\"RSA\"", b"P-384"]);
 
 /// A JWT-SVID presented by a caller.
 pub(super) const JWT: Target = Target::new("ca-jwt", jwt, || {
@@ -188,6 +202,16 @@ fn bundle(input: &[u8]) {
         let reparsed = Bundle::from_json(domain, &json).unwrap();
         assert_eq!((reparsed.roots, reparsed.sequence), (bundle.roots, bundle.sequence));
     }
+}
+
+fn external_bundle(input: &[u8]) {
+    let own = jwt_bundle();
+    let Some(Ok(bundle)) = text(input).map(|text| Bundle::parse_external(&own.trust_domain, text)) else { return };
+    assert!(!bundle.roots.is_empty() && !bundle.roots.contains(&ca_fixture().authority.certificate));
+    assert!(!bundle.jwt_keys.contains(&own.jwt_keys[0]), "our JWT key came back");
+    assert_eq!(bundle.authority_names().len(), bundle.roots.len() + bundle.jwt_keys.len(), "a name is ambiguous");
+    // The state stores the encoded form.
+    assert_eq!(Bundle::parse_external(&own.trust_domain, &bundle.to_json().unwrap()), Ok(bundle));
 }
 
 fn registration(input: &[u8]) {

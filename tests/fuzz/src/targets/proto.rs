@@ -59,7 +59,8 @@ messages! {
     kms: ActivateKeyVersionRequest RestoreKeyRequest CreateAliasRequest UpdateAliasRequest DeleteAliasRequest GetAliasRequest
         ListAliasesRequest;
     ca: WatchEntriesRequest ListRevocationsRequest DeleteAttestorRequest ListAttestorsRequest ListAuthoritiesRequest
-        DeleteRelationshipRequest ListRelationshipsRequest;
+        DeleteRelationshipRequest ListRelationshipsRequest GetExternalAuthoritiesRequest SetExternalAuthoritiesRequest
+        SyncExternalAuthoritiesRequest DeleteExternalAuthoritiesRequest;
     cluster: DeleteApprovalRequest GetApprovalRequest ListApprovalsRequest GetApprovalRulesRequest ListBackupsRequest ListOperatorsRequest
         ConfirmTimeRequest WhoAmIRequest GetTrustDocumentRequest SealServiceGetStatusRequest CancelUnsealGrantRequest CancelRootKeyRotationRequest
         GetRootKeyRequest DestroyNamespaceRequest RestoreNamespaceRequest GetNamespaceRequest ListNamespacesRequest;

@@ -326,6 +326,7 @@ fn admin_commands(spki: SpkiHash, expires: Time) -> Vec<Command> {
             agent: AgentName::parse("node-1").unwrap(),
             sequence: u64::MAX,
             tainted_replaced: true,
+            lacks_external: false,
         }),
         Command::Authority(AuthorityCommand::Advance { authority: spki, step: AuthorityStep::Activate }),
         Command::Authority(AuthorityCommand::Taint { authority: spki, force: true }),

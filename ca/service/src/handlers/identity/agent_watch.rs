@@ -106,10 +106,8 @@ fn messages(state: &State, agent: &AgentName, sent: Option<&SentState>) -> Resul
             let own = state.path_prefixes().iter().filter(|(_, namespace)| state.may_deliver(agent, namespace));
             last.path_prefixes = own.map(|(prefix, namespace)| (prefix.clone(), namespace.to_string())).collect();
         }
-        if sent.is_none() {
-            let admission = state.agent(agent).and_then(|row| row.admission.as_ref());
-            let values = admission.into_iter().flat_map(|admission| &admission.values);
-            last.node_selectors = values.map(|(variable, value)| format!("node:{variable}:{value}")).collect();
+        if !is_incremental {
+            last.node_selectors = state.node_selectors(agent).iter().map(ToString::to_string).collect();
         }
     }
     Ok(messages)

@@ -114,6 +114,10 @@ impl Mutation<CaFeature> for wire::DeleteAgentRequest {
     }
 }
 
+fn lacks_external(request: &wire::AckBundleRequest, state: &State) -> bool {
+    !request.supports_external_authorities && state.external_authorities().is_some()
+}
+
 impl Mutation<CaFeature> for wire::AckBundleRequest {
     const ACTION: Action = Action::AckBundle;
     type Output = wire::AckBundleResponse;
@@ -127,7 +131,7 @@ impl Mutation<CaFeature> for wire::AckBundleRequest {
         let row = state.agent(&calling_agent(caller).ok()?)?;
         let is_known =
             self.sequence <= row.acknowledged && (self.replacement_pending || self.sequence <= row.tainted_replaced);
-        is_known.then_some(wire::AckBundleResponse {})
+        (is_known && row.lacks_external == lacks_external(self, state)).then_some(wire::AckBundleResponse {})
     }
 
     fn command(&self, context: &mutation::MutationContext<'_>) -> Result<Command, Refusal> {
@@ -142,6 +146,7 @@ impl Mutation<CaFeature> for wire::AckBundleRequest {
             agent,
             sequence: self.sequence,
             tainted_replaced: !self.replacement_pending,
+            lacks_external: lacks_external(self, context.state),
         }))
     }
 

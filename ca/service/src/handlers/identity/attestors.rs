@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use ::ca::attest::{KubernetesTokens, MachineRoots, TokenIssuer};
+use ::ca::attest::{AwsSigners, KubernetesTokens, MachineRoots, TokenIssuer};
 use ::ca::{AgentCandidate, AttestedAgent, Attestor, Evidence, Serial, Template, TrustSource};
 use audit::Detail;
 use kernel::common::etag::etag;
@@ -44,6 +44,9 @@ fn to_wire(state: &State, name: &AttestorName, row: &rows::Attestor) -> wire::At
         TrustSource::Kubernetes(KubernetesTokens { audience }) => {
             attestor::TrustSource::Kubernetes(wire::KubernetesTokens { audience: audience.clone() })
         }
+        TrustSource::Aws(AwsSigners { certificates }) => {
+            attestor::TrustSource::Aws(wire::AwsSigners { certificates: certificates.clone() })
+        }
     };
     wire::Attestor {
         name: format!("attestors/{name}"),
@@ -84,10 +87,13 @@ fn from_wire(attestor: &wire::Attestor) -> Result<Attestor, Refusal> {
         Some(attestor::TrustSource::Kubernetes(wire::KubernetesTokens { audience })) => {
             TrustSource::Kubernetes(KubernetesTokens { audience })
         }
+        Some(attestor::TrustSource::Aws(wire::AwsSigners { certificates })) => {
+            TrustSource::Aws(AwsSigners { certificates })
+        }
         None => {
             return Err(Refusal::new(
                 Reason::InvalidArgument,
-                "the attestor has no trust anchor: set `issuer`, `roots` or `kubernetes`",
+                "the attestor has no trust anchor: set `issuer`, `roots`, `kubernetes` or `aws`",
             ));
         }
     };
@@ -217,12 +223,11 @@ fn verify_evidence(
     let cluster = state.cluster().ok_or_else(|| reject("the cluster is not initialized".to_owned()))?;
     let spki = caller.spki.ok_or_else(|| reject("the applicant presented no client certificate".to_owned()))?;
     let applicant = AgentCandidate { cluster: cluster.id, spki };
-    let evidence = match &request.x509_pop {
-        Some(proof) => Evidence::Machine { chain: &proof.chain, signature: &proof.signature },
-        None if matches!(row.attestor.trust_source, TrustSource::Kubernetes(_)) => {
-            Evidence::ReviewedToken(&request.token)
-        }
-        None => Evidence::Token(&request.token),
+    let evidence = match (&request.x509_pop, &request.aws_instance) {
+        (Some(proof), _) => Evidence::Machine { chain: &proof.chain, signature: &proof.signature },
+        (_, Some(instance)) => Evidence::AwsInstance { document: &instance.document, signature: &instance.signature },
+        _ if matches!(row.attestor.trust_source, TrustSource::Kubernetes(_)) => Evidence::ReviewedToken(&request.token),
+        _ => Evidence::Token(&request.token),
     };
     let attested = row.attestor.attest(&evidence, &applicant, now).map_err(reject)?;
     // An attestor may trust the root above a certificate issuer. A namespace must not enroll agents that way.

@@ -23,9 +23,10 @@ use crate::wire::identity as ca;
 /// # Errors
 /// Fails if the cluster is not initialized or a root has an unsupported key type.
 pub(crate) fn bundle(state: &State) -> Result<wire::Bundle, Refusal> {
-    let bundle =
-        state.bundle().ok_or_else(|| Refusal::new(Reason::NotInitialized, "the cluster is not initialized"))?;
-    let document = bundle.to_json().map_err(|error| {
+    let bundles = state.bundle().zip(state.published_bundle());
+    let (bundle, published) =
+        bundles.ok_or_else(|| Refusal::new(Reason::NotInitialized, "the cluster is not initialized"))?;
+    let document = published.to_json().map_err(|error| {
         tracing::error!(%error, "cannot serialize the trust bundle");
         Refusal::new(Reason::Internal, "cannot serialize the trust bundle")
     })?;
@@ -41,6 +42,7 @@ pub(crate) fn bundle(state: &State) -> Result<wire::Bundle, Refusal> {
         tainted_x509_authorities: tainted().map(|authority| authority.certificate.clone()).collect(),
         tainted_jwt_authorities: tainted().map(|authority| authority.jwt_key.clone()).collect(),
         document,
+        external_document: state.external_authorities().map(|row| row.document.clone()).unwrap_or_default(),
     })
 }
 

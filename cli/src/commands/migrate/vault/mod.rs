@@ -41,6 +41,7 @@ use crate::output::{counted, note, printable};
 
 /// How many keys are read or verified at once.
 const CONCURRENCY: usize = 8;
+const RETRY_HINT: &str = "fix what is listed and run the command again, or pass `--exclude PATH`";
 
 /// Subcommands of `migrate vault`.
 #[derive(Subcommand, Debug)]
@@ -93,7 +94,7 @@ pub(super) async fn run(command: VaultCommand, context: &Context) -> Result<(), 
         }
     };
     context.print(&report)?;
-    if is_plan { Ok(()) } else { report.check() }
+    if is_plan { Ok(()) } else { report.check(RETRY_HINT) }
 }
 
 impl Migration {

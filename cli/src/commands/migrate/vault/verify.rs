@@ -63,7 +63,7 @@ pub(super) async fn finish(migration: &Migration, validate_only: bool) -> Result
     };
     let (finished, pairs): (Vec<_>, Vec<_>) = find_pairs(migration).await?.0.into_iter().partition(is_finished);
     let mut report = check_all(migration, pairs).await;
-    if report.check().is_ok() {
+    if report.check(super::RETRY_HINT).is_ok() {
         for item in &mut report.0 {
             let (name, update_mask) = (item.target.clone(), mask(&["rotation_paused"]));
             let request = UpdateKeyRequest { name, update_mask, validate_only, ..Default::default() };

@@ -298,6 +298,7 @@ impl Query<ClusterFeature> for wire::GetStatusRequest {
         let warnings = tokio::task::spawn_blocking(move || {
             let mut warnings =
                 [state.memory_warnings(), state.shared_agent_warnings(), state.certificate_warnings()].concat();
+            warnings.extend(state.external_sync_warning(kernel::node::unsealed::effective_time(&state)));
             if let Some(newest) = state.max_supported_version().filter(|newest| *newest > state.version()) {
                 warnings.push(format!(
                     "all nodes support cluster version {newest}, whose features and protections are off: run `chancery \

@@ -1,6 +1,7 @@
 //! The overview page. It has only the sections that the user's roles allow, so a tenant sees its own namespaces.
 
 mod expiry;
+mod external_authorities;
 mod metrics;
 
 use std::cmp::Reverse;
@@ -30,6 +31,7 @@ pub(crate) async fn show(context: Context) -> Response {
         expiry::fetch(&context)
     );
     let cluster = status.as_ref().and_then(|status| status.as_ref().ok());
+    let external = external_authorities::section(&context, cluster).await;
     let description = match cluster {
         Some(cluster) => format!("Trust domain {}", cluster.trust_domain),
         None => format!("What {} has access to.", context.session.principal),
@@ -41,6 +43,7 @@ pub(crate) async fn show(context: Context) -> Response {
         .sections(status.is_none().then(|| roles(&context)))
         .sections(status.as_ref().map(nodes))
         .sections(security.summary)
+        .sections(external)
         .sections(expiring.map(|expiring| expiring.section(cluster)))
         .render(&context)
 }

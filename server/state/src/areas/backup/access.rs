@@ -13,6 +13,7 @@ use types::{
 use crate::areas::access::{access_tokens, issuers, login_roles};
 use crate::areas::acme::accounts::replay_key_change;
 use crate::areas::context::ApplyContext;
+use crate::areas::identity::external_authorities;
 use crate::model::{
     AccessToken, AcmeAccountStatus, Group, Issuer, IssuerCommand, LoginRoleCommand, Operator, PolicySet, Quarantine,
     QuarantineReason, RevokedItem, ScimAttribute, ScimUser, Signals,
@@ -72,7 +73,7 @@ impl State {
 
 /// Revokes logins and created tokens, and drops discovered keys and posture. Every restore does this, because they are
 /// not journaled and can be obtained again. Unless a journal covers the backup, also revokes SCIM tokens and the
-/// secrets of login roles, and quarantines all issuers.
+/// secrets of login roles, quarantines all issuers, and removes the external authorities.
 pub(super) fn reset(ctx: &mut ApplyContext<'_>, has_journal: bool) {
     let tokens = access_tokens::revoke_where(ctx, |_, grant| !(has_journal && grant.kind().is_long_lived()));
     ctx.audit_count("revoked_tokens", tokens);
@@ -88,6 +89,7 @@ pub(super) fn reset(ctx: &mut ApplyContext<'_>, has_journal: bool) {
     }
     if !has_journal {
         quarantine_issuers(ctx);
+        ctx.state.remove_external_authorities();
     }
     let quarantined = ctx.state.pending_review().quarantined_issuers.len();
     ctx.audit_count("issuers_quarantined", quarantined as u64);
@@ -126,6 +128,10 @@ fn replay(ctx: &mut ApplyContext<'_>, event: &AccessEvent) -> Option<bool> {
         AccessEvent::LoginRoleWithdrawn { name } => {
             login_roles::apply(ctx, &LoginRoleCommand::Delete { name: name.clone() }).ok()?;
         }
+        AccessEvent::ExternalAuthorityRemoved { .. }
+        | AccessEvent::ExternalApiDisabled
+        | AccessEvent::ExternalSyncEnded
+        | AccessEvent::ExternalAuthoritiesDeleted => return external_authorities::replay(ctx, event),
         AccessEvent::ScimTokenRevoked { id } | AccessEvent::LoginSecretRevoked { id } => {
             let id = TokenId::from_hex(id)?;
             let row = ctx.state.access_token(&id).filter(|row| row.revoked.is_none())?.clone();

@@ -9,8 +9,8 @@ use types::{
 };
 
 use crate::model::{
-    AccessItem, AccessToken, AcmeAccount, AcmeKey, Agent, Attestor, Certificate, CertificateProfile, Federation, Group,
-    Issuer, LoginRole, Namespace, Node, Operator, PolicySet, RoleGrant, Token,
+    AccessItem, AccessToken, AcmeAccount, AcmeKey, Agent, Attestor, Certificate, CertificateProfile,
+    ExternalAuthorities, Federation, Group, Issuer, LoginRole, Namespace, Node, Operator, PolicySet, RoleGrant, Token,
 };
 use crate::store::State;
 use crate::store::table::{HotTable, Row, StoredKey, Table};
@@ -38,6 +38,7 @@ pub(crate) struct AccessTables {
     attestors: Table<AttestorName, Attestor>,
     agents: HotTable<AgentName, Agent>,
     federations: Table<TrustDomain, Federation>,
+    external_authorities: Table<(), ExternalAuthorities>,
     entries: HotTable<(NamespaceName, EntryName), ca::Entry>,
     profiles: Table<(NamespaceName, CertificateProfileName), CertificateProfile>,
     acme_keys: Table<(NamespaceName, AcmeKeyId), AcmeKey>,
@@ -64,6 +65,7 @@ impl AccessTables {
             attestors: state.attestor_table().clone(),
             agents: state.agent_table().clone(),
             federations: state.federation_table().clone(),
+            external_authorities: state.external_authorities_row().clone(),
             entries: state.entry_table().clone(),
             profiles: state.certificate_profile_table().clone(),
             acme_keys: state.acme_key_table().clone(),
@@ -98,6 +100,10 @@ impl AccessTables {
         });
         changes.add(&self.agents, state.agent_table(), Item::Agent, |old, new| new_key(old.spki != new.spki));
         changes.add(&self.federations, state.federation_table(), Item::Federation, |old, new| {
+            updated(old.revision != new.revision)
+        });
+        let external = |()| Item::ExternalAuthorities;
+        changes.add(&self.external_authorities, state.external_authorities_row(), external, |old, new| {
             updated(old.revision != new.revision)
         });
         changes.add(

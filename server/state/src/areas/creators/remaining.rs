@@ -84,7 +84,7 @@ fn live_items(state: &State, now: Time) -> impl Iterator<Item = AccessItem> {
     let accounts = state.acme_account_table().iter().filter(|(_, row)| row.status == AcmeAccountStatus::Valid);
     let certificates =
         state.certificate_table().iter().filter(move |(_, row)| row.revocation.is_none() && now < row.not_after);
-    let kinds: [Box<dyn Iterator<Item = AccessItem>>; 17] = [
+    let kinds: [Box<dyn Iterator<Item = AccessItem>>; 18] = [
         Box::new(operators.map(|(name, _)| Item::Operator(name.clone()))),
         Box::new(state.node_table().iter().map(|(id, _)| Item::Node(*id))),
         Box::new(state.issuer_table().iter().map(|(name, _)| Item::Issuer(name.clone()))),
@@ -97,6 +97,7 @@ fn live_items(state: &State, now: Time) -> impl Iterator<Item = AccessItem> {
         Box::new(state.attestor_table().iter().map(|(name, _)| Item::Attestor(name.clone()))),
         Box::new(agents.map(|(name, _)| Item::Agent(name.clone()))),
         Box::new(state.federation_table().iter().map(|(name, _)| Item::Federation(name.clone()))),
+        Box::new(state.external_authorities().into_iter().map(|_| Item::ExternalAuthorities)),
         Box::new(state.undestroyed_namespaces().map(|(name, _)| Item::Namespace(name.clone()))),
         Box::new(entries.map(|((ns, name), _)| Item::Entry(ns.clone(), name.clone()))),
         Box::new(profiles.map(|((ns, name), _)| Item::CertificateProfile(ns.clone(), name.clone()))),

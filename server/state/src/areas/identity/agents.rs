@@ -43,8 +43,8 @@ pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &AgentCommand) -> Handl
             redeem(ctx, token, secret_hash, *spki, *expires)
         }
         AgentCommand::Revoke { name, ban } => revoke(ctx, name, *ban),
-        AgentCommand::AckBundle { agent, sequence, tainted_replaced } => {
-            acknowledge(ctx, agent, *sequence, *tainted_replaced)
+        AgentCommand::AckBundle { agent, sequence, tainted_replaced, lacks_external } => {
+            acknowledge(ctx, agent, *sequence, *tainted_replaced, *lacks_external)
         }
         AgentCommand::Prune { name } => prune(ctx, name),
     }
@@ -139,6 +139,7 @@ pub(crate) fn enroll(
         tainted_replaced: same_key.as_ref().map_or(0, |same_key| same_key.tainted_replaced),
         last_seen: ctx.now,
         admission,
+        lacks_external: false,
         revision: ctx.revision,
     };
     ctx.state.put_agent(name.clone(), row);
@@ -194,7 +195,13 @@ fn prune(ctx: &mut ApplyContext<'_>, name: &AgentName) -> HandlerResult {
 }
 
 /// Records that the agent has pushed a bundle to all its subscribed streams. Authority activation waits for this.
-fn acknowledge(ctx: &mut ApplyContext<'_>, name: &AgentName, sequence: u64, tainted_replaced: bool) -> HandlerResult {
+fn acknowledge(
+    ctx: &mut ApplyContext<'_>,
+    name: &AgentName,
+    sequence: u64,
+    tainted_replaced: bool,
+    lacks_external: bool,
+) -> HandlerResult {
     let Some(row) = ctx.state.agent(name).cloned() else {
         return Err(Refusal::not_found("agent", name));
     };
@@ -213,6 +220,7 @@ fn acknowledge(ctx: &mut ApplyContext<'_>, name: &AgentName, sequence: u64, tain
     let updated = Agent {
         acknowledged: row.acknowledged.max(sequence),
         tainted_replaced: if tainted_replaced { row.tainted_replaced.max(sequence) } else { row.tainted_replaced },
+        lacks_external,
         ..row.clone()
     };
     if updated != row {

@@ -175,6 +175,14 @@ fn admit(
         Some(old) if old.admission.as_ref().is_none_or(|admission| admission.attestor != *name) => {
             return name_taken(agent, name);
         }
+        // Every process on an instance can read its document, which never changes, so only the first use counts.
+        Some(old) if old.spki != spki && matches!(row.attestor.trust_source, ca::TrustSource::Aws(_)) => {
+            let message = format!(
+                "instance `{agent}` has already enrolled with another key: if its data directory was lost, run \
+                 `chancery agent evict {agent}` and try again"
+            );
+            return refuse(Reason::AlreadyExists, message);
+        }
         Some(old) if old.spki != spki && ctx.now < old.enrolled.after(REATTESTATION_INTERVAL_MIN) => {
             let message = format!("agent `{agent}` recently joined with another key: try again in a minute");
             return refuse(Reason::PreconditionFailed, message);
@@ -221,6 +229,9 @@ fn settings(attestor: &ca::Attestor) -> Values {
             .flag("discovery", issuer.uses_discovery)
             .digest("jwks_sha256", issuer.keys.as_bytes()),
         ca::TrustSource::Kubernetes(tokens) => values.flag("kubernetes", true).text("audience", &tokens.audience),
+        ca::TrustSource::Aws(aws) => {
+            values.list("aws_certificates_sha256", aws.certificates.iter().map(|der| hex(&crypto::hash::sha256(der))))
+        }
         ca::TrustSource::Roots(machine) => {
             values.list("roots_sha256", machine.roots.iter().map(|root| hex(&crypto::hash::sha256(root))))
         }

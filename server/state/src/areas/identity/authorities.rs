@@ -67,7 +67,7 @@ impl State {
         self.authority_table().get(key)
     }
 
-    /// Returns the trust bundle, or `None` before `init`.
+    /// Returns the bundle of the cluster's own authorities, or `None` before `init`.
     #[must_use]
     pub fn bundle(&self) -> Option<ca::Bundle> {
         let trust_domain = self.trust_domain()?.clone();

@@ -74,6 +74,7 @@ impl State {
         let federation_delay =
             if serves_bundle || self.federations().next().is_some() { BUNDLE_REFRESH_HINT } else { Millis::ZERO };
         let svid_ttl_max = self.svid_ttl_max(now);
+        let sync = self.external_authorities().and_then(|row| row.sync.as_ref());
         f(
             &authorities,
             RotationContext {
@@ -81,6 +82,7 @@ impl State {
                 holders: &svid_holders,
                 svid_ttl_max,
                 federation_refresh_interval: federation_delay,
+                external_sequence: sync.map(|sync| sync.acknowledged_sequence),
             },
         )
     }

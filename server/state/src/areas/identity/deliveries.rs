@@ -3,10 +3,11 @@
 use std::collections::BTreeSet;
 use std::ops::Bound;
 
-use ca::{Parent, RevocationTarget};
+use ca::{Parent, RevocationTarget, Selector};
 use imbl::ordmap::DiffItem;
 use types::{
-    AgentName, Binding, EntryName, Member, NamespaceName, PathPrefixes, Principal, Role, Scope, Time, TrustDomain,
+    AgentName, Binding, EntryName, GroupName, Member, NamespaceName, PathPrefixes, Principal, Role, Scope, Time,
+    TrustDomain,
 };
 
 use crate::model::{Federation, FindingId, Namespace, Response, SvidRevocation};
@@ -21,6 +22,7 @@ pub struct DeliverySnapshot {
     agent: AgentName,
     time: Time,
     scopes: Vec<Scope>,
+    groups: BTreeSet<GroupName>,
     /// The entries whose parent is this agent, and those of every agent.
     entries: [(Parent, ParentEntries); 2],
     namespaces: HotTable<NamespaceName, Namespace>,
@@ -60,6 +62,23 @@ impl State {
             Parent::Agent(parent) => parent == agent,
             Parent::AnyAgent => self.may_deliver(agent, namespace),
         }
+    }
+
+    /// Returns the selectors that every process on an agent's host has: its attested values and its groups.
+    #[must_use]
+    pub fn node_selectors(&self, agent: &AgentName) -> BTreeSet<Selector> {
+        let values = self.agent(agent).and_then(|row| row.admission.as_ref()).into_iter().flat_map(|row| &row.values);
+        let values =
+            values.map(|(variable, value)| Selector::Node { variable: variable.clone(), value: value.clone() });
+        values.chain(self.agent_groups(agent).iter().map(Selector::for_agent_group)).collect()
+    }
+
+    fn agent_groups(&self, agent: &AgentName) -> BTreeSet<GroupName> {
+        // Until then, an agent may be rolled back to a build that cannot read their selectors from its cache.
+        if self.version() < 5 {
+            return BTreeSet::new();
+        }
+        self.groups_of(&Principal::Agent(agent.clone()), &BTreeSet::new())
     }
 
     /// Whether any enrolled agent currently delivers the entry.
@@ -138,6 +157,7 @@ impl State {
             agent: agent.clone(),
             time: self.time(),
             scopes: self.delivery_scopes(agent),
+            groups: self.agent_groups(agent),
             entries: [Parent::Agent(agent.clone()), Parent::AnyAgent].map(with_entries),
             namespaces: self.namespace_table().clone(),
             revocations: self.revocation_table().clone(),
@@ -156,6 +176,7 @@ impl State {
         let mut namespaces = self.namespace_table().changes_since(&snapshot.namespaces);
         if now < snapshot.time
             || self.delivery_scopes(&snapshot.agent) != snapshot.scopes
+            || self.agent_groups(&snapshot.agent) != snapshot.groups
             || namespaces
                 .any(|(_, old, new)| selectors(old) != selectors(new) || is_destroyed(old) != is_destroyed(new))
         {

@@ -241,6 +241,7 @@ fn create(ctx: &mut ApplyContext<'_>, namespace: &NamespaceName, name: &EntryNam
         check_parent(ctx, namespace, &body.parent)?;
         ctx.state.check_not_reserved(&body.dns_names)?;
         check_federation(ctx.state, body, None)?;
+        ca::Selector::check_version(&body.selectors, ctx.state.version())?;
         check_expiry(ctx.now, body.expires)?;
         // Use the leader's clock as the creation time. Agents order a workload's identities by creation time, and
         // cluster time advances in steps that are too coarse for that.
@@ -260,6 +261,7 @@ fn update(ctx: &mut ApplyContext<'_>, namespace: &NamespaceName, name: &EntryNam
         check_parent(ctx, namespace, &body.parent)?;
         ctx.state.check_not_reserved(&body.dns_names)?;
         check_federation(ctx.state, body, Some(old.spec()))?;
+        ca::Selector::check_version(&body.selectors, ctx.state.version())?;
         if body.expires != old.spec().expires {
             check_expiry(ctx.now, body.expires)?;
         }

@@ -8,6 +8,7 @@ pub(crate) mod authorities;
 pub(crate) mod authority_rotation;
 pub(crate) mod deliveries;
 pub(crate) mod entries;
+pub(crate) mod external_authorities;
 pub(crate) mod federation;
 pub(crate) mod reserved_names;
 pub(crate) mod revocations;

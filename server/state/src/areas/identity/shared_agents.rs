@@ -249,7 +249,9 @@ fn is_confined(own: &[(String, Selector)], other: &[(String, Selector)]) -> bool
 
 fn required_selectors(state: &State, namespace: &NamespaceName) -> Vec<(String, Selector)> {
     let texts = state.namespace(namespace).into_iter().flat_map(|row| &row.settings.selectors);
-    texts.filter_map(|text| Selector::parse(text).ok()).map(|selector| (selector.kind(), selector)).collect()
+    // A process can have several images or agent groups, so two that differ keep nothing apart.
+    let selectors = texts.filter_map(|text| Selector::parse(text).ok()).filter(|selector| !selector.is_multivalued());
+    selectors.map(|selector| (selector.kind(), selector)).collect()
 }
 
 fn entry_bytes(state: &State, parent: &Parent, namespace: &NamespaceName) -> u64 {

@@ -10,7 +10,7 @@ use serde_json::Value;
 #[derive(Deserialize, Debug)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Export {
-    pub(super) entries: Vec<SpireEntry>,
+    pub(crate) entries: Vec<SpireEntry>,
     #[serde(default)]
     next_page_token: String,
 }
@@ -27,48 +27,54 @@ impl Export {
 }
 
 /// The message `spire.api.types.Entry`. TTLs are in seconds, and zero means the server's default.
-#[derive(Deserialize, Default, Debug)]
+#[derive(Deserialize, Clone, Default, Debug)]
 #[serde(default)]
-pub(super) struct SpireEntry {
-    pub(super) id: String,
-    pub(super) spiffe_id: SpireId,
-    pub(super) parent_id: SpireId,
-    pub(super) selectors: Vec<SpireSelector>,
-    pub(super) x509_svid_ttl: u32,
-    pub(super) jwt_svid_ttl: u32,
-    pub(super) federates_with: Vec<String>,
-    pub(super) dns_names: Vec<String>,
-    pub(super) hint: String,
+pub(crate) struct SpireEntry {
+    pub(crate) id: String,
+    pub(crate) spiffe_id: SpireId,
+    pub(crate) parent_id: SpireId,
+    pub(crate) selectors: Vec<SpireSelector>,
+    pub(crate) x509_svid_ttl: u32,
+    pub(crate) jwt_svid_ttl: u32,
+    pub(crate) federates_with: Vec<String>,
+    pub(crate) dns_names: Vec<String>,
+    pub(crate) hint: String,
     /// Seconds since the Unix epoch, or zero if the entry does not expire.
     #[serde(deserialize_with = "deserialize_seconds")]
-    pub(super) expires_at: u64,
-    pub(super) admin: bool,
-    pub(super) downstream: bool,
-    pub(super) store_svid: bool,
-    pub(super) additional_attributes: BTreeMap<String, Value>,
+    pub(crate) expires_at: u64,
+    pub(crate) admin: bool,
+    pub(crate) downstream: bool,
+    pub(crate) store_svid: bool,
+    pub(crate) additional_attributes: BTreeMap<String, Value>,
     #[serde(flatten)]
-    pub(super) other: BTreeMap<String, Value>,
+    pub(crate) other: BTreeMap<String, Value>,
 }
 
 impl SpireEntry {
     /// Returns the names of the fields that have a value and are not members of this struct.
-    pub(super) fn other_fields(&self) -> impl Iterator<Item = &str> {
+    pub(crate) fn other_fields(&self) -> impl Iterator<Item = &str> {
         let fields = self.other.iter().chain(&self.additional_attributes);
         fields.filter(|(_, value)| !is_default(value)).map(|(name, _)| name.as_str())
     }
 
+    pub(crate) fn has_expired(&self, now: types::Time) -> bool {
+        (1..=now.as_unix_seconds()).contains(&self.expires_at)
+    }
+
     /// Returns whether the entry names agents instead of workloads. `token generate -spiffeID` creates the second kind.
-    pub(super) fn is_node_alias(&self) -> bool {
+    pub(crate) fn is_node_alias(&self) -> bool {
         self.parent_id.path == "/spire/server" || self.selectors.iter().any(|selector| selector.plugin == "spiffe_id")
     }
 }
 
 /// A SPIFFE ID that has not been validated.
-#[derive(Deserialize, Default, Debug)]
+#[derive(Deserialize, Clone, prost::Message)]
 #[serde(deny_unknown_fields, default)]
-pub(super) struct SpireId {
-    pub(super) trust_domain: String,
-    pub(super) path: String,
+pub(crate) struct SpireId {
+    #[prost(string, tag = 1)]
+    pub(crate) trust_domain: String,
+    #[prost(string, tag = 2)]
+    pub(crate) path: String,
 }
 
 impl std::fmt::Display for SpireId {
@@ -78,12 +84,14 @@ impl std::fmt::Display for SpireId {
 }
 
 /// A selector, such as the value `uid:1000` of the plugin `unix`.
-#[derive(Deserialize, Debug)]
+#[derive(Deserialize, Clone, PartialEq, Eq, PartialOrd, Ord, prost::Message)]
 #[serde(deny_unknown_fields)]
-pub(super) struct SpireSelector {
+pub(crate) struct SpireSelector {
     #[serde(rename = "type")]
-    pub(super) plugin: String,
-    pub(super) value: String,
+    #[prost(string, tag = 1)]
+    pub(crate) plugin: String,
+    #[prost(string, tag = 2)]
+    pub(crate) value: String,
 }
 
 /// Reads a 64-bit integer, which the JSON mapping writes as a string and also accepts as a number.

@@ -8,20 +8,22 @@ mod selectors;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ca::DnsName;
 use chancery_client::proto::ca::v1::Entry;
 use serde::Serialize;
-use types::limits::{JWT_SVID_TTL, SVID_TTL_MAX, SVID_TTL_MIN};
+use types::limits::{JWT_SVID_TTL, PATH_PREFIXES_MAX, SVID_TTL_MAX, SVID_TTL_MIN};
 use types::path_prefixes::{check_prefix, is_reserved, overlap};
 use types::{EntryName, Millis, NamespaceName, PathPrefixes, SpiffeId, Time, TrustDomain};
 
-pub(crate) use self::export::Export;
-use self::export::SpireEntry;
+pub(crate) use self::export::{Export, SpireEntry, SpireId, SpireSelector};
 use super::{DeclaredEntry, Manifest, Step};
-use crate::input::manifest::DeclaredDuration;
+use crate::input::manifest::{DeclaredDuration, OWNER_LABEL};
 use crate::input::values::to_wire_time;
 
 /// The value of the owner label of imported entries.
 const OWNER: &str = "spire-import";
+/// Its value for the entries of a running server, which may be pruned.
+pub(crate) const LIVE_OWNER: &str = "spire-migration";
 
 /// The cluster that entries are mapped for.
 #[derive(Debug)]
@@ -35,7 +37,28 @@ pub(crate) struct Destination {
     pub(crate) prefixes: PathPrefixes,
     /// The resource name of the agent that replaces each of SPIRE's parent IDs.
     pub(crate) parents: BTreeMap<String, String>,
+    /// The ID of the group of agents that replaces each of the other parent IDs.
+    pub(crate) groups: BTreeMap<String, String>,
+    /// Whether the entries come from a running server instead of a file.
+    pub(crate) is_live: bool,
     pub(crate) now: Time,
+}
+
+impl Destination {
+    /// Gives an entry's SPIFFE ID an owner if it has none: the namespace in its path, or else `fallback`.
+    pub(crate) fn claim(&mut self, entry: &SpireEntry, fallback: &NamespaceName) {
+        let Ok(id) = self.trust_domain.workload(&entry.spiffe_id.path) else { return };
+        if let Some(owner) = self.prefixes.owner(&id) {
+            self.namespaces.insert(owner);
+        } else if self.prefixes.iter().nth(PATH_PREFIXES_MAX - 1).is_none()
+            && let Some(prefix) = free_prefix(&id, &self.prefixes)
+        {
+            let mut prefixes = BTreeMap::from(std::mem::take(&mut self.prefixes));
+            prefixes.insert(prefix.to_owned(), fallback.clone());
+            self.prefixes = prefixes.into();
+            self.namespaces.insert(fallback.clone());
+        }
+    }
 }
 
 /// One of SPIRE's entries, and what becomes of it.
@@ -45,6 +68,13 @@ pub(crate) struct Item {
     pub(crate) spiffe_id: String,
     pub(crate) parent_id: String,
     pub(crate) mapping: Mapping,
+}
+
+impl Item {
+    /// Returns the namespace that the entry is mapped to.
+    pub(crate) fn namespace(&self) -> Option<&NamespaceName> {
+        if let Mapping::Entry(entry) = &self.mapping { Some(&entry.namespace) } else { None }
+    }
 }
 
 /// The result of mapping an entry.
@@ -65,18 +95,40 @@ pub(crate) struct MappedEntry {
     /// The differences from SPIRE's entry.
     pub(crate) warnings: Vec<String>,
     declared: DeclaredEntry,
+    owner: &'static str,
 }
 
 impl MappedEntry {
+    pub(crate) fn path(&self) -> &str {
+        self.declared.path.as_deref().unwrap_or_default()
+    }
+
+    /// Returns the resource name of the parent agent.
+    pub(crate) fn parent(&self) -> &str {
+        self.declared.parent_agent.as_deref().unwrap_or_default()
+    }
+
+    pub(crate) fn federates_with(&self) -> impl Iterator<Item = &String> {
+        self.declared.federates_with.iter().flatten()
+    }
+
+    pub(crate) fn dns_names(&self) -> impl Iterator<Item = DnsName> {
+        self.declared.dns_names.iter().flatten().filter_map(|name| DnsName::parse(name).ok())
+    }
+
     /// Returns the step that creates the entry or updates `current`, or `None` if it already matches.
     ///
     /// # Errors
     /// Fails if a manifest manages `current`.
     pub(crate) fn plan(&self, current: Option<Entry>) -> Result<Option<Step>, String> {
-        let manifest = Manifest { owner: Some(OWNER.to_owned()), parent_agent: None, entries: BTreeMap::new() };
+        let manifest = Manifest { owner: Some(self.owner.to_owned()), parent_agent: None, entries: BTreeMap::new() };
         match current {
             None => self.declared.create(&manifest, &self.namespace, &self.name).map(Some),
-            Some(current) => self.declared.update(&manifest, current),
+            Some(mut current) => {
+                // A migration takes over what was imported from a file.
+                current.labels.retain(|key, owner| self.owner == OWNER || key != OWNER_LABEL || owner != OWNER);
+                self.declared.update(&manifest, current)
+            }
         }
     }
 }
@@ -95,37 +147,63 @@ impl Problem {
     }
 }
 
-/// Maps the entries of an export, in order.
-pub(crate) fn map(export: &Export, destination: &Destination) -> Vec<Item> {
+/// Maps entries, in order.
+pub(crate) fn map(entries: &[SpireEntry], destination: &Destination) -> Vec<Item> {
     let mut name_counts = BTreeMap::<String, usize>::new();
-    for entry in &export.entries {
+    let mut hint_counts = BTreeMap::<_, usize>::new();
+    let hint_key = |entry: &SpireEntry| {
+        (entry.parent_id.to_string(), entry.hint.clone(), entry.selectors.iter().cloned().collect::<BTreeSet<_>>())
+    };
+    for entry in entries {
         *name_counts.entry(entry_name(&entry.id)).or_default() += 1;
+        if !entry.hint.is_empty() {
+            *hint_counts.entry(hint_key(entry)).or_default() += 1;
+        }
     }
     let item = |entry: &SpireEntry| {
         let name = entry_name(&entry.id);
-        let mapping = if entry.id.is_empty() || name_counts.get(&name) != Some(&1) {
+        let mut mapping = if entry.id.is_empty() || name_counts.get(&name) != Some(&1) {
             Mapping::Skipped(vec![Problem::new("its `id` is missing or not unique", "give each entry its own `id`")])
         } else if entry.is_node_alias() {
             map_alias(entry, destination)
         } else {
             map_workload(entry, name, destination)
         };
+        if let Mapping::Entry(mapped) = &mut mapping
+            && hint_counts.get(&hint_key(entry)).is_some_and(|count| *count > 1)
+        {
+            let warning = "another entry has the same hint and selectors, and a workload may not get the one that \
+                           SPIRE gives it: delete the newer one";
+            mapped.warnings.push(warning.to_owned());
+        }
         let (spiffe_id, parent_id) = (entry.spiffe_id.to_string(), entry.parent_id.to_string());
         Item { spire_id: entry.id.clone(), spiffe_id, parent_id, mapping }
     };
-    export.entries.iter().map(item).collect()
+    entries.iter().map(item).collect()
+}
+
+/// Returns whether one of an entry's selectors has no equivalent.
+pub(crate) fn has_unknown_selector(entry: &SpireEntry) -> bool {
+    entry.selectors.iter().any(|selector| selectors::translate(selector).is_err())
 }
 
 /// Derives a name from SPIRE's entry ID. If the ID has to be altered, a hash of it keeps the names distinct.
-fn entry_name(id: &str) -> String {
+pub(crate) fn entry_name(id: &str) -> String {
     let name = format!("spire-{id}");
     if EntryName::parse(&name).is_ok() {
         return name;
     }
-    let plain = |c: char| if c.is_ascii_alphanumeric() { c.to_ascii_lowercase() } else { '-' };
-    let start: String = id.chars().take(40).map(plain).collect();
-    let hash: String = hex::encode(crypto::hash::sha256(id.as_bytes())).chars().take(16).collect();
-    format!("spire-{start}-{hash}")
+    format!("spire-{}-{}", plain_name(id), short_hash(id))
+}
+
+/// Returns the first 40 characters of a text in lowercase, with a hyphen for each that a name cannot have.
+pub(crate) fn plain_name(text: &str) -> String {
+    text.chars().take(40).map(|c| if c.is_ascii_alphanumeric() { c.to_ascii_lowercase() } else { '-' }).collect()
+}
+
+/// Returns 16 hexadecimal digits of the SHA-256 of a text.
+pub(crate) fn short_hash(text: &str) -> String {
+    format!("{:.16}", hex::encode(crypto::hash::sha256(text.as_bytes())))
 }
 
 fn map_alias(entry: &SpireEntry, destination: &Destination) -> Mapping {
@@ -134,18 +212,19 @@ fn map_alias(entry: &SpireEntry, destination: &Destination) -> Mapping {
         return Mapping::ReplacedAlias;
     }
     let fix = format!("--parent {id}=agents/NAME");
-    Mapping::Skipped(vec![Problem::new("it is a node alias, which Chancery does not have", fix)])
+    Mapping::Skipped(vec![Problem::new("it is a node alias, which only `chancery migrate spire` can import", fix)])
 }
 
 fn map_workload(entry: &SpireEntry, name: String, destination: &Destination) -> Mapping {
     let (mut problems, mut warnings) = (Vec::new(), Vec::new());
     let namespace = owner(entry, destination).map_err(|problem| problems.push(problem)).ok();
     let parent_id = entry.parent_id.to_string();
-    let parent_agent = destination.parents.get(&parent_id).cloned();
+    let group = destination.groups.get(&parent_id);
+    let parent_agent = destination.parents.get(&parent_id).cloned().or(group.map(|_| "agents/-".to_owned()));
     if parent_agent.is_none() {
         problems.push(Problem::new("no agent replaces its parent", format!("--parent {parent_id}=agents/NAME")));
     }
-    let mut selectors = BTreeSet::new();
+    let mut selectors: BTreeSet<_> = group.iter().map(|group| format!("agent:group:{group}")).collect();
     for selector in &entry.selectors {
         selectors.extend(selectors::translate(selector).map_err(|problem| problems.push(problem)).ok());
     }
@@ -153,13 +232,20 @@ fn map_workload(entry: &SpireEntry, name: String, destination: &Destination) -> 
         problems.push(Problem::new("it has no selectors", "add one, such as `unix:uid`"));
     }
     let uses = |prefix: &str| selectors.iter().any(|selector: &String| selector.starts_with(prefix));
-    if uses("unix:path:") && uses("k8s:") {
+    if uses("unix:path:") && (uses("k8s:") || uses("docker:")) {
         warnings.push("`unix:path` does not match an executable that exists only inside a container".to_owned());
+    }
+    if uses("k8s:pod-uid:") {
+        warnings
+            .push("it is for one pod: before SPIRE stops, add a template entry for the pods that follow".to_owned());
+    }
+    for name in entry.dns_names.iter().map(|name| name.to_ascii_lowercase()) {
+        problems.extend(DnsName::parse(&name).err().map(|refusal| Problem::new(refusal.message, "remove that name")));
     }
     let svid_ttl = check_ttls(entry, &mut problems, &mut warnings);
     let expires = (entry.expires_at != 0).then(|| Time(entry.expires_at.saturating_mul(1_000)));
     if let Some(past) = expires.filter(|expires| *expires <= destination.now) {
-        problems.push(Problem::new(format!("it expired at {}", past.to_rfc3339()), "remove it from the file"));
+        problems.push(Problem::new(format!("it expired at {}", past.to_rfc3339()), "delete it in SPIRE"));
     }
     check_other_fields(entry, &mut problems, &mut warnings);
     let Some(namespace) = namespace.filter(|_| problems.is_empty()) else { return Mapping::Skipped(problems) };
@@ -178,7 +264,8 @@ fn map_workload(entry: &SpireEntry, name: String, destination: &Destination) -> 
         labels: None,
         mesh: None,
     };
-    Mapping::Entry(MappedEntry { namespace, name, warnings, declared })
+    let owner = if destination.is_live { LIVE_OWNER } else { OWNER };
+    Mapping::Entry(MappedEntry { namespace, name, warnings, declared, owner })
 }
 
 /// Returns the namespace that owns the entry's SPIFFE ID.
@@ -232,7 +319,7 @@ fn check_ttls(entry: &SpireEntry, problems: &mut Vec<Problem>, warnings: &mut Ve
             warnings.push(format!("`{field}` is shortened from {ttl} to {max}"));
         } else if ttl != Millis::ZERO && ttl < min {
             let reason = format!("`{field}` is {ttl}, but Chancery's minimum is {min}");
-            problems.push(Problem::new(reason, format!("to accept that, set it to {} in the file", min.0 / 1_000)));
+            problems.push(Problem::new(reason, format!("to accept that, set it to {}", min.0 / 1_000)));
         }
     }
     x509.min(SVID_TTL_MAX)
@@ -259,7 +346,7 @@ fn check_other_fields(entry: &SpireEntry, problems: &mut Vec<Problem>, warnings:
             }
             _ => problems.push(Problem::new(
                 format!("field `{field}` is unknown, and may restrict the entry"),
-                "if it does not, remove it from the file",
+                "if it does not, export the entry, remove the field, and use `chancery entry import`",
             )),
         }
     }

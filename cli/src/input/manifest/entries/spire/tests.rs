@@ -11,31 +11,34 @@ fn selectors_keep_their_meaning() {
     for (spire, expected) in [
         ("unix:uid:1000", Ok("unix:uid:1000")),
         ("unix:path:/opt/a:b/run", Ok("unix:path:/opt/a:b/run")),
-        ("unix:sha256:0f", Ok("unix:sha256:0f")),
         ("systemd:id:api.service", Ok("systemd:unit:api.service")),
         ("k8s:ns:pay", Ok("k8s:ns:pay")),
         ("k8s:sa:api", Ok("k8s:sa:api")),
         ("k8s:pod-name:api-0", Ok("k8s:pod:api-0")),
         ("k8s:container-name:app", Ok("k8s:container:app")),
         ("k8s:pod-label:app.kubernetes.io/name:api", Ok("k8s:label:app.kubernetes.io/name:api")),
+        ("k8s:pod-uid:1a", Ok("k8s:pod-uid:1a")),
+        ("k8s:container-image:api:1", Ok("k8s:container-image:api:1")),
+        ("docker:label:app:api", Ok("docker:label:app:api")),
+        ("unix:user:api", Ok("unix:user:api")),
+        ("unix:supplementary_gid:100", Ok("unix:supplementary_gid:100")),
         // These are valid in Chancery too, but would match more processes.
-        ("unix:gid:100", Err("supplementary groups")),
+        ("unix:gid:100", Ok("unix:primary_gid:100")),
         ("unix:sha256:0F", Err("lowercase")),
         ("unix:path:/srv/{name}/run", Err("variable")),
         ("k8s:label:app:api", Err("no equivalent")),
-        ("unix:supplementary_gid:100", Err("supplementary groups")),
-        ("unix:user:api", Err("`unix:uid`")),
+        ("agent:group:web", Err("no equivalent")),
         ("systemd:fragment_path:/lib/api.service", Err("`systemd:id`")),
-        ("k8s:pod-uid:1a", Err("`k8s:sa`")),
-        ("k8s:node-name:a", Err("that node's agent")),
-        ("k8s:container-image:api:1", Err("no equivalent")),
-        ("docker:label:app:api", Err("Docker")),
+        ("k8s:pod-label:empty:", Err("use another")),
+        ("docker:image-signature:verified", Err("no equivalent")),
     ] {
         let (plugin, value) = spire.split_once(':').expect("has a type");
         // A selector that can be mapped does not make up for one that cannot.
         let selectors = json!([{"type": "unix", "value": "uid:7"}, {"type": plugin, "value": value}]);
         match (import(json!({ "selectors": selectors })), expected) {
-            (Ok((entry, _)), Ok(selector)) => assert_eq!(entry.selectors, [selector, "unix:uid:7"]),
+            (Ok((entry, _)), Ok(selector)) => {
+                assert_eq!(BTreeSet::from_iter(entry.selectors), [selector, "unix:uid:7"].map(str::to_owned).into())
+            }
             (Err(problems), Err(text)) => assert!(problems.contains(text), "{spire}: {problems}"),
             (result, _) => panic!("{spire}: {result:?}"),
         }
@@ -174,9 +177,11 @@ fn mappings(changes: &[Value]) -> Vec<Mapping> {
         namespaces: [pay, web].into(),
         has_all_namespaces: true,
         parents: parents.map(|(id, agent)| (id.to_owned(), agent.to_owned())).into(),
+        groups: BTreeMap::new(),
+        is_live: false,
         now: Time(1_000_000),
     };
-    map(&export, &destination).into_iter().map(|item| item.mapping).collect()
+    map(&export.entries, &destination).into_iter().map(|item| item.mapping).collect()
 }
 
 /// Returns the entry that is created and its warnings, or else the problems.

@@ -1,0 +1,142 @@
+//! `chancery bundle`: shows the trust bundle, and manages the external authorities in it.
+
+use std::path::{Path, PathBuf};
+
+use chancery_client::Client;
+use chancery_client::proto::ca::v1::{
+    Bundle, DeleteExternalAuthoritiesRequest, ExternalAuthorities, GetBundleRequest, GetExternalAuthoritiesRequest,
+    SetExternalAuthoritiesRequest,
+};
+use clap::{Subcommand, ValueEnum};
+use serde_json::{Value, json};
+use types::TrustDomain;
+
+use crate::commands::apply::read_text;
+use crate::context::Context;
+use crate::exit::Exit;
+use crate::failure::Failure;
+use crate::input::values::parse_on_off;
+use crate::output::fields::{certificate_pem, format_fields, full_time, or_dash};
+use crate::output::note;
+
+/// Subcommands of `bundle`.
+#[derive(Subcommand, Debug)]
+pub(crate) enum BundleCommand {
+    /// Print the trust bundle
+    Show {
+        /// Output format: pem for the CA certificates, spiffe for the bundle document
+        #[arg(long, value_name = "FORMAT", default_value = "pem")]
+        format: BundleFormat,
+    },
+    /// Manage the roots and JWT keys of another issuer in this trust domain, such as SPIRE
+    #[command(subcommand)]
+    External(ExternalCommand),
+}
+
+/// Subcommands of `bundle external`.
+#[derive(Subcommand, Debug)]
+pub(crate) enum ExternalCommand {
+    /// Replace the external authorities, or change whether their SVIDs can call the API
+    ///
+    /// The other issuer can then impersonate any workload. `chancery migrate spire` also follows its rotations.
+    Set {
+        /// The other issuer's SPIFFE bundle document, or only its roots in PEM; - reads stdin; ends a running sync
+        #[arg(long, value_name = "FILE", required_unless_present = "api_access")]
+        bundle: Option<PathBuf>,
+        /// Whether their SVIDs can call the API, with the roles of their SPIFFE IDs; off at first
+        #[arg(long, value_name = "on|off", value_parser = parse_on_off, action = clap::ArgAction::Set)]
+        api_access: Option<bool>,
+    },
+    /// Show the external authorities and the state of their sync
+    Describe,
+    /// Remove the external authorities, so that their SVIDs are rejected
+    Delete,
+}
+
+/// Output format of a trust bundle.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
+pub(crate) enum BundleFormat {
+    /// CA certificates in PEM
+    Pem,
+    /// SPIFFE bundle document in JSON
+    Spiffe,
+}
+
+/// Runs a `bundle` subcommand.
+pub(crate) async fn run_bundle(command: BundleCommand, context: &Context) -> Result<(), Failure> {
+    let (client, validate_only) = (context.client().await?, context.dry_run());
+    let external = match command {
+        BundleCommand::Show { format } => {
+            return show(&client.bundles().get(GetBundleRequest {}).await?, format, context);
+        }
+        BundleCommand::External(ExternalCommand::Set { bundle, api_access }) => {
+            let document = match bundle {
+                Some(path) => read_document(&client, &path).await?,
+                None => String::new(),
+            };
+            let request = SetExternalAuthoritiesRequest { document, api_access, validate_only, ..Default::default() };
+            client.bundles().set_external(request).await?
+        }
+        BundleCommand::External(ExternalCommand::Describe) => {
+            client.bundles().get_external(GetExternalAuthoritiesRequest {}).await?
+        }
+        BundleCommand::External(ExternalCommand::Delete) => {
+            let request = DeleteExternalAuthoritiesRequest { validate_only, ..Default::default() };
+            client.bundles().delete_external(request).await?;
+            return context.print_removed("externalAuthorities", "deleted the external authorities");
+        }
+    };
+    context.print_message_as(&external, &describe(&external))
+}
+
+fn show(bundle: &Bundle, format: BundleFormat, context: &Context) -> Result<(), Failure> {
+    let external = TrustDomain::parse(&bundle.trust_domain).ok();
+    let external = external.and_then(|name| ca::Bundle::from_json(name, &bundle.external_document).ok());
+    let roots = bundle.x509_authorities.iter().chain(external.iter().flat_map(|external| &external.roots));
+    let roots: Vec<String> = roots.map(|der| certificate_pem(der)).collect();
+    let view = json!({
+        "trust_domain": bundle.trust_domain,
+        "sequence": bundle.sequence,
+        "x509_authorities": roots,
+        "document": serde_json::from_str::<Value>(&bundle.document).unwrap_or_default(),
+    });
+    match format {
+        BundleFormat::Spiffe => context.print_as(&view, &bundle.document),
+        BundleFormat::Pem => context.print_as(&view, roots.concat().trim_end()),
+    }
+}
+
+/// Reads a bundle document, or makes one from certificates in PEM.
+async fn read_document(client: &Client, path: &Path) -> Result<String, Failure> {
+    let text = read_text(path)?;
+    if text.trim_start().starts_with('{') {
+        return Ok(text);
+    }
+    let invalid = |reason: String| Failure::new(Exit::Invalid, format!("cannot use `{}`: {reason}", path.display()));
+    let roots = crypto::pki_file::certificates(text.as_bytes()).map_err(|error| invalid(error.to_string()))?;
+    note(
+        "note: PEM has no JWT keys, so the other issuer's JWT-SVIDs are rejected: pass its SPIFFE bundle to accept them",
+    );
+    let trust_domain = TrustDomain::parse(&client.bundles().get(GetBundleRequest {}).await?.trust_domain);
+    let empty = ca::Bundle::empty(trust_domain.map_err(|error| invalid(error.to_string()))?);
+    ca::Bundle { roots, ..empty }.to_json().map_err(|error| invalid(error.to_string()))
+}
+
+fn describe(external: &ExternalAuthorities) -> String {
+    if external.update_time.is_none() {
+        return "no external authorities".to_owned();
+    }
+    let sync = match (external.synchronized_by.as_str(), full_time(external.sync_time.as_ref())) {
+        ("", _) => "none".to_owned(),
+        (principal, time) if external.sync_stopped => format!("STOPPED: {principal} last reported at {time}"),
+        (principal, time) => format!("{principal} reported at {time}"),
+    };
+    let mut fields = vec![
+        ("API access", if external.api_access { "on" } else { "off" }.to_owned()),
+        ("Sync", sync),
+        ("Updated", full_time(external.update_time.as_ref())),
+        ("Last root expires", or_dash(&full_time(external.expire_time.as_ref()))),
+    ];
+    fields.extend(external.authorities.iter().map(|name| ("Authority", name.clone())));
+    format_fields(&fields)
+}

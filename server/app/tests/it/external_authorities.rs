@@ -1,0 +1,109 @@
+//! Tests for the SVIDs of another issuer in the cluster's trust domain, and for where its authorities are published.
+#![expect(clippy::expect_used, clippy::indexing_slicing, reason = "a test should panic if its setup fails")]
+
+use std::time::Duration;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
+use ca::{Bundle, JwtKey};
+use chancery_client::tls::Identity;
+use crypto::sign::P256Signer;
+use serde_json::json;
+use server::config::WebSettings;
+use types::{Reason, TrustDomain};
+
+use crate::federation::{fetch_json, own_bundle, start_cluster, tls_trusting};
+use crate::support::json_client::{JsonClient, text};
+use crate::support::{now, wait_until};
+
+const DOMAIN: &str = "test.chancery";
+const SET: &str = "BundleService.SetExternalAuthorities";
+
+/// Returns the certificate of another issuer that has this name in the test data.
+fn certificate(name: &str) -> Vec<u8> {
+    let all = include_str!("../../../../ca/core/src/bundle/testdata/external.pem");
+    let rest = all.split_once(&format!("# {name}\n")).expect("exists").1;
+    crypto::pki_file::certificates(rest.as_bytes()).expect("PEM").remove(0)
+}
+
+fn x509_client(admin: &JsonClient, name: &str) -> JsonClient {
+    let key = include_bytes!("../../../../tests/fuzz/src/targets/test_key.pk8");
+    admin.with_identity(&Identity::from_chain(key, vec![certificate(name)]).expect("the key should match"))
+}
+
+/// Checks that each client is authenticated with the path `expected`, or is rejected.
+async fn check(clients: &[JsonClient; 2], expected: Option<&str>, case: &str) {
+    for (client, kind) in clients.iter().zip(["X.509", "JWT"]) {
+        let response = client.call("ClusterService.WhoAmI", &json!({})).await;
+        let principal = response.map(|response| text(&response["principal"]).to_owned()).map_err(|why| why.reason);
+        let expected = expected.map(|path| format!("spiffe://{DOMAIN}{path}")).ok_or(Reason::CredentialRejected);
+        assert_eq!(principal, expected, "{kind}: {case}");
+    }
+}
+
+/// The clients keep their connections, so each step also checks that a node drops what it has cached.
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn external_svids_are_published_but_call_the_api_only_as_allowed_workloads() {
+    const API: &str = "/ns/default/api";
+    const WEB: &str = "/ns/default/web";
+    let (nodes, client) = start_cluster(DOMAIN, WebSettings::default()).await;
+    let (admin, jwt_key) = (JsonClient::admin(&nodes), P256Signer::generate());
+    let options = admin.must("TokenService.GetLoginOptions", &json!({})).await;
+    let id = |path: &str| format!("spiffe://{DOMAIN}{path}");
+    let jwt_client = |key: &P256Signer, path: &str| {
+        let claims = json!({"sub": id(path), "aud": options["audience"], "exp": now().as_unix_seconds() + 300});
+        let parts = [json!({"alg": "ES256", "kid": "other", "typ": "JWT"}), claims];
+        let signed = parts.map(|part| URL_SAFE_NO_PAD.encode(part.to_string())).join(".");
+        let signature = URL_SAFE_NO_PAD.encode(crypto::jws::sign_es256(key, signed.as_bytes()));
+        admin.with_bearer(&format!("{signed}.{signature}"))
+    };
+    let clients = |path: &str| [x509_client(&admin, &id(path)), jwt_client(&jwt_key, path)];
+    let (api, web) = (clients(API), clients(WEB));
+    let external = Bundle {
+        roots: vec![certificate("root")],
+        jwt_keys: vec![JwtKey::from_spki("other", &jwt_key.spki_der()).expect("valid key")],
+        ..Bundle::empty(TrustDomain::parse(DOMAIN).expect("valid name"))
+    };
+    admin.must(SET, &json!({"document": external.to_json().expect("encodes")})).await;
+    check(&api, None, "before the opt-in").await;
+
+    let has_external = |document: &str| {
+        let bundle = Bundle::from_json(external.trust_domain.clone(), document).expect("valid bundle");
+        bundle.authority_names().is_superset(&external.authority_names())
+    };
+    let url = nodes.web_url(0, "/bundle");
+    wait_until("the bundle endpoint", Duration::from_secs(20), || async {
+        fetch_json(&url, &tls_trusting(&client).await).await.is_some_and(|bundle| has_external(&bundle.to_string()))
+    })
+    .await;
+    let bundle = own_bundle(&client).await;
+    assert!(has_external(&bundle.document) && has_external(&bundle.external_document));
+    assert!(!bundle.x509_authorities.contains(&external.roots[0]));
+    let trust = admin.must("ClusterService.GetTrustDocument", &json!({})).await;
+    let statement = STANDARD.decode(text(&trust["statement"])).expect("valid base64");
+    let is_stated = |root: &[u8]| statement.windows(root.len()).any(|window| window == root);
+    assert!(is_stated(&bundle.x509_authorities[0]) && !is_stated(&external.roots[0]));
+
+    admin.must(SET, &json!({"apiAccess": true})).await;
+    check(&api, Some(API), "after the opt-in").await;
+    check(&[x509_client(&admin, "forged SVID"), jwt_client(&P256Signer::generate(), API)], None, "forged").await;
+    for path in ["/chancery/server", "/spire/agent/x"] {
+        check(&clients(path), None, path).await;
+    }
+    for client in &api {
+        let created = client.call("TokenService.CreateAccessToken", &json!({})).await;
+        assert_eq!(created.map_err(|refusal| refusal.reason), Err(Reason::PermissionDenied));
+    }
+    let quarantine = json!({"parent": "namespaces/default", "spiffeId": id(API)});
+    admin.must("IdentityService.QuarantineIdentity", &quarantine).await;
+    check(&api, None, "quarantined").await;
+
+    for is_allowed in [false, true] {
+        admin.must(SET, &json!({"apiAccess": is_allowed})).await;
+        check(&web, is_allowed.then_some(WEB), "after a change of the opt-in").await;
+    }
+    admin.must("BundleService.DeleteExternalAuthorities", &json!({})).await;
+    check(&web, None, "deleted").await;
+    assert!(!has_external(&own_bundle(&client).await.document));
+    nodes.stop_all().await;
+}

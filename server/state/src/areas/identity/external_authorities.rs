@@ -1,0 +1,229 @@
+//! Handles the external authorities (`docs/spec/identities.md` §15).
+
+use audit::AccessEvent;
+use ca::{Bundle, JwtKey};
+use types::approvals::ApprovalKind;
+use types::{Action, Principal, Reason, Refusal, Time};
+
+use crate::areas::context::{ApplyContext, HandlerResult, refuse};
+use crate::areas::description::{Actor, Approval, Description, Impact, Target};
+use crate::areas::values::Values;
+use crate::model::{ExternalAuthorities, ExternalAuthoritiesCommand, ExternalSource, ExternalSync, Reply};
+use crate::store::State;
+
+pub(crate) fn describe(command: &ExternalAuthoritiesCommand) -> Description<'_> {
+    let (action, approval, impact) = match command {
+        ExternalAuthoritiesCommand::Set { source, allows_api } => {
+            let approval = Approval::when(ApprovalKind::Policy, |ctx| {
+                adds_trust(ctx.state, ctx.actor, source.as_ref(), *allows_api == Some(true))
+            });
+            (Action::SetExternalAuthorities, approval, Impact::REVOKES)
+        }
+        // Approving a sync covers its reports, because the other issuer rotates unattended.
+        ExternalAuthoritiesCommand::Sync { .. } => (Action::SyncExternalAuthorities, Approval::Never, Impact::REVOKES),
+        ExternalAuthoritiesCommand::Delete => (Action::DeleteExternalAuthorities, Approval::Never, Impact::REVOKES),
+    };
+    let target = Target::named("externalAuthorities".to_owned())
+        .with_revision(|state| state.external_authorities().map(|row| row.revision));
+    Description::new(action, target, Actor::Caller, approval, impact)
+}
+
+pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &ExternalAuthoritiesCommand) -> HandlerResult {
+    let old = ctx.state.external_authorities().cloned();
+    let new = match command {
+        ExternalAuthoritiesCommand::Set { source, allows_api } => Some(set(ctx, old, source.as_ref(), *allows_api)?),
+        ExternalAuthoritiesCommand::Sync { document, acknowledged_sequence } => {
+            Some(sync(ctx, old.ok_or_else(not_set)?, document, *acknowledged_sequence)?)
+        }
+        ExternalAuthoritiesCommand::Delete => old.map(|_| None).ok_or_else(not_set)?,
+    };
+    for event in write(ctx, new) {
+        ctx.add_to_journal(event);
+    }
+    Ok(Reply::Done)
+}
+
+/// Repeats a journaled withdrawal after a restore. Returns `None` if it does not apply to the state.
+pub(crate) fn replay(ctx: &mut ApplyContext<'_>, event: &AccessEvent) -> Option<bool> {
+    let row = ctx.state.external_authorities()?.clone();
+    let new = match event {
+        AccessEvent::ExternalAuthorityRemoved { name } => {
+            let mut bundle = ctx.state.external_bundle()?;
+            let document = bundle.remove_authority(name).then(|| bundle.to_json().unwrap_or_default())?;
+            Some(ExternalAuthorities { document, ..row })
+        }
+        AccessEvent::ExternalApiDisabled => {
+            Some(row.allows_api.then_some(ExternalAuthorities { allows_api: false, ..row })?)
+        }
+        AccessEvent::ExternalSyncEnded => {
+            Some(row.sync.is_some().then_some(ExternalAuthorities { sync: None, ..row })?)
+        }
+        _ => None,
+    };
+    write(ctx, new);
+    Some(true)
+}
+
+impl State {
+    /// Returns the external authorities and their settings.
+    #[must_use]
+    pub fn external_authorities(&self) -> Option<&ExternalAuthorities> {
+        self.external_authorities_row().get(&())
+    }
+
+    /// Returns the external roots and JWT keys, if there are any.
+    #[must_use]
+    pub fn external_bundle(&self) -> Option<Bundle> {
+        Bundle::from_json(self.trust_domain()?.clone(), &self.external_authorities()?.document).ok()
+    }
+
+    /// Returns the external roots and JWT keys if their SVIDs can call the API.
+    #[must_use]
+    pub fn external_api_bundle(&self) -> Option<Bundle> {
+        self.external_authorities().filter(|row| row.allows_api).and_then(|_| self.external_bundle())
+    }
+
+    /// Returns the bundle that workloads and other trust domains get: our own authorities, then the external ones.
+    #[must_use]
+    pub fn published_bundle(&self) -> Option<Bundle> {
+        Some(self.external_bundle().iter().fold(self.bundle()?, Bundle::with_external))
+    }
+
+    /// Returns a warning for the cluster's status if the sync has stopped.
+    #[must_use]
+    pub fn external_sync_warning(&self, now: Time) -> Option<String> {
+        let sync = self.external_authorities()?.sync.as_ref().filter(|sync| sync.is_stopped(now))?;
+        Some(format!(
+            "the sync of the external authorities has not reported since {}, so no new CA of this cluster can sign, \
+             and the other issuer's next CA is not trusted: run `chancery migrate spire apply --watch` as `{}`",
+            sync.reported, sync.principal
+        ))
+    }
+}
+
+fn set(
+    ctx: &ApplyContext<'_>,
+    old: Option<ExternalAuthorities>,
+    source: Option<&ExternalSource>,
+    allows_api: Option<bool>,
+) -> Result<ExternalAuthorities, Refusal> {
+    let (changed, revision) = (ctx.now, ctx.revision);
+    let first = ExternalAuthorities { document: String::new(), allows_api: false, sync: None, changed, revision };
+    let mut row = old.or(source.map(|_| first)).ok_or_else(not_set)?;
+    match source {
+        Some(ExternalSource::Document(document)) => (row.document, row.sync) = (normalize(ctx.state, document)?, None),
+        Some(ExternalSource::Sync) => {
+            let (acknowledged_sequence, reported) =
+                row.sync.map_or((0, ctx.leader_time), |sync| (sync.acknowledged_sequence, sync.reported));
+            row.sync = Some(ExternalSync { principal: ctx.actor.clone(), acknowledged_sequence, reported });
+        }
+        None => {}
+    }
+    Ok(ExternalAuthorities { allows_api: allows_api.unwrap_or(row.allows_api), revision, ..row })
+}
+
+fn sync(
+    ctx: &mut ApplyContext<'_>,
+    row: ExternalAuthorities,
+    document: &str,
+    acknowledged_sequence: u64,
+) -> Result<ExternalAuthorities, Refusal> {
+    let Some(sync) = row.sync.clone().filter(|sync| sync.principal == *ctx.actor) else {
+        let message = "the caller does not synchronize the external authorities: run `chancery migrate spire apply`";
+        return refuse(Reason::PreconditionFailed, message);
+    };
+    if acknowledged_sequence > ctx.state.bundle_sequence() {
+        return refuse(Reason::InvalidArgument, format!("bundle {acknowledged_sequence} does not exist yet"));
+    }
+    let document = normalize(ctx.state, document)?;
+    let acknowledged_sequence = acknowledged_sequence.max(sync.acknowledged_sequence);
+    ctx.audit_count("sequence", acknowledged_sequence);
+    let sync = Some(ExternalSync { acknowledged_sequence, reported: ctx.leader_time, ..sync });
+    Ok(ExternalAuthorities { document, sync, ..row })
+}
+
+/// Stores or removes the row, audits the change, and returns what it withdrew.
+fn write(ctx: &mut ApplyContext<'_>, new: Option<ExternalAuthorities>) -> Vec<AccessEvent> {
+    let names = |state: &State| state.external_bundle().as_ref().map(Bundle::authority_names).unwrap_or_default();
+    let (old, old_names) = (ctx.state.external_authorities().cloned(), names(ctx.state));
+    ctx.audit_changes(&old.as_ref().map(values).unwrap_or_default(), &new.as_ref().map(values).unwrap_or_default());
+    let allows_api = |row: &Option<ExternalAuthorities>| row.as_ref().is_some_and(|row| row.allows_api);
+    let (was_allowed, is_allowed, is_deleted) = (allows_api(&old), allows_api(&new), new.is_none());
+    let principal = |row: &Option<ExternalAuthorities>| Some(row.as_ref()?.sync.as_ref()?.principal.clone());
+    let has_sync_ended = principal(&old).is_some() && principal(&old) != principal(&new);
+    let is_changed = old.as_ref().map(|row| &row.document) != new.as_ref().map(|row| &row.document);
+    match new {
+        Some(row) if is_changed => ctx.state.put_external_authorities(ExternalAuthorities { changed: ctx.now, ..row }),
+        Some(row) => ctx.state.put_external_authorities(row),
+        None => ctx.state.remove_external_authorities(),
+    }
+    // Nodes cache the verification of an SVID for each bundle sequence.
+    if is_changed || was_allowed != is_allowed {
+        ctx.bump_bundle_revision();
+    }
+    let new_names = names(ctx.state);
+    let added: Vec<String> = new_names.difference(&old_names).cloned().collect();
+    let removed: Vec<String> = old_names.difference(&new_names).cloned().collect();
+    ctx.audit_long_text(&["added", "added_02", "added_03", "added_04"], &added.join(" "));
+    ctx.audit_long_text(&["removed", "removed_02", "removed_03", "removed_04"], &removed.join(" "));
+    if was_allowed && !(is_allowed && removed.is_empty()) {
+        ctx.bump_global_revision();
+    }
+    if is_deleted {
+        return vec![AccessEvent::ExternalAuthoritiesDeleted];
+    }
+    let events = removed.into_iter().map(|name| AccessEvent::ExternalAuthorityRemoved { name });
+    let events = events.chain((was_allowed && !is_allowed).then_some(AccessEvent::ExternalApiDisabled));
+    events.chain(has_sync_ended.then_some(AccessEvent::ExternalSyncEnded)).collect()
+}
+
+/// Returns whether a `Set` would add an authority, open the API, or let another principal synchronize.
+fn adds_trust(state: &State, actor: &Principal, source: Option<&ExternalSource>, allows_api: bool) -> bool {
+    let Some(row) = state.external_authorities() else { return true };
+    let adds_authority = match source {
+        Some(ExternalSource::Document(document)) => {
+            parse(state, document).ok().zip(state.external_bundle()).is_none_or(|(new, old)| {
+                new.roots.iter().any(|root| !old.roots.contains(root))
+                    || new.jwt_keys.iter().any(|key| !old.jwt_keys.contains(key))
+            })
+        }
+        Some(ExternalSource::Sync) => row.sync.as_ref().is_none_or(|sync| sync.principal != *actor),
+        None => false,
+    };
+    adds_authority || (allows_api && !row.allows_api)
+}
+
+fn parse(state: &State, document: &str) -> Result<Bundle, Refusal> {
+    let not_initialized = || Refusal::new(Reason::NotInitialized, "the cluster is not initialized");
+    let bundle = Bundle::parse_external(state.trust_domain().ok_or_else(not_initialized)?, document)?;
+    // A tainted key could return in another certificate. Clients keep one key for each ID, so an ID could displace ours.
+    let root_keys: Vec<_> = bundle.roots.iter().filter_map(|root| ca::spki_hash_of_cert(root).ok()).collect();
+    let is_imitated = |authority: &&ca::Authority| {
+        let own = JwtKey::from_point(authority.jwt_key.clone());
+        root_keys.contains(&authority.key)
+            || bundle.jwt_keys.iter().any(|key| key.key_id == own.key_id || key.key == own.key)
+    };
+    match state.authorities().find(is_imitated) {
+        Some(own) => refuse(
+            Reason::InvalidArgument,
+            format!("the external bundle has a key or key ID of authority `{}`", own.key),
+        ),
+        None => Ok(bundle),
+    }
+}
+
+/// Returns the external authorities of a document in the form that is stored, which depends on nothing else.
+fn normalize(state: &State, document: &str) -> Result<String, Refusal> {
+    parse(state, document)?.to_json().map_err(|error| Refusal::new(Reason::InvalidArgument, error.to_string()))
+}
+
+fn not_set() -> Refusal {
+    Refusal::new(Reason::NotFound, "the bundle has no external authorities")
+}
+
+fn values(row: &ExternalAuthorities) -> Values {
+    Values::new()
+        .digest("bundle_sha256", row.document.as_bytes())
+        .flag("api_access", row.allows_api)
+        .list("synchronized_by", row.sync.as_ref().map(|sync| &sync.principal))
+}

@@ -121,8 +121,9 @@ groups:
     rules:
       - alert: ChanceryExpiresSoon
         expr: |
-          min by (job, kind, name) (chancery_expiry_timestamp_seconds{kind!~"ca|node_.*|federated_bundle"})
-          - time() < 21 * 86400
+          min by (job, kind, name) (
+            chancery_expiry_timestamp_seconds{kind!~"ca|node_.*|federated_bundle|external_authority"}
+          ) - time() < 21 * 86400
         for: 15m
         labels: {severity: warning}
         annotations:
@@ -131,14 +132,23 @@ groups:
       - alert: ChanceryExpiryImminent
         expr: |
           min by (job, kind, name) (
-            chancery_expiry_timestamp_seconds{kind!~"ca|node_.*|federated_bundle|operator|agent"}
+            chancery_expiry_timestamp_seconds{kind!~"ca|node_.*|federated_bundle|external_authority|operator|agent"}
           ) - time() < 3 * 86400
-          or min by (job, kind, name) (chancery_expiry_timestamp_seconds{kind="federated_bundle"}) - time() < 3 * 3600
+          or min by (job, kind, name) (
+            chancery_expiry_timestamp_seconds{kind=~"federated_bundle|external_authority"}
+          ) - time() < 3 * 3600
         for: 5m
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.kind }} {{ $labels.name }} expires in {{ $value | humanizeDuration }}."
           runbook_url: docs/runbooks/expiry.md#chanceryexpiryimminent
+      - alert: ChanceryExternalSyncStopped
+        expr: max by (job) (chancery_external_sync_stopped) == 1
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "The sync with SPIRE has stopped, so neither system learns the other's next CA."
+          runbook_url: docs/runbooks/expiry.md#chanceryexternalsyncstopped
       - alert: ChanceryFetchFailing
         expr: max by (job, kind) (chancery_failing_fetches) > 0
         for: 30m

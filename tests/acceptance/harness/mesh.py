@@ -199,10 +199,10 @@ class CheckClient(contextlib.ExitStack):
         window_update = _frame(8, 0, 0, (1 << 30).to_bytes(4, "big"))
         self._socket.sendall(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + _frame(4, 0, 0, b"") + window_update)
         self._headers = b"".join(b"\0" + _prefixed(name) + _prefixed(value) for name, value in self.HEADERS.items())
-        authorization = _field(3, _field(1, "authorization"), _field(2, f"Bearer {token}"))
-        request = _field(4, _field(2, _field(2, "GET"), authorization, _field(4, "/orders/1")))
-        source = _field(1, _field(5, quote((svid / "svid.pem").read_text())))
-        message = _field(1, source, _field(2, _field(4, destination)), request)
+        authorization = field(3, field(1, "authorization"), field(2, f"Bearer {token}"))
+        request = field(4, field(2, field(2, "GET"), authorization, field(4, "/orders/1")))
+        source = field(1, field(5, quote((svid / "svid.pem").read_text())))
+        message = field(1, source, field(2, field(4, destination)), request)
         self._message = b"\0" + len(message).to_bytes(4, "big") + message
 
     def check(self):
@@ -220,7 +220,7 @@ class CheckClient(contextlib.ExitStack):
                 body += payload
             elif kind == 1 and flags & 1:
                 # The status OK is an empty message.
-                return body[5:].startswith(_field(1)) if body else None
+                return body[5:].startswith(field(1)) if body else None
 
 
 class HttpBackend(http.server.BaseHTTPRequestHandler):
@@ -264,7 +264,7 @@ def _prefixed(text):
     return bytes([len(text)]) + text.encode()
 
 
-def _field(number, *parts):
+def field(number, *parts):
     """A length-delimited protobuf field of less than 16 KiB."""
     value = b"".join(part.encode() if isinstance(part, str) else part for part in parts)
     length = [len(value)] if len(value) < 128 else [len(value) & 127 | 128, len(value) >> 7]

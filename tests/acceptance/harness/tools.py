@@ -192,6 +192,14 @@ def go_workload():
 
 
 @functools.cache
+def go_fleet():
+    """The go-spiffe service of the `spire_migration` suite."""
+    program = TARGET / "go/fleet"
+    _go("build", "-o", program, "./fleet")
+    return program.resolve()
+
+
+@functools.cache
 def go_driver():
     """The Go SDK's driver. Its module uses the SDK as an application does."""
     program = TARGET / "go/driver"

@@ -388,10 +388,12 @@ class Services(IncidentCase):
     @proves(
         *("BackupOld", "AuditExportFailing", "ExpiresSoon", "ExpiryImminent", "FetchFailing", "KeyUsageLimit"),
         *("RequestsFailing", "OpenFindings", "DetectorUnhealthy", "PluginNotReady", "AgentNotServing"),
+        "ExternalSyncStopped",
     )
     def test_many_faults_at_once(self):
         wait_for("no alert to be pending or firing", lambda: not self.prometheus.query("ALERTS"))
         self.together(
+            self.stopped_sync(),
             self.exhausted_key(),
             self.expiring_operator(),
             self.expiring_issuer(),
@@ -403,6 +405,17 @@ class Services(IncidentCase):
             self.used_canary(),
             self.failing_backups(),
         )
+
+    def stopped_sync(self):
+        """A sync never reports, while the only external root is about to expire."""
+        self.cluster.cli("bundle", "external", "set", "--bundle", "-", input=spiffe_bundle(self.cluster, 1, hours=2))
+        self.assertEqual(self.curl("/v1/externalAuthorities:set", {"synchronize": True})[0], 200)
+        # It counts as stopped after three minutes, so this starts first and lets the others take their turn.
+        yield
+        yield
+        runbook = self.alert("ExternalSyncStopped", None, "STOPPED: operators/curl")
+        self.alert("ExpiryImminent", None, "external_authority", labels={"kind": "external_authority"})
+        runbook.fix("chancery bundle external delete")
 
     def exhausted_key(self):
         self.cluster.cli("key", "create", "capped", "--max-uses", 20)

@@ -1,6 +1,6 @@
 """Workloads that keep the SPIFFE IDs that they had in SPIRE. The `pki` suite includes these classes.
 
-docs/operate/spire-migration.md describes the same steps for users. SPIRE itself does not run here.
+docs/operate/spire-migration.md describes `entry import` for users. SPIRE itself runs only in `spire_migration`.
 """
 
 import json
@@ -49,7 +49,7 @@ class SpireImport(unittest.TestCase):
                 spire_entry("api", "/billing/api", x509_svid_ttl=600, hint="api", expires_at="4000000000"),
                 spire_entry("named", "/billing/named", ["unix:uid:4001"], dns_names=["db.pay.example.org"]),
                 spire_entry("pod", "/ns/pay/sa/jobs", ["k8s:ns:pay", "k8s:pod-label:app:jobs"], admin=True),
-                spire_entry("image", "/billing/image", [UID, "docker:image_id:billing:1"]),
+                spire_entry("image", "/billing/image", [UID, "docker:image-signature:verified"]),
                 spire_entry("shop", "/shop/cart", ["systemd:id:cart.service"]),
             ]
             expected = {"alias": "alias", "api": "create", "pod": "create"}
@@ -62,7 +62,7 @@ class SpireImport(unittest.TestCase):
             self.assertEqual(report, preview)
             self.assertEqual(actions(report), expected)
             self.assertIn("`admin`", report["pod"]["warnings"][0])
-            self.assertIn("docker:image_id", report["image"]["problems"][0]["reason"])
+            self.assertIn("docker:image-signature", report["image"]["problems"][0]["reason"])
             imported = cluster.json("entry", "list", *PAY)
             self.assertEqual([entry["spiffe_id"] for entry in imported], [ID, report["pod"]["spiffe_id"]])
             self.assertCountEqual(imported[1]["selectors"], ["k8s:ns:pay", "k8s:label:app:jobs"])

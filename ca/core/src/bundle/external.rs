@@ -117,7 +117,8 @@ pub fn is_external_id_allowed(id: &SpiffeId) -> bool {
 fn is_well_formed(root: &[u8]) -> bool {
     let Ok((_, certificate)) = X509Certificate::from_der(root) else { return false };
     let is_valid_name = |name: &GeneralName<'_>| match name {
-        GeneralName::URI(uri) => SpiffeId::parse(uri.trim_end_matches('/')).is_ok(),
+        GeneralName::URI(uri) => SpiffeId::parse(uri.trim_end_matches('/'))
+            .is_ok_and(|id| !id.trust_domain().as_str().split('.').any(str::is_empty)),
         GeneralName::DNSName(text) | GeneralName::RFC822Name(text) => text.is_ascii(),
         GeneralName::IPAddress(bytes) => matches!(bytes.len(), 4 | 16),
         other => !matches!(other, GeneralName::Invalid(..)),
@@ -169,8 +170,9 @@ mod tests {
     use crate::RcgenKey;
     use crate::testkit::{NOW, TestCa};
 
-    fn other_root() -> Vec<u8> {
+    fn other_root(uri: &str) -> Vec<u8> {
         let mut params = rcgen::CertificateParams::default();
+        params.subject_alt_names = vec![rcgen::SanType::URI(uri.try_into().expect("ASCII"))];
         params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
         params.serial_number = Some(rcgen::SerialNumber::from_slice(&[1]));
         params.key_identifier_method = rcgen::KeyIdMethod::PreSpecified(vec![1; 20]);
@@ -180,7 +182,11 @@ mod tests {
     /// Returns a bundle as SPIRE has it during a migration, and its own part.
     fn mixed(ca: &TestCa) -> (Bundle, Bundle) {
         let key = JwtKey::from_spki("other", &P256Signer::generate().spki_der()).expect("valid key");
-        let other = Bundle { roots: vec![other_root()], jwt_keys: vec![key], ..Bundle::empty(ca.trust_domain.clone()) };
+        let other = Bundle {
+            roots: vec![other_root("spiffe://td")],
+            jwt_keys: vec![key],
+            ..Bundle::empty(ca.trust_domain.clone())
+        };
         (other.clone().with_external(&ca.bundle()).with_external(&other), other)
     }
 
@@ -218,6 +224,23 @@ mod tests {
             same_id["keys"][1].clone(),
         ] {
             assert_eq!(parse(unusable.clone()).map_err(|why| why.reason), Err(Reason::InvalidArgument), "{unusable}");
+        }
+    }
+
+    #[test]
+    fn root_that_other_libraries_reject_is_malformed() {
+        let root = other_root("spiffe://td");
+        let with_flipped_bit = |before: &[u8]| {
+            let mut root = root.clone();
+            let start = root.windows(before.len()).position(|window| window == before).expect("has these bytes");
+            root[start + before.len()] ^= 0x80;
+            root
+        };
+        assert!(is_well_formed(&root) && !is_well_formed(&other_root("spiffe://a..b")));
+        for (field, before) in
+            [("serial", &b"\x02\x01\x02\x02\x01"[..]), ("name", b"rcgen"), ("point", b"\x03\x42\x00\x04")]
+        {
+            assert!(!is_well_formed(&with_flipped_bit(before)), "{field}");
         }
     }
 

@@ -25,8 +25,7 @@ struct Config {
     labels: Option<BTreeMap<String, String>>,
 }
 
-/// Returns the selectors of the container with the full ID `id`, which never change. There are none if the daemon at
-/// `socket` does not have that container.
+/// Asks the Docker daemon at `socket` for the selectors of a container, given its full ID. An unknown container has none.
 ///
 /// # Errors
 /// Returns the reason if the daemon cannot be queried.

@@ -130,7 +130,7 @@ fn respond(registry: &Registry, path: &str) -> Response<String> {
 
 /// Returns the Unix time at which the last root of a bundle expires.
 fn last_expiry(bundle: &Bundle) -> Option<u64> {
-    bundle.roots.iter().filter_map(|root| ca::keys::validity(root).ok()).map(|valid| valid.end.as_unix_seconds()).max()
+    ca::keys::last_expiry(&bundle.roots).map(types::Time::as_unix_seconds)
 }
 
 #[cfg(test)]

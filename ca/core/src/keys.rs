@@ -59,6 +59,11 @@ pub fn validity(der: &[u8]) -> Result<std::ops::Range<Time>, CaError> {
     Ok(time(certificate.validity().not_before)..time(certificate.validity().not_after))
 }
 
+/// Returns when the last of some DER certificates expires. Malformed ones are ignored.
+pub fn last_expiry<'a>(certificates: impl IntoIterator<Item = &'a Vec<u8>>) -> Option<Time> {
+    certificates.into_iter().filter_map(|der| validity(der).ok()).map(|valid| valid.end).max()
+}
+
 /// Returns the subject of a DER certificate as text, such as `CN=example`. Nothing is verified.
 ///
 /// # Errors

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 
 use ca::TrustSource;
 use ca::federation::parse_bundle;
+use ca::keys::last_expiry;
 use kernel::common::clock::ClockReading;
 use kernel::common::health_metrics::Expiry;
 use kernel::common::metrics::Metrics;
@@ -152,11 +153,6 @@ fn long_lived_token_expiries(state: &State) -> BTreeMap<(&'static str, String), 
         *latest = token.expires().max(*latest);
     }
     expiries
-}
-
-/// Returns when the last of some DER certificates expires.
-fn last_expiry(roots: &[Vec<u8>]) -> Option<Time> {
-    roots.iter().filter_map(|root| ca::keys::validity(root).ok()).map(|valid| valid.end).max()
 }
 
 fn resident_bytes() -> Option<u64> {

@@ -358,7 +358,7 @@ def describe(method, code, message, reply):
 
 
 def shape(value):
-    """A field's value, with the order of maps and bundles removed, and a placeholder for an SVID or a private key."""
+    """The comparable part of a field. Each agent has its own keys, so an SVID or key is reduced to its ID or type."""
     if value.startswith(b"-----BEGIN"):
         blocks = re.findall(rb"-----BEGIN (.*?)-----\n((?:.{64}\n)*.{1,64}\n)-----END \1-----\n", value)
         return "PEM", blocks[0][0], shape(b"".join(b64decode(body) for _, body in blocks))

@@ -8,7 +8,7 @@ use x509_parser::der_parser::asn1_rs::{Any, Class, FromBer as _};
 use super::{AgentCandidate, Attributes, Evidence, EvidenceVerifier, check_size, claim_values};
 use crate::parsed::{encode_tlv, rsa_numbers};
 
-/// Maximum size of a document or a signature. AWS's have less than 2 KiB.
+/// Maximum size of an identity document or its signature. Real ones are under 2 KiB.
 const EVIDENCE_BYTES_MAX: usize = 16 * 1_024;
 /// The content bytes of the OID of the `messageDigest` attribute, 1.2.840.113549.1.9.4 (RFC 5652 §11.2).
 const MESSAGE_DIGEST: &[u8] = &[0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 1, 9, 4];

@@ -71,7 +71,7 @@ impl PeerCertificates {
         self.svid_credential.get_or_init(|| Text::sanitize(&format!("svid:{}", serial.to_hex()))).clone()
     }
 
-    /// Returns the name of a leaf from an external authority in audit records.
+    /// Returns the `credential` field of audit records for an X.509-SVID from an external authority.
     pub(crate) fn external_credential(&self) -> Text {
         let hash = || hex::encode(crypto::hash::sha256(self.chain.first().map_or(&[], |leaf| leaf)));
         self.svid_credential.get_or_init(|| Text::sanitize(&format!("external-svid:{:.32}", hash()))).clone()

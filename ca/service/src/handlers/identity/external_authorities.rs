@@ -19,8 +19,7 @@ use crate::CaFeature;
 fn to_wire(state: &State) -> wire::ExternalAuthorities {
     let Some(row) = state.external_authorities() else { return wire::ExternalAuthorities::default() };
     let (bundle, sync) = (state.external_bundle(), row.sync.as_ref());
-    let roots = bundle.iter().flat_map(|bundle| &bundle.roots);
-    let last_expiry = roots.filter_map(|root| ca::keys::validity(root).ok()).map(|valid| valid.end).max();
+    let last_expiry = bundle.as_ref().and_then(|bundle| ca::keys::last_expiry(&bundle.roots));
     wire::ExternalAuthorities {
         document: row.document.clone(),
         authorities: bundle.iter().flat_map(ca::Bundle::authority_names).collect(),

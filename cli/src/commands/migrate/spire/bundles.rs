@@ -216,7 +216,7 @@ async fn fetch_external(client: &Client) -> Result<ExternalAuthorities, Failure>
 fn missing_authorities(ours: &Bundle, theirs: &server::Bundle) -> Authorities {
     let roots = ours.x509_authorities.iter().filter(|der| !ours.tainted_x509_authorities.contains(der));
     // A JWT key expires with the root of its authority, so not after the last root.
-    let expires = roots.clone().filter_map(|der| ca::keys::validity(der).ok()).map(|valid| valid.end).max();
+    let expires = ca::keys::last_expiry(roots.clone());
     let keys = ours.jwt_authorities.iter().filter(|point| !ours.tainted_jwt_authorities.contains(point)).map(|point| {
         server::JwtKey {
             public_key: crypto::sign::p256_spki(point),

@@ -63,7 +63,7 @@ struct Import<'a> {
 #[derive(Default)]
 struct Needs {
     namespaces: BTreeSet<NamespaceName>,
-    /// The agent's flags without which some do not match.
+    /// The flags that the agent needs for their selectors, such as `--docker`.
     flags: BTreeSet<&'static str>,
     /// How many cannot be imported.
     skipped: u64,
@@ -249,7 +249,7 @@ impl<'a> Import<'a> {
         let enrolled = agents.iter().filter_map(|name| self.agents.get(name));
         let absent = enrolled.filter(|agent| !current.contains(&agent.name) && !current.contains(&agent.attestor));
         let mut members: Vec<String> = absent.map(|agent| agent.name.clone()).collect();
-        if is_too_large && (old.is_none() || !std::mem::take(&mut members).is_empty()) {
+        if is_too_large && (old.is_none() || !members.is_empty()) {
             let message = format!(
                 "it has more than {GROUP_MEMBERS_MAX} hosts: enroll them with an attestor of their own, and after `apply` \
                  run `chancery group update {id} --add attestors/NAME`"
@@ -327,7 +327,8 @@ impl<'a> Import<'a> {
             for entry in &entries {
                 let is_foreign =
                     |name: &DnsName| !name.as_str().contains('.') || taken.iter().any(|suffix| name.is_under(suffix));
-                if let Some(dns_name) = new_names(entry).into_iter().find(is_foreign) {
+                let ungranted = new_names(entry);
+                if let Some(dns_name) = ungranted.iter().find(|name| is_foreign(name)) {
                     let detail = format!(
                         "DNS name `{0}` has only one label, or is under another namespace's suffix\n  try: chancery namespace \
                          update {name} --dns-suffix {0}",
@@ -338,14 +339,14 @@ impl<'a> Import<'a> {
                 }
                 let prefix = destination.prefixes.prefix_of(entry.path());
                 let prefix = prefix.filter(|prefix| !old.path_prefixes.contains(prefix));
-                let is_unprepared = is_new || prefix.is_some() || !new_names(entry).is_empty();
+                let is_unprepared = is_new || prefix.is_some() || !ungranted.is_empty();
                 if self.options.is_dry_run
                     && (is_unprepared || entry.federates_with().any(|name| planned.contains(name)))
                 {
                     self.withheld.insert(entry.name.clone(), (Action::Create, String::new()));
                 }
                 prefixes.extend(prefix);
-                names.extend(new_names(entry).into_iter().map(|name| (name.as_str().len(), name)));
+                names.extend(ungranted.into_iter().map(|name| (name.as_str().len(), name)));
             }
             for prefix in prefixes {
                 self.grant(name, "path prefix", prefix, "path_prefixes", |row| &mut row.path_prefixes).await;

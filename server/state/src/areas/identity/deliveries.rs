@@ -74,7 +74,7 @@ impl State {
     }
 
     fn agent_groups(&self, agent: &AgentName) -> BTreeSet<GroupName> {
-        // Until then, an agent may be rolled back to a build that cannot read their selectors from its cache.
+        // Before version 5, an agent may be rolled back to a build that cannot read `agent:group` from its cache.
         if self.version() < 5 {
             return BTreeSet::new();
         }

@@ -9,7 +9,7 @@ use types::Reason;
 
 use crate::args::{Cli, Command};
 use crate::commands::{
-    agent, alias, approval, attestor, audit, ca, cluster, completions, compliance, console, crypto, detect, entry,
+    agent, alias, approval, attestor, audit, aws, ca, cluster, completions, compliance, console, crypto, detect, entry,
     federation, finding, group, hold, identity, init, issuer, journal, key, kubernetes, login, login_role, man,
     masking, mount, namespace, operator, pin, pki, policy, response, risk, role, seal, security, subject, svid, token,
     user, version, whoami,
@@ -53,6 +53,7 @@ fn start(command: Command, context: &Context) -> LocalBoxFuture<'_, Result<(), F
         Command::Key(command) => key::run(command, context).boxed_local(),
         Command::Alias(command) => alias::run(command, context).boxed_local(),
         Command::Mount(command) => mount::run(command, context).boxed_local(),
+        Command::Aws(command) => aws::run(command, context).boxed_local(),
         Command::Encrypt(args) => crypto::encrypt::run(args, context).boxed_local(),
         Command::Decrypt(args) => crypto::decrypt::run(args, context).boxed_local(),
         Command::DecryptResponse(args) => crypto::recipient::run(args, context).boxed_local(),

@@ -160,7 +160,7 @@ fn check_comparison(expr: &Expr) -> Result<(), Defect> {
     Ok(())
 }
 
-const LABEL_ADVICE: &str = "labels have only lowercase letters, digits, `-` and `_`";
+const LABEL_ADVICE: &str = "labels have only letters, digits, spaces and `_.:/+-@`, and in a value `=`";
 const PATH_ADVICE: &str = "a path starts with `/`, is percent-encoded, and has no query, `//` or dot segment";
 
 /// Returns what to write instead if the attribute at `path` never equals or contains `text`.

@@ -28,7 +28,7 @@ pub const fn canonical_action(action: Action) -> Action {
         Action::BatchGenerateMacs => Action::GenerateMac,
         Action::BatchVerifyMacs => Action::VerifyMac,
         Action::BatchAsymmetricDecrypt => Action::AsymmetricDecrypt,
-        Action::CreateLoginLink => Action::CreateAccessToken,
+        Action::CreateLoginLink | Action::CreateAwsCredentials => Action::CreateAccessToken,
         other => other,
     }
 }

@@ -4,7 +4,7 @@ use cedar_policy::ffi::DetailedError;
 use cedar_policy::{ActionConstraint, ValidationMode};
 use types::limits::{POLICY_DIAGNOSTICS_MAX, POLICY_VALIDATION_WORK_MAX};
 use types::path_prefixes::is_reserved;
-use types::{AcmeAccountId, Action, NamespaceName, PathPrefixes, PolicyName, Role, SpiffeId, UserId};
+use types::{AcmeAccountId, Action, AliasName, NamespaceName, PathPrefixes, PolicyName, Role, SpiffeId, UserId};
 
 use crate::document::{self, Diagnostic, Document};
 use crate::policy_set::NAMESPACE_LIFECYCLE;
@@ -192,13 +192,17 @@ fn distinct(diagnostics: impl Iterator<Item = DetailedError>, statement_start: u
 /// Returns what to write instead if no request can contain the entity. Cedar reports unknown types and actions.
 fn literal_advice(model: &Model, uid: &Uid) -> Option<String> {
     let id = uid.id.as_str();
-    // All names have the same syntax.
+    // All names but those of aliases have the same syntax.
     let is_name = |text: &str| NamespaceName::parse(text).is_ok();
     let (is_valid, advice) = match uid.kind {
         Kind::Operator | Kind::Agent | Kind::Group | Kind::Namespace => {
             (is_name(id), "write only the name, in lowercase letters, digits and hyphens")
         }
-        Kind::Key | Kind::Alias | Kind::Entry => (
+        Kind::Alias => (
+            id.split_once('/').is_some_and(|(namespace, name)| is_name(namespace) && AliasName::parse(name).is_ok()),
+            "write `NAMESPACE/NAME`",
+        ),
+        Kind::Key | Kind::Entry => (
             id.split_once('/').is_some_and(|(namespace, name)| is_name(namespace) && is_name(name)),
             "write `NAMESPACE/NAME`",
         ),
@@ -225,9 +229,10 @@ fn literal_advice(model: &Model, uid: &Uid) -> Option<String> {
             let action = Action::ALL.iter().copied().find(|action| action.name() == id)?;
             return match canonical_action(action) {
                 Action::BatchWriteEntries => Some("name CreateEntry, UpdateEntry or DeleteEntry instead".to_owned()),
-                Action::CreateAccessToken if action == Action::CreateLoginLink => {
-                    Some("name `Action::\"CreateAccessToken\"`, which also covers login links".to_owned())
-                }
+                Action::CreateAccessToken if action != Action::CreateAccessToken => Some(
+                    "name `Action::\"CreateAccessToken\"`, which also covers login links and AWS credentials"
+                        .to_owned(),
+                ),
                 Action::CreateAcmeOrder | Action::FinalizeAcmeOrder => {
                     Some("name `Action::\"CreateCertificate\"`, which also covers ACME orders".to_owned())
                 }

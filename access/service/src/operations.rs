@@ -50,6 +50,7 @@ pub(crate) static OPERATIONS: &[Operation] = &[
     mutation::<_, access::LoginRequest>().http("POST /v1/login"),
     mutation::<_, access::LogoutRequest>().http("POST /v1/logout"),
     mutation::<_, access::CreateAccessTokenRequest>().http("POST /v1/accessTokens"),
+    query::<_, access::CreateAwsCredentialsRequest>().http("POST /v1/awsCredentials"),
     custom::<_, access::CreateLoginLinkRequest>().http("POST /v1/loginLinks").forwards::<_, access::CreateLoginLinkRequest>(),
     mutation::<_, access::RedeemLoginLinkRequest>().http("POST /v1/loginLinks:redeem"),
     query::<_, access::ListAccessTokensRequest>().http("GET /v1/accessTokens"),

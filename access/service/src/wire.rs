@@ -20,6 +20,7 @@ pub(crate) fn namespace(state: &State, name: &NamespaceName, row: &rows::Namespa
     wire::Namespace {
         name: format!("namespaces/{name}"),
         min_rotation_period: Some(duration(row.settings.min_rotation_period)),
+        aws_account_id: kms::aws::account_id(row.id),
         dns_suffixes: row.settings.dns_suffixes.clone(),
         path_prefixes: row.settings.path_prefixes.clone(),
         removed_path_prefixes: row.removed_path_prefixes.keys().cloned().collect(),

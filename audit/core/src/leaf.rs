@@ -168,8 +168,7 @@ fn request_id(text: &str) -> Result<RequestId, LeafError> {
 }
 
 fn front_end(text: &str) -> Result<FrontEnd, LeafError> {
-    let all = [FrontEnd::Grpc, FrontEnd::Http, FrontEnd::AdminSocket, FrontEnd::Console, FrontEnd::Vault];
-    all.into_iter().find(|front_end| front_end.as_str() == text).ok_or(LeafError::Field("front_end"))
+    FrontEnd::parse(text).ok_or(LeafError::Field("front_end"))
 }
 
 fn detail(facts: BTreeMap<String, WireValue>) -> Result<Detail, LeafError> {
@@ -350,7 +349,7 @@ mod tests {
             action in prop::sample::select(Action::ALL), resource in any::<String>(), outcome in outcomes(),
             id in any::<Option<[u8; 16]>>(), source in any::<Option<std::net::SocketAddr>>(), detail in facts(),
             front_end in prop::option::of(prop::sample::select(
-                vec![FrontEnd::Grpc, FrontEnd::Http, FrontEnd::AdminSocket, FrontEnd::Console, FrontEnd::Vault],
+                ["grpc", "http", "admin_socket", "console", "vault", "aws"].map(front_end).map(Result::unwrap).to_vec(),
             )),
         ) {
             let version_7 = |id: [u8; 16]| (u128::from_be_bytes(id) & !(0xf << 76) & !(3 << 62)) | 7 << 76 | 2 << 62;

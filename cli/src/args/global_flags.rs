@@ -146,6 +146,8 @@ const RULES: &[(&[&str], &[Flags])] = &[
     (&["mount"], &[CONNECT, OUTPUT, CHANGE]),
     (&["mount create"], &[CONNECT, OUTPUT, NAMESPACE, CHANGE]),
     (&["mount list"], &[CONNECT, OUTPUT, READ]),
+    (&["aws"], &[CONNECT, NAMESPACE]),
+    (&["aws credentials"], &[CONNECT, OUTPUT, NAMESPACE]),
     (&["risk"], &[CONNECT, OUTPUT, CHANGE]),
     (&["risk list", "user"], &[CONNECT, OUTPUT, READ]),
     (&["response"], &[CONNECT, OUTPUT, CHANGE]),
@@ -292,13 +294,15 @@ mod tests {
 
     #[test]
     fn every_command_with_a_result_accepts_output_flag() {
-        const EXEMPT: [&str; 8] = [
+        const EXEMPT: [&str; 10] = [
             "server",
             "agent run",
             "kubernetes csi-driver",
             "kubernetes kms-plugin",
             "dev-workload",
             "svid exec",
+            "aws exec",
+            "aws serve",
             "completions",
             "man",
         ];

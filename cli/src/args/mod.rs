@@ -8,7 +8,7 @@ use clap::{Parser, Subcommand};
 use crate::commands::crypto::{data_key, decrypt, encrypt, mac, random, recipient, rewrap, sign};
 use crate::commands::kubernetes::KubernetesCommand;
 use crate::commands::{
-    agent, alias, approval, attestor, audit, ca, cluster, completions, entry, federation, group, identity, init,
+    agent, alias, approval, attestor, audit, aws, ca, cluster, completions, entry, federation, group, identity, init,
     issuer, journal, key, login, login_role, man, namespace, operator, policy, role, seal, svid, token,
 };
 use crate::context::GlobalArgs;
@@ -71,6 +71,12 @@ pub(crate) enum Command {
     /// Manage the paths of the Vault-compatible API
     #[command(subcommand)]
     Mount(crate::commands::mount::MountCommand),
+    /// Get credentials for the AWS KMS API that act as the caller
+    ///
+    /// Their AWS account is the namespace that --namespace, CHANCERY_NAMESPACE or the context selects. Otherwise it is
+    /// a workload's own namespace, or `default`.
+    #[command(subcommand)]
+    Aws(aws::AwsCommand),
     /// Encrypt a file or stdin
     Encrypt(encrypt::EncryptArgs),
     /// Decrypt a file or stdin
@@ -224,6 +230,7 @@ impl Command {
             | Self::Agent(agent::AgentCommand::Local(agent::local::LocalCommand::Run(_)))
             | Self::Kubernetes(KubernetesCommand::CsiDriver(_) | KubernetesCommand::KmsPlugin(_))
             | Self::Dev(_) => true,
+            Self::Aws(aws::AwsCommand::Exec { .. } | aws::AwsCommand::Serve { .. }) => true,
             command => matches!(command, Self::Svid(svid::SvidCommand::Exec(_))),
         }
     }

@@ -35,7 +35,7 @@ pub(crate) enum AliasCommand {
 /// Arguments of `alias create`.
 #[derive(Args, Debug)]
 pub(crate) struct CreateArgs {
-    /// Name of the alias: lowercase letters, digits and hyphens
+    /// Name of the alias: letters, digits, `-`, `_` and `.`; the AWS KMS API shows `.` as `/`
     name: AliasName,
     /// Target key, in the same namespace
     #[arg(long, value_name = "KEY")]

@@ -13,7 +13,7 @@ use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::input::manifest::Change;
 use crate::input::values::short_name;
-use crate::output::Show;
+use crate::output::{Show, printable};
 
 /// Maximum size of a manifest file, enough for tens of thousands of keys.
 const FILE_BYTES_MAX: u64 = 16 * 1_024 * 1_024;
@@ -90,7 +90,7 @@ impl Show for ApplyReport {
                 "update" => '~',
                 _ => '-',
             };
-            let change = |change: &Change| format!("{} {} → {}", change.field, change.from, change.to);
+            let change = |change: &Change| printable(&format!("{} {} → {}", change.field, change.from, change.to));
             let changes: Vec<_> = step.changes.iter().map(change).collect();
             format!("{sign} {}  {}", short_name(&step.name), changes.join(", ")).trim_end().to_owned()
         };

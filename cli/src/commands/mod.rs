@@ -6,10 +6,12 @@ mod apply;
 pub(crate) mod approval;
 pub(crate) mod attestor;
 pub(crate) mod audit;
+pub(crate) mod aws;
 #[cfg(feature = "server")]
 pub(crate) mod backup;
 pub(crate) mod browser;
 pub(crate) mod ca;
+mod child;
 pub(crate) mod cluster;
 pub(crate) mod completions;
 pub(crate) mod compliance;

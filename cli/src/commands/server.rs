@@ -8,8 +8,8 @@ use chancery_client::join_token::JoinToken;
 use chancery_client::private_file;
 use clap::{Args, ValueEnum};
 use server::config::{
-    Config, ConsoleSettings, Listener, LogFormat, LogSettings, PkiSettings, SealKind, SealSettings, Settings,
-    TlsSettings, VaultSettings, WebSettings,
+    CompatSettings, Config, ConsoleSettings, Listener, LogFormat, LogSettings, PkiSettings, SealKind, SealSettings,
+    Settings, TlsSettings, WebSettings,
 };
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
@@ -120,6 +120,9 @@ pub(crate) struct AddressArgs {
     /// Address that serves the Vault-compatible API over TLS; disabled if omitted
     #[arg(long, value_name = "IP:PORT")]
     vault_listen: Option<SocketAddr>,
+    /// Address that serves the AWS KMS and STS APIs over TLS; disabled if omitted
+    #[arg(long, value_name = "IP:PORT")]
+    aws_listen: Option<SocketAddr>,
 }
 
 /// Values of `--seal`.
@@ -268,6 +271,7 @@ impl NodeArgs {
             console_listen,
             pki_listen,
             vault_listen,
+            aws_listen,
         } = self.ports;
         let kind = self.seal.map(|seal| match seal {
             SealArg::File => SealKind::File,
@@ -284,7 +288,8 @@ impl NodeArgs {
             web: WebSettings { listen: web_listen, issuer: web_issuer, ..WebSettings::default() },
             console: ConsoleSettings { enabled: console_enabled, url: console_url, listen: console_listen },
             pki: PkiSettings { listen: pki_listen },
-            vault: VaultSettings { listen: vault_listen },
+            vault: CompatSettings { listen: vault_listen },
+            aws: CompatSettings { listen: aws_listen },
             seal: SealSettings { kind, passphrase_file: self.seal_passphrase_file, ..SealSettings::default() },
             ..Settings::default()
         }

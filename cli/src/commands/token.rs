@@ -36,7 +36,7 @@ pub(crate) enum TokenCommand {
         /// ID from `token list`, or accessTokens/ID; not the secret token
         #[arg(required_unless_present = "principal", conflicts_with = "principal")]
         id: Option<String>,
-        /// Revoke every login and token of this principal, such as users/corp/alice
+        /// Revoke every login and token of this principal, such as users/corp/alice, and its AWS credentials
         #[arg(long, value_name = "PRINCIPAL")]
         principal: Option<String>,
     },
@@ -86,12 +86,13 @@ pub(crate) async fn run(command: TokenCommand, context: &Context) -> Result<(), 
         }
         TokenCommand::Revoke { id, principal } => {
             let name = id.map(|id| format!("accessTokens/{}", id.trim_start_matches("accessTokens/")));
+            let more = if principal.is_some() { ", and any AWS credentials" } else { "" };
             let (name, principal) = (name.unwrap_or_default(), principal.unwrap_or_default());
             let request = RevokeAccessTokensRequest { name, principal, validate_only, request_id: String::new() };
             let revoked = tokens.revoke(request).await.map_err(Failure::from);
             let count = revoked.map_err(|failure| failure.hint_for(Reason::NotFound, "chancery token list"))?;
             let count = count.revoked_count;
-            context.print_as(&json!({ "revoked_count": count }), &format!("revoked {}", counted(count, "token")))
+            context.print_as(&json!({ "revoked_count": count }), &format!("revoked {}{more}", counted(count, "token")))
         }
     }
 }

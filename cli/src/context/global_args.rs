@@ -40,7 +40,7 @@ pub(crate) struct GlobalArgs {
     /// Whether the command takes `--identity` or `--namespace`, so that the named context applies to it.
     #[arg(skip)]
     pub(crate) uses_context: bool,
-    /// Whether neither a flag nor the environment set the namespace.
+    /// Whether no flag, environment variable or context set the namespace.
     #[arg(skip)]
     pub(crate) has_default_namespace: bool,
     /// Namespace in which short names are resolved; a context can change the default
@@ -90,7 +90,7 @@ impl GlobalArgs {
         let context = contexts.get(&contexts.selected())?.clone();
         self.identity = Some(context.identity);
         if let Some(namespace) = context.namespace.filter(|_| self.has_default_namespace) {
-            self.namespace = namespace;
+            (self.namespace, self.has_default_namespace) = (namespace, false);
         }
         Ok(self)
     }

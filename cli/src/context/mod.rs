@@ -74,6 +74,11 @@ impl Context {
         if self.is_explicit("namespace") { self.parent() } else { String::new() }
     }
 
+    /// Returns the resource name of the namespace that a flag, the environment or a context chose, or an empty name.
+    pub(crate) fn chosen_parent(&self) -> String {
+        if self.globals.has_default_namespace { String::new() } else { self.parent() }
+    }
+
     /// Returns the time limit for a request.
     pub(crate) fn timeout(&self) -> std::time::Duration {
         self.globals.timeout.unwrap_or(DEFAULT_TIMEOUT).to_std()

@@ -12,7 +12,7 @@ use chancery_client::tls::Identity;
 use chancery_client::{Address, Client, Config, SpkiHash, private_file};
 
 use super::layout::{Layout, SavedState};
-use super::ports::{Ports, console_and_vault_addresses};
+use super::ports::{Ports, unsaved_addresses};
 use super::process::Process;
 use super::sample::Sample;
 use super::step_error::StepError;
@@ -46,6 +46,8 @@ pub(crate) struct Node {
     console: SocketAddr,
     /// The address of the Vault-compatible API.
     vault: SocketAddr,
+    /// The address of the AWS KMS API.
+    aws: SocketAddr,
     pub(crate) process: Option<Process>,
 }
 
@@ -59,14 +61,14 @@ pub(crate) enum DevPrincipal {
 impl DevCluster {
     /// Describes a cluster without starting it. Fails if there are no free ports for its listeners.
     pub(crate) fn new(layout: Layout, saved_state: SavedState, program: PathBuf) -> io::Result<Self> {
-        let addresses =
-            saved_state.ports.iter().copied().zip(console_and_vault_addresses(&saved_state.ports)?).enumerate();
+        let addresses = saved_state.ports.iter().copied().zip(unsaved_addresses(&saved_state.ports)?).enumerate();
         let nodes = addresses
-            .map(|(n, (ports, (console, vault)))| Node {
+            .map(|(n, (ports, [console, vault, aws]))| Node {
                 name: format!("node-{}", n + 1),
                 ports,
                 console,
                 vault,
+                aws,
                 process: None,
             })
             .collect();
@@ -113,6 +115,12 @@ impl DevCluster {
     pub(crate) fn vault_url(&self) -> Result<String, StepError> {
         let node = self.nodes.first().ok_or_else(|| StepError::new("the cluster has no nodes"))?;
         Ok(format!("https://{}", node.vault))
+    }
+
+    /// Returns the URL of the first node's AWS KMS API.
+    pub(crate) fn aws_url(&self) -> Result<String, StepError> {
+        let node = self.nodes.first().ok_or_else(|| StepError::new("the cluster has no nodes"))?;
+        Ok(format!("https://{}", node.aws))
     }
 
     /// Returns the DER certificates of the roots that verify the nodes.
@@ -185,6 +193,8 @@ impl DevCluster {
             node.console.to_string().into(),
             "--vault-listen".into(),
             node.vault.to_string().into(),
+            "--aws-listen".into(),
+            node.aws.to_string().into(),
         ];
         if let (Some(web), Some(issuer)) = (node.ports.web, issuer) {
             let web = web.to_string();

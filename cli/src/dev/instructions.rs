@@ -2,34 +2,58 @@
 
 use chancery_client::credentials::CredentialsDir;
 use chancery_client::private_file;
-use chancery_client::proto::access::v1::CreateAccessTokenRequest;
+use chancery_client::proto::access::v1::{CreateAccessTokenRequest, CreateAwsCredentialsRequest};
 use chancery_client::tls::Identity;
 use types::limits::ACCESS_TOKEN_TTL_MAX;
 use zeroize::Zeroizing;
 
 use super::dev_cluster::{DevCluster, DevPrincipal};
-use super::report::VaultEnvironment;
+use super::report::{AwsEnvironment, Environment, VaultEnvironment};
 use super::step_error::StepError;
 use super::steps::KEY;
 use crate::input::values;
 use crate::output::fields::certificate_pem;
 
+const AWS_REGION: &str = "us-east-1";
 const CA_FILE: &str = "ca.pem";
 /// The admin's certificate and private key, in one file as curl accepts them.
 const CLIENT_FILE: &str = "admin.pem";
 
-/// Writes the files that curl and Vault's clients need, and creates an admin token for those clients.
-pub(super) async fn prepare(cluster: &DevCluster) -> Result<VaultEnvironment, StepError> {
+/// Writes the files that curl and the clients of Vault and AWS need, and creates the admin's credentials for them.
+pub(super) async fn prepare(cluster: &DevCluster) -> Result<Environment, StepError> {
     write_tls_files(cluster).await?;
     let ttl = Some(values::to_wire_duration(ACCESS_TOKEN_TTL_MAX));
-    let token = cluster.client()?.tokens().create(CreateAccessTokenRequest { ttl, ..Default::default() }).await?;
-    let vault_cacert = cluster.layout.path(CA_FILE).display().to_string();
-    Ok(VaultEnvironment { vault_addr: cluster.vault_url()?, vault_cacert, vault_token: token.token })
+    let (tokens, ca_file) = (cluster.client()?.tokens(), cluster.layout.path(CA_FILE).display().to_string());
+    let vault_token = tokens.create(CreateAccessTokenRequest { ttl, ..Default::default() }).await?.token;
+    let vault = VaultEnvironment { vault_addr: cluster.vault_url()?, vault_cacert: ca_file.clone(), vault_token };
+    let request = CreateAwsCredentialsRequest { ttl, namespace: String::new() };
+    let credentials = tokens.create_aws_credentials(request).await?;
+    let aws = AwsEnvironment {
+        aws_endpoint_url_kms: cluster.aws_url()?,
+        aws_endpoint_url_sts: cluster.aws_url()?,
+        aws_ca_bundle: ca_file,
+        aws_region: AWS_REGION,
+        aws_default_region: AWS_REGION,
+        aws_access_key_id: credentials.access_key_id,
+        aws_secret_access_key: credentials.secret_access_key,
+        aws_session_token: credentials.session_token,
+    };
+    Ok(Environment { vault, aws })
 }
 
 /// Returns the shell commands to print.
-pub(super) fn commands(cluster: &DevCluster, vault: &VaultEnvironment) -> String {
+pub(super) fn commands(cluster: &DevCluster, Environment { vault, aws }: &Environment) -> String {
     let VaultEnvironment { vault_addr, vault_cacert, vault_token } = vault;
+    let AwsEnvironment {
+        aws_endpoint_url_kms,
+        aws_endpoint_url_sts,
+        aws_ca_bundle,
+        aws_region,
+        aws_default_region,
+        aws_access_key_id,
+        aws_secret_access_key,
+        aws_session_token,
+    } = aws;
     let bin = cluster.program().parent().map(|directory| directory.display().to_string()).unwrap_or_default();
     let nodes: Vec<_> = cluster.nodes.iter().map(|node| node.ports.api.to_string()).collect();
     let path = |name: &str| cluster.layout.path(name).display().to_string();
@@ -41,13 +65,20 @@ pub(super) fn commands(cluster: &DevCluster, vault: &VaultEnvironment) -> String
   export CHANCERY_URL=https://{first} CHANCERY_CACERT={ca_file}
   export VAULT_ADDR={vault_addr} VAULT_CACERT={vault_cacert}
   export VAULT_TOKEN={vault_token}
+  export AWS_ENDPOINT_URL_KMS={aws_endpoint_url_kms} AWS_ENDPOINT_URL_STS={aws_endpoint_url_sts}
+  export AWS_CA_BUNDLE={aws_ca_bundle} AWS_REGION={aws_region} AWS_DEFAULT_REGION={aws_default_region}
+  export AWS_ACCESS_KEY_ID={aws_access_key_id} AWS_SECRET_ACCESS_KEY={aws_secret_access_key}
+  export AWS_SESSION_TOKEN={aws_session_token}
   curl --cacert "$CHANCERY_CACERT" --cert {client_file} \
     -H 'Content-Type: application/json' -d '{{"plaintext": "aGVsbG8="}}' "$CHANCERY_URL/v1/{KEY}:encrypt"
-The token lasts {ACCESS_TOKEN_TTL_MAX}; `chancery token create` prints another. Ctrl-C stops everything."#,
+  aws kms encrypt --key-id {key_id} --plaintext aGVsbG8=
+Ctrl-C stops everything. The tokens last {ACCESS_TOKEN_TTL_MAX}; for others, run `chancery token create` or
+`chancery aws credentials`."#,
         addresses = nodes.join(","),
         admin = path(DevPrincipal::Operator.dir_name()),
         socket = cluster.agent_socket().display(),
         first = nodes.first().map_or("", String::as_str),
+        key_id = values::short_name(KEY),
         ca_file = path(CA_FILE),
         client_file = path(CLIENT_FILE),
     )

@@ -177,7 +177,7 @@ fn check_tour(tour: &TourReport, cluster: &DevCluster) -> Result<(), Failure> {
 /// Keeps the cluster and its traffic running until a signal arrives or a child process exits unexpectedly.
 async fn run_until_shutdown(
     cluster: &mut DevCluster,
-    environment: &report::VaultEnvironment,
+    environment: &report::Environment,
     report_format: ReportFormat,
     shutdown: &mut (impl Future<Output = ()> + Unpin),
 ) -> Result<(), Failure> {

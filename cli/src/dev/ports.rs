@@ -5,12 +5,13 @@ use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 
 use serde::{Deserialize, Serialize};
 
-/// API port of the first node. Its peer, health, web, console and Vault ports follow, and each further node's ports
-/// are ten higher.
+/// API port of the first node. Its peer, health, web, console, Vault and AWS ports follow, and each further node's
+/// ports are ten higher.
 const FIRST_PORT: u16 = 7443;
 const PORT_STRIDE: u16 = 10;
 const CONSOLE_OFFSET: u16 = 4;
 const VAULT_OFFSET: u16 = 5;
+const AWS_OFFSET: u16 = 6;
 
 /// The listen addresses of one node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -49,14 +50,17 @@ impl Ports {
     }
 }
 
-/// Chooses the addresses of each node's console and Vault listeners. They are not saved, because no other node needs
-/// to know them.
-pub(crate) fn console_and_vault_addresses(nodes: &[Ports]) -> io::Result<Vec<(SocketAddr, SocketAddr)>> {
+/// Chooses the addresses of each node's console, Vault and AWS listeners. They are not saved, because no other node
+/// needs to know them.
+pub(crate) fn unsaved_addresses(nodes: &[Ports]) -> io::Result<Vec<[SocketAddr; 3]>> {
     let mut taken: Vec<SocketAddr> = nodes.iter().copied().flat_map(Ports::addresses).collect();
     let preferred = |offset: u16| move |index: usize| nodes.get(index)?.api.port().checked_add(offset);
     let consoles = free_addresses(nodes.len(), preferred(CONSOLE_OFFSET), &taken)?;
     taken.extend(&consoles);
-    Ok(consoles.into_iter().zip(free_addresses(nodes.len(), preferred(VAULT_OFFSET), &taken)?).collect())
+    let vaults = free_addresses(nodes.len(), preferred(VAULT_OFFSET), &taken)?;
+    taken.extend(&vaults);
+    let aws = free_addresses(nodes.len(), preferred(AWS_OFFSET), &taken)?;
+    Ok(consoles.into_iter().zip(vaults).zip(aws).map(|((console, vault), aws)| [console, vault, aws]).collect())
 }
 
 /// Returns `count` different free loopback addresses that are not in `excluded`, with the preferred ports if possible.
@@ -113,13 +117,12 @@ mod tests {
     }
 
     #[test]
-    fn console_and_vault_avoid_the_saved_ports() {
+    fn unsaved_addresses_avoid_the_saved_ports() {
         let mut nodes = Ports::choose(3).expect("chooses");
         let preferred = nodes[0].api.port() + CONSOLE_OFFSET;
         nodes[1].peer.set_port(preferred);
-        let pairs = console_and_vault_addresses(&nodes).expect("chooses");
-        let chosen: BTreeSet<_> = pairs.into_iter().flat_map(<[SocketAddr; 2]>::from).collect();
-        assert_eq!(chosen.len(), 6);
+        let chosen: BTreeSet<_> = unsaved_addresses(&nodes).expect("chooses").into_iter().flatten().collect();
+        assert_eq!(chosen.len(), 9);
         assert!(nodes.into_iter().flat_map(Ports::addresses).all(|address| !chosen.contains(&address)));
     }
 

@@ -9,7 +9,30 @@ use serde::Serialize;
 /// Width of the lines below a step's first line.
 const DETAIL_WIDTH: usize = 70;
 
-/// The environment variables that point Vault's clients at the cluster. It has a secret, so it is not `Debug`.
+/// The variables that point other products' clients at the cluster. It has secrets, so it is not `Debug`.
+#[derive(Serialize)]
+pub(super) struct Environment {
+    #[serde(rename = "environment")]
+    pub(super) vault: VaultEnvironment,
+    pub(super) aws: AwsEnvironment,
+}
+
+/// The environment variables for AWS's clients.
+#[derive(Serialize)]
+#[expect(clippy::struct_field_names, reason = "the fields have the names of the variables")]
+pub(super) struct AwsEnvironment {
+    pub(super) aws_endpoint_url_kms: String,
+    pub(super) aws_endpoint_url_sts: String,
+    pub(super) aws_ca_bundle: String,
+    pub(super) aws_region: &'static str,
+    /// boto3 and version 1 of the aws CLI do not read `AWS_REGION`.
+    pub(super) aws_default_region: &'static str,
+    pub(super) aws_access_key_id: String,
+    pub(super) aws_secret_access_key: String,
+    pub(super) aws_session_token: String,
+}
+
+/// The environment variables for Vault's clients.
 #[derive(Serialize)]
 #[serde(rename_all = "SCREAMING_SNAKE_CASE")]
 #[expect(clippy::struct_field_names, reason = "the fields have the names of the variables")]
@@ -45,8 +68,8 @@ pub(crate) struct TourReport {
 struct Document<'a> {
     #[serde(flatten)]
     tour: &'a TourReport,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    environment: Option<&'a VaultEnvironment>,
+    #[serde(flatten)]
+    environment: Option<&'a Environment>,
 }
 
 /// Runs steps, and collects and prints their results.
@@ -102,9 +125,9 @@ impl Reporter {
         ok != Some(false)
     }
 
-    /// Prints the summary line or the JSON document, and returns the results. The document has an `environment` only if
+    /// Prints the summary line or the JSON document, and returns the results. The document has the variables only if
     /// the cluster keeps running.
-    pub(super) fn finish(self, environment: Option<&VaultEnvironment>) -> TourReport {
+    pub(super) fn finish(self, environment: Option<&Environment>) -> TourReport {
         let ok = self.steps.iter().all(|step| step.ok != Some(false));
         let passed = self.steps.iter().filter(|step| step.ok == Some(true)).count();
         let total = self.steps.len();

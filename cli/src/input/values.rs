@@ -301,9 +301,10 @@ mod tests {
             assert_eq!(key(text).as_deref(), Some("namespaces/default/aliases/current"), "{text}");
         }
         assert_eq!(key("namespaces/pay/aliases/a").as_deref(), Some("namespaces/pay/aliases/a"));
+        assert_eq!(key("alias/team.Orders_v1").as_deref(), Some("namespaces/default/aliases/team.Orders_v1"));
         assert_eq!(key("current").as_deref(), Some("namespaces/default/keys/current"));
         for invalid in
-            ["alias/", "alias/A", "alias/a/b", "aliases/a", "namespaces/pay/aliases/", "namespaces/pay/entries/a"]
+            ["alias/", "alias/a:b", "alias/a/b", "aliases/a", "namespaces/pay/aliases/", "namespaces/pay/entries/a"]
         {
             assert_eq!(key(invalid), None, "{invalid}");
         }

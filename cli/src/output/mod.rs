@@ -204,10 +204,11 @@ impl Table {
     }
 }
 
-/// Replaces control characters with U+FFFD.
+/// Replaces control characters, and those that change the direction of text, with U+FFFD.
 #[must_use]
 pub(crate) fn printable(text: &str) -> String {
-    text.chars().map(|c| if c.is_control() { '\u{fffd}' } else { c }).collect()
+    let is_directional = |c| matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
+    text.chars().map(|c| if c.is_control() || is_directional(c) { '\u{fffd}' } else { c }).collect()
 }
 
 #[cfg(test)]

@@ -15,9 +15,18 @@ pub enum FrontEnd {
     Console,
     /// The Vault-compatible API. It is used only from cluster version 4.
     Vault,
+    /// The AWS KMS API. It is used only from cluster version 6.
+    Aws,
 }
 
 impl FrontEnd {
+    /// Parses the result of [`Self::as_str`].
+    #[must_use]
+    pub fn parse(text: &str) -> Option<Self> {
+        let all = [Self::Grpc, Self::Http, Self::AdminSocket, Self::Console, Self::Vault, Self::Aws];
+        all.into_iter().find(|front_end| front_end.as_str() == text)
+    }
+
     /// Returns the name used in audit records and logs.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
@@ -27,6 +36,7 @@ impl FrontEnd {
             Self::AdminSocket => "admin_socket",
             Self::Console => "console",
             Self::Vault => "vault",
+            Self::Aws => "aws",
         }
     }
 }

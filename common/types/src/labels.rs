@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::limits::{LABEL_BYTES_MAX, LABELS_MAX};
+use crate::limits::{LABEL_KEY_BYTES_MAX, LABEL_VALUE_BYTES_MAX, LABELS_MAX};
 use crate::{Reason, Refusal};
 use serde::{Deserialize, Serialize};
 
@@ -25,30 +25,41 @@ impl Labels {
     /// Validates the labels.
     ///
     /// # Errors
-    /// Returns `LimitExceeded` for more than 64 labels. Returns `InvalidArgument` unless each key and value consists of
-    /// at most 63 lowercase letters, digits, `-` and `_`, and each key starts with a letter.
+    /// Returns `LimitExceeded` for more than 64 labels. Returns `InvalidArgument` unless each has the syntax of an AWS
+    /// tag: a key of 1 to 128 bytes and a value of at most 256, of letters, digits, spaces and `_.:/=+-@`. A key cannot
+    /// contain `=`.
     pub fn check(&self) -> Result<(), Refusal> {
         if self.0.len() > LABELS_MAX {
             return Err(Refusal::new(Reason::LimitExceeded, format!("too many labels: the limit is {LABELS_MAX}")));
         }
-        let is_valid_text = |text: &str| {
-            let is_allowed =
-                |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || matches!(byte, b'-' | b'_');
-            text.len() <= LABEL_BYTES_MAX && text.bytes().all(is_allowed)
-        };
         for (key, value) in &self.0 {
-            if !is_valid_text(key)
-                || !key.starts_with(|first: char| first.is_ascii_lowercase())
-                || !is_valid_text(value)
-            {
+            let has_valid_lengths =
+                (1..=LABEL_KEY_BYTES_MAX).contains(&key.len()) && value.len() <= LABEL_VALUE_BYTES_MAX;
+            if !has_valid_lengths || key.contains('=') || !key.chars().chain(value.chars()).all(is_allowed) {
                 let excerpt: String = format!("{key}={value}").chars().take(80).collect();
                 let message = format!(
-                    "invalid label `{excerpt}`: the key and value may each have at most {LABEL_BYTES_MAX} lowercase letters, digits, `-` and `_`, and the key must start with a letter"
+                    "invalid label `{excerpt}`: use a key of 1 to {LABEL_KEY_BYTES_MAX} bytes and a value of at most \
+                     {LABEL_VALUE_BYTES_MAX}, with letters, digits, spaces and `_.:/+-@`"
                 );
                 return Err(Refusal::new(Reason::InvalidArgument, message));
             }
         }
         Ok(())
+    }
+
+    /// Returns the lowest cluster version that can store the labels. Before version 6, keys and values had at most 63
+    /// lowercase letters, digits, `-` and `_`, and keys started with a letter.
+    #[must_use]
+    pub fn min_version(&self) -> u32 {
+        let is_narrow = |text: &str| {
+            text.len() <= 63 && text.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-' | b'_'))
+        };
+        let starts_with_letter = |key: &str| key.starts_with(|first: char| first.is_ascii_lowercase());
+        if self.iter().all(|(key, value)| starts_with_letter(key) && is_narrow(key) && is_narrow(value)) {
+            1
+        } else {
+            6
+        }
     }
 
     /// Iterates over the pairs, sorted by key.
@@ -75,30 +86,38 @@ impl Labels {
     }
 }
 
+/// Outside ASCII, excludes control and invisible characters. `apply` checks labels, so the result must not depend
+/// on the Unicode version of the build.
+fn is_allowed(character: char) -> bool {
+    match character {
+        '\u{ad}' | '\u{34f}' | '\u{61c}' | '\u{115f}' | '\u{1160}' | '\u{180e}' | '\u{3164}' | '\u{ffa0}' => false,
+        '\u{2000}'..='\u{200f}' | '\u{2028}'..='\u{202f}' | '\u{205f}'..='\u{206f}' => false,
+        '\u{fe00}'..='\u{fe0f}' | '\u{feff}' | '\u{e0000}'.. => false,
+        '\u{a1}'.. => true,
+        _ => character.is_ascii_alphanumeric() || " _.:/=+-@".contains(character),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn validates_label_syntax_and_count() {
-        let reason = |key: &str, value: &str| Labels::new([(key, value)]).map(drop).map_err(|refusal| refusal.reason);
-        let long = "a".repeat(LABEL_BYTES_MAX);
-        for (key, value) in [("team", "payments"), ("t", ""), ("cost_centre-7", "42"), (&long, &long)] {
-            assert_eq!(reason(key, value), Ok(()), "{key}={value}");
+        let version = |key: &str, value: &str| {
+            Labels::new([(key, value)]).map(|labels| labels.min_version()).map_err(|refusal| refusal.reason)
+        };
+        let text = |bytes| "a".repeat(bytes);
+        for (key, value) in [("team", "payments"), ("t", ""), ("cost_center-7", "42"), (&text(63), &text(63))] {
+            assert_eq!(version(key, value), Ok(1), "{key}={value}");
         }
-        let longer = "a".repeat(LABEL_BYTES_MAX + 1);
-        for (key, value) in [
-            ("", "x"),
-            ("7", "x"),
-            ("-a", "x"),
-            ("Team", "x"),
-            ("a b", "x"),
-            ("a", "X"),
-            ("é", "x"),
-            (&longer, "x"),
-            ("a", &longer),
-        ] {
-            assert_eq!(reason(key, value), Err(Reason::InvalidArgument), "{key}={value}");
+        for (key, value) in [("7", "x"), ("Team", "x"), ("a", "b=c/d e"), ("é", "x"), (&text(128), &text(256))] {
+            assert_eq!(version(key, value), Ok(6), "{key}={value}");
+        }
+        for (key, value) in
+            [("", "x"), ("a=b", "x"), ("a", "b,c"), ("a", "\n"), ("a", "\u{202e}"), (&text(129), ""), ("a", &text(257))]
+        {
+            assert_eq!(version(key, value), Err(Reason::InvalidArgument), "{key}={value}");
         }
         let many = (0..=LABELS_MAX).map(|n| (format!("k{n}"), "v"));
         assert_eq!(Labels::new(many.clone().take(LABELS_MAX)).map(|labels| labels.len()), Ok(LABELS_MAX));

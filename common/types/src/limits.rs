@@ -22,7 +22,7 @@ pub const CONTEXT_TEXT_BYTES_MAX: usize = 1_024;
 /// Plaintext bytes in one segment of a stream.
 pub const SEGMENT_BYTES: usize = 64 * 1_024;
 /// Maximum length of a data key from GenerateDataKey.
-pub const DATA_KEY_BYTES_MAX: usize = 64;
+pub const DATA_KEY_BYTES_MAX: usize = 1_024;
 
 /// Maximum number of items in a batch, chosen so that each summary of the items fits in one text field of an audit
 /// record (docs/spec/audit.md).
@@ -115,8 +115,14 @@ pub const ALIASES_MAX: usize = 100_000;
 pub const ALIASES_PER_NAMESPACE_MAX: u64 = 1_000;
 /// Maximum number of labels on a key or registration entry.
 pub const LABELS_MAX: usize = 64;
-/// Maximum length of a label key or value.
-pub const LABEL_BYTES_MAX: usize = 63;
+/// Maximum length of a label key.
+pub const LABEL_KEY_BYTES_MAX: usize = 128;
+/// Maximum length of a label value.
+pub const LABEL_VALUE_BYTES_MAX: usize = 256;
+/// Maximum length of an alias name.
+pub const ALIAS_NAME_BYTES_MAX: usize = 250;
+/// Maximum length of a key's description.
+pub const KEY_DESCRIPTION_BYTES_MAX: usize = 8_192;
 /// Maximum number of versions of one key.
 pub const KEY_VERSIONS_MAX: u32 = 1_000_000;
 /// Maximum number of key versions in a cluster, excluding the first of each key. Destroyed versions do not count,
@@ -774,6 +780,10 @@ pub const LOGIN_TTL_MAX: Millis = Millis::from_hours(12);
 pub const ACCESS_TOKEN_TTL_DEFAULT: Millis = Millis::from_secs(900);
 /// Maximum lifetime of a created access token.
 pub const ACCESS_TOKEN_TTL_MAX: Millis = Millis::from_hours(12);
+/// Default lifetime of AWS credentials, and the longest that can outlast the SVID or JWT that created them.
+pub const AWS_CREDENTIALS_TTL: Millis = Millis::from_hours(1);
+/// Maximum number of principals whose revoked AWS credentials are remembered individually.
+pub const AWS_REVOCATIONS_MAX: usize = 4_096;
 /// Lifetime of the one-time code in a login link.
 pub const LOGIN_LINK_TTL: Millis = Millis::from_secs(300);
 /// Maximum size of a form that is sent to the console.

@@ -17,6 +17,10 @@ pub struct NameError {
 impl std::fmt::Display for NameError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let Self { kind, input } = self;
+        if *kind == "alias" {
+            let max = limits::ALIAS_NAME_BYTES_MAX;
+            return write!(f, "invalid alias name `{input}`: use 1 to {max} letters, digits, `-`, `_` and `.`");
+        }
         write!(
             f,
             "invalid {kind} name `{input}`: use 1 to {} lowercase letters, digits and hyphens, starting with a letter and not ending with a hyphen",
@@ -33,6 +37,13 @@ fn is_valid_name(text: &str) -> bool {
         && bytes.iter().all(|b| matches!(b, b'a'..=b'z' | b'0'..=b'9' | b'-'))
         && bytes.first().is_some_and(u8::is_ascii_lowercase)
         && bytes.last() != Some(&b'-')
+}
+
+/// Accepts the alias names of AWS KMS, with `.` for `/`. URLs cannot contain the segments `.` and `..`.
+fn is_valid_alias_name(text: &str) -> bool {
+    text.len() <= limits::ALIAS_NAME_BYTES_MAX
+        && text.bytes().all(|b| b.is_ascii_alphanumeric() || b"-_.".contains(&b))
+        && !["", ".", ".."].contains(&text)
 }
 
 /// A serde visitor that holds a name's parser and a description of the expected value.
@@ -52,6 +63,9 @@ impl<N> Visitor<'_> for NameVisitor<N> {
 
 macro_rules! name {
     ($(#[$doc:meta])* $name:ident, $kind:literal) => {
+        name! { $(#[$doc])* $name, $kind, is_valid_name }
+    };
+    ($(#[$doc:meta])* $name:ident, $kind:literal, $is_valid:ident) => {
         $(#[$doc])*
         #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
         pub struct $name(std::sync::Arc<str>);
@@ -62,7 +76,7 @@ macro_rules! name {
             /// # Errors
             /// Fails if the text is not a valid name.
             pub fn parse(text: &str) -> Result<Self, NameError> {
-                if is_valid_name(text) {
+                if $is_valid(text) {
                     Ok(Self(text.into()))
                 } else {
                     Err(NameError { kind: $kind, input: text.chars().take(80).collect() })
@@ -150,7 +164,7 @@ name! {
 name! {
     /// The alias name in `namespaces/{ns}/aliases/{alias}`. An alias is an additional key name that can be pointed to a
     /// different key.
-    AliasName, "alias"
+    AliasName, "alias", is_valid_alias_name
 }
 name! {
     /// The name in `namespaces/{ns}/holds/{hold}`. A legal hold blocks erasure.
@@ -200,6 +214,14 @@ name! {
 name! {
     /// The name in `namespaces/{ns}/certificateProfiles/{name}`.
     CertificateProfileName, "certificate profile"
+}
+
+impl AliasName {
+    /// Returns the lowest cluster version that can store the name.
+    #[must_use]
+    pub fn min_version(&self) -> u32 {
+        if is_valid_name(&self.0) { 1 } else { 6 }
+    }
 }
 
 impl NamespaceName {

@@ -131,7 +131,7 @@ impl Scope {
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         let namespace = |name| NamespaceName::parse(name).ok();
-        Some(match *text.split('/').collect::<Vec<_>>() {
+        Some(match *text.splitn(4, '/').collect::<Vec<_>>() {
             ["cluster"] => Self::Cluster,
             ["namespaces", ns] => Self::Namespace(namespace(ns)?),
             ["namespaces", ns, "keys", key] => Self::Key(namespace(ns)?, KeyName::parse(key).ok()?),

@@ -10,15 +10,12 @@ use kernel::node::Node;
 use kernel::node::unsealed::StateView;
 use kernel::pipeline::authn::Credentials;
 use kernel::pipeline::context::RequestContext;
-use kernel::pipeline::operation::Operation;
+use kernel::pipeline::operation::{FindOperation, invoke};
 use prost::Message;
 use proto::cluster::v1::{WhoAmIRequest, WhoAmIResponse};
-use types::{Action, CertificateIssuerName, Reason, Refusal};
+use types::{Action, CertificateIssuerName, Refusal};
 
 use crate::fields::Fields;
-
-/// Returns the native operation with the name `Service.Method`.
-pub type FindOperation = fn(&str) -> Option<&'static Operation>;
 
 /// Returns the CRL of one version of an issuer, as PEM if the last argument is true, and otherwise as DER.
 pub type ReadCrl =
@@ -72,12 +69,8 @@ impl Call<'_> {
         action: Action,
         request: impl Message,
     ) -> Result<O, Refusal> {
-        let operation = (self.find_operation)(action.as_str());
-        let operation = operation.ok_or_else(|| Refusal::new(Reason::Internal, "the action has no RPC"))?;
         self.has_invoked.store(true, Ordering::Relaxed);
-        let call = operation.call(self.node, context, &request.encode_to_vec());
-        drop(request);
-        Ok(call.await?.decode()?.message)
+        invoke((self.node, self.find_operation), context, action, request).await
     }
 
     /// Checks that the request has a valid token, which counts toward the caller's rate limit.

@@ -28,7 +28,7 @@ use kernel::pipeline::operation::{Operation, mutation, query};
 use prometheus_client::registry::Registry;
 use proto::compat::v1 as wire;
 
-pub use self::call::{FindOperation, ReadCrl};
+pub use self::call::ReadCrl;
 pub use self::router::router;
 
 /// The mounts of the Vault-compatible API.

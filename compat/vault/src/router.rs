@@ -11,12 +11,13 @@ use http::request::Parts;
 use http::{HeaderValue, StatusCode};
 use kernel::http::{ApiConnection, HttpApi, has_media_type, is_from_web_page};
 use kernel::pipeline::authn::Credentials;
+use kernel::pipeline::operation::FindOperation;
 use percent_encoding::percent_decode_str;
 use state::rows::MountKind;
 use types::limits::REQUEST_TIMEOUT;
 use types::{Action, FrontEnd};
 
-use crate::call::{Call, FindOperation, Method, ReadCrl, token_context};
+use crate::call::{Call, Method, ReadCrl, token_context};
 use crate::fields::Fields;
 use crate::reply::{Encoded, Error, Reply};
 use crate::{auth, pki, sys, transit};

@@ -54,6 +54,10 @@ vault:
   # Serves the Vault-compatible API on port 8200 of the Service (docs/operate/vault.md).
   enabled: false
 
+aws:
+  # Serves the AWS KMS and STS APIs on port 7449 of the Service (docs/operate/aws-api.md).
+  enabled: false
+
 # The Service for the API and the console. It leads to the nodes that are ready.
 service:
   type: ClusterIP

@@ -22,6 +22,7 @@
 
 pub mod activity;
 pub mod algorithm;
+pub mod aws;
 pub mod check_value;
 pub mod destruction;
 pub mod envelope;

@@ -32,6 +32,9 @@ pub struct KeySettings {
     /// The settings for Vault's clients, or `None` for the defaults.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub vault: Option<Box<VaultSettings>>,
+    /// Free text.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub description: String,
 }
 
 /// An update to a key's settings. Fields that are `None` are left unchanged.
@@ -63,6 +66,9 @@ pub struct KeyChange {
     /// Pauses or resumes rotation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rotation_paused: Option<bool>,
+    /// The new description.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub description: Option<String>,
 }
 
 /// A namespace's minimum periods, which apply to all of its keys.

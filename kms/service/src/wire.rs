@@ -76,6 +76,8 @@ pub(crate) fn key(state: &State, ns: &NamespaceName, name: &KeyName, key: &Key) 
         },
         min_encryption_version: key.min_encryption_version(),
         rotation_paused: key.is_rotation_paused(),
+        aws_arn: state.namespace(ns).and_then(|row| kms::aws::key_arn(row.id, key)).unwrap_or_default(),
+        description: key.description.clone(),
         check_value: primary.map(check_value).unwrap_or_default(),
         primary_state: primary
             .map_or(wire::VersionState::Destroyed, |row| effective_version_state(state, ns, row))
@@ -377,6 +379,7 @@ pub fn parse_key_settings(request: &wire::CreateKeyRequest) -> Result<KeySetting
         },
         exportable: request.exportable,
         masking: request.masking.as_ref().map(parse_masking).transpose()?,
+        description: request.description.clone(),
     })
 }
 
@@ -413,6 +416,7 @@ pub fn change(request: &wire::UpdateKeyRequest) -> Result<KeyChange, Refusal> {
             "vault_name" => change.vault_name = Some(None),
             "min_encryption_version" => change.min_encryption_version = Some(request.min_encryption_version),
             "rotation_paused" => change.rotation_paused = Some(request.rotation_paused),
+            "description" => change.description = Some(request.description.clone()),
             "deletion_protection" => change.deletion_protection = Some(request.deletion_protection),
             other => {
                 let text =
@@ -428,7 +432,7 @@ pub fn change(request: &wire::UpdateKeyRequest) -> Result<KeyChange, Refusal> {
     Ok(change)
 }
 
-const UPDATABLE_FIELDS: &str = "`rotation_period`, `rotation_jitter`, `rotate_after[.uses|.bytes]`, `usage_limit[.uses|.bytes]`, `labels`, `deletion_protection`, `waiting_period`, `min_version`, `vault_name`, `min_encryption_version` and `rotation_paused`";
+const UPDATABLE_FIELDS: &str = "`rotation_period`, `rotation_jitter`, `rotate_after[.uses|.bytes]`, `usage_limit[.uses|.bytes]`, `labels`, `deletion_protection`, `waiting_period`, `min_version`, `vault_name`, `min_encryption_version`, `rotation_paused` and `description`";
 
 /// Sets the limit that `path` names, or both limits if it names the parent field.
 fn apply_limits_path(change: &mut LimitsChange, path: &str, limits: UsageLimits) {

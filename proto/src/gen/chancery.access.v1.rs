@@ -800,6 +800,43 @@ pub struct CreateAccessTokenResponse {
     #[prost(string, tag = "4")]
     pub principal: ::prost::alloc::string::String,
 }
+/// Request for `TokenService.CreateAwsCredentials`.
+#[derive(Debug)]
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct CreateAwsCredentialsRequest {
+    /// Lifetime of the credentials, at most 12 hours. Defaults to 1 hour. It is shortened if the caller's credential
+    /// expires earlier, but for an SVID or a JWT not below 1 hour.
+    #[prost(message, optional, tag = "1")]
+    pub ttl: ::core::option::Option<::prost_types::Duration>,
+    /// The caller's AWS account, in which keys are created and short names are resolved: `namespaces/{ns}`. It grants no
+    /// access. Defaults to a workload's own namespace, or else to `default`. Any other needs a role in it.
+    #[prost(string, tag = "2")]
+    pub namespace: ::prost::alloc::string::String,
+}
+/// Temporary credentials for the AWS KMS API.
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+#[prost(skip_debug)]
+pub struct AwsCredentials {
+    /// The access key ID. Audit records name the credentials `aws:{access_key_id}`.
+    #[prost(string, tag = "1")]
+    pub access_key_id: ::prost::alloc::string::String,
+    /// The secret that signs requests.
+    #[prost(string, tag = "2")]
+    pub secret_access_key: ::prost::alloc::string::String,
+    /// Describes the caller. It is useless without the secret.
+    #[prost(string, tag = "3")]
+    pub session_token: ::prost::alloc::string::String,
+    /// Time when the credentials expire.
+    #[prost(message, optional, tag = "4")]
+    pub expire_time: ::core::option::Option<::prost_types::Timestamp>,
+    /// The principal that the credentials authenticate.
+    #[prost(string, tag = "5")]
+    pub principal: ::prost::alloc::string::String,
+    /// The account number of the namespace.
+    #[prost(string, tag = "6")]
+    pub account_id: ::prost::alloc::string::String,
+}
 /// Request for `TokenService.CreateLoginLink`.
 #[derive(Debug)]
 #[derive(Clone, PartialEq, Eq, ::prost::Message)]
@@ -946,6 +983,10 @@ crate::rpc::method!(
 crate::rpc::method!(
     Unary, "/chancery.access.v1.TokenService/RenewAccessToken", RenewAccessTokenRequest,
     AccessToken
+);
+crate::rpc::method!(
+    Unary, "/chancery.access.v1.TokenService/CreateAwsCredentials",
+    CreateAwsCredentialsRequest, AwsCredentials
 );
 crate::rpc::method!(
     Unary, "/chancery.access.v1.TokenService/CreateLoginLink", CreateLoginLinkRequest,
@@ -1857,6 +1898,19 @@ impl ::core::fmt::Debug for CreateAccessTokenResponse {
             .field("name", &self.name)
             .field("expire_time", &self.expire_time)
             .field("principal", &self.principal)
+            .finish()
+    }
+}
+/// Redacts fields marked `debug_redact`, showing at most their length.
+impl ::core::fmt::Debug for AwsCredentials {
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        f.debug_struct("AwsCredentials")
+            .field("access_key_id", &self.access_key_id)
+            .field("secret_access_key", &::core::format_args!("<{} bytes>", self.secret_access_key.len()))
+            .field("session_token", &::core::format_args!("<{} bytes>", self.session_token.len()))
+            .field("expire_time", &self.expire_time)
+            .field("principal", &self.principal)
+            .field("account_id", &self.account_id)
             .finish()
     }
 }

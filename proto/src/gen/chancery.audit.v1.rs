@@ -44,7 +44,7 @@ pub struct Record {
     /// The caller's `address:port`, for a call over the network.
     #[prost(string, tag = "12")]
     pub source: ::prost::alloc::string::String,
-    /// `grpc`, `http`, `console`, `vault` or `admin_socket`. Empty for a node's own work.
+    /// `grpc`, `http`, `console`, `vault`, `aws` or `admin_socket`. Empty for a node's own work.
     #[prost(string, tag = "13")]
     pub front_end: ::prost::alloc::string::String,
     /// Identifies the credential that the caller authenticated with, if any (docs/spec/audit.md §2).

@@ -2045,6 +2045,9 @@ pub struct Namespace {
     /// Output only. Current estimate of that memory, in bytes.
     #[prost(uint64, tag = "31")]
     pub memory_bytes: u64,
+    /// Output only. The namespace's 12-digit account number in the AWS KMS API. It never changes.
+    #[prost(string, tag = "32")]
+    pub aws_account_id: ::prost::alloc::string::String,
 }
 /// The quarantine of a namespace after a restore.
 #[derive(Debug)]

@@ -39,7 +39,7 @@ pub struct Key {
     /// Operations that the key supports, determined by its algorithm.
     #[prost(enumeration = "Purpose", tag = "12")]
     pub purpose: i32,
-    /// User-defined metadata for organizing and filtering. Labels do not affect authorization.
+    /// User-defined metadata for organizing and filtering. Role bindings and policies can select keys by it.
     #[prost(btree_map = "string, string", tag = "13")]
     pub labels: ::prost::alloc::collections::BTreeMap<
         ::prost::alloc::string::String,
@@ -100,6 +100,12 @@ pub struct Key {
     /// If true, the key gets new versions only by import, or after a node was compromised.
     #[prost(bool, tag = "31")]
     pub rotation_paused: bool,
+    /// The key's ARN in the AWS KMS API. It never changes. Empty if AWS has no such kind of key.
+    #[prost(string, tag = "32")]
+    pub aws_arn: ::prost::alloc::string::String,
+    /// Free text.
+    #[prost(string, tag = "33")]
+    pub description: ::prost::alloc::string::String,
 }
 /// How a key masks values (docs/spec/masking.md).
 #[derive(Clone, PartialEq, Eq, ::prost::Message)]
@@ -310,8 +316,8 @@ pub struct CreateKeyRequest {
     /// If true, validates the request but changes nothing (AIP-163).
     #[prost(bool, tag = "6")]
     pub validate_only: bool,
-    /// User-defined metadata, at most 64 entries. Keys and values have at most 63 lowercase letters, digits, `-` and `_`.
-    /// Keys start with a letter.
+    /// User-defined metadata, at most 64 entries. A key has 1 to 128 bytes and a value at most 256, of letters, digits,
+    /// spaces and `_.:/+-@`. A value can also contain `=`.
     #[prost(btree_map = "string, string", tag = "7")]
     pub labels: ::prost::alloc::collections::BTreeMap<
         ::prost::alloc::string::String,
@@ -350,6 +356,9 @@ pub struct CreateKeyRequest {
     /// See `Key.rotation_paused`.
     #[prost(bool, tag = "17")]
     pub rotation_paused: bool,
+    /// Free text, at most 8,192 bytes. Needs cluster version 6.
+    #[prost(string, tag = "18")]
+    pub description: ::prost::alloc::string::String,
 }
 /// Key material wrapped for import with the PKCS#11 mechanism CKM_RSA_AES_KEY_WRAP (docs/spec/import.md).
 #[derive(Clone, PartialEq, Eq, ::prost::Message)]
@@ -547,8 +556,8 @@ pub struct UpdateKeyRequest {
     pub validate_only: bool,
     /// Required. Fields to update (AIP-134): one or more of `rotation_period`, `rotation_jitter`, `rotate_after.uses`,
     /// `rotate_after.bytes`, `usage_limit.uses`, `usage_limit.bytes`, `labels`, `deletion_protection`, `waiting_period`,
-    /// `min_version`, `vault_name`, `min_encryption_version` and `rotation_paused`. The paths `rotate_after` and
-    /// `usage_limit` select both of their subfields.
+    /// `min_version`, `vault_name`, `min_encryption_version`, `rotation_paused` and `description`. The paths
+    /// `rotate_after` and `usage_limit` select both of their subfields.
     #[prost(message, optional, tag = "6")]
     pub update_mask: ::core::option::Option<::prost_types::FieldMask>,
     /// New labels, which replace all existing labels.
@@ -589,6 +598,9 @@ pub struct UpdateKeyRequest {
     /// See `Key.rotation_paused`.
     #[prost(bool, tag = "17")]
     pub rotation_paused: bool,
+    /// New description, at most 8,192 bytes.
+    #[prost(string, tag = "18")]
+    pub description: ::prost::alloc::string::String,
 }
 /// Request for `KeyService.RotateKey`.
 #[derive(Debug)]
@@ -795,8 +807,8 @@ pub struct CreateAliasRequest {
     /// Resource name of the namespace: `namespaces/{ns}`.
     #[prost(string, tag = "1")]
     pub parent: ::prost::alloc::string::String,
-    /// ID of the alias, which becomes the last segment of its resource name. Use 1 to 63 lowercase letters, digits and
-    /// hyphens, starting with a letter and not ending with a hyphen.
+    /// ID of the alias, which becomes the last segment of its resource name. Use 1 to 250 letters, digits, `-`, `_` and
+    /// `.`. The AWS KMS API shows each `.` as `/`.
     #[prost(string, tag = "2")]
     pub alias_id: ::prost::alloc::string::String,
     /// Target key: `namespaces/{ns}/keys/{key}`. It must be in the same namespace and must not be destroyed.
@@ -1597,7 +1609,7 @@ pub struct GenerateDataKeyRequest {
     /// Data that is authenticated but not encrypted, at most 16 KiB. It must be provided again to decrypt.
     #[prost(bytes = "vec", tag = "3")]
     pub additional_authenticated_data: ::prost::alloc::vec::Vec<u8>,
-    /// Length of the data key in bytes, at most 64. Defaults to 32.
+    /// Length of the data key in bytes, from 16 to 1,024. Defaults to 32.
     #[prost(uint32, tag = "4")]
     pub length_bytes: u32,
     /// If true, returns only the encrypted data key. Not allowed with `recipient_public_key`.
@@ -2093,7 +2105,7 @@ pub struct BatchGenerateDataKeysRequest {
     /// One item for each data key to generate, at most 200. The encoded request must not exceed 512 KiB.
     #[prost(message, repeated, tag = "2")]
     pub items: ::prost::alloc::vec::Vec<DataKeyItem>,
-    /// Length of each data key in bytes, at most 64. Defaults to 32.
+    /// Length of each data key in bytes, from 16 to 1,024. Defaults to 32.
     #[prost(uint32, tag = "3")]
     pub length_bytes: u32,
     /// If true, returns only the encrypted data keys. Not allowed with `recipient_public_key`.

@@ -163,12 +163,15 @@ pub struct ForwardRequest {
     /// Network address of the client, for the audit record.
     #[prost(string, tag = "4")]
     pub source: ::prost::alloc::string::String,
-    /// Protocol that the client used, for the audit record: `grpc`, `http` or `console`.
+    /// Protocol that the client used, for the audit record: such as `grpc` or `http`.
     #[prost(string, tag = "5")]
     pub front_end: ::prost::alloc::string::String,
     /// The client's bearer credential, if it presented one.
     #[prost(string, tag = "6")]
     pub bearer_token: ::prost::alloc::string::String,
+    /// The session token of a client of the AWS KMS API, whose request signature the forwarding node has verified.
+    #[prost(string, tag = "7")]
+    pub aws_session_token: ::prost::alloc::string::String,
 }
 /// Response for `MemberService.Forward`.
 #[derive(Clone, PartialEq, Eq, ::prost::Message)]
@@ -2348,6 +2351,7 @@ impl ::core::fmt::Debug for ForwardRequest {
             .field("source", &self.source)
             .field("front_end", &self.front_end)
             .field("bearer_token", &::core::format_args!("<{} bytes>", self.bearer_token.len()))
+            .field("aws_session_token", &::core::format_args!("<{} bytes>", self.aws_session_token.len()))
             .finish()
     }
 }

@@ -577,7 +577,7 @@ type GenerateDataKeyRequest struct {
 	Context map[string]string `protobuf:"bytes,2,rep,name=context,proto3" json:"context,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	// Data that is authenticated but not encrypted, at most 16 KiB. It must be provided again to decrypt.
 	AdditionalAuthenticatedData []byte `protobuf:"bytes,3,opt,name=additional_authenticated_data,json=additionalAuthenticatedData,proto3" json:"additional_authenticated_data,omitempty"`
-	// Length of the data key in bytes, at most 64. Defaults to 32.
+	// Length of the data key in bytes, from 16 to 1,024. Defaults to 32.
 	LengthBytes uint32 `protobuf:"varint,4,opt,name=length_bytes,json=lengthBytes,proto3" json:"length_bytes,omitempty"`
 	// If true, returns only the encrypted data key. Not allowed with `recipient_public_key`.
 	WithoutPlaintext bool `protobuf:"varint,5,opt,name=without_plaintext,json=withoutPlaintext,proto3" json:"without_plaintext,omitempty"`
@@ -2529,7 +2529,7 @@ type BatchGenerateDataKeysRequest struct {
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	// One item for each data key to generate, at most 200. The encoded request must not exceed 512 KiB.
 	Items []*DataKeyItem `protobuf:"bytes,2,rep,name=items,proto3" json:"items,omitempty"`
-	// Length of each data key in bytes, at most 64. Defaults to 32.
+	// Length of each data key in bytes, from 16 to 1,024. Defaults to 32.
 	LengthBytes uint32 `protobuf:"varint,3,opt,name=length_bytes,json=lengthBytes,proto3" json:"length_bytes,omitempty"`
 	// If true, returns only the encrypted data keys. Not allowed with `recipient_public_key`.
 	WithoutPlaintext bool `protobuf:"varint,4,opt,name=without_plaintext,json=withoutPlaintext,proto3" json:"without_plaintext,omitempty"`

@@ -753,7 +753,7 @@ type Key struct {
 	Receipts []*DestructionReceipt `protobuf:"bytes,11,rep,name=receipts,proto3" json:"receipts,omitempty"`
 	// Operations that the key supports, determined by its algorithm.
 	Purpose Purpose `protobuf:"varint,12,opt,name=purpose,proto3,enum=chancery.kms.v1.Purpose" json:"purpose,omitempty"`
-	// User-defined metadata for organizing and filtering. Labels do not affect authorization.
+	// User-defined metadata for organizing and filtering. Role bindings and policies can select keys by it.
 	Labels map[string]string `protobuf:"bytes,13,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	// If true, DestroyKey fails and destructions that are already scheduled are postponed.
 	DeletionProtection bool `protobuf:"varint,14,opt,name=deletion_protection,json=deletionProtection,proto3" json:"deletion_protection,omitempty"`
@@ -792,8 +792,12 @@ type Key struct {
 	MinEncryptionVersion uint32 `protobuf:"varint,30,opt,name=min_encryption_version,json=minEncryptionVersion,proto3" json:"min_encryption_version,omitempty"`
 	// If true, the key gets new versions only by import, or after a node was compromised.
 	RotationPaused bool `protobuf:"varint,31,opt,name=rotation_paused,json=rotationPaused,proto3" json:"rotation_paused,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// The key's ARN in the AWS KMS API. It never changes. Empty if AWS has no such kind of key.
+	AwsArn string `protobuf:"bytes,32,opt,name=aws_arn,json=awsArn,proto3" json:"aws_arn,omitempty"`
+	// Free text.
+	Description   string `protobuf:"bytes,33,opt,name=description,proto3" json:"description,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Key) Reset() {
@@ -1041,6 +1045,20 @@ func (x *Key) GetRotationPaused() bool {
 		return x.RotationPaused
 	}
 	return false
+}
+
+func (x *Key) GetAwsArn() string {
+	if x != nil {
+		return x.AwsArn
+	}
+	return ""
+}
+
+func (x *Key) GetDescription() string {
+	if x != nil {
+		return x.Description
+	}
+	return ""
 }
 
 // How a key masks values (docs/spec/masking.md).
@@ -1778,8 +1796,8 @@ type CreateKeyRequest struct {
 	RequestId string `protobuf:"bytes,5,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
 	// If true, validates the request but changes nothing (AIP-163).
 	ValidateOnly bool `protobuf:"varint,6,opt,name=validate_only,json=validateOnly,proto3" json:"validate_only,omitempty"`
-	// User-defined metadata, at most 64 entries. Keys and values have at most 63 lowercase letters, digits, `-` and `_`.
-	// Keys start with a letter.
+	// User-defined metadata, at most 64 entries. A key has 1 to 128 bytes and a value at most 256, of letters, digits,
+	// spaces and `_.:/+-@`. A value can also contain `=`.
 	Labels map[string]string `protobuf:"bytes,7,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	// If true, the key cannot be destroyed until UpdateKey clears this flag.
 	DeletionProtection bool `protobuf:"varint,8,opt,name=deletion_protection,json=deletionProtection,proto3" json:"deletion_protection,omitempty"`
@@ -1804,8 +1822,10 @@ type CreateKeyRequest struct {
 	Derivation Derivation `protobuf:"varint,16,opt,name=derivation,proto3,enum=chancery.kms.v1.Derivation" json:"derivation,omitempty"`
 	// See `Key.rotation_paused`.
 	RotationPaused bool `protobuf:"varint,17,opt,name=rotation_paused,json=rotationPaused,proto3" json:"rotation_paused,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// Free text, at most 8,192 bytes. Needs cluster version 6.
+	Description   string `protobuf:"bytes,18,opt,name=description,proto3" json:"description,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *CreateKeyRequest) Reset() {
@@ -1955,6 +1975,13 @@ func (x *CreateKeyRequest) GetRotationPaused() bool {
 		return x.RotationPaused
 	}
 	return false
+}
+
+func (x *CreateKeyRequest) GetDescription() string {
+	if x != nil {
+		return x.Description
+	}
+	return ""
 }
 
 // Key material wrapped for import with the PKCS#11 mechanism CKM_RSA_AES_KEY_WRAP (docs/spec/import.md).
@@ -2674,8 +2701,8 @@ type UpdateKeyRequest struct {
 	ValidateOnly bool `protobuf:"varint,5,opt,name=validate_only,json=validateOnly,proto3" json:"validate_only,omitempty"`
 	// Required. Fields to update (AIP-134): one or more of `rotation_period`, `rotation_jitter`, `rotate_after.uses`,
 	// `rotate_after.bytes`, `usage_limit.uses`, `usage_limit.bytes`, `labels`, `deletion_protection`, `waiting_period`,
-	// `min_version`, `vault_name`, `min_encryption_version` and `rotation_paused`. The paths `rotate_after` and
-	// `usage_limit` select both of their subfields.
+	// `min_version`, `vault_name`, `min_encryption_version`, `rotation_paused` and `description`. The paths
+	// `rotate_after` and `usage_limit` select both of their subfields.
 	UpdateMask *fieldmaskpb.FieldMask `protobuf:"bytes,6,opt,name=update_mask,json=updateMask,proto3" json:"update_mask,omitempty"`
 	// New labels, which replace all existing labels.
 	Labels map[string]string `protobuf:"bytes,7,rep,name=labels,proto3" json:"labels,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
@@ -2701,8 +2728,10 @@ type UpdateKeyRequest struct {
 	MinEncryptionVersion uint32 `protobuf:"varint,16,opt,name=min_encryption_version,json=minEncryptionVersion,proto3" json:"min_encryption_version,omitempty"`
 	// See `Key.rotation_paused`.
 	RotationPaused bool `protobuf:"varint,17,opt,name=rotation_paused,json=rotationPaused,proto3" json:"rotation_paused,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// New description, at most 8,192 bytes.
+	Description   string `protobuf:"bytes,18,opt,name=description,proto3" json:"description,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *UpdateKeyRequest) Reset() {
@@ -2852,6 +2881,13 @@ func (x *UpdateKeyRequest) GetRotationPaused() bool {
 		return x.RotationPaused
 	}
 	return false
+}
+
+func (x *UpdateKeyRequest) GetDescription() string {
+	if x != nil {
+		return x.Description
+	}
+	return ""
 }
 
 // Request for `KeyService.RotateKey`.
@@ -3619,8 +3655,8 @@ type CreateAliasRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Resource name of the namespace: `namespaces/{ns}`.
 	Parent string `protobuf:"bytes,1,opt,name=parent,proto3" json:"parent,omitempty"`
-	// ID of the alias, which becomes the last segment of its resource name. Use 1 to 63 lowercase letters, digits and
-	// hyphens, starting with a letter and not ending with a hyphen.
+	// ID of the alias, which becomes the last segment of its resource name. Use 1 to 250 letters, digits, `-`, `_` and
+	// `.`. The AWS KMS API shows each `.` as `/`.
 	AliasId string `protobuf:"bytes,2,opt,name=alias_id,json=aliasId,proto3" json:"alias_id,omitempty"`
 	// Target key: `namespaces/{ns}/keys/{key}`. It must be in the same namespace and must not be destroyed.
 	Key string `protobuf:"bytes,3,opt,name=key,proto3" json:"key,omitempty"`
@@ -4067,7 +4103,7 @@ var File_chancery_kms_v1_kms_proto protoreflect.FileDescriptor
 
 const file_chancery_kms_v1_kms_proto_rawDesc = "" +
 	"\n" +
-	"\x19chancery/kms/v1/kms.proto\x12\x0fchancery.kms.v1\x1a\x1egoogle/protobuf/duration.proto\x1a google/protobuf/field_mask.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xb4\r\n" +
+	"\x19chancery/kms/v1/kms.proto\x12\x0fchancery.kms.v1\x1a\x1egoogle/protobuf/duration.proto\x1a google/protobuf/field_mask.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\xef\r\n" +
 	"\x03Key\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x128\n" +
 	"\talgorithm\x18\x02 \x01(\x0e2\x1a.chancery.kms.v1.AlgorithmR\talgorithm\x12;\n" +
@@ -4109,7 +4145,9 @@ const file_chancery_kms_v1_kms_proto_rawDesc = "" +
 	"derivation\x18\x1d \x01(\x0e2\x1b.chancery.kms.v1.DerivationR\n" +
 	"derivation\x124\n" +
 	"\x16min_encryption_version\x18\x1e \x01(\rR\x14minEncryptionVersion\x12'\n" +
-	"\x0frotation_paused\x18\x1f \x01(\bR\x0erotationPaused\x1a9\n" +
+	"\x0frotation_paused\x18\x1f \x01(\bR\x0erotationPaused\x12\x17\n" +
+	"\aaws_arn\x18  \x01(\tR\x06awsArn\x12 \n" +
+	"\vdescription\x18! \x01(\tR\vdescription\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xe4\x01\n" +
@@ -4177,7 +4215,7 @@ const file_chancery_kms_v1_kms_proto_rawDesc = "" +
 	"\x11last_protect_time\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\x0flastProtectTime\x12F\n" +
 	"\x11last_process_time\x18\x06 \x01(\v2\x1a.google.protobuf.TimestampR\x0flastProcessTime\x12B\n" +
 	"\x0fidle_start_time\x18\a \x01(\v2\x1a.google.protobuf.TimestampR\ridleStartTime\x12>\n" +
-	"\ridle_end_time\x18\b \x01(\v2\x1a.google.protobuf.TimestampR\vidleEndTime\"\x9d\a\n" +
+	"\ridle_end_time\x18\b \x01(\v2\x1a.google.protobuf.TimestampR\vidleEndTime\"\xbf\a\n" +
 	"\x10CreateKeyRequest\x12\x16\n" +
 	"\x06parent\x18\x01 \x01(\tR\x06parent\x12\x15\n" +
 	"\x06key_id\x18\x02 \x01(\tR\x05keyId\x128\n" +
@@ -4203,7 +4241,8 @@ const file_chancery_kms_v1_kms_proto_rawDesc = "" +
 	"\n" +
 	"derivation\x18\x10 \x01(\x0e2\x1b.chancery.kms.v1.DerivationR\n" +
 	"derivation\x12'\n" +
-	"\x0frotation_paused\x18\x11 \x01(\bR\x0erotationPaused\x1a9\n" +
+	"\x0frotation_paused\x18\x11 \x01(\bR\x0erotationPaused\x12 \n" +
+	"\vdescription\x18\x12 \x01(\tR\vdescription\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xb4\x01\n" +
@@ -4262,7 +4301,7 @@ const file_chancery_kms_v1_kms_proto_rawDesc = "" +
 	"\x06filter\x18\x04 \x01(\tR\x06filter\"z\n" +
 	"\x17ListKeyVersionsResponse\x127\n" +
 	"\bversions\x18\x01 \x03(\v2\x1b.chancery.kms.v1.KeyVersionR\bversions\x12&\n" +
-	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\"\xed\x06\n" +
+	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\"\x8f\a\n" +
 	"\x10UpdateKeyRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12B\n" +
 	"\x0frotation_period\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x0erotationPeriod\x12\x12\n" +
@@ -4286,7 +4325,8 @@ const file_chancery_kms_v1_kms_proto_rawDesc = "" +
 	"\n" +
 	"vault_name\x18\x0f \x01(\tR\tvaultName\x124\n" +
 	"\x16min_encryption_version\x18\x10 \x01(\rR\x14minEncryptionVersion\x12'\n" +
-	"\x0frotation_paused\x18\x11 \x01(\bR\x0erotationPaused\x1a9\n" +
+	"\x0frotation_paused\x18\x11 \x01(\bR\x0erotationPaused\x12 \n" +
+	"\vdescription\x18\x12 \x01(\tR\vdescription\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x9d\x01\n" +

@@ -26,7 +26,7 @@ use types::limits::{NODE_LOCKED_BYTES_MIN, NODE_OPEN_FILES_MIN};
 use crate::app::Chancery;
 use crate::features::FEATURES;
 use crate::frontend;
-use crate::frontend::{health, web};
+use crate::frontend::{ApiListeners, health, web};
 
 const ADMIN_SOCKET: &str = "admin.sock";
 /// Timeout for transferring leadership during shutdown.
@@ -99,6 +99,7 @@ async fn run_node(mut config: Config, join_token: Option<String>, stop: Cancella
     let console = config.console.listen.map(|address| frontend::bind("console", address)).transpose()?;
     let pki = config.pki_listen.map(|address| frontend::bind("pki", address)).transpose()?;
     let vault = config.vault_listen.map(|address| frontend::bind("vault", address)).transpose()?;
+    let aws = config.aws_listen.map(|address| frontend::bind("aws", address)).transpose()?;
     // Login links need the real port if it was chosen automatically.
     config.console.listen = console.as_ref().map(TcpListener::local_addr).transpose()?;
     let api_address = advertised_address("api", config.api.advertise.as_ref(), &api)?;
@@ -112,6 +113,7 @@ async fn run_node(mut config: Config, join_token: Option<String>, stop: Cancella
         "console": config.console.listen,
         "pki": pki.as_ref().map(TcpListener::local_addr).transpose()?,
         "vault": vault.as_ref().map(TcpListener::local_addr).transpose()?,
+        "aws": aws.as_ref().map(TcpListener::local_addr).transpose()?,
     });
     data_dir.write_json(ADDRESSES_FILE, &addresses)?;
     let phase = membership.map_or(Phase::Empty, |membership| initial_phase(&data_dir, membership));
@@ -137,7 +139,7 @@ async fn run_node(mut config: Config, join_token: Option<String>, stop: Cancella
     tokio::spawn(node.supervisor.supervise("shutdown", stop_gracefully(stop, Arc::clone(&node))));
     tokio::spawn(node.supervisor.supervise("reload", forward_hangups(hangups, Arc::clone(&node))));
     node.spawn_finite("trace export", crate::trace_export::run(Arc::clone(&node)));
-    let serving = serve(Arc::clone(&node), (api, vault), health, web, console, pki);
+    let serving = serve(Arc::clone(&node), ApiListeners { api, vault, aws }, health, web, console, pki);
     let startup = join_and_unseal(&node, join_token);
     tokio::pin!(serving);
     let served = tokio::select! {
@@ -258,7 +260,7 @@ async fn close(node: &Node) -> Result<(), RunError> {
 
 async fn serve(
     node: Arc<Node>,
-    api: (TcpListener, Option<TcpListener>),
+    api: ApiListeners,
     health_listener: TcpListener,
     web_listener: Option<TcpListener>,
     console_listener: Option<TcpListener>,
@@ -288,9 +290,9 @@ async fn serve(
         .map(drop)
 }
 
-async fn serve_api(node: Arc<Node>, (api, vault): (TcpListener, Option<TcpListener>)) -> Result<(), RunError> {
+async fn serve_api(node: Arc<Node>, listeners: ApiListeners) -> Result<(), RunError> {
     tokio::select! {
-        served = frontend::serve_api(&node, api, vault) => served?,
+        served = frontend::serve_api(&node, listeners) => served?,
         () = supplied::reload(&node) => {}
     }
     Ok(())

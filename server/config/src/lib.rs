@@ -9,6 +9,7 @@ mod audit;
 mod audit_archive;
 mod audit_sinks;
 mod aws_kms;
+mod compat;
 mod compliance;
 mod connections;
 mod console;
@@ -24,7 +25,6 @@ mod s3;
 mod signals;
 mod tls;
 mod traces;
-mod vault;
 mod web;
 
 use std::net::SocketAddr;
@@ -49,13 +49,13 @@ pub use web::{WebConfig, WebSettings};
 
 pub use self::acme::{AcmeConfig, AcmeSettings};
 pub use self::audit::{AuditConfig, AuditSettings, WhenFull};
+pub use self::compat::CompatSettings;
 pub use self::compliance::ComplianceSettings;
 pub use self::connections::ConnectionSettings;
 pub use self::console::{ConsoleConfig, ConsoleSettings};
 pub use self::kubernetes::{KubernetesConfig, KubernetesSettings};
 pub use self::pki::PkiSettings;
 pub use self::raft::{RaftConfig, RaftSettings};
-pub use self::vault::VaultSettings;
 
 /// Logs Chancery at `info`, and dependencies only for warnings or errors.
 const LOG_LEVEL_DEFAULT: &str = "info,openraft=error,chunked_wal=warn,raft_log=warn,sled=warn";
@@ -91,7 +91,9 @@ pub struct Settings {
     /// The plain HTTP listener for CRLs and CA certificates.
     pub pki: PkiSettings,
     /// The Vault-compatible API.
-    pub vault: VaultSettings,
+    pub vault: CompatSettings,
+    /// The AWS KMS API.
+    pub aws: CompatSettings,
     /// The seal that protects the root key on this node's disk.
     pub seal: SealSettings,
     /// The audit log.
@@ -211,6 +213,8 @@ pub struct Config {
     pub pki_listen: Option<SocketAddr>,
     /// The address of the Vault-compatible API, if it is enabled.
     pub vault_listen: Option<SocketAddr>,
+    /// The address of the AWS KMS API, if it is enabled.
+    pub aws_listen: Option<SocketAddr>,
     /// The seal type for a node that has no seal yet. There is no default: `init` or the joined cluster decides.
     pub seal: Option<SealKind>,
     /// File from which the passphrase seal reads its passphrase at startup.
@@ -452,7 +456,8 @@ impl Settings {
                 ..WebSettings::from_variables(&lookup)
             },
             pki: PkiSettings { listen: parse_variable("CHANCERY_PKI_LISTEN", lookup("CHANCERY_PKI_LISTEN"))? },
-            vault: VaultSettings { listen: parse_variable("CHANCERY_VAULT_LISTEN", lookup("CHANCERY_VAULT_LISTEN"))? },
+            vault: CompatSettings { listen: parse_variable("CHANCERY_VAULT_LISTEN", lookup("CHANCERY_VAULT_LISTEN"))? },
+            aws: CompatSettings { listen: parse_variable("CHANCERY_AWS_LISTEN", lookup("CHANCERY_AWS_LISTEN"))? },
             console: ConsoleSettings {
                 enabled: lookup("CHANCERY_CONSOLE_ENABLED").map(|text| parse_console_enabled(&text)).transpose()?,
                 url: lookup("CHANCERY_CONSOLE_URL"),
@@ -513,6 +518,7 @@ impl Settings {
             console,
             pki,
             vault,
+            aws,
             seal,
             audit,
             backup,
@@ -536,7 +542,8 @@ impl Settings {
             web: web.overridden_by(overrides.web),
             console: console.overridden_by(overrides.console),
             pki: PkiSettings { listen: overrides.pki.listen.or(pki.listen) },
-            vault: VaultSettings { listen: overrides.vault.listen.or(vault.listen) },
+            vault: CompatSettings { listen: overrides.vault.listen.or(vault.listen) },
+            aws: CompatSettings { listen: overrides.aws.listen.or(aws.listen) },
             seal: SealSettings {
                 kind: overrides.seal.kind.or(seal.kind),
                 passphrase_file: overrides.seal.passphrase_file.or(seal.passphrase_file),
@@ -680,6 +687,7 @@ impl Config {
             console,
             pki,
             vault,
+            aws,
             seal,
             audit,
             backup,
@@ -726,6 +734,7 @@ impl Config {
             console: console.resolve().map_err(ConfigError::Console)?,
             pki_listen: pki.listen,
             vault_listen: vault.listen,
+            aws_listen: aws.listen,
             seal: kind,
             passphrase_file: seal.passphrase_file,
             hsm,
@@ -822,6 +831,7 @@ mod tests {
             console,
             pki,
             vault,
+            aws,
             seal,
             audit,
             backup,
@@ -838,7 +848,7 @@ mod tests {
         assert!(web.listen.is_some() && web.issuer.is_some() && web.certificate.is_some() && web.authorities.is_some());
         assert!(console.enabled.is_some() && console.url.is_some() && console.listen.is_some());
         assert!(console.resolve().is_ok());
-        assert!(pki.listen.is_some() && vault.listen.is_some());
+        assert!(pki.listen.is_some() && vault.listen.is_some() && aws.listen.is_some());
         assert!(raft.heartbeat_interval.is_some() && raft.election_timeout.is_some() && raft.disk_timeout.is_some());
         assert_eq!(raft.resolve(), RaftSettings::default().resolve());
         assert!(tracing.sample_ratio.is_some() && tracing.headers_file.is_some() && tracing.ca_file.is_some());

@@ -54,6 +54,7 @@ mod model;
 mod queries;
 mod store;
 
+pub use areas::access::aws_sessions::AwsSession;
 pub use areas::access::credentials::CredentialError;
 pub use areas::access::mesh::MeshFeed;
 pub use areas::acme::orders::AcmeValidation;

@@ -39,8 +39,8 @@ def run(*command, env=None, input="", timeout=TIMEOUT, **options):
 
 
 def environment(extra):
-    """Our environment plus `extra`, without the caller's settings for Chancery and PostgreSQL."""
-    inherited = {name: value for name, value in os.environ.items() if not name.startswith(("CHANCERY_", "PG"))}
+    """Our environment plus `extra`, without the caller's settings for AWS, Chancery and PostgreSQL."""
+    inherited = {name: value for name, value in os.environ.items() if not name.startswith(("AWS_", "CHANCERY_", "PG"))}
     return inherited | {name: str(value) for name, value in (extra or {}).items()}
 
 

@@ -122,7 +122,7 @@ class DevCluster(unittest.TestCase):
             data = scratch.directory / "dev"
             dev = scratch.spawn("dev", [tools.chancery(), "dev", "--nodes", "1", "--data-dir", data])
             wait_for("the instructions", lambda: dev.assert_running() or "Ctrl-C" in dev.log.read_text())
-            commands = dev.log.read_text().split("In another terminal:")[1].split("Ctrl-C")[0]
+            commands = dev.log.read_text().split("In another terminal:")[1].split("aws kms")[0]
             self.assertIn("ciphertext", json.loads(run("sh", "-ec", commands, env={"NO_PROXY": "*"})))
 
 

@@ -16,9 +16,9 @@ import unittest
 
 from harness import tools, vault_clients, vault_tools
 from harness.cluster import Cluster, spiffe_id
-from harness.keycloak import base64url
 from harness.pki import P256, make_csr, x509
 from harness.process import TIMEOUT, CommandFailed, free_port, run, step, wait_for
+from harness.service_account import service_account_jwt
 from harness.vault import AEAD, ECDSA, KEYS, RSA, LoadBalancer, Server, b64, fill, start_vault
 from harness.vault_differences import DIFFERENCES
 from harness.vault_differential import HASHES, SALTED, Comparison, keep_length, keep_shapes
@@ -75,22 +75,6 @@ class VaultTest(unittest.TestCase):
         """Creates an AppRole, and returns its principal and the fields that log in."""
         principal = self.login_role(name, "--role-id", name, *flags, **options)
         return principal, {"role_id": name, "secret_id": cluster.cli("login-role", "create-secret-id", name).strip()}
-
-    def service_account_jwt(self, issuer, audience, account):
-        """Returns a JWT like those of Kubernetes. The first call for an `issuer` makes the cluster trust it."""
-        key, url = cluster.directory / f"{issuer}.key", f"https://{issuer}.example.org"
-        if not key.exists():
-            run("openssl", "genrsa", "-out", key, "2048")
-            modulus = bytes.fromhex(run("openssl", "rsa", "-in", key, "-noout", "-modulus").partition("=")[2])
-            jwks = json.dumps({"keys": [{"kty": "RSA", "kid": "1", "e": "AQAB", "n": base64url(modulus)}]})
-            cluster.cli("issuer", "create", issuer, "--url", url, "--jwks", cluster.write(f"{issuer}.jwks", jwks))
-        now, (namespace, name) = int(time.time()), account.split("/")
-        claims = {"iss": url, "aud": [audience], "iat": now, "nbf": now, "exp": now + 600}
-        claims["sub"] = f"system:serviceaccount:{namespace}:{name}"
-        claims["kubernetes.io"] = {"namespace": namespace, "serviceaccount": {"name": name, "uid": "1"}}
-        signed = ".".join(base64url(json.dumps(part).encode()) for part in ({"alg": "RS256", "kid": "1"}, claims))
-        run("openssl", "dgst", "-sha256", "-sign", key, "-out", key.with_suffix(".sig"), input=signed)
-        return f"{signed}.{base64url(key.with_suffix('.sig').read_bytes())}"
 
     def assert_encrypt(self, token, key, status):
         """Asserts that every node answers with `status` at the first attempt."""
@@ -239,7 +223,7 @@ class Clients(VaultTest):
 
     def test_requests_of_cert_manager(self):
         audience, account = "vault://shop/vault-issuer", "shop/cert-manager"
-        jwt = self.service_account_jwt("shop", audience, account)
+        jwt = service_account_jwt(cluster, "shop", audience, account)
         flags = ["--issuer", "shop", "--service-account", account, "--audience", audience]
         self.login_role("cert-manager", *flags, role="certificate-requester")
         anonymous, names = admin.using(), [f"shop.{DOMAIN}", f"www.shop.{DOMAIN}"]
@@ -306,10 +290,11 @@ class Logins(VaultTest):
         return token
 
     def test_jwt_and_kubernetes(self):
-        jwt = self.service_account_jwt("ci", "chancery", "ci/deploy")
+        jwt = service_account_jwt(cluster, "ci", "chancery", "ci/deploy")
         self.login_role("by-claim", "--issuer", "ci", "--audience", "chancery", "--require-claim", "sub=*:ci:deploy")
         self.login_role("by-account", "--issuer", "ci", "--audience", "chancery", "--service-account", "ci/deploy")
-        wrong = [self.service_account_jwt("ci", *each) for each in [("other", "ci/deploy"), ("chancery", "ci/other")]]
+        wrong = [service_account_jwt(cluster, "ci", "other", "ci/deploy")]
+        wrong.append(service_account_jwt(cluster, "ci", "chancery", "ci/other"))
         wrong.append(f"{jwt.rpartition('.')[0]}.{wrong[0].rpartition('.')[2]}")
         for path, role in [("auth/jwt/login", "by-claim"), ("auth/kubernetes/login", "by-account")]:
             self.login(admin.using(), "write", "-field=token", path, f"role={role}", f"jwt={jwt}")

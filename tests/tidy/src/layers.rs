@@ -50,6 +50,7 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
     ("access-service", BELOW_FEATURES),
     ("audit-service", BELOW_FEATURES),
     ("vault-api", BELOW_FEATURES),
+    ("aws-api", BELOW_FEATURES),
     ("security-service", BELOW_FEATURES),
     ("security-service", &["detect", "compliance"]),
     ("cluster-service", BELOW_FEATURES),
@@ -62,6 +63,7 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
             "access-service",
             "audit-service",
             "vault-api",
+            "aws-api",
             "security-service",
             "cluster-service",
             "console",
@@ -70,7 +72,7 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
     ("agent", &["daemon", "client", "proto", "policy", "ca", "crypto", "types"]),
     ("kubernetes", &["daemon", "client", "proto", "types"]),
     ("cli", &["server", "agent", "kubernetes", "detect", "compliance"]),
-    ("cli", &["client", "proto", "ca", "kms", "policy", "audit", "crypto", "types"]),
+    ("cli", &["daemon", "client", "proto", "ca", "kms", "policy", "audit", "crypto", "types"]),
 ];
 
 /// Additional dependencies allowed in tests.

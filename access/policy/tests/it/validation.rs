@@ -126,8 +126,8 @@ fn string_that_can_never_match_is_rejected() {
         ("HttpRequest", "resource.path == TEXT", "/ns/pay/api ns/pay/api /ns/pay/api/"),
         ("CreateKey", "resource.algorithm == TEXT", "aes-256-gcm AES_256_GCM"),
         ("CreateKey", "resource.name like TEXT", "card* Card* pay/cards"),
-        ("CreateKey", "resource.hasTag(TEXT)", "env Env"),
-        ("CreateKey", r#"context.settings.labels.hasTag("a") && context.settings.labels.getTag("a") == TEXT"#, "b B"),
+        ("CreateKey", "resource.hasTag(TEXT)", "Env a=b"),
+        ("CreateKey", r#"context.settings.labels.hasTag("a") && context.settings.labels.getTag("a") == TEXT"#, "B ,"),
     ] {
         for (index, text) in texts.split(' ').enumerate() {
             let policy = forbid(action, &condition.replace("TEXT", &format!("\"{text}\"")));

@@ -12,8 +12,10 @@ use kernel::common::resource_name;
 use kernel::node::Node;
 use kernel::node::https_fetch::IssuerFetcher;
 use kernel::node::unsealed::{StateView, UnsealedNode, effective_time};
+use kernel::pipeline::access::Access;
 use kernel::pipeline::authn::{Caller, Credentials};
-use kernel::pipeline::bearer::encode_token;
+use kernel::pipeline::aws_credentials::AwsCredentials;
+use kernel::pipeline::bearer::{aws_access_key_id, encode_token};
 use kernel::pipeline::context::{RequestContext, Response};
 use kernel::pipeline::issuer_jwts::verify_login;
 use kernel::pipeline::mutation::{Mutation, MutationContext};
@@ -25,8 +27,10 @@ use kernel::wire::filter::list_page;
 use kernel::wire::{page, time};
 use proto::access::v1 as wire;
 use serde_json::{Map, Value};
-use state::{AccessTokenCommand, AccessTokenKind, Command, Reply, State, TokenGrant, TokenOrigin, rows};
-use types::{Action, Authentication, Millis, Principal, Reason, Refusal, Time, TokenId, limits};
+use state::{AccessTokenCommand, AccessTokenKind, AwsSession, Command, Reply, State, TokenGrant, TokenOrigin, rows};
+use types::{
+    Action, Authentication, Millis, NamespaceName, Principal, Reason, Refusal, Revision, Time, TokenId, limits,
+};
 
 use crate::AccessFeature;
 
@@ -157,12 +161,7 @@ impl Mutation<AccessFeature> for wire::CreateAccessTokenRequest {
             let token = access_token_grant(context, id, ttl)?;
             return Ok(Command::AccessToken(AccessTokenCommand::Create { id, token }));
         };
-        let (origin, credential_expiry) = match caller.token.and_then(|id| Some((id, context.state.access_token(&id)?)))
-        {
-            Some((_, parent)) if matches!(parent.grant.origin, TokenOrigin::Parent(_)) => {
-                let text = "a child token cannot create tokens: use the token that created it";
-                return Err(Refusal::new(Reason::PermissionDenied, text));
-            }
+        let (origin, credential_expiry) = match parent_token(context.state, caller)? {
             Some((id, parent)) => (TokenOrigin::Parent(id), parent.max_expires()),
             None => caller.token_origin(context.state).ok_or_else(cannot_create_tokens)?,
         };
@@ -180,6 +179,57 @@ impl Mutation<AccessFeature> for wire::CreateAccessTokenRequest {
         let (token, grant) = reveal(context, id, self.validate_only)?;
         let (expire_time, principal) = (time::timestamp(grant.expires), grant.principal.to_string());
         Ok(wire::CreateAccessTokenResponse { token, name: token_name(id), expire_time, principal })
+    }
+}
+
+impl Query<AccessFeature> for wire::CreateAwsCredentialsRequest {
+    const ACTION: Action = Action::CreateAwsCredentials;
+    type Output = wire::AwsCredentials;
+
+    fn target(&self, _state: &StateView, _caller: &Caller) -> Result<Target, Refusal> {
+        Ok(Target::Cluster)
+    }
+
+    fn accesses(&self, _state: &StateView, target: &Target) -> Vec<Access> {
+        let settings = policy::Settings { ttl: aws_credentials_ttl(self).ok(), ..policy::Settings::default() };
+        vec![Access::new(Self::ACTION, target).with_settings(settings)]
+    }
+
+    async fn execute(self, context: &QueryContext<'_>) -> Result<(wire::AwsCredentials, Detail), Refusal> {
+        let (state, caller, now) = (&context.state, context.caller, effective_time(&context.state));
+        let (origin, latest_expiry) = match parent_token(state, caller)? {
+            Some((id, parent)) => (TokenOrigin::Parent(id), parent.expires()),
+            None => match caller.token_origin(state).ok_or_else(cannot_create_tokens)? {
+                // AWS's clients replace credentials 15 minutes before they expire, and a JWT often lasts only 5.
+                (origin @ (TokenOrigin::Svid { .. } | TokenOrigin::Jwt { .. }), expiry) => {
+                    (origin, expiry.max(now.after(limits::AWS_CREDENTIALS_TTL)))
+                }
+                other => other,
+            },
+        };
+        let (namespace, account_id) = aws_account(state, caller, &self.namespace)?;
+        let session = AwsSession {
+            principal: caller.principal.clone(),
+            authentication: Authentication { is_token: true, ..caller.authentication.clone() },
+            key_hash: state.jwt_key_hash(&caller.principal, &origin),
+            origin,
+            namespace,
+            created: Revision(state.index()),
+            expires: now.after(aws_credentials_ttl(&self)?).min(latest_expiry),
+        };
+        let AwsCredentials { session_token, secret_access_key } =
+            AwsCredentials::issue(context.unsealed, state, &session)?;
+        let access_key_id = aws_access_key_id(&session_token);
+        let detail = Detail::new().text("access_key_id", &access_key_id).text("expires", &session.expires.to_rfc3339());
+        let credentials = wire::AwsCredentials {
+            secret_access_key: secret_access_key.to_string(),
+            access_key_id,
+            session_token,
+            expire_time: time::timestamp(session.expires),
+            principal: session.principal.to_string(),
+            account_id,
+        };
+        Ok((credentials, detail))
     }
 }
 
@@ -412,6 +462,42 @@ pub(super) fn renewable_command(
     let secret_hash = sha256(context.keyring.token_secret(context.state.root_epoch(), id)?.expose());
     let token = Box::new(TokenGrant { secret_hash, principal, authentication, origin, expires });
     Ok(Command::AccessToken(AccessTokenCommand::CreateRenewable { id, token, ttl, max_expires }))
+}
+
+/// Returns the login or token that the caller presented, for a credential that is to end with it.
+fn parent_token<'a>(state: &'a State, caller: &Caller) -> Result<Option<(TokenId, &'a rows::AccessToken)>, Refusal> {
+    let parent = caller.token.and_then(|id| Some((id, state.access_token(&id)?)));
+    if parent.is_some_and(|(_, row)| matches!(row.grant.origin, TokenOrigin::Parent(_))) {
+        let text = "a child token cannot create tokens: use the token that created it";
+        return Err(Refusal::new(Reason::PermissionDenied, text));
+    }
+    Ok(parent)
+}
+
+/// Returns the `requested` namespace, or the caller's default, with its account number. The error does not reveal
+/// whether the namespace exists.
+fn aws_account(state: &State, caller: &Caller, requested: &str) -> Result<(NamespaceName, String), Refusal> {
+    let own = if let Principal::Workload(id) = &caller.principal { state.path_prefixes().owner(id) } else { None };
+    let name = match requested {
+        "" => own.clone().unwrap_or_else(NamespaceName::default_namespace),
+        requested => resource_name::namespace(requested)?,
+    };
+    let has_role = || {
+        let groups = state.groups_of(&caller.principal, &caller.authentication.external_groups);
+        let bindings = state.active_bindings(&caller.principal, &groups, effective_time(state));
+        bindings.iter().any(|binding| binding.scope.namespace().is_none_or(|scope| *scope == name))
+    };
+    let is_visible = name == NamespaceName::default_namespace() || own.as_ref() == Some(&name) || has_role();
+    let row = state.namespace(&name).filter(|_| is_visible).ok_or_else(|| {
+        let text =
+            "the namespace or account does not exist, or you have no role in it: `chancery whoami` lists your roles";
+        Refusal::new(Reason::PermissionDenied, text)
+    })?;
+    Ok((name, kms::aws::account_id(row.id)))
+}
+
+fn aws_credentials_ttl(request: &wire::CreateAwsCredentialsRequest) -> Result<Millis, Refusal> {
+    parse_ttl(request.ttl.as_ref(), limits::AWS_CREDENTIALS_TTL, limits::ACCESS_TOKEN_TTL_MAX)
 }
 
 /// Returns the caller's token, if it can be renewed.

@@ -359,6 +359,18 @@ impl TrustedIssuer {
         self.uses_discovery && !parse_keys(&self.keys).iter().any(|key| Some(key.key_id.as_str()) == key_id)
     }
 
+    /// Returns the SHA-256 of the signing keys with this ID, which changes if one is withdrawn or replaced.
+    #[must_use]
+    pub fn key_hash(&self, key_id: &str) -> [u8; 32] {
+        let mut hash = crypto::hash::Sha256::new();
+        for JwtKey { key, .. } in parse_keys(&self.keys).iter().filter(|key| key.key_id == key_id) {
+            use crypto::jws::PublicKey::{Ed25519, P256, P384, P521, Rsa};
+            let (P256(bytes) | P384(bytes) | P521(bytes) | Ed25519(bytes) | Rsa { modulus: bytes, .. }) = key;
+            hash.update(bytes);
+        }
+        hash.finish()
+    }
+
     /// Returns whether both configurations map every token to the same user, groups and MFA status.
     #[must_use]
     pub fn identifies_users_like(&self, other: &Self) -> bool {

@@ -10,6 +10,7 @@ use chancery_client::recipient::load_public_key;
 use clap::Args;
 use crypto::SecretBytes;
 use serde::Serialize;
+use types::limits::DATA_KEY_BYTES_MAX;
 
 use super::sign::add_key_hints;
 use crate::context::Context;
@@ -27,7 +28,7 @@ pub(crate) struct DataKeyArgs {
     #[command(flatten)]
     binding: EncryptionContextArgs,
     /// Length of the data key in bytes
-    #[arg(long, default_value_t = 32, value_parser = clap::value_parser!(u32).range(1..=64))]
+    #[arg(long, default_value_t = 32, value_parser = clap::value_parser!(u32).range(16..=DATA_KEY_BYTES_MAX as i64))]
     bytes: u32,
     /// Write the plaintext data key to this new file (mode 0600); if omitted, only the wrapped key is returned
     #[arg(long, value_name = "FILE")]

@@ -71,7 +71,8 @@ pub(super) async fn check_ports(config: &Config, is_running: bool, report: &mut 
     }
     if !is_running {
         let required = [config.api.listen, config.peer.listen, config.health.listen];
-        let optional = [config.web.listen, config.console.listen, config.pki_listen];
+        let optional =
+            [config.web.listen, config.console.listen, config.pki_listen, config.vault_listen, config.aws_listen];
         for address in required.into_iter().chain(optional.into_iter().flatten()) {
             if let Err(error) = TcpListener::bind(address) {
                 let fix = "stop the program that uses the port, or change the `listen` setting";

@@ -36,7 +36,7 @@ impl Show for ca::Entry {
             ("dns names", or_dash(&self.dns_names.join(", "))),
             ("hint", or_dash(&self.hint)),
             ("state", state(self)),
-            ("labels", or_dash(&labels.join(" "))),
+            ("labels", or_dash(&labels.join(", "))),
             ("federates with", or_dash(&self.federates_with.join(" "))),
             ("mesh", MeshSetting::from_wire(self.mesh()).as_str().to_owned()),
             ("created", table_time(self.create_time.as_ref())),

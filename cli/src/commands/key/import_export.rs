@@ -29,7 +29,7 @@ use crate::input::values::{parse_version, short_name};
 use crate::output::Show;
 
 /// IDs of the arguments that configure a new key, and so conflict with `--next-version`.
-const NEW_KEY_ARG_IDS: [&str; 18] = [
+const NEW_KEY_ARG_IDS: [&str; 19] = [
     "algorithm",
     "rotation_period",
     "rotation_jitter",
@@ -37,6 +37,7 @@ const NEW_KEY_ARG_IDS: [&str; 18] = [
     "rotate_after_bytes",
     "max_uses",
     "max_bytes",
+    "description",
     "labels",
     "deletion_protection",
     "waiting_period",

@@ -68,7 +68,7 @@ pub(crate) enum KeyCommand {
     Destroy(DestroyArgs),
     /// Cancel the scheduled destruction of a key or version, leaving it disabled
     Restore(KeyOrVersionArgs),
-    /// Update a key's rotation schedule, labels, minimum versions, Vault name or deletion settings
+    /// Update a key's rotation schedule, description, labels, minimum versions, Vault name or deletion settings
     Update(UpdateArgs),
     /// Show the next automatic rotation of one key or of all keys in the namespace, soonest first
     Forecast(forecast::ForecastArgs),
@@ -114,6 +114,9 @@ pub(crate) struct CreateArgs {
     rotation_jitter: Option<Millis>,
     #[command(flatten)]
     usage: UsageArgs,
+    /// Free text that describes the key
+    #[arg(long, value_name = "TEXT")]
+    description: Option<String>,
     /// Label that filters, role bindings and policies can match; may be repeated
     #[arg(long = "label", value_name = "KEY=VALUE", value_parser = parse_key_value)]
     labels: Vec<(String, String)>,
@@ -207,7 +210,7 @@ pub(crate) struct UpdateArgs {
 }
 
 /// IDs of all arguments in [`KeyChangeArgs`]. Clap does not add flattened arguments to a group automatically.
-const CHANGE_ARG_IDS: [&str; 15] = [
+const CHANGE_ARG_IDS: [&str; 16] = [
     "rotation_period",
     "no_rotation",
     "rotation_jitter",
@@ -215,6 +218,7 @@ const CHANGE_ARG_IDS: [&str; 15] = [
     "rotate_after_bytes",
     "max_uses",
     "max_bytes",
+    "description",
     "labels",
     "removed",
     "deletion_protection",
@@ -240,6 +244,9 @@ pub(crate) struct KeyChangeArgs {
     rotation_jitter: Option<Millis>,
     #[command(flatten)]
     usage: UsageArgs,
+    /// Free text that describes the key; an empty text removes it
+    #[arg(long, value_name = "TEXT")]
+    description: Option<String>,
     /// Add or replace a label; may be repeated
     #[arg(long = "label", value_name = "KEY=VALUE", value_parser = parse_key_value)]
     labels: Vec<(String, String)>,
@@ -318,6 +325,7 @@ impl CreateArgs {
             parent: context.parent(),
             key_id: self.name.to_string(),
             algorithm: parse_algorithm(&self.algorithm).into(),
+            description: self.description.unwrap_or_default(),
             labels: self.labels.into_iter().collect(),
             deletion_protection: self.deletion_protection,
             rotation_period: self.rotation_period.map(to_wire_duration),
@@ -549,6 +557,7 @@ async fn update(args: UpdateArgs, context: &Context) -> Result<(), Failure> {
         no_rotation,
         rotation_jitter,
         usage,
+        description,
         labels,
         removed,
         deletion_protection,
@@ -562,6 +571,7 @@ async fn update(args: UpdateArgs, context: &Context) -> Result<(), Failure> {
     let mut changes = |path: &str, changes: bool| paths.extend(changes.then(|| path.to_owned()));
     changes("rotation_period", rotation_period.is_some() || no_rotation);
     changes("rotation_jitter", rotation_jitter.is_some());
+    changes("description", description.is_some());
     changes("labels", !labels.is_empty() || !removed.is_empty());
     changes("deletion_protection", deletion_protection.is_some());
     changes("waiting_period", waiting_period.is_some());
@@ -582,6 +592,7 @@ async fn update(args: UpdateArgs, context: &Context) -> Result<(), Failure> {
         rotation_jitter: rotation_jitter.map(to_wire_duration),
         rotate_after: usage.rotate_after(),
         usage_limit: usage.usage_limit(),
+        description: description.unwrap_or_default(),
         labels: merged_labels,
         deletion_protection: deletion_protection.unwrap_or_default(),
         waiting_period: waiting_period.map(to_wire_duration),

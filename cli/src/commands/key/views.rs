@@ -44,6 +44,8 @@ impl Show for kms::Key {
             ("purpose", purpose_description(self.purpose()).to_owned()),
         ];
         fields.extend(self.masking.iter().flat_map(|masking| MaskingSettingsArgs::from(masking).fields()));
+        let optional = [("description", self.description.clone()), ("aws arn", self.aws_arn.clone())];
+        fields.extend(optional.into_iter().filter(|(_, value)| !value.is_empty()));
         fields.extend(vault_fields(self));
         fields.extend([
             ("primary", format!("v{}", self.primary_version)),
@@ -271,6 +273,12 @@ mod tests {
         assert_eq!(rotation_policy(&key), "90d minus up to 7d, or after 8000 uses or 1 GiB");
         assert_eq!(usage_summary(&key), "2500 uses (25 % of the usage limit), 1 KiB, counted since -");
         assert_eq!((next_rotation(&key), next_rotation_suffix(&key)), ("-".into(), String::new()));
+    }
+
+    #[test]
+    fn description_cannot_control_the_terminal() {
+        let text = kms::Key { description: "a\x1b[2J\nb".into(), ..key(1, None) }.text();
+        assert!(text.contains("  a\u{fffd}[2J\u{fffd}b\n"), "{text}");
     }
 
     #[test]

@@ -39,6 +39,7 @@ impl Show for cluster::Namespace {
         let text = format_fields(&[
             ("name", self.name.clone()),
             ("state", state(self)),
+            ("aws account", or_dash(&self.aws_account_id)),
             ("keys", format_quota(self.key_count, self.max_keys)),
             ("entries", format_quota(self.entry_count, self.max_entries)),
             ("rotated versions", format_quota(self.version_count, self.max_versions)),

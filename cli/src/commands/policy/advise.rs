@@ -301,14 +301,16 @@ fn command(verb: &str, principal: &Principal, role: Role, scope: &Scope) -> Stri
     let narrowing: String = match scope {
         Scope::Cluster | Scope::Namespace(_) => String::new(),
         Scope::Key(_, key) => format!(" --key {key}"),
-        Scope::Labels(_, labels) => labels.iter().map(|(key, value)| format!(" --label {key}={value}")).collect(),
+        Scope::Labels(_, labels) => {
+            labels.iter().map(|(key, value)| format!(" --label {}", shell_quote(&format!("{key}={value}")))).collect()
+        }
     };
     format!("chancery role {verb} {principal} {role} {}{narrowing}", parent_flag(scope))
 }
 
-/// Quotes a principal, because a user's name is chosen outside the cluster and the output is pasted into a shell.
+/// Quotes a principal or label, because someone else chose it and the output is pasted into a shell.
 fn shell_quote(text: &str) -> String {
-    let is_plain = text.chars().all(|c| c.is_ascii_alphanumeric() || "/:@._-".contains(c));
+    let is_plain = text.chars().all(|c| c.is_ascii_alphanumeric() || "/:@._-=".contains(c));
     if is_plain { text.to_owned() } else { format!("'{}'", text.replace('\'', r"'\''")) }
 }
 

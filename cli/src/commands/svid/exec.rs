@@ -4,27 +4,22 @@
 use std::ffi::OsString;
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt as _;
-use std::os::unix::process::ExitStatusExt as _;
 use std::path::{Path, PathBuf};
-use std::process::ExitStatus;
 use std::time::Duration;
 
 use chancery_client::workload::{X509Svid, X509SvidStream, socket_path};
 use clap::{Args, ValueEnum};
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 use tempfile::TempDir;
-use tokio::process::{Child, Command};
-use tokio::signal::unix::{SignalKind, signal};
 
 use super::{DEFAULT_SOCKET, filter_by_hint, open_stream, reopen_stream, write};
+use crate::commands::child::Program;
 use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::output::note;
 
 /// In-memory file system for the SVID files. Used if it exists and `XDG_RUNTIME_DIR` is not available.
 const SHM_DIR: &str = "/dev/shm";
-/// A shell reports termination by a signal as this value plus the signal number.
-const SIGNAL_EXIT_BASE: i32 = 128;
 /// Delay before retrying a failed renewal. An identity that was removed may be granted again.
 const RENEW_RETRY_DELAY: Duration = Duration::from_secs(10);
 
@@ -75,12 +70,11 @@ pub(super) async fn run(args: ExecArgs) -> Result<(), Failure> {
     let (mut stream, svids) = open_stream(&socket, args.hint.as_deref()).await?;
     let dir = create_private_dir()?;
     write_selected_svid(&svids, args.hint.as_deref(), dir.path())?;
-    let mut signals = listen_for_signals()?;
-    let mut child = spawn_program(&args, dir.path())?;
+    let mut program = spawn_program(&args, dir.path())?;
     let mut failed = false;
-    let status = loop {
+    loop {
         tokio::select! {
-            status = child.wait() => break status,
+            result = program.wait() => return result,
             update = next_update(&mut stream, &socket, args.hint.as_deref(), failed) => {
                 let result = update.and_then(|svids| write_selected_svid(&svids, args.hint.as_deref(), dir.path()));
                 match &result {
@@ -92,22 +86,12 @@ pub(super) async fn run(args: ExecArgs) -> Result<(), Failure> {
                     _ => {}
                 }
                 failed = result.is_err();
-                if !failed {
-                    send_signal(&child, args.signal.map(ReloadSignal::signal));
+                if !failed && let Some(reload) = args.signal {
+                    program.signal(reload.signal());
                 }
             }
-            Some(signal) = signals.recv() => send_signal(&child, Some(signal)),
         }
-    };
-    drop(dir);
-    let status = status.map_err(|error| Failure::new(Exit::Failed, format!("cannot wait for the program: {error}")))?;
-    if status.success() { Ok(()) } else { Err(Failure::child_exit(exit_code(status))) }
-}
-
-/// Converts an exit status to an exit code, as a shell does.
-fn exit_code(status: ExitStatus) -> u8 {
-    let raw_code = status.code().or_else(|| status.signal().map(|signal| SIGNAL_EXIT_BASE + signal));
-    raw_code.and_then(|raw_code| u8::try_from(raw_code).ok()).unwrap_or(Exit::Failed as u8)
+    }
 }
 
 fn create_private_dir() -> Result<TempDir, Failure> {
@@ -120,19 +104,15 @@ fn create_private_dir() -> Result<TempDir, Failure> {
         .map_err(|error| Failure::new(Exit::Failed, format!("cannot create a directory for the certificate: {error}")))
 }
 
-fn spawn_program(args: &ExecArgs, dir: &Path) -> Result<Child, Failure> {
-    let [program, arguments @ ..] = args.command.as_slice() else {
-        return Err(Failure::new(Exit::Usage, "specify a command to run"));
-    };
-    let mut command = Command::new(program);
-    command.args(arguments).env("SPIFFE_ENDPOINT_SOCKET", &args.socket).kill_on_drop(true);
-    for (variable, file) in
-        [("SVID_CERT_FILE", "svid.pem"), ("SVID_KEY_FILE", "key.pem"), ("SVID_BUNDLE_FILE", "bundle.pem")]
-    {
-        command.env(variable, dir.join(file));
-    }
-    let failed = |error| Failure::new(Exit::NotFound, format!("cannot run `{}`: {error}", program.display()));
-    command.spawn().map_err(failed)
+fn spawn_program(args: &ExecArgs, dir: &Path) -> Result<Program, Failure> {
+    Program::spawn(&args.command, |command| {
+        command.env("SPIFFE_ENDPOINT_SOCKET", &args.socket);
+        for (variable, file) in
+            [("SVID_CERT_FILE", "svid.pem"), ("SVID_KEY_FILE", "key.pem"), ("SVID_BUNDLE_FILE", "bundle.pem")]
+        {
+            command.env(variable, dir.join(file));
+        }
+    })
 }
 
 fn write_selected_svid(svids: &[X509Svid], hint: Option<&str>, dir: &Path) -> Result<(), Failure> {
@@ -158,34 +138,4 @@ async fn next_update(
     let (new_stream, svids) = reopen_stream(socket, hint).await?;
     *stream = new_stream;
     Ok(svids)
-}
-
-fn send_signal(child: &Child, signal: Option<Signal>) {
-    let pid = child.id().and_then(|pid| i32::try_from(pid).ok()).and_then(Pid::from_raw);
-    if let (Some(pid), Some(signal)) = (pid, signal) {
-        // The child is not reaped until `wait` returns, so its PID cannot have been reused.
-        let _result = kill_process(pid, signal);
-    }
-}
-
-/// Installs handlers for the signals that are forwarded to the program, and returns a channel that yields them.
-fn listen_for_signals() -> Result<tokio::sync::mpsc::Receiver<Signal>, Failure> {
-    let (sender, signals) = tokio::sync::mpsc::channel(8);
-    for (kind, forwarded_signal) in [
-        (SignalKind::terminate(), Signal::TERM),
-        (SignalKind::interrupt(), Signal::INT),
-        (SignalKind::hangup(), Signal::HUP),
-        (SignalKind::quit(), Signal::QUIT),
-        (SignalKind::user_defined1(), Signal::USR1),
-        (SignalKind::user_defined2(), Signal::USR2),
-    ] {
-        let listener = signal(kind);
-        let mut listener =
-            listener.map_err(|error| Failure::new(Exit::Failed, format!("cannot install signal handlers: {error}")))?;
-        let sender = sender.clone();
-        tokio::spawn(
-            async move { while listener.recv().await.is_some() && sender.send(forwarded_signal).await.is_ok() {} },
-        );
-    }
-    Ok(signals)
 }

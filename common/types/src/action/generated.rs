@@ -287,4 +287,5 @@ actions! {
     SetExternalAuthorities = "BundleService"."SetExternalAuthorities", Mutate, Some(5);
     SyncExternalAuthorities = "BundleService"."SyncExternalAuthorities", Mutate, Some(5);
     DeleteExternalAuthorities = "BundleService"."DeleteExternalAuthorities", Mutate, Some(5);
+    CreateAwsCredentials = "TokenService"."CreateAwsCredentials", Use, Some(6);
 }

@@ -16,6 +16,9 @@ spec:
     {{- if .Values.vault.enabled }}
     - { name: vault, port: 8200 }
     {{- end }}
+    {{- if .Values.aws.enabled }}
+    - { name: aws, port: 7449 }
+    {{- end }}
 {{- range until (int .Values.nodes.replicas) }}
 ---
 # Each node has its own Service, whose address outlives the pod. The name from a headless Service would lead to the old
@@ -42,6 +45,9 @@ spec:
     - ports: [{ port: 7443 }]
     {{- if .Values.vault.enabled }}
     - ports: [{ port: 8200 }]
+    {{- end }}
+    {{- if .Values.aws.enabled }}
+    - ports: [{ port: 7449 }]
     {{- end }}
     - from: [{ podSelector: { matchLabels: {{ $labels }} } }]
       ports: [{ port: 7444 }]

@@ -56,6 +56,9 @@ spec:
             {{- if .Values.vault.enabled }}
             - { name: CHANCERY_VAULT_LISTEN, value: "0.0.0.0:8200" }
             {{- end }}
+            {{- if .Values.aws.enabled }}
+            - { name: CHANCERY_AWS_LISTEN, value: "0.0.0.0:7449" }
+            {{- end }}
             {{- range $variable, $value := dict "AWS_ENDPOINT_URL" .Values.s3.endpoint "AWS_REGION" .Values.s3.region
               "AWS_CA_BUNDLE" .Values.s3.caFile }}
             {{- if $value }}
@@ -72,6 +75,9 @@ spec:
             - { name: health, containerPort: 7445 }
             {{- if .Values.vault.enabled }}
             - { name: vault, containerPort: 8200 }
+            {{- end }}
+            {{- if .Values.aws.enabled }}
+            - { name: aws, containerPort: 7449 }
             {{- end }}
           # Ready if the node can serve requests: it has joined, and is not sealed, drained or partitioned.
           readinessProbe: { httpGet: { path: /readyz, port: health }, periodSeconds: 3, timeoutSeconds: 3 }

@@ -5,7 +5,7 @@ mod destroy;
 mod vault;
 
 use serde::{Deserialize, Serialize};
-use types::limits::{KEY_VERSION_STEP, KEY_VERSIONS_MAX};
+use types::limits::{KEY_DESCRIPTION_BYTES_MAX, KEY_VERSION_STEP, KEY_VERSIONS_MAX};
 use types::{KeyId, Labels, Millis, Reason, Refusal, Revision, Time};
 
 use crate::masking::MaskingSettings;
@@ -70,6 +70,9 @@ pub struct Key {
     /// The settings for Vault's clients. `None` if they all have their defaults.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub vault: Option<Box<VaultSettings>>,
+    /// Free text.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub description: String,
 }
 
 /// The cluster time and Raft log index at which a change is applied.
@@ -106,7 +109,9 @@ impl Key {
             exportable,
             masking,
             vault,
+            description,
         } = settings;
+        check_description(&description)?;
         labels.check()?;
         let derivation = vault.as_ref().map(|vault| vault.derivation).unwrap_or_default();
         derivation.check(algorithm)?;
@@ -147,6 +152,7 @@ impl Key {
             masking,
             exposed_through: 0,
             vault,
+            description,
         };
         Ok((key, KeyVersion::new(RotationCause::Created, material, now, revision)))
     }
@@ -287,7 +293,9 @@ impl Key {
             vault_name,
             min_encryption_version,
             rotation_paused,
+            description,
         } = change;
+        description.as_deref().map(check_description).transpose()?;
         let vault = self.updated_vault_settings(vault_name, min_encryption_version, rotation_paused)?;
         if let Some(labels) = &labels {
             labels.check()?;
@@ -322,6 +330,7 @@ impl Key {
         self.waiting_period = waiting_period.unwrap_or(self.waiting_period);
         self.min_version = min_version.unwrap_or(self.min_version);
         self.vault = vault;
+        self.description = description.unwrap_or_else(|| std::mem::take(&mut self.description));
         self.revision = revision;
         Ok(())
     }
@@ -493,6 +502,16 @@ impl Key {
     pub fn is_rotation_due(&self, now: Time) -> bool {
         self.enabled && !self.is_rotation_paused() && self.rotation.is_some_and(|rotation| rotation.is_due(now))
     }
+}
+
+fn check_description(text: &str) -> Result<(), Refusal> {
+    if text.len() > KEY_DESCRIPTION_BYTES_MAX {
+        return Err(refusals::too_long("the description", KEY_DESCRIPTION_BYTES_MAX));
+    }
+    if text.contains(|character: char| character.is_control() && !character.is_ascii_whitespace()) {
+        return Err(refusals::invalid_argument("the description has a control character: remove it"));
+    }
+    Ok(())
 }
 
 /// Refuses automatic rotation of a masking key.

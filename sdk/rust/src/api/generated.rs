@@ -64,6 +64,10 @@ service! {
     mutate create(CreateAccessTokenRequest) -> CreateAccessTokenResponse;
     /// Extends the renewable token that authenticates this call, up to its maximum lifetime. It never shortens it.
     mutate renew(RenewAccessTokenRequest) -> AccessToken;
+    /// Creates temporary credentials with which the caller can sign requests to the AWS KMS API. They are not stored, and
+    /// stop working when the caller's credential is revoked. Policies see this call as `CreateAccessToken`. Needs cluster
+    /// version 6.
+    read create_aws_credentials(CreateAwsCredentialsRequest) -> AwsCredentials;
     /// Creates a one-time code that logs a browser in to the console as the caller. The session is an access token, and
     /// policies see this call as `CreateAccessToken`.
     mutate create_login_link(CreateLoginLinkRequest) -> CreateLoginLinkResponse;
@@ -72,7 +76,8 @@ service! {
     mutate redeem_login_link(RedeemLoginLinkRequest) -> RedeemLoginLinkResponse;
     /// Lists the logins, access tokens and SCIM tokens that have not expired or been revoked, ordered by name.
     read list(ListAccessTokensRequest) -> ListAccessTokensResponse;
-    /// Revokes one login or token, or all those of a principal. Responds once no node accepts them.
+    /// Revokes one login or token, or all those of a principal with its AWS credentials. Responds once no node accepts
+    /// them.
     mutate revoke(RevokeAccessTokensRequest) -> RevokeAccessTokensResponse;
 }
 

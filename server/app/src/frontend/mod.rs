@@ -28,35 +28,51 @@ use self::grpc::Router;
 pub(crate) use self::listener::{ApiStream, bind, incoming};
 pub(crate) use self::plain::LimitedListener;
 
-/// Serves gRPC, the JSON API and the console on `api`, and the Vault-compatible API on `vault`, until the node stops.
-/// The two ports share their certificates, connection limit and memory budget.
+/// The ports that share their certificates, connection limit and memory budget.
+pub(crate) struct ApiListeners {
+    /// gRPC, the JSON API and the console.
+    pub(crate) api: TcpListener,
+    /// The Vault-compatible API.
+    pub(crate) vault: Option<TcpListener>,
+    /// The AWS KMS API.
+    pub(crate) aws: Option<TcpListener>,
+}
+
+/// Serves the APIs until the node stops.
 ///
 /// # Errors
 /// Fails if TLS or the routes cannot be set up.
-pub(crate) async fn serve_api(node: &Arc<Node>, api: TcpListener, vault: Option<TcpListener>) -> io::Result<()> {
+pub(crate) async fn serve_api(node: &Arc<Node>, listeners: ApiListeners) -> io::Result<()> {
+    let ApiListeners { api, vault, aws } = listeners;
     let certificates = Arc::clone(&node.certificates);
     let mut tls = server_config(certificates, AnyKeyClientVerifier::optional()).map_err(io::Error::other)?;
     tls.alpn_protocols.push(b"http/1.1".to_vec());
-    let vault_tls = vault_tls_config(&tls).map_err(io::Error::other)?;
+    let compat_tls = Arc::new(compat_tls_config(&tls).map_err(io::Error::other)?);
 
     let budget = MemoryBudget::default();
     let json_api = http::router(node, budget.clone()).map_err(io::Error::other)?;
     let json_api = json_api.merge(ca_service::http::pki::router(node));
     let json_api = self::console::mount(node, json_api, budget.clone());
     let grpc = Router::for_node(node, FrontEnd::Grpc, budget.clone())?.with_health_and_reflection(node)?;
+    let http_api = || HttpApi { node: Arc::clone(node), budget: budget.clone() };
+    let serve_compat = |listener, routes| serve_port(node, listener, Arc::clone(&compat_tls), Router::empty(), routes);
+    let aws = aws.map(|listener| serve_compat(listener, aws_api::router(http_api(), crate::features::find)));
     let vault = vault.map(|listener| {
         let read_crl: vault_api::ReadCrl =
             |node, issuer, version, is_pem| Box::pin(ca_service::http::pki::read_crl(node, issuer, version, is_pem));
-        let routes = vault_api::router(HttpApi { node: Arc::clone(node), budget }, crate::features::find, read_crl);
-        serve_port(node, listener, Arc::new(vault_tls), Router::empty(), routes)
+        serve_compat(listener, vault_api::router(http_api(), crate::features::find, read_crl))
     });
-    tokio::join!(serve_port(node, api, Arc::new(tls), grpc, json_api), OptionFuture::from(vault));
+    tokio::join!(
+        serve_port(node, api, Arc::new(tls), grpc, json_api),
+        OptionFuture::from(vault),
+        OptionFuture::from(aws)
+    );
     Ok(())
 }
 
 /// Returns a configuration like that of the API port, which also allows TLS 1.2. The common Java client for Vault
 /// offers no other version once it has a CA file.
-fn vault_tls_config(api: &rustls::ServerConfig) -> Result<rustls::ServerConfig, rustls::Error> {
+fn compat_tls_config(api: &rustls::ServerConfig) -> Result<rustls::ServerConfig, rustls::Error> {
     let mut tls = rustls::ServerConfig::builder_with_provider(crypto::tls::web_provider())
         .with_safe_default_protocol_versions()?
         .with_client_cert_verifier(AnyKeyClientVerifier::optional())

@@ -35,8 +35,8 @@ async fn update_changes_only_masked_fields() {
         labels: labels(&[("team", "pay"), ("env", "prod")]),
         ..Default::default()
     };
-    let uppercase_label = kms::CreateKeyRequest { labels: labels(&[("Team", "pay")]), ..create.clone() };
-    assert_eq!(reason(client.keys().create(uppercase_label).await), Err(Some(Reason::InvalidArgument)));
+    let invalid_label = kms::CreateKeyRequest { labels: labels(&[("team", "a,b")]), ..create.clone() };
+    assert_eq!(reason(client.keys().create(invalid_label).await), Err(Some(Reason::InvalidArgument)));
     let created = client.keys().create(create.clone()).await.expect("creates");
     assert_eq!((&created.labels, created.deletion_protection), (&create.labels, false));
 

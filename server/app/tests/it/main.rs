@@ -10,6 +10,7 @@ mod audit_retention;
 mod audit_search;
 mod audit_sinks;
 mod authorization_matrix;
+mod aws_kms_api;
 mod backup_restore;
 mod batch_crypto;
 mod bearer_authentication;

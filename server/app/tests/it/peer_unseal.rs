@@ -177,9 +177,13 @@ async fn unseal_from_other_address_needs_single_use_approval() {
     cluster.stop(moved).await;
     for _ in 0..2 {
         // The node is not running, so this looks like its disk being used from another address.
-        let (reason, text) = expect_refusal(request_root_key_as(&cluster, moved).await);
-        assert_eq!(reason, Some(Reason::PermissionDenied));
-        assert!(text.contains("is not connecting from its registered address"), "{text}");
+        // The leader refuses for another reason until it notices that the node's connections have closed.
+        wait_until("the refusal of the address", WAIT_TIMEOUT, || async {
+            let (reason, text) = expect_refusal(request_root_key_as(&cluster, moved).await);
+            assert_eq!(reason, Some(Reason::PermissionDenied));
+            text.contains("is not connecting from its registered address")
+        })
+        .await;
         approve_unseal(&cluster, moved).await.expect("approve unseal");
         // An invalid request does not consume the approval.
         let valid = cluster.root_key_request(moved);

@@ -171,7 +171,7 @@ async fn every_page_renders_and_get_changes_nothing() {
 async fn hostile_text_is_escaped() {
     let admin = Browser::with_role("admin", "cluster");
     let hostile = || HOSTILE.to_owned();
-    let labeled = Key { labels: [(hostile(), hostile())].into(), ..key(HOSTILE) };
+    let labeled = Key { labels: [(hostile(), hostile())].into(), description: hostile(), ..key(HOSTILE) };
     let evidence = vec![Evidence { record: hostile(), description: hostile(), event_time: None }];
     let finding = Finding { title: hostile(), summary: hostile(), comment: hostile(), evidence, ..Default::default() };
     let edges = vec![ServiceEdge { caller: hostile(), target: hostile(), ..Default::default() }];
@@ -289,8 +289,11 @@ async fn tenant_is_offered_only_what_its_role_allows() {
     let overview = tenant.get("/console/").await;
     assert_eq!(overview.sidebar(), ["/console/", "/console/keys"]);
     assert_eq!(tenant.actions(), [Action::ListKeys]);
+    let cards = Key { aws_arn: "arn:aws:kms:xx-chancery-1:111122223333:key/1".to_owned(), ..key("cards") };
+    tenant.reply(Action::ListKeys, &ListKeysResponse { keys: vec![key("masks"), cards], ..Default::default() });
     let keys = tenant.get("/console/keys").await;
     assert_eq!(tenant.actions(), [Action::ListKeys]);
+    assert!(keys.html.contains("AWS account 111122223333<"));
     assert_eq!(tenant.request::<ListKeysRequest>(Action::ListKeys).parent, "namespaces/pay");
     assert!(keys.html.contains("Create key"));
     assert!(!Browser::with_role("key-user", "namespaces/pay").get("/console/keys").await.html.contains("Create key"));
@@ -332,7 +335,7 @@ async fn paging_leads_forward_and_back_with_bounded_urls() {
 
 #[tokio::test]
 async fn form_keeps_its_input_and_reports_the_result_once() {
-    let (path, fields) = ("/console/keys/new", "ns=pay&name=cards&algorithm=ed25519&labels=env%3Dprod");
+    let (path, fields) = ("/console/keys/new", "ns=pay&name=cards&algorithm=ed25519&labels=a%3D%0D%0Aenv%3DEU+prod");
     let id = |page: &Reply| page.after("name=\"request_id\" value=\"");
     let tenant = Browser::with_role("key-admin", "namespaces/pay");
     let form = tenant.get(path).await;
@@ -351,7 +354,7 @@ async fn form_keeps_its_input_and_reports_the_result_once() {
     tenant.reply(Action::CreateKey, &key("cards"));
     let created = tenant.submit(path, &pending, fields).await;
     let request: CreateKeyRequest = tenant.request(Action::CreateKey);
-    assert_eq!((request.request_id, request.labels["env"].as_str()), (id(&pending), "prod"));
+    assert_eq!((request.request_id, request.labels["env"].as_str()), (id(&pending), "EU prod"));
     assert_eq!(created.headers["location"], "/console/keys/pay/cards");
     let cookie = created.headers["set-cookie"].to_str().unwrap().split(';').next().unwrap();
     let shown = tenant.send(Request::get("/console/keys/pay/cards").header("cookie", cookie), String::new()).await;

@@ -11,7 +11,7 @@ use crypto::{LockedSecret, Secret, SecretBytes};
 use kms::wrapping::{self, MaterialWrapContext, RootWrapContext};
 use kms::{Algorithm, KeyMaterial, KeyUnwrapError, NewMaterial, WrappedMaterial};
 use parking_lot::RwLock;
-use types::{ClusterId, NamespaceName, NodeId, Reason, Refusal, RootId, TokenId, limits};
+use types::{ClusterId, NamespaceName, NodeId, Reason, Refusal, Revision, RootId, TokenId, limits};
 
 use crate::common::fair_semaphore::{FairSemaphore, Turn};
 use crate::keystore::key_cache::KeyCache;
@@ -387,6 +387,15 @@ impl Keyring {
             self.pseudonym_key.get_or_init(|| derived)
         };
         Ok(crypto::mac::hmac_sha256(key.expose(), parts))
+    }
+
+    /// Returns the secret access key for an encoded session. It survives a root key rotation, but neither a restore
+    /// nor a compromise recovery.
+    pub(crate) fn aws_secret(&self, state: &state::State, session: &str) -> Result<Secret<32>, Refusal> {
+        let ClusterKeys { epoch, current, .. } = ClusterKeys::of(state)?;
+        let generation = state.sequence_at(Revision::NONE).to_be_bytes();
+        let session_hash = crypto::hash::sha256(session.as_bytes());
+        self.derive_from_cluster_key(epoch, current, &[b"aws secret", &generation, &session_hash])
     }
 
     /// Unwraps `cluster_key`, and derives from it the key for the purpose that `info` names.

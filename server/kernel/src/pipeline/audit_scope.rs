@@ -91,7 +91,7 @@ impl<'a> AuditScope<'a> {
 
 /// Counts `refusal` as an authentication failure if a credential or join token was rejected. `jwt` is the JWT in the
 /// request message, if that is the credential.
-pub(crate) fn count_authn_failure(
+pub fn count_authn_failure(
     node: &Node,
     action: Action,
     credentials: &Credentials,

@@ -252,13 +252,18 @@ impl Credentials {
 
     /// Builds the message that forwards this client's encoded `request` to another node.
     pub(super) fn forward(&self, action: Action, request: Vec<u8>) -> ForwardRequest {
+        let text = |is_aws: bool| {
+            let bearer = self.bearer.as_ref().filter(|bearer| bearer.aws_session().is_some() == is_aws);
+            bearer.map(|bearer| bearer.expose().to_owned()).unwrap_or_default()
+        };
         ForwardRequest {
             action: action.as_str().to_owned(),
             request,
             caller_certificates: self.certificates.to_der(),
             source: self.source.map(|source| source.to_string()).unwrap_or_default(),
             front_end: self.front_end.as_str().to_owned(),
-            bearer_token: self.bearer.as_ref().map(|bearer| bearer.expose().to_owned()).unwrap_or_default(),
+            bearer_token: text(false),
+            aws_session_token: text(true),
         }
     }
 
@@ -268,12 +273,15 @@ impl Credentials {
         Self {
             certificates: Arc::new(PeerCertificates::new(chain.iter().cloned().map(CertificateDer::from))),
             spki: chain.first().and_then(|leaf| ca::spki_hash_of_cert(leaf).ok()),
-            bearer: (!request.bearer_token.is_empty()).then(|| Arc::new(Bearer::new(&request.bearer_token))),
+            bearer: match (request.bearer_token.as_str(), request.aws_session_token.as_str()) {
+                ("", "") => None,
+                ("", token) => Some(Arc::new(Bearer::for_aws_session(token))),
+                (token, _) => Some(Arc::new(Bearer::new(token))),
+            },
             source: request.source.parse().ok(),
             // Requests from the admin socket are never forwarded, so another node cannot claim one.
-            front_end: [FrontEnd::Http, FrontEnd::Console, FrontEnd::Vault]
-                .into_iter()
-                .find(|front_end| front_end.as_str() == request.front_end)
+            front_end: FrontEnd::parse(&request.front_end)
+                .filter(|front_end| *front_end != FrontEnd::AdminSocket)
                 .unwrap_or(FrontEnd::Grpc),
         }
     }

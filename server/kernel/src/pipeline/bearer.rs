@@ -8,6 +8,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use audit::Text;
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use ca::issuer::UnverifiedJwt;
 use ca::{AuthorityState, Bundle, JwtKey};
 use crypto::Secret;
@@ -16,7 +18,7 @@ use http::HeaderMap;
 use http::header::AUTHORIZATION;
 use parking_lot::Mutex;
 use state::rows::Issuer;
-use state::{AccessTokenKind, State, TokenOrigin};
+use state::{AccessTokenKind, AwsSession, State, TokenOrigin, codec};
 use types::limits::BEARER_BYTES_MAX;
 use types::{Authentication, CredentialKind, Millis, Principal, Revision, SpiffeId, Time, TokenId};
 use zeroize::Zeroizing;
@@ -47,15 +49,20 @@ pub(super) struct Holder {
     /// The name of the credential in audit records.
     pub(super) credential: Text,
     pub(super) expires: Time,
-    /// The login or access token, unless the credential is a JWT.
+    /// The login or access token that the credential is, or that AWS credentials were created from.
     pub(super) token: Option<TokenId>,
     /// The origin of the access tokens that the holder creates. `None` if it cannot create any.
     pub(super) origin: Option<TokenOrigin>,
 }
 
 enum Form {
-    Token { id: TokenId, secret_hash: [u8; 32] },
+    Token {
+        id: TokenId,
+        secret_hash: [u8; 32],
+    },
     Jwt(UnverifiedJwt),
+    /// The session of a request whose AWS signature has been verified.
+    AwsSession(Box<AwsSession>, Text),
     Malformed,
 }
 
@@ -83,8 +90,23 @@ pub fn encode_link_code(id: TokenId, secret: &Secret<32>) -> String {
 pub fn parse_link_code(code: &str) -> Option<(TokenId, [u8; 32])> {
     match parse_token(code.strip_prefix(LINK_CODE_PREFIX)?)? {
         Form::Token { id, secret_hash } => Some((id, secret_hash)),
-        Form::Jwt(_) | Form::Malformed => None,
+        Form::Jwt(_) | Form::AwsSession(..) | Form::Malformed => None,
     }
+}
+
+/// Returns the part of an AWS session token that describes the session.
+pub fn encode_aws_session(session: &AwsSession) -> String {
+    URL_SAFE_NO_PAD.encode(codec::encode(session))
+}
+
+/// Decodes the result of [`encode_aws_session`].
+pub fn decode_aws_session(encoded: &str) -> Option<AwsSession> {
+    codec::decode(&URL_SAFE_NO_PAD.decode(encoded).ok()?).ok()
+}
+
+/// Returns the access key ID for a session token, in the form of AWS's temporary credentials.
+pub fn aws_access_key_id(session_token: &str) -> String {
+    format!("ASIA{:.16}", hex::encode_upper(sha256(session_token.as_bytes())))
 }
 
 /// Returns the name of a login or access token in audit records.
@@ -134,8 +156,24 @@ impl Bearer {
     pub const fn token_id(&self) -> Option<TokenId> {
         match &self.form {
             Form::Token { id, .. } => Some(*id),
-            Form::Jwt(_) | Form::Malformed => None,
+            Form::Jwt(_) | Form::AwsSession(..) | Form::Malformed => None,
         }
+    }
+
+    /// Trusts the session token of AWS credentials. The caller must have verified the request's signature.
+    pub(super) fn for_aws_session(token: &str) -> Self {
+        let session = token.split_once('.').and_then(|(encoded, _)| decode_aws_session(encoded));
+        let form = session.map_or(Form::Malformed, |session| {
+            let parent = session.origin.parent().map(|id| format!("/token:{id}")).unwrap_or_default();
+            let credential = Text::sanitize(&format!("aws:{}{parent}", aws_access_key_id(token)));
+            Form::AwsSession(Box::new(session), credential)
+        });
+        Self { text: Zeroizing::new(token.to_owned()), form, verification: Mutex::default() }
+    }
+
+    /// Returns the session of AWS credentials, which may have expired or been revoked.
+    pub fn aws_session(&self) -> Option<&AwsSession> {
+        if let Form::AwsSession(session, _) = &self.form { Some(session) } else { None }
     }
 
     /// Returns the holder of an authentic credential. If the credential has expired, was revoked or does not work from
@@ -146,6 +184,11 @@ impl Bearer {
         source: Option<SocketAddr>,
         now: Time,
     ) -> Option<(Holder, Option<&'static str>)> {
+        let wrong_address = |holder: &Holder| {
+            let is_misplaced = holder.authentication.kind == CredentialKind::LoginRole
+                && !state.login_role_allows(&holder.principal, source.map(|source| source.ip()));
+            is_misplaced.then_some("wrong_address")
+        };
         match &self.form {
             Form::Token { id, secret_hash } => {
                 let row = state.access_token(id).filter(|row| row.grant.kind() != AccessTokenKind::SecretId)?;
@@ -161,9 +204,20 @@ impl Bearer {
                     token: Some(*id),
                     origin: is_login.then_some(TokenOrigin::Login(*id)),
                 };
-                let is_misplaced = grant.authentication.kind == CredentialKind::LoginRole
-                    && !state.login_role_allows(&grant.principal, source.map(|source| source.ip()));
-                Some((holder, state.access_token_rejection(row, now).or(is_misplaced.then_some("wrong_address"))))
+                let rejection = state.access_token_rejection(row, now).or_else(|| wrong_address(&holder));
+                Some((holder, rejection))
+            }
+            Form::AwsSession(session, credential) => {
+                let holder = Holder {
+                    principal: session.principal.clone(),
+                    authentication: session.authentication.clone(),
+                    credential: credential.clone(),
+                    expires: session.expires,
+                    token: session.origin.parent(),
+                    origin: None,
+                };
+                let rejection = state.aws_session_rejection(session, now).or_else(|| wrong_address(&holder));
+                Some((holder, rejection))
             }
             Form::Jwt(jwt) => {
                 let holder = self.verify_cached(state, jwt, now)?;
@@ -183,6 +237,9 @@ impl Bearer {
     pub(super) fn is_unknown(&self, state: &State, now: Time) -> bool {
         match &self.form {
             Form::Token { id, .. } => state.access_token(id).is_none(),
+            Form::AwsSession(session, _) => {
+                state.index() < session.created.0 && state.aws_session_rejection(session, now).is_some()
+            }
             Form::Jwt(jwt) => named_issuers(state, jwt).any(|row| {
                 row.issuer.accepts_bearer_jwts
                     && self.verify_cached(state, jwt, now).is_none()

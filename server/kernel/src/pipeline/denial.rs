@@ -9,6 +9,14 @@ use super::target::Target;
 
 const ADVICE: &str = "`chancery whoami` lists your roles, and an admin grants one with `chancery role grant`";
 
+/// Returns the denial of the compatible APIs. They choose the action and target by what exists, so it names neither.
+#[must_use]
+pub fn without_target() -> Refusal {
+    let text =
+        "permission denied: no role or policy allows this call; an admin grants a role with `chancery role grant`";
+    Refusal::new(Reason::PermissionDenied, text)
+}
+
 /// Returns the error for `request`, which `decision` denied. `has_own_target` is true for an agent that acts on itself
 /// or on an entry that it delivers.
 pub(crate) fn refusal(
@@ -58,12 +66,8 @@ pub(crate) fn refusal(
             None => format!("permission denied: no role or policy allows you to call {name}; {ADVICE}"),
         });
     }
-    // That API chooses the action and the target by what exists, so the error can name neither.
-    if front_end == FrontEnd::Vault && !is_visible {
-        return denied(
-            "permission denied: no role or policy allows this call; an admin grants a role with `chancery role grant`"
-                .to_owned(),
-        );
+    if matches!(front_end, FrontEnd::Vault | FrontEnd::Aws) && !is_visible {
+        return without_target();
     }
     if let Some(scope) = scope_to_report(action, target) {
         return denied(format!("you have no role that allows {name} in {scope}: {ADVICE}"));

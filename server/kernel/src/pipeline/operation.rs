@@ -9,7 +9,7 @@ use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _};
 use prost::Message;
 use tracing::Instrument as _;
 use tracing::instrument::Instrumented;
-use types::{Reason, Refusal};
+use types::{Action, Reason, Refusal};
 
 use super::audit_scope::count_authn_failure;
 use super::authn::Credentials;
@@ -26,6 +26,9 @@ use crate::node::unsealed::UnsealedNode;
 
 /// The encoded response to a forwarded request and its log index, which is zero if nothing was proposed.
 pub type ForwardedFuture<'a> = BoxFuture<'a, Result<(Vec<u8>, u64), ExecuteError>>;
+
+/// Returns the operation with the name `Service.Method`.
+pub type FindOperation = fn(&str) -> Option<&'static Operation>;
 
 type UnaryHandler = for<'a> fn(&'a Arc<Node>, RequestContext, &[u8]) -> Result<ResponseFuture<'a, Vec<u8>>, Refusal>;
 type StreamHandler =
@@ -231,6 +234,22 @@ where
         })
     };
     Operation::new::<M, Output>(<StreamRequest<M>>::ACTION.as_str(), Handler::Streaming(handler))
+}
+
+/// Calls the operation `action` for a compatible API. `O` must be its response message.
+///
+/// # Errors
+/// Returns the operation's refusal.
+pub async fn invoke<O: Message + Default>(
+    (node, find): (&Arc<Node>, FindOperation),
+    context: RequestContext,
+    action: Action,
+    request: impl Message,
+) -> Result<O, Refusal> {
+    let operation = find(action.as_str()).ok_or_else(|| Refusal::new(Reason::Internal, "the action has no RPC"))?;
+    let call = operation.call(node, context, &request.encode_to_vec());
+    drop(request);
+    Ok(call.await?.decode()?.message)
 }
 
 fn traced<'a, T: Send + 'a>(trace: Option<Span>, call: ResponseFuture<'a, T>) -> ResponseFuture<'a, T> {

@@ -46,8 +46,9 @@ impl Values {
         self.text(name, if is_on { "on" } else { "off" })
     }
 
+    /// Adds labels. A space in one is written `%20`, so that different labels never look the same.
     pub(crate) fn labels(self, labels: &Labels) -> Self {
-        self.list("labels", labels.iter().map(|(name, value)| format!("{name}={value}")))
+        self.list("labels", labels.iter().map(|(name, value)| format!("{name}={value}").replace(' ', "%20")))
     }
 
     /// Adds the SHA-256 of a public document.

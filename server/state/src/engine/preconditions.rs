@@ -47,8 +47,10 @@ pub(crate) fn check(state: &State, proposal: &Proposal, target: &Target<'_>) -> 
 
 /// Revoking a renewable token changes no revision. Programs log out often, and must not make other changes conflict.
 fn has_revoked_renewable_token(state: &State, proposal: &Proposal) -> bool {
-    let id =
-        proposal.origin.credential.as_ref().and_then(|text| TokenId::from_hex(text.as_str().strip_prefix("token:")?));
+    let credential = proposal.origin.credential.as_ref().map_or("", |text| text.as_str());
+    // AWS credentials are named `aws:{access key ID}/token:{id}` if a token created them.
+    let token = credential.strip_prefix("aws:").and_then(|rest| rest.split('/').nth(1)).unwrap_or(credential);
+    let id = token.strip_prefix("token:").and_then(TokenId::from_hex);
     id.and_then(|id| state.access_token(&id)).is_some_and(|row| row.renewal.is_some() && row.revoked.is_some())
 }
 

@@ -194,7 +194,8 @@ pub enum AccessTokenKind {
 
 impl TokenOrigin {
     /// Returns the token or secret ID whose revocation also revokes this token.
-    pub(crate) const fn parent(&self) -> Option<TokenId> {
+    #[must_use]
+    pub const fn parent(&self) -> Option<TokenId> {
         match self {
             Self::Login(id) | Self::Parent(id) | Self::SecretIdLogin(id) => Some(*id),
             _ => None,

@@ -36,7 +36,7 @@ pub enum AliasCommand {
 impl AliasCommand {
     pub(super) fn min_version(&self) -> u32 {
         match self {
-            Self::Create { .. } | Self::Update { .. } | Self::Delete { .. } => 1,
+            Self::Create { name, .. } | Self::Update { name, .. } | Self::Delete { name, .. } => name.min_version(),
         }
     }
 }

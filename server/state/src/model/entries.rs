@@ -48,8 +48,8 @@ pub enum EntryCommand {
 impl EntryCommand {
     pub(super) fn min_version(&self) -> u32 {
         let min_version = |body: &EntryBody| match body.mesh {
-            None | Some(MeshMode::Monitor | MeshMode::Enforce) => 1,
-            Some(MeshMode::EnforceExtendedPaths) => 4,
+            None | Some(MeshMode::Monitor | MeshMode::Enforce) => body.labels.min_version(),
+            Some(MeshMode::EnforceExtendedPaths) => body.labels.min_version().max(4),
         };
         match self {
             Self::Create { body, .. } | Self::Update { body, .. } => min_version(body),

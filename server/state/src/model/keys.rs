@@ -155,6 +155,16 @@ pub struct ImportedMaterial {
 impl KeyCommand {
     pub(super) fn min_version(&self) -> u32 {
         match self {
+            Self::Create { settings, .. } | Self::Import { settings, .. }
+                if !settings.description.is_empty() || settings.labels.min_version() > 1 =>
+            {
+                6
+            }
+            Self::Update { change, .. }
+                if change.description.is_some() || change.labels.iter().any(|labels| labels.min_version() > 1) =>
+            {
+                6
+            }
             Self::Import { .. } | Self::ImportVersions { .. } | Self::DisableAndDestroy { .. } => 4,
             Self::Create { settings, .. } if settings.vault.is_some() => 4,
             Self::Update { change, .. } if change.changes_vault_settings() => 4,

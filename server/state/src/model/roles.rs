@@ -1,7 +1,7 @@
 //! Commands that grant and revoke role bindings.
 
 use serde::{Deserialize, Serialize};
-use types::{Binding, Revision, Role, Time};
+use types::{Binding, Revision, Role, Scope, Time};
 
 /// A change to a role binding.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -20,7 +20,8 @@ impl RoleCommand {
     pub(super) fn min_version(&self) -> u32 {
         match self {
             Self::Grant(binding) | Self::GrantUntil(binding, _) | Self::Revoke(binding) | Self::Prune(binding) => {
-                role_version(binding.role)
+                let of_scope = if let Scope::Labels(_, labels) = &binding.scope { labels.min_version() } else { 1 };
+                role_version(binding.role).max(of_scope)
             }
         }
     }

@@ -229,6 +229,8 @@ tables! {
     71 imported_crl_table: Table<SpkiHash, crate::model::ImportedCrl>, plain(put_imported_crl, remove_imported_crl);
     72 external_authorities_row: Table<(), ExternalAuthorities>,
         single(put_external_authorities, remove_external_authorities);
+    /// The AWS credentials that were created before this entry are revoked.
+    73 aws_revocation_table: Table<Principal, Revision>, plain(put_aws_revocation, remove_aws_revocation);
 }
 
 const _: () = {

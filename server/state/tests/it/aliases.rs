@@ -78,6 +78,19 @@ fn alias_is_retargeted_atomically() {
 }
 
 #[test]
+fn names_that_sort_before_lowercase_letters_are_listed() {
+    let mut cluster = cluster_with_keys();
+    let names = ["-", ".a", "0", "Orders", "_", "a"];
+    for namespace in ["default", "pay"] {
+        for name in names {
+            cluster.execute(create(namespace, name, "blue")).expect("create alias");
+        }
+        let listed = cluster.state.aliases(&ns(namespace), None, 100).items;
+        assert_eq!(listed.iter().map(|(name, _)| name.as_str()).collect::<Vec<_>>(), names);
+    }
+}
+
+#[test]
 fn invalid_alias_commands_change_nothing() {
     let mut cluster = cluster_with_keys();
     cluster.execute(create("default", "current", "blue")).expect("create alias");

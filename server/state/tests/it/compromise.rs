@@ -45,7 +45,7 @@ fn step(cluster: &Cluster) -> CompromiseStep {
     cluster.state.compromise_recovery().expect("has a recovery").step.clone()
 }
 
-fn remove_compromised(cluster: &mut Cluster, node: NodeId) {
+pub(crate) fn remove_compromised(cluster: &mut Cluster, node: NodeId) {
     let removal =
         NodeCommand::Remove { node, final_audit_size: None, copied_head: None, forced: true, compromised: true };
     assert_eq!(as_admin(cluster, removal), Ok(()));

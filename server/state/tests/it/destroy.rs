@@ -183,10 +183,10 @@ fn versions_destroyed_per_entry_are_limited() {
 #[test]
 fn tombstone_is_removed_after_erasure_and_retention() {
     let mut cluster = cluster_with_key();
-    let current = AliasName::parse("current").expect("valid name");
-    cluster
-        .execute(AliasCommand::Create { namespace: ns(), name: current.clone(), key: orders() })
-        .expect("create alias");
+    let aliases = ["-", "0", "Orders", "current"].map(|name| AliasName::parse(name).expect("valid name"));
+    for name in aliases.clone() {
+        cluster.execute(AliasCommand::Create { namespace: ns(), name, key: orders() }).expect("create alias");
+    }
     let on_key = crate::roles::binding("operators/root key-user namespaces/default/keys/orders");
     cluster.execute(state::RoleCommand::Grant(on_key.clone())).expect("granted");
     cluster.execute(disable(None)).expect("disabled");
@@ -208,7 +208,8 @@ fn tombstone_is_removed_after_erasure_and_retention() {
     let state = &cluster.state;
     assert!(state.key(&ns(), &orders()).is_none() && state.key_by_id(&id()).is_none());
     assert!(state.all_versions(&id()).next().is_none() && state.destructions().next().is_none());
-    assert!(state.alias(&ns(), &current).is_none(), "alias would point to the next key with this name");
+    let has_alias = aliases.iter().any(|name| state.alias(&ns(), name).is_some());
+    assert!(!has_alias, "alias would point to the next key with this name");
     assert!(state.role_grant(&on_key).is_none(), "binding would apply to the next key with this name");
     state.check().expect("consistent");
     assert_eq!(cluster.execute(create(KeyId([9; 16]))), Ok(Reply::Version(1)), "name should be free");
@@ -236,7 +237,8 @@ fn removed_node_does_not_block_tombstone_removal() {
 
 #[test]
 fn keys_of_destroyed_namespace_are_removed() {
-    let mut cluster = cluster_with_key();
+    let (mut cluster, alias) = (cluster_with_key(), AliasName::parse("-").expect("valid name"));
+    cluster.execute(AliasCommand::Create { namespace: ns(), name: alias.clone(), key: orders() }).expect("creates");
     cluster.execute(disable(None)).expect("disabled");
     let close = Command::Namespace(NamespaceCommand::Destroy {
         name: ns(),
@@ -253,6 +255,7 @@ fn keys_of_destroyed_namespace_are_removed() {
     assert_eq!(cluster.state.tombstones_due(cluster.state.time()).collect::<Vec<_>>(), [(&namespace, &name)]);
     assert_eq!(execute_destruction(&mut cluster).reply, Ok(Reply::Done));
     assert!(cluster.state.key_by_id(&id()).is_none() && cluster.state.tombstones_due(Time::NEVER).next().is_none());
+    assert!(cluster.state.alias(&ns(), &alias).is_none());
     assert!(cluster.state.receipt_of_namespace(&ns()).is_some(), "namespace receipt should be kept permanently");
     cluster.state.check().expect("consistent");
 }

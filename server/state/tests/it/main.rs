@@ -7,6 +7,7 @@ mod aliases;
 mod approvals;
 mod attestors;
 mod audit_logs;
+mod aws_sessions;
 mod common;
 mod compliance;
 mod compromise;

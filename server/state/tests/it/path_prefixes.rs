@@ -8,7 +8,7 @@ use state::{
     EntryBody, EntryCommand, MeshFeed, NamespaceCommand, NamespaceSettings, RevocationAction, RevocationCommand,
     RoleCommand,
 };
-use types::limits::{CLOCK_JUMP_MAX, SVID_TTL_MAX};
+use types::limits::{AWS_CREDENTIALS_TTL, CLOCK_JUMP_MAX, SVID_TTL_MAX};
 use types::{Binding, EntryName, KeyId, Millis, Principal, Reason, Role, Scope, SpiffeId};
 
 use crate::common::{Cluster, INIT_TIME, entry_body, ns};
@@ -49,15 +49,19 @@ fn removed_prefix_is_released_only_when_nothing_is_inherited() {
     assign(&mut cluster, "pay", &[]).expect("removed");
     assert_eq!(create_entry(&mut cluster, "pay", "/billing/{x}"), Err(Reason::OutsideNamespace));
     assert_eq!(assign(&mut cluster, "default", &["/billing"]), Err(Reason::PreconditionFailed), "SVIDs are valid");
-    assert_eq!(revoke(&mut cluster, "default", RevocationAction::Quarantine), Err(Reason::OutsideNamespace));
-    revoke(&mut cluster, "pay", RevocationAction::Quarantine).expect("quarantined");
-    assert!(cluster.state.check_svid(&api(), None).is_err());
 
     // Small steps are not clock jumps.
     let step = CLOCK_JUMP_MAX.0 / 2;
-    for count in 1..=SVID_TTL_MAX.0 / step + 1 {
+    for count in 1..=(SVID_TTL_MAX.0 + AWS_CREDENTIALS_TTL.0) / step + 1 {
+        if count == SVID_TTL_MAX.0 / step + 2 {
+            let assigned = assign(&mut cluster, "default", &["/billing"]);
+            assert_eq!(assigned, Err(Reason::PreconditionFailed), "AWS credentials are valid");
+            assert_eq!(revoke(&mut cluster, "default", RevocationAction::Quarantine), Err(Reason::OutsideNamespace));
+            revoke(&mut cluster, "pay", RevocationAction::Quarantine).expect("quarantined");
+        }
         cluster.advance_to(INIT_TIME.after(Millis(count * step)));
     }
+    assert!(cluster.state.check_svid(&api(), None).is_err());
     assert_eq!(assign(&mut cluster, "default", &["/billing"]), Err(Reason::PreconditionFailed), "quarantined");
     revoke(&mut cluster, "pay", RevocationAction::ReleaseQuarantine).expect("released");
     let scope = Scope::Namespace(ns("pay"));

@@ -8,6 +8,7 @@ mod acme;
 mod agent;
 mod attest;
 mod audit;
+mod aws;
 mod ca;
 mod cli;
 mod client;
@@ -108,6 +109,11 @@ pub const ALL: &[Target] = &[
     vault::POLICY,
     vault::TEXT,
     vault::VERSIONS,
+    aws::SIGNATURE,
+    aws::KEY_ID,
+    aws::MEMBERS,
+    aws::STS,
+    aws::SESSION,
     data_set::DATA_SET,
     raft::PAYLOAD,
     raft::MESSAGE,

@@ -72,7 +72,7 @@ messages! {
     access: ApplyPoliciesRequest ListPoliciesRequest CreateGroupRequest UpdateGroupRequest DeleteGroupRequest GetGroupRequest
         ListGroupsRequest EvaluatePoliciesRequest SetIssuerRequest DeleteIssuerRequest ListIssuersRequest CreateScimTokenRequest
         GetLoginOptionsRequest LoginRequest LogoutRequest CreateAccessTokenRequest ListAccessTokensRequest RevokeAccessTokensRequest
-        CreateLoginLinkRequest RedeemLoginLinkRequest RenewAccessTokenRequest
+        CreateAwsCredentialsRequest CreateLoginLinkRequest RedeemLoginLinkRequest RenewAccessTokenRequest
         SetLoginRoleRequest DeleteLoginRoleRequest ListLoginRolesRequest CreateLoginSecretRequest LoginWithRoleRequest
         PutUserRequest DeleteUserRequest ListUsersRequest PutScimGroupRequest DeleteScimGroupRequest ListScimGroupsRequest
         ReceiveSecurityEventRequest SetRiskRequest ListSignalsRequest

@@ -108,7 +108,7 @@ fn role_command(rng: &mut Rng, view: &State) -> RoleCommand {
     let scope = match rng.below(3) {
         0 => Scope::Namespace(namespace(rng)),
         1 => Scope::Key(namespace(rng), key(rng)),
-        _ => Scope::Labels(namespace(rng), Labels::new([("team", "pay")]).unwrap_or_default()),
+        _ => Scope::Labels(namespace(rng), Labels::new([("Cost center", "pay/EU")]).unwrap_or_default()),
     };
     let binding = Binding { principal, role: Role::KeyDecrypter, scope };
     match rng.below(8) {

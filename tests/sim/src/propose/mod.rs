@@ -42,7 +42,7 @@ macro_rules! named {
 named! {
     namespace: NamespaceName = ["default", "default", "pay", "ops"];
     key: KeyName = ["a", "b", "c", "orders"];
-    alias: AliasName = ["a", "current", "old"];
+    alias: AliasName = ["-", "current", "Old.v_1"];
     entry: EntryName = ["api", "web", "db"];
     agent: AgentName = ["edge-1", "edge-2", "edge-3"];
     attestor: AttestorName = ["fleet", "cloud"];
@@ -415,6 +415,7 @@ fn settings(rng: &mut Rng, view: &State, namespace: &NamespaceName, rotation_per
         rotation_jitter: jitter(rng, rotation_period),
         usage: usage::policy(rng),
         exportable: rotation_period.is_some_and(|period| period.0 % 2 == 0),
+        description: rotation_period.map(|period| format!("Rotated every {period}")).unwrap_or_default(),
         ..KeySettings::default()
     }
 }
@@ -462,6 +463,7 @@ fn change(rng: &mut Rng, rotation_period: Option<Millis>) -> KeyChange {
         force: rng.chance(80),
         rotation_jitter: rng.chance(20).then(|| jitter(rng, rotation_period)),
         usage: if rng.chance(40) { usage::change(rng) } else { kms::UsageChange::default() },
+        description: rotation_period.map(|period| format!("Rotated every {period}")),
         ..KeyChange::default()
     }
 }

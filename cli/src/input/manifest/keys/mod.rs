@@ -33,6 +33,7 @@ pub(crate) struct DeclaredKey {
     rotation_jitter: Option<DeclaredDuration>,
     rotate_after: Limits,
     usage_limit: Limits,
+    description: Option<String>,
     /// The complete set of labels, which replaces the existing ones.
     labels: Option<BTreeMap<String, String>>,
     deletion_protection: Option<bool>,
@@ -172,6 +173,7 @@ impl DeclaredKey {
                 .map(|DeclaredDuration(duration)| to_wire_duration(duration)),
             rotate_after: Some(self.rotate_after.merged_with(None)),
             usage_limit: Some(self.usage_limit.merged_with(None)),
+            description: self.description.clone().unwrap_or_default(),
             labels,
             deletion_protection: self.deletion_protection.unwrap_or_default(),
             waiting_period: self.waiting_period.map(|DeclaredDuration(duration)| to_wire_duration(duration)),
@@ -225,6 +227,7 @@ impl DeclaredKey {
         changes.diff_value("min_encryption_version", current.min_encryption_version, self.min_encryption_version);
         changes.diff_value("vault_name", current.vault_name.as_str(), self.vault_name.as_deref());
         changes.diff_value("rotation_paused", current.rotation_paused, self.rotation_paused);
+        changes.diff_value("description", current.description.as_str(), self.description.as_deref());
         changes.diff_labels(old_labels, &labels);
         if changes.list.is_empty() {
             return Ok(None);
@@ -240,6 +243,7 @@ impl DeclaredKey {
             rotation_jitter: new(self.rotation_jitter, current.rotation_jitter),
             rotate_after: Some(self.rotate_after.merged_with(current.rotate_after)),
             usage_limit: Some(self.usage_limit.merged_with(current.usage_limit)),
+            description: self.description.clone().unwrap_or_else(|| current.description.clone()),
             labels,
             deletion_protection: self.deletion_protection.unwrap_or(current.deletion_protection),
             // A key always has a waiting period, so it cannot be cleared.

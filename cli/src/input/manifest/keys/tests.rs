@@ -18,6 +18,7 @@ fn created_key(request: &CreateKeyRequest) -> Key {
         rotation_jitter: request.rotation_jitter,
         rotate_after: request.rotate_after,
         usage_limit: request.usage_limit,
+        description: request.description.clone(),
         labels: request.labels.clone(),
         deletion_protection: request.deletion_protection,
         exportable: request.exportable,
@@ -187,4 +188,13 @@ fn vault_settings_change_only_if_declared() {
         ["~ a vault_name t/A → t/B, rotation_paused true → false"]
     );
     assert!(update("keys: {a: {derivation: convergent}}").is_err());
+}
+
+#[test]
+fn description_changes_only_if_declared() {
+    let steps = plan(&read("keys: {a: {description: old}}"), PARENT, Vec::new(), false).expect("plan succeeds");
+    let [Step::Create(request)] = steps.as_slice() else { panic!("{steps:?}") };
+    let update = |file: &str| plan(&read(file), PARENT, vec![created_key(request)], false).expect("plan succeeds");
+    assert!(update("keys: {a: {}}").is_empty());
+    assert_eq!(show(&update("keys: {a: {description: new}}")), ["~ a description old → new"]);
 }

@@ -14,7 +14,7 @@ use kernel::pipeline::pseudonym::context_pseudonym;
 use kernel::pipeline::query::{Query, QueryContext};
 use kernel::pipeline::target::Target;
 use proto::kms::v1 as wire;
-use types::{Action, KeyName, NamespaceName, Reason, Refusal, limits};
+use types::{Action, FrontEnd, KeyName, NamespaceName, Reason, Refusal, limits};
 
 use super::batch_items::{
     BatchOutput, ItemOutput, ItemResults, PseudonymFields, batch, check_batch, map_items, verify_checksums,
@@ -226,12 +226,15 @@ async fn generate_data_keys(
         ));
     }
     let recipient = Recipient::parse(&context.state, recipient_public_key)?;
+    // Shorter keys are insecure, but AWS allows them.
+    let min_bytes = if context.caller.front_end == FrontEnd::Aws { 1 } else { 16 };
     let length = match usize::try_from(length_bytes).unwrap_or(usize::MAX) {
         0 => 32,
-        length @ 16..=limits::DATA_KEY_BYTES_MAX => length,
+        length if (min_bytes..=limits::DATA_KEY_BYTES_MAX).contains(&length) => length,
         _ => {
             let max_bytes = limits::DATA_KEY_BYTES_MAX;
-            let text = format!("`length_bytes` must be between 16 and {max_bytes}, or 0 for the default of 32");
+            let text =
+                format!("`length_bytes` must be between {min_bytes} and {max_bytes}, or 0 for the default of 32");
             return Err(Refusal::new(Reason::InvalidArgument, text));
         }
     };

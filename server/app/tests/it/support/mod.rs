@@ -382,7 +382,17 @@ impl Cluster {
 
     /// Like [`Self::channel`], for the port of the Vault-compatible API.
     pub(crate) fn vault_channel(&self, index: usize) -> Channel {
-        let address = Address::parse(&format!("127.0.0.1:{}", self.nodes[index].ports[4])).expect("parse address");
+        self.port_channel(index, self.nodes[index].ports[4])
+    }
+
+    /// Like [`Self::channel`], for the port of the AWS KMS API. Also returns its `host:port`.
+    pub(crate) fn aws_endpoint(&self, index: usize) -> (Channel, String) {
+        let port = self.nodes[index].ports[5];
+        (self.port_channel(index, port), format!("127.0.0.1:{port}"))
+    }
+
+    fn port_channel(&self, index: usize, port: u16) -> Channel {
+        let address = Address::parse(&format!("127.0.0.1:{port}")).expect("parse address");
         let verifier = PinnedServerVerifier::new(PinSet::new([self.api_endpoint(index).1]));
         let tls = tls::client_config(&self.operator, verifier).expect("build TLS config");
         tls::channel(Connector::new(address, Arc::new(tls))).expect("build channel")

@@ -45,7 +45,7 @@ impl Drop for Node {
 
 impl Node {
     pub(super) fn new(dir: PathBuf, seal: SealKind) -> Self {
-        let ports = (0..5).map(|_| unused_port()).collect();
+        let ports = (0..6).map(|_| unused_port()).collect();
         let backup = BackupSettings::default();
         let (peer_ip, journal) = ([127, 0, 0, 1], None);
         Self {
@@ -89,6 +89,7 @@ impl Node {
         settings.peer.listen = Some((self.peer_ip, self.ports[1]).into());
         settings.health.listen = listen(self.ports[2]);
         settings.vault.listen = listen(self.ports[4]);
+        settings.aws.listen = listen(self.ports[5]);
         settings.seal.kind = Some(self.seal);
         settings.audit.reserve_bytes = Some(1024 * 1024);
         settings.audit.archive = self.archive.clone();

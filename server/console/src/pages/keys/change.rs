@@ -96,7 +96,7 @@ fn create_request(context: &Context, namespace: &str) -> Result<CreateKeyRequest
         let period = context.param("rotation_period").parse::<Millis>().map_err(|error| error.to_string())?;
         request.rotation_period = Some(period.to_std().try_into().map_err(|_| "the rotation period is too long")?);
     }
-    for label in context.param("labels").split_whitespace() {
+    for label in context.param("labels").lines().map(str::trim).filter(|line| !line.is_empty()) {
         let (name, value) = label.split_once('=').ok_or_else(|| format!("`{label}` is not a label: use name=value"))?;
         if request.labels.insert(name.to_owned(), value.to_owned()).is_some() {
             return Err(format!("the label `{name}` is given twice"));

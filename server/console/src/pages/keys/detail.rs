@@ -69,6 +69,7 @@ fn details(key: &Key) -> Vec<Part> {
     let mut parts = vec![Part::facts([
         ("State", state(key)),
         ("Algorithm", Cell::name(algorithm_name(key.algorithm()))),
+        ("Description", Cell::text(&key.description)),
         ("Vault name", Cell::name(&key.vault_name)),
         ("Derivation", Cell::text(derivation)),
         ("Template", Cell::name(template)),
@@ -85,6 +86,7 @@ fn details(key: &Key) -> Vec<Part> {
         ("Deletion protection", yes_or_no(key.deletion_protection)),
         ("Exportable", yes_or_no(key.exportable)),
         ("Key ID", Cell::name(&key.key_id)),
+        ("AWS ARN", Cell::name(&key.aws_arn)),
     ])];
     if key.rotation_paused {
         let text = "The key gets new versions only by import, so that Vault can still decrypt what it encrypts. \

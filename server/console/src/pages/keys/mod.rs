@@ -35,13 +35,16 @@ pub(crate) async fn list(context: Context) -> Response {
     let is_partial = listing.as_ref().is_ok_and(|listing| !listing.next.is_empty());
     let exact = (is_partial && KeyName::parse(search).is_ok())
         .then(|| Link::new("Open the key with this exact name", format!("{}/{namespace}/{search}", KEYS.path)));
+    let account = listing.as_ref().ok().and_then(|listing| listing.items.iter().find_map(aws_account));
+    let account = account.map(|id| format!("AWS account {id}")).unwrap_or_default();
     let parts = listing.map_or_else(|failure| failure.parts(), |listing| listing.parts(context, table, empty));
     let create = Link::new("Create key", url("/console/keys/new", &[("ns", namespace.as_str())])).primary();
     let search_field = Field::search("q", "Search", search).placeholder("Name, or a filter such as labels.env = prod");
+    let section = Section::new(&format!("In {namespace}"), parts).description(&account).links(exact);
     Page::main(KEYS, "Encryption and signing keys, with their versions and rotation.")
         .actions(context.access.allows(Action::CreateKey, &namespace).then_some(create))
         .filters(Form::filters(KEYS.path, "Apply").field(switcher).field(search_field))
-        .section(Section::new(&format!("In {namespace}"), parts).links(exact).live_if(search.is_empty()))
+        .section(section.live_if(search.is_empty()))
         .render(context)
 }
 
@@ -51,6 +54,11 @@ pub(crate) fn href(name: &str) -> String {
         ["namespaces", namespace, "keys", key] => format!("{}/{namespace}/{key}", KEYS.path),
         _ => String::new(),
     }
+}
+
+/// Returns the account in the key's ARN, if it has one.
+fn aws_account(key: &Key) -> Option<&str> {
+    key.aws_arn.split(':').nth(4)
 }
 
 fn table(keys: &[Key]) -> Part {

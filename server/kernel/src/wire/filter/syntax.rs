@@ -169,8 +169,11 @@ impl<'a> Parser<'a> {
         let rest = self.rest();
         let length = rest.find(|next| !is_field_char(next)).unwrap_or(rest.len());
         let field = rest.get(..length).filter(|field| !field.is_empty());
-        let field = field.ok_or_else(|| self.expected("a field"))?.to_owned();
+        let mut field = field.ok_or_else(|| self.expected("a field"))?.to_owned();
         self.position += length;
+        if field.ends_with('.') && self.rest().starts_with(['"', '\'']) {
+            field += &self.value()?;
+        }
         let operator = Operator::ALL.into_iter().find(|(text, _)| self.consume(text)).map(|(_, operator)| operator);
         let operator = operator.ok_or_else(|| self.expected("one of = != < <= > >= :"))?;
         Ok(Comparison { field, operator, value: self.value()? })
@@ -240,6 +243,7 @@ mod tests {
     fn parses_valid_filters() {
         for (text, read) in [
             ("a=1", "a=[1]"),
+            (r#"labels."app:Team Name" = x"#, "labels.app:Team Name=[x]"),
             (" a  !=  x-y ", "a!=[x-y]"),
             ("a = 1 AND b <= 2 OR c:*", "(a=[1] AND (b<=[2] OR c:[*]))"),
             ("(a=1 AND b=2) OR c=3", "((a=[1] AND b=[2]) OR c=[3])"),

@@ -13,6 +13,7 @@ use types::limits::{
 };
 use types::{Action, Authentication, Millis, Principal, Reason, Refusal, SpiffeId, Time, TokenId};
 
+use super::aws_sessions;
 use super::credentials::CredentialError;
 use crate::areas::checks;
 use crate::areas::context::{ApplyContext, HandlerResult, refuse};
@@ -79,6 +80,10 @@ pub(crate) fn apply(ctx: &mut ApplyContext<'_>, command: &AccessTokenCommand) ->
         AccessTokenCommand::RevokeAll { principal } => {
             let has_logged_in = |origin: &TokenOrigin| matches!((origin, principal), (TokenOrigin::JwtLogin { user, .. }, Principal::User(it)) if user == it);
             let count = revoke_where(ctx, |_, grant| grant.principal == *principal || has_logged_in(&grant.origin));
+            if ctx.state.version() >= 6 {
+                aws_sessions::revoke(ctx, principal);
+                ctx.bump_global_revision();
+            }
             (principal.clone(), count)
         }
     };

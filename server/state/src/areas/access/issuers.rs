@@ -7,7 +7,7 @@ use types::approvals::ApprovalKind;
 use types::limits::ISSUERS_MAX;
 use types::{Action, CredentialKind, IssuerName, Member, Principal, Reason, Refusal, Revision};
 
-use super::{access_tokens, groups, login_roles, roles, scim, signals};
+use super::{access_tokens, aws_sessions, groups, login_roles, roles, scim, signals};
 use crate::areas::checks;
 use crate::areas::context::{ApplyContext, HandlerResult, hex, refuse};
 use crate::areas::description::{Actor, Approval, Description, Impact, Target};
@@ -186,6 +186,9 @@ fn revoke_disallowed(ctx: &mut ApplyContext<'_>, name: &IssuerName, old: &Truste
         let is_role_login = matches!(&grant.origin, TokenOrigin::JwtLogin { user, .. } if user.issuer() == name);
         (is_user_of(name, grant) && !(keeps_users && is_kind_kept)) || (is_role_login && !keeps_users)
     });
+    if old.accepts_bearer_jwts && !(keeps_users && new.accepts_bearer_jwts) {
+        aws_sessions::revoke_issuer(ctx, name);
+    }
 }
 
 fn delete(ctx: &mut ApplyContext<'_>, name: &IssuerName) -> HandlerResult {
@@ -194,6 +197,7 @@ fn delete(ctx: &mut ApplyContext<'_>, name: &IssuerName) -> HandlerResult {
     ctx.audit_changes(&old_values, &Values::new());
     let scim_client = Principal::Issuer(name.clone());
     revoke(ctx, |grant| is_user_of(name, grant) || grant.principal == scim_client);
+    aws_sessions::revoke_issuer(ctx, name);
     groups::remove_issuer(ctx, name);
     login_roles::remove_issuer(ctx, name);
     scim::remove_issuer(ctx, name);

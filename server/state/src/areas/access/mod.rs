@@ -2,6 +2,7 @@
 
 pub(crate) mod access_tokens;
 pub(crate) mod approvals;
+pub(crate) mod aws_sessions;
 pub(crate) mod break_glass;
 pub(crate) mod credentials;
 pub(crate) mod groups;

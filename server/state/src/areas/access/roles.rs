@@ -410,6 +410,10 @@ fn check_scope(state: &State, Binding { role, scope, .. }: &Binding) -> Result<(
         Scope::Labels(_, labels) if labels.is_empty() || labels.len() > BINDING_LABELS_MAX => {
             refuse(Reason::InvalidArgument, format!("a label selector must have 1 to {BINDING_LABELS_MAX} labels"))
         }
+        // The audit record of the grant must show its scope exactly.
+        Scope::Labels(_, labels) if labels.min_version() > 1 && audit::Text::parse(&scope.to_string()).is_err() => {
+            refuse(Reason::InvalidArgument, "a role can select only labels in ASCII, of less than 2 KiB in total")
+        }
         Scope::Labels(_, labels) => labels.check(),
     }
 }

@@ -277,10 +277,11 @@ fn finish(ctx: &mut ApplyContext<'_>, force: bool) -> HandlerResult {
     Ok(Reply::Done)
 }
 
-/// Deletes all join tokens and revokes all logins, access tokens and SCIM tokens. Returns their number.
+/// Deletes all join tokens and revokes all other tokens and AWS credentials. Returns the number of tokens.
 fn end_tokens(ctx: &mut ApplyContext<'_>) -> u64 {
     let join_tokens: Vec<_> = ctx.state.token_table().iter().map(|(id, _)| *id).collect();
     join_tokens.iter().for_each(|id| ctx.state.remove_token(id));
+    crate::areas::access::aws_sessions::revoke_all(ctx);
     access_tokens::revoke_matching(ctx, |_, _| true).saturating_add(join_tokens.len() as u64)
 }
 

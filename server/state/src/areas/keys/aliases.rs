@@ -57,7 +57,8 @@ impl State {
             Some(after) => {
                 self.alias_table().range((Bound::Excluded((namespace.clone(), after.clone())), Bound::Unbounded))
             }
-            None => self.alias_table().range((lower_bound(namespace, AliasName::parse), Bound::Unbounded)),
+            // `-` is the lowest alias name.
+            None => self.alias_table().range((lower_bound(namespace, |_| AliasName::parse("-")), Bound::Unbounded)),
         };
         let in_namespace = rows.map(|((ns, name), alias)| (ns, name, alias)).take_while(|(ns, _, _)| *ns == namespace);
         page(in_namespace.map(|(_, name, alias)| (name, alias)), size, |(name, _)| (*name).clone())

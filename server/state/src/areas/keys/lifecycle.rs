@@ -388,4 +388,5 @@ fn values(key: &Key) -> Values {
         .count("min_encryption_version", key.vault.as_ref().map(|vault| u64::from(vault.min_encryption_version)))
         .list("rotation_paused", key.is_rotation_paused().then_some("on"))
         .labels(&key.labels)
+        .text("description", &key.description)
 }

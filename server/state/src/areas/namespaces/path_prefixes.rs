@@ -7,9 +7,9 @@ use std::collections::BTreeMap;
 
 use ca::RevocationTarget;
 use kms::key::ChangeStamp;
-use types::limits::{PATH_PREFIXES_MAX, SVID_TTL_MAX};
+use types::limits::{AWS_CREDENTIALS_TTL, PATH_PREFIXES_MAX, SVID_TTL_MAX};
 use types::path_prefixes::{check_prefix, is_under, overlap};
-use types::{Member, NamespaceName, PathPrefixes, Principal, Reason, Refusal, Time};
+use types::{Member, Millis, NamespaceName, PathPrefixes, Principal, Reason, Refusal, Time};
 
 use crate::areas::context::{ApplyContext, refuse};
 use crate::model::{Namespace, RevokedItem};
@@ -154,7 +154,9 @@ fn release_obstacle(
     if ended == Time::NEVER {
         return Some(format!("it changed after the restored backup, so assign it there again and then run {remove}"));
     }
-    let expired = ended.after(SVID_TTL_MAX);
+    // AWS credentials can outlast their SVID.
+    let expired =
+        ended.after(SVID_TTL_MAX).after(if state.version() >= 6 { AWS_CREDENTIALS_TTL } else { Millis::ZERO });
     if now < expired {
         return Some(format!("its SVIDs may be valid until {}, so try again then", expired.to_rfc3339()));
     }

@@ -123,6 +123,7 @@ fn start(ctx: &mut ApplyContext<'_>, id: FindingId) -> Result<Response, Refusal>
                 grant.principal.lowercase() == subject && !grant.kind().is_long_lived()
             });
             ctx.audit_count("revoked_tokens", count);
+            crate::areas::access::aws_sessions::revoke(ctx, &subject);
         }
         // Only these steps change what a node decides (invariant 5). An agent's evidence alone leads to neither, so an
         // agent cannot make other changes conflict.

@@ -1,13 +1,13 @@
-//! The `[vault]` settings: the listener of the Vault-compatible API.
+//! The `[vault]` and `[aws]` settings: the listeners of the Vault-compatible API and the AWS KMS API.
 
 use std::net::SocketAddr;
 
 use serde::Deserialize;
 
-/// The settings of the Vault-compatible API.
+/// The settings of a compatible API.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-pub struct VaultSettings {
+pub struct CompatSettings {
     /// An address that serves the API over TLS, with the certificates of the API port. Disabled if unset.
     pub listen: Option<SocketAddr>,
 }

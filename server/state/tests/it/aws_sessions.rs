@@ -1,0 +1,182 @@
+//! Tests of the changes that end AWS credentials, and of what needs cluster version 6.
+#![expect(clippy::expect_used, reason = "tests should panic if setup fails")]
+
+use ca::issuer::TrustedIssuer;
+use kms::{KeyChange, KeySettings};
+use state::{
+    AccessTokenCommand, AliasCommand, AwsSession, Command, EntryBody, EntryCommand, IssuerCommand, KeyCommand,
+    RoleCommand, TokenOrigin,
+};
+use types::limits::AWS_REVOCATIONS_MAX;
+use types::{Authentication, Binding, IssuerName, KeyId, Labels, Reason, Revision, Role, Scope};
+
+use crate::common::{Cluster, INIT_TIME, default_ns, entry_body, key, refusal_reason};
+use crate::compromise::remove_compromised;
+use crate::membership::join;
+use crate::responses::{HOUR, NODES, alert, as_leader, enforcing, principal};
+use crate::signals::at;
+
+const ALICE: &str = "users/corp/Alice";
+const BOB: &str = "users/corp/bob";
+
+fn corp() -> IssuerName {
+    IssuerName::parse("corp").expect("valid name")
+}
+
+fn issuer() -> TrustedIssuer {
+    let (required_claims, base) = (vec!["hd=corp".to_owned()], TrustedIssuer::new("https://corp.example", ""));
+    TrustedIssuer { uses_discovery: true, accepts_bearer_jwts: true, required_claims, ..base }
+}
+
+fn set_issuer(cluster: &mut Cluster, issuer: TrustedIssuer) {
+    cluster.execute(IssuerCommand::Set { name: corp(), issuer: Box::new(issuer) }).expect("sets the issuer");
+}
+
+/// Returns a JWK set with these IDs and keys.
+fn jwks(keys: &[(&str, u8)]) -> String {
+    let jwk = |(id, key): &(&str, u8)| format!(r#"{{"kty":"OKP","crv":"Ed25519","kid":"{id}","x":"{key:A<43}"}}"#);
+    format!(r#"{{"keys":[{}]}}"#, keys.iter().map(jwk).collect::<Vec<_>>().join(","))
+}
+
+fn discover(cluster: &mut Cluster, keys: &[(&str, u8)]) {
+    let revision = cluster.state.issuer(&corp()).expect("exists").set_revision;
+    let command = IssuerCommand::UpdateKeys { name: corp(), revision, keys: jwks(keys) };
+    as_leader(cluster, 0, Command::Issuer(command)).expect("updates the keys");
+}
+
+fn revoke_all(cluster: &mut Cluster, holder: &str) {
+    cluster.execute(AccessTokenCommand::RevokeAll { principal: principal(holder) }).expect("revokes");
+}
+
+/// Returns a cluster whose issuer has the keys `a` and `b`.
+fn cluster_with_issuer() -> Cluster {
+    let mut cluster = enforcing();
+    set_issuer(&mut cluster, issuer());
+    discover(&mut cluster, &[("a", 1), ("b", 2)]);
+    cluster
+}
+
+/// Returns credentials that are created now, from a JWT that was signed with `key_id`.
+fn session(cluster: &Cluster, user: &str, key_id: &str) -> AwsSession {
+    let origin = TokenOrigin::Jwt { key_id: key_id.to_owned() };
+    AwsSession {
+        principal: principal(user),
+        // Later than any response, which would otherwise reject the JWT itself.
+        authentication: Authentication { authenticated_at: Some(at(60)), ..Authentication::default() },
+        key_hash: cluster.state.jwt_key_hash(&principal(user), &origin),
+        origin,
+        namespace: default_ns(),
+        created: Revision(cluster.state.index()),
+        expires: at(HOUR),
+    }
+}
+
+fn is_revoked(cluster: &Cluster, session: &AwsSession) -> bool {
+    cluster.state.aws_session_rejection(session, INIT_TIME).inspect(|cause| assert_eq!(*cause, "revoked")).is_some()
+}
+
+#[test]
+fn changes_end_only_the_earlier_sessions_that_they_affect() {
+    /// Checks whether `change` revokes Alice's session from the key `a`, and Bob's from the key `b`.
+    #[track_caller]
+    fn check(expected: [bool; 2], change: fn(&mut Cluster)) {
+        let mut cluster = cluster_with_issuer();
+        let sessions = [session(&cluster, ALICE, "a"), session(&cluster, BOB, "b")];
+        change(&mut cluster);
+        assert_eq!(sessions.map(|session| is_revoked(&cluster, &session)), expected);
+        let later = session(&cluster, ALICE, "b");
+        assert_eq!(cluster.state.aws_session_rejection(&later, at(HOUR - 1)), None);
+        assert_eq!(cluster.state.aws_session_rejection(&later, at(HOUR)), Some("expired"));
+        assert_eq!(cluster.state.check(), Ok(()));
+    }
+    check([false, false], |cluster| revoke_all(cluster, "users/corp/carol"));
+    check([false, false], |cluster| discover(cluster, &[("a", 1), ("b", 2), ("c", 3)]));
+    check([false, false], |cluster| {
+        set_issuer(cluster, TrustedIssuer { mesh_audiences: vec!["shop".to_owned()], ..issuer() });
+    });
+
+    check([true, false], |cluster| revoke_all(cluster, ALICE));
+    check([true, false], |cluster| {
+        alert(cluster, 0, "users/corp/alice", NODES, "end-logins");
+    });
+    check([true, false], |cluster| discover(cluster, &[("b", 2)]));
+    check([true, false], |cluster| discover(cluster, &[("a", 3), ("b", 2)]));
+    check([true, false], |cluster| {
+        discover(cluster, &[("b", 2)]);
+        discover(cluster, &[("a", 3), ("b", 2)]);
+    });
+    check([true, true], |cluster| set_issuer(cluster, TrustedIssuer { groups_claim: "teams".to_owned(), ..issuer() }));
+    check([true, true], |cluster| {
+        let node = join(cluster, 2, false);
+        remove_compromised(cluster, node);
+    });
+
+    // A later change does not bring a session back.
+    check([true, true], |cluster| {
+        set_issuer(cluster, TrustedIssuer { accepts_bearer_jwts: false, ..issuer() });
+        set_issuer(cluster, issuer());
+    });
+    check([true, true], |cluster| {
+        cluster.execute(IssuerCommand::Delete { name: corp() }).expect("deletes");
+        set_issuer(cluster, issuer());
+        discover(cluster, &[("a", 1), ("b", 2)]);
+    });
+    check([true, false], |cluster| {
+        discover(cluster, &[("b", 2)]);
+        set_issuer(cluster, TrustedIssuer { uses_discovery: false, keys: jwks(&[("b", 2)]), ..issuer() });
+    });
+}
+
+#[test]
+fn full_table_applies_its_oldest_revocation_to_everyone() {
+    let mut cluster = cluster_with_issuer();
+    let (of_alice, older) = (session(&cluster, ALICE, "a"), session(&cluster, BOB, "b"));
+    revoke_all(&mut cluster, ALICE);
+    let newer = session(&cluster, BOB, "b");
+    (1..AWS_REVOCATIONS_MAX).for_each(|number| revoke_all(&mut cluster, &format!("users/corp/u{number}")));
+    let revoked = |cluster: &Cluster| [&of_alice, &older, &newer].map(|session| is_revoked(cluster, session));
+    assert_eq!(revoked(&cluster), [true, false, false]);
+    revoke_all(&mut cluster, "users/corp/carol");
+    assert_eq!(revoked(&cluster), [true, true, false]);
+
+    // The next eviction does not replace a later revocation of everyone with an earlier one.
+    let (latest, node) = (session(&cluster, BOB, "b"), join(&mut cluster, 2, false));
+    remove_compromised(&mut cluster, node);
+    revoke_all(&mut cluster, "users/corp/dave");
+    assert!(is_revoked(&cluster, &latest));
+}
+
+#[test]
+fn wide_names_and_descriptions_need_version_6() {
+    let (namespace, text) = (default_ns, || "Orders".to_owned());
+    let labels = || Labels::new([("Cost center", "a/b")]).expect("valid labels");
+    let create = |name: &str, settings| KeyCommand::Create {
+        namespace: namespace(),
+        name: key(name),
+        id: KeyId([u8::try_from(name.len()).expect("short"); 16]),
+        algorithm: kms::Algorithm::Aes256Gcm,
+        settings,
+        material: kms::WrappedMaterial::symmetric(vec![1; 81]),
+    };
+    let update = |change| KeyCommand::Update { namespace: namespace(), name: key("orders"), change };
+    let body = EntryBody { labels: labels(), ..entry_body("/ns/default/api", ca::Parent::AnyAgent) };
+    let scope = Scope::Labels(namespace(), labels());
+    let commands: [Command; 7] = [
+        create("new", KeySettings { description: text(), ..KeySettings::default() }).into(),
+        create("new", KeySettings { labels: labels(), ..KeySettings::default() }).into(),
+        update(KeyChange { description: Some(text()), ..KeyChange::default() }).into(),
+        update(KeyChange { labels: Some(labels()), ..KeyChange::default() }).into(),
+        AliasCommand::Create { namespace: namespace(), name: text().parse().expect("valid"), key: key("orders") }
+            .into(),
+        EntryCommand::Create { namespace: namespace(), name: "api".parse().expect("valid"), body }.into(),
+        RoleCommand::Grant(Binding { principal: principal("operators/root"), role: Role::KeyDecrypter, scope }).into(),
+    ];
+    for command in commands {
+        let reasons = [5, 6].map(|version| {
+            let mut cluster = Cluster::at_version(version);
+            cluster.execute(create("orders", KeySettings::default())).expect("creates");
+            refusal_reason(cluster.execute(command.clone()))
+        });
+        assert_eq!(reasons, [Some(Reason::PreconditionFailed), None], "{command:?}");
+    }
+}

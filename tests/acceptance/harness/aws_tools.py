@@ -1,0 +1,75 @@
+"""Installs the clients of AWS KMS under target/acceptance."""
+
+import functools
+import importlib
+import sys
+
+from .process import run
+from .tools import INSTALL_TIMEOUT, TARGET, WORKLOADS, _go, require
+
+# The system's OpenSSL may be too old for ML-DSA.
+PROGRAMS = {"awscli": "2.36.47", "go-sops": "3.13.1", "opentofu": "1.11.5", "openssl": "3.6.5"}
+ENCRYPTION_SDK_VERSION = "4.0.7"
+# The Encryption SDK imports `six` without declaring it. The last three are for its tests.
+LIBRARIES = {
+    "boto3": "1.45.8",
+    "botocore": "1.45.8",
+    "aws-encryption-sdk[MPL]": ENCRYPTION_SDK_VERSION,
+    "tink[awskms]": "1.16.1",
+    "six": "1.17.0",
+    "pytest": "9.2.0",
+    "pytest-mock": "3.17.0",
+    "mock": "5.2.0",
+}
+
+
+@functools.cache
+def program(name):
+    """`aws`, `sops`, `tofu` or `openssl`."""
+    directory = TARGET / f"awscli-{'-'.join(PROGRAMS.values())}"
+    if not (directory / "installed").exists():
+        packages = ["-c", "conda-forge", *(f"{name}={version}" for name, version in PROGRAMS.items())]
+        run(require("micromamba"), "create", "--yes", "--prefix", directory, *packages, timeout=INSTALL_TIMEOUT)
+        (directory / "installed").touch()
+    return directory / "bin" / name
+
+
+@functools.cache
+def python():
+    """A Python that has `LIBRARIES`, and the directory with the tests of the Encryption SDK's source distribution."""
+    directory = TARGET / f"boto3-{'-'.join(LIBRARIES.values())}-{sys.implementation.cache_tag}"
+    source = f"aws_encryption_sdk-{ENCRYPTION_SDK_VERSION}"
+    if not (directory / "installed").exists():
+        run(sys.executable, "-m", "venv", directory)
+        pip = [directory / "bin/python", "-m", "pip"]
+        run(*pip, "install", *(f"{name}=={version}" for name, version in LIBRARIES.items()), timeout=INSTALL_TIMEOUT)
+        package = ["--no-deps", "--no-binary", "aws-encryption-sdk", f"aws-encryption-sdk=={ENCRYPTION_SDK_VERSION}"]
+        run(*pip, "download", *package, "--dest", directory, timeout=INSTALL_TIMEOUT)
+        run("tar", "-xzf", f"{source}.tar.gz", f"{source}/test", cwd=directory)
+        (directory / "installed").touch()
+    return directory / "bin/python", directory / source
+
+
+@functools.cache
+def library(name):
+    """Imports a module of that Python into this process."""
+    sys.path.append(str(next(python()[0].parents[1].glob("lib/python*/site-packages"))))
+    return importlib.import_module(name)
+
+
+@functools.cache
+def go_client():
+    _go("build", "-o", TARGET / "go/aws", ".", module="aws")
+    return TARGET / "go/aws"
+
+
+@functools.cache
+def java_client():
+    """The arguments of `java` that run workloads/aws/Client.java."""
+    directory = TARGET / "aws-java"
+    options = [f"-Dmaven.repo.local={TARGET / 'maven'}", f"-Dmdep.outputFile={directory / 'classpath'}"]
+    goal = "org.apache.maven.plugins:maven-dependency-plugin:3.6.1:build-classpath"
+    run(require("mvn"), "--batch-mode", "--quiet", *options, goal, cwd=WORKLOADS / "aws", timeout=INSTALL_TIMEOUT)
+    classpath = f"{directory}:{(directory / 'classpath').read_text()}"
+    run(require("javac"), "-cp", classpath, "-d", directory, WORKLOADS / "aws/Client.java")
+    return ["-XX:TieredStopAtLevel=1", "-cp", classpath, "Client"]

@@ -1,5 +1,5 @@
 # Target names are a stable interface. Do not rename them.
-.PHONY: verify test-slow test-tools test-ignored check-macos deny fix proto programs interop acceptance baseline bench bench-peers bench-detection bench-fleet bench-nab chaos power-cut sim sim-build sim-plants fuzz fuzz-build
+.PHONY: verify test-slow test-tools test-ignored check-macos deny fix proto programs interop acceptance baseline bench bench-peers bench-counts bench-detection bench-fleet bench-nab chaos power-cut sim sim-build sim-plants fuzz fuzz-build
 
 # Binaries use the release profile by default. PROFILE=dev reuses the `cargo test` build: it also selects an example, so
 # that libraries get the same features as in that build.
@@ -179,13 +179,26 @@ bench-fleet:
 VAULT_VERSION = 2.0.1
 VAULT_PREFIX = $(CURDIR)/target/tools/vault-$(VAULT_VERSION)
 VAULT_BIN ?= $(VAULT_PREFIX)/bin/vault
-bench-peers: $(VAULT_BIN)
+define RUN_PEERS
 	$(if $(CHANCERY_BIN),,cargo build --locked --profile dist --bin chancery)
 	GOMODCACHE=$(CURDIR)/target/acceptance/go/mod GOCACHE=$(CURDIR)/target/acceptance/go/cache CGO_ENABLED=0 \
 		go -C tests/bench/peers build -modcacherw -buildvcs=false -o $(CURDIR)/target/tools/peers
-	target/tools/peers -repository . -chancery $(abspath $(or $(CHANCERY_BIN),target/dist/chancery)) \
-		-vault $(abspath $(VAULT_BIN)) $(if $(SPIRE_SERVER_BIN),-spire-server $(abspath $(SPIRE_SERVER_BIN))) \
+	target/tools/peers -repository . -chancery $(abspath $(or $(CHANCERY_BIN),target/dist/chancery))
+endef
+bench-peers: $(VAULT_BIN)
+	$(RUN_PEERS) -vault $(abspath $(VAULT_BIN)) $(if $(SPIRE_SERVER_BIN),-spire-server $(abspath $(SPIRE_SERVER_BIN))) \
 		$(if $(SPIRE_AGENT_BIN),-spire-agent $(abspath $(SPIRE_AGENT_BIN))) $(PEERS_ARGS)
+
+# Counts the instructions and allocations of each kind of call, and fails if they exceed those in docs/BENCHMARKS.md.
+# PEERS_ARGS=-record updates that table. Requires Go. Installs Valgrind under target/ with micromamba.
+VALGRIND_VERSION = 3.27.1
+VALGRIND_PREFIX = $(CURDIR)/target/tools/valgrind-$(VALGRIND_VERSION)
+bench-counts: export PATH := $(VALGRIND_PREFIX)/bin:$(PATH)
+bench-counts: $(VALGRIND_PREFIX)/bin/valgrind
+	$(RUN_PEERS) -counts $(PEERS_ARGS)
+
+$(VALGRIND_PREFIX)/bin/valgrind:
+	micromamba create --quiet --yes --prefix $(VALGRIND_PREFIX) -c conda-forge valgrind=$(VALGRIND_VERSION)
 
 $(VAULT_PREFIX)/bin/vault:
 	micromamba create --quiet --yes --prefix $(VAULT_PREFIX) -c conda-forge vault=$(VAULT_VERSION)

@@ -68,7 +68,7 @@ func startChancery(work *workspace, program, descriptorsPath string) (*chanceryS
 	}
 	s := &chanceryServer{program: program, address: addresses[0], schema: schema,
 		vaultClient: &vaultServer{address: addresses[3]}}
-	command := work.command(program, "server", "--data-dir", "chancery", "--seal", "file",
+	command := work.serverCommand(program, "server", "--data-dir", "chancery", "--seal", "file",
 		"--api-listen", addresses[0], "--peer-listen", addresses[1], "--health-listen", addresses[2],
 		"--vault-listen", addresses[3])
 	s.node, err = work.start(strings.Replace(version, "chancery", "Chancery", 1), command, func() error {

@@ -29,6 +29,8 @@ var (
 	turnLength   = flag.Duration("turn", 1500*time.Millisecond, "length of a turn")
 	idleTime     = flag.Duration("idle", 20*time.Second, "how long the servers are idle before their memory is read")
 	only         = flag.String("only", "", "run only the cases that match this regular expression, and change no files")
+	counts       = flag.Bool("counts", false, "count Chancery's instructions and allocations instead")
+	record       = flag.Bool("record", false, "with -counts, record the counts instead of comparing them")
 )
 
 func main() {
@@ -44,8 +46,11 @@ func main() {
 }
 
 func run(ctx context.Context) error {
-	if *chanceryPath == "" || *vaultPath == "" || *rounds < 1 {
+	if *chanceryPath == "" || *vaultPath == "" && !*counts || *rounds < 1 {
 		return errors.New("-chancery and -vault are required, and -rounds must be positive")
+	}
+	if *record && !*counts || *counts && *only != "" {
+		return errors.New("-record requires -counts, and -only does not apply to it")
 	}
 	if *spireAgent != "" && *spirePath == "" {
 		return errors.New("-spire-agent (SPIRE_AGENT_BIN) requires -spire-server (SPIRE_SERVER_BIN)")
@@ -61,8 +66,12 @@ func run(ctx context.Context) error {
 	}
 	defer work.close()
 
+	descriptors := filepath.Join(*repository, "proto/src/gen/descriptors.bin")
+	if *counts {
+		return runCounts(work, descriptors)
+	}
 	log.Print("starting the servers")
-	chancery, err := startChancery(work, *chanceryPath, filepath.Join(*repository, "proto/src/gen/descriptors.bin"))
+	chancery, err := startChancery(work, *chanceryPath, descriptors)
 	if err != nil {
 		return err
 	}

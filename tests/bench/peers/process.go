@@ -10,6 +10,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -23,6 +24,8 @@ type workspace struct {
 	ctx     context.Context
 	dir     string
 	servers []*exec.Cmd
+	// serverPrefix is a program and its arguments, under which Chancery's nodes and agents run.
+	serverPrefix []string
 }
 
 func newWorkspace(ctx context.Context, parent string) (*workspace, error) {
@@ -57,6 +60,12 @@ func (w *workspace) command(program string, arguments ...string) *exec.Cmd {
 	// Without the D-Bus address, Vault starts a session bus.
 	command.Env = []string{"HOME=" + w.dir, "PATH=" + os.Getenv("PATH"), "DBUS_SESSION_BUS_ADDRESS=/dev/null"}
 	return command
+}
+
+// serverCommand is like command, with serverPrefix.
+func (w *workspace) serverCommand(words ...string) *exec.Cmd {
+	words = slices.Concat(w.serverPrefix, words)
+	return w.command(words[0], words[1:]...)
 }
 
 // run runs a program to its end, and returns its standard output without surrounding spaces.

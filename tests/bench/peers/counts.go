@@ -4,6 +4,7 @@ package main
 
 import (
 	"bufio"
+	"cmp"
 	"errors"
 	"fmt"
 	"log"
@@ -12,6 +13,7 @@ import (
 	"path/filepath"
 	"regexp"
 	"runtime"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -30,7 +32,7 @@ const (
 	logReader, logBlockReader = "audit_store::log::Log::read", "audit_store::files::LogReader::segment_block"
 
 	// countSettleTime follows the calls, so that indexing and detection of their audit records are counted too.
-	countSettleTime = 5 * time.Second
+	countSettleTime = 3 * time.Second
 	// countIncreaseMax is the ratio to a recorded count above which the run fails.
 	countIncreaseMax = 1.05
 )
@@ -47,20 +49,20 @@ type cost struct{ instructions, allocations float64 }
 
 type countedCase struct {
 	benchmarkCase
-	// calls is the number of calls to count, and items the number of items in each.
+	// calls is the number of calls in a round, and items the number of items in each.
 	calls, items int
 }
 
 var countedCases = []countedCase{
-	{benchmarkCase{name: "Encrypt", operation: encrypt}, 2000, 1},
-	{benchmarkCase{name: "Encrypt over HTTP/JSON", operation: encrypt, protocol: httpJSON}, 2000, 1},
-	{benchmarkCase{name: "Encrypt over the Vault API", operation: encrypt, protocol: vaultAPI}, 2000, 1},
-	{benchmarkCase{name: "Decrypt", operation: decrypt}, 2000, 1},
-	{benchmarkCase{name: "One item of a batch of 100", operation: encryptBatch}, 200, batchItems},
-	{benchmarkCase{name: "X.509-SVID", operation: issueSVID}, 500, 1},
+	{benchmarkCase{name: "Encrypt", operation: encrypt}, 1000, 1},
+	{benchmarkCase{name: "Encrypt over HTTP/JSON", operation: encrypt, protocol: httpJSON}, 1000, 1},
+	{benchmarkCase{name: "Encrypt over the Vault API", operation: encrypt, protocol: vaultAPI}, 1000, 1},
+	{benchmarkCase{name: "Decrypt", operation: decrypt}, 1000, 1},
+	{benchmarkCase{name: "One item of a batch of 100", operation: encryptBatch}, 100, batchItems},
+	{benchmarkCase{name: "X.509-SVID", operation: issueSVID}, 300, 1},
 }
 
-var meshCase = countedCase{benchmarkCase{name: "Mesh decision, in the agent"}, 2000, 1}
+var meshCase = countedCase{benchmarkCase{name: "Mesh decision, in the agent"}, 1000, 1}
 
 // runCounts prints the counts, and compares them with those in docs/BENCHMARKS.md or records them there.
 func runCounts(work *workspace, descriptorsPath string) error {
@@ -161,7 +163,7 @@ func hideAuxiliaryVector() error {
 }
 
 // count returns the cost of one item. The calls are made one at a time, so that none shares a read or a sync with
-// another. What the process does while it is idle for the same time is subtracted.
+// another. What the process does while it is idle is subtracted.
 func count(work *workspace, p *process, c countedCase, conn connection, load workload) (cost, error) {
 	var sample [][]byte
 	call := func(calls int) func() error {
@@ -180,19 +182,28 @@ func count(work *workspace, p *process, c countedCase, conn connection, load wor
 		return cost{}, err
 	}
 	file := strings.ToLower(regexp.MustCompile(`\W+`).ReplaceAllString(c.name, "-"))
-	busy, busyTime, err := p.profile(work, file, call(c.calls))
-	if err != nil {
-		return cost{}, err
+	var costs []cost
+	for range *rounds {
+		busy, busyTime, err := p.profile(work, file, call(c.calls))
+		if err != nil {
+			return cost{}, err
+		}
+		idle, idleTime, err := p.profile(work, file+"-idle", func() error { time.Sleep(countSettleTime); return nil })
+		if err != nil {
+			return cost{}, err
+		}
+		scale, items := busyTime.Seconds()/idleTime.Seconds(), float64(c.calls*c.items)
+		costs = append(costs, cost{
+			instructions: (busy.instructions - idle.instructions*scale) / items,
+			allocations:  (busy.allocations - idle.allocations*scale) / items,
+		})
 	}
-	idle, idleTime, err := p.profile(work, file+"-idle", func() error { time.Sleep(busyTime); return nil })
-	if err == nil && load.verify != nil {
-		err = verifySample(load, sample)
+	// The median leaves out a round in which a periodic task ran, such as the compliance checks.
+	slices.SortFunc(costs, func(a, b cost) int { return cmp.Compare(a.instructions, b.instructions) })
+	if load.verify == nil {
+		return costs[len(costs)/2], nil
 	}
-	scale, items := busyTime.Seconds()/idleTime.Seconds(), float64(c.calls*c.items)
-	return cost{
-		instructions: (busy.instructions - idle.instructions*scale) / items,
-		allocations:  (busy.allocations - idle.allocations*scale) / items,
-	}, err
+	return costs[len(costs)/2], verifySample(load, sample)
 }
 
 // profile returns what the process does while `during` runs, and keeps the profile as target/callgrind/NAME.

@@ -487,12 +487,40 @@ class Operations(AwsTest):
             ("Validation", kms.generate_data_key, key | {"NumberOfBytes": 1025}),
             ("Validation", kms.generate_data_key, key),
             ("Validation", kms.schedule_key_deletion, key | {"PendingWindowInDays": 6}),
+            ("Validation", kms.create_key, {"Description": "\x1b[2J"}),
+            ("Validation", kms.create_key, {"Description": "a" * 8193}),
+            ("Validation", kms.encrypt, encrypt | {"EncryptionContext": {"a": "a" * 1025}}),
+            ("InvalidAliasName", kms.create_alias, {"AliasName": "alias/aws/s3", "TargetKeyId": self.key}),
+            ("Tag", kms.tag_resource, key | {"Tags": [{"TagKey": "aws:owner", "TagValue": "a"}]}),
             ("UnsupportedOperation", kms.create_key, {"MultiRegion": True}),
             ("UnsupportedOperation", kms.create_key, {"KeySpec": "ECC_SECG_P256K1", "KeyUsage": "SIGN_VERIFY"}),
             ("UnsupportedOperation", kms.encrypt, encrypt | {"GrantTokens": ["token"]}),
         ]:
             with self.subTest(code=code, call=call.__name__, members=list(members)):
                 self.assert_error(f"{code}Exception", call, **members)
+
+    def test_request_size_is_limited(self):
+        request = {"KeyId": self.key, "TagKeys": ["a" * 70_000]}
+        self.assertIn("exceeds 65536 bytes", self.assert_error("ValidationException", kms.untag_resource, **request))
+
+    def test_deletion_cannot_shorten_a_long_waiting_period(self):
+        cluster.cli("key", "update", native_key(self.key)["name"], "--waiting-period", "90d")
+        self.assert_error("ValidationException", kms.schedule_key_deletion, KeyId=self.key, PendingWindowInDays=7)
+        self.assert_members(kms.schedule_key_deletion(KeyId=self.key), PendingWindowInDays=90)
+
+    def test_audit_records_show_labels_exactly(self):
+        name = native_key(self.key)["name"]
+        kms.tag_resource(KeyId=self.key, Tags=[{"TagKey": "a", "TagValue": "1 env=prod"}])
+        query = ["audit", "search", "--resource", name, "--action", "UpdateKey", "-o", "json"]
+        wait_for("the record", lambda: "a=1%20env=prod" in cluster.cli(*query))
+        grant = ["role", "grant", spiffe_id("billing"), "key-user", "--namespace", "default", "--label", "équipe=a"]
+        self.assertRaisesRegex(CommandFailed, "only labels in ASCII", cluster.cli, *grant)
+
+    def test_policy_can_name_an_aws_alias(self):
+        rule = 'forbid (principal, action == Action::"DeleteAlias", resource == Alias::"default/team.Kept");'
+        kms.create_alias(AliasName="alias/team/Kept", TargetKeyId=self.key)
+        cluster.cli("policy", "apply", cluster.write("kept.cedar", rule))
+        self.assert_error("AccessDeniedException", kms.delete_alias, AliasName="alias/team/Kept")
 
     def test_policies_and_grants_are_refused(self):
         policy = json.dumps({"Statement": [{"Effect": "Deny", "Principal": "*", "Action": "kms:*", "Resource": "*"}]})

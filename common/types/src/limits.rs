@@ -780,7 +780,7 @@ pub const LOGIN_TTL_MAX: Millis = Millis::from_hours(12);
 pub const ACCESS_TOKEN_TTL_DEFAULT: Millis = Millis::from_secs(900);
 /// Maximum lifetime of a created access token.
 pub const ACCESS_TOKEN_TTL_MAX: Millis = Millis::from_hours(12);
-/// Default lifetime of AWS credentials, and the longest that can outlast the SVID or JWT that created them.
+/// Default lifetime of AWS credentials. An SVID or a JWT can get this lifetime even if it expires sooner itself.
 pub const AWS_CREDENTIALS_TTL: Millis = Millis::from_hours(1);
 /// Maximum number of principals whose revoked AWS credentials are remembered individually.
 pub const AWS_REVOCATIONS_MAX: usize = 4_096;

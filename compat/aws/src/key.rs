@@ -190,7 +190,7 @@ impl Key {
         }
     }
 
-    /// Returns the members that DescribeKey and GetPublicKey share.
+    /// Returns the key spec, usage and algorithms, as the JSON of DescribeKey and GetPublicKey has them.
     pub(crate) fn describe_algorithm(&self) -> Map<String, Value> {
         let list = match self.algorithm.purpose() {
             Purpose::SignVerify => "SigningAlgorithms",

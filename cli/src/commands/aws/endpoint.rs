@@ -21,7 +21,8 @@ use crate::exit::Exit;
 use crate::failure::Failure;
 use crate::output::{note, printable};
 
-/// Half of macOS's default limit on open files. Beyond it, the oldest unauthenticated connection is closed.
+/// Maximum number of connections, half of macOS's default limit on open files. One more closes the oldest
+/// unauthenticated connection.
 const CONNECTIONS_MAX: usize = 128;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 

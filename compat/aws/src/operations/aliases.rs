@@ -31,7 +31,7 @@ pub(super) async fn update(call: &Call<'_>, mut fields: Fields) -> Reply {
     let state = call.state()?;
     let old = state.alias(&call.namespace, &alias).and_then(|row| state.key(&call.namespace, &row.key));
     let is_compatible = old.is_none_or(|old| old.algorithm.purpose() == key.algorithm.purpose());
-    // Only a caller that may move the alias learns about its current key.
+    // The error below reveals the type of the alias's current key, so a dry run authorizes the caller first.
     let (name, validate_only) = (resource_name(call, &alias), !is_compatible);
     let request = wire::UpdateAliasRequest { name, key: key.name, validate_only, ..Default::default() };
     call.invoke::<wire::Alias>(Action::UpdateAlias, request).await?;

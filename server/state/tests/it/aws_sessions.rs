@@ -61,7 +61,7 @@ fn session(cluster: &Cluster, user: &str, key_id: &str) -> AwsSession {
     let origin = TokenOrigin::Jwt { key_id: key_id.to_owned() };
     AwsSession {
         principal: principal(user),
-        // Later than any response, which would otherwise reject the JWT itself.
+        // An automated response also rejects earlier authentications, which would hide what these tests check.
         authentication: Authentication { authenticated_at: Some(at(60)), ..Authentication::default() },
         key_hash: cluster.state.jwt_key_hash(&principal(user), &origin),
         origin,

@@ -6,12 +6,13 @@ mod traffic;
 mod watch;
 
 use state::State;
-use types::AgentName;
-
-use crate::mesh_agents::MeshEntry;
+use types::{AgentName, NamespaceName};
 
 /// Returns the entries with a mesh mode that an agent delivers.
-fn mesh_entries(state: &State, agent: &AgentName) -> Vec<MeshEntry> {
+fn mesh_entries<'a>(
+    state: &'a State,
+    agent: &'a AgentName,
+) -> impl Iterator<Item = (&'a NamespaceName, &'a ca::Entry)> {
     let entries = state.entries_delivered_by(agent).filter(|(_, _, entry)| entry.spec().mesh.is_some());
-    entries.map(|(namespace, _, entry)| (namespace.clone(), entry.clone())).collect()
+    entries.map(|(namespace, _, entry)| (namespace, entry))
 }

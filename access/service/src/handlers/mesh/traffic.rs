@@ -64,8 +64,13 @@ impl Query<AccessFeature> for wire::ReportTrafficRequest {
             context.unsealed.local::<MeshAgents>().with(&context.state, &agent, |row| row.acknowledged = sequence);
             detail = detail.count("acknowledged", sequence);
         }
-        let mut entries = mesh_entries(&context.state, &agent);
-        entries.extend(context.unsealed.local::<MeshAgents>().with(&context.state, &agent, |row| row.removed()));
+        // After a policy change, every agent sends a report that has only its revisions.
+        let mut entries = Vec::new();
+        if !self.records.is_empty() {
+            let current = mesh_entries(&context.state, &agent);
+            entries.extend(current.map(|(namespace, entry)| (namespace.clone(), entry.clone())));
+            entries.extend(context.unsealed.local::<MeshAgents>().with(&context.state, &agent, |row| row.removed()));
+        }
         let accepts_summaries = context.state.version() >= SUMMARIES_VERSION;
         let mut response = wire::ReportTrafficResponse { accepts_summaries, ..Default::default() };
         let mut by_namespace = BTreeMap::<NamespaceName, Vec<Accepted>>::new();

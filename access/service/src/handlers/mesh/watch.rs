@@ -21,6 +21,7 @@ use state::{DeliveryDiff, MeshFeed, MeshSnapshot, State};
 use types::limits::WATCH_PART_BYTES;
 use types::{Action, AgentName, Millis, NamespaceName, Refusal, Revision};
 
+use super::mesh_entries;
 use crate::AccessFeature;
 use crate::mesh_agents::MeshAgents;
 use crate::metrics::AccessMetrics;
@@ -152,19 +153,13 @@ impl MeshWatch {
             return;
         }
         let (namespaces, ids): (BTreeSet<_>, BTreeSet<_>) =
-            self.entries(state).map(|(namespace, entry)| (namespace, &entry.spec().spiffe_id)).unzip();
-        let previous = previous.iter().flat_map(|previous| self.entries(previous));
+            mesh_entries(state, &self.agent).map(|(namespace, entry)| (namespace, &entry.spec().spiffe_id)).unzip();
+        let previous = previous.iter().flat_map(|previous| mesh_entries(previous, &self.agent));
         for (namespace, entry) in previous.filter(|(_, entry)| !ids.contains(&entry.spec().spiffe_id)) {
             let removed = (namespace.clone(), entry.clone());
             unsealed.local::<MeshAgents>().with(state, &self.agent, |row| row.add_removed(removed));
         }
         self.namespaces = namespaces.into_iter().cloned().collect();
-    }
-
-    /// Returns the entries with a mesh mode that the agent delivers.
-    fn entries<'a>(&'a self, state: &'a State) -> impl Iterator<Item = (&'a NamespaceName, &'a ca::Entry)> {
-        let entries = state.entries_delivered_by(&self.agent).filter(|(_, _, entry)| entry.spec().mesh.is_some());
-        entries.map(|(namespace, _, entry)| (namespace, entry))
     }
 }
 

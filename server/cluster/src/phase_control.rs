@@ -20,8 +20,8 @@ pub(crate) struct PhaseControl {
     pub(crate) remote_unseal: UnsealQueue,
     /// Limits attempts on the local socket to one at a time.
     pub(crate) local_unseal: Arc<Semaphore>,
-    /// Failed unseal attempts since the node was last unsealed. Reported in the audit record of the next successful
-    /// one.
+    /// Calls with a wrong passphrase or share since the node was last unsealed, without its own retries. Reported in
+    /// the audit record of the next unseal.
     pub(crate) failed_unseals: AtomicU64,
     /// Why the last automatic unseal failed. Set only while the node keeps retrying it.
     pub(crate) auto_unseal_error: Mutex<Option<String>>,

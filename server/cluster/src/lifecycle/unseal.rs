@@ -34,19 +34,6 @@ pub(crate) async fn unseal(
     principal: Principal,
     origin: RequestOrigin,
 ) -> Result<(), Refusal> {
-    let result = try_unseal(node, input, principal, origin).await;
-    if result.is_err() {
-        node.local::<PhaseControl>().failed_unseals.fetch_add(1, Ordering::Relaxed);
-    }
-    result
-}
-
-async fn try_unseal(
-    node: &Arc<Node>,
-    input: UnsealInput,
-    principal: Principal,
-    origin: RequestOrigin,
-) -> Result<(), Refusal> {
     let _guard = node.local::<PhaseControl>().phase_lock.lock().await;
     if principal == Principal::Unauthenticated {
         super::remote_unseal::check(node, &input)?;

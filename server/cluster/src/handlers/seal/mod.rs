@@ -9,6 +9,7 @@ pub(crate) mod root_key;
 pub(crate) mod slots;
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use audit::Detail;
@@ -54,6 +55,9 @@ impl CustomRequest<ClusterFeature> for wire::UnsealRequest {
         run_to_completion(async move {
             let _permit = local_permit;
             let result = unseal::unseal(&node, secret, principal, origin).await;
+            if result.as_ref().is_err_and(|refusal| refusal.reason == Reason::UnsealFailed) {
+                node.local::<PhaseControl>().failed_unseals.fetch_add(1, Ordering::Relaxed);
+            }
             if result.is_err() && remote_turn.is_some() {
                 node.local::<PhaseControl>().remote_unseal.record_failure(source);
             }

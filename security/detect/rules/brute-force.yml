@@ -27,3 +27,32 @@ detection:
     kind: authentication
     outcome: deny
   condition: seal or login
+---
+# A sealed node cannot write audit records, so it counts the failures until it is unsealed. The finding is about the
+# node, because the caller that unsealed it may not be the one that guessed.
+title: Brute force
+id: 3e8b6d25-f971-4a0c-85e4-9b2f7c1a5d03
+description: Many wrong passphrases or shares were sent to a sealed node.
+status: stable
+tags: [attack.credential-access, attack.t1110]
+correlation:
+  type: value_sum
+  rules: [unsealed_after_failures]
+  group-by: [target]
+  timespan: 10m
+  condition:
+    field: unmapped.detail.failed_attempts
+    gte: 10
+level: medium
+chancery.summary: '{target} was unsealed after {total} failed attempts, which is more than typing errors explain.'
+---
+title: Unsealed after failed attempts
+id: 3e8b6d25-f971-4a0c-85e4-9b2f7c1a5d04
+name: unsealed_after_failures
+logsource:
+  product: chancery
+detection:
+  unseal:
+    api.operation: SealService.Unseal
+    unmapped.detail.failed_attempts|gt: 0
+  condition: unseal

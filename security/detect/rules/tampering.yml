@@ -1,4 +1,4 @@
-# This rule cannot be disabled or suppressed. It has no response, because only admins can make these changes.
+# This rule cannot be disabled or suppressed. A change alone has no response, because only admins can make it.
 title: Tampering with controls
 id: 92d51b7c-4a08-4e96-a3f7-1c6b0d8e4f01
 description: A change weakens the seals, the approval rules, or detection and response.
@@ -8,7 +8,11 @@ logsource:
   product: chancery
 detection:
   seal:
-    api.operation: [SealService.AddSeal, SealService.DeleteSeal, SealService.RecoverOperator]
+    api.operation: [SealService.AddSeal, SealService.DeleteSeal, SealService.RecoverOperator, SealService.ApproveUnseal]
+    outcome: allow
+  shares:
+    api.operation: SealService.RotateRootKey
+    unmapped.detail.new_shares: 1
     outcome: allow
   peer_unseal:
     unmapped.detail.new_peer_unseal: 'on'
@@ -16,7 +20,7 @@ detection:
   filter_no_change:
     - unmapped.detail.validate_only|exists: true
     - unmapped.detail.repeats_entry|exists: true
-  condition: (seal or peer_unseal) and not filter_no_change
+  condition: (seal or shares or peer_unseal) and not filter_no_change
 falsepositives:
   - Planned administration. Confirm it with the admin, and resolve the finding.
 level: high
@@ -24,7 +28,9 @@ chancery.summary: '{subject} called {method}, which changes or uses a way to obt
 ---
 title: Tampering with controls
 id: 92d51b7c-4a08-4e96-a3f7-1c6b0d8e4f02
-description: Approval rules or security settings are weakened, or a rule, canary or indicator list is deleted.
+description: >-
+  Approval rules or security settings are weakened, a rule, canary or indicator list is deleted, or a window covers its
+  creator.
 status: stable
 tags: [attack.defense-evasion, attack.t1562]
 logsource:
@@ -88,3 +94,81 @@ detection:
   condition: change and not filter_no_change
 level: low
 chancery.summary: '{subject} called {method} on {target}, which lifts a compliance control.'
+---
+title: Tampering with controls
+id: 92d51b7c-4a08-4e96-a3f7-1c6b0d8e4f06
+description: Audit records are given up, or cluster time is set back.
+status: stable
+tags: [attack.defense-evasion, attack.t1070]
+logsource:
+  product: chancery
+detection:
+  change:
+    api.operation: [AuditService.AcceptGap, ClusterService.ResetTime]
+    outcome: allow
+  removal:
+    api.operation: ClusterService.RemoveNode
+    unmapped.detail.forced: 1
+    outcome: allow
+  # The leader removes a node that is being replaced, and `persistence` has reported the join token.
+  filter_leader:
+    subject|startswith: nodes/
+  filter_no_change:
+    - unmapped.detail.validate_only|exists: true
+    - unmapped.detail.repeats_entry|exists: true
+  condition: (change or removal) and not 1 of filter_*
+level: low
+chancery.summary: '{subject} called {method} on {target}, after which the audit logs may be incomplete or out of order.'
+---
+# The rules that would report this theft are the ones that the subject has silenced.
+title: Tampering with controls
+id: 92d51b7c-4a08-4e96-a3f7-1c6b0d8e4f07
+description: An admin disables a rule or creates a window for itself, and then decrypts in bulk.
+status: stable
+tags: [attack.defense-evasion, attack.t1562]
+correlation:
+  type: temporal_ordered
+  rules: [alerts_hidden, many_decryptions]
+  group-by: [subject]
+  timespan: 1h
+level: critical
+chancery.response: [raise-risk, throttle]
+chancery.summary: >-
+  {subject} disabled a rule or created a window for itself, and then decrypted at least 1,000 items, most recently with
+  {target}.
+---
+title: Own alerts hidden
+id: 92d51b7c-4a08-4e96-a3f7-1c6b0d8e4f08
+name: alerts_hidden
+logsource:
+  product: chancery
+detection:
+  change:
+    weakened|contains: [disabled_rules, own_alerts]
+    outcome: allow
+  condition: change
+---
+title: Many decryptions
+id: 92d51b7c-4a08-4e96-a3f7-1c6b0d8e4f09
+name: many_decryptions
+correlation:
+  type: value_sum
+  rules: [decryption]
+  group-by: [subject]
+  timespan: 1h
+  condition:
+    field: count
+    gte: 1000
+---
+# No workload can be an admin.
+title: Decryption by an operator or a user
+id: 92d51b7c-4a08-4e96-a3f7-1c6b0d8e4f0a
+name: decryption
+logsource:
+  product: chancery
+detection:
+  decryption:
+    subject|startswith: [operators/, users/]
+    method: [Decrypt, BatchDecrypt, DecryptStream, AsymmetricDecrypt, BatchAsymmetricDecrypt, DecryptForSubject, Unmask]
+    outcome: allow
+  condition: decryption

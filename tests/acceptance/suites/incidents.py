@@ -384,6 +384,15 @@ class Services(IncidentCase):
             {cls.sink.config()}
         """
         super().prepare()
+        wait_for("the finding about the operator that was enrolled", cls.resolve_findings)
+
+    @classmethod
+    def resolve_findings(cls):
+        """Resolves the open findings, and returns them."""
+        findings = cls.cluster.json("finding", "list")
+        for finding in findings:
+            cls.cluster.cli("finding", "resolve", finding["name"], "--verdict", "drill")
+        return findings
 
     @proves(
         *("BackupOld", "AuditExportFailing", "ExpiresSoon", "ExpiryImminent", "FetchFailing", "KeyUsageLimit"),
@@ -405,6 +414,8 @@ class Services(IncidentCase):
             self.used_canary(),
             self.failing_backups(),
         )
+        # Several of the faults cause findings.
+        self.resolve_findings()
 
     def stopped_sync(self):
         """A sync never reports, while the only external root is about to expire."""
@@ -511,10 +522,6 @@ class Services(IncidentCase):
         name = wait_for("the finding", lambda: [row["name"] for row in findings() if "mallory" in row["subject"]])[0]
         values = {"describe 7": f"describe {name}"}
         self.alert("OpenFindings", None, "rule +canary-key", values=values).says("and resolve it")
-        yield
-        # The other faults may have caused findings too.
-        for finding in findings():
-            self.cluster.cli("finding", "resolve", finding["name"], "--verdict", "drill")
 
     def unsaved_checkpoint(self):
         leader = self.cluster.leader()

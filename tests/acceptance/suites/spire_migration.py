@@ -84,7 +84,8 @@ class LiveMove(unittest.TestCase):
             self.assertEqual(cluster.cli("bundle", "external", "describe").strip(), "no external authorities")
             self.spire.process.stop()
             self.expect(on_chancery=self.hosts)
-            self.assertLessEqual({each["rule"] for each in cluster.json("finding", "list")}, {"rules/compliance"})
+            rules = {each["rule"] for each in cluster.json("finding", "list")}
+            self.assertLessEqual(rules, {"rules/compliance", "rules/persistence"})
             step(f"{sum(self.report(host)['Calls'] for host in self.hosts)} calls, and none failed")
 
     def start_fleet(self):

@@ -1,30 +1,42 @@
-//! Learns on which hosts the workloads call from their agent's network, so that an SVID in use elsewhere stands out.
+//! Learns on which hosts the workloads call from their agent's network or address, so that an SVID in use elsewhere
+//! stands out.
+
+use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
 use types::Millis;
+use types::detection::Severity;
 
-use super::stolen_credential::Network;
+use super::report::Observation;
+use super::stolen_credential::{Network, RULE};
 use super::table::{Limits, Table, agent_key};
 use super::{Context, DAY};
 use crate::Event;
 
 const LIMITS: Limits = Limits { per_owner: 20_000, total: 40_000 };
 const RETENTION: Millis = Millis::from_days(30);
-/// Calls from other networks are normal once there were some on this many days, at most [`RETENTION`] apart.
+/// Calls from elsewhere are normal once there were some on this many days, at most [`RETENTION`] apart.
 const LASTING_DAYS: u8 = 3;
 
 /// The agents' hosts.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Hosts(Table<u64, Host>);
 
-/// All times are observed times.
 #[derive(Debug, Serialize, Deserialize)]
 struct Host {
-    /// The network that the agent calls from.
-    network: Network,
+    /// Whether the workloads stay in the network that the agent calls from.
+    network: Place<Network>,
+    /// Whether those in that network use the agent's own address, as they do unless they have containers.
+    address: Place<IpAddr>,
+}
+
+/// Where an agent calls from, and how often its workloads call from elsewhere. All times are observed times.
+#[derive(Debug, Serialize, Deserialize)]
+struct Place<T> {
+    agent: T,
     /// The first call with one of its SVIDs.
     first_use: Option<Millis>,
-    /// The number of days with such calls from other networks, and when it last increased.
+    /// The number of days with such calls from elsewhere, and when it last increased.
     days_away: u8,
     counted: Millis,
 }
@@ -32,36 +44,65 @@ struct Host {
 impl Hosts {
     /// Evaluates an API call with an SVID that the agent `holder` obtained, or with another credential. Returns whether
     /// it comes from outside the agent's network, although that agent's workloads usually stay in it.
-    pub(super) fn observe(&mut self, event: &Event, holder: Option<u64>, context: &Context<'_>) -> bool {
-        let (Some(network), now) = (event.address.map(Network::of), context.now) else { return false };
+    pub(super) fn observe(&mut self, event: &Event, holder: Option<u64>, context: &mut Context<'_>) -> bool {
+        let (Some(address), now) = (event.address, context.now) else { return false };
+        let network = Network::of(address);
         if let Some(agent) = event.subject.strip_prefix("agents/") {
-            let create = || Host { network, first_use: None, days_away: 0, counted: now };
-            if let Some(host) = self.0.get_or_add(agent_key(agent), 0, LIMITS, now, create)
-                && host.network != network
-            {
-                *host = create();
+            let create = || Host { network: Place::new(network, now), address: Place::new(address, now) };
+            if let Some(host) = self.0.get_or_add(agent_key(agent), 0, LIMITS, now, create) {
+                host.network.move_to(network, now);
+                host.address.move_to(address, now);
             }
         }
         let Some(host) = holder.and_then(|agent| self.0.get_mut(&agent)) else { return false };
-        if !host.network.is_same_version(network) {
+        if !host.network.agent.is_same_version(network) {
             return false;
         }
-        let since = |then: Millis| Millis(now.0.saturating_sub(then.0));
-        let is_learning = since(*host.first_use.get_or_insert(now)) < context.config.learning_period;
-        if host.network == network || host.days_away >= LASTING_DAYS {
-            return false;
+        // An IPv6 host has several addresses, and replaces them regularly (RFC 8981).
+        if address.is_ipv4() && host.network.agent == network && host.address.is_unusual(address, context) {
+            let (subject, source, at, usual) = (event.subject.as_str(), &event.source, event.at, host.address.agent);
+            let observation =
+                Observation { subject, source, severity: Severity::Low, steps: &[], first_event: at, last_event: at };
+            RULE.report(context, observation, || {
+                let text = format!("used an SVID from {address}, although the workloads of its host call from {usual}");
+                (text, vec![event.to_evidence()])
+            });
         }
-        if is_learning {
-            host.days_away = LASTING_DAYS;
-        } else if host.days_away == 0 || since(host.counted) > RETENTION {
-            (host.days_away, host.counted) = (1, now);
-        } else if since(host.counted) > DAY {
-            (host.days_away, host.counted) = (host.days_away + 1, now);
-        }
-        host.days_away < LASTING_DAYS
+        host.network.is_unusual(network, context)
     }
 
     pub(super) fn expire(&mut self, now: Millis) {
         self.0.retain(LIMITS, now, |_, idle, is_full| idle < if is_full { DAY } else { RETENTION });
+    }
+}
+
+impl<T: PartialEq> Place<T> {
+    const fn new(agent: T, now: Millis) -> Self {
+        Self { agent, first_use: None, days_away: 0, counted: now }
+    }
+
+    /// Starts learning again if the agent has moved.
+    fn move_to(&mut self, agent: T, now: Millis) {
+        if self.agent != agent {
+            *self = Self::new(agent, now);
+        }
+    }
+
+    /// Records a workload's call. Returns whether it comes from elsewhere, and that is not usual.
+    fn is_unusual(&mut self, from: T, context: &Context<'_>) -> bool {
+        let now = context.now;
+        let since = |then: Millis| Millis(now.0.saturating_sub(then.0));
+        let is_learning = since(*self.first_use.get_or_insert(now)) < context.config.learning_period;
+        if self.agent == from || self.days_away >= LASTING_DAYS {
+            return false;
+        }
+        if is_learning {
+            self.days_away = LASTING_DAYS;
+        } else if self.days_away == 0 || since(self.counted) > RETENTION {
+            (self.days_away, self.counted) = (1, now);
+        } else if since(self.counted) > DAY {
+            (self.days_away, self.counted) = (self.days_away + 1, now);
+        }
+        self.days_away < LASTING_DAYS
     }
 }

@@ -90,6 +90,8 @@ fn only_weakening_changes_are_marked() {
         (settings(|settings| settings.learning_period = Millis::from_days(30)), Some("learning_period")),
         (settings(|settings| settings.response_duration = Millis::from_secs(10)), Some("response_duration")),
         (settings(|_| ()), None),
+        (window("a", WindowKind::Maintenance, INIT_TIME, Millis::from_hours(1)), Some("own_alerts")),
+        (window("b", WindowKind::Drill, INIT_TIME, Millis::from_hours(1)), Some("own_alerts")),
     ] {
         let description = format!("{command:?}");
         assert_eq!(detail(&audited(&mut cluster, command), "weakened"), weakened, "{description}");

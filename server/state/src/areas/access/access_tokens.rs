@@ -398,6 +398,9 @@ fn store(ctx: &mut ApplyContext<'_>, id: TokenId, row: AccessToken) -> HandlerRe
     ctx.audit_text("holder", &row.grant.principal.to_string());
     ctx.audit_text("kind", row.grant.kind().as_str());
     ctx.audit_text("expires", &row.grant.expires.to_rfc3339());
+    if ctx.state.version() >= 8 && row.grant.kind().is_long_lived() {
+        ctx.audit_count("ttl_ms", row.grant.expires.since(row.created).0);
+    }
     ctx.state.put_access_token(id, row);
     Ok(Reply::Done)
 }

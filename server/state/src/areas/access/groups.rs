@@ -10,7 +10,7 @@ use types::approvals::ApprovalKind;
 use types::limits::{
     GROUP_DESCRIPTION_BYTES_MAX, GROUP_MEMBER_BYTES_MAX, GROUP_MEMBERS_MAX, GROUP_MEMBERSHIPS_MAX, GROUPS_MAX,
 };
-use types::{Action, Binding, GroupName, IssuerName, Member, Principal, Reason, Refusal};
+use types::{Action, Binding, GroupName, IssuerName, Member, Principal, Reason, Refusal, Role};
 
 use super::roles;
 use crate::areas::checks;
@@ -99,6 +99,18 @@ impl State {
             _ => {}
         }
         groups
+    }
+}
+
+/// Returns whether the actor is in the group. The groups that only a user's credential names are not known here.
+pub(super) fn has_actor(ctx: &ApplyContext<'_>, name: &GroupName) -> bool {
+    ctx.state.groups_of(ctx.actor, &BTreeSet::new()).contains(name)
+}
+
+/// Records that the actor gains access through a group, which the rule `privilege-escalation` reports.
+pub(super) fn audit_own_access(ctx: &mut ApplyContext<'_>) {
+    if ctx.state.version() >= 8 {
+        ctx.audit_count("includes_caller", 1);
     }
 }
 
@@ -224,8 +236,16 @@ fn write(
     journal_removals(ctx, name, old_members.difference(&members));
     if !members.is_subset(&old_members) {
         ctx.add_to_journal(AccessEvent::GroupExtended { group: name.clone() });
+        let group = Principal::Group(name.clone());
+        if ctx.state.version() >= 8 && ctx.state.bindings_of(&group).any(|binding| binding.role == Role::Admin) {
+            ctx.audit_text("role", Role::Admin.as_str());
+        }
     }
+    let could_gain = !has_actor(ctx, name) && !ctx.state.has_admin_role(ctx.actor);
     ctx.state.put_group(name.clone(), Group { members, description, updated: ctx.now, revision: ctx.revision });
+    if could_gain && has_actor(ctx, name) {
+        audit_own_access(ctx);
+    }
     ctx.bump_global_revision();
     Ok(Reply::Done)
 }

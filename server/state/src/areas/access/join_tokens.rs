@@ -126,6 +126,10 @@ pub(crate) fn create(
     ctx.state.put_token(id, row);
     ctx.audit_text("token_for", &join_kind(kind));
     ctx.audit_text("expires", &expires.to_rfc3339());
+    if ctx.state.version() >= 8 && !matches!(kind, JoinKind::Agent(_)) {
+        // The rule `persistence` does not report the nodes that form a new cluster.
+        ctx.audit_count("keys", ctx.state.key_table().len() as u64);
+    }
     if !bindings.is_empty() {
         let names: Vec<_> = bindings.iter().map(|binding| binding.scope.to_string()).collect();
         ctx.audit_text("allowed_namespaces", &names.join(" "));

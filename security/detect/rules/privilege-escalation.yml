@@ -1,0 +1,102 @@
+title: Privilege escalation
+id: 71e94c2b-b8d5-4a37-8f60-0d2c5b9e7a01
+description: An identity gives itself access, and then uses a key.
+status: stable
+tags: [attack.privilege-escalation, attack.t1098.003]
+correlation:
+  type: temporal_ordered
+  rules: [own_grant, key_use]
+  group-by: [subject]
+  timespan: 1h
+falsepositives:
+  - A team's policy admin also works with its keys. Have another person grant that role.
+level: high
+chancery.response: [raise-risk]
+chancery.summary: '{subject} gave itself a role, and then used a key. Its latest such call was {method} on {target}.'
+---
+title: Privilege escalation
+id: 71e94c2b-b8d5-4a37-8f60-0d2c5b9e7a02
+description: An identity gives itself a role, directly or through a group.
+status: stable
+tags: [attack.privilege-escalation, attack.t1098.003]
+correlation:
+  type: event_count
+  rules: [own_grant]
+  group-by: [subject]
+  timespan: 1h
+  condition:
+    gte: 1
+level: low
+chancery.summary: '{subject} gave itself access with {method} on {target}.'
+---
+# The records do not show which policy is new, so this is weaker evidence than a grant.
+title: Privilege escalation
+id: 71e94c2b-b8d5-4a37-8f60-0d2c5b9e7a03
+description: An identity changes policies, and then uses a key that a policy, and not a role, permits it to use.
+status: stable
+tags: [attack.privilege-escalation, attack.t1098.003]
+correlation:
+  type: temporal_ordered
+  rules: [policy_change, key_use_by_policy]
+  group-by: [subject]
+  timespan: 1h
+level: medium
+chancery.summary: '{subject} changed policies, and then {unmapped.detail.policy} let it call {method} on {target}.'
+---
+title: Grant to oneself
+id: 71e94c2b-b8d5-4a37-8f60-0d2c5b9e7a04
+name: own_grant
+logsource:
+  product: chancery
+detection:
+  direct:
+    api.operation: OperatorService.GrantRole
+    unmapped.detail.grantee|fieldref: subject
+    outcome: allow
+  group:
+    unmapped.detail.includes_caller|exists: true
+    outcome: allow
+  filter_no_change:
+    - unmapped.detail.validate_only|exists: true
+    - unmapped.detail.repeats_entry|exists: true
+  condition: (direct or group) and not filter_no_change
+---
+title: Policies changed
+id: 71e94c2b-b8d5-4a37-8f60-0d2c5b9e7a05
+name: policy_change
+logsource:
+  product: chancery
+detection:
+  change:
+    api.operation: PolicyService.ApplyPolicies
+    outcome: allow
+  filter_no_change:
+    - unmapped.detail.validate_only|exists: true
+    - unmapped.detail.repeats_entry|exists: true
+  condition: change and not filter_no_change
+---
+# Workloads are left out, because the correlations would keep state for every one that uses a key.
+title: Key used by an operator or a user
+id: 71e94c2b-b8d5-4a37-8f60-0d2c5b9e7a06
+name: key_use
+logsource:
+  product: chancery
+detection:
+  use:
+    subject|startswith: [operators/, users/]
+    api.service.name: [CryptoService, MaskingService, SubjectService]
+    outcome: allow
+  condition: use
+---
+title: Key used by an operator or a user under a policy
+id: 71e94c2b-b8d5-4a37-8f60-0d2c5b9e7a07
+name: key_use_by_policy
+logsource:
+  product: chancery
+detection:
+  use:
+    subject|startswith: [operators/, users/]
+    api.service.name: [CryptoService, MaskingService, SubjectService]
+    unmapped.detail.policy|contains: policies/
+    outcome: allow
+  condition: use
